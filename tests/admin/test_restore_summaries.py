@@ -10,9 +10,9 @@ from jobs.admin.restores.selection import SelectedObjects
 from jobs.drill.enqueue import request_drill
 from jobs.drill.result import NOT_COMPARED
 from jobs.models import BackupJob, QueuedJob, RestoreJob
-from tests.admin.conftest import Belongings
+from tests.admin.conftest import Belongings, stored_backup
 from tests.admin.forms import Form
-from tests.admin.shop import make
+from tests.admin.shop import dumped, make
 
 ADVANCED_OPEN = 'id="advanced" open'
 ITEMS = '"public"."items"'
@@ -62,6 +62,19 @@ def test_the_form_names_the_selected_tables_without_opening_advanced(ada: Belong
     assert ADVANCED_OPEN not in page
     assert ADVANCED_OPEN in sent(Form(page).sent("check", tables='"unclosed'))
     assert ADVANCED_OPEN in sent(Form(page).sent("check", no_owner="on"))
+
+
+def test_choosing_another_backup_keeps_the_selected_tables(ada: Belongings) -> None:
+    shop = make(ada)
+    other = stored_backup(shop.database, ada.storage, dumped())
+
+    def link(tables: list[str]) -> str:
+        page = shop.client.post(shop.restore, {"step": "pick", "tables": tables}).context
+        return str(next(each.url for each in page["others"] if each.backup == other))
+
+    page = shop.client.get(link([ITEMS])).content.decode()
+    assert "Selected: <strong>public.items</strong>" in page
+    assert link([f'"public"."{n:050}"' for n in range(60)]) == f"/admin/jobs/backupjob/{other.pk}/change/"
 
 
 def test_a_table_restore_names_its_table_and_keeps_rows(ada: Belongings) -> None:

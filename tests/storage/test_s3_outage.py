@@ -16,6 +16,7 @@ from tests.storage.stores import PART, content, fetch, pour, s3_store, save, sha
 pytestmark = pytest.mark.slow
 
 KEY = "db/one.dump"
+UNBUFFERED = 8 * PART  # More than the socket buffers hold, so that a paused read still needs the connection.
 SOON = 20  # seconds; a store that is away is tried for 60
 
 
@@ -92,7 +93,7 @@ def test_stop_ends_the_wait_before_the_store_is_given_up(weed: S3Server, proxy: 
 def test_stop_also_ends_the_wait_of_a_commit_and_of_a_read(weed: S3Server, proxy: Proxy, bucket: str) -> None:
     stop = threading.Event()
     store = s3_store(weed, bucket, endpoint=proxy.url)
-    save(store, KEY, content(PART))
+    save(store, KEY, content(UNBUFFERED))
     reading = store.read(KEY, stop=stop.is_set)
     next(reading)
     with store.writer("db/two.dump", stop=stop.is_set) as writer:
@@ -174,7 +175,7 @@ def test_read_goes_on_where_it_broke(weed: S3Server, proxy: Proxy, bucket: str) 
 
 def test_read_refuses_to_mix_two_objects(weed: S3Server, proxy: Proxy, bucket: str) -> None:
     store = s3_store(weed, bucket, endpoint=proxy.url)
-    save(store, KEY, content(3 * PART))
+    save(store, KEY, content(UNBUFFERED))
     reading = store.read(KEY)
     next(reading)
     store.put_bytes(KEY, content(3 * PART, seed=2), overwrite=True)

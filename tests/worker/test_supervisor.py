@@ -60,7 +60,7 @@ def supervise(db: None, tmp_path: Path) -> Iterator[Supervise]:
 def test_a_child_that_never_becomes_ready_is_killed_and_replaced(supervise: Supervise) -> None:
     supervised = supervise("silent")
     until(lambda: supervised.lines("ALIVE "), "its successor is up")
-    assert "does not start: killed" in supervised.log.read_text()
+    assert "because it does not start" in supervised.log.read_text()
     assert supervised.stop() == 0
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 from urllib.parse import urlencode
@@ -27,6 +27,7 @@ from jobs.pgtools.errors import InvalidConninfo
 SourceRow = BackupJob | Upload
 
 MAX_ALTERNATIVES = 30
+MAX_QUERY_CHARS = 3000  # Gunicorn refuses request lines of more than 4,094 bytes.
 
 
 @dataclass(frozen=True)
@@ -183,11 +184,13 @@ class Alternative:
 class Alternatives:
     """The backups of the same database that the restore page offers instead of the selected one.
 
-    Their links preserve the selections in the target form.
+    Their links preserve the target and the table and schema patterns in `selection`, so that choosing another
+    backup never turns a restore of some tables into a full restore.
     """
 
     source: SourceDisplay
     target: Form
+    selection: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
     def __iter__(self) -> Iterator[Alternative]:
         return iter(self._all)
@@ -236,7 +239,12 @@ class Alternatives:
         return good_backups(of_it).defer("log")
 
     def _alternative(self, backup: BackupJob) -> Alternative:
-        url = f"{SourceDisplay(backup).restore}?{self._selection_query()}"
+        other, query = SourceDisplay(backup), self._selection_query()
+        # Plain SQL has no selection, and a long one does not fit into a URL. The user then starts again.
+        fits = len(query) <= MAX_QUERY_CHARS and not (
+            other.format == "plain" and any(self.selection.values())
+        )
+        url = f"{other.restore}?{query}" if fits else other.page
         return Alternative(backup, url, backup.pk == self.source.row.pk)
 
     @property
@@ -247,4 +255,5 @@ class Alternatives:
     def _selection_query(self) -> str:
         assert isinstance(self.target, DestinationForm)  # noqa: S101
         chosen = {"database": self.target["database"].value(), "mode": self.target.chosen_mode}
-        return urlencode({"check": 1} | {name: value for name, value in chosen.items() if value})
+        given = {name: value for name, value in (chosen | dict(self.selection)).items() if value}
+        return urlencode({"check": 1} | given, doseq=True)

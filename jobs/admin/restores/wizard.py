@@ -51,7 +51,8 @@ class RestoreWizard(BaseWizard):
     def initial(self) -> Initial:
         """Return the restore form's initial values, taken from the query string.
 
-        `?like=<restore id>` copies an earlier restore. `?database=<id>` and `?mode=` select the target.
+        `?like=<restore id>` copies an earlier restore. `?database=<id>` and `?mode=` select the target, and
+        `?tables=` and the other selection options select objects.
         """
         earlier = requested_row(self.request, "like", RestoreJob)
         if earlier is not None:
@@ -61,7 +62,13 @@ class RestoreWizard(BaseWizard):
         choices = Database.objects.filter(user_id=self.source.row.user_id)
         database = self.request.GET.get("database") or (own.pk if own else only_database_id(choices))
         mode = self.request.GET.get("mode")
-        return {"target": {"database": database} | ({"mode": mode} if mode in MODE_CHOICES else {})}
+        selection = {name: self.request.GET.getlist(name) for name in SELECTION_OPTIONS}
+        return {
+            "target": {"database": database} | ({"mode": mode} if mode in MODE_CHOICES else {}),
+            "options": initial_values(
+                RESTORE_FIELDS, {name: given for name, given in selection.items() if given}
+            ),
+        }
 
     def build_request(self, forms: Forms) -> RestoreOrder:
         target, row = forms["target"].cleaned_data, self.source.row
@@ -116,21 +123,21 @@ class RestoreWizard(BaseWizard):
         }
 
     def context(self, forms: Forms) -> dict[str, Any]:
-        selected, name = self._selected(forms), self.source.name
+        selection = self._selection(forms)
+        selected, name = SelectedObjects.from_flags(selection), self.source.name
         return {
             "title": f"Restore {selected.short} from {name}" if selected else f"Restore {name}",
             "selected": selected,
             "source": self.source,
-            "others": Alternatives(self.source, forms["target"]),
+            "others": Alternatives(self.source, forms["target"], selection),
             "has_presets": "no_owner" in forms["options"].fields,
         }
 
-    def _selected(self, forms: Forms) -> SelectedObjects:
-        """Return the tables and schemas in the options form, which may be unbound or invalid."""
+    def _selection(self, forms: Forms) -> dict[str, list[str]]:
+        """Return the table and schema patterns in the options form, which may be unbound or invalid."""
         form = self._options_form(forms)
         fields = [field for field in form.shown if field.name in SELECTION_OPTIONS]
-        flags = {field.name: to_flag_value(field, str(form[field.name].value() or "")) for field in fields}
-        return SelectedObjects.from_flags(flags)
+        return {field.name: to_flag_value(field, str(form[field.name].value() or "")) for field in fields}
 
     def _render_selection(self) -> HttpResponseBase:
         """Show the restore form, filled with the tables and schemas selected on the contents page.
