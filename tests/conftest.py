@@ -57,6 +57,13 @@ def warm_s3(request: pytest.FixtureRequest) -> None:
         s3server.warm_up()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def no_unfinished_files() -> None:
+    """Delete the partial files that earlier test modules left, because some tests assert there are none."""
+    for path in list((STATE / "backups").rglob("*.part")):
+        path.unlink(missing_ok=True)
+
+
 FAILED = pytest.StashKey[bool]()
 
 

@@ -77,7 +77,7 @@ REFUSED: dict[str, tuple[dict[str, Any], int, str]] = {
         {"query": "", "headers": {"content-disposition": "a; filename*=klingon''x"}}, 400, "a file name"
     ),
     "empty": ({"body": b"", "CONTENT_LENGTH": "0"}, 400, "is empty"),
-    "too large": ({"body": DUMP * 2}, 413, "larger than 200 B"),
+    "too large": ({"body": DUMP * 2}, 413, "upload limit of 200 B"),
     "a form": ({"content_type": "multipart/form-data; boundary=x"}, 415, "raw request body"),
     "no dump": ({"body": b"<!doctype html>"}, 422, "a web page"),
 }  # fmt: skip
@@ -97,7 +97,7 @@ def test_a_storage_that_takes_nothing_is_503_with_the_reason(ada: Belongings, se
     settings.BACKUP_FOLDER.parent.joinpath("backups").touch()
     response = send(ada.client)
     assert response.status_code == 503
-    assert "backups exists already" in response.json()["error"]
+    assert "backups) already exists" in response.json()["error"]
     assert not Upload.objects.exists()
 
 

@@ -80,7 +80,7 @@ def test_nobody_to_run_it_is_said(call: Call, shop: str) -> None:
         (["shop", "--format=tar", "--compress=zstd:3"], "cannot be used with the tar format"),
         (["shop", "--compress=brotli"], "`--compress` must be none, zstd"),
         (["shop", "--jobs=4"], "requires the directory format"),
-        (["shop", "--table", "a.b.c.d"], "tables: 'a.b.c.d'"),
+        (["shop", "--table", "a.b.c.d"], "`--table`: 'a.b.c.d'"),
         (["shop", "--storage", "attic"], "There is no storage named 'attic'"),
         (["shop", "--user", "nobody"], "no user named 'nobody'"),
         (["shop", "--format=zip"], "invalid choice"),

@@ -49,4 +49,4 @@ def test_an_owner_that_is_not_given_it_back_is_told(restores: Restores, make_sou
     source = make_source(17, f"{ORDERS}; ALTER SCHEMA public OWNER TO app")
     backup, name = restores.backups.take(source.url, PUBLIC), restores.name()
     row = completed(restores.take(restores.at(source.server, name), backup, "new", name))
-    assert any('belonged to "app"' in warning for warning in row.warnings)
+    assert any('owner in the source is "app"' in warning for warning in row.warnings)

@@ -83,7 +83,7 @@ def test_one_that_is_gone_is_found_lost_by_the_sweep(old: BackupCopy) -> None:
     assert (old.state, old.verify_error) == ("good", problem)
     sweep_due()
     old.refresh_from_db()
-    assert (old.state, "gone" in (old.error or "")) == ("failed", True)
+    assert (old.state, "missing" in (old.error or "")) == ("failed", True)
 
 
 def test_as_stored_is_not_enough_when_nothing_can_be_read_from_it(old: BackupCopy) -> None:
