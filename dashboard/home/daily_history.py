@@ -78,7 +78,7 @@ class DailyHistory:
         Screen readers use this text too.
         """
         kinds = [day.kind for day in self.days]
-        good = kinds.count(DayStatus.GOOD) + kinds.count(DayStatus.BOTH)
+        good = kinds.count(DayStatus.GOOD)
         failed = kinds.count(DayStatus.FAILED) + kinds.count(DayStatus.BOTH)
         counts = {"OK": good, "with a failure": failed, "without backup": kinds.count(DayStatus.NONE)}
         first, _, rest = _format_counts(counts).partition(" ")

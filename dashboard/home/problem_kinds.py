@@ -65,7 +65,7 @@ SCHEDULE_BROKEN = ProblemKind(
 )
 BACKUP_FAILED = ProblemKind(
     Severity.BAD, "could not be backed up", "databases could not be backed up",
-    "Check the job's log, fix the cause, and run the backup again.",
+    "Open the job for details, fix the cause, and run the backup again.",
 )  # fmt: skip
 BACKUP_FAILED_DRILL = ProblemKind(
     Severity.BAD, "has a backup that failed its drill", "databases have a backup that failed its drill",

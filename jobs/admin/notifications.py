@@ -50,8 +50,8 @@ else:
     TargetModelForm = forms.ModelForm
 
 ADDRESS_HELP = (
-    "An email address, a webhook URL (https://…), or an Apprise URL such as ntfys://ntfy.sh/topic. "
-    "It is stored encrypted."
+    "Depending on the type: an email address, a webhook URL (https://…), or an Apprise URL such as "
+    "ntfys://ntfy.sh/topic. It is stored encrypted."
 )
 SECRET_HELP = "Signs webhook requests. Default: pgbr generates one and shows it once."  # noqa: S105
 KEEP_STORED_HELP = "A secret is stored. Leave blank to keep it."

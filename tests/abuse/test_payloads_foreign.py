@@ -96,8 +96,8 @@ def backup_payloads(their: Theirs) -> dict[str, tuple[dict[str, Any], str]]:
         "option as a value": (own | {"flags": {"encoding": "UTF8 --file=/tmp/x"}}, "encoding"),
         "option as a format": (own | {"flags": {"format": "--file=/tmp/x"}}, "format"),
         "option as a codec": (own | {"flags": {"compress": "zstd:3 --file=/tmp/x"}}, "compress"),
-        "a list of lists": (own | {"flags": {"tables": [["x"]]}}, "tables"),
-        "ten thousand patterns": (own | {"flags": {"tables": ["x" * 60] * 10_001}}, "tables"),
+        "a list of lists": (own | {"flags": {"tables": [["x"]]}}, "`--table`"),
+        "ten thousand patterns": (own | {"flags": {"tables": ["x" * 60] * 10_001}}, "`--table`"),
         "a million jobs": (own | {"flags": {"format": "directory", "jobs": 10**6}}, "jobs"),
         "infinity": (own | {"flags": {"jobs": 1e308}}, "jobs"),
     }

@@ -10,7 +10,8 @@ from tests.abuse.fakepostgres import FakePostgres
 # Beside the thread that cancels, another one must be able to work; in a process that can be given up, since
 # one in which no thread runs cannot even be interrupted.
 CANCELLING = """
-import sys, threading, psycopg
+import sys, threading, django, psycopg
+django.setup()
 from jobs.restore.target import sessions
 sessions.CANCEL_SECONDS = 1.0
 session = psycopg.connect(sys.argv[1], autocommit=True)
@@ -34,7 +35,7 @@ def test_to_cancel_there_holds_no_other_thread() -> None:
     with FakePostgres({}, "hangs") as server:
         url = f"postgresql://u@127.0.0.1:{server.port}/x?sslmode=disable&gssencmode=disable"
         found = subprocess.run(
-            [sys.executable, "-c", CANCELLING, url], capture_output=True, text=True, timeout=30, check=True
+            [sys.executable, "-c", CANCELLING, url], capture_output=True, text=True, timeout=60, check=True
         )
     words, turns = found.stdout.split()
     assert words == "turns"

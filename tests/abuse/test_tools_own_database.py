@@ -73,4 +73,4 @@ def test_nothing_is_restored_into_it(restores: Restores, shop: Source) -> None:
     for mode in ("existing", "empty", "replace"):
         row = restores.take(at, backup, mode, name)
         assert row.status == "failed"
-        assert REFUSED in (row.error or "")
+        assert "is pgbr's metadata database" in (row.error or "")

@@ -58,5 +58,5 @@ def test_a_target_that_lies_is_no_defect_of_pgbr(restores: Restores, shop: Sourc
         url = f"postgresql://u:p@127.0.0.1:{server.port}/x?sslmode=disable"
         row = restores.take(restores.backups.register(url), backup, "existing", "x")
     assert row.status == "failed"
-    assert "not valid for PostgreSQL" in (row.error or "")
+    assert "did not respond like a PostgreSQL server" in (row.error or "")
     assert len(row.error or "") < 2000

@@ -98,8 +98,8 @@ def test_no_connection_is_held_while_bytes_are_waited_for(user: User, settings: 
 
 REFUSED: dict[str, tuple[Callable[[], Iterator[bytes]], int | None, type[Exception], str]] = {
     "cut off": (lambda: pieces(DUMP), len(DUMP) + 1, UploadIncomplete, "after 134 of 135 bytes"),
-    "cut off at once": (lambda: iter(()), 10, UploadIncomplete, "Only 0 of 10 bytes"),
-    "too large while it comes": (lambda: pieces(DUMP * 10), None, UploadTooLarge, "larger than 500 B"),
+    "cut off at once": (lambda: iter(()), 10, UploadIncomplete, "after 0 of 10 bytes"),
+    "too large while it comes": (lambda: pieces(DUMP * 10), None, UploadTooLarge, "upload limit of 500 B"),
     "too large as it says": (lambda: pieces(DUMP), 501, UploadTooLarge, "UPLOAD_MAX_BYTES"),
     "empty": (lambda: iter(()), None, UploadRefused, "is empty"),
     "empty as it says": (lambda: iter(()), 0, UploadRefused, "is empty"),

@@ -230,7 +230,7 @@ def test_what_a_job_is_said_to_have_made_or_kept_and_is_not_so_is_told(server: S
     RestoreJob.objects.update(landed_oid=1, kept_name="copy_before", kept_oid=2)
     assert f"job {row.pk} keeps copy_before, which is not there" in next(targets.whole(scene))
     RestoreJob.objects.update(
-        mode="new", status="failed", error='There is a database "copy" already: 3 tables.'
+        mode="new", status="failed", error='The database "copy" already exists and contains 3 tables'
     )
     assert "which no other job has made" in next(targets.own_work_taken_for_anothers())
 

@@ -86,7 +86,7 @@ def test_an_object_that_is_gone_or_changed_is_not_sent_as_if_it_were_good(ada: B
     path.write_bytes(CONTENT[:-1])
     response = ada.client.get(url_of(ada))
     assert response.status_code == 503
-    assert "do not rely on it" in response.content.decode()
+    assert "Do not rely on this copy" in response.content.decode()
     path.unlink()
     assert ada.client.get(url_of(ada)).status_code == 404
 

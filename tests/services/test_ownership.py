@@ -112,7 +112,7 @@ def test_names_are_unique_per_user_only(database: Database, other_user: User, su
     theirs = registration.register(other_user, "shop", URL, by=other_user)
     assert services.find_database(other_user, "shop") == theirs
     assert services.find_database(database.user, "shop") == database
-    with pytest.raises(NotFound, match="Several users have a database called 'shop'"):
+    with pytest.raises(NotFound, match="Several users have a database named 'shop'"):
         services.find_database(superuser, "shop")
     own = registration.register(superuser, "shop", URL, by=superuser)
     assert services.find_database(superuser, "shop") == own
@@ -133,7 +133,7 @@ def test_a_superuser_is_shown_the_databases_of_all_users(database, superuser):
 def test_nobody_registers_for_another_or_lends_the_workers_identity(user: User, superuser: User) -> None:
     with pytest.raises(ServiceError, match="Only a superuser"):
         registration.register(superuser, "mine", "postgresql:///postgres?host=/tmp&user=postgres", by=user)
-    with pytest.raises(InvalidConninfo, match="unix socket"):
+    with pytest.raises(InvalidConninfo, match="Unix socket"):
         registration.register(user, "mine", "postgresql:///postgres?host=/tmp&user=postgres", by=superuser)
     registration.register(superuser, "mine", "postgresql:///postgres?host=/tmp&user=postgres", by=superuser)
     assert Database.objects.get().user == superuser

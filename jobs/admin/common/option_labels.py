@@ -30,13 +30,15 @@ TRANSFER_LABEL = "Transfer method"
 AUTOMATIC = ""
 _OPTION_LABELS = {field.name: field.label for field in RESTORE_FIELDS}
 MODE_CHOICES = {
-    AUTOMATIC: "Automatic (recommended): replace the database, or only the selected tables",
+    AUTOMATIC: (
+        "Automatic (recommended): replace the selected tables, or the whole database if none are selected"
+    ),
     "replace": "Replace: restore to a temporary database, then swap it in. The previous one is kept for Undo",
     "new": "New database: create one with the source's settings. It is dropped if the restore fails",
     "empty": "Empty database: restore into an existing empty database, by default in a single transaction",
     "existing": (
-        "Existing database: restore selected tables into a database that has data. Anything else requires "
-        f"“{_OPTION_LABELS['clean']}” or “{_OPTION_LABELS['data_only']}”"
+        "Existing database: restore the selected tables in place. To restore a whole backup this way, select "
+        f"“{_OPTION_LABELS['clean']}” or “{_OPTION_LABELS['data_only']}” under Advanced"
     ),
 }
 MISSING_ROLES_CHOICES = {

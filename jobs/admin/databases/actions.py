@@ -52,7 +52,7 @@ def _destination_warning(database: Database) -> str:
     names = " and ".join(f"“{name}”" for name in sorted(used.values()))
     return (
         f"“Back up now” uses {describe_destination(database)}, but scheduled backups of {database.name} go "
-        f"to {names}. To change this, set Storage on the database's page."
+        f"to {names}. To choose where manual backups go, set Storage on the database's page."
     )
 
 

@@ -83,7 +83,7 @@ class MigrationWizard(BaseWizard):
             ("Server", f"{source.host_label}, PostgreSQL {version}" if version else source.host_label),
             ("Scope", scope.description),
             ("Tables", format_table_count(check)),
-            ("Restores", words or describe_restored_scope(scope)),
+            ("To restore", words or describe_restored_scope(scope)),
         ]
 
     def signed_values(self, order: MigrationOrder) -> dict[str, Any]:

@@ -91,7 +91,7 @@ class RestoreWizard(BaseWizard):
 
     def summary_rows(self, order: RestoreOrder, check: CheckResult) -> list[tuple[str, str]]:
         words, _ = describe_restore_options(self._unsaved_job(order), self.source)
-        return [*self.source.details, ("Dump contains", format_table_count(check)), ("Restores", words)]
+        return [*self.source.details, ("Dump contains", format_table_count(check)), ("To restore", words)]
 
     def effect(self, order: RestoreOrder, check: CheckResult) -> str:
         selected = SelectedObjects.from_flags(order.flags)

@@ -84,7 +84,11 @@ def _notice(storages: list[Storage], hosts: frozenset[str], subject: str) -> str
         return None
     names = " and ".join(sorted({repr(storage.name) for storage in storages}))
     machines = " and ".join(sorted({str(host) for host in places}))
-    return f"No off-site copy: {subject} is stored only on {machines} (in {names})."
+    notice = f"No off-site copy: {subject} is stored only on {machines} (in {names})."
+    endpoints = sorted({_endpoint_host(storage) for storage in storages if not storage.is_local})
+    return (
+        f"{notice} A bucket at {' or '.join(endpoints)} does not count as off-site." if endpoints else notice
+    )
 
 
 def _advice(entry: BackupStorages, hosts: frozenset[str]) -> str:

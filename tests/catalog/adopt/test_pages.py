@@ -41,7 +41,7 @@ def test_every_page_answers(backups: Backups, adopted: Database) -> None:
 
 def test_the_first_page_says_what_is_missing(backups: Backups, adopted: Database) -> None:
     page = browser(backups.user).get("/admin/").content.decode()
-    assert "has no URL" in page
+    assert "has no connection URL" in page
     assert f"/admin/jobs/database/{adopted.pk}/change/" in page
 
 

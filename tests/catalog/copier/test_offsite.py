@@ -51,7 +51,7 @@ def notice(backup: BackupJob) -> str | None:
     ("places", "said"),
     [
         ([FOLDER], "only on the pgbr host (in 'folder 0')"),
-        (["http://127.0.0.1:9000"], "on the pgbr host"),
+        (["http://127.0.0.1:9000"], "A bucket at 127.0.0.1 does not count"),
         (["http://localhost:9000"], "on the pgbr host"),
         (["http://[::1]:9000"], "on the pgbr host"),
         ([f"http://{socket.gethostname()}:9000"], "on the pgbr host"),

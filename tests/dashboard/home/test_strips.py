@@ -129,7 +129,7 @@ def test_words_tell_what_is_drawn(
     for days, status in [(1, "completed"), (1, "failed"), (2, "failed"), (3, "completed"), (4, "cancelled")]:
         new_run(shop, status, at=now - timedelta(days=days))
     drawn = strip_of(shop, now, monkeypatch, "UTC")
-    assert drawn.summary == "2 days OK, 2 with a failure, 3 without backup"
+    assert drawn.summary == "1 day OK, 2 with a failure, 3 without backup"
     kinds = [day.kind for day in drawn.days]
     assert kinds[:24] == [DayStatus.BEFORE] * 24
     assert kinds[24:] == [

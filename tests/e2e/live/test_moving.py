@@ -10,6 +10,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from jobs.models import BackupJob
+from schedules.models import Schedule
 from tests.e2e.live.conftest import SIGN, BackUp, LogIn, MakePerson, page_of, paused, stay, stayed, until_seen
 
 WAIT = 90_000  # milliseconds: a bound for a machine that does other things, too
@@ -152,3 +153,21 @@ def shown(where: str, job: UUID) -> str:
         "list": "#result_list .badge-cancelled",
         "job": "h1 .badge-cancelled",
     }[where]
+
+
+def test_a_run_completes_on_the_page_of_its_schedule(
+    person: MakePerson, log_in: LogIn, start_worker: Any
+) -> None:
+    ada = person()
+    schedule = Schedule.objects.create(
+        user=ada.user, database=ada.database, name="nightly", cron_expression="30 3 29 2 *", enabled=False
+    )
+    page = log_in()
+    page.goto(f"/admin/schedules/schedule/{schedule.pk}/change/")
+    page.get_by_role("button", name="Run now").click()
+    runs = page.locator("section", has=page.get_by_role("heading", name="Recent runs"))
+    expect(runs.locator(".badge-waiting")).to_have_count(1)
+    stay(page)
+    start_worker()
+    expect(runs.locator(".badge-completed")).to_have_count(1, timeout=WAIT)
+    assert stayed(page)

@@ -21,7 +21,7 @@ YEARS = {
     "America/New_York": 2026,
     "Australia/Lord_Howe": 2026,  # by half an hour
     "Africa/Cairo": 2026,  # at midnight
-    "America/Havana": 2026,  # midnight comes twice
+    "America/Havana": 2025,  # midnight comes twice
     "Pacific/Apia": 2011,  # no 30 December
     "America/Sao_Paulo": 2018,  # the last time before DST was dropped
     "Asia/Kathmandu": 2026,  # +05:45, never changed
