@@ -15,9 +15,7 @@ from schedules.admin.timing import format_in_zone
 from schedules.health import ScheduleHealth
 from schedules.models import Schedule
 
-OVERDUE_DETAIL = (
-    "The scheduled run has not started, or has been queued for over an hour. Check that a worker is running."
-)
+OVERDUE_DETAIL = "The scheduled run has not started, or has been queued for over an hour."
 
 
 Badge = tuple[str, str, str]  # A status name for `formats.status`, the label, and an explanation.
@@ -63,7 +61,7 @@ def problem_badges(schedule: Schedule, health: ScheduleHealth | None) -> Iterato
     if health is None:
         return
     if health.overdue:
-        yield "failed", "overdue", OVERDUE_DETAIL
+        yield "failed", "overdue", f"{OVERDUE_DETAIL} Check that a worker is running."
     if count := health.failures:
         label = "last run failed" if count == 1 else f"last {count} runs failed"
         runs = "One run has" if count == 1 else f"{count} runs have"

@@ -25,7 +25,7 @@ from tests.restore.conftest import Restores, number
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-STARTERS = ["backup.dump", "backup.globals", "migrate.pipe", "restore.loader"]  # Modules of jobs.
+STARTERS = ["backup.dump", "backup.globals", "migrate.dump_transfer", "restore.loader"]  # Modules of jobs.
 
 
 class NoTool:

@@ -19,7 +19,7 @@ from tests.workers import CHECKOUT
 
 IMAGES = CHECKOUT / "docs" / "images"
 SCHEMES = ("light", "dark")
-VIEWPORT = {"width": 1280, "height": 860}
+VIEWPORT = {"width": 1280, "height": 1280}
 MOST_BYTES = 3_000_000
 
 

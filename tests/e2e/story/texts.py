@@ -4,8 +4,7 @@ from __future__ import annotations
 
 LOGIN = (
     'pg_dump: error: connection to server at "10.0.4.12", port 5432 failed: FATAL:  password authentication '
-    'failed for user "backup"\nThe server refused the login. Change the password in the database\'s URL, or '
-    "set it anew on the server: ALTER ROLE backup PASSWORD '…'."
+    'failed for user "backup". Check the user and password in the connection settings.'
 )
 CLOSED = (
     'pg_dump: error: Dumping the contents of table "clicks" failed: PQgetResult() failed.\npg_dump: detail: '
@@ -13,16 +12,16 @@ CLOSED = (
     "terminated abnormally\n\tbefore or while processing the request."
 )
 STALLED = (
-    "The worker that ran it fell silent, for the second time: nobody knows why, so it is not begun a third "
-    "time. See the log of worker-1, and re-run it."
+    "Stalled 2 times: the worker process worker-1 died. The job may be what kills its worker (out of memory, "
+    "or a crash), so it is not retried automatically."
 )
 ROLE = (
     'pg_restore: error: could not execute query: ERROR:  role "crm_owner" does not exist\nCommand was: ALTER '
     'TABLE public.contacts OWNER TO crm_owner;\n1 error. Nothing was changed: the new database "crm_check" '
     "was dropped again."
 )
-NAS = "[Errno 113] No route to host: the folder /mnt/nas/pgbr is not mounted."
-TURN = "It waits for its turn: db2.example.net bears one dump at once, and analytics is being backed up."
+NAS = "[Errno 113] No route to host: the directory /mnt/nas/pgbr is not mounted."
+TURN = "Waiting for another dump on db2.example.net to finish, because the concurrency limit is 1."
 
 TABLES = (
     "public.customers", "public.orders", "public.order_items", "public.products", "public.payments",
