@@ -42,7 +42,7 @@ def check_self_backup() -> Iterator[Finding]:
     """Yield a warning if schedules are enabled but none backs up pgbr's metadata database."""
     if self_backup.is_missing():
         yield warning(
-            "metadata database backup", "No schedule makes full backups of the metadata database.",
+            "backup of pgbr itself", "No schedule makes full backups of the metadata database.",
             f"Add one with `{command('add_self_backup')}`.",
         )  # fmt: skip
 

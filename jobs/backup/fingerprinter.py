@@ -124,9 +124,10 @@ class Fingerprinter:
         """Run pg_dump in the snapshot that the fingerprint is read from.
 
         If sharing the snapshot or the second connection makes pg_dump fail, retry without a fingerprint.
+        Retry without a snapshot too, because a lock check may briefly have used the last connection slot.
         """
         dump.snapshot_id = self.snapshot
-        for pause in RETRY_DELAYS if self.snapshot else ():
+        for pause in RETRY_DELAYS:
             try:
                 dump.run(sink)
             except ToolFailed as error:

@@ -21,6 +21,7 @@ from jobs.util.text import pluralize
 
 MAX_REASONS_SHOWN = 10
 NOT_COMPARED = "The backup was restored, but its data was not compared because it has no fingerprint."
+LEGACY_NOT_COMPARED = "Only that it restores is proven"  # Earlier versions stored this, followed by a reason.
 
 # Check constraints and partitioned tables that use the database's default collation, whose OID is 100.
 LOCALE_DEPENDENT = """

@@ -76,6 +76,10 @@ def test_choosing_another_backup_keeps_the_selected_tables(ada: Belongings) -> N
     assert "Selected: <strong>public.items</strong>" in page
     assert link([f'"public"."{n:050}"' for n in range(60)]) == f"/admin/jobs/backupjob/{other.pk}/change/"
 
+    # Without this option, the same link would overwrite the live table.
+    beside = shop.client.post(shop.restore, Form(page).sent("check", as_table="items_old")).context["others"]
+    assert not [each.url for each in beside if "check=1" in each.url]
+
 
 def test_a_table_restore_names_its_table_and_keeps_rows(ada: Belongings) -> None:
     with_fingerprint(ada.backup)
@@ -100,6 +104,8 @@ def test_a_drill_says_what_it_compared(ada: Belongings) -> None:
     assert "temporary instance" in page
     assert "<dt>Compared" not in job_page(ada, mode="drill", proof="failed", status="failed")
     assert "<dt>Compared" not in job_page(ada, mode="drill", proof="partly", warnings=[NOT_COMPARED])
+    old = "Only that it restores is proven: the backup was made without a fingerprint."
+    assert "<dt>Compared" not in job_page(ada, mode="drill", proof="partly", warnings=[old])
     with_fingerprint(ada.backup, "counts")
     page = job_page(ada, mode="drill", proof="partly", target_name="crm")
     for shown in ("(row counts)", "except for the gaps", "temporary database on an existing server"):

@@ -11,8 +11,11 @@ import pytest
 from psycopg import sql
 from pytest_django.fixtures import Settings
 
+from jobs.backup.dump import Dump
 from jobs.backup.fingerprinter import Fingerprinter
+from jobs.backup.sink import Sink
 from jobs.models import BackupJob
+from jobs.pgtools.errors import ToolFailed
 from jobs.pgtools.fingerprint import compare_fingerprints, parse_fingerprint
 from tests import servers
 from tests.backup.conftest import Backups, MakeSource
@@ -124,3 +127,18 @@ def test_a_standby_is_read_too(backups: Backups, tmp_path: Path) -> None:
         assert compare_fingerprints(kept(row), of_copy(backups, row, servers.get(17), tmp_path)) == []
     finally:
         servers.discard(server)
+
+
+def test_a_dump_without_a_fingerprint_is_retried_if_no_connection_slot_was_free(
+    backups: Backups, make_source: MakeSource, settings: Settings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings.FINGERPRINT = "off"
+    run, refusals = Dump.run, ['FATAL:  too many connections for role "app"']
+
+    def refuse_once(dump: Dump, sink: Sink) -> None:
+        if refusals:
+            raise ToolFailed("pg_dump", 1, refusals.pop(), "refused")
+        run(dump, sink)
+
+    monkeypatch.setattr(Dump, "run", refuse_once)
+    backups.assert_whole(backups.take(make_source(17, ORDERS).url, {}))

@@ -96,6 +96,15 @@ def test_a_blocked_backup_is_reported_on_its_pages_and_by_wait(
         follow_job(job_id, backups.user, OutputWrapper(output), quiet=False)
         connections.close_all()
 
+    def until_shown(url: str, *facts: str) -> None:
+        """Wait, because the notice is cleared briefly when the job advances from one wait to the next."""
+
+        def shown() -> bool:
+            page = client.get(url).content.decode()
+            return all(fact in page for fact in facts)
+
+        until(shown, f"{url} shows {facts}")
+
     monkeypatch.setattr(backup_processor, "build_manifest", build_when_allowed)
     follower = threading.Thread(target=follow, daemon=True)
     try:
@@ -104,11 +113,12 @@ def test_a_blocked_backup_is_reported_on_its_pages_and_by_wait(
             follower.start()
             until_blocked(BackupJob, job_id, pid, "dumping")
             until(lambda: "blocked by a lock for" in output.getvalue(), "--wait reports the lock")
-            for text in [output.getvalue(), *(client.get(url).content.decode() for url in urls)]:
-                for fact in ("lock on public.orders", f"PID {pid} ", "nightly-report"):
-                    assert fact in text
+            facts = ("lock on public.orders", f"PID {pid} ", "nightly-report")
+            assert [fact for fact in facts if fact not in output.getvalue()] == []
+            for url in urls:
+                until_shown(url, *facts)
             for url in ("/admin/jobs/backupjob/", "/admin/jobs/activityevent/"):
-                assert "blocked by a lock" in client.get(url).content.decode()
+                until_shown(url, "blocked by a lock")
         until(lambda: "blocked" not in progress_of(BackupJob, job_id), "the notice is cleared")
         until(lambda: "no longer blocked" in output.getvalue(), "--wait reports the release")
         for url in urls:
@@ -137,9 +147,12 @@ def test_a_preliminary_query_is_covered(
     backups.assert_whole(BackupJob.objects.get(id=job_id))
 
 
-def test_a_lock_timeout_names_the_blocking_session(backups: Backups, source: Source, eager: None) -> None:
+def test_a_lock_timeout_names_the_blocking_session(
+    backups: Backups, source: Source, eager: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lock_watch, "LINGER_SECONDS", 120.0)
     with holding(source.server, source.name) as pid:
-        row = backups.take(source.url, {"lock_wait_timeout": 4})
+        row = backups.take(source.url, {"lock_wait_timeout": 10})
     assert row.status == "failed"
     first, _, rest = (row.error or "").partition("\n")
     assert "lock on public.orders" in first
@@ -186,7 +199,7 @@ def test_a_migration_that_is_blocked_before_its_transfer_is_reported(
 def test_the_checks_of_a_migration_blame_the_lock_and_not_the_server(
     restores: Restores, source: Source, eager: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(request_limits, "TIMEOUT_SECONDS", 8.0)
+    monkeypatch.setattr(request_limits, "TIMEOUT_SECONDS", 20.0)
     with (
         holding(source.server, source.name) as pid,
         pytest.raises(request_limits.TimeLimitExceeded, match=rf"public\.orders.*PID {pid} ") as caught,
@@ -201,6 +214,7 @@ def test_a_job_that_has_not_stalled_is_not_searched(
     searches: list[object] = []
     monkeypatch.setattr(lock_watch, "TICK_SECONDS", 0.01)
     monkeypatch.setattr(lock_watch, "STALL_SECONDS", 120.0)
+    monkeypatch.setattr(lock_watch, "MAX_INTERVAL_SECONDS", 120.0)
     monkeypatch.setattr(lock_watch, "find_lock_wait", lambda *args: searches.append(args))
     backups.assert_whole(backups.take(source.url, {}))
     assert searches == []

@@ -106,7 +106,8 @@ def test_the_first_page_asks_for_it_until_it_is_there(
     assert press not in client.get(home).content.decode(), "nothing is backed up yet"
     services.create(make_database("postgresql://h/x"), Plan("nightly", "@daily"), by=superuser)
     assert press in client.get(home).content.decode()
-    assert [found.level for found in doctor.check_self_backup()] == [Level.WARNING]
+    findings = [(found.level, found.subject) for found in doctor.check_self_backup()]
+    assert findings == [(Level.WARNING, "backup of pgbr itself")]  # A released value of `doctor --json`.
     followed = client.post(press, follow=True)
     assert "are now scheduled" in followed.content.decode()
     assert press not in client.get(home).content.decode()

@@ -10,7 +10,7 @@ from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.summary import display_toolset
 from jobs.admin.restores.selection import SelectedObjects, format_count
 from jobs.admin.restores.source import SourceDisplay, describe_restored_scope
-from jobs.drill.result import NOT_COMPARED
+from jobs.drill.result import LEGACY_NOT_COMPARED, NOT_COMPARED
 from jobs.models import BackupJob, RestoreJob, WritingRow
 from jobs.models.history import Proof
 from jobs.pgtools.errors import InvalidFlags
@@ -46,7 +46,8 @@ def describe_comparison(drill: RestoreJob, fingerprint: Fingerprint | None) -> s
     A failed drill may not have reached the comparison. If it did, its error lists the differences.
     """
     passed = drill.proof in (Proof.PROVEN, Proof.PARTLY)
-    if not passed or fingerprint is None or NOT_COMPARED in warnings_of(drill):
+    skipped = any(warning.startswith((NOT_COMPARED, LEGACY_NOT_COMPARED)) for warning in warnings_of(drill))
+    if not passed or fingerprint is None or skipped:
         return ""
     parts = []
     if rows := fingerprint.rows:

@@ -185,12 +185,13 @@ class Alternatives:
     """The backups of the same database that the restore page offers instead of the selected one.
 
     Their links preserve the target and the table and schema patterns in `selection`, so that choosing another
-    backup never turns a restore of some tables into a full restore.
+    backup never turns a restore of some tables into a full restore. Other options are not preserved.
     """
 
     source: SourceDisplay
     target: Form
     selection: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    has_other_options: bool = False
 
     def __iter__(self) -> Iterator[Alternative]:
         return iter(self._all)
@@ -240,11 +241,9 @@ class Alternatives:
 
     def _alternative(self, backup: BackupJob) -> Alternative:
         other, query = SourceDisplay(backup), self._selection_query()
-        # Plain SQL has no selection, and a long one does not fit into a URL. The user then starts again.
-        fits = len(query) <= MAX_QUERY_CHARS and not (
-            other.format == "plain" and any(self.selection.values())
-        )
-        url = f"{other.restore}?{query}" if fits else other.page
+        # The user starts again from the backup's page if the link cannot reproduce a restore of some tables.
+        is_lost = any(self.selection.values()) and (self.has_other_options or other.format == "plain")
+        url = other.page if is_lost or len(query) > MAX_QUERY_CHARS else f"{other.restore}?{query}"
         return Alternative(backup, url, backup.pk == self.source.row.pk)
 
     @property

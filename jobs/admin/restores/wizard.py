@@ -124,12 +124,13 @@ class RestoreWizard(BaseWizard):
 
     def context(self, forms: Forms) -> dict[str, Any]:
         selection = self._selection(forms)
+        has_other_options = self._options_form(forms).is_customized_beyond(SELECTION_OPTIONS)
         selected, name = SelectedObjects.from_flags(selection), self.source.name
         return {
             "title": f"Restore {selected.short} from {name}" if selected else f"Restore {name}",
             "selected": selected,
             "source": self.source,
-            "others": Alternatives(self.source, forms["target"], selection),
+            "others": Alternatives(self.source, forms["target"], selection, has_other_options),
             "has_presets": "no_owner" in forms["options"].fields,
         }
 

@@ -18,6 +18,7 @@ LEVEL_LABELS = {Level.OK: "ok", Level.WARNING: "note", Level.FAILED: "FAILED"}
 SUBJECT_LABELS = {
     "scratch folder": "temporary directory",
     "backup folder": "backup directory",
+    "backup of pgbr itself": "metadata database backup",
     "end of tools": "child processes",
 }
 
