@@ -140,6 +140,6 @@ def _send_one(message: Notification, unreachable: set[UUID], deadline: float) ->
             unreachable.add(message.target_id)
         return str(error)
     except Exception as error:
-        log.exception("notification %s failed with an unexpected error", message.pk)
+        log.exception("notification %s failed with an internal error", message.pk)
         return f"Internal error in pgbr ({type(error).__name__}). Please report this bug."
     return None
