@@ -141,7 +141,7 @@ def test_pinned_and_unfinished_backups_stay(finished_backup: FinishedBackup, enq
     job = enqueue("backup")
     running = BackupJob.objects.create(id=job.id, user=job.user, database_name="shop", status="running")
     for delete in (trash.move_to_trash, trash.delete_permanently):
-        with pytest.raises(ServiceError, match="is pinned"):
+        with pytest.raises(ServiceError, match=r"is pinned\. Unpin it first"):
             delete(pinned, by=pinned.user)
         with pytest.raises(ServiceError, match="has not finished"):
             delete(running, by=running.user)

@@ -69,7 +69,7 @@ def test_a_rerun_into_a_storage_that_is_gone_says_so(database: Database, nas: St
 def test_what_cannot_run_again_is_refused(database: Database) -> None:
     running = ended(database, status="failed")
     BackupJob.objects.filter(id=running).update(status="running")
-    with pytest.raises(ServiceError, match="has not finished"):
+    with pytest.raises(ServiceError, match=r"has not finished\. Cancel it"):
         rerun_job(running, by=database.user)
     waiting = services.enqueue_backup(database, {}, by=database.user)
     with pytest.raises(NotFound, match=str(waiting)):

@@ -38,7 +38,7 @@ def test_a_storage_page_reports_backups_that_a_schedule_encrypts(ada: Belongings
     page = storage_page(ada)
     assert "1 encrypted backup" in page
     assert "secret-nightly" in page
-    assert "Not sealed" not in page
+    assert "unencrypted" not in page
     assert "Anyone who can read" not in page
 
 

@@ -116,7 +116,7 @@ def test_the_preview_says_what_would_go_and_why_others_stay(
     assert "2 copies would be kept" in text
     assert "pinned" in text
     settings.TRASH_DAYS = 0
-    assert "The trash is disabled" in preview(keep_last="1")
+    assert "The trash is disabled, so expired copies are deleted immediately." in preview(keep_last="1")
     assert "Nothing would be deleted now." in preview(keep_last=None)
     assert BackupCopy.objects.filter(delete_after=None, state="good").count() == 6, "it only looks"
 

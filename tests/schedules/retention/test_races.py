@@ -124,7 +124,7 @@ def test_a_restore_of_what_is_being_deleted_is_refused(
     with held_open(aside, mark):
         ordering = aside(lambda: order(made[1], database))
         until(lambda: waits(ordering), "the restore waits for prune")
-    with pytest.raises(ServiceError, match="is being deleted"):
+    with pytest.raises(ServiceError, match=r"is being deleted\. Select another backup"):
         ordering.result(30)
 
 
