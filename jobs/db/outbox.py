@@ -101,7 +101,7 @@ def send_grouped(
             try:
                 errors[message] = send(message)
             except Exception as error:
-                log.exception("sending a %s for %s failed", name, key(message))
+                log.exception("sending a %s for %s failed with an internal error", name, key(message))
                 errors[message] = f"Internal error in pgbr ({type(error).__name__}). Please report this bug."
 
     with ThreadPoolExecutor(threads, name) as pool:

@@ -120,7 +120,7 @@ def test_a_schedule_says_what_it_would_delete(
     expect(page.locator("#retention").get_by_label("Monthly", exact=True)).to_have_value("")
     last.fill("1")
     page.get_by_role("button", name="Preview deletions").click()
-    expect(page.locator(".preview")).to_contain_text("2 copies would be deleted")
+    expect(page.locator(".preview")).to_contain_text("2 copies would expire")
     shot(page, "schedule-preview")
 
 
