@@ -43,7 +43,7 @@ def claim(page: Page, site: Site) -> None:
 
 def add_by_parts(page: Page, shop: Server) -> None:
     page.goto("/admin/jobs/database/add/")
-    page.get_by_text("Or enter host, user and password").click()
+    page.get_by_text("Or enter host, user and password", exact=True).click()
     page.get_by_label("Host:").fill("127.0.0.1")
     page.get_by_label("Port:").fill(str(shop.server.port))
     page.get_by_label("Database:", exact=True).fill(shop.name)
@@ -65,7 +65,7 @@ def test_first_run(
     expect(page.get_by_role("heading", name="Connection failed")).to_be_visible()
     shot(page, "does-not-connect")
 
-    page.get_by_text("Or enter host, user and password").click()
+    page.get_by_text("Or enter host, user and password", exact=True).click()
     page.get_by_label("Password:").fill(servers.PASSWORDS[servers.SUPERUSER])
     page.get_by_role("button", name="Save", exact=True).click()
     expect(page.get_by_text(f"connected to {shop.name} (PostgreSQL")).to_be_visible()

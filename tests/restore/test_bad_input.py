@@ -119,7 +119,7 @@ def test_no_client_that_reads_it_says_what_to_install(
     monkeypatch.setattr("jobs.pgtools.programs.binaries.discover_toolsets", lambda *_: [toolset(15)])
     monkeypatch.setattr("jobs.pgtools.programs.binaries.leftover_wheel", lambda: None)
     monkeypatch.setenv("PGBR_CONDA_MIRROR", "file:///nonexistent")
-    failing.take(backup, "new", {}, "Client tools found: 15", "pgtools install 17")
+    failing.take(backup, "new", {}, "client tools found: 15", "pgtools install 17")
 
 
 # Damaged or changed -----------------------------------------------------------------------------

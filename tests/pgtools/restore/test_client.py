@@ -44,7 +44,7 @@ def test_the_least_client_that_reads_the_archive_and_fits_the_server(
         (14, 17, "none", [tools(16), tools(14)], r"server runs PostgreSQL 17 .*: 14\.1, 16\.1\..*install 17"),
         (17, 14, "none", [tools(16)], r"newer pg_dump.* pg_restore 17 or later.*found: 16\.1\..*install 17"),
         (16, 18, "lz4", ALL, r"compressed with lz4, which .*\(18\.0\) do not support"),
-        (14, 14, "none", [], "Client tools found: none"),
+        (14, 14, "none", [], "client tools found: none"),
     ],
 )  # fmt: skip
 def test_without_a_client_it_says_which_to_install(
