@@ -28,7 +28,7 @@ RULE_FIELD_LABELS = {
 }
 RULE_PHRASES = {
     "keep_last": "last {}",
-    "keep_days": "all from the last {} days",
+    "keep_days": "the last {} days",
     "keep_hourly": "{} hourly",
     "keep_daily": "{} daily",
     "keep_weekly": "{} weekly",
@@ -167,7 +167,7 @@ def describe_drills(schedule: Schedule) -> str:
 
 def describe_policy(policy: Policy) -> str:
     """Describe a policy, such as "last 3, 7 daily, at most 50.0 GB" or "all backups"."""
-    texts = RULE_PHRASES | ({"keep_days": "all from the last 24 hours"} if policy.keep_days == 1 else {})
+    texts = RULE_PHRASES | ({"keep_days": "the last 24 hours"} if policy.keep_days == 1 else {})
     phrases = [text.format(count) for rule, text in texts.items() if (count := getattr(policy, rule))]
     if policy.keep_bytes:
         phrases += [f"at most {formats.size(policy.keep_bytes)}"]

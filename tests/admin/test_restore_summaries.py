@@ -108,7 +108,7 @@ def test_a_drill_says_what_it_compared(ada: Belongings) -> None:
     assert "<dt>Compared" not in job_page(ada, mode="drill", proof="partly", warnings=[old])
     with_fingerprint(ada.backup, "counts")
     page = job_page(ada, mode="drill", proof="partly", target_name="crm")
-    for shown in ("(row counts)", "except for the gaps", "temporary database on an existing server"):
+    for shown in ("(row counts only", "except for the gaps", "temporary database on an existing server"):
         assert shown in page, shown
 
 

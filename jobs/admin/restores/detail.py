@@ -21,7 +21,7 @@ from jobs.processors.summaries import warnings_of
 ROW_CHECKS = {
     "full": "row counts and checksums",
     "sample": "row counts and checksums of a sample",
-    "counts": "row counts",
+    "counts": "row counts only, not contents",
 }
 
 

@@ -113,7 +113,7 @@ class DestinationForm(forms.Form):
         required=False,
         strip=False,
         widget=forms.TextInput(NO_AUTOFILL_ATTRS),
-        help_text="Leave blank to use the database specified above. A new database gets a generated name.",
+        help_text="Leave blank to use the database above. In the mode “New database”, pgbr generates a name.",
     )
     # The name that pgbr suggested for a new database. It is discarded if another mode is selected.
     suggested = forms.CharField(required=False, widget=forms.HiddenInput)

@@ -174,11 +174,6 @@ def test_a_cap_in_gigabytes_is_the_same_number_again(count: int) -> None:
 
 def test_policies_in_words() -> None:
     assert retention.describe_policy(Policy()) == "all backups"
-    assert (
-        retention.describe_policy(Policy(keep_days=1, keep_daily=7)) == "all from the last 24 hours, 7 daily"
-    )
+    assert retention.describe_policy(Policy(keep_days=1, keep_daily=7)) == "the last 24 hours, 7 daily"
     full = Policy(keep_last=3, keep_days=2, keep_daily=7, keep_yearly=1, keep_bytes=5 * 10**10)
-    assert (
-        retention.describe_policy(full)
-        == "last 3, all from the last 2 days, 7 daily, 1 yearly, at most 50.0 GB"
-    )
+    assert retention.describe_policy(full) == "last 3, the last 2 days, 7 daily, 1 yearly, at most 50.0 GB"
