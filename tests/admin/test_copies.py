@@ -41,15 +41,15 @@ def press(ada: Belongings, copy: object, backup: BackupJob | None = None) -> Any
     [
         ({}, ["queued</span>", "<dt>Queued"], True),
         (
-            {"error": "is away", "next_attempt_at": HOUR},
-            ["queued</span>", "is away", "in 60 minutes"],
+            {"error": "unreachable", "next_attempt_at": HOUR},
+            ["queued</span>", "unreachable", "in 60 minutes"],
             True,
         ),
         ({"claim_id": uuid.uuid4(), "next_attempt_at": HOUR}, ["being copied"], False),
         ({"claim_id": uuid.uuid4(), "next_attempt_at": -HOUR}, ["queued</span>"], True),
         (
-            {"state": "failed", "attempts": 3, "error": "no room", "next_attempt_at": HOUR},
-            ["failed 3 times", "no room", "Next attempt", "in 60 minutes"],
+            {"state": "failed", "attempts": 3, "error": "disk full", "next_attempt_at": HOUR},
+            ["failed 3 times", "disk full", "Next attempt", "in 60 minutes"],
             True,
         ),
         ({"state": "failed", "error": "gone", "next_attempt_at": None}, ["failed", "gone"], True),

@@ -1,4 +1,4 @@
-"""What the restore form, the job pages and the job lists say about selected tables and drills."""
+"""Tests for how the restore form, job pages and job lists describe selected tables and drills."""
 
 from __future__ import annotations
 

@@ -121,11 +121,11 @@ def test_trouble_is_shown_with_its_reason(ada: Belongings) -> None:
         schedule=made, backup_id=backup.pk, kind="success", error="timed out", next_attempt_at=None
     )
     SchedulePing.objects.create(schedule=made, backup_id=uuid4(), kind="start", sent_at=timezone.now())
-    Schedule.objects.update(retention_error="store-ada is away")
+    Schedule.objects.update(retention_error="store-ada is offline")
     text = page(ada, step_of(made))
     for part in (
         "1 copy lagging", "the disk is gone", "failed 4 times", "in 3 hours", "12 monthly", "7 daily",
-        "abandoned", "timed out", "sent", "https://monitor.test/ok", "store-ada is away",
+        "abandoned", "timed out", "sent", "https://monitor.test/ok", "store-ada is offline",
     ):  # fmt: skip
         assert part in text, part
 
@@ -135,7 +135,7 @@ def test_a_copy_that_waits_for_its_next_try_is_not_called_being_written(
 ) -> None:
     BackupCopy.objects.create(
         backup=run_of(nightly, ada), storage=storage_of(ada, "far"), is_first=False, state="writing",
-        storage_key="x", error="it is away", next_attempt_at=timezone.now() + timedelta(hours=3), attempts=2,
+        storage_key="x", error="unreachable", next_attempt_at=timezone.now() + timedelta(hours=3), attempts=2,
     )  # fmt: skip
     (copy,) = ada.client.get(step_of(nightly)).context["lagging"]
     assert (copy.word, copy.again) == ("queued", copy.copy.next_attempt_at)
