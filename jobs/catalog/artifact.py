@@ -123,11 +123,14 @@ class Artifact:
         A streamed dump does not record the sizes of its entries, so table sizes come from the manifest. May
         raise `StoreError` or `PgToolsError`.
         """
+        upload = self.copy is None
         if self.sealed:
             decrypted = self.decrypt_if_needed(self.read(stop=stop), stop=stop)
-            found = inspect_dump(lambda _: decrypted, self.size, seekable=False, stop=stop)
+            found = inspect_dump(lambda _: decrypted, self.size, seekable=False, upload=upload, stop=stop)
         else:
-            found = inspect_dump(lambda start: self.read(start, stop=stop), self.size, stop=stop)
+            found = inspect_dump(
+                lambda start: self.read(start, stop=stop), self.size, upload=upload, stop=stop
+            )
         if found.toc is None or found.sizes:
             return found
         known = self.database.get("table_bytes")

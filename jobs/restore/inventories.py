@@ -13,7 +13,6 @@ from jobs.databases.source import SourceDatabase, source_session
 from jobs.pgtools import fingerprint
 from jobs.pgtools.archive import cancellation
 from jobs.pgtools.archive.contents import MAX_EMPTY_BYTES, Contents, data_entries
-from jobs.pgtools.archive.decompression import decompress_chunks
 from jobs.pgtools.archive.inputs import close_chunks
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.missing_rows import MissingRows
@@ -66,7 +65,7 @@ def _scan(inventory: Inventory, stored: Artifact, contents: Contents, stop: Stop
     raw = stored.read(stop=stop)
     try:
         with cancellation.cancel_when(lambda: stop() or time.monotonic() > deadline):
-            chunks = decompress_chunks(stored.decrypt_if_needed(raw, stop=stop), contents.codec)
+            chunks = contents.normalize(stored.decrypt_if_needed(raw, stop=stop))
             if contents.toc is None:
                 inventory.tables_complete = False
                 scan_script(chunks, inventory)

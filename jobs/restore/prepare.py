@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import shutil
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -192,9 +193,10 @@ def _find_client(spec: RestoreSpec, facts: TargetFacts, tools: Sequence[Toolset]
 
 def _staging_bytes(spec: RestoreSpec) -> int:
     """Return the bytes of disk space that staging needs. For compressed files this is an estimate."""
-    if spec.linkable and spec.contents.codec == "none" and spec.contents.format != "directory":
+    if spec.linkable and spec.contents.is_verbatim and spec.contents.format != "directory":
         return 0
-    return int(spec.size * UNPACKED_RATIO[spec.contents.codec])
+    growth = math.prod(layer.growth for layer in spec.contents.layers)
+    return int(spec.size * UNPACKED_RATIO[spec.contents.codec] * growth)
 
 
 def write_list_file(toc: Toc | None, preflight: PreflightResult, mode: str, folder: Path) -> Path | None:

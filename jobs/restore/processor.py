@@ -16,7 +16,6 @@ from jobs.catalog.storages import require_reachable
 from jobs.host import scratch
 from jobs.models import RestoreJob, Storage
 from jobs.pgtools.archive.contents import Contents
-from jobs.pgtools.archive.decompression import decompress_chunks
 from jobs.pgtools.archive.toc import major_of
 from jobs.pgtools.dump.scope import scope_of
 from jobs.pgtools.errors import PgToolsError
@@ -29,6 +28,7 @@ from jobs.processors.progress_writer import report_progress
 from jobs.queue.job import Job
 from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
 from jobs.restore.loader import ArchiveLoader
+from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.run import check_backup
 from jobs.restore.prepare import RestoreSpec, prepare_target, run_locked_preflight
 from jobs.restore.request import RestoreRequest, load_request
@@ -170,9 +170,16 @@ def restore_spec(stored: Artifact, contents: Contents, flags: RestoreFlags, mode
         globals_sql=stored.globals_sql if stored.has_globals else None,
         source_major=major_of(str(stored.manifest.get("server_version", ""))),
         scope=scope_of(stored.copy.backup.flags).kind if stored.copy is not None else "",
-        source_findings=tuple(check_backup(stored)),
+        source_findings=(*check_backup(stored), *_layer_findings(contents)),
         stored=True,
     )
+
+
+def _layer_findings(contents: Contents) -> Iterator[Finding]:
+    for layer in contents.layers:
+        if layer.warning:
+            title, _, detail = layer.warning.partition(". ")
+            yield Finding("warn", title.removesuffix("."), detail)
 
 
 def _find_readable(found: list[Artifact], control: JobControl) -> RestoreSource:
@@ -211,7 +218,7 @@ def _make_load_function(
 
         def stream(destination: Destination) -> None:
             opened = found[0].decrypt_if_needed(loader.count_bytes(verifier), stop=control.stopped)
-            chunks = decompress_chunks(opened, loader.contents.codec)
+            chunks = loader.contents.normalize(opened)
             with mark_damaged_on_error(found[0], control):
                 loader.load_stream(
                     destination.conninfo, chunks, verifier.require_intact, foreign=found[0].copy is None

@@ -8,7 +8,6 @@ from pathlib import Path
 
 from jobs.catalog.artifact import Artifact, VerifyingReader
 from jobs.host.scratch import RESERVE_BYTES
-from jobs.pgtools.archive.decompression import decompress_chunks
 from jobs.pgtools.archive.unpack import unpack_archive
 from jobs.processors.base import JobFailed
 from jobs.restore.loader import ArchiveLoader
@@ -46,13 +45,13 @@ def stage_artifact(stored: Artifact, loader: ArchiveLoader, folder: Path, verifi
     """
     contents, control, space_guard = loader.contents, loader.control, DiskSpaceGuard(folder)
     path = folder / "artifact"
-    is_file = contents.codec == "none" and contents.format != "directory" and not stored.sealed
+    is_file = contents.is_verbatim and contents.format != "directory" and not stored.sealed
     if is_file and stored.store.link(stored.key, path):
         verifier.read_file(path)
         control.check()
         return path
     opened = stored.decrypt_if_needed(loader.count_bytes(verifier), stop=control.stopped)
-    chunks = decompress_chunks(opened, contents.codec)
+    chunks = contents.normalize(opened)
     if contents.format == "directory":
         path = unpack_archive(chunks, folder / "dump", reserve=space_guard.reserve, stop=control.stopped)
     else:

@@ -88,7 +88,7 @@ def inspect_upload(store: Store, key: str, sent: Digest, encrypted: EncryptedUpl
             "head_sha256": sent.head.sha256,
             "in_words": "encrypted with age; restoring it requires the private key",
         }
-    return _describe(partial(inspect_dump, partial(store.read, key), sent.size))
+    return _describe(partial(inspect_dump, partial(store.read, key), sent.size, upload=True))
 
 
 def _describe(read_contents: Callable[..., Contents]) -> dict[str, Any]:

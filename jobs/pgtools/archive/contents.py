@@ -9,9 +9,9 @@ from __future__ import annotations
 import re
 import zlib
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import chain, pairwise
 
 import zstandard
@@ -24,11 +24,12 @@ from jobs.pgtools.archive.reader import ArchiveReader
 from jobs.pgtools.archive.tar import TarMember, TarReader
 from jobs.pgtools.archive.toc import Toc, major_of, parse_toc, read_toc
 from jobs.pgtools.errors import DamagedArchive, UnknownContent
+from jobs.pgtools.normalize.detection import detect_layers, peek
+from jobs.pgtools.normalize.layer import Layer
 
 DATA_FILE = re.compile(r"([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
 LARGE_OBJECT_FILE = re.compile(r"blob_([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
 
-HEAD_BYTES = 64 << 10
 TOC_NAMES = {"toc.dat": "none", "toc.dat.gz": "gzip", "toc.dat.zst": "zstd"}
 # pg_dump --format=tar adds this file, and a directory archive does not have it.
 RESTORE_SCRIPT = "restore.sql"
@@ -66,6 +67,7 @@ class Contents:
     - `sizes`: bytes of data in the file by dump id, where the format records them.
     - `plain_version`, `plain_server_version`: the versions of pg_dump and the server, from the header of a
       plain SQL dump.
+    - `layers`: the steps that turn a decompressed upload into the dump, in order. A backup has none.
     """
 
     format: str
@@ -74,6 +76,22 @@ class Contents:
     sizes: Mapping[int, int] = field(default_factory=dict)
     plain_version: str = ""
     plain_server_version: str = ""
+    layers: tuple[Layer, ...] = ()
+
+    def normalize(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the dump as pg_dump wrote it, given the decrypted chunks of the stored file.
+
+        Some defects show only at the end, so read to the end before a restore takes effect.
+        """
+        stream = decompress_chunks(chunks, self.codec)
+        for layer in self.layers:
+            stream = layer.apply(stream)
+        return stream
+
+    @property
+    def is_verbatim(self) -> bool:
+        """Whether the file's bytes are the dump's bytes, so that it may be linked or read at an offset."""
+        return self.codec == "none" and not self.layers
 
     @property
     def server_version(self) -> str:
@@ -98,16 +116,22 @@ class Contents:
         client, server = _short_version(self.client_version), _short_version(self.server_version)
         origin = f", written by pg_dump {client}" if client else ""
         origin += f" from PostgreSQL {server}" if server else ""
-        return outer + FORMAT_LABELS[self.format] + inner + origin
+        layers = "".join(f", {layer.description}" for layer in reversed(self.layers))
+        return outer + FORMAT_LABELS[self.format] + inner + layers + origin
 
 
 def inspect_dump(
-    read: RangeOpener, size: int, *, seekable: bool = True, stop: Callable[[], bool] = never_stop
+    read: RangeOpener,
+    size: int,
+    *,
+    seekable: bool = True,
+    upload: bool = False,
+    stop: Callable[[], bool] = never_stop,
 ) -> Contents:
     """Identify a dump of `size` bytes and read its table of contents.
 
     `read(start)` yields the dump's bytes from offset `start`. If `seekable` is false, it is called only once,
-    with offset 0.
+    with offset 0. Only an `upload` is examined for layers (see `jobs.pgtools.normalize`).
 
     Table data is neither read nor checked. The exception is a compressed or non-seekable tar file whose table
     of contents follows the data, which takes as long as reading the whole file.
@@ -116,29 +140,34 @@ def inspect_dump(
     `ArchiveReadCancelled` once `stop()` returns true.
     """
     with cancellation.cancel_when(stop):
-        return _inspect(read, size, seekable)
+        return _inspect(read, size, seekable, upload)
 
 
-def _inspect(read: RangeOpener, size: int, seekable: bool) -> Contents:
+def _inspect(read: RangeOpener, size: int, seekable: bool, upload: bool) -> Contents:
     chunks = read(0)
     try:
-        raw = ChunkStream(chunks)
-        head = raw.read(HEAD_BYTES)
+        head, stream = peek(chunks)
         codec = detect_codec(head)
-        stream = ChunkStream(_limit_expansion(decompress_chunks(chain([head], raw.rest()), codec), size))
-        start = stream.read(HEAD_BYTES)
+        stream = _limit_expansion(decompress_chunks(stream, codec), size)
+        layers, stream = detect_layers(stream) if upload else ((), stream)
+        verbatim = codec == "none" and not layers
+        start, stream = peek(stream)
         kind = detect_format(start)
-        whole = ChunkStream(chain([start], stream.rest()))
+        whole = ChunkStream(stream)
         if kind == "plain":
             client, server = parse_versions(start)
-            return Contents("plain", codec, None, plain_version=client, plain_server_version=server)
+            return Contents(
+                "plain", codec, None, plain_version=client, plain_server_version=server, layers=layers
+            )
         if kind == "custom":
             toc = parse_toc(whole.read)
             if toc.format != "custom":
                 raise UnknownContent(TOC_WITHOUT_DATA)
-            return Contents("custom", codec, toc, sizes_from_offsets(toc, size) if codec == "none" else {})
-        if codec != "none" or not seekable:
-            return _inspect_tar(TarReader(whole), codec, complete=False)
+            return Contents(
+                "custom", codec, toc, sizes_from_offsets(toc, size) if verbatim else {}, layers=layers
+            )
+        if not verbatim or not seekable:
+            return replace(_inspect_tar(TarReader(whole), codec, complete=False), layers=layers)
     finally:
         close_chunks(chunks)
     with closing(RangeReader(read, size)) as ranged:
@@ -225,7 +254,7 @@ def _short_version(version: str) -> str:
 def data_entries(contents: Contents, chunks: Iterator[bytes]) -> Iterator[tuple[int, bool]]:
     """Yield the dump id of each table data entry in an archive, and whether it has rows.
 
-    `chunks` is the archive without its outer compression.
+    `chunks` is the archive as `Contents.normalize` yields it.
     """
     assert contents.toc is not None  # noqa: S101  plain SQL has no entries
     read_heads = _custom_heads if contents.format == "custom" else _tar_heads

@@ -1,0 +1,39 @@
+"""Detection of an upload's layers from the start of its content."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
+
+from jobs.pgtools.archive.inputs import ChunkStream
+from jobs.pgtools.normalize.layer import Layer
+
+HEAD_BYTES = 64 << 10
+
+# Is given the first `HEAD_BYTES` of the content (all of it, if it is shorter), which may be binary. Returns
+# the layer that the content needs or None, or raises `UnknownContent` to refuse the file.
+Detector = Callable[[bytes], Layer | None]
+
+# These run once each, in this order, after all containers are removed. Each sees the output of the layers
+# before it.
+DETECTORS: tuple[Detector, ...] = ()
+
+
+def detect_layers(
+    chunks: Iterator[bytes], detectors: Sequence[Detector] = DETECTORS
+) -> tuple[tuple[Layer, ...], Iterator[bytes]]:
+    """Return the layers that an unpacked upload needs, and its content with those layers applied."""
+    layers: list[Layer] = []
+    head, chunks = peek(chunks)
+    for detect in detectors:
+        if layer := detect(head):
+            layers.append(layer)
+            head, chunks = peek(layer.apply(chunks))
+    return tuple(layers), chunks
+
+
+def peek(chunks: Iterator[bytes]) -> tuple[bytes, Iterator[bytes]]:
+    """Return the first `HEAD_BYTES` of a stream, and the whole stream."""
+    stream = ChunkStream(chunks)
+    head = stream.read(HEAD_BYTES)
+    return head, chain([head], stream.rest())
