@@ -5,6 +5,7 @@ Output is streamed, except that the directory format is staged on disk and sent 
 
 from __future__ import annotations
 
+import os
 import shutil
 import signal
 import tarfile
@@ -137,9 +138,13 @@ class Dump:
             age.encrypting_writer(sink, self.seal_to) if self.seal_to else plain as stream,
             tarfile.open(fileobj=stream, mode="w|", bufsize=READ_BYTES, format=tarfile.PAX_FORMAT) as tar,
         ):
-            for path in sorted(directory.iterdir()):
-                tar.add(path, arcname=path.name, recursive=False, filter=_strip_owner)
-                path.unlink()
+            # Large objects come last, so that a reader finds toc.dat without passing millions of them.
+            for name in sorted(os.listdir(directory), key=lambda name: (name.startswith("blob_"), name)):
+                tar.add(directory / name, arcname=name, recursive=False, filter=_strip_owner)
+                (directory / name).unlink()
+                # tarfile would keep a record of every file in memory.
+                tar.members.clear()  # type: ignore[attr-defined]
+                tar.inodes.clear()  # type: ignore[attr-defined]
 
     @contextmanager
     def _spawn(self, directory: Path | None) -> Iterator[ToolProcess]:
@@ -223,4 +228,5 @@ class Dump:
 def _strip_owner(entry: tarfile.TarInfo) -> tarfile.TarInfo:
     entry.uid = entry.gid = 0
     entry.uname = entry.gname = ""
+    entry.mtime = int(entry.mtime)  # A fraction would add an extended header of 1 kB to each file.
     return entry

@@ -21,7 +21,7 @@ from jobs.backup.globals import dump_globals
 from jobs.backup.manifest import build_manifest
 from jobs.backup.sink import Sink
 from jobs.catalog import copies
-from jobs.catalog.manifest import encode_manifest
+from jobs.catalog.manifest import encode_manifest, size_warnings
 from jobs.catalog.storages import (
     default_storage,
     require_reachable,
@@ -243,7 +243,9 @@ def _write_backup(
         )  # fmt: skip
         if globals_sql:
             request.store.put_bytes(globals_key(key), globals_sql, stop=control.stopped)
-        request.store.put_bytes(manifest_key(key), encode_manifest(content), stop=control.stopped)
+        encoded = encode_manifest(content)
+        request.store.put_bytes(manifest_key(key), encoded, stop=control.stopped)
+        warnings += size_warnings(encoded)
     except (PgToolsError, StoreError, JobFailed) as error:
         control.check()
         raise JobFailed(str(error), log=dump.log, warnings=warnings) from error

@@ -6,6 +6,7 @@ import hashlib
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -17,6 +18,7 @@ from jobs.crypto.age import HeadDigest, NoMatchingKey, read_head
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.models import BackupCopy, BackupJob, Upload
 from jobs.models.storage import CopyState
+from jobs.pgtools.archive import limits
 from jobs.pgtools.archive.contents import Contents, inspect_dump
 from jobs.pgtools.archive.inputs import close_chunks
 from jobs.pgtools.errors import PgToolsError
@@ -124,13 +126,12 @@ class Artifact:
         raise `StoreError` or `PgToolsError`.
         """
         upload = self.copy is None
-        if self.sealed:
-            decrypted = self.decrypt_if_needed(self.read(stop=stop), stop=stop)
-            found = inspect_dump(lambda _: decrypted, self.size, seekable=False, upload=upload, stop=stop)
-        else:
-            found = inspect_dump(
-                lambda start: self.read(start, stop=stop), self.size, upload=upload, stop=stop
-            )
+        with limits.lifted(not upload):
+            if self.sealed:
+                decrypted = self.decrypt_if_needed(self.read(stop=stop), stop=stop)
+                found = inspect_dump(lambda _: decrypted, self.size, seekable=False, upload=upload, stop=stop)
+            else:
+                found = inspect_dump(partial(self.read, stop=stop), self.size, upload=upload, stop=stop)
         if found.toc is None or found.sizes:
             return found
         known = self.database.get("table_bytes")

@@ -22,6 +22,17 @@ def encode_manifest(content: dict[str, Any]) -> bytes:
     return json.dumps(content, indent=2, ensure_ascii=False, sort_keys=True).encode() + b"\n"
 
 
+def size_warnings(encoded: bytes) -> list[str]:
+    """Return a warning if `read_manifest` will ignore this encoded manifest."""
+    if len(encoded) <= MAX_MANIFEST_BYTES:
+        return []
+    return [
+        f"The backup's manifest is larger than {MAX_MANIFEST_BYTES >> 20} MiB. The backup can be restored, "
+        "but a storage import cannot read the manifest. If pgbr's metadata database is lost, restore the "
+        "file as an upload or with pg_restore."
+    ]
+
+
 def read_manifest(store: Store, key: str) -> dict[str, Any] | None:
     """Return the manifest of the backup file `key`, or None if it is missing, too large or invalid.
 

@@ -143,8 +143,7 @@ def _describe(connection: Session, conninfo: Conninfo, flags: DumpFlags, read: Q
     try:
         sizes, counted = table_sizes(connection, flags), True
     except QueryFailed as error:
-        # The dump does not need the sizes. Tables with names that are not valid UTF-8 can be dumped, but
-        # not queried here.
+        # The dump does not need the sizes.
         warnings.append(f"Progress was not estimated because table sizes could not be read. {error}")
         sizes, counted = {}, False
     return SourceDatabase(conninfo, facts, toolset, sizes, warnings, counted, missing)

@@ -17,8 +17,8 @@ from jobs.databases.source import SourceDatabase
 from jobs.host import scratch
 from jobs.host.programs import toolsets_for
 from jobs.migrate.dump_options import dump_side_errors
+from jobs.pgtools.archive import limits
 from jobs.pgtools.archive.contents import Contents, inspect_dump
-from jobs.pgtools.archive.reader import MAX_TOC_BYTES
 from jobs.pgtools.archive.toc import parse_toc
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.progress import DumpProgress
@@ -34,7 +34,6 @@ from jobs.restore.loader import READ_BYTES, ArchiveLoader
 from jobs.restore.prepare import PreflightResult, write_list_file
 from jobs.restore.target.destination import Destination
 from jobs.restore.target.sessions import Session
-from jobs.util.text import format_bytes
 
 WATCH_SECONDS = 0.5
 DEFAULT_JOBS = 2
@@ -73,6 +72,7 @@ class DumpPipe:
     def _jobs(self) -> int:
         return max(self.flags.jobs, DEFAULT_JOBS) if self.staged else 1
 
+    @limits.lifted()
     def outline(self) -> Contents:
         """Return the table of contents that the migration's dump will have, from a schema-only dump.
 
@@ -84,10 +84,6 @@ class DumpPipe:
         with self._pg_dump(replace(flags, schema_only=True)) as child, open(path, "xb", buffering=0) as file:
             for chunk in _read_stdout(child):
                 size += file.write(chunk)
-                if size > MAX_TOC_BYTES:
-                    raise DamagedArchive(
-                        f"The source's schema definitions exceed the limit of {format_bytes(MAX_TOC_BYTES)}."
-                    )
             self._wait_for_exit(child)
         contents = inspect_dump(lambda start: _read_file(path, start), size)
         path.unlink()
@@ -109,6 +105,7 @@ class DumpPipe:
         self._loader, self._preflight = loader, preflight
         loader.log_tail = self.log_tail  # Both tools report to one log.
 
+    @limits.lifted()
     def stage(self) -> None:
         """Dump the source database to a temporary directory if the migration is staged, not streamed.
 
@@ -128,6 +125,7 @@ class DumpPipe:
         with open(self._directory / "toc.dat", "rb") as file:
             self._read_toc(file.read)
 
+    @limits.lifted()
     def run(self, destination: Destination) -> None:
         """Load the source database's dump into the target, from pg_dump's stream or the staged files.
 

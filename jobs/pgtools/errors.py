@@ -84,6 +84,10 @@ class DamagedArchive(PgToolsError):
     """A dump is truncated or inconsistent, or refers to paths outside its directory."""
 
 
+class UploadLimitExceeded(DamagedArchive):
+    """An uploaded dump, which may be intact, is too large to read safely. The message names the limit."""
+
+
 class NewerArchive(PgToolsError):
     """An archive was written in a newer format than pgbr supports."""
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from jobs.catalog.artifact import Artifact
 from jobs.databases.source import SourceDatabase, source_session
 from jobs.pgtools import fingerprint
-from jobs.pgtools.archive import cancellation
+from jobs.pgtools.archive import cancellation, limits
 from jobs.pgtools.archive.contents import MAX_EMPTY_BYTES, Contents, data_entries
 from jobs.pgtools.archive.inputs import close_chunks
 from jobs.pgtools.dump.flags import DumpFlags
@@ -40,7 +40,8 @@ def artifact_inventory(stored: Artifact, contents: Contents, stop: StopCheck) ->
     inventory = archive_inventory(contents.toc) if contents.toc else Inventory(complete=False)
     _apply_fingerprint(inventory, stored)
     if contents.toc is None or None in inventory.rows.values():
-        _scan(inventory, stored, contents, stop)
+        with limits.lifted(stored.copy is not None):
+            _scan(inventory, stored, contents, stop)
     if not inventory.complete:
         _apply_fingerprint(inventory, stored)
     threshold = EMPTY_TABLE_BYTES if stored.manifest else EMPTY_BLOCK_BYTES

@@ -226,7 +226,7 @@ def write_list_file(toc: Toc | None, preflight: PreflightResult, mode: str, fold
         return None
     warnings += [one for one in chosen.missing if not any(one in warning for warning in warnings)]
     path = folder / "list"
-    path.write_text(format_use_list(ids), encoding="utf-8")
+    path.write_text(format_use_list(toc.unfold(ids)), encoding="utf-8")
     return path
 
 

@@ -15,6 +15,7 @@ from jobs.catalog.artifact import Artifact, ArtifactCorrupt, VerifyingReader
 from jobs.catalog.storages import require_reachable
 from jobs.host import scratch
 from jobs.models import RestoreJob, Storage
+from jobs.pgtools.archive import limits
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.toc import major_of
 from jobs.pgtools.dump.scope import scope_of
@@ -148,7 +149,7 @@ def prepare_restore(
 def run_restore(job: Job, prepared: PreparedRestore, folder: Path) -> Iterator[Outcome]:
     """Run a prepared restore, reporting its progress, and yield the outcome."""
     loader, control = prepared.loader, prepared.loader.control
-    with report_progress(job, control, loader):
+    with report_progress(job, control, loader), limits.lifted(prepared.found[0].copy is not None):
         if prepared.tables is not None:
             with note_target_unchanged(prepared.row, control):
                 archive = _stage_intact_copy(prepared.found, loader, folder, control)

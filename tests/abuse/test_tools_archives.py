@@ -33,7 +33,7 @@ def test_dependencies_without_end_are_not_kept(monkeypatch: pytest.MonkeyPatch) 
     few, many = [str(n) for n in range(1, 501)], [str(n) for n in range(1, 1002)]
     assert len(parsed(forge.entry(1, deps=few), forge.entry(2, deps=few)).entries) == 2
     for made in ([forge.entry(1, deps=many)], [forge.entry(n, deps=few) for n in (1, 2, 3)]):
-        with pytest.raises(DamagedArchive, match="more than 1000 dependencies"):
+        with pytest.raises(DamagedArchive, match="more than 1,000 dependencies"):
             parsed(*made)
 
 

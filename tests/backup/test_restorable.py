@@ -128,6 +128,6 @@ def test_names_that_are_not_utf8_are_backed_up_though_they_cannot_be_asked_for(
     row = backups.take(source.url, {"format": "plain"})
     assert_stored_as_recorded(backups, row)
     assert "caf\xe9" in backups.artifact(row).decode("latin-1")
-    assert any("invalid byte sequence" in warning for warning in row.warnings)
+    assert not any("invalid byte sequence" in warning for warning in row.warnings)
     assert row.manifest is not None
-    assert (row.manifest["database"]["encoding"], row.manifest["database"]["tables"]) == ("SQL_ASCII", None)
+    assert (row.manifest["database"]["encoding"], row.manifest["database"]["tables"]) == ("SQL_ASCII", 1)

@@ -16,7 +16,7 @@ from itertools import chain, pairwise
 
 import zstandard
 
-from jobs.pgtools.archive import cancellation
+from jobs.pgtools.archive import cancellation, limits
 from jobs.pgtools.archive.decompression import decompress_chunks, detect_codec
 from jobs.pgtools.archive.file_type import detect_format, parse_versions
 from jobs.pgtools.archive.inputs import ChunkStream, RangeOpener, RangeReader, close_chunks, never_stop
@@ -40,6 +40,8 @@ FORMAT_LABELS = {
     "plain": "plain SQL",
 }
 MAX_NAMES_SHOWN = 5
+# Sizes only serve progress reports, which do not justify reading the headers of millions of large objects.
+MAX_SIZED_MEMBERS = 20_000
 # gzip cannot exceed this ratio. Without a limit, zstd input could keep expanding for days.
 MAX_RATIO = 1100
 MIN_DECOMPRESSED_LIMIT = 64 << 20
@@ -192,6 +194,10 @@ def _inspect_tar(reader: TarReader, codec: str, *, complete: bool) -> Contents:
                 break
         if member.kind == "file":
             found[name] = member.size
+        # The format of an upload is known only at its end. In pgbr's own archives the order shows it.
+        if toc and len(found) > MAX_SIZED_MEMBERS and name.startswith("blob_") and not limits.apply():
+            found[RESTORE_SCRIPT] = 0
+            break
     if toc is None:
         raise _no_dump_error(list(found))
     is_tar = flat and first and toc.compression == "none" and (RESTORE_SCRIPT in found or not complete)

@@ -5,11 +5,10 @@ from __future__ import annotations
 import codecs
 import re
 import sys
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 
-from jobs.pgtools.archive import cancellation
-from jobs.pgtools.archive.reader import damaged_toc_error
+from jobs.pgtools.archive import cancellation, limits
 
 # Object kinds that have no owner of their own. See _getObjectDescription in pg_backup_archiver.c.
 OWNERLESS = frozenset(
@@ -32,7 +31,7 @@ CLIENT_ENCODING = re.compile(r"SET client_encoding = '([A-Za-z0-9_]{1,20})';\s*"
 
 # A decoded string can be four times its size in the archive: when it contains a character outside the Basic
 # Multilingual Plane, or when every byte needs escaping, which is also slow. These limits are in bytes and
-# apply to a whole table of contents.
+# apply to the whole table of contents of an upload.
 MAX_WIDENED_BYTES, MAX_ESCAPED_BYTES = 256 << 20, 16 << 20
 PIECE_BYTES = 1 << 16  # decoded in pieces because decoding holds the GIL
 STR_OVERHEAD = 80  # bytes that Python adds to every str
@@ -48,6 +47,8 @@ class Entry:
     - `has_data`: whether rows or large objects belong to the entry.
     - `data_at`: the byte offset of that data in a custom archive, if the archive records it.
     - `droppable`: whether the entry has a DROP statement, and so is an object in its own right.
+    - `stored_definition`: the undecoded `definition`, only for entries that describe the database itself.
+    - `folded`: the dump ids of further entries that this one stands for (see `large_objects`).
     """
 
     dump_id: int
@@ -64,6 +65,8 @@ class Entry:
     droppable: bool = False
     data_at: int | None = None
     drop: str = ""  # the DROP statement
+    stored_definition: bytes = b""
+    folded: Sequence[int] = field(default=(), hash=False, repr=False)
 
     @property
     def owned(self) -> bool:
@@ -77,8 +80,8 @@ class Entry:
 class TextDecoder:
     r"""A decoder for an archive's strings that uses UTF-8 until the ENCODING entry has been read.
 
-    Invalid bytes are decoded as \xNN. Decoding raises `DamagedArchive` if the strings together would need
-    far more memory than their size in the archive, and `ArchiveReadCancelled` on cancellation.
+    Invalid bytes are decoded as \xNN. Decoding raises `UploadLimitExceeded` if the strings together would
+    need far more memory than their stored size, and `ArchiveReadCancelled` on cancellation.
     """
 
     def __init__(self) -> None:
@@ -95,7 +98,10 @@ class TextDecoder:
             text = "".join(self._decode_with_escapes(raw))
         self._widened += max(sys.getsizeof(text) - STR_OVERHEAD - len(raw), 0)
         if self._widened > MAX_WIDENED_BYTES:
-            raise damaged_toc_error("its strings expand to far more than their stored size")
+            limits.exceeded(
+                "definitions that expand to far more than their stored size, by over "
+                f"{MAX_WIDENED_BYTES >> 20} MiB"
+            )
         return text
 
     def _decode_with_escapes(self, raw: bytes) -> Iterator[str]:
@@ -104,8 +110,8 @@ class TextDecoder:
             cancellation.check_cancelled()
             text = decoder.decode(raw[at : at + PIECE_BYTES], final=at + PIECE_BYTES >= len(raw))
             self._escapes += text.count("\\x")
-            if self._escapes > MAX_ESCAPED_BYTES // len("\\xNN"):
-                raise damaged_toc_error("too much of its text is not in the declared encoding")
+            if self._escapes > (limit := MAX_ESCAPED_BYTES // len("\\xNN")):
+                limits.exceeded(f"more than {limit:,} bytes of definitions outside its declared encoding")
             yield text
 
     def decode_interned(self, raw: bytes | None) -> str:

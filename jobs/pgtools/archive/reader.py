@@ -5,15 +5,18 @@ This follows ReadInt, ReadStr and ReadOffset in PostgreSQL's src/bin/pg_dump/pg_
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterator
 from struct import Struct
 
+from jobs.pgtools.archive import limits
 from jobs.pgtools.errors import DamagedArchive
 
 READ_BYTES = 1 << 18
-# The table of contents for 100,000 tables takes about 100 MiB.
+# The limits for uploads. The table of contents for 100,000 tables takes about 100 MiB.
 MAX_TOC_BYTES = 256 << 20
 MAX_STRING_BYTES = 64 << 20
+MAX_PLAUSIBLE = 1 << 30  # pg_dump writes no larger length or count
 INT_SIZES = (SHORT, LONG) = (4, 8)
 LENGTH = Struct("<BI")
 OFFSET_FLAGS = (NOT_SET, SET, NO_DATA) = (1, 2, 3)
@@ -48,6 +51,25 @@ class ArchiveReader:
         """Return the bytes that were read ahead but not yet taken."""
         return self._data[self._at :]
 
+    @property
+    def position(self) -> int:
+        """Return the number of bytes taken so far."""
+        return self._total - len(self._data) + self._at
+
+    def taken_since(self, position: int) -> bytes:
+        """Return the bytes taken since an earlier `position`, or b"" if they are no longer buffered."""
+        start = self._at - (self.position - position)
+        return self._data[start : self._at] if start >= 0 else b""
+
+    def take_matches(self, pattern: re.Pattern[bytes], limit: int) -> Iterator[re.Match[bytes]]:
+        """Take and yield up to `limit` consecutive matches of `pattern` that are already buffered."""
+        match, data = pattern.match, self._data
+        for _ in range(limit):
+            if (found := match(data, self._at)) is None:
+                return
+            self._at = found.end()
+            yield found
+
     def byte(self) -> int:
         return self.take(1)[0]
 
@@ -79,8 +101,10 @@ class ArchiveReader:
         length = self.integer()
         if length < 0:
             return None
-        if length > MAX_STRING_BYTES:
+        if length > MAX_PLAUSIBLE:
             raise damaged_toc_error(f"a string has an invalid length of {length} bytes")
+        if length > MAX_STRING_BYTES:
+            limits.exceeded(f"a definition of more than {MAX_STRING_BYTES >> 20} MiB")
         return _reject_nul(self.take(length))
 
     def offset(self) -> int | None:
@@ -103,7 +127,7 @@ class ArchiveReader:
             self._total += len(part)
             parts.append(part)
             if self._total > MAX_TOC_BYTES + READ_BYTES:
-                raise damaged_toc_error(f"it is longer than {MAX_TOC_BYTES >> 20} MiB")
+                limits.exceeded(f"a table of contents of more than {MAX_TOC_BYTES >> 20} MiB")
         self._data, self._at = b"".join(parts), 0
 
 

@@ -10,12 +10,13 @@ import tarfile
 from dataclasses import dataclass
 from typing import Protocol
 
+from jobs.pgtools.archive import limits
 from jobs.pgtools.errors import DamagedArchive
 
 BLOCK = 512
 # An extended header holds little besides a path, which has at most 4096 bytes.
 MAX_EXTENDED_BYTES = 1 << 20
-MAX_MEMBERS = 5_000_000
+MAX_MEMBERS = 5_000_000  # in an upload
 MAX_MEMBER_BYTES = 1 << 50
 FILE_TYPES = frozenset({tarfile.REGTYPE, tarfile.AREGTYPE, tarfile.CONTTYPE})
 EXTENDED_HEADER_TYPES = frozenset(
@@ -106,7 +107,7 @@ class TarReader:
             return None
         self._members += 1
         if self._members > MAX_MEMBERS:
-            raise DamagedArchive(f"The tar file has more than {MAX_MEMBERS} members.")
+            limits.exceeded(f"more than {MAX_MEMBERS:,} files in its tar archive")
         return parse_header(block)
 
     def _read_extended(self, header: tarfile.TarInfo) -> dict[str, str]:

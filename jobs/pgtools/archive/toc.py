@@ -10,15 +10,17 @@ The input is untrusted. Parsing either returns a `Toc` or raises `DamagedArchive
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
 
-from jobs.pgtools.archive import cancellation
+from jobs.pgtools.archive import cancellation, limits
 from jobs.pgtools.archive.database_properties import DatabaseProperties, parse_properties
-from jobs.pgtools.archive.entry import Entry, TextDecoder
+from jobs.pgtools.archive.entry import CLIENT_ENCODING, Entry, TextDecoder
 from jobs.pgtools.archive.grants import parse_grantees
-from jobs.pgtools.archive.reader import INT_SIZES, ArchiveReader, Read, damaged_toc_error
+from jobs.pgtools.archive.large_objects import LargeObjectFolder
+from jobs.pgtools.archive.reader import INT_SIZES, MAX_PLAUSIBLE, ArchiveReader, Read, damaged_toc_error
 from jobs.pgtools.errors import NewerArchive, UnknownContent
 
 MAGIC = b"PGDMP"
@@ -33,6 +35,7 @@ MIN_READER_MAJOR = 14
 FORMATS = {1: "custom", 3: "tar", 5: "directory"}
 COMPRESSIONS = ("none", "gzip", "lz4", "zstd")
 SECTIONS = {1: "none", 2: "pre-data", 3: "data", 4: "post-data"}
+# The limits for uploads.
 MAX_ENTRIES = 1_000_000
 MAX_DEPENDENCIES = 4_000_000  # in total; a typical entry has two or three
 KIND = re.compile(rb"[A-Z<][A-Za-z <>_]{0,63}")
@@ -70,7 +73,7 @@ class Toc:
     - `compression`: the compression of the data inside the archive.
     - `server_version`, `client_version`: as PostgreSQL writes them, such as "16.4 (Debian 16.4-1)".
     - `created`: local time on the machine that ran pg_dump. The time zone is not recorded.
-    - `entries`: in the order in which pg_restore processes them.
+    - `entries`: in the order in which pg_restore processes them. Those of numerous large objects are folded.
     """
 
     format: str
@@ -91,6 +94,12 @@ class Toc:
     def reader_major(self) -> int:
         """Return the oldest major version of pg_restore that reads this archive, but at least 14."""
         return READER_MAJORS.get(self.version[:2], MIN_READER_MAJOR)
+
+    @property
+    def encoding(self) -> str:
+        """Return PostgreSQL's name for the encoding of the archive's text, or "" if it is not recorded."""
+        setting = next((entry.definition for entry in self.entries if entry.kind == "ENCODING"), "")
+        return found[1].upper() if (found := CLIENT_ENCODING.fullmatch(setting)) else ""
 
     def owners(self) -> set[str]:
         """Return the roles that own objects. pg_restore needs all of them unless run with --no-owner."""
@@ -139,6 +148,12 @@ class Toc:
             if entry.kind == "DATABASE":
                 return parse_properties(entry.definition)
         return None
+
+    def unfold(self, ids: Iterable[int]) -> Iterator[int]:
+        """Yield each dump id, followed by those of the entries that were folded into it."""
+        for dump_id in ids:
+            yield dump_id
+            yield from self.by_id[dump_id].folded
 
     @cached_property
     def by_id(self) -> dict[int, Entry]:
@@ -222,20 +237,30 @@ def _read_entries(
     reader: ArchiveReader, version: tuple[int, int, int], archive: str, text: TextDecoder
 ) -> tuple[Entry, ...]:
     count = reader.integer()
-    if not 0 <= count <= MAX_ENTRIES:
+    if not 0 <= count <= MAX_PLAUSIBLE:
         raise damaged_toc_error(f"it declares an invalid count of {count} entries")
+    if count > MAX_ENTRIES:
+        limits.exceeded(f"{count:,} entries in its table of contents, more than {MAX_ENTRIES:,}")
     entries: dict[int, Entry] = {}
+    folder, folded_at = LargeObjectFolder(), None
     dependencies = 0
-    for _ in range(count):
+    while count:
         cancellation.check_cancelled()
+        start = reader.position
         entry = _read_entry(reader, version[:2], archive, text, MAX_DEPENDENCIES - dependencies)
         dependencies += len(entry.depends_on)
         if entry.dump_id in entries:
             raise damaged_toc_error(f"it has two entries numbered {entry.dump_id}")
+        count -= 1
+        if folder.add(entry, reader, start):
+            folded_at = len(entries) if folded_at is None else folded_at
+            count -= folder.skip_similar(reader, count)
+            continue
         entries[entry.dump_id] = entry
         if entry.kind == "ENCODING":
             text.set_encoding(entry.definition)
-    return tuple(entries.values())
+    kept = tuple(entries.values())
+    return kept if folded_at is None else (*kept[:folded_at], *folder.entries(), *kept[folded_at:])
 
 
 def _read_entry(
@@ -247,7 +272,7 @@ def _read_entry(
     section = SECTIONS.get(reader.integer())
     if not 0 < dump_id <= MAX_DUMP_ID or section is None or kind is None or not KIND.fullmatch(kind):
         raise damaged_toc_error(f"entry {dump_id} is invalid")
-    definition, drop, copy = text(reader.string()), reader.string(), text(reader.string())
+    stored, drop, copy = reader.string() or b"", reader.string(), text(reader.string())
     schema, tablespace = text.decode_interned(reader.string()), text.decode_interned(reader.string())
     if version >= WITH_TABLE_ACCESS_METHOD:
         reader.string()
@@ -261,8 +286,9 @@ def _read_entry(
         # pg_restore would open any path given here, even with ../, and send its content to the target.
         raise damaged_toc_error(f"entry {dump_id} refers to a data file that is not in the archive")
     return Entry(
-        dump_id, text.decode_interned(kind), schema, name, owner, section, definition, copy, depends_on,
+        dump_id, text.decode_interned(kind), schema, name, owner, section, text(stored), copy, depends_on,
         bool(has_data), tablespace, bool(drop), data_at, text(drop),
+        stored_definition=stored if kind == b"DATABASE PROPERTIES" or name.startswith("DATABASE ") else b"",
     )  # fmt: skip
 
 
@@ -276,10 +302,12 @@ def _read_dependencies(reader: ArchiveReader, limit: int) -> tuple[int, ...]:
             raise damaged_toc_error("a dependency is not an entry number")
         found[int(written)] = None
         if len(found) > limit:
-            raise damaged_toc_error(f"it has more than {MAX_DEPENDENCIES} dependencies")
+            limits.exceeded(f"more than {MAX_DEPENDENCIES:,} dependencies between its entries")
     return tuple(found)
 
 
 def _count_large_objects(entry: Entry) -> int:
-    """Count an entry's large objects: one per line of a BLOB METADATA entry, or one for a BLOB."""
-    return entry.definition.count("\n") if entry.kind == "BLOB METADATA" else entry.kind == "BLOB"
+    """Count an entry's large objects: one per line of a BLOB METADATA entry, or one per BLOB entry."""
+    if entry.kind == "BLOB":
+        return 1 + len(entry.folded)
+    return entry.definition.count("\n") if entry.kind == "BLOB METADATA" else 0

@@ -36,6 +36,28 @@ WHERE application_name = %s AND pid = ANY (%s)
 """
 
 
+def name_bytes(expression: str) -> str:
+    """Return SQL that selects a name as bytes for `decode_name`.
+
+    A SQL_ASCII database can have names that are not valid UTF-8, which the server refuses to send as text.
+    """
+    return (
+        f"pg_catalog.convert_to(({expression})::pg_catalog.text, CASE pg_catalog.getdatabaseencoding() "
+        "WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END::pg_catalog.name)"
+    )
+
+
+def decode_name(text: Any) -> str:
+    """Return a name as text, escaping any bytes that are not valid UTF-8."""
+    return text.decode(errors="backslashreplace") if isinstance(text, bytes) else str(text)
+
+
+def allow_any_names(conn: Session) -> None:
+    """Let this transaction's queries contain any name of the database. Text may then arrive as bytes."""
+    if conn.info.parameter_status("server_encoding") == "SQL_ASCII":
+        conn.execute("SET LOCAL client_encoding = SQL_ASCII")
+
+
 def clear_search_path(conn: Session) -> None:
     """Empty the session's search_path so that operators and types resolve to the built-in ones.
 

@@ -6,9 +6,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from jobs.pgtools.connection.session import Session, read_only_transaction
+from jobs.pgtools.connection.session import Session, decode_name, read_only_transaction
 from jobs.pgtools.dump.flags import DumpFlags
-from jobs.pgtools.dump.selection import FROM, relations_with_rows
+from jobs.pgtools.dump.selection import FROM, QUALIFIED_NAME, relations_with_rows
 
 MANIFEST_KEY = "missing_rows"
 MAX_NAMES_SHOWN = 50
@@ -79,10 +79,8 @@ def find_missing_rows(conn: Session, flags: DumpFlags, *, in_recovery: bool) -> 
 
 def _tables(conn: Session, flags: DumpFlags, condition: str) -> list[str]:
     selected, values = relations_with_rows(flags)
-    query = (
-        f"SELECT n.nspname || '.' || c.relname {FROM} WHERE c.relkind = 'r' AND {condition} AND {selected}"
-    )
-    return sorted(name for (name,) in conn.execute(query, values))
+    query = f"SELECT {QUALIFIED_NAME} {FROM} WHERE c.relkind = 'r' AND {condition} AND {selected}"
+    return sorted(decode_name(name) for (name,) in conn.execute(query, values))
 
 
 def _format_names(names: Sequence[str]) -> str:

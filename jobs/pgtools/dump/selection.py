@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from jobs.pgtools.connection.session import Session, read_only_transaction
+from jobs.pgtools.connection.session import Session, decode_name, name_bytes, read_only_transaction
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.progress import LARGE_OBJECTS
 from jobs.pgtools.errors import QueryFailed, UnmatchedPattern
@@ -19,6 +19,7 @@ from jobs.pgtools.undo_names import is_not_undo
 
 Condition = tuple[str, list[str]]
 
+QUALIFIED_NAME = name_bytes("n.nspname || '.' || c.relname")
 FROM = "FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace"
 # This replaces pg_table_is_visible, which depends on search_path. pgbr's queries run with an empty one, and
 # `read_only_transaction` saves the original in pgbr.shown.
@@ -155,9 +156,9 @@ def table_sizes(conn: Session, flags: DumpFlags) -> dict[str, int]:
 
 def _measure(conn: Session, flags: DumpFlags, size: str) -> dict[str, int]:
     where, values = relations_with_rows(flags)
-    query = f"SELECT n.nspname || '.' || c.relname, {size} {FROM} WHERE c.relkind = 'r' AND {where}"
+    query = f"SELECT {QUALIFIED_NAME}, {size} {FROM} WHERE c.relkind = 'r' AND {where}"
     with read_only_transaction(conn, lock_seconds=2):
-        found = {name: int(bytes_ or 0) for name, bytes_ in conn.execute(query, values)}
+        found = {decode_name(name): int(bytes_ or 0) for name, bytes_ in conn.execute(query, values)}
         if flags.dumps_large_objects():
             row = conn.execute(LARGE_OBJECT_SIZE).fetchone()
             if row is not None and row[0]:

@@ -10,7 +10,7 @@ from typing import Any
 import psycopg
 
 from jobs.pgtools.archive.inputs import never_stop
-from jobs.pgtools.connection.session import Session, read_only_transaction
+from jobs.pgtools.connection.session import Session, allow_any_names, decode_name, read_only_transaction
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.selection import PATTERN_FIELDS, Condition
 from jobs.pgtools.errors import QueryFailed
@@ -68,8 +68,7 @@ def fingerprint_transaction(conn: Session) -> Iterator[None]:
     try:
         with read_only_transaction(conn):
             conn.execute(SETTINGS)
-            if conn.info.parameter_status("server_encoding") == "SQL_ASCII":
-                conn.execute("SET LOCAL client_encoding = SQL_ASCII")  # names may contain any bytes
+            allow_any_names(conn)
             yield
     except UnicodeError:
         raise QueryFailed(
@@ -100,7 +99,7 @@ def read_fingerprint(
             kinds[ROWS] = _read_rows(conn, flags, level, stop, unread)
         if flags.dumps_large_objects():
             kinds[LARGE_OBJECT] = _read_large_objects(conn, level, stop, unread)
-    return Fingerprint(level, major, rows.decode_name(encoding), kinds, _format_unread(unread))
+    return Fingerprint(level, major, decode_name(encoding), kinds, _format_unread(unread))
 
 
 def read_sequences(conn: Session, flags: DumpFlags) -> SequencePositions:
@@ -135,7 +134,7 @@ def _effective_flags(conn: Session, flags: DumpFlags) -> DumpFlags:
 def _read_listing(conn: Session, query: Condition) -> Listing:
     found = {name: (count, int(total)) for name, count, total in conn.execute(*query)}
     others, total = found.pop(None, (0, 0))
-    named = {rows.decode_name(name): format_hash(number)[8:] for name, (_, number) in found.items()}
+    named = {decode_name(name): format_hash(number)[8:] for name, (_, number) in found.items()}
     return Listing(dict(sorted(named.items())), others, format_hash(total) if others else "")
 
 

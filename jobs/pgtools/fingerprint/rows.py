@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from jobs.pgtools.connection.session import Session
+from jobs.pgtools.connection.session import Session, decode_name
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.fingerprint.batch import RowQuery
 from jobs.pgtools.fingerprint.definitions import dumped_ctes
@@ -83,8 +83,3 @@ def _query_dumped(conn: Session, flags: DumpFlags, query: str) -> Iterator[tuple
 def encode_name(text: Any) -> bytes:
     """Return a name as bytes. The server already sends bytes if the database encoding is SQL_ASCII."""
     return text if isinstance(text, bytes) else str(text).encode()
-
-
-def decode_name(text: Any) -> str:
-    """Return a name as text, escaping any bytes that are not valid UTF-8."""
-    return text.decode(errors="backslashreplace") if isinstance(text, bytes) else str(text)

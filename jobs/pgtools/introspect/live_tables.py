@@ -7,22 +7,29 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from jobs.pgtools.archive.relations import RelationKey
-from jobs.pgtools.connection.session import Session, read_only_transaction
+from jobs.pgtools.connection.session import (
+    Session,
+    allow_any_names,
+    decode_name,
+    name_bytes,
+    read_only_transaction,
+)
 from jobs.pgtools.fingerprint.batch import RowQuery, run_queries
-from jobs.pgtools.fingerprint.rows import decode_name, encode_name
+from jobs.pgtools.fingerprint.rows import encode_name
 from jobs.pgtools.undo_names import is_not_undo
 
 PROBE_SECONDS = 10.0
 PROBE_TIMEOUT = "SET LOCAL statement_timeout = '5s'"
+IDENTIFIER = "quote_ident(n.nspname) || '.' || quote_ident(c.relname)"
 TABLES = f"""
-    SELECT n.nspname::text, c.relname::text, c.oid::bigint, c.relkind = 'p',
+    SELECT {name_bytes("n.nspname")}, {name_bytes("c.relname")}, c.oid::bigint, c.relkind = 'p',
         COALESCE((SELECT i.inhparent::bigint FROM pg_inherits i
             WHERE c.relispartition AND i.inhrelid = c.oid), 0),
         COALESCE((SELECT e.extname::text FROM pg_depend d JOIN pg_extension e ON e.oid = d.refobjid
             WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e' LIMIT 1), ''),
         has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')
             AND NOT row_security_active(c.oid),
-        quote_ident(n.nspname) || '.' || quote_ident(c.relname)
+        {name_bytes(IDENTIFIER)}
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
     WHERE c.relkind IN ('r', 'p') AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema'
     AND {is_not_undo("c.relname")}
@@ -77,6 +84,7 @@ def has_rows(session: Session, tables: Iterable[LiveTable]) -> dict[RelationKey,
     deadline = time.monotonic() + PROBE_SECONDS
     with read_only_transaction(session, lock_seconds=1):
         session.execute(PROBE_TIMEOUT)
+        allow_any_names(session)
         return {
             probed[int(number)].key: bool(row[0]) if isinstance(row, tuple) and row else None
             for number, row in run_queries(session, queries, lambda: time.monotonic() > deadline)

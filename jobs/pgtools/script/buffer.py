@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from jobs.pgtools.archive import limits
 from jobs.pgtools.script.errors import ScriptError
 
 # No character may include a line break, because psql scans one line at a time.
@@ -24,7 +25,8 @@ _MULTIBYTE_PATTERNS = {
     "JOHAB": re.compile(rb"\x8f[^\n]{0,2}|[\x80-\xff][^\n]?"),
 }
 
-MAX_STATEMENT_BYTES = 64 << 20
+MAX_STATEMENT_BYTES = 64 << 20  # in an upload
+MAX_SERVER_STATEMENT_BYTES = 1 << 30
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 
 
@@ -40,6 +42,18 @@ def mask_multibyte(text: bytes, encoding: str) -> bytes:
 def needs_masking(encoding: str) -> bool:
     """Return whether text in this encoding must be masked before it is scanned."""
     return encoding in _MULTIBYTE_PATTERNS
+
+
+def check_statement_size(size: int, line: int) -> None:
+    """Raise `ScriptError` if a statement of `size` bytes that starts on `line` is too large to load."""
+    if size > MAX_STATEMENT_BYTES and limits.apply():
+        raise ScriptError(
+            line,
+            f"the statement is larger than {MAX_STATEMENT_BYTES >> 20} MB, which is the limit for uploads. "
+            "Load the file with psql, or dump again with COPY instead of INSERT statements.",
+        )
+    if size > MAX_SERVER_STATEMENT_BYTES:
+        raise ScriptError(line, "the statement is larger than 1 GB, which is PostgreSQL's limit.")
 
 
 class ScriptBuffer:
@@ -86,11 +100,7 @@ class ScriptBuffer:
         The unconsumed text is at least doubled, so rescanning it after each call takes linear time overall.
         """
         unconsumed = self.text[self.start :]
-        if len(unconsumed) > MAX_STATEMENT_BYTES:
-            raise ScriptError(
-                self.line,
-                f"the statement is larger than {MAX_STATEMENT_BYTES >> 20} MB, or the file is not SQL.",
-            )
+        check_statement_size(len(unconsumed), self.line)
         pieces, length = [unconsumed], 0
         while not self.ended and length <= len(unconsumed):
             piece = next(self._chunks, None)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import islice
 
-from jobs.pgtools.script.buffer import MAX_STATEMENT_BYTES, ScriptBuffer, needs_masking
+from jobs.pgtools.script.buffer import ScriptBuffer, check_statement_size, needs_masking
 from jobs.pgtools.script.copy_data import (
     copy_direction,
     read_copy_data,
@@ -114,9 +114,8 @@ def _token_end(source: ScriptBuffer, at: int, *, standard_strings: bool) -> int:
 
 
 def _take_statement(source: ScriptBuffer, at: int, width: int) -> bytes:
-    line, text = source.line, source.text[source.start : source.start + at]
-    if len(text) > MAX_STATEMENT_BYTES:
-        raise ScriptError(line, f"the statement is larger than {MAX_STATEMENT_BYTES >> 20} MB.")
+    check_statement_size(at, source.line)
+    text = source.text[source.start : source.start + at]
     source.advance(source.start + at + width)
     return text
 

@@ -10,6 +10,7 @@ from psycopg import sql
 from jobs.pgtools.archive.columns import Column
 from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.relations import RelationKey
+from jobs.pgtools.connection.session import decode_name, name_bytes
 from jobs.restore.target.sessions import Session
 
 RELATION, OWNED = "relation", "owned"
@@ -26,7 +27,7 @@ GROUPS = {
     "PUBLICATION TABLE": "publication table",
 }
 # Every object, named as pg_dump names its archive entry.
-OBJECTS = """
+OBJECTS = f"""
 WITH t AS (SELECT oid, relnamespace, relname, relowner FROM pg_class), o(kind, namespace, name) AS (
     SELECT 'relation', relnamespace, relname::text FROM t
     UNION ALL SELECT 'owned', relnamespace, relname FROM t WHERE pg_has_role(relowner, 'USAGE')
@@ -48,9 +49,10 @@ WITH t AS (SELECT oid, relnamespace, relname, relowner FROM pg_class), o(kind, n
     UNION ALL SELECT 'extension', 0, extname FROM pg_extension
     UNION ALL SELECT 'publication', 0, pubname FROM pg_publication
 )
-SELECT kind, COALESCE(n.nspname::text, ''), name FROM o LEFT JOIN pg_namespace n ON n.oid = o.namespace
+SELECT kind, COALESCE({name_bytes("n.nspname")}, ''), {name_bytes("name")}
+FROM o LEFT JOIN pg_namespace n ON n.oid = o.namespace
 WHERE n.nspname IS NULL OR n.nspname !~ '^pg_'
-"""
+"""  # noqa: S608
 TABLE = """
 SELECT c.oid::bigint, n.nspname::text, c.relname::text, c.relkind::text, pg_get_userbyid(c.relowner)::text,
     pg_has_role(c.relowner, 'USAGE')
@@ -84,10 +86,10 @@ SCHEMA_PUBLICATIONS_SINCE = 150000
 SCHEMA_PUBLICATIONS = """OR p.oid IN (SELECT pnpubid FROM pg_publication_namespace
     JOIN pg_namespace n ON n.oid = pnnspid WHERE n.nspname = ANY (%(schemas)s))"""
 EVENT_TRIGGERS = "SELECT evtname::text FROM pg_event_trigger WHERE evtenabled IN ('O', 'A') ORDER BY 1"
-MAY_CREATE = """
+MAY_CREATE = f"""
 SELECT has_database_privilege(current_database(), 'CREATE'),
-    ARRAY(SELECT nspname::text FROM pg_namespace WHERE has_schema_privilege(oid, 'CREATE'))
-"""
+    ARRAY(SELECT {name_bytes("nspname")} FROM pg_namespace WHERE has_schema_privilege(oid, 'CREATE'))
+"""  # noqa: S608
 
 
 def format_key(key: RelationKey) -> str:
@@ -127,7 +129,7 @@ class ExistingObjects:
     """A snapshot of the target's object names, for checking whether an archive entry exists there."""
 
     def __init__(self, session: Session) -> None:
-        self._names = {_lookup_key(*row) for row in session.execute(OBJECTS)}
+        self._names = {_lookup_key(*map(decode_name, row)) for row in session.execute(OBJECTS)}
 
     def has(self, group: str, schema: str, name: str) -> bool:
         return _lookup_key(group, schema, name) in self._names
@@ -192,7 +194,7 @@ def list_event_triggers(session: Session) -> list[str]:
 def get_create_privileges(session: Session) -> tuple[bool, list[str]]:
     """Return whether the current role may create schemas, and the schemas in which it may create tables."""
     ((in_database, schemas),) = session.execute(MAY_CREATE)
-    return in_database, schemas
+    return in_database, list(map(decode_name, schemas))
 
 
 def _query_tables(session: Session, condition: str, *values: object) -> list[Table]:

@@ -63,10 +63,13 @@ def apply_properties(
         return []
     if contents.toc is None:
         return create.apply_settings(lock.maintenance_session, destination.conninfo.dbname, settings)
-    texts = [entry.definition for entry in contents.toc.entries if _should_apply(entry, flags, mode)]
-    if not texts:
+    entries = [entry for entry in contents.toc.entries if _should_apply(entry, flags, mode)]
+    if not entries:
         return []
-    script = f"{_connect_command(contents.toc.dbname)}\n" + "\n".join(texts)
+    texts = [entry.definition.encode() for entry in entries]
+    if contents.toc.encoding == "SQL_ASCII":  # Decoding has escaped the bytes that are not valid UTF-8.
+        texts = [b"SET client_encoding = 'SQL_ASCII';", *(entry.stored_definition for entry in entries)]
+    script = b"\n".join([_connect_command(contents.toc.dbname).encode(), *texts])
     with lock.open_session(destination.conninfo.dbname) as session:
         loader = ScriptLoader(
             session,
@@ -77,7 +80,7 @@ def apply_properties(
             stop=control.stopped,
         )
         try:
-            result = loader.run(iter([script.encode()]), before_commit=lambda: None)
+            result = loader.run(iter([script]), before_commit=lambda: None)
         except Interrupted:
             control.check()
             raise

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from psycopg import sql
 
+from jobs.pgtools.archive.entry import PYTHON_CODECS
 from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.scope import restore_scope
@@ -11,8 +12,9 @@ from jobs.restore.target.sessions import Session
 
 RELATION_KINDS = frozenset({"TABLE", "FOREIGN TABLE", "VIEW", "MATERIALIZED VIEW", "SEQUENCE", "INDEX"})
 EXISTING_RELATIONS = sql.SQL("""
-SELECT n.nspname, c.relname FROM pg_catalog.pg_class c
-JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = ANY(%s)
+SELECT pg_catalog.convert_to(n.nspname, %(encoding)s), pg_catalog.convert_to(c.relname, %(encoding)s)
+FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+WHERE n.nspname <> 'pg_toast'
 """)
 
 
@@ -23,6 +25,9 @@ def missing_relations(session: Session, toc: Toc, flags: RestoreFlags, mode: str
     """
     entries = restore_scope(toc, flags, mode).toc.entries
     expected = [entry for entry in entries if entry.kind in RELATION_KINDS]
-    schemas = sorted({entry.schema for entry in expected})
-    found = set(session.execute(EXISTING_RELATIONS, [schemas]).fetchall())
+    # With SQL_ASCII on either side nothing was converted, so the names have the bytes of the archive.
+    verbatim = "SQL_ASCII" in (toc.encoding, session.info.parameter_status("server_encoding"))
+    codec = PYTHON_CODECS.get(toc.encoding, "utf-8") if verbatim else "utf-8"
+    rows = session.execute(EXISTING_RELATIONS, {"encoding": "SQL_ASCII" if verbatim else "UTF8"})
+    found = {tuple(name.decode(codec, "backslashreplace") for name in row) for row in rows}
     return [f"{one.kind} {one.schema}.{one.name}" for one in expected if (one.schema, one.name) not in found]

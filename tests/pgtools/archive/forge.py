@@ -54,3 +54,13 @@ def tar(members: Iterable[tuple[str, bytes]], **header: Any) -> bytes:
                 setattr(info, attribute, value)
             file.addfile(info, io.BytesIO(content))
     return packed.getvalue()
+
+
+def large_objects(count: int, owner: str = "ada", first: int = 1000) -> list[bytes]:
+    """Return the entries that pg_dump 16 writes for `count` large objects, numbered from `first`."""
+    blank = {"schema": "", "owner": owner}
+    return [
+        entry(first + n, "BLOB", str(oid), definition=f"SELECT pg_catalog.lo_create('{oid}');\n",
+              drop=f"SELECT pg_catalog.lo_unlink('{oid}');\n", **blank)
+        for n, oid in enumerate(range(first + 98_000, first + 98_000 + count))
+    ]  # fmt: skip

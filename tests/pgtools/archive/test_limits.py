@@ -1,0 +1,144 @@
+"""The limits for uploads, their absence for pgbr's own dumps, and the folding of large objects."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from types import ModuleType
+
+import pytest
+
+from jobs.catalog import manifest
+from jobs.pgtools.archive import contents, entry, large_objects, limits, reader, tar, toc
+from jobs.pgtools.archive.large_objects import UNFOLDED_ENTRIES
+from jobs.pgtools.errors import DamagedArchive, UploadLimitExceeded
+from jobs.pgtools.restore.hints import with_restore_hint
+from jobs.pgtools.script import buffer
+from jobs.pgtools.script.errors import ScriptError
+from jobs.pgtools.script.scanner import Scanner
+from tests.pgtools.archive import forge
+from tests.pgtools.archive.conftest import contents_of
+from tests.pgtools.archive.test_toc import parsed
+
+LONG = "x" * 600_000
+
+
+def attached(dump_id: int, parent: int, kind: str, statement: str) -> bytes:
+    name = f"LARGE OBJECT {parent + 98_000}"
+    return forge.entry(
+        dump_id, kind, name, definition=statement.format(name), schema="", section=1, deps=[str(parent)]
+    )
+
+
+def mixed(count: int) -> list[bytes]:
+    """Return large objects of two owners, with privileges and comments, between two other entries."""
+    entries = [forge.entry(1)]
+    for n in range(1000, 1000 + count):
+        entries += forge.large_objects(1, f"user{n % 2}", n)
+        entries.append(attached(n + 10_000, n, "ACL", f"GRANT SELECT ON {{}} TO reader{n // 1900};\n"))
+        entries.append(attached(n + 20_000, n, "COMMENT", f"COMMENT ON {{}} IS 'file {n}';\n"))
+    return [*entries, forge.entry(2, "BLOBS", "BLOBS", has_data=1, section=3, file="blobs.toc")]
+
+
+def test_a_million_large_objects_are_read_from_a_backup_and_refused_at_once_in_an_upload() -> None:
+    count, (sample,) = 1_000_100, forge.large_objects(1)
+    head, rest = forge.toc(count=count), sample[5:]
+
+    def chunks() -> Iterator[bytes]:
+        yield head
+        for start in range(1, count, 730):
+            ids = range(start, min(start + 730, count + 1))
+            yield b"".join(b"\0" + dump_id.to_bytes(4, "little") + rest for dump_id in ids)
+
+    source = chunks()
+    with limits.lifted():
+        found = toc.parse_toc(lambda _: next(source, b""))
+    assert (len(found.entries), found.lockable) == (UNFOLDED_ENTRIES + 1, count)
+    with pytest.raises(UploadLimitExceeded, match=r"1,000,100 entries .* more than 1,000,000"):
+        parsed(head)
+
+
+def test_folding_keeps_every_id_role_and_lock(monkeypatch: pytest.MonkeyPatch) -> None:
+    data = forge.toc(mixed(1200))
+    folded = parsed(data)
+    monkeypatch.setattr(large_objects, "UNFOLDED_ENTRIES", 10**6)
+    whole = parsed(data)
+    assert len(folded.entries) == UNFOLDED_ENTRIES + 7
+    assert (folded.owners(), folded.grantees()) == ({"user0", "user1"}, {"reader0", "reader1"})
+    assert folded.lockable == whole.lockable
+    place = {dump_id: at for at, dump_id in enumerate(folded.unfold(folded.by_id))}
+    assert place.keys() == whole.by_id.keys()
+    assert all(place[need] < place[one.dump_id] for one in whole.entries for need in one.depends_on)
+    assert (place[1], place[2]) == (0, len(place) - 1)
+
+
+def test_templates_accept_only_what_the_parser_accepts(monkeypatch: pytest.MonkeyPatch) -> None:
+    def outcome(data: bytes) -> object:
+        try:
+            found = parsed(data)
+        except DamagedArchive as error:
+            return str(error)
+        return sorted(found.unfold(found.by_id)), found.owners(), found.grantees()
+
+    monkeypatch.setattr(large_objects, "UNFOLDED_ENTRIES", 0)
+    chance, intact = random.Random(22), forge.toc(mixed(8))  # noqa: S311
+    for _ in range(300):
+        data = bytearray(intact)
+        data[chance.randrange(len(data) * 2 // 3, len(data))] = chance.choice(b"\0\1\x80/79x")
+        monkeypatch.setattr(large_objects, "MAX_TEMPLATES", 32)
+        fast = outcome(bytes(data))
+        monkeypatch.setattr(large_objects, "MAX_TEMPLATES", 0)
+        assert fast == outcome(bytes(data))
+
+
+@pytest.mark.parametrize(
+    ("module", "limit", "words"),
+    [
+        (toc, "MAX_ENTRIES", "entries in its table of contents"),
+        (toc, "MAX_DEPENDENCIES", "dependencies"),
+        (reader, "MAX_STRING_BYTES", "a definition of more than"),
+        (reader, "MAX_TOC_BYTES", "a table of contents of more than"),
+        (entry, "MAX_WIDENED_BYTES", "expand"),
+        (entry, "MAX_ESCAPED_BYTES", "declared encoding"),
+        (tar, "MAX_MEMBERS", "files in its tar archive"),
+    ],
+)
+def test_a_limit_is_named_for_an_upload_and_lifted_for_a_backup(
+    monkeypatch: pytest.MonkeyPatch, module: ModuleType, limit: str, words: str
+) -> None:
+    entries = [forge.entry(1, definition=LONG), forge.entry(2, definition=b"\xff" * 99, deps=["1", "3"])]
+    packed = forge.tar([("toc.dat", forge.toc(entries)), ("restore.sql", b"")])
+    monkeypatch.setattr(module, limit, 1)
+    with pytest.raises(UploadLimitExceeded, match=f"{words}.* limit for uploads") as caught:
+        contents_of(packed)
+    assert "corrupt" not in with_restore_hint(str(caught.value))
+    with limits.lifted():
+        assert contents_of(packed).format == "tar"
+
+
+def test_a_statement_of_a_backup_has_only_the_limit_of_the_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    script = [f"INSERT INTO t VALUES ('{LONG}');".encode()]
+    monkeypatch.setattr(buffer, "MAX_STATEMENT_BYTES", 1000)
+    with pytest.raises(ScriptError, match="limit for uploads"):
+        list(Scanner(script))
+    with limits.lifted():
+        assert len(list(Scanner(script))) == 1
+        monkeypatch.setattr(buffer, "MAX_SERVER_STATEMENT_BYTES", 2000)
+        with pytest.raises(ScriptError, match="PostgreSQL's limit"):
+            list(Scanner(script))
+
+
+@pytest.mark.parametrize(("before", "expected"), [([], "tar"), ([("blobs.toc", b"")], "directory")])
+def test_the_files_of_many_large_objects_are_not_all_visited(
+    monkeypatch: pytest.MonkeyPatch, before: list[tuple[str, bytes]], expected: str
+) -> None:
+    monkeypatch.setattr(contents, "MAX_SIZED_MEMBERS", 10)
+    files = [(f"blob_{n}.dat", b"x") for n in range(200)]
+    packed = forge.tar([*before, ("toc.dat", forge.toc()), *files])
+    with limits.lifted():
+        assert contents_of(packed[: len(packed) // 2]).format == expected
+
+
+def test_a_manifest_that_an_import_cannot_read_is_reported() -> None:
+    assert manifest.size_warnings(bytes(manifest.MAX_MANIFEST_BYTES)) == []
+    assert "storage import" in manifest.size_warnings(bytes(manifest.MAX_MANIFEST_BYTES + 1))[0]
