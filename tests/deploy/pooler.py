@@ -1,4 +1,4 @@
-"""Runs PgBouncer in transaction mode in front of the metadata database."""
+"""Runs PgBouncer in front of the metadata database or of a user's server."""
 
 from __future__ import annotations
 
@@ -19,21 +19,20 @@ from pgbr.postgres.free_port import free_port
 from tests.debian import program
 from tests.waiting import until
 
-# The pool is small, so that several processes have to share each server connection.
 CONFIG = """
 [databases]
-{name} = host=127.0.0.1 port={server} user={user} password={password} pool_size={pool}
+{databases}
 [pgbouncer]
 listen_addr = 127.0.0.1
 listen_port = {port}
 auth_type = any
-pool_mode = transaction
+pool_mode = {mode}
 max_client_conn = 200
 unix_socket_dir =
 logfile = {folder}/pgbouncer.log
 pidfile = {folder}/pgbouncer.pid
 """
-POOL = 4
+POOL = 4  # small, so that several processes have to share each server connection
 
 
 @dataclass(frozen=True)
@@ -51,15 +50,22 @@ class Pooler:
 
 @contextmanager
 def pgbouncer() -> Iterator[Pooler]:
-    given, port = connection.settings_dict, free_port()
+    """Run PgBouncer in transaction mode in front of the metadata database."""
+    given = connection.settings_dict
+    login = f"user={given['USER']} password={given['PASSWORD']}"
+    entry = f"{given['NAME']} = host=127.0.0.1 port={given['PORT']} {login} pool_size={POOL}"
+    with run_pgbouncer(entry, "transaction") as port:
+        base = f"postgresql://{given['USER']}:any@127.0.0.1:{port}"
+        yield Pooler(f"{base}/{given['NAME']}", f"{base}/pgbouncer")
+
+
+@contextmanager
+def run_pgbouncer(databases: str, mode: str) -> Iterator[int]:
+    """Run PgBouncer with these lines under [databases], and yield its port."""
+    port = free_port()
     folder = Path(tempfile.mkdtemp(prefix="pgbouncer-"))
     config = folder / "pgbouncer.ini"
-    config.write_text(
-        CONFIG.format(
-            name=given["NAME"], server=given["PORT"], user=given["USER"], password=given["PASSWORD"],
-            pool=POOL, port=port, folder=folder,
-        )
-    )  # fmt: skip
+    config.write_text(CONFIG.format(databases=databases, mode=mode, port=port, folder=folder))
     command = [program("pgbouncer", "pgbouncer"), str(config)]
     if os.geteuid() == 0:  # PgBouncer refuses to run as root
         for path in (folder, config):
@@ -69,8 +75,7 @@ def pgbouncer() -> Iterator[Pooler]:
         with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
             try:
                 until(lambda: _answers(process, port, folder), "PgBouncer answers")
-                base = f"postgresql://{given['USER']}:any@127.0.0.1:{port}"
-                yield Pooler(f"{base}/{given['NAME']}", f"{base}/pgbouncer")
+                yield port
             finally:
                 process.kill()
     finally:

@@ -24,6 +24,7 @@ from jobs.pgtools.errors import ConnectionFailed, PoolerDetected
 # first one's backend. A FIFO pool changes the backend at "0, 0" and "1, 1".
 PROBE_ORDER = (0, 1, 0, 0, 1, 1, 0, 1, 1, 0)
 ANSWER_SECONDS = 5
+MAX_NAME_BYTES = 63
 # The database owner controls search_path, so every name is qualified, even those of types. The timestamp is
 # fetched as text because psycopg cannot parse it in every DateStyle.
 PROBE_QUERY = (
@@ -58,6 +59,24 @@ def refuse_pooler(conn: Session, open_another: Callable[[], Session]) -> None:
         _probe_sessions((conn, other) if _is_responsive(other) else (conn,))
     finally:
         other.close()
+
+
+def require_named_database(conn: Session) -> None:
+    """Raise `PoolerDetected` if a pooler has routed the session to another database than the one it named.
+
+    A restore creates and renames databases by name, so it would otherwise write into the wrong one.
+    """
+    asked = conn.info.dbname
+    if not asked.isascii():  # The server returns other names in the wrong encoding from some databases.
+        return
+    (reached,) = conn.execute("SELECT pg_catalog.current_database()").fetchone() or ("",)
+    reached = reached.decode(errors="replace") if isinstance(reached, bytes) else reached
+    if reached != asked[:MAX_NAME_BYTES]:
+        raise PoolerDetected(
+            f'A pooler routes connections for "{asked}" to the database "{reached}", so a restore could '
+            "write into the wrong database. Use the server's direct address, or a pool that keeps database "
+            "names (in PgBouncer, an entry without dbname=)."
+        )
 
 
 def _is_responsive(session: Session) -> bool:

@@ -67,6 +67,12 @@ def clear_search_path(conn: Session) -> None:
     conn.execute(NO_SEARCH_PATH)
 
 
+def backend_pid(conn: Session) -> int:
+    """Ask the server for the session's process id. Poolers and proxies invent the one in `conn.info`."""
+    (pid,) = conn.execute("SELECT pg_catalog.pg_backend_pid()").fetchone() or (0,)
+    return int(pid)
+
+
 @contextmanager
 def read_only_transaction(conn: Session, *, lock_seconds: int = 5) -> Iterator[Session]:
     """Open a read-only transaction with timeouts and an empty search_path.

@@ -20,6 +20,7 @@ from django.db.utils import Error
 
 from jobs.db.connections import shared_connection
 from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.session import backend_pid
 from jobs.pgtools.errors import ConnectionFailed, PgToolsError
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
@@ -124,6 +125,7 @@ def open_destination(
             destination.warnings += create.create_database(
                 lock.maintenance_session, name, spec.properties, owner, tablespace
             )
+        _require_reachable(lock, name)
         destination.promote = lambda: _promote(lock, job, spec, control, name, destination.warnings)
         yield destination
     except SwapOutcomeUnknown:
@@ -132,6 +134,20 @@ def open_destination(
     finally:
         if _drop_temporary(lock, name) and settled:
             _clear_temporary_name(job)
+
+
+def _require_reachable(lock: TargetLock, name: str) -> None:
+    """Check that a pooler in front of the server, if there is one, routes connections to the new database."""
+    session = lock.maintenance_session
+    if backend_pid(session) == session.info.backend_pid:
+        return
+    try:
+        lock.open_session(name).close()
+    except ConnectionFailed as error:
+        raise JobFailed(
+            f"{error} The pooler at {lock.conninfo.host_label} must accept connections to new databases (in "
+            "PgBouncer, through a * entry under [databases]). Otherwise use the server's direct address."
+        ) from error
 
 
 def _promote(

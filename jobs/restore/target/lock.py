@@ -18,6 +18,7 @@ from uuid import UUID
 import psycopg
 
 from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.session import backend_pid
 from jobs.pgtools.errors import ConnectionFailed, QueryFailed
 from jobs.processors.base import HandBack, JobFailed
 from jobs.processors.control import JobControl, Stopped
@@ -96,7 +97,7 @@ class TargetLock:
         """Return the backend process ids of the sessions that hold the lock."""
         with self._mutex:
             held = [self.session, self.inside]
-            return [session.info.backend_pid for session in held if session is not None]
+        return [backend_pid(session) for session in held if session is not None]
 
     def database_oid(self, name: str) -> int | None:
         """Return the OID of the named database, or None if it does not exist."""

@@ -19,7 +19,7 @@ from jobs.models import MigrationJob, QueuedJob, RestoreJob
 from jobs.pgtools.connection import pooler
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.connection.deadline import SessionDeadline, disconnect_session
-from jobs.pgtools.connection.session import clear_search_path, terminate_sessions
+from jobs.pgtools.connection.session import backend_pid, clear_search_path, terminate_sessions
 from jobs.pgtools.errors import ConnectionFailed, QueryFailed
 
 Session = psycopg.Connection[Any]
@@ -106,6 +106,7 @@ def connect_direct(conninfo: Conninfo, folder: Path, application_name: str, watc
     session = connect()
     try:
         pooler.refuse_pooler(session, connect)
+        pooler.require_named_database(session)
         configure_session(session)
     except BaseException:
         session.close()
@@ -119,7 +120,12 @@ def connect_additional(
     """Open another session on a server that `connect_direct` has already checked for a pooler."""
     session = conninfo.connect(folder, application_name)
     watch(session)
-    configure_session(session)
+    try:
+        pooler.require_named_database(session)
+        configure_session(session)
+    except BaseException:
+        session.close()
+        raise
     return session
 
 
@@ -167,7 +173,7 @@ def evict_connections(
     connection is terminated.
     """
     blockers: list[str] = []
-    pid = holder.info.backend_pid
+    pid = backend_pid(holder)
     done = threading.Event()
     session = open_session()
 

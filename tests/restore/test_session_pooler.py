@@ -1,0 +1,112 @@
+"""Backups, restores and migrations through a real PgBouncer in session mode, which invents backend pids."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterator
+
+import psycopg
+import pytest
+
+from jobs.migrate.enqueue import MigrationOrder
+from jobs.models import Database
+from jobs.restore.undo import undo
+from tests import servers
+from tests.backup.conftest import Source
+from tests.deploy.pooler import run_pgbouncer
+from tests.restore.conftest import Restores, completed, databases, number, stray
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+OLD_ROWS = "CREATE TABLE orders AS SELECT 1 AS n"
+COUNT = "SELECT count(*) FROM orders"
+
+
+def route(name: str, extra: str = "") -> str:
+    login = f"user={servers.RESTORER} password={servers.PASSWORDS[servers.RESTORER]}"
+    return f"{name} = host=127.0.0.1 port={servers.get(17).port} {login} {extra}\n"
+
+
+@pytest.fixture
+def port() -> Iterator[int]:
+    with run_pgbouncer(route("*"), "session") as found:
+        yield found
+
+
+def pooled_url(port: int, name: str) -> str:
+    server = servers.get(17)
+    return server.url(name, servers.RESTORER).replace(f":{server.port}/", f":{port}/")
+
+
+def make_target(restores: Restores, port: int, mode: str) -> tuple[Database, str]:
+    server, name = servers.get(17), f"pooled_{uuid.uuid4().hex[:8]}"
+    restores.made.append((server, name))
+    if mode != "new":
+        restores.target(server, "" if mode == "empty" else OLD_ROWS, name)
+    return restores.backups.register(pooled_url(port, name)), name
+
+
+def test_the_pooler_reports_a_pid_that_is_not_the_backends(port: int) -> None:
+    with psycopg.connect(pooled_url(port, "postgres")) as session:
+        assert session.execute("SELECT pg_backend_pid()").fetchone() != (session.info.backend_pid,)
+
+
+@pytest.mark.parametrize(
+    ("mode", "flags"),
+    [
+        ("new", {}),
+        ("empty", {}),
+        ("empty", {"jobs": 2}),
+        ("replace", {}),
+        ("existing", {"clean": True, "if_exists": True}),
+        ("existing", {"tables": ["orders"]}),
+    ],
+)
+def test_every_restore_mode_works(
+    restores: Restores, shop: Source, port: int, mode: str, flags: dict
+) -> None:
+    backup = restores.backups.take(pooled_url(port, shop.name), {})
+    assert (backup.status, backup.error, backup.warnings) == ("completed", None, [])
+    target, name = make_target(restores, port, mode)
+    row = completed(restores.take(target, backup, mode, name, flags))
+    assert number(shop.server, name, COUNT) == 50
+    if mode == "replace":
+        undo(row, by=restores.backups.user)
+        assert number(shop.server, name, COUNT) == 1
+    assert not stray(shop.server)
+
+
+@pytest.mark.parametrize(("mode", "staged"), [("new", False), ("empty", False), ("replace", True)])
+def test_a_migration_within_one_pooler_works(
+    restores: Restores, shop: Source, port: int, mode: str, staged: bool
+) -> None:
+    target, name = make_target(restores, port, mode)
+    completed(
+        restores.migrate(MigrationOrder(pooled_url(port, shop.name), target, mode, name, {}, {}, staged))
+    )
+    assert number(shop.server, name, COUNT) == 50
+
+
+def test_a_pooler_with_a_fixed_list_of_databases_is_named_as_the_cause(
+    restores: Restores, shop: Source
+) -> None:
+    backup = restores.backups.take(shop.url, {})
+    with run_pgbouncer(route("postgres"), "session") as port:
+        target, name = make_target(restores, port, "new")
+        row = restores.take(target, backup, "new", name)
+    assert "must accept connections to new databases" in row.error
+    assert name not in databases(shop.server)
+    assert not stray(shop.server)
+
+
+def test_nothing_is_written_if_the_pooler_routes_new_names_to_another_database(
+    restores: Restores, shop: Source
+) -> None:
+    backup = restores.backups.take(shop.url, {})
+    other = restores.target(shop.server, name=f"other_{uuid.uuid4().hex[:8]}")
+    with run_pgbouncer(route("postgres") + route("*", f"dbname={other}"), "session") as port:
+        target, name = make_target(restores, port, "new")
+        row = restores.take(target, backup, "new", name)
+    assert f'to the database "{other}"' in row.error
+    assert number(shop.server, other, "SELECT to_regclass('orders')") is None
+    assert not stray(shop.server)
