@@ -23,12 +23,15 @@ from psycopg import sql
 
 from jobs.pgtools.errors import NoClientTools
 from jobs.pgtools.programs import binaries
+from pgbr.postgres import conda
 from pgbr.postgres.cluster import Cluster, PortTaken
 from pgbr.postgres.free_port import free_port
 from pgbr.postgres.os_user import OTHER_USER, can_access, chown_tree, server_account
 from tests.scram import cheap_verifier
 
 MAJORS = (14, 15, 16, 17, 18)
+# pgbr supports these only as sources, and never installs them.
+OLD_MAJORS = (12, 13)
 SUPERUSER = "postgres"
 APP = "app"
 # This role can only create databases and make `APP` their owner.
@@ -83,8 +86,9 @@ class TestServer:
         return self.url(name, owner, None if owner in PASSWORDS else "")
 
     def drop_database(self, name: str) -> None:
-        """Drop the database if it exists, terminating its connections."""
-        self.execute(sql.SQL("DROP DATABASE IF EXISTS {} WITH (FORCE)").format(sql.Identifier(name)))
+        """Drop the database if it exists, terminating its connections (from version 13 on)."""
+        force = sql.SQL("WITH (FORCE)" if self.major >= 13 else "")
+        self.execute(sql.SQL("DROP DATABASE IF EXISTS {} {}").format(sql.Identifier(name), force))
 
     def execute(self, statement: sql.SQL | sql.Composed, dbname: str = "postgres") -> None:
         """Run one statement as the superuser, outside a transaction."""
@@ -186,8 +190,16 @@ def is_alive(pid: int) -> bool:
     return True
 
 
+def _old_toolset(major: int) -> binaries.Toolset:
+    """Install an old version in a directory of its own, where pgbr does not find its client tools."""
+    build = conda.ensure(cache() / "old", "postgresql", major)
+    with suppress(FileExistsError):  # The build of version 12 does not depend on conda-forge's tzdata.
+        (build.prefix / "share" / "zoneinfo").symlink_to("/usr/share/zoneinfo")
+    return binaries.probe_toolset(build.bin)
+
+
 def _server(major: int, folder: Path) -> TestServer:
-    tools = binaries.install_toolset(major, cache())
+    tools = _old_toolset(major) if major in OLD_MAJORS else binaries.install_toolset(major, cache())
     folder.mkdir(exist_ok=True)
     folder.chmod(0o711)
     with locked(folder / "lock"):

@@ -35,7 +35,7 @@ from jobs.models import BackupJob, Database, NotificationTarget, Storage
 from jobs.models.worker import UPKEEP
 from jobs.notifications.channel_settings import with_last_error
 from jobs.pgtools.dump.scope import Coverage
-from jobs.pgtools.programs.binaries import INSTALLABLE
+from jobs.pgtools.programs.binaries import INSTALLABLE, install_advice
 from jobs.services import visible_to
 from pgbr.invocation import command
 from schedules import self_backup
@@ -142,6 +142,7 @@ def client_tool_problems(
         if not newest or major <= newest or installs_itself:
             continue
         remedy = f"Run `{command('pgtools install')} {major}` on the worker's host."
+        remedy = remedy if major in INSTALLABLE else install_advice(major)
         detail = f"The server runs PostgreSQL {major}, but the newest client tools are version {newest}."
         yield _item(kinds.CLIENT_TOOLS_TOO_OLD, row, detail=detail, remedy=remedy)
 

@@ -27,6 +27,7 @@ from jobs.pgtools.dump.progress import DumpProgress, bytes_per_second, seconds_l
 from jobs.pgtools.errors import DumpTimedOut, ToolFailed
 from jobs.pgtools.programs.process import ToolProcess, spawn
 from jobs.pgtools.undo_names import DUMP_EXCLUSIONS
+from jobs.pgtools.versions import newer_format_warning
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from jobs.processors.progress_writer import LogTail
@@ -60,6 +61,7 @@ class Dump:
     _lock: threading.Lock = field(default_factory=threading.Lock)
     _timed_out: bool = False
     log_tail: LogTail = field(default_factory=LogTail)
+    warnings: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         codec = self.flags.compression(self.source.toolset)
@@ -111,12 +113,20 @@ class Dump:
 
     def _copy_output(self, stdout: IO[bytes], sink: Sink) -> int:
         """Copy pg_dump's output to the sink, encrypting it if required. Return the bytes dumped."""
+        chunks = iter(partial(stdout.read, READ_BYTES), b"")
+        first = next(chunks, b"")
+        if not first:  # If pg_dump fails at startup, nothing must be written to the sink.
+            return 0
+        self._check_format(first)
         if self.seal_to:
-            chunks = iter(partial(stdout.read, READ_BYTES), b"")
-            first = next(chunks, b"")  # If pg_dump fails at startup, nothing must be written to the sink.
-            return age.encrypt_stream(chain([first], chunks), sink, self.seal_to) if first else 0
+            return age.encrypt_stream(chain([first], chunks), sink, self.seal_to)
+        sink.write(first)
         sink.copy_from(stdout.readinto)  # type: ignore[attr-defined]
         return sink.meter.bytes
+
+    def _check_format(self, head: bytes) -> None:
+        if warning := newer_format_warning(head):
+            self.warnings.append(warning)
 
     def _run_staged(self, sink: Sink) -> None:
         self._require_space()
@@ -132,6 +142,8 @@ class Dump:
                 raise JobFailed(self._no_space_message("The disk is full")) from error
             raise
         self.phase = "storing"
+        with open(directory / "toc.dat", "rb") as toc:
+            self._check_format(toc.read(READ_BYTES))
         # In stream-writing mode, tarfile calls only write() on its file object.
         plain = nullcontext(cast(IO[bytes], sink))
         with (

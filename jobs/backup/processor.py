@@ -233,7 +233,7 @@ def _write_backup(
             sink = _stream_dump(job, request, dump, fingerprinter, control, copy)
             fingerprint = fingerprinter.fingerprint()
         control.check()
-        warnings += fingerprinter.warnings
+        warnings += [*dump.warnings, *fingerprinter.warnings]
         content = build_manifest(
             job, request.database.name, source, request.flags,
             instance=control.retry_on_outage(instance_key),

@@ -153,12 +153,12 @@ def _install(major: int, installed: Path) -> ServerTools:
 
 def install_failure(major: int, reason: Exception) -> str:
     """Return the message for a failed installation, with the system packages to install instead."""
+    retry = f" To retry the download, run `{command(f'pgtools install {major}')}`."
     return (
         f"PostgreSQL {major} could not be installed from {conda.CHANNEL}: {str(reason).rstrip('.')}. "
         f"Install the system package instead: postgresql-{major} (Debian, Ubuntu), postgresql{major}-server "
         f"(Fedora, RHEL), postgresql{major} (Alpine) or postgresql@{major} (Homebrew). If it is in an "
-        "unusual directory, add that to PGBR_PG_BIN. To retry the download, run "
-        f"`{command(f'pgtools install {major}')}`."
+        "unusual directory, add that to PGBR_PG_BIN." + (retry if major in INSTALLABLE else "")
     )
 
 

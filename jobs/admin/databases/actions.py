@@ -20,6 +20,7 @@ from jobs.databases import discovery
 from jobs.databases.registration import check_connection
 from jobs.models import BackupJob, Database
 from jobs.models.scope_queries import preferred
+from jobs.pgtools.versions import old_version_note
 from jobs.services import backup_at_once
 
 
@@ -101,6 +102,8 @@ def _report_connection(
         messages.warning(request, f"{summary} A full backup needs more privileges, listed below.")
     else:
         messages.success(request, summary)
+    if note := old_version_note(facts["version_num"] // 10000):
+        messages.warning(request, note)
 
 
 def discover_databases(

@@ -18,6 +18,7 @@ from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_opt
 from jobs.management.text import format_size, printable
 from jobs.models import Database
 from jobs.models.database import SslMode
+from jobs.pgtools.versions import old_version_note
 
 TLS_FILE_OPTIONS = {
     "ca_file": ("ca_certificate", "CA certificate (PEM)"),
@@ -82,6 +83,8 @@ class Command(PgbrCommand):
 def _format_facts(facts: Mapping[str, Any]) -> list[str]:
     role = "a replica" if facts["in_recovery"] else "a primary"
     lines = [f"  PostgreSQL {facts['version']}, {role}, {format_size(facts['size_bytes'])}"]
+    if note := old_version_note(facts["version_num"] // 10000):
+        lines.append(f"  {note}")
     missing = facts.get("missing_privileges") or []
     if not missing:
         return [*lines, "  The role has all privileges needed for a full backup."]

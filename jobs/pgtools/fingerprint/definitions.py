@@ -48,9 +48,11 @@ CONSTRAINT = """
             WHERE a.attrelid = s.conrelid AND a.attnum = ANY (s.conkey)))
     FROM dumped d JOIN pg_constraint s ON s.conrelid = d.oid
     WHERE s.contype IN ('c', 'f', 'p', 'u', 'x') AND s.conparentid = 0"""
+# A partition's copy of its parent's trigger is internal up to version 14. Version 12 has no tgparentid.
 TRIGGER = """
     SELECT d.name || '.' || t.tgname, concat_ws(' ', t.tgtype, t.tgenabled, t.tgfoid::regproc)
-    FROM dumped d JOIN pg_trigger t ON t.tgrelid = d.oid WHERE NOT t.tgisinternal AND t.tgparentid = 0"""
+    FROM dumped d JOIN pg_trigger t ON t.tgrelid = d.oid
+    WHERE NOT t.tgisinternal AND COALESCE(to_jsonb(t) ->> 'tgparentid', '0') = '0'"""
 POLICY = """
     SELECT d.name || '.' || p.polname, concat_ws(' ', p.polcmd, p.polpermissive)
     FROM dumped d JOIN pg_policy p ON p.polrelid = d.oid"""

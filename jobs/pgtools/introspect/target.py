@@ -11,6 +11,7 @@ from jobs.pgtools.connection.session import Session, read_only_transaction
 from jobs.pgtools.errors import QueryFailed
 from jobs.pgtools.introspect.server import system_identifier
 from jobs.pgtools.undo_names import is_not_undo
+from jobs.pgtools.versions import require_supported_target
 
 # The lock table holds max_locks_per_transaction locks for each backend, including auxiliary ones, and for
 # each prepared transaction (NLOCKENTS in lock.c). A single transaction may use all of the free space.
@@ -191,7 +192,9 @@ def inspect_target(maintenance: Session, inside: Session | None, name: str) -> T
     """Inspect the target server and its database `name`, or raise `QueryFailed`.
 
     `maintenance` is a session in any database of the server. `inside` is a session in `name`, if that exists.
+    Raise `UnsupportedTarget` if the server is too old.
     """
+    require_supported_target(maintenance.info.server_version // 10000)
     try:
         facts = TargetFacts(name=name, **_query_facts(maintenance, inside, name))
         if all(

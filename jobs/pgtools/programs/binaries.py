@@ -101,6 +101,12 @@ def major_to_install(major: int, compression: str = "none") -> int:
 
 def install_advice(major: int) -> str:
     """Return the sentence that tells the user how to get the client tools of a major version."""
+    if major > INSTALLABLE[-1]:
+        return (
+            f"pgbr cannot download version {major}. Install postgresql-client-{major} on every worker, or "
+            "add the directory of those tools to PGBR_PG_BIN."
+        )
+    major = major_to_install(major)
     return (
         f"Run `{command(f'pgtools install {major}')}`, install postgresql-client-{major}, or add the "
         "directory of those tools to PGBR_PG_BIN."

@@ -80,4 +80,9 @@ def _discard_damaged(major: int, into: Path) -> None:
 def _require_installable(major: int) -> None:
     if major not in INSTALLABLE:
         known = ", ".join(map(str, INSTALLABLE))
-        raise NoClientTools(f"pgbr cannot install PostgreSQL {major}. It can install {known}.")
+        advice = (
+            f"Install the system package postgresql-client-{major}, or add its directory to PGBR_PG_BIN."
+            if major > INSTALLABLE[-1]
+            else "These can also back up older servers."
+        )
+        raise NoClientTools(f"pgbr cannot install PostgreSQL {major}. It can install {known}. {advice}")
