@@ -54,7 +54,10 @@ from jobs.util.backoff import blocked_job_delay
 from pgbr.postgres.os_user import LocalServerError
 
 # The options for an unprivileged role: objects that it cannot create are reported, and the restore continues.
-DRILL_FLAGS = RestoreFlags.from_dict({**PRESETS["managed"], "accept_errors": True})
+# Nothing is skipped in advance, because the errors explain the differences from the fingerprint.
+DRILL_FLAGS = RestoreFlags.from_dict(
+    {**PRESETS["managed"], "accept_errors": True, "skip_superuser_objects": False}
+)
 OLDEST_SUPPORTED_MAJOR = 14
 # Notices from the temporary server while it runs an SQL script. They say nothing about the backup.
 NOTICE = re.compile(r"line \d+: (?:NOTICE|WARNING): ")

@@ -150,7 +150,7 @@ def _require_complete(lock: TargetLock, destination: Destination, loader: Archiv
     if loader.contents.toc is None or loader.errors:
         return
     with lock.open_session(destination.conninfo.dbname) as session:
-        missing = missing_relations(session, loader.contents.toc, loader.flags, loader.mode)
+        missing = missing_relations(session, loader.contents.toc, loader.flags, loader.mode, loader.skipped)
     if missing:
         raise RestoreIncomplete(
             f"pg_restore succeeded, but the database is missing {pluralize(len(missing), 'object')} from "

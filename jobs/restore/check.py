@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from functools import partial
+from functools import cache, partial
 from itertools import count
 from pathlib import Path
 
@@ -53,6 +53,7 @@ from jobs.restore.inventories import artifact_inventory, restored_part
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.losses import Losses, loss_findings, predict_losses
 from jobs.restore.preflight.run import blocking_findings, sort_by_severity
+from jobs.restore.preflight.superuser import check_script
 from jobs.restore.prepare import RestoreSpec, run_preflight
 from jobs.restore.processor import restore_spec
 from jobs.restore.target import sessions
@@ -199,8 +200,10 @@ def check_target(
 ) -> CheckResult:
     """Connect to a restore's target database, run the pre-flight checks and return the result.
 
-    `source` returns the tables of the dump, and is called only if the target holds data.
+    `source` returns the tables of the dump, and is called only if the target holds data, or if the dump
+    is a script and the role is not a superuser.
     """
+    source = cache(source)
     folder = stack.enter_context(scratch_folder("check"))
     conninfo = conninfo.with_connect_timeout(CONNECT_SECONDS)
     session, inside = open_sessions(conninfo, name, folder, stack)
@@ -220,7 +223,10 @@ def check_target(
         raise QueryFailed(f'Asking {conninfo.host_label} about "{name}" failed: {reason}') from None
     if preflight.tables is not None:
         compared = compared.limit_to_replaced(preflight.tables.replaced, name)
-    found = sort_by_severity([*compared.findings, *preflight.findings])
+    found = [*compared.findings, *preflight.findings]
+    if mode and spec.contents.toc is None and not facts.superuser:
+        found += check_script(source(), facts, spec.flags, mode)
+    found = sort_by_severity(found)
     in_place, default, host = preflight.tables is not None, compared.default_mode, conninfo.host_label
     return CheckResult(found, spec.contents, preflight.facts, default, host, compared.losses, in_place)
 

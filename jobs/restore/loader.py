@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.archive.select import format_use_list
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.progress import bytes_per_second, seconds_left
 from jobs.pgtools.errors import PgToolsError, ToolFailed
@@ -18,14 +19,17 @@ from jobs.pgtools.restore.error_parser import RestoreErrors
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.progress import RestoreProgress
 from jobs.pgtools.restore.scope import restore_scope
+from jobs.pgtools.restore.superuser import blocked_script_message, candidate_scope, skip_warnings
 from jobs.pgtools.script.errors import Interrupted, ScriptFailed
 from jobs.pgtools.script.loader import ScriptLoader
+from jobs.pgtools.script.superuser import ScriptSkips
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from jobs.processors.progress_writer import ByteMeter, LogTail
 from jobs.restore.plan import RestorePlan
 from jobs.restore.target import sessions
 from jobs.restore.target.lock import TargetLock
+from jobs.restore.target.superuser import find_skips, needs_probing
 from jobs.util.text import pluralize
 
 READ_BYTES = 256 * 1024
@@ -55,6 +59,7 @@ class ArchiveLoader:
     committing: bool = False  # Once set, the load may be committed even if the job is stopped.
     committed: bool = False  # known to be committed
     list_file: Path | None = None
+    skipped: frozenset[int] = frozenset()  # the dump ids of superuser-only objects and their dependents
 
     def __post_init__(self) -> None:
         self.meter = ByteMeter(None, self.control.wait)
@@ -70,6 +75,7 @@ class ArchiveLoader:
 
         Raises `ToolFailed`, `ScriptError`, `Stopped` or `JobFailed`.
         """
+        self._skip_superuser_objects(conninfo)
         self.begin(conninfo, None if self.plan.client else self.total)
         if self.contents.format == "plain":
             with open(path, "rb", buffering=0) as file:
@@ -91,6 +97,7 @@ class ArchiveLoader:
         file, one that pgbr did not write: pg_restore commits where the archive ends, which may be before the
         end of such a file.
         """
+        self._skip_superuser_objects(conninfo)
         self.begin(conninfo, self.total)
         if self.contents.format == "plain":
             self._run_sql(iter(chunks), gate)
@@ -161,6 +168,27 @@ class ArchiveLoader:
         selected = restore_scope(toc, self.flags, self.mode).toc if toc is not None else None
         self._progress = RestoreProgress(selected, total, sizes)
 
+    def _skip_superuser_objects(self, conninfo: Conninfo) -> None:
+        """Remove from `list_file` what the role cannot create. Raise `JobFailed` if that is not allowed."""
+        if (toc := self.contents.toc) is None:
+            return
+        scope = candidate_scope(toc, self.flags, self.mode)
+        if not needs_probing(scope, self.flags):
+            return
+        session = self.lock.open_session(conninfo.dbname)
+        with session, self._kill_on_abort(lambda: sessions.cancel_statement(session)):
+            self.lock.confirm()
+            skips = find_skips(session, toc, scope, self.flags)
+        self.skipped = skips.ids
+        self.warnings += skip_warnings(skips.refused, skips.dependents)
+        if skips.ids:
+            listed: Iterable[int] = toc.unfold(toc.by_id)
+            if self.list_file:
+                listed = map(int, self.list_file.read_text().split(";")[:-1])
+            text = format_use_list(dump_id for dump_id in listed if dump_id not in skips.ids)
+            self.list_file = self.lock.folder / "list"
+            self.list_file.write_text(text, encoding="utf-8")
+
     @contextmanager
     def _pg_restore(self, path: Path | None, *, dbname: str | None) -> Iterator[ToolProcess]:
         assert self.conninfo is not None  # noqa: S101  # `begin` has set it.
@@ -226,6 +254,7 @@ class ArchiveLoader:
 
     def _run_sql(self, chunks: Iterator[bytes], gate: Callable[[], None]) -> None:
         assert self.conninfo is not None  # noqa: S101
+        skips = ScriptSkips() if self.flags.skip_superuser_objects and not self.plan.client else None
         session = self.lock.open_session(self.conninfo.dbname)
         with session, self._kill_on_abort(lambda: sessions.cancel_statement(session)):
             # From here on, a worker that takes over the lock finds this session and terminates it.
@@ -239,6 +268,7 @@ class ArchiveLoader:
                 on_progress=self._on_progress,
                 stop=lambda: self.control.stopped() or self.lock.lost,
                 skip=frozenset() if self.plan.client else self.flags.omit_options,
+                skips=skips,
             )
             try:
                 result = loader.run(chunks, before_commit=self._commit_gate(gate))
@@ -247,8 +277,11 @@ class ArchiveLoader:
                     self.committing = False
                 self.lock.check()
                 self.control.check()
+                if skips is not None and skips.may_explain(error):
+                    raise JobFailed(blocked_script_message(str(error), skips.refused)) from error
                 raise
         self.errors, self.first_errors = result.errors, result.first
+        self.warnings += skip_warnings(skips.refused, skips.dependents) if skips else []
         self.warnings += result.notices
         if self.errors and not self.flags.accept_errors:
             raise JobFailed(

@@ -29,7 +29,7 @@ from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from jobs.restore.plan import RestorePlan, plan_restore
 from jobs.restore.preflight.compatibility import single_job_finding
-from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.finding import Finding, Forecast
 from jobs.restore.preflight.run import blocking_findings, collect_findings, sort_by_severity
 from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
 from jobs.restore.target import roles
@@ -159,7 +159,8 @@ def prepare_target(lock: TargetLock, preflight: PreflightResult, spec: RestoreSp
     if blockers := blocking_findings(preflight.findings):
         raise JobFailed(" ".join(_format_finding(finding) for finding in blockers))
     session = lock.any_session
-    preflight.warnings += [_format_finding(one) for one in preflight.findings if one.level == "warn"]
+    lasting = (one for one in preflight.findings if one.level == "warn" and not isinstance(one, Forecast))
+    preflight.warnings += map(_format_finding, lasting)
     if spec.flags.missing_roles == "create" and spec.globals_sql is not None:
         contents, flags = spec.contents, spec.flags
         if preflight.tables is not None:

@@ -6,6 +6,7 @@ from jobs.models.history import WritingRow
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.scope import restore_scope
+from jobs.pgtools.restore.superuser import possible_skips
 from jobs.processors.base import FailedAtTarget, Outcome
 from jobs.restore.prepare import PreflightResult
 from jobs.restore.target.lock import TargetLock
@@ -32,13 +33,15 @@ def recover_committed(
     facts, flags, plan = preflight.facts, preflight.flags, preflight.plan
     if row.touched_at is None or plan.via_swap or row.mode != "empty" or facts.empty or contents.toc is None:
         return None
-    if lock.inside is None or missing_relations(lock.inside, contents.toc, flags, row.mode):
+    skipped = possible_skips(contents.toc, flags, row.mode)
+    if lock.inside is None or missing_relations(lock.inside, contents.toc, flags, row.mode, skipped):
         return None
     warning = (
         "The worker stopped right after the restore was committed. Another worker verified that all "
         "objects exist. If the first queries are slow, run ANALYZE."
     )
-    return Outcome({"warnings": [warning]})
+    unlisted = ["Objects that need a superuser may have been skipped. The pre-flight check lists them."]
+    return Outcome({"warnings": [warning, *(unlisted if skipped else [])]})
 
 
 def require_repeatable(row: WritingRow, contents: Contents, preflight: PreflightResult) -> None:

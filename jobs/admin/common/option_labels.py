@@ -15,7 +15,7 @@ from functools import cache
 from jobs.migrate.dump_options import DUMP_PREFIX
 from jobs.pgtools.dump.options import FIELDS
 from jobs.pgtools.options import Field
-from jobs.pgtools.restore.options import RESTORE_FIELDS
+from jobs.pgtools.restore.options import PRESET_LABELS, RESTORE_FIELDS
 
 FLAGS = re.compile(r"`--([^`\n]{1,200})`")
 PLACEHOLDER = re.compile(r"[A-Z]+")
@@ -93,6 +93,7 @@ def _controls(*, dump_first: bool) -> dict[str, _Control]:
     migration = _option_controls(FIELDS, {}, DUMP_PREFIX)
     target = {
         "mode": _Control(MODE_LABEL, MODE_CHOICES),
+        "preset": _Control("Preset", PRESET_LABELS),
         "as": _Control(TARGET_NAME_LABEL),
         "key-file": _Control(PRIVATE_KEY_LABEL),
         "staged": _Control(TRANSFER_LABEL, TRANSFER_METHODS, STAGED),

@@ -47,10 +47,10 @@ class RestoreOptionsForm(OptionForm):
     manual = MANUAL
     presets = PRESETS
     either = {"": "Automatic", "yes": "Yes", "no": "No"}
-    own = (
-        frozenset({"missing_roles", "analyze", "keep_days", "accept_errors", "no_extension_comments"})
-        | IN_PLACE_OPTIONS
-    )
+    own = frozenset({"missing_roles", "analyze", "keep_days", "accept_errors", "no_extension_comments"}) | {
+        "skip_superuser_objects",
+        *IN_PLACE_OPTIONS,
+    }
     words = MISSING_ROLES_CHOICES
     sections = {
         "common": "",

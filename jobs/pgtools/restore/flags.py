@@ -58,6 +58,7 @@ class RestoreFlags(BaseFlags):
     enable_row_security: bool = False
     as_table: str = ""
     lock_timeout: int = 10
+    skip_superuser_objects: bool = False
 
     @property
     def stops_at_errors(self) -> bool:
@@ -115,7 +116,8 @@ class RestoreFlags(BaseFlags):
         The copy is for archive entries that were already selected and are created without DROP.
         """
         nothing: dict[str, Any] = dict.fromkeys(SELECTION_OPTIONS, ())
-        return replace(self, no_extension_comments=False, clean=False, if_exists=False, **nothing)
+        nothing |= dict.fromkeys(("no_extension_comments", "skip_superuser_objects"), False)
+        return replace(self, clean=False, if_exists=False, **nothing)
 
     def for_mode(self, mode: str) -> RestoreFlags:
         """Return a copy of these options with `clean` and `if_exists` adjusted to the restore mode.

@@ -17,7 +17,7 @@ IN_PLACE = (
     f"omit `--schema-only`, `--data-only` and `--section`. Otherwise, {NEW_DATABASE}."
 )
 # The errors of pgbr's archive readers end with their own advice.
-OWN_ADVICE = re.compile(r"(?:upload (?:it|the file)|create the dump) again")
+OWN_ADVICE = re.compile(r"(?:upload (?:it|the file)|create the dump) again|rows are never skipped")
 HINTS = (
     (
         r"could not read from input file|could not (?:un|de)compress|input file is too short"

@@ -85,6 +85,9 @@ RESTORE_FIELDS = (
           "The live table is not changed.", "what"),
     Field("lock_timeout", "number", "lock-timeout", "Lock timeout",
           "Seconds to wait for each lock when tables are restored in place. 0: no limit.", "how", high=3600),
+    switch("skip_superuser_objects", "Skip superuser-only objects",
+           "Skip and list the extensions, event triggers and similar objects that the role cannot create, "
+           "and the views and functions that need them. Tables and rows are never skipped.", "advanced"),
 )  # fmt: skip
 # Options of an in-place table restore, which a migration does not offer.
 IN_PLACE_OPTIONS = frozenset({"as_table", "lock_timeout"})
@@ -92,12 +95,12 @@ MIGRATION_FIELDS = tuple(field for field in RESTORE_FIELDS if field.name not in 
 # Options that pgbr handles itself and does not pass to pg_restore.
 PGBR_OPTIONS = frozenset(
     {"missing_roles", "analyze", "keep_days", "accept_errors", "create", "no_extension_comments"}
-    | {*SELECTION_OPTIONS, *IN_PLACE_OPTIONS}
+    | {"skip_superuser_objects", *SELECTION_OPTIONS, *IN_PLACE_OPTIONS}
 )
 # Options that apply to a plain SQL script. The others require an archive.
 PLAIN_SQL_OPTIONS = frozenset(
     {"analyze", "keep_days", "accept_errors", "create", "single_transaction", "exit_on_error", "role"}
-    | OMITTED_STATEMENTS.keys()
+    | {"skip_superuser_objects", *OMITTED_STATEMENTS}
 )
 
 MANUAL = "https://www.postgresql.org/docs/current/app-pgrestore.html#APP-PGRESTORE-OPTIONS"
@@ -113,6 +116,7 @@ PRESETS: Mapping[str, Mapping[str, bool]] = MappingProxyType(
             "no_extension_comments": True,
             "no_subscriptions": True,
             "no_security_labels": True,
+            "skip_superuser_objects": True,
         },
     }
 )
@@ -121,6 +125,6 @@ PRESET_LABELS: Mapping[str, str] = MappingProxyType(
         "same": "Same server: keep owners and privileges",
         "other": "Other server: without owners and privileges",
         "managed": "Managed cloud, such as RDS or Cloud SQL: also without tablespaces, subscriptions, "
-        "security labels and comments on extensions",
+        "security labels, comments on extensions and superuser-only objects",
     }
 )

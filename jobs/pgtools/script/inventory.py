@@ -16,6 +16,7 @@ from jobs.pgtools.inventory import Inventory
 from jobs.pgtools.script.items import CopyData, CopyEnd, Statement
 from jobs.pgtools.script.lexer import statement_words
 from jobs.pgtools.script.scanner import Scanner
+from jobs.pgtools.script.superuser import superuser_object
 from jobs.pgtools.script.truncation import TruncationDetector
 
 MAX_WORDS = 2_000
@@ -44,6 +45,7 @@ class _ScriptReader:
     def __init__(self, chunks: Iterable[bytes], inventory: Inventory) -> None:
         self._inventory = inventory
         inventory.complete = inventory.tables_complete = False
+        inventory.blank = True
         self._truncation = TruncationDetector(chunks)
         self._scanner = Scanner(self._truncation)
         self._schema = "public"
@@ -53,6 +55,9 @@ class _ScriptReader:
         inventory = self._inventory
         for item in self._scanner:
             cancellation.check_cancelled()
+            inventory.blank = inventory.blank and not isinstance(item, Statement)
+            if isinstance(item, Statement) and (reserved := superuser_object(item.text)):
+                inventory.superuser_objects[reserved.label] = None
             if isinstance(item, Statement) and _RELEVANT.match(item.text):
                 self._statement(item)
             elif isinstance(item, CopyData) and self._copy_target:

@@ -24,6 +24,7 @@ from jobs.pgtools.script.items import Connect, CopyData, CopyEnd, Statement
 from jobs.pgtools.script.policy import VERSION_SPECIFIC_SETTINGS, StatementPolicy, quote_ascii_identifier
 from jobs.pgtools.script.scanner import Scanner
 from jobs.pgtools.script.session import POLL_SECONDS, RawSession
+from jobs.pgtools.script.superuser import ScriptSkips
 from jobs.pgtools.script.truncation import TruncationDetector
 
 # undefined_table, undefined_column, undefined_object, undefined_function, invalid_schema_name
@@ -97,6 +98,7 @@ class ScriptLoader:
     - `on_progress(line, head)`: called a few times per second with the current statement's start.
     - `stop()`: called as often. If it returns true, the load is interrupted.
     - `rewrite`: may change each statement, or return None to skip it.
+    - `skips`: if given, superuser-only objects that the server refuses are skipped and recorded in it.
 
     The session keeps the script's settings afterwards, and may be closed after a failure.
     """
@@ -113,6 +115,7 @@ class ScriptLoader:
         stop: Callable[[], bool],
         skip: frozenset[str] = frozenset(),
         rewrite: Callable[[bytes], bytes | None] | None = None,
+        skips: ScriptSkips | None = None,
     ) -> None:
         self._connection = connection
         self._single = single_transaction
@@ -121,6 +124,7 @@ class ScriptLoader:
         self._target_name = target_name
         self._skip = skip
         self._rewrite = rewrite
+        self._skips = skips
         self._on_progress = on_progress
         self._stop = stop
         self._wire = RawSession(connection, self._beat)
@@ -228,14 +232,17 @@ class ScriptLoader:
             return
         self._flush_inserts()
         if (text := policy.filter_statement(item)) is None:
+            if self._skips:
+                self._skips.record_omitted(item.text)
             return
-        if harmless and self._truncation.from_pg_dump:
-            self._send_cleanup(item, text, harmless)
+        harmless = harmless if self._truncation.from_pg_dump else frozenset()
+        if tolerated := harmless | (self._skips.tolerated_errors(text) if self._skips else frozenset()):
+            self._send_cleanup(item, text, tolerated)
         else:
             self._send(item, text)
 
     def _send_cleanup(self, item: Statement, text: bytes, harmless: frozenset[str]) -> None:
-        """Run one of pg_dump's DROP statements, ignoring the SQLSTATE codes in `harmless`."""
+        """Run a DROP of pg_dump or a skippable statement, ignoring the SQLSTATE codes in `harmless`."""
         self._current, self._line, self._data_line = item, item.line, 0
         self._beat()
         self._result.statements += 1
@@ -248,6 +255,8 @@ class ScriptLoader:
             except psycopg.Error as error:
                 if error.sqlstate not in harmless:
                     raise
+                if self._skips:
+                    self._skips.record(text, error)
                 if guarded:
                     self._wire.query(b"ROLLBACK TO SAVEPOINT pgbr")
             if guarded:

@@ -17,7 +17,9 @@ from jobs.pgtools.restore.scope import (
     restore_scope,
     unassignable_public_schema,
 )
+from jobs.pgtools.restore.superuser import candidate_scope
 from jobs.restore.preflight.finding import Finding, Level
+from jobs.restore.preflight.superuser import check_archive, installed_extensions, skippable_extensions
 from jobs.util.text import format_names, pluralize, quote_identifier
 
 # Measured on PostgreSQL 14 to 18 with default settings: the lock table holds 1.6 times its nominal capacity
@@ -109,6 +111,8 @@ def check_contents(
     yield from _check_roles(owners | named, facts, flags, has_globals=has_globals)
     yield from _check_role_membership(owners, facts, flags)
     yield from _check_extensions(selection.toc, facts, flags, mode)
+    scope = candidate_scope(toc, flags, mode) if flags.skip_superuser_objects else selection.toc
+    yield from check_archive(scope, facts, flags, mode)
     yield from _check_tablespaces(selection.toc, facts, flags)
     yield from _check_encoding(toc, facts, mode)
     if flags.in_one_transaction(mode):
@@ -202,22 +206,20 @@ def _check_role_membership(owners: set[str], facts: TargetFacts, flags: RestoreF
 
 def _check_extensions(toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: str) -> Iterator[Finding]:
     needed = set(toc.extensions())
-    installed = facts.installed if mode in ("empty", "existing") else frozenset()
-    if missing := needed - facts.extensions - installed:
+    installed = installed_extensions(facts, mode)
+    missing = needed - facts.extensions - installed
+    skippable = bool(missing) and skippable_extensions(toc, missing)
+    if missing and not (skippable and flags.skip_superuser_objects):
         yield Finding(
             failure_level(flags),
             f"The server is missing {pluralize(len(missing), 'extension')}: {format_names(missing)}",
             "Types, functions and tables in the dump may depend on them.",
             "Install their packages on the server, or allow them in the settings of a managed service. "
-            "Otherwise, restore only the schemas and tables that do not need them.",
-        )
-    if refused := (needed & facts.superuser_extensions) - installed:
-        yield Finding(
-            "warn",
-            f"Only a superuser can install {pluralize(len(refused), 'extension')}: {format_names(refused)}",
-            f'The role "{facts.user}" is not a superuser, so CREATE EXTENSION will probably fail.',
-            "Have a superuser run CREATE EXTENSION in an empty database, then restore into it with "
-            "`--mode empty --no-extension-comments`.",
+            + (
+                "To skip them, use `--preset managed` or `--skip-superuser-objects`."
+                if skippable
+                else "Otherwise, restore only the schemas and tables that do not need them."
+            ),
         )
     commented = {entry.name.removeprefix("EXTENSION ") for entry in toc.entries if entry.kind == "COMMENT"}
     if foreign := commented & needed & facts.foreign_extensions & installed:

@@ -20,3 +20,7 @@ class Finding:
     title: str
     detail: str = ""
     remedy: str = ""
+
+
+class Forecast(Finding):
+    """A finding that the job itself settles, and so does not repeat among its warnings."""

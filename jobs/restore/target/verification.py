@@ -18,13 +18,15 @@ WHERE n.nspname <> 'pg_toast'
 """)
 
 
-def missing_relations(session: Session, toc: Toc, flags: RestoreFlags, mode: str) -> list[str]:
+def missing_relations(
+    session: Session, toc: Toc, flags: RestoreFlags, mode: str, skipped: frozenset[int] = frozenset()
+) -> list[str]:
     """Return the selected tables, views, sequences and indexes that are not in the database.
 
-    Each is formatted like "TABLE public.orders".
+    Each is formatted like "TABLE public.orders". The dump ids `skipped` are not expected.
     """
     entries = restore_scope(toc, flags, mode).toc.entries
-    expected = [entry for entry in entries if entry.kind in RELATION_KINDS]
+    expected = [entry for entry in entries if entry.kind in RELATION_KINDS and entry.dump_id not in skipped]
     # With SQL_ASCII on either side nothing was converted, so the names have the bytes of the archive.
     verbatim = "SQL_ASCII" in (toc.encoding, session.info.parameter_status("server_encoding"))
     codec = PYTHON_CODECS.get(toc.encoding, "utf-8") if verbatim else "utf-8"
