@@ -117,6 +117,13 @@ def _only_adds(comparison: Comparison, flags: RestoreFlags) -> bool:
 
 def no_default_finding(comparison: Comparison, flags: RestoreFlags, name: str) -> Finding:
     """Return the pre-flight blocker that says why no restore mode is a safe default, and what works."""
+    if comparison.restored.blank and comparison.restored.complete:
+        return Finding(
+            "stop",
+            "The file contains no SQL statements, so there is nothing to restore",
+            "The export that wrote it probably failed.",
+            "Create the dump again, or select another file.",
+        )
     if restores_in_place(comparison, flags):
         reason = f"The source does not include the rows of {format_names(_tables_without_data(comparison))}"
         advice = [NEW_DATABASE]

@@ -26,15 +26,22 @@ RESET ALL;
 
 
 @pytest.mark.parametrize(
-    "script", [b"-- CREATE TABLE orders (n int);\n", ROLES_SQL], ids=["comments", "roles"]
+    ("script", "reason", "advice"),
+    [
+        (b"-- CREATE TABLE orders (n int);\n", "nothing to restore", "Create the dump again"),
+        (ROLES_SQL, "The source creates no tables", "--mode existing"),
+    ],
+    ids=["comments", "roles"],
 )
-def test_a_file_that_creates_nothing_does_not_replace_the_database(cli: Cli, script: bytes) -> None:
+def test_a_file_that_creates_nothing_does_not_replace_the_database(
+    cli: Cli, script: bytes, reason: str, advice: str
+) -> None:
     target, file = cli.target(LIVE), cli.file(script)
 
     refusal = cli.refused(file, target)
 
-    assert "The source creates no tables" in refusal
-    assert ("--mode existing" in refusal, "replace" in refusal) == (True, False)
+    assert reason in refusal
+    assert (advice in refusal, "replace" in refusal) == (True, False)
     cli.succeeds(file, target, "--mode=existing")
     assert target.rows() == LIVE_ROWS
     warnings = cli.succeeds(file, target, "--mode=replace")
