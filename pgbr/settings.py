@@ -182,6 +182,7 @@ PGBR_PG_BIN = env.comma_list("PGBR_PG_BIN")
 # pgbr.postgres.conda reads this variable directly, because it also runs before Django is set up.
 PGBR_CONDA_MIRROR = env.text("PGBR_CONDA_MIRROR")
 ENVIRONMENT_STORAGE = env.storage()
+STORAGE_MAX_PARTS = env.integer("STORAGE_MAX_PARTS", 0, minimum=100, maximum=10_000) or None
 STORAGE_RETRY_SECONDS = env.seconds("STORAGE_RETRY_SECONDS", 900)
 
 

@@ -49,6 +49,7 @@ from jobs.queue.job import Job, current_owner
 from jobs.storage.base import Store, StoreError, is_caused_by_store
 from jobs.storage.object_names import ENCRYPTED_SUFFIX, globals_key, manifest_key, object_key
 
+UNKNOWN_DUMP_BYTES = 32 * 10**9  # gives parts that fit the usual buffers and stay equal up to 160 GB
 MAX_TEXT_EXPANSION = 4  # an uncompressed dump's maximum size, as a multiple of the database's size
 
 log = logging.getLogger(__name__)
@@ -272,7 +273,10 @@ def max_dump_size(source: SourceDatabase, flags: DumpFlags) -> int:
     text than on the server, which compresses long values and stores binary data unencoded.
     """
     is_text = flags.compression(source.toolset) == "none"
-    return (source.facts.size_bytes or 0) * (MAX_TEXT_EXPANSION if is_text else 1)
+    expansion = MAX_TEXT_EXPANSION if is_text else 1
+    if source.facts.size_bytes is None:  # The size query timed out, which suggests a large database.
+        return max(source.bytes * expansion, UNKNOWN_DUMP_BYTES)
+    return source.facts.size_bytes * expansion
 
 
 def _stream_dump(

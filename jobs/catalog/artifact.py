@@ -24,7 +24,15 @@ from jobs.pgtools.archive.inputs import close_chunks
 from jobs.pgtools.errors import PgToolsError
 from jobs.processors.base import JobFailed
 from jobs.secrets import decrypt
-from jobs.storage.base import StopCheck, Store, StoreError, StoreInterrupted, limit_chunks, never_stop
+from jobs.storage.base import (
+    ObjectInfo,
+    StopCheck,
+    Store,
+    StoreError,
+    StoreInterrupted,
+    limit_chunks,
+    never_stop,
+)
 from jobs.storage.object_names import globals_key
 
 Result = TypeVar("Result")
@@ -61,17 +69,18 @@ class Artifact:
         """The storage's name and the object's key, for messages."""
         return f"{self.store.name}, {self.key}"
 
-    def require_size(self) -> None:
-        """Check that the stored file has its recorded size, without reading it.
+    def require_size(self) -> ObjectInfo:
+        """Check that the stored file has its recorded size, without reading it, and return its metadata.
 
         Raise `ArtifactCorrupt` if the size differs, or `StoreError` if the file is inaccessible.
         """
-        size = self.store.stat(self.key).size
-        if size != self.size:
+        info = self.store.stat(self.key)
+        if info.size != self.size:
             raise ArtifactCorrupt(
-                f"{self.location}: the file has {size} bytes, but {self.size} were stored. It was modified "
-                "or truncated; do not rely on it."
+                f"{self.location}: the file has {info.size} bytes, but {self.size} were stored. It was "
+                "modified or truncated; do not rely on it."
             )
+        return info
 
     def read(self, start: int = 0, *, stop: StopCheck = never_stop) -> Iterator[bytes]:
         return self.store.read(self.key, start, stop=stop)
@@ -268,7 +277,7 @@ def copy_artifact(
     artifact = manifest.get("artifact")
     recorded_head = artifact.get("head_sha256") if isinstance(artifact, dict) else None
     return Artifact(
-        store_for(copy.storage, retry_seconds=retry_seconds),
+        store_for(copy.storage, retry_seconds=retry_seconds).including_hidden(),
         copy.storage_key,
         copy.size or 0,
         copy.sha256 or "",
@@ -302,7 +311,8 @@ def first_readable_copy(
 
 def _require_available(stored: Artifact) -> None:
     try:
-        stored.require_size()
+        if stored.require_size().hidden:
+            log.warning("%s: reading the version behind a delete marker", stored.location)
     except StoreError as error:
         if stored.copy is None:
             raise
@@ -324,7 +334,7 @@ def upload_artifact(
     if upload.state != CopyState.GOOD:
         raise JobFailed(f"The upload {upload.name!r} is incomplete. Upload the file again.")
     try:
-        store = store_for(upload.storage, retry_seconds=retry_seconds)
+        store = store_for(upload.storage, retry_seconds=retry_seconds).including_hidden()
         keys = [*keys, *decrypt(upload.sealed_key, f"The key of upload {upload.name!r}").split()]
     except CannotDecrypt as error:
         raise JobFailed(str(error)) from error

@@ -289,7 +289,7 @@ def _delete_copy(copy: BackupCopy) -> bool:
     close_unless_in_transaction()
     try:
         store = store_for(copy.storage, retry_seconds=RETRY_SECONDS)
-        until = store.locked_until(copy.storage_key)
+        until = store.including_hidden().locked_until(copy.storage_key)
         if until is None:
             with release_connection():
                 if not _fence(copy).exists():
@@ -301,7 +301,8 @@ def _delete_copy(copy: BackupCopy) -> bool:
         _postpone(copy, timezone.now() + timedelta(seconds=pause), error=str(error))
         raise
     if until is None:
-        log.info("deleted %s from %s", copy.storage_key, store.name, extra={"job": copy.backup_id})
+        kept = " (the bucket keeps it behind a delete marker)" if store.keeps_deleted else ""
+        log.info("deleted %s from %s%s", copy.storage_key, store.name, kept, extra={"job": copy.backup_id})
         _delete_row(copy)
         recheck_after_lost_lease(store, copy.storage_id, copy.storage_key)
         return True
@@ -337,7 +338,8 @@ def _is_intact(copy: BackupCopy) -> bool:
     if not copy.is_first and copy.completed_at is None:
         return False
     try:
-        return store_for(copy.storage, retry_seconds=0).stat(copy.storage_key).size == copy.size
+        store = store_for(copy.storage, retry_seconds=0).including_hidden()
+        return store.stat(copy.storage_key).size == copy.size
     except (StoreError, CannotDecrypt):
         return False
 

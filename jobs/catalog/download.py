@@ -31,24 +31,27 @@ def require_good_copies(backup: BackupJob) -> list[BackupCopy]:
 
 def open_store(copy: BackupCopy) -> Store:
     """Return the `Store` that holds a copy. Raise `CannotDecrypt` if its secret is unreadable."""
-    return store_for(copy.storage, retry_seconds=RETRY_SECONDS)
+    return store_for(copy.storage, retry_seconds=RETRY_SECONDS).including_hidden()
 
 
 def probe_storage(storage: Storage, *, by: User) -> dict[str, Any]:
     """Test put, get, list and delete on a storage, and save the result in its row.
 
-    The result maps each operation to None if it worked, or to the error message. Raise `NotFound` if the user
-    may not use the storage.
+    The result maps each operation to None if it worked, or to the error message. The saved result also has
+    "keeps_deleted" if the deletion only added a delete marker. Raise `NotFound` if the user may not use the
+    storage.
     """
     require_role(by, Role.OPERATOR)
     if not (by.is_superuser or usable_storages(by).filter(id=storage.id).exists()):
         raise NotFound(f"There is no storage named {storage.name!r}.")
+    notes = {}
     try:
         store = store_for(storage, retry_seconds=RETRY_SECONDS, to_write=True)
         store.prepare()
         result: dict[str, Any] = asdict(store.probe(storage.prefix))
+        notes = {"keeps_deleted": True} if store.keeps_deleted else {}
     except (StoreError, CannotDecrypt) as error:
         result = dict.fromkeys(("put", "get", "list", "delete"), str(error))
-    Storage.objects.filter(id=storage.id).update(test_result=result, tested_at=Now())
+    Storage.objects.filter(id=storage.id).update(test_result=result | notes, tested_at=Now())
     record_action(by, "test", storage)
     return result

@@ -58,6 +58,8 @@ def _s3_store(row: Storage, retry_seconds: float | None, _to_write: bool) -> Sto
         force_path_style=row.force_path_style,
         retry_seconds=settings.STORAGE_RETRY_SECONDS if retry_seconds is None else retry_seconds,
         name=repr(row.name),
+        max_parts=row.max_parts,
+        ca_certificate=row.ca_certificate,
     )
 
 
@@ -197,6 +199,7 @@ def _environment_storage() -> Storage | None:
         return None
     values = {name: configured[name] for name in ("endpoint", "region", "bucket", "prefix", "access_key_id")}
     values |= {"force_path_style": configured["force_path_style"], "kind": StorageKind.S3}
+    values["max_parts"] = settings.STORAGE_MAX_PARTS
     values["name"] = f"environment: {configured['bucket']}"
     return _sync_environment_storage(values, configured["secret_access_key"])
 

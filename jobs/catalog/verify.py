@@ -143,7 +143,9 @@ def verify_copy(
 def _read_copy(copy: BackupCopy, stop: StopCheck, read: Callable[[int], None]) -> VerifyResult:
     with release_connection():
         stored = copy_artifact(copy, keys=private_keys_for(copy.backup), retry_seconds=RETRY_SECONDS)
-    stored.require_size()
+    if (hidden := stored.require_size().hidden) != copy.hidden:
+        copy.hidden = hidden
+        _update_copy(copy, hidden=hidden)
     head = VerifyingReader(stored, stop).read_all(read).sha256
     if stored.sealed and head != stored.head_sha256:
         stored = replace(stored, head_sha256=head)

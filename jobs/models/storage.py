@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from django.conf import settings
-from django.core.validators import URLValidator
+from django.core.validators import MaxValueValidator, MinValueValidator, URLValidator
 from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
@@ -13,6 +13,7 @@ from django.db.models.functions import Now
 from jobs.models.base import Owned, UuidModel, one_of
 from jobs.models.history import BackupJob
 from jobs.storage.object_names import ENCRYPTED_SUFFIX
+from jobs.storage.s3.parts import LOWEST_MAX_PARTS, MAX_PARTS
 
 # Selects encrypted backups or copies. The extension is cheaper to query than the manifest's "sealed".
 ENCRYPTED = Q(storage_key__endswith=ENCRYPTED_SUFFIX)
@@ -59,6 +60,13 @@ class Storage(UuidModel):
     access_key_id = models.CharField("access key ID", max_length=255, default="", blank=True)
     sealed_secret = models.TextField(default="", blank=True)
     force_path_style = models.BooleanField("path-style URLs", default=True)
+    max_parts = models.IntegerField(
+        "maximum parts per upload",
+        null=True,
+        blank=True,
+        validators=[MinValueValidator(LOWEST_MAX_PARTS), MaxValueValidator(MAX_PARTS)],
+    )
+    ca_certificate = models.TextField("CA certificate", default="", db_default="", blank=True)
     seal_to = models.TextField(
         "encryption recipients",
         default="",
@@ -148,6 +156,9 @@ class BackupCopy(UuidModel):
     )
     cleared_at = models.DateTimeField(
         null=True, help_text="When its files were removed. A write in flight may still arrive later."
+    )
+    hidden = models.BooleanField(
+        default=False, db_default=False, help_text="A delete marker hides the file, which is still readable."
     )
     verified_at = models.DateTimeField(null=True, help_text="When the checksum was last verified.")
     verify_wanted = models.BooleanField(

@@ -9,8 +9,10 @@ metadata services or system sockets, or run other programs.
 
 from __future__ import annotations
 
+import importlib
 import json
 import logging
+import ssl
 import sys
 from typing import Any
 
@@ -46,6 +48,22 @@ def audit_hook(event: str, arguments: Any) -> None:
             raise OperationBlocked("pgbr does not allow connections to local sockets or cloud metadata")
 
 
+def trust_system_cas() -> None:
+    """Make HTTPS requests trust the system's CAs and SSL_CERT_FILE, besides the bundle of `requests`.
+
+    REQUESTS_CA_BUNDLE would replace that bundle, so public services would fail with a private CA's file.
+    """
+    connection: Any = importlib.import_module("urllib3.connection")
+    create = connection.create_urllib3_context
+
+    def create_with_system_cas(*args: Any, **kwargs: Any) -> ssl.SSLContext:
+        context: ssl.SSLContext = create(*args, **kwargs)
+        context.load_default_certs()
+        return context
+
+    connection.create_urllib3_context = create_with_system_cas
+
+
 def main() -> int:
     request = json.load(sys.stdin)
     from apprise import Apprise, NotifyFormat
@@ -55,6 +73,7 @@ def main() -> int:
     listener = logging.Handler(logging.WARNING)
     listener.emit = lambda record: lines.append(record.getMessage())  # type: ignore[method-assign]
     logger.addHandler(listener)
+    trust_system_cas()
     sys.addaudithook(audit_hook)
     service = Apprise.instantiate(request["url"])
     if service is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shlex
 import smtplib
 import subprocess
@@ -26,6 +27,7 @@ from jobs.util.http import RequestFailed, RequestTimeout, post_text
 from pgbr import paths
 
 APPRISE_SECONDS = 30.0  # includes starting the subprocess
+TRUST_VARIABLES = ("SSL_CERT_FILE", "SSL_CERT_DIR")
 NO_MAIL_SERVER = "No email server is configured. Set EMAIL_URL for the web server and the workers."
 
 
@@ -125,11 +127,12 @@ def send_with_apprise(url: str, title: str, text: str) -> None:
         raise RequestFailed(reason)
     command = [*die_with_parent_prefix("KILL"), sys.executable, "-m", "jobs.notifications.apprise_child"]
     request = json.dumps({"url": url, "title": title, "text": text})
+    trust = {name: str(Path(os.environ[name]).absolute()) for name in TRUST_VARIABLES if os.environ.get(name)}
     try:
         result = subprocess.run(
             command, input=request, text=True, encoding="utf-8", capture_output=True,
             timeout=APPRISE_SECONDS, cwd=settings.BASE_DIR, check=False,
-            env={"PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", "PYTHONIOENCODING": "utf-8"},
+            env={"PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", "PYTHONIOENCODING": "utf-8"} | trust,
         )  # fmt: skip
     except subprocess.TimeoutExpired as error:
         raise RequestTimeout(f"The service did not respond within {APPRISE_SECONDS:.0f} s.") from error

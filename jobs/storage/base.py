@@ -50,6 +50,10 @@ class ObjectMissing(StoreError):
     """The storage has no object with the requested key."""
 
 
+class ObjectHidden(ObjectMissing):
+    """A delete marker hides the key. A versioned bucket may still hold the object behind it."""
+
+
 class AlreadyExists(StoreError):
     """The storage already has an object with this key, and objects are never overwritten."""
 
@@ -77,6 +81,7 @@ class ObjectInfo:
     key: str
     size: int
     modified: datetime  # timezone-aware, in UTC
+    hidden: bool = False  # behind a delete marker; see `Store.including_hidden`
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +159,7 @@ class Store(ABC):
 
     name: str
     supports_links = False  # Whether `link` can succeed.
+    keeps_deleted = False  # Becomes true when a `delete` has only added a delete marker.
 
     @abstractmethod
     def writer(
@@ -201,7 +207,18 @@ class Store(ABC):
 
     @abstractmethod
     def delete(self, key: str) -> None:
-        """Delete the object. A missing object is not an error."""
+        """Delete the object, or only hide it if the storage keeps versions. A missing one is not an error."""
+
+    def including_hidden(self) -> Store:
+        """Return a view whose `read`, `stat` and `locked_until` also find objects behind delete markers.
+
+        Use it to read what pgbr has recorded, but not to ask whether a key is free.
+        """
+        return self
+
+    def list_hidden(self, prefix: str = "") -> Iterator[ObjectInfo]:  # noqa: ARG002
+        """Yield the objects under `prefix` that `list` omits because a delete marker hides them."""
+        return iter(())
 
     @abstractmethod
     def list(self, prefix: str = "") -> Iterator[ObjectInfo]:

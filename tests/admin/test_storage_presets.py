@@ -11,6 +11,7 @@ from jobs.admin.storages.forms import StorageForm
 from jobs.admin.storages.providers import PROVIDERS, detect_provider
 from jobs.models import Storage
 from tests.admin.conftest import Belongings
+from tests.pgtools.connection.test_tls import Authority
 
 pytestmark = pytest.mark.django_db
 
@@ -103,3 +104,24 @@ def test_a_local_storage_has_no_s3_fields_if_its_type_cannot_be_changed(
     main, advanced = root.get("/admin/jobs/storage/add/").content.decode().split(">Advanced<")
     assert 'name="bucket"' in main
     assert 'name="prefix"' in advanced
+
+
+def test_the_scaleway_preset_limits_the_parts() -> None:
+    assert submit(provider="scaleway", region="fr-par").instance.max_parts == 1000
+    assert submit(provider="scaleway", region="fr-par", max_parts="500").instance.max_parts == 500
+    assert submit(provider="aws").instance.max_parts is None
+    assert 'data-max-parts="1000"' in str(submit()["provider"])
+    for wrong in ("99", "10001", "many"):
+        assert list(submit(max_parts=wrong).errors) == ["max_parts"]
+
+
+def test_a_ca_certificate_is_validated_and_stored_without_comments() -> None:
+    authority = Authority()
+    form = submit(ca_certificate=f"# Főtanúsítvány\n{authority.pem}".replace("\n", "\r\n"))
+    assert (form.errors, form.instance.ca_certificate) == ({}, authority.pem.strip())
+    for entered, message in (
+        ({"ca_certificate": "/etc/ssl/ca.pem"}, "not in PEM format"),
+        ({"ca_certificate": "".join(authority.issue("s3"))}, "contains a private key"),
+        ({"ca_certificate": authority.pem, "endpoint": "http://127.0.0.1:9000"}, "requires an https://"),
+    ):
+        assert message in str(submit(None, **entered).errors["ca_certificate"])

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
+from jobs.backup import processor
 from jobs.models import Storage
 from jobs.storage.local.store import LocalStore
+from jobs.storage.s3.parts import part_size
 from tests.backup.conftest import Backups, Source
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -38,3 +41,21 @@ def test_what_is_not_compressed_may_be_larger_than_on_its_server(
     row = backups.take(shop.url, flags)
     assert isinstance(row.manifest, dict)
     assert hints == [row.manifest["database"]["bytes"] * times]
+
+
+def test_parts_stay_equal_when_the_size_query_times_out(
+    backups: Backups, shop: Source, folder: Storage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hints, estimate = [], processor.max_dump_size
+
+    def without_size(source: Any, flags: Any) -> int:
+        source = replace(source, facts=replace(source.facts, size_bytes=None))
+        hints.append(estimate(replace(source, weights={}, counted=False), flags))
+        hints.append(estimate(replace(source, weights={"public.events": 10**12}), flags))
+        return hints[0]
+
+    monkeypatch.setattr(processor, "max_dump_size", without_size)
+    assert backups.take(shop.url, {}).status == "completed"
+    for hint, covered in zip(hints, (160 * 10**9, 10**12), strict=True):
+        (size,) = {part_size(number, hint) for number in range(1, 5001)}
+        assert size * 5000 >= covered

@@ -41,6 +41,13 @@ def read(backup: BackupJob) -> bytes:
     return b"".join(open_store(copy).read(copy.storage_key))
 
 
+def test_the_part_limit_of_the_environment_follows_the_setting(settings: Settings) -> None:
+    settings.ENVIRONMENT_STORAGE = environment("one")
+    for limit in (1000, None):
+        settings.STORAGE_MAX_PARTS = limit
+        assert default_storage().max_parts == limit
+
+
 def test_another_bucket_in_the_settings_leaves_old_copies_within_reach(
     settings: Settings, finished_backup: FinishedBackup
 ) -> None:

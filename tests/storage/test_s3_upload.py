@@ -38,9 +38,11 @@ def test_ten_thousand_parts_always_reach_the_largest_object(hint: int | None) ->
 
 
 def test_parts_stay_small_and_equal_as_far_as_the_hint_reaches() -> None:
-    assert {part_size(number, 30_000 * MIB) for number in range(1, 5001)} == {PART}
-    assert {part_size(number, 100_000 * MIB) for number in range(1, 5001)} == {20 * MIB}
-    assert part_size(1000, None) == PART
+    assert {part_size(number, 6_000 * MIB) for number in range(1, 5001)} == {PART}
+    assert {part_size(number, 30_000 * MIB) for number in range(1, 5001)} == {30 * MIB}
+    assert {part_size(number, 100_000 * MIB) for number in range(1, 5001)} == {32 * MIB}
+    assert {part_size(number, 500_000 * MIB) for number in range(1, 5001)} == {100 * MIB}
+    assert part_size(5000, None) == PART
 
 
 def test_what_is_held_in_memory_is_bounded_and_a_part_is_sent_while_one_is_filled() -> None:
@@ -51,7 +53,7 @@ def test_what_is_held_in_memory_is_bounded_and_a_part_is_sent_while_one_is_fille
 
 
 def test_growing_parts_make_one_object(weed: S3Server, bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jobs.storage.s3.writer.part_size", lambda number, _hint: (4 + number) * MIB)
+    monkeypatch.setattr("jobs.storage.s3.writer.part_size", lambda number, *_: (4 + number) * MIB)
     data, store = content(24 * MIB), s3_store(weed, bucket)
     save(store, KEY, data)
     assert weed.client().head_object(Bucket=bucket, Key=KEY, PartNumber=1)["PartsCount"] == 4

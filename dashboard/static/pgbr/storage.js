@@ -28,6 +28,7 @@
     region.value = lastRegion = preset().region;
     endpoint.value = endpointFor(region.value);
     pathStyle.checked = preset().pathStyle === "true";
+    form.elements.max_parts.value = preset().maxParts;
   });
 
   // The endpoint follows the region, unless the user has entered a different endpoint.

@@ -72,6 +72,7 @@ FIELD_LABELS = {
     "client_certificate": "client certificate",
     "client_key": "client key",
     "max_minutes": "time limit",
+    "max_parts": "maximum parts per upload",
     "max_rate": "rate limit",
     "max_parallel": "concurrency limit",
     "cron_expression": "cron expression",

@@ -16,11 +16,17 @@ from django.shortcuts import redirect
 from jobs.admin.backups import detail
 from jobs.admin.common import formats
 from jobs.admin.common.base import OwnedAdmin, current_user
-from jobs.admin.common.bulk_delete import BACKUP_LIST_URL_NAME, format_trash_days, show_trash_link
+from jobs.admin.common.bulk_delete import (
+    BACKUP_LIST_URL_NAME,
+    VERSIONING_NOTE,
+    format_trash_days,
+    show_trash_link,
+)
 from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.admin.common.views import apply_to_rows
 from jobs.catalog import deletion, trash
 from jobs.models import BackupCopy, BackupJob
+from jobs.models.storage import StorageKind
 from jobs.services import ServiceError
 
 IN_TRASH, EVERYTHING = "yes", "all"
@@ -88,6 +94,8 @@ def confirm_permanent_delete(
 
     plan = _confirmation(backup, "The backup is deleted immediately. This cannot be undone.")
     plan = replace(plan, verb="Delete permanently")
+    if backup.copies.filter(storage__kind=StorageKind.S3).exists():
+        plan.steps.append(VERSIONING_NOTE)
     if backup.pk in deletion.needed_by_restores([backup.pk]):
         plan.blocked.append(f"{detail.backup_label(backup)} is needed by a queued or running restore.")
     return confirm_action(owner, request, plan, destroy, back=owner.detail_url(backup))

@@ -29,6 +29,8 @@ BACKUP_LIST_URL_NAME = "admin:jobs_backupjob_changelist"
 
 NON_FILTER_PARAMS = ("all", "asked", "ids", "p", "e")  # Query parameters that are not filters.
 
+VERSIONING_NOTE = "A bucket with versioning keeps the files until a lifecycle rule removes them."
+
 
 def confirm_bulk_delete(
     owner: ModelAdmin[Any],
@@ -110,7 +112,8 @@ def _deletion_steps(found: DeletionPreview, permanent: bool) -> list[str]:
     if is_permanent(permanent):
         return [
             "The backups are deleted immediately. This cannot be undone. For a large selection, a worker "
-            "removes the files within minutes. Failed deletions are retried until they succeed."
+            "removes the files within minutes. Failed deletions are retried until they succeed.",
+            VERSIONING_NOTE,
         ]
     days = format_trash_days()
     return [

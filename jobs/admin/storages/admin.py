@@ -40,10 +40,29 @@ FOLDER_VIEW_FIELDS = ["name", "kind", "added_by", "folder"]
 S3_VIEW_FIELDS = ["name", "kind", "added_by", "endpoint", "region", "bucket", "prefix"]
 
 # Fields whose old and new values are recorded in the audit log.
-AUDITED_FIELDS = ("name", "kind", "folder", "endpoint", "region", "bucket", "prefix", "force_path_style")
-S3_FIELDS = ["endpoint", "region", "bucket", "prefix", "access_key_id", "secret", "force_path_style"]
+AUDITED_FIELDS = (
+    "name",
+    "kind",
+    "folder",
+    "endpoint",
+    "region",
+    "bucket",
+    "prefix",
+    "force_path_style",
+    "max_parts",
+)
+S3_FIELDS = [
+    "endpoint",
+    "region",
+    "bucket",
+    "prefix",
+    "access_key_id",
+    "secret",
+    "force_path_style",
+    "ca_certificate",
+]
 MAIN_S3_FIELDS = ["provider", "region", "endpoint", "bucket", "access_key_id", "secret"]
-ADVANCED_S3_FIELDS = ["prefix", "force_path_style", "applied_provider"]
+ADVANCED_S3_FIELDS = ["prefix", "force_path_style", "max_parts", "ca_certificate", "applied_provider"]
 ADDED_BY: dict[str, str] = {
     Origin.BUILT_IN: "pgbr (built-in)",
     Origin.ENVIRONMENT: "Environment variables",

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 from django import forms
 from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
@@ -19,6 +21,8 @@ from jobs.admin.storages.providers import (
 )
 from jobs.models import BackupCopy, Storage, Upload
 from jobs.models.storage import StorageKind
+from jobs.pgtools.connection.tls import validate_pem
+from jobs.pgtools.errors import InvalidConninfo
 from jobs.secrets import encrypt
 from jobs.util.text import pluralize
 
@@ -48,6 +52,7 @@ class ProviderSelect(forms.Select):
                 "data-region": provider.default_region,
                 "data-example": provider.region,
                 "data-path-style": "true" if provider.path_style else "false",
+                "data-max-parts": provider.max_parts or "",
                 "data-note": provider.note,
             }
         return option
@@ -101,6 +106,8 @@ class StorageForm(StorageModelForm):
             "prefix",
             "access_key_id",
             "force_path_style",
+            "max_parts",
+            "ca_certificate",
         ]
         help_texts = {
             "folder": "An absolute path that exists on every host that runs a worker or the web server.",
@@ -112,6 +119,14 @@ class StorageForm(StorageModelForm):
                 "Address the bucket as endpoint/bucket instead of bucket.endpoint. Most providers other "
                 "than Amazon S3 require this."
             ),
+            "max_parts": (
+                "The provider's limit for multipart uploads. A lower limit needs larger parts and more "
+                "memory. Default: 1,000 for Scaleway, otherwise 10,000."
+            ),
+            "ca_certificate": (
+                "The private CA that signed the endpoint's certificate, in PEM format. The system's CAs are "
+                "always trusted."
+            ),
         }
         labels = {
             "kind": "Type",
@@ -119,7 +134,10 @@ class StorageForm(StorageModelForm):
             "access_key_id": "Access key ID",
             "force_path_style": "Path-style addressing",
         }
-        widgets = {"folder": forms.TextInput({"class": "vLargeTextField"})}
+        widgets = {
+            "folder": forms.TextInput({"class": "vLargeTextField"}),
+            "ca_certificate": forms.Textarea({"class": "vLargeTextField", "rows": 4, "spellcheck": "false"}),
+        }
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -142,12 +160,14 @@ class StorageForm(StorageModelForm):
         data = submitted.copy()
         kind = data.get("kind") if "kind" in self.fields else None
         if (kind or self.instance.kind) == StorageKind.FOLDER:
-            data["endpoint"] = self.instance.endpoint  # The field is hidden, so it must not cause an error.
+            for name in ("endpoint", "max_parts", "ca_certificate"):  # Hidden fields must not cause errors.
+                data[name] = getattr(self.instance, name)
         elif provider := PROVIDERS.get(data.get("provider", "")):
             entered = data.get("endpoint", "").strip(), data.get("region", "").strip()
             data["endpoint"], data["region"] = provider.complete(*entered)
             if data.get("applied_provider") != data["provider"]:
                 data["force_path_style"] = "on" if provider.path_style else ""
+                data["max_parts"] = data.get("max_parts") or provider.max_parts
                 data["applied_provider"] = data["provider"]
         return data
 
@@ -163,6 +183,20 @@ class StorageForm(StorageModelForm):
     def clean_prefix(self) -> str:
         return str(self.cleaned_data["prefix"]).strip().strip("/")
 
+    def clean_ca_certificate(self) -> str:
+        """Return only the certificates. OpenSSL rejects some of the text that bundles have between them."""
+        pem = str(self.cleaned_data["ca_certificate"])
+        if not pem:
+            return ""
+        if "PRIVATE KEY-----" in pem:
+            raise ValidationError("This contains a private key. Enter only the CA's certificate.")
+        try:
+            validate_pem(pem, "", "")
+        except InvalidConninfo as error:
+            raise ValidationError(str(error)) from error
+        certificates = x509.load_pem_x509_certificates(pem.encode())
+        return "".join(each.public_bytes(Encoding.PEM).decode() for each in certificates).strip()
+
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
         for name in TEXT_FIELDS:
@@ -177,6 +211,9 @@ class StorageForm(StorageModelForm):
         # A blank endpoint means Amazon S3, which must not receive another provider's credentials.
         if kind == StorageKind.S3 and values.get("provider") == OTHER and values.get("endpoint") == "":
             self.add_error("endpoint", "Enter the URL of the server.")
+        is_plain_http = kind == StorageKind.S3 and values.get("endpoint", "").startswith("http:")
+        if is_plain_http and values.get("ca_certificate"):
+            self.add_error("ca_certificate", "A CA certificate requires an https:// endpoint.")
         folder = values.get("folder")
         if kind == StorageKind.FOLDER and folder and not folder.startswith("/"):
             self.add_error("folder", "Enter an absolute path, such as /srv/backups.")

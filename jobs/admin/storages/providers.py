@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
+from jobs.storage.s3.parts import PORTABLE_PARTS
+
 REGION_PLACEHOLDER = "<region>"
 REGION_PATTERN = "[a-z0-9-]+"
 # Matches a placeholder in angle brackets, or in capitals as providers' manuals often write it.
@@ -18,7 +20,8 @@ class Provider:
 
     `endpoint` may contain placeholders in angle brackets. If it contains `<region>`, the region has no safe
     default, and `region` is only an example. `note` is the help text for the provider. `example_endpoint`
-    is a hint for an endpoint that the user must enter in full.
+    is a hint for an endpoint that the user must enter in full. `max_parts` is the provider's limit on parts
+    per upload, if it is lower than Amazon's.
     """
 
     name: str
@@ -27,6 +30,7 @@ class Provider:
     path_style: bool
     note: str
     example_endpoint: str = ""
+    max_parts: int | None = None
 
     @property
     def default_region(self) -> str:
@@ -93,6 +97,7 @@ PROVIDERS = {
         "fr-par",
         True,
         "Enter the bucket's region, such as fr-par, nl-ams or pl-waw.",
+        max_parts=PORTABLE_PARTS,
     ),
     "ovh": Provider(
         "OVHcloud",

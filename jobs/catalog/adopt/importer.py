@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -38,24 +38,39 @@ BATCH_SIZE = 200  # Backups imported per transaction.
 class StorageListing:
     """The backup files in a storage, and which of them have a manifest or a globals file.
 
-    `artifacts` maps each key to its size in bytes.
+    `artifacts` maps each key to its size in bytes. `hidden` holds those that are behind a delete marker.
     """
 
     artifacts: dict[str, int] = field(default_factory=dict)
     manifests: set[str] = field(default_factory=set)
     globals: set[str] = field(default_factory=set)
+    hidden: set[str] = field(default_factory=set)
 
 
-def list_backup_files(store: Store, prefix: str) -> StorageListing:
+def list_backup_files(store: Store, prefix: str, *, include_deleted: bool = False) -> StorageListing:
     """List the objects under `prefix` that follow pgbr's naming scheme. Raise `StoreError`."""
-    found = StorageListing()
-    for info in store.list(normalize_prefix(prefix)):
+    found, prefix = StorageListing(), normalize_prefix(prefix)
+    for info in chain(store.list(prefix), store.list_hidden(prefix) if include_deleted else ()):
         key = artifact_key(info.key)
         if key != info.key:
             (found.manifests if info.key == manifest_key(key) else found.globals).add(key)
-        elif FILE_NAME_PATTERN.fullmatch(key.rsplit("/", 1)[-1]) and not key.endswith(".upload"):
+        elif _is_backup_file(key):
             found.artifacts[key] = info.size
+            if info.hidden:
+                found.hidden.add(key)
     return found
+
+
+def _is_backup_file(key: str) -> bool:
+    return bool(FILE_NAME_PATTERN.fullmatch(key.rsplit("/", 1)[-1])) and not key.endswith(".upload")
+
+
+def _has_deleted_backups(store: Store, prefix: str) -> bool:
+    """Return whether a delete marker hides a backup file, or False if the storage does not tell."""
+    try:
+        return any(_is_backup_file(info.key) for info in store.list_hidden(normalize_prefix(prefix)))
+    except StoreError:
+        return False
 
 
 def read_records(
@@ -79,7 +94,8 @@ def _read_record(store: Store, listing: StorageListing, key: str) -> ManifestRec
         manifest = read_manifest(store, key)
         if manifest is None:
             return InvalidManifest("its manifest is invalid")
-        return parse_manifest(manifest, key, listing.artifacts[key], has_globals=key in listing.globals)
+        record = parse_manifest(manifest, key, listing.artifacts[key], has_globals=key in listing.globals)
+        return replace(record, hidden=key in listing.hidden)
     except InvalidManifest as error:
         return error
     except StoreError as error:
@@ -97,6 +113,7 @@ class ImportResult:
     - `databases`: the names of the databases that were created.
     - `known`: the number of backup files that already had a row.
     - `rejected`: the key of each rejected file, with the reason as a clause.
+    - `omits_deleted`: whether backups behind delete markers were left out.
     """
 
     backups: list[ManifestRecord] = field(default_factory=list)
@@ -104,13 +121,17 @@ class ImportResult:
     databases: list[str] = field(default_factory=list)
     known: int = 0
     rejected: list[tuple[str, str]] = field(default_factory=list)
+    omits_deleted: bool = False
 
 
-def import_backups(storage: Storage, owner: User, *, by: User, dry_run: bool = False) -> ImportResult:
+def import_backups(
+    storage: Storage, owner: User, *, by: User, dry_run: bool = False, include_deleted: bool = False
+) -> ImportResult:
     """Import the backups in `storage` that have no row yet into the history of `owner`.
 
     An interrupted import continues where it stopped when it is run again. With `dry_run`, only report what
-    would be imported. Raise `Forbidden`, `NotFound`, `StoreError` or `CannotDecrypt`.
+    would be imported. `include_deleted` adds the backups behind delete markers, which include those that
+    pgbr deleted on purpose. Raise `Forbidden`, `NotFound`, `StoreError` or `CannotDecrypt`.
     """
     require_role(by, Role.ADMIN)
     if not by.is_superuser:
@@ -119,7 +140,10 @@ def import_backups(storage: Storage, owner: User, *, by: User, dry_run: bool = F
         if owner.pk != by.pk:
             raise Forbidden("Only a superuser can import backups for another user.")
     store, result = store_for(storage), ImportResult()
-    listing = list_backup_files(store, storage.prefix)
+    if include_deleted:
+        store = store.including_hidden()
+    listing = list_backup_files(store, storage.prefix, include_deleted=include_deleted)
+    result.omits_deleted = not include_deleted and _has_deleted_backups(store, storage.prefix)
     storage_ids = same_location_ids(storage)
     found = read_records(store, listing)
     while batch := list(islice(found, BATCH_SIZE)):
@@ -220,6 +244,7 @@ def _create_copy(storage: Storage, row: BackupJob, record: ManifestRecord) -> No
         size=record.size,
         sha256=record.sha256,
         has_globals=record.has_globals,
+        hidden=record.hidden,
         created_at=record.started_at,
         completed_at=record.ended_at,
     )

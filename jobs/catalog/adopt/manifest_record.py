@@ -38,6 +38,7 @@ class ManifestRecord:
     started_at: datetime
     ended_at: datetime
     manifest: dict[str, Any]
+    hidden: bool = False  # The backup file is behind a delete marker.
 
 
 def parse_manifest(manifest: Mapping[str, Any], key: str, size: int, *, has_globals: bool) -> ManifestRecord:

@@ -83,7 +83,7 @@ class SourceCopy:
     def store(self) -> Store:
         """Return the `Store` of this copy. Raise `UnusableSource` if its secret cannot be decrypted."""
         try:
-            return store_for(self.storage, retry_seconds=RETRY_SECONDS)
+            return store_for(self.storage, retry_seconds=RETRY_SECONDS).including_hidden()
         except CannotDecrypt as error:
             raise UnusableSource(str(error)) from error
 

@@ -37,6 +37,7 @@ class SweepReport:
     - `deleted`: orphans that were deleted.
     - `lost`: copies whose object is missing, including those that earlier scans found.
     - `back`: missing copies that have reappeared.
+    - `hidden`: valid copies whose object is behind a delete marker.
     """
 
     known: ObjectTally = field(default_factory=ObjectTally)
@@ -46,6 +47,7 @@ class SweepReport:
     lost: ObjectTally = field(default_factory=ObjectTally)
     back: ObjectTally = field(default_factory=ObjectTally)
     error: str | None = None
+    hidden: ObjectTally = field(default_factory=ObjectTally)
 
     def as_json(self) -> dict[str, Any]:
         return asdict(self)

@@ -24,7 +24,7 @@ from jobs.db.lease import Lease
 from jobs.db.sql import sanitize_text
 from jobs.models import BackupCopy, Storage
 from jobs.models.storage import CopyState, Origin
-from jobs.storage.base import ObjectInfo, ObjectMissing, Store, StoreError, StoreInterrupted
+from jobs.storage.base import ObjectHidden, ObjectInfo, ObjectMissing, Store, StoreError, StoreInterrupted
 from jobs.storage.object_names import normalize_prefix
 from jobs.util import shutdown
 
@@ -110,6 +110,8 @@ def sweep_storage(storage: Storage) -> SweepReport:
     with release_connection():
         for copy in missing_copies().filter(storage=storage).order_by("storage_key"):
             report.lost.add(copy.storage_key, copy.size or 0, copy.error or "", backup=str(copy.backup_id))
+        for copy in hidden_copies().filter(storage=storage).order_by("storage_key"):
+            report.hidden.add(copy.storage_key, copy.size or 0, "", backup=str(copy.backup_id))
         delay = RETRY_INTERVAL if report.error else SWEEP_INTERVAL
         LEASE.retry_later(Storage.objects.filter(id=storage.id), delay, swept=report.as_json())
     return report
@@ -175,15 +177,21 @@ def missing_copies() -> QuerySet[BackupCopy]:
     )
 
 
+def hidden_copies() -> QuerySet[BackupCopy]:
+    """Return the valid copies whose file was last seen behind a delete marker, in all storages."""
+    return BackupCopy.objects.filter(state=CopyState.GOOD, hidden=True)
+
+
 def detect_missing(storage: Storage, store: Store, seen: set[UUID]) -> None:
     """Mark a storage's valid backup copies as missing if their file is gone or has the wrong size.
 
     Copies whose id is in `seen` were found in the listing and are not checked. A missing copy is not
-    recreated automatically, because that could fill the mount point of an unmounted disk. Raise `StoreError`.
+    recreated automatically, because that could fill the mount point of an unmounted disk. A copy that is
+    readable behind a delete marker stays valid. Raise `StoreError`.
     """
     with release_connection():
         good = BackupCopy.objects.filter(storage=storage, state=CopyState.GOOD)
-        ids = [each for each in good.values_list("id", flat=True) if each not in seen]
+        ids = [each for each, hidden in good.values_list("id", "hidden") if hidden or each not in seen]
     for copy_id in ids:
         with release_connection():
             copy = good.filter(id=copy_id).first()
@@ -207,10 +215,16 @@ def recheck_missing(storage: Storage, store: Store, report: SweepReport) -> None
 
 
 def _check_object(store: Store, copy: BackupCopy) -> str | None:
+    """Return what is wrong with a copy's file, or None. Record whether a delete marker hides it."""
     try:
-        size = store.stat(copy.storage_key).size
+        info = store.including_hidden().stat(copy.storage_key)
+    except ObjectHidden as error:
+        return f"{MISSING_PREFIX} from the bucket's listing. {error}"
     except ObjectMissing:
         return f"{MISSING_PREFIX} from its storage. It was deleted outside pgbr, or the disk is not mounted."
-    if size != copy.size:
-        return f"{MISSING_PREFIX} or was modified: it has {size} bytes, but {copy.size} were stored."
+    if info.size != copy.size:
+        return f"{MISSING_PREFIX} or was modified: it has {info.size} bytes, but {copy.size} were stored."
+    if info.hidden != copy.hidden:
+        with release_connection():
+            BackupCopy.objects.filter(id=copy.id).update(hidden=info.hidden)
     return None

@@ -83,6 +83,8 @@ def _check_storage(subject: str, store: Store, prefix: str, remedy: str, folder:
         allow = "Unless this is intended, allow list and delete. Retention and deleting backups need both."
         return warning(subject, f"can write and read, but cannot {denied}", allow)
     message = "can write, read, list and delete"
+    if store.keeps_deleted:
+        message += " (the bucket keeps deleted files behind delete markers)"
     if folder:
         return check_free_space(subject, message, shutil.disk_usage(folder).free, FULL_CONSEQUENCE)
     return ok(subject, message)

@@ -10,7 +10,7 @@ from django.db.models import Count, Max, Q
 from django.db.models.functions import Now
 
 from jobs.catalog.deletion import failing_copies, failing_uploads
-from jobs.catalog.sweep.task import missing_copies
+from jobs.catalog.sweep.task import hidden_copies, missing_copies
 from jobs.health.doctor.finding import Finding, failed, ok, warning
 from jobs.models import MigrationJob, RestoreJob, Storage
 from jobs.util.text import pluralize
@@ -52,7 +52,7 @@ def _deletion_finding(storage: Storage, copies: int, uploads: int, tries: int, e
 
 
 def _check_missing_copies() -> Iterator[Finding]:
-    """Report the backup copies that a scan found to be missing, until they are back or deleted."""
+    """Report the backup copies that a scan found missing or hidden, until they are back or deleted."""
     for storage in Storage.objects.order_by("name"):
         if count := missing_copies().filter(storage=storage).count():
             message = f"The last storage scan found {pluralize(count, 'missing copy', 'missing copies')}."
@@ -62,6 +62,15 @@ def _check_missing_copies() -> Iterator[Finding]:
                 "database that has no other copy."
             )
             yield failed(f"copies in {storage.name!r}", message, remedy)
+        if count := hidden_copies().filter(storage=storage).count():
+            message = (
+                f"Delete markers hide {pluralize(count, 'copy', 'copies')}, which can still be restored."
+            )
+            remedy = (
+                "The storage's page lists them. Find out who deleted them, and remove the markers at the "
+                "provider before a lifecycle rule removes the hidden versions."
+            )
+            yield warning(f"hidden copies in {storage.name!r}", message, remedy)
 
 
 def _check_temporary_databases() -> Iterator[Finding]:

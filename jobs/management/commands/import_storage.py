@@ -35,13 +35,20 @@ class Command(PgbrCommand):
             "storage", metavar="STORAGE", nargs="?", help="storage name (default: the default storage)"
         )
         parser.add_argument("--dry-run", action="store_true", help="report without importing")
+        parser.add_argument(
+            "--include-deleted",
+            action="store_true",
+            help="also import deleted backups that a versioned bucket still holds behind delete markers",
+        )
         add_user_option(parser)
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
         storage = find_named_storage(user, options["storage"]) if options["storage"] else default_storage()
-        result = import_backups(storage, user, by=user, dry_run=options["dry_run"])
+        result = import_backups(
+            storage, user, by=user, dry_run=options["dry_run"], include_deleted=options["include_deleted"]
+        )
         if options["json"]:
             for record in (*result.backups, *result.copies):
                 self.print_json(_as_dict(record))
@@ -51,6 +58,13 @@ class Command(PgbrCommand):
             self.print_notice(printable(f"Skipped: {key}: {reason}."))
         if len(result.rejected) > MAX_SHOWN:
             self.print_notice(f"Skipped: {len(result.rejected) - MAX_SHOWN} more.")
+        if result.omits_deleted:
+            self.print_notice("The bucket still holds deleted backups. `--include-deleted` imports them.")
+        if hidden := sum(record.hidden for record in (*result.backups, *result.copies)):
+            self.print_notice(
+                f"Delete markers hide {pluralize(hidden, 'backup file')}. Remove the markers at the provider "
+                "before a lifecycle rule removes the files."
+            )
 
     def _report(self, storage: Storage, result: ImportResult, dry_run: bool) -> None:
         verb = "Would import" if dry_run else "Imported"

@@ -84,6 +84,8 @@ class Command(PgbrCommand):
         subject = f"{copy.backup.database_name} {copy.backup_id}{scope} in {copy.storage.name}"
         tables = "" if result.tables is None else f", data for {pluralize(result.tables, 'table')}"
         detail = result.problem or f"{format_size(copy.size)}, checksum OK{tables}"
+        if copy.hidden and not result.problem:
+            detail += ", hidden behind a delete marker"
         self.print_line(printable(f"{'FAILED' if result.problem else 'ok    '} {subject}: {detail}"))
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import urlsplit
 
 from jobs.storage.base import FOREVER, StopCheck, StoreError, never_stop
@@ -80,11 +80,15 @@ class Bucket:
         location = f"Storage {self.name}, bucket {self.bucket}"
         return f"{location}, key {key}" if key else location
 
-    def head(self, key: str) -> ObjectMetadata:
-        return self.call("read the object's metadata", key, lambda s3: self._head(s3, key))
+    def head(self, key: str, version: str = "") -> ObjectMetadata:
+        return self.call("read the object's metadata", key, lambda s3: self._head(s3, key, version))
 
-    def _head(self, s3: S3Client, key: str) -> ObjectMetadata:
-        found = s3.head_object(Bucket=self.bucket, Key=key)
+    def object_params(self, key: str, version: str = "") -> dict[str, Any]:
+        """Return the request parameters that name an object, or one version of it."""
+        return {"Bucket": self.bucket, "Key": key} | ({"VersionId": version} if version else {})
+
+    def _head(self, s3: S3Client, key: str, version: str) -> ObjectMetadata:
+        found = s3.head_object(**self.object_params(key, version))
         legal_hold = found.get("ObjectLockLegalHoldStatus") == "ON"
         return ObjectMetadata(
             size=found["ContentLength"],

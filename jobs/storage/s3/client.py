@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import importlib
 import os
+import ssl
 import threading
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, cast
@@ -36,6 +37,7 @@ class ClientParameters:
     secret: str = field(repr=False)
     force_path_style: bool
     read_seconds: int = READ_SECONDS
+    ca_certificate: str = field(default="", repr=False)  # PEM
 
     def check(self) -> None:
         """Raise `StoreError` if the endpoint is invalid or could leak a password into messages."""
@@ -110,11 +112,27 @@ def _create(parameters: ClientParameters) -> S3Client:
             aws_secret_access_key=parameters.secret,
             config=config,
         )
-    except (BotoCoreError, ValueError) as error:
+        if not parameters.endpoint.startswith("http:"):
+            _extend_trust(client, parameters.ca_certificate)
+    except (BotoCoreError, ValueError, ssl.SSLError) as error:
         raise StoreError(f"The storage's settings are invalid: {error}") from error
     client.meta.events.register("before-send.s3", _refuse_metadata)
     install_metadata_guard(client)
     return cast("S3Client", client)
+
+
+def _extend_trust(client: Any, ca_certificate: str) -> None:
+    """Make a client trust the system's CAs, SSL_CERT_FILE and `ca_certificate`, besides botocore's bundle.
+
+    botocore's `verify` option takes only one file, which would replace that bundle.
+    """
+    session = client._endpoint.http_session
+    context = session._manager.connection_pool_kw["ssl_context"]
+    context.load_default_certs()
+    if ca_certificate:
+        context.load_verify_locations(cadata=ca_certificate)
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # An intermediate CA is enough.
+    session._get_ssl_context = lambda: context  # for connections through HTTPS_PROXY
 
 
 def _refuse_metadata(request: Any, **_: Any) -> None:

@@ -7,11 +7,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from jobs.storage.base import AlreadyExists, CorruptTransfer, ObjectMissing, StoreError
+from jobs.storage.base import AlreadyExists, CorruptTransfer, ObjectHidden, ObjectMissing, StoreError
 
 if TYPE_CHECKING:
     from botocore.exceptions import ClientError
 
+MAX_PARTS_SETTING = (
+    '"Maximum parts per upload" under Advanced on the storage\'s page (STORAGE_MAX_PARTS for the storage '
+    "from the environment)"
+)
 ADVICE = {
     "AccessDenied": (
         "The access key lacks this permission. Allow s3:PutObject, s3:GetObject, s3:ListBucket and "
@@ -37,6 +41,7 @@ ADVICE = {
     "SignatureDoesNotMatch": (
         "The secret access key is wrong, or a proxy is modifying requests. Enter the key again."
     ),
+    "TooManyParts": f"The storage limits the number of parts. Set {MAX_PARTS_SETTING} to its limit.",
 }
 _CODE_ALIASES = {
     "403": "AccessDenied", "AllAccessDisabled": "AccessDenied", "Forbidden": "AccessDenied",
@@ -102,7 +107,10 @@ def translate_error(error: Exception, where: str, doing: str) -> StoreError:
     if isinstance(error, ClientError):
         return _translate_client_error(error, prefix)
     if isinstance(error, SSLError) and any(word in str(error) for word in _TLS_PERMANENT):
-        advice = "Check that the endpoint uses HTTPS and has a valid certificate from a trusted CA."
+        advice = (
+            "Check that the endpoint uses HTTPS and has a valid certificate. For a private CA, enter its "
+            '"CA certificate" under Advanced on the storage\'s page, or set SSL_CERT_FILE.'
+        )
         return StoreError(f"{prefix}TLS failed ({error}). {advice}")
     network = (NoConnection, HTTPClientError, ReadTimeoutError, IncompleteReadError, ResponseStreamingError)
     if isinstance(error, BotoCoreError) and not isinstance(error, network):
@@ -129,7 +137,12 @@ def _translate_client_error(error: ClientError, prefix: str) -> StoreError:
     detail = str(body.get("Message", ""))[:MAX_DETAIL_LENGTH].strip().rstrip(".")
     text = f"{prefix}{code}: {detail}." if detail else f"{prefix}{code}."
     code = _CODE_ALIASES.get(code, code)
+    if code == "InvalidArgument" and "part number" in detail.lower():
+        code = "TooManyParts"
     kind = _error_class(code, status, detail)
+    headers = error.response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
+    if kind is ObjectMissing and headers.get("x-amz-delete-marker") == "true":
+        return ObjectHidden(text)
     if code in ADVICE:
         return kind(f"{text} {ADVICE[code]}{_region_hint(code, error)}")
     busy = kind is StoreError and (code in _TRANSIENT_CODES or status >= 500 or status in (408, 429))

@@ -7,6 +7,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from urllib.parse import urlsplit
 
 from jobs.storage.base import StopCheck, StoreInterrupted
 
@@ -15,6 +16,8 @@ MIB = 1024 * 1024
 MIN_PART_BYTES = 6 * MIB
 MAX_PART_BYTES = 5 * 1024 * MIB  # S3's limit, like 10,000 parts and 5 TiB per object
 MAX_PARTS = 10_000
+PORTABLE_PARTS = 1_000  # Scaleway's limit, the lowest known
+LOWEST_MAX_PARTS = 100  # the lowest limit that can be configured
 # With two threads, a storage on the same host slows pg_dump down. bench.backup measured a ratio to
 # upload_fileobj of 1.10 with two and 1.06 with three. A fourth gains nothing.
 THREADS = 3
@@ -22,16 +25,23 @@ MAX_BUFFERED_BYTES = 128 * MIB  # buffer memory per upload, unless two parts nee
 STOP_POLL_SECONDS = 0.25  # seconds between calls to stop()
 
 
-def part_size(number: int, size_hint: int | None) -> int:
-    """Return the size in bytes of part `number` (from 1) of an S3 multipart upload.
+def default_max_parts(endpoint: str) -> int:
+    """Return how many parts the provider at `endpoint` is known to allow."""
+    return PORTABLE_PARTS if (urlsplit(endpoint).hostname or "").endswith(".scw.cloud") else MAX_PARTS
 
-    Sizes are chosen so that 10,000 parts reach 5 TiB. The first 5,000 parts are of equal size and cover
-    `size_hint`. Without a hint, the first 1,000 have the minimum size. After that, the size doubles at
-    regular intervals. Parts stay small for as long as possible because they are held in memory.
+
+def part_size(number: int, size_hint: int | None, max_parts: int = MAX_PARTS) -> int:
+    """Return the size in bytes of part `number` (from 1) of an S3 upload of at most `max_parts` parts.
+
+    The planned parts, at least half of `max_parts`, are of equal size, which R2 requires, and cover
+    `size_hint`. They cover it in 1,000 parts if all buffers then fit in MAX_BUFFERED_BYTES, because a storage
+    may have that limit without pgbr knowing. The remaining parts double in size ten times, so that 10,000
+    parts reach 5 TiB.
     """
-    planned = MAX_PARTS // 2 if size_hint else MAX_PARTS // 10
-    base = max(MIN_PART_BYTES, -(-(size_hint or 0) // planned // MIB) * MIB)
-    doublings = -(-max(0, number - planned) // ((MAX_PARTS - planned) // 10))
+    planned = min(MAX_PARTS // 2, max_parts * 9 // 10) if size_hint else max_parts // 2
+    needed, portable = (-(-(size_hint or 0) // count // MIB) * MIB for count in (planned, PORTABLE_PARTS))
+    base = max(MIN_PART_BYTES, needed, min(portable, MAX_BUFFERED_BYTES // (THREADS + 1)))
+    doublings = -(-max(0, number - planned) // max(1, (max_parts - planned) // 10))
     return int(min(MAX_PART_BYTES, base << doublings))
 
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from jobs.storage.base import (
@@ -20,9 +22,11 @@ from jobs.storage.base import (
     ignore_token,
     never_stop,
 )
-from jobs.storage.s3.bucket import Bucket
+from jobs.storage.s3 import versions
+from jobs.storage.s3.bucket import Bucket, ObjectMetadata
 from jobs.storage.s3.client import INTERACTIVE_READ_SECONDS, READ_SECONDS, ClientParameters
 from jobs.storage.s3.errors import AccessDenied, InvalidRange, invalid_response_error
+from jobs.storage.s3.parts import default_max_parts
 from jobs.storage.s3.writer import S3Writer
 
 if TYPE_CHECKING:
@@ -34,7 +38,8 @@ class S3Store(Store):
 
     An empty `endpoint` means AWS. `retry_seconds` is how long an upload or read keeps retrying during each
     outage; a small value also shortens the timeout for a single response. `name` identifies the storage in
-    messages.
+    messages. `max_parts` limits multipart uploads, and defaults to the provider's known limit.
+    `ca_certificate` holds PEM certificates to trust besides the system's.
     """
 
     def __init__(
@@ -48,13 +53,22 @@ class S3Store(Store):
         force_path_style: bool = True,
         retry_seconds: float = 900,
         name: str = "",
+        max_parts: int | None = None,
+        ca_certificate: str = "",
     ) -> None:
         timeout = READ_SECONDS if retry_seconds > INTERACTIVE_READ_SECONDS else INTERACTIVE_READ_SECONDS
         parameters = ClientParameters(
-            endpoint.strip(), region.strip(), access_key, secret, force_path_style, timeout
+            endpoint.strip(), region.strip(), access_key, secret, force_path_style, timeout, ca_certificate
         )
         self._bucket = Bucket(name, parameters, bucket, retry_seconds)
         self.name = self._bucket.name
+        self._max_parts = max_parts or default_max_parts(parameters.endpoint)
+        self._finds_hidden = False
+
+    def including_hidden(self) -> Store:
+        view = copy.copy(self)
+        view._finds_hidden = True
+        return view
 
     def writer(
         self,
@@ -64,7 +78,9 @@ class S3Store(Store):
         on_token: TokenCallback = ignore_token,
         stop: StopCheck = never_stop,
     ) -> Writer:
-        return S3Writer(self._bucket, key, size_hint=size_hint, on_token=on_token, stop=stop)
+        return S3Writer(
+            self._bucket, key, size_hint=size_hint, on_token=on_token, stop=stop, max_parts=self._max_parts
+        )
 
     def put_bytes(
         self, key: str, data: bytes, *, overwrite: bool = False, stop: StopCheck = never_stop
@@ -96,12 +112,12 @@ class S3Store(Store):
                 return
 
     def stat(self, key: str) -> ObjectInfo:
-        head = self._bucket.retry_briefly(lambda: self._bucket.head(key))
-        return ObjectInfo(key, head.size, head.modified)
+        head, hidden = self._bucket.retry_briefly(lambda: self._head(key))
+        return ObjectInfo(key, head.size, head.modified, hidden)
 
     def locked_until(self, key: str) -> datetime | None:
         try:
-            until = self._bucket.retry_briefly(lambda: self._bucket.head(key)).locked_until
+            until = self._bucket.retry_briefly(lambda: self._head(key))[0].locked_until
         except ObjectMissing:
             return None
         return until if until and until > datetime.now(UTC) else None
@@ -109,9 +125,13 @@ class S3Store(Store):
     def delete(self, key: str) -> None:
         bucket = self._bucket
         with suppress(ObjectMissing):
-            bucket.call_with_retries(
+            response = bucket.call_with_retries(
                 "delete the object", key, lambda s3: s3.delete_object(Bucket=bucket.bucket, Key=key)
             )
+            self.keeps_deleted |= bool(response.get("DeleteMarker"))
+
+    def list_hidden(self, prefix: str = "") -> Iterator[ObjectInfo]:
+        return versions.list_hidden(self._bucket, prefix)
 
     def list(self, prefix: str = "") -> Iterator[ObjectInfo]:
         after: dict[str, Any] = {}
@@ -176,9 +196,29 @@ class S3Store(Store):
                 "not allowed to create it. Create the bucket, or correct its name."
             ) from error
 
+    def _head(self, key: str) -> tuple[ObjectMetadata, bool]:
+        """Return an object's metadata, and whether a delete marker hides it."""
+        try:
+            return self._bucket.head(key), False
+        except ObjectMissing as missing:
+            if not self._finds_hidden:
+                raise
+            return versions.request_hidden(self._bucket, key, missing, partial(self._bucket.head, key)), True
+
     def _open(self, key: str, start: int, end: int | None, etag: str) -> tuple[StreamingBody, str]:
+        get = partial(self._get, key, start, end, etag)
+        try:
+            return get("")
+        except ObjectMissing as missing:
+            if not self._finds_hidden:
+                raise
+            return versions.request_hidden(self._bucket, key, missing, get)
+
+    def _get(
+        self, key: str, start: int, end: int | None, etag: str, version: str
+    ) -> tuple[StreamingBody, str]:
         location = self._bucket.describe_location(key)
-        request: dict[str, Any] = {"Bucket": self._bucket.bucket, "Key": key}
+        request = self._bucket.object_params(key, version)
         if start or end is not None:
             request["Range"] = f"bytes={start}-{'' if end is None else end - 1}"
         if etag:

@@ -23,7 +23,7 @@ from jobs.storage.base import (
 )
 from jobs.storage.retry import Retrier
 from jobs.storage.s3.bucket import WRITER_METADATA_KEY, Bucket, ObjectMetadata
-from jobs.storage.s3.errors import AccessDenied, NotImplementedByStore, UploadMissing
+from jobs.storage.s3.errors import MAX_PARTS_SETTING, AccessDenied, NotImplementedByStore, UploadMissing
 from jobs.storage.s3.parts import MAX_PARTS, PartBody, PartSender, part_size
 
 if TYPE_CHECKING:
@@ -49,10 +49,12 @@ class S3Writer(Writer):
         on_token: TokenCallback = ignore_token,
         stop: StopCheck,
         overwrite: bool = False,
+        max_parts: int = MAX_PARTS,
     ) -> None:
         self._bucket = bucket
         self._key = key
         self._size_hint = size_hint
+        self._max_parts = max_parts
         self._on_token = on_token
         self._overwrite = overwrite
         self._nonce = uuid4().hex
@@ -109,11 +111,15 @@ class S3Writer(Writer):
             if not self.token:
                 self._start_multipart()
             self._send_buffer()
-        if self._number > MAX_PARTS:
-            raise StoreError(
-                f"{self._bucket.describe_location(self._key)}: the object is larger than S3 allows (5 TiB)."
-            )
-        self._buffer = self._sender.acquire_buffer(part_size(self._number, self._size_hint))
+        if self._number > self._max_parts:
+            reason = "is larger than S3 allows (5 TiB)"
+            if self._max_parts < MAX_PARTS:
+                reason = (
+                    f"does not fit in {self._max_parts:,} parts. If the provider allows more, raise "
+                    f"{MAX_PARTS_SETTING}. Otherwise use a different storage"
+                )
+            raise StoreError(f"{self._bucket.describe_location(self._key)}: the object {reason}.")
+        self._buffer = self._sender.acquire_buffer(part_size(self._number, self._size_hint, self._max_parts))
         self._view, self._filled = memoryview(self._buffer), 0
 
     def _start_multipart(self) -> None:
@@ -271,7 +277,7 @@ class S3Writer(Writer):
         return self._bucket.call(doing, self._key, operation)
 
     def _object_params(self) -> Any:
-        return {"Bucket": self._bucket.bucket, "Key": self._key}
+        return self._bucket.object_params(self._key)
 
     def _metadata_params(self) -> Any:
         content_type = "application/json" if self._key.endswith(".json") else "application/octet-stream"

@@ -25,6 +25,8 @@ from jobs.services import NotFound
 from tests import s3server, servers
 from tests.backup.conftest import Backups, Source
 from tests.catalog.adopt.conftest import Lose
+from tests.management.conftest import Call
+from tests.management.conftest import call as call
 from tests.restore.conftest import Restores, completed, number
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -70,6 +72,33 @@ def test_from_a_bucket_alone_everything_is_there_again_and_restores(
     newest = BackupJob.objects.filter(flags={}).get()
     at = restores.at(server, name := restores.target(server))
     row = completed(restores.take(at, newest, "new", f"{name} back"))
+    restores.made.append((server, row.target_name))
+    assert number(server, row.target_name, "SELECT count(*) FROM orders") == 50
+
+
+def test_a_backup_behind_delete_markers_is_imported_on_request_and_restores(
+    restores: Restores, shop: Source, s3_storage: Storage, weed: s3server.S3Server, disaster: Lose, call: Call
+) -> None:
+    s3_storage.bucket += "-locking"
+    s3_storage.save()
+    weed.client().create_bucket(Bucket=s3_storage.bucket, ObjectLockEnabledForBucket=True)
+    restores.backups.take(shop.url, {}, s3_storage, name="shop")
+    for key in weed.keys(s3_storage.bucket):
+        weed.client().delete_object(Bucket=s3_storage.bucket, Key=key)
+    disaster()
+    user = ("--user", restores.backups.user.get_username())
+    said = call("import_storage", "bucket", *user)
+    assert "Imported 0 backups" in said.out
+    assert "--include-deleted" in said.err
+    said = call("import_storage", "bucket", "--include-deleted", *user)
+    assert "Imported 1 backup" in said.out
+    assert "Delete markers hide 1 backup file" in said.err
+    BackupCopy.objects.update(hidden=False)  # Verification notices the marker by itself.
+    said = call("verify", "--all", *user)
+    assert (said.code, "hidden behind a delete marker" in said.out) == (0, True)
+    server = servers.get(17)
+    at = restores.at(server, name := restores.target(server))
+    row = completed(restores.take(at, BackupJob.objects.get(), "new", f"{name} back"))
     restores.made.append((server, row.target_name))
     assert number(server, row.target_name, "SELECT count(*) FROM orders") == 50
 
