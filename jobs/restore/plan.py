@@ -52,11 +52,13 @@ def plan_restore(
     unsafe = tables_unsafe_in_parallel(contents.toc) if jobs > 1 and contents.toc is not None else []
     jobs = 1 if unsafe else jobs
     via_swap = mode in ("new", "replace") or (mode == "empty" and not single)
+    # pg_restore commits where the archive ends, and a layer may find a defect only after that.
+    checked_late = contents.format == "custom" and bool(contents.layers) and not via_swap
     return RestorePlan(
         via_swap=via_swap,
         single_transaction=single,
         jobs=jobs,
-        staged=jobs > 1 or _needs_disk(contents, flags) or not (via_swap or single),
+        staged=jobs > 1 or _needs_disk(contents, flags) or checked_late or not (via_swap or single),
         via_sql=via_sql,
         client=client,
         serial_tables=tuple(".".join(key) for key in unsafe),

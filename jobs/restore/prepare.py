@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import math
 import shutil
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -36,8 +35,6 @@ from jobs.restore.target import roles
 from jobs.restore.target.lock import TargetLock
 from jobs.restore.target.protection import protection_reason
 from jobs.restore.target.sessions import Session
-
-UNPACKED_RATIO = {"none": 1.05, "gzip": 6.0, "zstd": 6.0}  # assumed size on disk per byte of the file
 
 log = logging.getLogger(__name__)
 
@@ -196,8 +193,7 @@ def _staging_bytes(spec: RestoreSpec) -> int:
     """Return the bytes of disk space that staging needs. For compressed files this is an estimate."""
     if spec.linkable and spec.contents.is_verbatim and spec.contents.format != "directory":
         return 0
-    growth = math.prod(layer.growth for layer in spec.contents.layers)
-    return int(spec.size * UNPACKED_RATIO[spec.contents.codec] * growth)
+    return int(spec.size * spec.contents.growth)
 
 
 def write_list_file(toc: Toc | None, preflight: PreflightResult, mode: str, folder: Path) -> Path | None:

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import shutil
+from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
 from jobs.catalog.artifact import Artifact, VerifyingReader
 from jobs.host.scratch import RESERVE_BYTES
+from jobs.pgtools.archive.container import Container
+from jobs.pgtools.archive.inputs import RangeReader
 from jobs.pgtools.archive.unpack import unpack_archive
 from jobs.processors.base import JobFailed
-from jobs.restore.loader import ArchiveLoader
+from jobs.restore.loader import READ_BYTES, ArchiveLoader
 from jobs.util.text import format_bytes
 
 SPACE_CHECK_BYTES = 32 * 2**20  # bytes written between two checks of the free space
@@ -63,5 +67,19 @@ def stage_artifact(stored: Artifact, loader: ArchiveLoader, folder: Path, verifi
         control.check()
     control.check()
     verifier.require_intact()
+    if contents.format == "tar" and stored.copy is None:
+        _require_one_dump(path)
     loader.reset_byte_count()
     return path
+
+
+def _require_one_dump(path: Path) -> None:
+    """Check the whole of an uploaded tar archive, of which only the start was inspected."""
+
+    def read(start: int) -> Iterator[bytes]:
+        with open(path, "rb", buffering=0) as file:
+            file.seek(start)
+            yield from iter(lambda: file.read(READ_BYTES), b"")
+
+    with closing(RangeReader(read, path.stat().st_size)) as source:
+        Container("tar", source).finish()

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import struct
 import tarfile
+import tracemalloc
+import zlib
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 
+import lz4.frame
 import pytest
 import zstandard
 
@@ -14,9 +19,11 @@ from jobs.pgtools.archive.contents import inspect_dump
 from jobs.pgtools.archive.decompression import ZSTD_MAGIC, decompress_chunks
 from jobs.pgtools.archive.inputs import ArchiveReadCancelled
 from jobs.pgtools.archive.unpack import unpack_archive
+from jobs.pgtools.errors import DamagedArchive
 from jobs.processors.control import JobControl, Stop
 from jobs.processors.control import Stopped as JobStopped
 from jobs.processors.errors import as_job_failure
+from tests.pgtools.archive import forge
 
 BLOCK = 128 << 10  # the largest of zstd
 WINDOW_OF_1_MIB = bytes([10 << 3])
@@ -65,3 +72,70 @@ def test_a_job_that_is_told_to_stop_waits_for_no_such_thing() -> None:
     control.stop(Stop.CANCEL)
     with pytest.raises(JobStopped), as_job_failure(control):
         next(decompress_chunks([BOMB], "zstd"))
+
+
+@cache
+def bomb_in(kind: str) -> bytes:
+    """Return a script that is followed by 16 MiB of comments."""
+    script = b"SELECT 1;\n" + (b"-" * 1023 + b"\n") * (16 << 10)
+    if kind == "lz4":  # in blocks that are larger than a piece
+        return lz4.frame.compress(script, block_size=lz4.frame.BLOCKSIZE_MAX4MB)
+    if kind in forge.COMPRESSORS:
+        return (
+            forge.COMPRESSORS[kind](script[:1034]) + forge.COMPRESSORS[kind](script[10 : 10 + (4 << 20)]) * 4
+        )
+    if kind == "tar":
+        return zstandard.compress(forge.tar([("shop.sql", script)]))
+    return forge.zipped([("shop.sql", script)], streamed=kind == "streamed zip")
+
+
+@pytest.mark.parametrize("kind", ["bzip2", "xz", "lz4", "tar", "zip", "streamed zip"])
+def test_every_container_expands_in_pieces_and_stops_on_request(kind: str) -> None:
+    bomb = bomb_in(kind)
+    contents = inspect_dump(lambda _: iter([bomb]), len(bomb), upload=True)
+    tracemalloc.start()
+    try:
+        assert max(map(len, contents.normalize([bomb]))) <= 1 << 20
+        assert tracemalloc.get_traced_memory()[1] < 12 << 20
+    finally:
+        tracemalloc.stop()
+    with cancellation.cancel_when(stopping_after(8)), pytest.raises(ArchiveReadCancelled):
+        list(contents.normalize([bomb]))
+
+
+def test_a_bomb_inside_a_zip_file_meets_the_ratio_limit() -> None:
+    packed = forge.zipped([("shop.tar.zst", TAR)])
+    with pytest.raises(DamagedArchive, match="1100 times its size"):
+        inspect_dump(lambda _: iter([packed]), len(packed), upload=True)
+
+
+def test_an_xz_dictionary_of_gigabytes_is_not_allocated() -> None:
+    # The block header follows the 12 bytes of the stream header. Its fifth byte is the dictionary size.
+    packed = forge.COMPRESSORS["xz"](b"SELECT 1;")
+    header = packed[12:16] + bytes([38]) + packed[17:20]
+    forged = packed[:12] + header + struct.pack("<I", zlib.crc32(header)) + packed[24:]
+    with pytest.raises(DamagedArchive, match="128 MiB of memory: Memory usage limit"):
+        next(decompress_chunks([forged], "xz"))
+
+
+@pytest.mark.parametrize("streamed", [False, True])
+@pytest.mark.parametrize(
+    ("name", "words"),
+    [
+        ("../1.dat", "outside"),
+        ("..\\1.dat", "outside"),
+        ("a/../../1.dat", "outside"),
+        ("/1.dat", "outside"),
+        ("b/1.dat", "different directory"),
+        ("7.dat", "is a link"),
+        ("blobs.toc", "does not name a large object"),
+    ],
+)
+def test_a_zip_file_writes_only_plain_files_in_its_folder(
+    tmp_path: Path, name: str, words: str, streamed: bool
+) -> None:
+    packed = forge.zipped([("toc.dat", forge.toc()), (name, b"../secret")], streamed=streamed, link="7.dat")
+    with pytest.raises(DamagedArchive, match=words):
+        unpack_archive(iter([packed]), tmp_path / "dump", reserve=lambda _: None, stop=lambda: False)
+    assert [path.name for path in tmp_path.iterdir()] == ["dump"]
+    assert not any(path.is_symlink() for path in (tmp_path / "dump").iterdir())

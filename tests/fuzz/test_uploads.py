@@ -7,7 +7,9 @@ import io
 import subprocess
 import tracemalloc
 import uuid
+import zipfile
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 
 import pytest
@@ -75,6 +77,19 @@ def originals(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Originals]:
         zstandard.compress(directories[0]),
         gzip.compress(b""),
     ]
+    script, folder = (
+        plain[0][:3000],
+        [(f"a/d/{path.name}", path.read_bytes()) for path in made[0].directory.iterdir()],
+    )
+    files = [("README", b"Restore it."), ("d/shop.sql", script), ("shop.sql.sha256", b"0" * 64)]
+    directories += [forge.zipped(folder), forge.zipped(folder, streamed=True)]
+    around += [compress(script) for compress in forge.COMPRESSORS.values()]
+    around += [
+        forge.zipped(files, method, streamed=streamed, zip64=zip64)
+        for method in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)
+        for streamed, zip64 in ((False, False), (True, False), (False, True), (True, True))
+    ]
+    around += [forge.tar(files), forge.zipped([("shop.dump.gz", gzip.compress(archives[0]))])]
     yield Originals([*tocs, *archives, *directories, *plain, *around], archives, directories)
     for dumps in made:
         dumps.place.server.drop_database(dumps.place.name)
@@ -104,6 +119,28 @@ def test_an_upload_is_told_apart_or_refused(originals: Originals, data: st.DataO
     event(contents.format if contents else "refused")
     if contents and contents.toc:
         _use(contents, data)
+    if contents:
+        with suppress(*REFUSED):
+            assert all(isinstance(piece, bytes) for piece in contents.normalize(_pieces(content)))
+
+
+@examples(60)
+@given(data)
+def test_a_damaged_container_yields_its_dump_or_is_refused(data: st.DataObject) -> None:
+    """Every one of these formats has a checksum, so nothing else may come out."""
+    script = b"".join(b"INSERT INTO t VALUES (%d);\n" % number for number in range(200))
+    zipped = forge.zipped(
+        [("README", b"Restore it."), ("shop.sql", script)],
+        data.draw(st.sampled_from([zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED])),
+        streamed=data.draw(st.booleans()),
+        zip64=data.draw(st.booleans()),
+    )
+    packed = [zipped] * 3 + [compress(script) for compress in forge.COMPRESSORS.values()]
+    content = data.draw(mutated(packed, most=2))
+    contents = _inspected(content)
+    if contents and not contents.is_verbatim:
+        with suppress(*REFUSED):
+            assert not b"".join(contents.normalize(_pieces(content))).replace(script, b"")
 
 
 @examples(6)
@@ -130,7 +167,7 @@ UNLISTED = {"ENCODING", "STDSTRINGS", "SEARCHPATH", "DATABASE", "DATABASE PROPER
 def test_a_directory_is_unpacked_into_its_folder_or_refused(
     originals: Originals, tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
 ) -> None:
-    content = data.draw(mutated(originals.directories) | st.lists(members, max_size=4).map(forge.tar))
+    content = data.draw(mutated(originals.directories) | packed_members)
     outside = tmp_path_factory.mktemp("outside")
     into, room = outside / "into", [0]
 
@@ -146,7 +183,8 @@ def test_a_directory_is_unpacked_into_its_folder_or_refused(
     assert [path.name for path in outside.iterdir()] == ["into"]
     files = list(into.iterdir())
     assert all(path.is_file() and not path.is_symlink() for path in files)
-    assert sum(path.stat().st_size for path in files) <= room[0] <= len(content)
+    assert sum(path.stat().st_size for path in files) <= room[0]
+    assert room[0] <= len(content) * (1100 if content.startswith(b"PK") else 1)
 
 
 names = st.sampled_from(
@@ -158,12 +196,18 @@ members = st.tuples(
     names, st.binary(max_size=64) | st.sampled_from([forge.toc(), b"1 blob_1.dat\n", b"1 ../../etc/passwd\n"])
 )
 
+packed_members = st.lists(members, max_size=4).map(forge.tar) | st.lists(
+    members.filter(lambda member: member[0].isprintable()), max_size=4, unique_by=lambda member: member[0]
+).map(forge.zipped)
+
 
 @examples(5)
 @given(data)
 def test_a_look_takes_little_memory(originals: Originals, data: st.DataObject) -> None:
     bomb = data.draw(st.sampled_from([1, 80])) << 20
-    pack = data.draw(st.sampled_from([lambda raw: gzip.compress(raw, 1), zstandard.compress]))
+    pack = data.draw(
+        st.sampled_from([*forge.COMPRESSORS.values(), lambda raw: forge.zipped([("shop.sql", raw)])])
+    )
     content = pack(data.draw(mutated(originals.all, most=2)) + b"\0" * bomb)
     tracemalloc.start()
     try:
@@ -183,7 +227,7 @@ def _inspected(content: bytes) -> Contents | None:
         yield from _pieces(content[start:])
 
     try:
-        contents = inspect_dump(read, len(content))
+        contents = inspect_dump(read, len(content), upload=True)
     except REFUSED as error:
         assert 0 < len(str(error)) < 1000  # noqa: PT017
         return None

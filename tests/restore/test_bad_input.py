@@ -21,6 +21,7 @@ from jobs.models import BackupCopy, BackupJob, QueuedJob, Upload
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.services import NotFound
 from tests.backup.conftest import Source
+from tests.pgtools.archive import forge
 from tests.restore.conftest import Failing, Restores
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -58,6 +59,7 @@ def zipped() -> bytes:
     into = io.BytesIO()
     with zipfile.ZipFile(into, "w") as file:
         file.writestr("shop.sql", "SELECT 1")
+        file.writestr("crm.sql", "SELECT 2")
     return into.getvalue()
 
 
@@ -83,7 +85,7 @@ def tar_of(*members: Member) -> bytes:
 
 
 NO_DUMPS = [
-    ("shop.zip", zipped(), "zip file. Unpack it first"),
+    ("shop.zip", zipped(), "may be dumps: shop.sql, crm.sql. Unpack it"),
     ("logo.png", PNG, "PNG image"),
     ("shop.sql", MYSQL, "MySQL"),
     ("shop.dump", PNG, "pgbr restores the output of pg_dump"),
@@ -205,8 +207,9 @@ def test_a_bomb_stops_where_the_disk_would_be_full(
     """Some kilobytes that unpack to 200 MB."""
     zeros, disk = bytes(200 << 20), SmallDisk(failing.restores.backups.root / "scratch", 64 << 20)
     bombs = (artifact + zeros, tar_of(*members(failing, source), Member("9999.dat", zeros)))
-    for content in bombs:
-        upload = failing.restores.upload(zstandard.compress(content, 1), "shop.zst")
+    packed = [zstandard.compress(content, 1) for content in bombs]
+    for content in [*packed, forge.zipped([("shop.dump.zst", packed[0])])]:
+        upload = failing.restores.upload(content, "shop.zst")
         assert (upload.size or 0) < 1 << 20
         with monkeypatch.context() as patch:
             patch.setattr("shutil.disk_usage", disk)

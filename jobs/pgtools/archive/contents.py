@@ -6,49 +6,56 @@ that have rows, because pg_dump writes a TABLE DATA entry for an empty table too
 
 from __future__ import annotations
 
+import math
 import re
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
 from itertools import chain, pairwise
 
 import zstandard
 
 from jobs.pgtools.archive import cancellation, limits
-from jobs.pgtools.archive.decompression import decompress_chunks, detect_codec
+from jobs.pgtools.archive.container import (
+    RESTORE_SCRIPT,
+    TOC_NAMES,
+    Container,
+    container_type,
+    list_names,
+    split_member_path,
+)
+from jobs.pgtools.archive.decompression import UNPACKED_RATIO, decompress_chunks, detect_codec
+from jobs.pgtools.archive.expansion import ExpansionGuard
 from jobs.pgtools.archive.file_type import detect_format, parse_versions
 from jobs.pgtools.archive.inputs import ChunkStream, RangeOpener, RangeReader, close_chunks, never_stop
 from jobs.pgtools.archive.reader import ArchiveReader
-from jobs.pgtools.archive.tar import TarMember, TarReader
+from jobs.pgtools.archive.tar import ByteSource
 from jobs.pgtools.archive.toc import Toc, major_of, parse_toc, read_toc
+from jobs.pgtools.archive.zip import ZipReader
 from jobs.pgtools.errors import DamagedArchive, UnknownContent
+from jobs.pgtools.normalize.containers import Decompress, Extract
 from jobs.pgtools.normalize.detection import detect_layers, peek
 from jobs.pgtools.normalize.layer import Layer
 
 DATA_FILE = re.compile(r"([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
 LARGE_OBJECT_FILE = re.compile(r"blob_([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
 
-TOC_NAMES = {"toc.dat": "none", "toc.dat.gz": "gzip", "toc.dat.zst": "zstd"}
-# pg_dump --format=tar adds this file, and a directory archive does not have it.
-RESTORE_SCRIPT = "restore.sql"
 FORMAT_LABELS = {
     "custom": "custom archive",
     "tar": "tar archive",
-    "directory": "directory archive as a tar file",
+    "directory": "directory archive",
     "plain": "plain SQL",
 }
-MAX_NAMES_SHOWN = 5
 # Sizes only serve progress reports, which do not justify reading the headers of millions of large objects.
 MAX_SIZED_MEMBERS = 20_000
-# gzip cannot exceed this ratio. Without a limit, zstd input could keep expanding for days.
-MAX_RATIO = 1100
-MIN_DECOMPRESSED_LIMIT = 64 << 20
+MAX_NESTING = 4  # containers and compressions inside the outermost compression
+DISK_OVERHEAD = 1.05
 
 TOC_WITHOUT_DATA = (
     "This is the toc.dat of a directory archive, without its data files. Pack the whole directory with "
-    "tar, and use that file."
+    "tar or zip, and use that file."
 )
 
 # The data of an empty table is at most an end marker, which is smaller than this with every compression.
@@ -63,13 +70,14 @@ LZ4_UNCOMPRESSED = 1 << 31
 class Contents:
     """The format and table of contents of a dump file.
 
-    - `format`: "custom", "tar" (pg_dump's tar format), "directory" (packed as a tar file) or "plain".
-    - `codec`: the compression of the whole file: "none", "gzip" or "zstd".
+    - `format`: "custom", "tar" (pg_dump's tar format), "directory" or "plain".
+    - `codec`: the compression of the whole file: "none", "gzip", "zstd", "bzip2", "xz" or "lz4".
     - `toc`: the table of contents, or None for plain SQL.
     - `sizes`: bytes of data in the file by dump id, where the format records them.
     - `plain_version`, `plain_server_version`: the versions of pg_dump and the server, from the header of a
       plain SQL dump.
     - `layers`: the steps that turn a decompressed upload into the dump, in order. A backup has none.
+    - `container`: how a directory archive is packed: "tar" or "zip".
     """
 
     format: str
@@ -79,16 +87,27 @@ class Contents:
     plain_version: str = ""
     plain_server_version: str = ""
     layers: tuple[Layer, ...] = ()
+    container: str = "tar"
 
     def normalize(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the dump as pg_dump wrote it, given the decrypted chunks of the stored file.
 
         Some defects show only at the end, so read to the end before a restore takes effect.
         """
-        stream = decompress_chunks(chunks, self.codec)
+        streams = [decompress_chunks(chunks, self.codec)]
         for layer in self.layers:
-            stream = layer.apply(stream)
-        return stream
+            streams.append(layer.apply(streams[-1]))
+        yield from streams.pop()
+        for _ in chain.from_iterable(reversed(streams)):  # A layer may not need all of its input.
+            pass
+
+    @property
+    def growth(self) -> float:
+        """The estimated bytes that the dump takes on disk per byte of the stored file."""
+        if self.toc and self.toc.compression != "none":  # Compressing it again saved next to nothing.
+            return DISK_OVERHEAD
+        ratio = UNPACKED_RATIO["gzip" if self.container == "zip" else self.codec]
+        return max(DISK_OVERHEAD, ratio * math.prod(layer.growth for layer in self.layers))
 
     @property
     def is_verbatim(self) -> bool:
@@ -119,7 +138,8 @@ class Contents:
         origin = f", written by pg_dump {client}" if client else ""
         origin += f" from PostgreSQL {server}" if server else ""
         layers = "".join(f", {layer.description}" for layer in reversed(self.layers))
-        return outer + FORMAT_LABELS[self.format] + inner + layers + origin
+        packing = f" as a {self.container} file" if self.format == "directory" else ""
+        return outer + FORMAT_LABELS[self.format] + packing + inner + layers + origin
 
 
 def inspect_dump(
@@ -135,56 +155,115 @@ def inspect_dump(
     `read(start)` yields the dump's bytes from offset `start`. If `seekable` is false, it is called only once,
     with offset 0. Only an `upload` is examined for layers (see `jobs.pgtools.normalize`).
 
-    Table data is neither read nor checked. The exception is a compressed or non-seekable tar file whose table
-    of contents follows the data, which takes as long as reading the whole file.
+    Table data is neither read nor checked, apart from the first megabytes of an uploaded container. The
+    exception is a zip file, or a compressed or non-seekable tar file, whose table of contents follows the
+    data. That takes as long as reading the whole file.
 
     Raise `UnknownContent`, `DamagedArchive` or `NewerArchive` for a file that cannot be used, and
     `ArchiveReadCancelled` once `stop()` returns true.
     """
-    with cancellation.cancel_when(stop):
-        return _inspect(read, size, seekable, upload)
+    with cancellation.cancel_when(stop), ExitStack() as resources:
+        return _Inspection(read, size, seekable, upload, resources).run()
 
 
-def _inspect(read: RangeOpener, size: int, seekable: bool, upload: bool) -> Contents:
-    chunks = read(0)
-    try:
+@dataclass
+class _Inspection:
+    """The state of one inspection, which removes a file's containers from the outside in."""
+
+    read: RangeOpener
+    size: int
+    seekable: bool
+    upload: bool
+    resources: ExitStack
+    codec: str = "none"
+    layers: list[Layer] = field(default_factory=list)
+    unread: list[Iterator[object]] = field(default_factory=list)  # the rest of each container
+
+    def __post_init__(self) -> None:
+        self.guard = ExpansionGuard(self.size)
+
+    def run(self) -> Contents:
+        chunks = self.read(0)
+        self.resources.callback(close_chunks, chunks)
         head, stream = peek(chunks)
-        codec = detect_codec(head)
-        stream = _limit_expansion(decompress_chunks(stream, codec), size)
-        layers, stream = detect_layers(stream) if upload else ((), stream)
-        verbatim = codec == "none" and not layers
+        self.codec = detect_codec(head)
+        contents = self._unwrap(self.guard.watch(decompress_chunks(stream, self.codec)), chunks)
+        if self.upload:
+            # A small file is refused now for a defect near its end. For a large one, the restore finds it.
+            with self.guard.look_ahead():
+                for _ in chain.from_iterable(reversed(self.unread)):
+                    pass
+        return replace(contents, layers=tuple(self.layers))
+
+    @property
+    def _is_verbatim(self) -> bool:
+        return self.codec == "none" and not self.layers
+
+    @property
+    def _growth(self) -> float:
+        return UNPACKED_RATIO[self.codec] * math.prod(layer.growth for layer in self.layers)
+
+    def _unwrap(self, stream: Iterator[bytes], chunks: Iterator[bytes]) -> Contents:
+        while len(self.layers) <= MAX_NESTING:
+            head, stream = peek(stream)
+            kind = container_type(head)
+            if self.upload and (codec := detect_codec(head)) != "none":
+                # Data shrinks only once, however often it is compressed.
+                self.layers.append(Decompress(codec, max(1.0, UNPACKED_RATIO[codec] / self._growth)))
+                stream = self.guard.watch(self.layers[-1].apply(stream))
+            elif kind == "tar" or (kind and self.upload):
+                source: ByteSource = ChunkStream(stream)
+                if ranged := kind == "tar" and self.seekable and self._is_verbatim:
+                    close_chunks(chunks)
+                    source = self.resources.enter_context(closing(RangeReader(self.read, self.size)))
+                container = Container(kind, source, search=self.upload, watch=self.guard.watch)
+                if contents := _inspect_members(container, self.codec, complete=ranged):
+                    self.unread.append(iter(container.next, None))
+                    return contents
+                ratio = container.reader.ratio if isinstance(container.reader, ZipReader) else 1.0
+                self.layers.append(Extract(kind, container.dumps[0], ratio))
+                stream = self.guard.watch(container.only_dump())
+                self.unread.append(stream)
+            else:
+                return self._identify(stream)
+        raise UnknownContent(
+            f"The file is packed or compressed more than {MAX_NESTING} times, which is the limit. Unpack it "
+            "first."
+        )
+
+    def _identify(self, stream: Iterator[bytes]) -> Contents:
+        if self.upload:
+            layers, stream = detect_layers(stream)
+            self.layers += layers
         start, stream = peek(stream)
         kind = detect_format(start)
-        whole = ChunkStream(stream)
         if kind == "plain":
             client, server = parse_versions(start)
-            return Contents(
-                "plain", codec, None, plain_version=client, plain_server_version=server, layers=layers
-            )
-        if kind == "custom":
-            toc = parse_toc(whole.read)
-            if toc.format != "custom":
-                raise UnknownContent(TOC_WITHOUT_DATA)
-            return Contents(
-                "custom", codec, toc, sizes_from_offsets(toc, size) if verbatim else {}, layers=layers
-            )
-        if not verbatim or not seekable:
-            return replace(_inspect_tar(TarReader(whole), codec, complete=False), layers=layers)
-    finally:
-        close_chunks(chunks)
-    with closing(RangeReader(read, size)) as ranged:
-        return _inspect_tar(TarReader(ranged), codec, complete=True)
+            return Contents("plain", self.codec, None, plain_version=client, plain_server_version=server)
+        if kind == "tar":  # It was hidden behind something that a layer removes.
+            contents = _inspect_members(Container("tar", ChunkStream(stream), search=False), self.codec)
+            assert contents is not None  # noqa: S101  # Only a search finds a single file.
+            return contents
+        toc = parse_toc(ChunkStream(stream).read)
+        if toc.format != "custom":
+            raise UnknownContent(TOC_WITHOUT_DATA)
+        return Contents(
+            "custom", self.codec, toc, sizes_from_offsets(toc, self.size) if self._is_verbatim else {}
+        )
 
 
-def _inspect_tar(reader: TarReader, codec: str, *, complete: bool) -> Contents:
-    """Read the table of contents of a dump in a tar file, and detect its format: tar or directory.
+def _inspect_members(reader: Container, codec: str, *, complete: bool = False) -> Contents | None:
+    """Read the table of contents of a dump in a container, and detect its format: tar or directory.
 
     If `complete` is true, visit every member to collect sizes. Otherwise stop after the table of contents.
+    Return None if the dump is a single file, which is then the current member.
     """
     toc: Toc | None = None
     found: dict[str, int] = {}
-    flat = first = True
+    flat = first = reader.kind == "tar"
     while (member := reader.next()) is not None:
+        if reader.at_dump:
+            return None
         folder, name = split_member_path(member)
         flat &= not folder
         if member.kind == "file" and name in TOC_NAMES and toc is None:
@@ -199,57 +278,31 @@ def _inspect_tar(reader: TarReader, codec: str, *, complete: bool) -> Contents:
             found[RESTORE_SCRIPT] = 0
             break
     if toc is None:
-        raise _no_dump_error(list(found))
+        raise _no_dump_error(reader.kind, list(found))
     is_tar = flat and first and toc.compression == "none" and (RESTORE_SCRIPT in found or not complete)
     sizes = sizes_from_members(toc, found) if complete else {}
-    return Contents("tar" if is_tar else "directory", codec, toc, sizes)
+    return Contents("tar" if is_tar else "directory", codec, toc, sizes, container=reader.kind)
 
 
-def split_member_path(member: TarMember) -> tuple[str, str]:
-    """Split a member's path into its directory ("" if there is none) and its file name."""
-    path = member.name.removeprefix("./")
-    folder, _, name = path.rpartition("/")
-    return folder, name
-
-
-def _read_toc_member(reader: TarReader, codec: str) -> Toc:
-    content = iter(lambda: reader.read(1 << 18), b"")
-    toc = parse_toc(ChunkStream(decompress_chunks(content, codec)).read)
+def _read_toc_member(reader: Container, codec: str) -> Toc:
+    toc = parse_toc(ChunkStream(decompress_chunks(reader.content(), codec)).read)
     if toc.format == "custom":
         raise DamagedArchive(
-            "The toc.dat in this tar file is a custom archive. Extract it and restore it directly."
+            f"The toc.dat in this {reader.kind} file is a custom archive. Extract it and restore it directly."
         )
     return toc
 
 
-def _no_dump_error(names: list[str]) -> UnknownContent:
+def _no_dump_error(kind: str, names: list[str]) -> UnknownContent:
     if {"PG_VERSION", "backup_label"} & set(names):
         return UnknownContent(
             "This is a physical copy of a server's data directory, as written by pg_basebackup. It "
             "replaces a whole server and cannot be restored into a database. Use a dump from pg_dump."
         )
-    shown = ", ".join(ascii(name)[1:-1] for name in names[:MAX_NAMES_SHOWN]) or "none"
-    more = " and more" if len(names) > MAX_NAMES_SHOWN else ""
     return UnknownContent(
-        f"This tar file contains no dump: it has no toc.dat. Its files: {shown}{more}. Pack the directory "
-        "that pg_dump --format=directory created, or use the output of pg_dump --format=tar unchanged."
+        f"This {kind} file contains no dump: it has no SQL script, no archive and no toc.dat. Its files: "
+        f"{list_names(names) or 'none'}. If one of them is the dump, unpack it and use that file."
     )
-
-
-def _limit_expansion(pieces: Iterator[bytes], size: int) -> Iterator[bytes]:
-    """Yield decompressed pieces, and raise `DamagedArchive` if they look like a decompression bomb.
-
-    The limit on their total size is proportional to the compressed `size`.
-    """
-    left = MIN_DECOMPRESSED_LIMIT + MAX_RATIO * size
-    for piece in pieces:
-        left -= len(piece)
-        if left < 0:
-            raise DamagedArchive(
-                f"The file decompresses to more than {MAX_RATIO} times its size, which is the limit. If it "
-                "is a dump, decompress it first."
-            )
-        yield piece
 
 
 def _short_version(version: str) -> str:
@@ -263,13 +316,13 @@ def data_entries(contents: Contents, chunks: Iterator[bytes]) -> Iterator[tuple[
     `chunks` is the archive as `Contents.normalize` yields it.
     """
     assert contents.toc is not None  # noqa: S101  plain SQL has no entries
-    read_heads = _custom_heads if contents.format == "custom" else _tar_heads
+    read_heads = _custom_heads if contents.format == "custom" else _member_heads
     for dump_id, head in read_heads(ChunkStream(chunks)):
         yield dump_id, len(head) > MAX_EMPTY_BYTES or not _is_empty(head, contents.toc.compression)
 
 
-def _tar_heads(stream: ChunkStream) -> Iterator[tuple[int, bytes]]:
-    reader = TarReader(stream)
+def _member_heads(stream: ChunkStream) -> Iterator[tuple[int, bytes]]:
+    reader = Container.of_stream(stream, search=False)
     while (member := reader.next()) is not None:
         if member.kind == "file" and (name := DATA_FILE.fullmatch(split_member_path(member)[1])):
             yield int(name[1]), reader.read(MAX_EMPTY_BYTES + 1)

@@ -6,10 +6,15 @@ separately, following RFC 8878, section 3.
 
 from __future__ import annotations
 
+import bz2
+import lzma
+import re
 import zlib
 from collections.abc import Callable, Generator, Iterable, Iterator
-from typing import IO, cast
+from functools import partial
+from typing import IO, Protocol, cast
 
+import lz4.frame
 import zstandard
 
 from jobs.pgtools.archive import cancellation
@@ -33,18 +38,28 @@ PIECE_BYTES = 1 << 20
 # The default limit of `zstd -d`. Without a limit, a few bytes could demand gigabytes of memory.
 MAX_WINDOW_BYTES = 1 << 27
 WITH_GZIP_HEADER = 31
+OTHER_MAGIC = {
+    "bzip2": re.compile(rb"BZh[1-9](?:1AY&SY|\x17rE8P\x90)"),  # then a block, or the end of the stream
+    "xz": re.compile(rb"\xfd7zXZ\x00"),
+    "lz4": re.compile(rb"\x04\x22\x4d\x18"),
+}
+XZ_MEMORY_BYTES = MAX_WINDOW_BYTES + PIECE_BYTES  # the dictionary and the decoder's state
+# Decoders copy their unused input at the end of each stream, so they get little at a time.
+INPUT_BYTES = 64 << 10
+# The assumed bytes of content per compressed byte.
+UNPACKED_RATIO = {"none": 1.0, "gzip": 6.0, "zstd": 6.0, "bzip2": 8.0, "xz": 8.0, "lz4": 4.0}
 
 
 def detect_codec(head: bytes) -> str:
-    """Detect a file's compression from its magic bytes: "gzip", "zstd" or "none".
+    """Detect a file's compression from its magic bytes: a key of `DECODERS`.
 
-    `head` is the file's first four or more bytes (all, if it is shorter).
+    `head` is the file's first ten or more bytes (all, if it is shorter).
     """
     if head.startswith(GZIP_MAGIC):
         return "gzip"
     if head.startswith(ZSTD_MAGIC) or (head[1:4] == SKIPPABLE_MAGIC and 0x50 <= head[0] <= 0x5F):
         return "zstd"
-    return "none"
+    return next((codec for codec, magic in OTHER_MAGIC.items() if magic.match(head)), "none")
 
 
 def decompress_chunks(chunks: Iterable[bytes], codec: str) -> Iterator[bytes]:
@@ -58,10 +73,10 @@ def decompress_chunks(chunks: Iterable[bytes], codec: str) -> Iterator[bytes]:
         yield piece
 
 
-def _split_chunks(chunks: Iterable[bytes]) -> Iterator[bytes]:
+def _split_chunks(chunks: Iterable[bytes], size: int = PIECE_BYTES) -> Iterator[bytes]:
     for chunk in chunks:
-        for start in range(0, len(chunk), PIECE_BYTES):
-            yield chunk[start : start + PIECE_BYTES]
+        for start in range(0, len(chunk), size):
+            yield chunk[start : start + size]
 
 
 def _decompress_gzip(chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -128,10 +143,58 @@ def _decompress_zstd(chunks: Iterable[bytes]) -> Iterator[bytes]:
             ) from error
 
 
+class _Decoder(Protocol):
+    """The interface that the incremental decoders of bz2, lzma and lz4 share."""
+
+    @property
+    def eof(self) -> bool: ...
+
+    @property
+    def needs_input(self) -> bool: ...
+
+    @property
+    def unused_data(self) -> bytes | None: ...
+
+    def decompress(self, data: bytes, max_length: int) -> bytes: ...
+
+
+def _decompress_streams(
+    codec: str, create: Callable[[], _Decoder], chunks: Iterable[bytes]
+) -> Iterator[bytes]:
+    """Decompress consecutive streams, as parallel compressors write them, ignoring zero padding."""
+    decoder: _Decoder | None = None
+    for chunk in _split_chunks(chunks, INPUT_BYTES):
+        while chunk := chunk if decoder else chunk.lstrip(b"\0"):
+            cancellation.check_cancelled()
+            decoder = decoder or create()
+            yield from _decode_chunk(codec, decoder, chunk)
+            chunk, decoder = (decoder.unused_data or b"", None) if decoder.eof else (b"", decoder)
+    if decoder:
+        raise DamagedArchive(f"The {codec} data is truncated. Create or upload the file again.")
+
+
+def _decode_chunk(codec: str, decoder: _Decoder, data: bytes) -> Iterator[bytes]:
+    while not decoder.eof:
+        try:
+            piece, data = decoder.decompress(data, PIECE_BYTES), b""
+        except (OSError, lzma.LZMAError, RuntimeError) as error:  # of bz2, lzma and lz4
+            memory = f" or needs more than {MAX_WINDOW_BYTES >> 20} MiB of memory" if codec == "xz" else ""
+            raise DamagedArchive(
+                f"The {codec} data is corrupt{memory}: {error}. Create or upload the file again."
+            ) from error
+        if piece:
+            yield piece
+        elif decoder.needs_input:  # lz4 also says so while it still has output.
+            return
+
+
 DECODERS: dict[str, Callable[[Iterable[bytes]], Iterator[bytes]]] = {
     "none": _split_chunks,
     "gzip": _decompress_gzip,
     "zstd": _decompress_zstd,
+    "bzip2": partial(_decompress_streams, "bzip2", bz2.BZ2Decompressor),
+    "xz": partial(_decompress_streams, "xz", partial(lzma.LZMADecompressor, lzma.FORMAT_XZ, XZ_MEMORY_BYTES)),
+    "lz4": partial(_decompress_streams, "lz4", lz4.frame.LZ4FrameDecompressor),
 }
 
 

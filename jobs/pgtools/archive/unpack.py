@@ -1,4 +1,4 @@
-"""Safe extraction of a tarred directory archive for `pg_restore --format=directory`.
+"""Safe extraction of a directory archive in a tar or zip file, for `pg_restore --format=directory`.
 
 Only files with names that pg_dump produces are written. Files that refer to other files are validated,
 because pg_restore could otherwise load the worker's own files into the target.
@@ -11,16 +11,22 @@ import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from jobs.pgtools.archive.contents import TOC_NAMES, split_member_path
+from jobs.pgtools.archive.container import (
+    LARGE_OBJECT_LIST,
+    TOC_NAMES,
+    Container,
+    is_archive_file,
+    list_names,
+    split_member_path,
+)
 from jobs.pgtools.archive.decompression import decompress_chunks
 from jobs.pgtools.archive.inputs import ArchiveReadCancelled, ChunkStream
-from jobs.pgtools.archive.tar import TarMember, TarReader
+from jobs.pgtools.archive.tar import TarMember
 from jobs.pgtools.archive.toc import parse_toc
+from jobs.pgtools.archive.zip import ZipReader
 from jobs.pgtools.errors import DamagedArchive
 
 PIECE_BYTES = 1 << 20
-DATA_FILE = re.compile(r"(?:[0-9]{1,10}|blob_[0-9]{1,10})\.dat(?:\.gz|\.lz4|\.zst)?")
-LARGE_OBJECT_LIST = re.compile(r"blobs(?:_[0-9]{1,10})?\.toc")
 LARGE_OBJECT_LINE = re.compile(rb"[0-9]{1,10} blob_[0-9]{1,10}\.dat\n?")
 MAX_LINE_BYTES = 64
 
@@ -28,17 +34,18 @@ MAX_LINE_BYTES = 64
 def unpack_archive(
     chunks: Iterator[bytes], into: Path, *, reserve: Callable[[int], None], stop: Callable[[], bool]
 ) -> Path:
-    """Extract a decompressed tar stream into the directory `into`, and return that directory.
+    """Extract a tar or zip stream into the directory `into`, without its folders, and return `into`.
 
     `chunks` is consumed completely. `into` is created if necessary and must be empty. Before each write of n
     bytes, `stop()` is checked and `reserve(n)` is called, which must raise if they would not fit.
 
     Raise `DamagedArchive` if the stream is not an archive, or if a member would escape the directory, is not
-    a regular file or occurs twice. Raise `ArchiveReadCancelled` on cancellation.
+    a regular file or occurs twice. Raise `UnknownContent` if there is a second dump. Raise
+    `ArchiveReadCancelled` on cancellation.
     """
     into.mkdir(mode=0o700, exist_ok=True)
     stream = ChunkStream(chunks)
-    unpacker = _Unpacker(TarReader(stream), into, reserve, stop)
+    unpacker = _Unpacker(Container.of_stream(stream), into, reserve, stop)
     unpacker.extract_all()
     for _ in stream.rest():
         unpacker.check_cancelled()
@@ -48,7 +55,7 @@ def unpack_archive(
 
 class _Unpacker:
     def __init__(
-        self, reader: TarReader, into: Path, reserve: Callable[[int], None], stop: Callable[[], bool]
+        self, reader: Container, into: Path, reserve: Callable[[int], None], stop: Callable[[], bool]
     ) -> None:
         self._reader = reader
         self._into = into
@@ -67,15 +74,21 @@ class _Unpacker:
             name = self._output_name(member)
             if name in TOC_NAMES:
                 if self._toc:
-                    raise DamagedArchive(f"The tar file has two tables of contents: {self._toc} and {name}.")
+                    raise DamagedArchive(
+                        f"The {self._reader.kind} file has two tables of contents: {self._toc} and {name}."
+                    )
                 self._toc = name
             if name:
                 self._write(name, member)
+        if isinstance(self._reader.reader, ZipReader) and (link := self._reader.reader.link):
+            raise self._unsafe_member_error(link, "is a link")
 
     def check(self) -> None:
         """Validate the files from which pg_restore reads the names of other files."""
         if not self._toc:
-            raise DamagedArchive("The tar file has no toc.dat, so it is not a directory archive.")
+            raise DamagedArchive(
+                f"The {self._reader.kind} file has no toc.dat, so it is not a directory archive."
+            )
         with (self._into / self._toc).open("rb") as file:
             content = iter(lambda: file.read(PIECE_BYTES), b"")
             parse_toc(ChunkStream(decompress_chunks(content, TOC_NAMES[self._toc])).read)
@@ -86,17 +99,15 @@ class _Unpacker:
     def _output_name(self, member: TarMember) -> str:
         """Validate a member and return its output file name, or "" if pg_restore does not need it."""
         folder, name = split_member_path(member)
-        if member.kind == "folder":
-            folder, name = f"{folder}/{name}".strip("/"), ""
-        if member.name.startswith("/") or "/" in folder or ".." in (folder, name):
-            raise _unsafe_member_error(member, "would be written outside the target directory")
+        if member.name.startswith("/") or ".." in member.name.split("/"):
+            raise self._unsafe_member_error(member.name, "would be written outside the target directory")
         if member.kind not in {"file", "folder"}:
-            raise _unsafe_member_error(member, f"is a {member.kind}")
-        known = name in TOC_NAMES or DATA_FILE.fullmatch(name) or LARGE_OBJECT_LIST.fullmatch(name)
-        if not known:
+            raise self._unsafe_member_error(member.name, f"is a {member.kind}")
+        if member.kind == "folder" or not is_archive_file(name):
             return ""
         if self._folder not in (None, folder):
-            raise _unsafe_member_error(member, "is in a different directory from the other files")
+            self._reader.refuse_several_dumps()
+            raise self._unsafe_member_error(member.name, "is in a different directory from the other files")
         self._folder = folder
         return name
 
@@ -105,7 +116,7 @@ class _Unpacker:
         try:
             descriptor = os.open(self._into / name, flags, 0o600)
         except FileExistsError as error:
-            raise _unsafe_member_error(member, "appears twice") from error
+            raise self._unsafe_member_error(member.name, "appears twice") from error
         with open(descriptor, "wb", buffering=0) as file:
             while piece := self._reader.read(PIECE_BYTES):
                 self.check_cancelled()
@@ -124,9 +135,8 @@ class _Unpacker:
                     )
                 self.check_cancelled()
 
-
-def _unsafe_member_error(member: TarMember, reason: str) -> DamagedArchive:
-    shown = ascii(member.name)[1:-1][:200]
-    return DamagedArchive(
-        f"The tar file was not unpacked: {shown} {reason}. pg_dump does not write such archives."
-    )
+    def _unsafe_member_error(self, name: str, reason: str) -> DamagedArchive:
+        return DamagedArchive(
+            f"The {self._reader.kind} file was not unpacked: {list_names([name])} {reason}. pg_dump does not "
+            "write such archives."
+        )

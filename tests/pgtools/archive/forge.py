@@ -2,10 +2,25 @@
 
 from __future__ import annotations
 
+import bz2
+import gzip
 import io
+import lzma
 import tarfile
-from collections.abc import Iterable, Sequence
+import zipfile
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
+
+import lz4.frame
+import zstandard
+
+COMPRESSORS: dict[str, Callable[[bytes], bytes]] = {
+    "gzip": lambda data: gzip.compress(data, 1),
+    "zstd": lambda data: zstandard.ZstdCompressor(write_checksum=True).compress(data),
+    "bzip2": lambda data: bz2.compress(data, 1),
+    "xz": lambda data: lzma.compress(data, preset=0),
+    "lz4": lambda data: lz4.frame.compress(data, lz4.frame.COMPRESSIONLEVEL_MIN, content_checksum=True),
+}
 
 
 def integer(number: int) -> bytes:
@@ -64,3 +79,31 @@ def large_objects(count: int, owner: str = "ada", first: int = 1000) -> list[byt
               drop=f"SELECT pg_catalog.lo_unlink('{oid}');\n", **blank)
         for n, oid in enumerate(range(first + 98_000, first + 98_000 + count))
     ]  # fmt: skip
+
+
+class _Pipe(io.BytesIO):
+    def seek(self, *_: int) -> int:
+        raise OSError("not seekable")
+
+
+def zipped(
+    members: Iterable[tuple[str, bytes]],
+    method: int = zipfile.ZIP_DEFLATED,
+    *,
+    streamed: bool = False,
+    zip64: bool = False,
+    link: str = "",
+) -> bytes:
+    """Return a zip file of (name, content) pairs, in which the member named `link` is a symbolic link.
+
+    A `streamed` file has its sizes and checksums in data descriptors.
+    """
+    packed = _Pipe() if streamed else io.BytesIO()
+    with zipfile.ZipFile(packed, "w") as file:
+        for name, content in members:
+            info = zipfile.ZipInfo(name)
+            info.compress_type = method
+            info.external_attr = (0o120777 if name == link else 0o100600) << 16
+            with file.open(info, "w", force_zip64=zip64) as member:
+                member.write(content)
+    return packed.getvalue()

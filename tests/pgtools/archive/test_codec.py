@@ -97,6 +97,6 @@ def test_a_window_of_gigabytes_is_not_opened() -> None:
         whole(frame, "zstd")
 
 
-@pytest.mark.parametrize("head", [b"", b"\x1f", b"PGDMP", b"\xfd7zXZ\0", b"\x04\x22\x4d\x18"])
+@pytest.mark.parametrize("head", [b"", b"\x1f", b"PGDMP", b"BZh9 is text", b"LZIP"])
 def test_other_beginnings_are_no_codec_of_ours(head: bytes) -> None:
     assert detect_codec(head) == "none"

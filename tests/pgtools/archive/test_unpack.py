@@ -37,7 +37,7 @@ def files(folder: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in folder.iterdir()}
 
 
-@pytest.mark.parametrize("prefix", ["", "./", "dump/"])
+@pytest.mark.parametrize("prefix", ["", "./", "dump/", "var/backups/shop/"])
 def test_the_folder_comes_out_as_it_was(dumps: Dumps, take: Unpack, into: Path, prefix: str) -> None:
     assert take(dumps.tarred(prefix=prefix)) == into
     assert files(into) == files(dumps.directory)
@@ -56,7 +56,7 @@ def test_what_pg_dump_does_not_write_is_left_away(take: Unpack) -> None:
         (forge.tar([("../1.dat", b"x")]), "outside"),
         (forge.tar([("/tmp/1.dat", b"x")]), "outside"),
         (forge.tar([("a/../../1.dat", b"x")]), "outside"),
-        (forge.tar([("a/b/1.dat", b"x")]), "outside"),
+        (forge.tar([("a/b/../1.dat", b"x")]), "outside"),
         (forge.tar([("../1.dat" + "/" * 200 + "1.dat", b"x")]), "outside"),
         (forge.tar([("..", b"")], type=tarfile.DIRTYPE), "outside"),
         (forge.tar([("1.dat", b"")], type=tarfile.SYMTYPE, linkname="/etc/passwd"), "is a link"),
