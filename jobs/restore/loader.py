@@ -14,6 +14,7 @@ from jobs.pgtools.archive.select import format_use_list
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.progress import bytes_per_second, seconds_left
 from jobs.pgtools.errors import PgToolsError, ToolFailed
+from jobs.pgtools.normalize.review import review_script
 from jobs.pgtools.programs.process import ToolProcess, spawn
 from jobs.pgtools.restore.error_parser import RestoreErrors
 from jobs.pgtools.restore.flags import RestoreFlags
@@ -255,6 +256,8 @@ class ArchiveLoader:
     def _run_sql(self, chunks: Iterator[bytes], gate: Callable[[], None]) -> None:
         assert self.conninfo is not None  # noqa: S101
         skips = ScriptSkips() if self.flags.skip_superuser_objects and not self.plan.client else None
+        if self.contents.reviewed:
+            chunks = review_script(chunks, self.contents.layers, self.warnings.append)
         session = self.lock.open_session(self.conninfo.dbname)
         with session, self._kill_on_abort(lambda: sessions.cancel_statement(session)):
             # From here on, a worker that takes over the lock finds this session and terminates it.
@@ -268,6 +271,7 @@ class ArchiveLoader:
                 on_progress=self._on_progress,
                 stop=lambda: self.control.stopped() or self.lock.lost,
                 skip=frozenset() if self.plan.client else self.flags.omit_options,
+                on_stray=self._on_stray if self.contents.reviewed else None,
                 skips=skips,
             )
             try:
@@ -287,6 +291,11 @@ class ArchiveLoader:
             raise JobFailed(
                 f"{pluralize(self.errors, 'statement')} failed. First error: {self.first_errors[0]}"
             )
+
+    def _on_stray(self, line: int, name: str) -> None:
+        ending = f" has {name}, which was skipped, as was any more of it between statements."
+        if not any(warning.endswith(ending) for warning in self.warnings):
+            self.warnings.append(f"Line {line}{ending}")
 
     def _on_progress(self, line: int, words: str) -> None:
         with self._mutex:

@@ -82,9 +82,9 @@ def test_a_command_fails_the_job_and_does_nothing_else(failing: Failing, folder:
 
 def test_lines_that_end_as_elsewhere_hide_nothing(failing: Failing, folder: Path) -> None:
     """Nor does it help to have accepted errors."""
-    for end, line in (("\r", 1), ("\r\n", LINE)):
+    for end in ("\r", "\r\n"):
         upload = failing.restores.upload(attack(folder, "", r"\! touch {sentinel}", end), "shop.sql")
-        failing.take(upload, "new", {"accept_errors": True}, f"Line {line}: ", user=servers.SUPERUSER)
+        failing.take(upload, "new", {"accept_errors": True}, f"Line {LINE}: ", user=servers.SUPERUSER)
         assert [path.name for path in folder.iterdir()] == ["secret"]
 
 

@@ -36,8 +36,11 @@ from jobs.pgtools.archive.toc import Toc, major_of, parse_toc, read_toc
 from jobs.pgtools.archive.zip import ZipReader
 from jobs.pgtools.errors import DamagedArchive, UnknownContent
 from jobs.pgtools.normalize.containers import Decompress, Extract
-from jobs.pgtools.normalize.detection import detect_layers, peek
+from jobs.pgtools.normalize.detection import HEAD_BYTES, detect_layers, peek
 from jobs.pgtools.normalize.layer import Layer
+from jobs.pgtools.normalize.line_endings import detect_line_endings
+from jobs.pgtools.normalize.review import review_head
+from jobs.pgtools.normalize.terminal_output import require_valid_offsets
 
 DATA_FILE = re.compile(r"([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
 LARGE_OBJECT_FILE = re.compile(r"blob_([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
@@ -78,6 +81,7 @@ class Contents:
       plain SQL dump.
     - `layers`: the steps that turn a decompressed upload into the dump, in order. A backup has none.
     - `container`: how a directory archive is packed: "tar" or "zip".
+    - `reviewed`: whether this is an uploaded script, which must be loaded through `review_script`.
     """
 
     format: str
@@ -88,6 +92,7 @@ class Contents:
     plain_server_version: str = ""
     layers: tuple[Layer, ...] = ()
     container: str = "tar"
+    reviewed: bool = False
 
     def normalize(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the dump as pg_dump wrote it, given the decrypted chunks of the stored file.
@@ -207,6 +212,8 @@ class _Inspection:
         while len(self.layers) <= MAX_NESTING:
             head, stream = peek(stream)
             kind = container_type(head)
+            if kind == "tar" and self.upload and detect_line_endings(head):
+                return self._identify(stream)  # A terminal has shifted its members.
             if self.upload and (codec := detect_codec(head)) != "none":
                 # Data shrinks only once, however often it is compressed.
                 self.layers.append(Decompress(codec, max(1.0, UNPACKED_RATIO[codec] / self._growth)))
@@ -238,8 +245,10 @@ class _Inspection:
         start, stream = peek(stream)
         kind = detect_format(start)
         if kind == "plain":
+            if self.upload:
+                review_head(start, self.layers, complete=len(start) < HEAD_BYTES)
             client, server = parse_versions(start)
-            return Contents("plain", self.codec, None, plain_version=client, plain_server_version=server)
+            return Contents("plain", self.codec, None, {}, client, server, reviewed=self.upload)
         if kind == "tar":  # It was hidden behind something that a layer removes.
             contents = _inspect_members(Container("tar", ChunkStream(stream), search=False), self.codec)
             assert contents is not None  # noqa: S101  # Only a search finds a single file.
@@ -247,6 +256,7 @@ class _Inspection:
         toc = parse_toc(ChunkStream(stream).read)
         if toc.format != "custom":
             raise UnknownContent(TOC_WITHOUT_DATA)
+        require_valid_offsets(toc, self.layers)
         return Contents(
             "custom", self.codec, toc, sizes_from_offsets(toc, self.size) if self._is_verbatim else {}
         )

@@ -67,7 +67,33 @@ TEXT_SIGNATURES: tuple[tuple[re.Pattern[bytes], str], ...] = (
     (re.compile(rb"version https://git-lfs"), "a Git LFS pointer instead of the file itself."),
 )
 CLUSTER_DUMP_HEADER = b"-- PostgreSQL database cluster dump"
+DUMP_HEADER = re.compile(rb"^-- PostgreSQL database (?:cluster )?dump\r{0,3}\n", re.M)
 BOM = b"\xef\xbb\xbf"
+
+# Syntax of other database systems that PostgreSQL rejects. The name of a tool in a comment proves nothing,
+# because it stays there when a script is ported.
+DIALECTS: tuple[tuple[re.Pattern[bytes], str], ...] = (
+    (re.compile(rb"^PRAGMA \w|\bKEY AUTOINCREMENT\b", re.I | re.M), "SQLite"),
+    (
+        re.compile(
+            rb"^SET (?:@|(?:SQL_MODE|FOREIGN_KEY_CHECKS|AUTOCOMMIT) ?=|NAMES utf8)|\) ?ENGINE ?= ?\w+ ?[;DA]"
+            rb"|^(?:USE|(?:CREATE|DROP) (?:TABLE|DATABASE|SCHEMA)|INSERT INTO)[A-Z ]{1,20}`",
+            re.I | re.M,
+        ),
+        "MySQL or MariaDB",
+    ),
+    (
+        re.compile(
+            rb"^SET (?:ANSI_NULLS|QUOTED_IDENTIFIER|IDENTITY_INSERT|NOCOUNT) "
+            rb"|^(?:USE|(?:CREATE|DROP) (?:TABLE|DATABASE)|INSERT(?: INTO)?) \[",
+            re.I | re.M,
+        ),
+        "Microsoft SQL Server",
+    ),
+)
+QUOTED_OR_COMMENT = re.compile(rb"""'[^']*+'?|"[^"]*+"?|--[^\n]*+|/\*.*?(?:\*/|\Z)""", re.S)
+# After these, finding the end of a value takes a lexer.
+HARD_TO_SCAN = re.compile(rb"\$\w{0,63}\$|\\'|\bstdin\b", re.I)
 
 
 def looks_like_sql(text: bytes) -> bool:
@@ -125,11 +151,24 @@ def _detect_text_format(head: bytes) -> str:
     for pattern, description in TEXT_SIGNATURES:
         if pattern.match(start):
             raise _unknown_content_error(description)
+    if system := _other_dialect(start):
+        raise UnknownContent(
+            f"This is not a PostgreSQL dump. It looks like a script for {system}, whose SQL PostgreSQL "
+            "cannot run. Convert that database first, for example with pgloader."
+        )
     if not looks_like_sql(start):
         raise _unknown_content_error(
             "text that is not SQL." if start else "a blank file with only white space."
         )
     return "plain"
+
+
+def _other_dialect(text: bytes) -> str:
+    """Return the database system whose syntax the start of a script uses, or "" for PostgreSQL."""
+    if DUMP_HEADER.search(text):
+        return ""
+    code = QUOTED_OR_COMMENT.sub(b"''", HARD_TO_SCAN.split(text, maxsplit=1)[0])
+    return next((system for pattern, system in DIALECTS if pattern.search(code)), "")
 
 
 def _is_tar(head: bytes) -> bool:

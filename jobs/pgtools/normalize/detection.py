@@ -6,7 +6,10 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 
 from jobs.pgtools.archive.inputs import ChunkStream
+from jobs.pgtools.normalize.encodings import detect_unicode
 from jobs.pgtools.normalize.layer import Layer
+from jobs.pgtools.normalize.line_endings import detect_line_endings
+from jobs.pgtools.normalize.terminal_output import detect_terminal_output
 
 HEAD_BYTES = 64 << 10
 
@@ -16,7 +19,7 @@ Detector = Callable[[bytes], Layer | None]
 
 # These run once each, in this order, after all containers are removed. Each sees the output of the layers
 # before it.
-DETECTORS: tuple[Detector, ...] = ()
+DETECTORS: tuple[Detector, ...] = (detect_unicode, detect_terminal_output, detect_line_endings)
 
 
 def detect_layers(

@@ -47,7 +47,7 @@ class _ScriptReader:
         inventory.complete = inventory.tables_complete = False
         inventory.blank = True
         self._truncation = TruncationDetector(chunks)
-        self._scanner = Scanner(self._truncation)
+        self._scanner = Scanner(self._truncation, on_stray=lambda _line, _name: None)
         self._schema = "public"
         self._copy_target: RelationKey | None = None
 

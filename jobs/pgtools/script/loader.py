@@ -98,6 +98,7 @@ class ScriptLoader:
     - `on_progress(line, head)`: called a few times per second with the current statement's start.
     - `stop()`: called as often. If it returns true, the load is interrupted.
     - `rewrite`: may change each statement, or return None to skip it.
+    - `on_stray`: see `Scanner`.
     - `skips`: if given, superuser-only objects that the server refuses are skipped and recorded in it.
 
     The session keeps the script's settings afterwards, and may be closed after a failure.
@@ -115,6 +116,7 @@ class ScriptLoader:
         stop: Callable[[], bool],
         skip: frozenset[str] = frozenset(),
         rewrite: Callable[[bytes], bytes | None] | None = None,
+        on_stray: Callable[[int, str], None] | None = None,
         skips: ScriptSkips | None = None,
     ) -> None:
         self._connection = connection
@@ -124,6 +126,7 @@ class ScriptLoader:
         self._target_name = target_name
         self._skip = skip
         self._rewrite = rewrite
+        self._on_stray = on_stray
         self._skips = skips
         self._on_progress = on_progress
         self._stop = stop
@@ -153,7 +156,7 @@ class ScriptLoader:
         try:
             policy = self._begin()
             ends = self._truncation = TruncationDetector(chunks)
-            self._run_items(Scanner(self._with_heartbeat(ends)), policy)
+            self._run_items(Scanner(self._with_heartbeat(ends), self._on_stray), policy)
             self._check_end(ends)
             before_commit()
             if owns_transaction:

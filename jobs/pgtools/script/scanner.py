@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import islice
 
@@ -25,6 +25,7 @@ from jobs.pgtools.script.lexer import (
     token_end,
 )
 from jobs.pgtools.script.meta_commands import meta_command_error, parse_meta_command
+from jobs.pgtools.script.stray import skip_stray_text
 
 _COMMENTS = (b"/*", b"--")
 
@@ -184,10 +185,13 @@ class Scanner:
 
     Between items, the consumer can change how the remaining text is parsed by setting `standard_strings`
     (standard_conforming_strings) and `encoding` (client_encoding, as the server reports it).
+
+    With `on_stray(line, name)`, byte order marks and terminal output between statements are skipped.
     """
 
-    def __init__(self, chunks: Iterable[bytes]) -> None:
+    def __init__(self, chunks: Iterable[bytes], on_stray: Callable[[int, str], None] | None = None) -> None:
         self._source = ScriptBuffer(chunks)
+        self._on_stray = on_stray
         self.standard_strings = True
 
     @property
@@ -202,6 +206,9 @@ class Scanner:
         source = self._source
         while skip_blank(source):
             line = source.line
+            if self._on_stray and (stray := skip_stray_text(source)):
+                self._on_stray(source.line, stray)
+                continue
             if source.masked_text.startswith(b"\\", source.start) and not is_separator(source, 0):
                 if connect := self._read_meta_command():
                     yield connect
