@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
+from django.db.models.functions import Now
 
 from jobs.admin.common.option_labels import with_labels
-from jobs.models import BackupJob
+from jobs.models import BackupJob, RestoreJob
+from jobs.pgtools.restore.options import PRESETS
 from jobs.pgtools.script.superuser import superuser_object
+from jobs.queue.claim import claim
 from jobs.restore.target import superuser
+from jobs.worker.runner import JobRun
 from tests import servers
 from tests.restore.cli import Cli, Target, findings_text
 from tests.restore.cli import call as call
 from tests.restore.cli import cli as cli
-from tests.restore.conftest import number
+from tests.restore.conftest import completed, number
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -191,3 +197,19 @@ def test_an_extension_of_another_provider_is_skipped(cli: Cli, format: str) -> N
 def test_statements_that_need_a_superuser(statement: str, label: str | None) -> None:
     found = superuser_object(statement.encode())
     assert (found and found.label) == label
+
+
+def test_a_resumed_job_does_not_miss_what_was_skipped(cli: Cli) -> None:
+    view = "CREATE EXTENSION pg_buffercache; CREATE VIEW pages AS TABLE pg_buffercache"
+    backup, target = cli.backup(source_with(cli, view)), cli.target("")
+    cli.succeeds(backup, target, MANAGED)
+    # The state that a worker leaves if it stops between the commit and the final status.
+    job_id = cli.restores.order(target.registration, backup, "empty", target.name, PRESETS["managed"])
+    (job,) = claim("restore", 1, "tests")
+    assert RestoreJob.objects.filter(id=job_id).update(touched_at=Now())
+
+    with ThreadPoolExecutor() as pool:
+        pool.submit(JobRun(job).run).result()
+
+    row = completed(RestoreJob.objects.get(id=job_id))
+    assert "may have been skipped" in str(row.warnings)
