@@ -149,6 +149,23 @@ def live(result: Result) -> list[str]:
     ]
 
 
+def archives(result: Result) -> list[str]:
+    costs = _rows(result, "Tables of contents")
+    rows = [
+        [large["objects"].capitalize(), f"{large['entries']:,}"]
+        + [
+            f"{large[cost]:.1f} {unit} ({large[cost] / small[cost]:.1f}x)"
+            for cost, unit in (("seconds", "s"), ("megabytes", "MB"))
+        ]
+        for small, large in zip(costs[::2], costs[1::2], strict=True)
+    ]
+    return [
+        "pgbr read a synthetic table of contents and prepared a selective restore from it. The factors "
+        "compare it with a tenth of the entries.",
+        markdown(["Objects", "Entries", "CPU time", "Memory"], rows),
+    ]
+
+
 # The heading and renderer of each benchmark in `bench.suite.SUITE`, in the order of the page.
 SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "backup": ("Backup time", backup),
@@ -158,6 +175,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "memory": ("Memory during jobs", memory),
     "queue": ("Queue throughput", queue),
     "scale": ("Large installations", scale),
+    "archive": ("Large archives", archives),
     "tick": ("Scheduler", schedules),
     "live": ("Live updates", live),
 }

@@ -65,6 +65,7 @@ SUITE = (
         "Schedules",
         quick=("--cases", "distinct expressions, three workers", "a year of missed runs"),
     ),
+    Bench("archive", "bench.archive", "Large archives", full=("--tables", "300000")),
     Bench("live", "bench.live", "Live updates", quick=("--clients", "50", "500", "--events", "20")),
     Bench("idle", "bench.idle", "Idle", quick=("--seconds", "30"), full=("--seconds", "300")),
 )

@@ -49,7 +49,10 @@ class Selection:
 
 def format_use_list(ids: Iterable[int]) -> str:
     """Return the content of a list file for `pg_restore --use-list`."""
-    return "".join(f"{dump_id};\n" for dump_id in ids)
+    content = bytearray()  # str.join would first hold all lines, at seven times their size.
+    for dump_id in ids:
+        content += b"%d;\n" % dump_id
+    return content.decode()
 
 
 def select_entries(
