@@ -101,5 +101,8 @@ def test_latin_1_names_in_a_sql_ascii_database(drills: Drills, make_source: Make
     assert_restored(restores.take(target, backup, "new", name), name)
     assert_restored(restores.take(target, backup, "replace", name), name)
     assert_restored(restores.take(target, backup, "existing", name, {"tables": ["plain"]}), name)
+    assert "not valid UTF-8" in str(
+        restores.take(target, backup, "existing", name, {"tables": ["gr*"]}).error
+    )
     order = MigrationOrder(source.url, restores.at(server, moved, servers.SUPERUSER), "new", moved)
     assert_restored(restores.migrate(order), moved)

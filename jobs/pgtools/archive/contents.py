@@ -192,7 +192,8 @@ class _Inspection:
         self.resources.callback(close_chunks, chunks)
         head, stream = peek(chunks)
         self.codec = detect_codec(head)
-        contents = self._unwrap(self.guard.watch(decompress_chunks(stream, self.codec)), chunks)
+        with limits.reinstated(self.codec != "none"):
+            contents = self._unwrap(self.guard.watch(decompress_chunks(stream, self.codec)), chunks)
         if self.upload:
             # A small file is refused now for a defect near its end. For a large one, the restore finds it.
             with self.guard.look_ahead():
@@ -295,7 +296,8 @@ def _inspect_members(reader: Container, codec: str, *, complete: bool = False) -
 
 
 def _read_toc_member(reader: Container, codec: str) -> Toc:
-    toc = parse_toc(ChunkStream(decompress_chunks(reader.content(), codec)).read)
+    with limits.reinstated(codec != "none"):
+        toc = parse_toc(ChunkStream(decompress_chunks(reader.content(), codec)).read)
     if toc.format == "custom":
         raise DamagedArchive(
             f"The toc.dat in this {reader.kind} file is a custom archive. Extract it and restore it directly."

@@ -7,7 +7,7 @@ already held the same table of contents and rows in memory. Each reader defines 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 
 from jobs.pgtools.errors import UploadLimitExceeded
@@ -23,6 +23,14 @@ def lifted(own_dump: bool = True) -> Iterator[None]:
         yield
     finally:
         _lifted.reset(token)
+
+
+def reinstated(compressed: bool) -> AbstractContextManager[None]:
+    """Apply the limits again in this block if an archive's table of contents is `compressed`.
+
+    pgbr never stores it that way, and a small file placed in a storage could otherwise demand gigabytes.
+    """
+    return lifted(not (compressed or apply()))
 
 
 def apply() -> bool:

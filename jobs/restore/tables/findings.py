@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from jobs.pgtools.archive.entry import Entry
@@ -14,6 +15,8 @@ from jobs.restore.tables.queries import Table, format_key
 from jobs.util.text import format_names, pluralize, quote_identifier
 
 AS_TABLE_ADVICE = "restore the table under another name (`--as-table NAME`) and copy the rows that you need"
+# A byte that `TextDecoder` has escaped, as opposed to the start of a bytea literal.
+ESCAPED_BYTE = re.compile(r"\\x[89a-f][0-9a-f](?![0-9a-f]*'::bytea)")
 
 
 def changed_columns(changed: Mapping[RelationKey, list[str]]) -> Iterator[Finding]:
@@ -24,6 +27,21 @@ def changed_columns(changed: Mapping[RelationKey, list[str]]) -> Iterator[Findin
             f"Column {'; '.join(differences)}.",
             f"Instead, {AS_TABLE_ADVICE}.",
         )
+
+
+def undecodable(selected: Iterable[Entry]) -> list[Finding]:
+    """Refuse tables of a SQL_ASCII archive whose definitions would change when written as UTF-8."""
+    for entry in selected:
+        if ESCAPED_BYTE.search(entry.name + entry.copy + entry.definition * (entry.kind == "TABLE")):
+            return [
+                Finding(
+                    "stop",
+                    f"The definition of {entry.schema}.{entry.name} is not valid UTF-8",
+                    "Such objects of a SQL_ASCII database cannot be restored in place.",
+                    "Restore into a new database (`--mode new --as NAME`), and copy the rows.",
+                )
+            ]
+    return []
 
 
 def dropped_and_recreated(changed: Collection[RelationKey]) -> Finding:

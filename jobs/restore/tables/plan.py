@@ -68,6 +68,8 @@ def plan_tables(
         return NotInPlace()
     if selection.unmatched or not any(entry.kind == "TABLE" for entry in selection.toc.entries):
         return NotInPlace()
+    if toc.encoding == "SQL_ASCII" and (problems := findings.undecodable(selection.toc.entries)):
+        return NotInPlace(problems)
     with read_only_transaction(session):
         if flags.role in facts.assumable:
             session.execute(sql.SQL("SET LOCAL ROLE {}").format(sql.Identifier(flags.role)))

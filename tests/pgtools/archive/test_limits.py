@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import random
 from collections.abc import Iterator
 from types import ModuleType
@@ -114,6 +115,17 @@ def test_a_limit_is_named_for_an_upload_and_lifted_for_a_backup(
     assert "corrupt" not in with_restore_hint(str(caught.value))
     with limits.lifted():
         assert contents_of(packed).format == "tar"
+
+
+def test_a_compressed_table_of_contents_is_not_pgbrs_and_keeps_the_limits() -> None:
+    listed = forge.toc(count=2_000_000)
+    for artifact in (
+        gzip.compress(forge.toc(count=2_000_000, format=1)),
+        gzip.compress(forge.tar([("toc.dat", listed)])),
+        forge.tar([("toc.dat.gz", gzip.compress(listed))]),
+    ):
+        with limits.lifted(), pytest.raises(UploadLimitExceeded):
+            contents_of(artifact)
 
 
 def test_a_statement_of_a_backup_has_only_the_limit_of_the_server(monkeypatch: pytest.MonkeyPatch) -> None:
