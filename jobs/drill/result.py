@@ -9,11 +9,10 @@ from typing import Any
 from jobs.drill.failures import PARTITION_BOUNDS, classify_errors, is_mentioned
 from jobs.models.history import Proof
 from jobs.pgtools import fingerprint
-from jobs.pgtools.connection.session import read_only_transaction
+from jobs.pgtools.connection.session import decode_name, read_only_transaction
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.fingerprint import Difference
-from jobs.pgtools.fingerprint.rows import decode_name
 from jobs.processors.control import JobControl
 from jobs.restore.target import sessions
 from jobs.restore.target.lock import TargetLock
