@@ -22,6 +22,7 @@ from jobs.pgtools.archive import limits
 from jobs.pgtools.archive.contents import Contents, inspect_dump
 from jobs.pgtools.archive.inputs import close_chunks
 from jobs.pgtools.errors import PgToolsError
+from jobs.pgtools.normalize.cluster import require_choice
 from jobs.processors.base import JobFailed
 from jobs.secrets import decrypt
 from jobs.storage.base import (
@@ -63,6 +64,7 @@ class Artifact:
     sealed: bool = False
     keys: Sequence[str] = field(default=(), repr=False)
     head_sha256: str | None = None
+    source_database: str | None = None  # the database to restore from a pg_dumpall file; "" for its only one
 
     @property
     def location(self) -> str:
@@ -138,9 +140,22 @@ class Artifact:
         with limits.lifted(not upload):
             if self.sealed:
                 decrypted = self.decrypt_if_needed(self.read(stop=stop), stop=stop)
-                found = inspect_dump(lambda _: decrypted, self.size, seekable=False, upload=upload, stop=stop)
+                found = inspect_dump(
+                    lambda _: decrypted,
+                    self.size,
+                    seekable=False,
+                    upload=upload,
+                    source_database=self.source_database,
+                    stop=stop,
+                )
             else:
-                found = inspect_dump(partial(self.read, stop=stop), self.size, upload=upload, stop=stop)
+                found = inspect_dump(
+                    partial(self.read, stop=stop),
+                    self.size,
+                    upload=upload,
+                    source_database=self.source_database,
+                    stop=stop,
+                )
         if found.toc is None or found.sizes:
             return found
         known = self.database.get("table_bytes")
@@ -328,9 +343,19 @@ def read_globals(found: Sequence[Artifact]) -> bytes:
 
 
 def upload_artifact(
-    upload: Upload, *, keys: Sequence[str] = (), retry_seconds: float | None = None
+    upload: Upload,
+    *,
+    keys: Sequence[str] = (),
+    retry_seconds: float | None = None,
+    source_database: str | None = None,
 ) -> Artifact:
-    """Return an upload's artifact after checking its size. Raise `JobFailed` if it is incomplete."""
+    """Return an upload's artifact after checking its size.
+
+    Raise `JobFailed` if it is incomplete, and `UnknownContent` if it is a pg_dumpall file and
+    `source_database` does not identify one of its databases.
+    """
+    if source_database is not None and upload.databases:
+        require_choice(upload.databases, source_database)
     if upload.state != CopyState.GOOD:
         raise JobFailed(f"The upload {upload.name!r} is incomplete. Upload the file again.")
     try:
@@ -338,6 +363,13 @@ def upload_artifact(
         keys = [*keys, *decrypt(upload.sealed_key, f"The key of upload {upload.name!r}").split()]
     except CannotDecrypt as error:
         raise JobFailed(str(error)) from error
-    found = Artifact(store, upload.storage_key, manifest={}, keys=keys, **upload.stored_object)
+    found = Artifact(
+        store,
+        upload.storage_key,
+        manifest={},
+        keys=keys,
+        source_database=source_database,
+        **upload.stored_object,
+    )
     found.require_size()
     return found

@@ -226,6 +226,12 @@ class Upload(Owned):
         return self.name
 
     @property
+    def databases(self) -> list[str] | None:
+        """The databases of a pg_dumpall file (none if it was too large to list), or None for other files."""
+        found = self.facts.get("databases") if isinstance(self.facts, dict) else None
+        return list(map(str, found)) if isinstance(found, list) else None
+
+    @property
     def stored_object(self) -> dict[str, Any]:
         """Return `size`, `sha256`, `sealed` and `head_sha256` of the upload as it is stored.
 

@@ -168,7 +168,7 @@ def check_restore(order: RestoreOrder, *, by: User) -> CheckResult:
     require_key(source, order.keys)
     flags = RestoreFlags.from_dict(order.flags)
     with interactive_call(by, "The pre-flight check") as control, ExitStack() as stack:
-        stored, contents = _open_source(source, by, control.stopped, order.keys)
+        stored, contents = _open_source(source, by, control.stopped, order.keys, flags.source_database)
         spec = restore_spec(stored, contents, flags, order.mode)
         inventory = partial(artifact_inventory, stored, contents, control.stopped)
         found = check_target(conninfo_for(order.database), order.target_name, spec, inventory, stack)
@@ -255,7 +255,11 @@ def open_sessions(
 
 
 def _open_source(
-    source: BackupJob | Upload, by: User, stop: StopCheck, keys: Sequence[str] = ()
+    source: BackupJob | Upload,
+    by: User,
+    stop: StopCheck,
+    keys: Sequence[str] = (),
+    source_database: str | None = None,
 ) -> tuple[Artifact, Contents]:
     """Return the first readable copy of a backup or upload, and its contents."""
     require_visible(source, by)
@@ -263,7 +267,11 @@ def _open_source(
         if isinstance(source, BackupJob):
             found = artifact.backup_artifacts(source, keys=keys, retry_seconds=STORAGE_RETRY_SECONDS)
         else:
-            found = [artifact.upload_artifact(source, keys=keys, retry_seconds=STORAGE_RETRY_SECONDS)]
+            found = [
+                artifact.upload_artifact(
+                    source, keys=keys, retry_seconds=STORAGE_RETRY_SECONDS, source_database=source_database
+                )
+            ]
         index, contents = artifact.first_readable_copy(
             found, partial(Artifact.contents, stop=stop), stop=stop
         )

@@ -53,7 +53,9 @@ class RestoreRequest:
         if self.backup is not None:
             return artifact.backup_artifacts(self.backup, keys=self.keys)
         assert self.upload is not None  # noqa: S101  # `load_request` guarantees a backup or an upload.
-        return [artifact.upload_artifact(self.upload, keys=self.keys)]
+        return [
+            artifact.upload_artifact(self.upload, keys=self.keys, source_database=self.flags.source_database)
+        ]
 
 
 def load_request(job: Job) -> RestoreRequest:

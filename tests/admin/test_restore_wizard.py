@@ -37,7 +37,7 @@ def test_it_begins_with_the_backups_own_database_and_offers_every_option(shop: S
     page = page_of(shop.client, shop.restore)
     sent = Form(page).sent()
     assert sent["database"] == [str(shop.database.pk)]
-    assert all(f'name="{field.name}"' in page for field in RESTORE_FIELDS)
+    assert all(f'name="{field.name}"' in page for field in RESTORE_FIELDS if field.name != "source_database")
     assert shop.jobs() == []
 
 
@@ -189,7 +189,7 @@ def test_an_upload_names_no_target_by_itself(shop: Shop, ada: Belongings, eve: B
     assert "<b>x" not in page
     assert "<i>plain" not in page
     offered = {field.name for field in RESTORE_FIELDS if f'name="{field.name}"' in page}
-    assert offered == PLAIN_SQL_OPTIONS
+    assert offered == PLAIN_SQL_OPTIONS - {"source_database"}
 
 
 def test_only_databases_of_the_backups_owner_are_offered(shop: Shop, eve: Belongings, root: Client) -> None:

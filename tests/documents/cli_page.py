@@ -22,7 +22,14 @@ PAGE = paths.ROOT / "docs" / "cli.md"
 # Django and django-axes define and document the options of these commands, so only their names are listed.
 THIRD_PARTY = ("createsuperuser", "changepassword", "axes_reset", "migrate")
 # Options that only pgbr has, or whose patterns need an explanation.
-DESCRIBED = ("schemas", "tables", "as_table", "no_extension_comments", "skip_superuser_objects")
+DESCRIBED = (
+    "schemas",
+    "tables",
+    "as_table",
+    "no_extension_comments",
+    "skip_superuser_objects",
+    "source_database",
+)
 # Text that Markdown could misread, or that is typed literally: a code span, URL, flag or wildcard.
 LITERAL = re.compile(
     r'`[^`]+`|"[^"]*\*[^"]*"|(?:\w+=)?\w+://[^\s,]*[^\s,.]|(?<![\w-])--[a-z][\w-]*|latest:NAME|\*'

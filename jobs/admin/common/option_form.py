@@ -66,6 +66,7 @@ class OptionForm(forms.Form):
     own: ClassVar[frozenset[str]] = frozenset()  # Options that pgbr implements, not the tool.
     manual: ClassVar[str]  # The page of the PostgreSQL manual that documents the tool's options.
     presets: ClassVar[Mapping[str, Mapping[str, Any]]]
+    placed_elsewhere: Collection[str] = ()  # Options that the page shows outside the groups.
 
     def __init__(self, *args: Any, only: frozenset[str] | None = None, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -94,7 +95,8 @@ class OptionForm(forms.Form):
 
     def groups(self) -> Iterator[OptionGroup]:
         for key, title in self.sections.items():
-            rows = [self._row(field) for field in self.shown if field.group == key]
+            fields = (field for field in self.shown if field.name not in self.placed_elsewhere)
+            rows = [self._row(field) for field in fields if field.group == key]
             if rows:
                 is_open = not title or any(self._is_changed_or_invalid(row.bound) for row in rows)
                 yield OptionGroup(title, rows, is_open)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
@@ -26,7 +26,7 @@ from jobs.catalog.encryption import require_key, source_recipients
 from jobs.crypto import age
 from jobs.models import BackupJob, Database, Upload
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.pgtools.restore.options import IN_PLACE_OPTIONS, MANUAL, PRESETS, RESTORE_FIELDS
+from jobs.pgtools.restore.options import MANUAL, PRESETS, RESTORE_FIELDS, RESTORE_ONLY_OPTIONS
 from jobs.restore.target.names import MAX_NAME_BYTES
 from jobs.services import ServiceError
 
@@ -49,7 +49,7 @@ class RestoreOptionsForm(OptionForm):
     either = {"": "Automatic", "yes": "Yes", "no": "No"}
     own = frozenset({"missing_roles", "analyze", "keep_days", "accept_errors", "no_extension_comments"}) | {
         "skip_superuser_objects",
-        *IN_PLACE_OPTIONS,
+        *RESTORE_ONLY_OPTIONS,
     }
     words = MISSING_ROLES_CHOICES
     sections = {
@@ -58,6 +58,16 @@ class RestoreOptionsForm(OptionForm):
         "how": "Restore behavior",
         "advanced": "Other restore options",
     }
+
+    def __init__(self, *args: Any, databases: Sequence[str] = (), **kwargs: Any) -> None:
+        """`databases` are those of a pg_dumpall file. The page then shows their list outside the groups."""
+        super().__init__(*args, **kwargs)
+        self.databases = databases
+        if databases:
+            prompt = [("", "Select a database")] if len(databases) > 1 else []
+            choices = [*prompt, *((name, name) for name in databases)]
+            self.fields["source_database"].widget = forms.Select(choices=choices)
+            self.placed_elsewhere = {"source_database"}
 
 
 def with_values(data: Any, values: Mapping[str, str]) -> Any:

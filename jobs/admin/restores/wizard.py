@@ -25,6 +25,8 @@ from jobs.pgtools.restore.options import PLAIN_SQL_OPTIONS, RESTORE_FIELDS, SELE
 from jobs.restore.check import CheckResult, check_restore, dated_name, list_database_names, unused_name
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 
+ALL_OPTIONS = frozenset(field.name for field in RESTORE_FIELDS)
+
 
 class RestoreWizard(BaseWizard):
     template = "restore/wizard.html"
@@ -40,12 +42,18 @@ class RestoreWizard(BaseWizard):
 
     def build_forms(self, data: Any = None, initial: Initial | None = None) -> Forms:
         values = initial or {}
-        only = PLAIN_SQL_OPTIONS if self.source.format == "plain" else None
+        row = self.source.row
+        only = PLAIN_SQL_OPTIONS if self.source.format == "plain" else ALL_OPTIONS
+        databases = row.databases if isinstance(row, Upload) else None
+        if self.source.format and databases is None:
+            only -= {"source_database"}
         key = {"key": KeyForm(self.request, self.source.row, data, initial=values.get("key"))}
         return {
             **(key if self.needs_key else {}),
             "target": RestoreTargetForm(self.source.row.user_id, data, initial=values.get("target")),
-            "options": RestoreOptionsForm(data, initial=values.get("options"), only=only),
+            "options": RestoreOptionsForm(
+                data, initial=values.get("options"), only=only, databases=databases or ()
+            ),
         }
 
     def initial(self) -> Initial:
@@ -72,12 +80,12 @@ class RestoreWizard(BaseWizard):
 
     def build_request(self, forms: Forms) -> RestoreOrder:
         target, row = forms["target"].cleaned_data, self.source.row
-        database = target["database"]
+        database, flags = target["database"], forms["options"].cleaned_data["given"]
         return RestoreOrder(
             database=database,
             mode=target["mode"],
-            target_name=target["name"] or self._default_target_name(database, target["mode"]),
-            flags=forms["options"].cleaned_data["given"],
+            target_name=target["name"] or self._default_target_name(database, target["mode"], flags),
+            flags=flags,
             backup=row if isinstance(row, BackupJob) else None,
             upload=row if isinstance(row, Upload) else None,
             keys=forms["key"].cleaned_data["keys"] if self.needs_key else (),
@@ -108,7 +116,9 @@ class RestoreWizard(BaseWizard):
 
     def is_advanced_open(self, forms: Forms) -> bool:
         # The Source step shows the selected tables and schemas.
-        return self._options_form(forms).is_customized_beyond(("tables", "schemas"))
+        return self._options_form(forms).is_customized_beyond(
+            ("tables", "schemas", *self._options_form(forms).placed_elsewhere)
+        )
 
     def command(self, order: RestoreOrder, check: CheckResult) -> str:
         return "" if check.in_place else describe_restore_options(self._unsaved_job(order), self.source)[1]
@@ -173,7 +183,7 @@ class RestoreWizard(BaseWizard):
     def _unsaved_job(self, order: RestoreOrder) -> RestoreJob:
         return RestoreJob(mode=order.mode, target_name=order.target_name, flags=dict(order.flags))
 
-    def _default_target_name(self, database: Database, mode: str) -> str:
+    def _default_target_name(self, database: Database, mode: str, flags: dict[str, Any]) -> str:
         """Return the name of the restore's target database when the user has entered none.
 
         For a new database this is an unused name based on the dump's name and date. Otherwise it is the
@@ -181,7 +191,9 @@ class RestoreWizard(BaseWizard):
         """
         if mode != "new":
             return conninfo_for(database).dbname
-        name = dated_name(self.source.base_name, timezone.localtime(self.source.taken_at))
+        name = dated_name(
+            flags.get("source_database") or self.source.base_name, timezone.localtime(self.source.taken_at)
+        )
         return unused_name(name, list_database_names(database, by=self.by))
 
 

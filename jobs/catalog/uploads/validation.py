@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 from django.conf import settings
@@ -13,8 +11,10 @@ from jobs.catalog.digest import Digest
 from jobs.catalog.uploads.encryption import EncryptedUpload
 from jobs.crypto.age import HEAD_BYTES, is_encrypted
 from jobs.errors import ServiceError
-from jobs.pgtools.archive.contents import Contents, inspect_dump
+from jobs.pgtools.archive import cancellation
+from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.errors import PgToolsError
+from jobs.pgtools.normalize.cluster import NO_DATABASES, list_databases
 from jobs.processors.request_limits import TimeLimitExceeded, time_limit
 from jobs.storage.base import Store
 from jobs.util.text import format_bytes
@@ -80,7 +80,7 @@ def inspect_upload(store: Store, key: str, sent: Digest, encrypted: EncryptedUpl
         record: dict[str, Any] = {"size": digest.size, "sha256": digest.sha256}
         record["head_sha256"] = digest.head.sha256
         stored = Artifact(store, key, manifest={}, sealed=True, keys=[encrypted.key], **record)
-        return _describe(stored.contents) | {"encrypted": record}
+        return _describe(stored) | {"encrypted": record}
     if is_encrypted(b"".join(store.read(key, 0, HEAD_BYTES))):
         return {
             "format": "",
@@ -88,13 +88,14 @@ def inspect_upload(store: Store, key: str, sent: Digest, encrypted: EncryptedUpl
             "head_sha256": sent.head.sha256,
             "in_words": "encrypted with age; restoring it requires the private key",
         }
-    return _describe(partial(inspect_dump, partial(store.read, key), sent.size, upload=True))
+    return _describe(Artifact(store, key, sent.size, sent.sha256, manifest={}))
 
 
-def _describe(read_contents: Callable[..., Contents]) -> dict[str, Any]:
+def _describe(stored: Artifact) -> dict[str, Any]:
     try:
         with time_limit(INSPECT_SECONDS, "Inspecting the file") as control:
-            contents = read_contents(stop=control.stopped)
+            contents = stored.contents(stop=control.stopped)
+        databases = _list_databases(stored, contents) if contents.is_cluster_dump else {}
     except TimeLimitExceeded:
         return {"format": "", "in_words": "a large file whose contents have not been inspected yet"}
     except PgToolsError as error:
@@ -104,4 +105,21 @@ def _describe(read_contents: Callable[..., Contents]) -> dict[str, Any]:
         "codec": contents.codec,
         "in_words": contents.in_words(),
         "server_major": contents.server_major,
+        **databases,
     }
+
+
+def _list_databases(stored: Artifact, contents: Contents) -> dict[str, list[str]]:
+    """Return the databases of a pg_dumpall file as a fact, with no names if reading it takes too long."""
+    try:
+        with (
+            time_limit(INSPECT_SECONDS, "Listing the databases") as control,
+            cancellation.cancel_when(control.stopped),
+        ):
+            chunks = stored.decrypt_if_needed(stored.read(stop=control.stopped), stop=control.stopped)
+            names = list_databases(contents.normalize(chunks))
+    except TimeLimitExceeded:
+        return {"databases": []}
+    if not names:
+        raise NotADump(NO_DATABASES)
+    return {"databases": names}

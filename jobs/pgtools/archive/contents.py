@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import chain, pairwise
 
 import zstandard
@@ -35,8 +36,9 @@ from jobs.pgtools.archive.tar import ByteSource
 from jobs.pgtools.archive.toc import Toc, major_of, parse_toc, read_toc
 from jobs.pgtools.archive.zip import ZipReader
 from jobs.pgtools.errors import DamagedArchive, UnknownContent
+from jobs.pgtools.normalize.cluster import ClusterDatabase, detect_cluster
 from jobs.pgtools.normalize.containers import Decompress, Extract
-from jobs.pgtools.normalize.detection import HEAD_BYTES, detect_layers, peek
+from jobs.pgtools.normalize.detection import DETECTORS, HEAD_BYTES, detect_layers, peek
 from jobs.pgtools.normalize.layer import Layer
 from jobs.pgtools.normalize.line_endings import detect_line_endings
 from jobs.pgtools.normalize.review import review_head
@@ -115,6 +117,11 @@ class Contents:
         return max(DISK_OVERHEAD, ratio * math.prod(layer.growth for layer in self.layers))
 
     @property
+    def is_cluster_dump(self) -> bool:
+        """Whether the file is the output of pg_dumpall."""
+        return any(isinstance(layer, ClusterDatabase) for layer in self.layers)
+
+    @property
     def is_verbatim(self) -> bool:
         """Whether the file's bytes are the dump's bytes, so that it may be linked or read at an offset."""
         return self.codec == "none" and not self.layers
@@ -153,12 +160,14 @@ def inspect_dump(
     *,
     seekable: bool = True,
     upload: bool = False,
+    source_database: str | None = None,
     stop: Callable[[], bool] = never_stop,
 ) -> Contents:
     """Identify a dump of `size` bytes and read its table of contents.
 
     `read(start)` yields the dump's bytes from offset `start`. If `seekable` is false, it is called only once,
-    with offset 0. Only an `upload` is examined for layers (see `jobs.pgtools.normalize`).
+    with offset 0. Only an `upload` is examined for layers (see `jobs.pgtools.normalize`). If it is a
+    pg_dumpall file, it is read up to the start of `source_database` (see `ClusterDatabase`).
 
     Table data is neither read nor checked, apart from the first megabytes of an uploaded container. The
     exception is a zip file, or a compressed or non-seekable tar file, whose table of contents follows the
@@ -168,7 +177,7 @@ def inspect_dump(
     `ArchiveReadCancelled` once `stop()` returns true.
     """
     with cancellation.cancel_when(stop), ExitStack() as resources:
-        return _Inspection(read, size, seekable, upload, resources).run()
+        return _Inspection(read, size, seekable, upload, source_database, resources).run()
 
 
 @dataclass
@@ -179,6 +188,7 @@ class _Inspection:
     size: int
     seekable: bool
     upload: bool
+    source_database: str | None
     resources: ExitStack
     codec: str = "none"
     layers: list[Layer] = field(default_factory=list)
@@ -241,7 +251,8 @@ class _Inspection:
 
     def _identify(self, stream: Iterator[bytes]) -> Contents:
         if self.upload:
-            layers, stream = detect_layers(stream)
+            cluster = partial(detect_cluster, self.source_database)
+            layers, stream = detect_layers(stream, [*DETECTORS, cluster])
             self.layers += layers
         start, stream = peek(stream)
         kind = detect_format(start)

@@ -66,7 +66,6 @@ TEXT_SIGNATURES: tuple[tuple[re.Pattern[bytes], str], ...] = (
     (re.compile(rb"[{\[]"), "JSON."),
     (re.compile(rb"version https://git-lfs"), "a Git LFS pointer instead of the file itself."),
 )
-CLUSTER_DUMP_HEADER = b"-- PostgreSQL database cluster dump"
 DUMP_HEADER = re.compile(rb"^-- PostgreSQL database (?:cluster )?dump\r{0,3}\n", re.M)
 BOM = b"\xef\xbb\xbf"
 
@@ -143,11 +142,6 @@ def _detect_text_format(head: bytes) -> str:
     if b"\0" in head:
         raise _unknown_content_error("binary data in an unknown format.")
     start = head.removeprefix(BOM).lstrip()
-    if CLUSTER_DUMP_HEADER in start[:200]:
-        raise UnknownContent(
-            "This is a pg_dumpall dump of a whole server, with roles and several databases. Run it with "
-            "psql on an empty server, or dump a single database with pg_dump."
-        )
     for pattern, description in TEXT_SIGNATURES:
         if pattern.match(start):
             raise _unknown_content_error(description)

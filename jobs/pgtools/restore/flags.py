@@ -59,6 +59,7 @@ class RestoreFlags(BaseFlags):
     as_table: str = ""
     lock_timeout: int = 10
     skip_superuser_objects: bool = False
+    source_database: str = ""
 
     @property
     def stops_at_errors(self) -> bool:

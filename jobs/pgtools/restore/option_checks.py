@@ -40,6 +40,8 @@ def mode_problems(flags: RestoreFlags, mode: str, *, plain: bool = False) -> lis
 def format_problems(flags: RestoreFlags, contents: Contents) -> list[str]:
     """Return a sentence for each option that the dump format does not support."""
     given = flags.to_dict()
+    if flags.source_database and not contents.is_cluster_dump:
+        return ["`--source-database` applies only to a pg_dumpall file. Omit this option."]
     if contents.format == "plain":
         names = [field.flag for field in RESTORE_FIELDS if field.name in given.keys() - PLAIN_SQL_OPTIONS]
         return [f"`{name}` does not apply to a plain SQL dump. Omit this option." for name in names]

@@ -88,19 +88,22 @@ RESTORE_FIELDS = (
     switch("skip_superuser_objects", "Skip superuser-only objects",
            "Skip and list the extensions, event triggers and similar objects that the role cannot create, "
            "and the views and functions that need them. Tables and rows are never skipped.", "advanced"),
+    Field("source_database", "text", "source-database", "Source database",
+          "The database to restore from a pg_dumpall file that contains several.", "what"),
 )  # fmt: skip
-# Options of an in-place table restore, which a migration does not offer.
+# Options of an in-place table restore.
 IN_PLACE_OPTIONS = frozenset({"as_table", "lock_timeout"})
-MIGRATION_FIELDS = tuple(field for field in RESTORE_FIELDS if field.name not in IN_PLACE_OPTIONS)
+RESTORE_ONLY_OPTIONS = IN_PLACE_OPTIONS | {"source_database"}
+MIGRATION_FIELDS = tuple(field for field in RESTORE_FIELDS if field.name not in RESTORE_ONLY_OPTIONS)
 # Options that pgbr handles itself and does not pass to pg_restore.
 PGBR_OPTIONS = frozenset(
     {"missing_roles", "analyze", "keep_days", "accept_errors", "create", "no_extension_comments"}
-    | {"skip_superuser_objects", *SELECTION_OPTIONS, *IN_PLACE_OPTIONS}
+    | {"skip_superuser_objects", *SELECTION_OPTIONS, *RESTORE_ONLY_OPTIONS}
 )
 # Options that apply to a plain SQL script. The others require an archive.
 PLAIN_SQL_OPTIONS = frozenset(
     {"analyze", "keep_days", "accept_errors", "create", "single_transaction", "exit_on_error", "role"}
-    | {"skip_superuser_objects", *OMITTED_STATEMENTS}
+    | {"skip_superuser_objects", "source_database", *OMITTED_STATEMENTS}
 )
 
 MANUAL = "https://www.postgresql.org/docs/current/app-pgrestore.html#APP-PGRESTORE-OPTIONS"

@@ -39,7 +39,6 @@ from tests.pgtools.archive import forge
         (b"Dear all, please find", "text that is not SQL"),
         (b"\x00\x01\x02\x03" * 300, "binary data"),
         (b"-----BEGIN PGP MESSAGE-----", "encrypted"),
-        (b"--\n-- PostgreSQL database cluster dump\n--\n\nSET x = 1;", "pg_dumpall"),
     ],
     ids=range(24),
 )
