@@ -9,7 +9,7 @@ from itertools import chain
 
 from jobs.pgtools.archive import cancellation, limits
 from jobs.pgtools.archive.decompression import PIECE_BYTES, decompress_chunks, detect_codec
-from jobs.pgtools.archive.file_type import BOM, looks_like_sql
+from jobs.pgtools.archive.file_type import BOM, DUMP_HEADER, looks_like_sql
 from jobs.pgtools.archive.inputs import ChunkStream
 from jobs.pgtools.archive.tar import BLOCK, MAX_MEMBERS, ByteSource, TarMember, TarReader, parse_header
 from jobs.pgtools.archive.toc import MAGIC
@@ -23,7 +23,6 @@ LARGE_OBJECT_LIST = re.compile(r"blobs(?:_[0-9]{1,10})?\.toc")
 RESTORE_SCRIPT = "restore.sql"
 RESTORE_SCRIPT_NOTE = b"-- File paths need to be edited."
 
-DUMP_HEADER = re.compile(rb"^-- PostgreSQL database (?:cluster )?dump\r*$", re.M)
 COMPRESSION_SUFFIXES = re.compile(r"(?:\.(?:gz|gzip|zst|zstd|bz2|xz|lz4)){1,4}\Z")
 SUFFIX = re.compile(r"\.([a-z][a-z0-9]{0,9})\Z")
 DUMP_SUFFIXES = frozenset(

@@ -215,9 +215,10 @@ class _Inspection:
     def _is_verbatim(self) -> bool:
         return self.codec == "none" and not self.layers
 
-    @property
-    def _growth(self) -> float:
-        return UNPACKED_RATIO[self.codec] * math.prod(layer.growth for layer in self.layers)
+    def _further_growth(self, ratio: float) -> float:
+        """Return what a compression ratio adds to the outer layers'. Compressing twice gains little."""
+        outer = UNPACKED_RATIO[self.codec] * math.prod(layer.growth for layer in self.layers)
+        return max(1.0, ratio / outer)
 
     def _unwrap(self, stream: Iterator[bytes], chunks: Iterator[bytes]) -> Contents:
         while len(self.layers) <= MAX_NESTING:
@@ -226,8 +227,7 @@ class _Inspection:
             if kind == "tar" and self.upload and detect_line_endings(head):
                 return self._identify(stream)  # A terminal has shifted its members.
             if self.upload and (codec := detect_codec(head)) != "none":
-                # Data shrinks only once, however often it is compressed.
-                self.layers.append(Decompress(codec, max(1.0, UNPACKED_RATIO[codec] / self._growth)))
+                self.layers.append(Decompress(codec, self._further_growth(UNPACKED_RATIO[codec])))
                 stream = self.guard.watch(self.layers[-1].apply(stream))
             elif kind == "tar" or (kind and self.upload):
                 source: ByteSource = ChunkStream(stream)
@@ -239,7 +239,7 @@ class _Inspection:
                     self.unread.append(iter(container.next, None))
                     return contents
                 ratio = container.reader.ratio if isinstance(container.reader, ZipReader) else 1.0
-                self.layers.append(Extract(kind, container.dumps[0], ratio))
+                self.layers.append(Extract(kind, container.dumps[0], self._further_growth(ratio)))
                 stream = self.guard.watch(container.only_dump())
                 self.unread.append(stream)
             else:

@@ -23,22 +23,18 @@ CLIENT = re.compile(rb"^-- Dumped by pg_dump version ([0-9][^\r\n]{0,200})", re.
 
 SUPPORTED_FORMATS_HINT = (
     "pgbr restores the output of pg_dump: plain SQL, and custom, tar and directory archives (the last "
-    "packed with tar)."
+    "packed with tar or zip)."
 )
 
 # Magic bytes of files that are mistaken for dumps, with advice for each.
 SIGNATURES: tuple[tuple[bytes, str], ...] = (
-    (b"PK\x03\x04", "a zip file. Unpack it first."),
     (b"PK\x05\x06", "an empty zip file."),
     (b"7z\xbc\xaf\x27\x1c", "a 7z file. Unpack it first."),
     (b"Rar!\x1a\x07", "a rar file. Unpack it first."),
-    (b"\xfd7zXZ\x00", "a file compressed with xz. Decompress it first, or use gzip or zstd."),
-    (b"BZh", "a file compressed with bzip2. Decompress it first, or use gzip or zstd."),
-    (b"\x04\x22\x4d\x18", "a file compressed with lz4. Decompress it first, or use gzip or zstd."),
+    (b"\x02\x21\x4c\x18", "a file in lz4's legacy format. Decompress it first, or use gzip or zstd."),
+    (b"\x5d\x00\x00", "a file compressed with lzma. Decompress it first, or use gzip or zstd."),
     (b"LZIP", "a file compressed with lzip. Decompress it first, or use gzip or zstd."),
     (b"\x1f\x9d", "a file compressed with compress. Decompress it first, or use gzip or zstd."),
-    (b"\x1f\x8b\x08", "a file that was compressed twice. Decompress it once with gzip first."),
-    (b"\x28\xb5\x2f\xfd", "a file that was compressed twice. Decompress it once with zstd first."),
     (b"Salted__", "a file encrypted with openssl. Decrypt it first."),
     (b"age-encryption.org/", "a file encrypted with age. Decrypt it first."),
     (b"-----BEGIN PGP", "a file encrypted with PGP. Decrypt it first."),

@@ -222,4 +222,5 @@ def test_the_description_and_the_disk_estimate_cover_the_layers() -> None:
     for compress in COMPRESSORS.values():
         once = inspected(compress(SCRIPT)).growth
         assert 4 <= once <= 8
+        assert inspected(compress(packed)).growth == once
         assert inspected(zipped([("shop", compress(SCRIPT))])).growth == pytest.approx(once)
