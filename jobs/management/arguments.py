@@ -22,6 +22,7 @@ from jobs.models import BackupJob, Storage
 from jobs.models.history import Status
 from jobs.models.scope_queries import explain_choice, preferred
 from jobs.models.storage import CopyState
+from jobs.pgtools.connection.user_input import read_connection
 from jobs.pgtools.options import Field
 from jobs.services import NotFound, visible_to
 from pgbr.invocation import command
@@ -103,19 +104,44 @@ def find_named_storage(user: User, name: str) -> Storage:
 
 
 def read_url(caller: PgbrCommand, value: str, option: str) -> str:
-    """Return the connection URL given in a command-line option, reading it from stdin if it is "-".
+    """Return the URL for the connection string in a command-line option, or on stdin if it is "-".
 
-    Warn if a password was given on the command line.
+    Warn if a password was given on the command line. Raise `InvalidConninfo` or `Refused`.
     """
     if value == "-":
-        return sys.stdin.readline().strip()
-    if "@" in value and ":" in value.partition("://")[2].rpartition("@")[0]:
+        return to_url(caller, _read_logical_line())
+    url = to_url(caller, value)
+    if ":" in url.partition("://")[2].rpartition("@")[0] or "password=" in url:
         warning = (
             f"The password in {option} is visible to all users of this host. "
             f"Use `{option} -` to read the URL from stdin."
         )
         caller.print_notice(warning)
-    return value
+    return url
+
+
+def to_url(caller: PgbrCommand, text: str) -> str:
+    """Return the URL for a connection string in any format, and print what was left out of it."""
+    found = read_connection(text)
+    for note in found.notes:
+        caller.print_notice(note)
+    return found.url
+
+
+def _read_logical_line() -> str:
+    """Read a line from stdin, skipping comments and joining lines that end with a backslash."""
+    text = ""
+    try:
+        while line := sys.stdin.readline():
+            if line.startswith("#"):
+                continue
+            text += line.rstrip()
+            if not text.endswith(" \\"):
+                break
+            text = text[:-1]
+    except UnicodeDecodeError:
+        raise Refused("The URL on stdin is not valid UTF-8. Save it as UTF-8.") from None
+    return text
 
 
 def read_keys(path: str) -> str:

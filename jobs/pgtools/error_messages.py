@@ -8,7 +8,10 @@ import signal
 from pgbr.invocation import command
 
 HINTS = (
-    (r"password authentication failed", "Check the user and password in the connection settings."),
+    (
+        r"password authentication failed",
+        "Check the user and password in the connection settings. In a URL's password, write % as %25.",
+    ),
     (r"no password supplied", "The server requires a password. Add one to the connection settings."),
     (
         r"pg_hba\.conf.*no encryption",

@@ -214,6 +214,14 @@ def test_a_password_beside_a_url_goes_into_it(ada: Belongings) -> None:
     assert url_of("orders") == "postgresql://app:p%40ss@db.test/shop?sslmode=require"
 
 
+def test_a_password_replaces_a_placeholder_and_ignored_options_are_reported(ada: Belongings) -> None:
+    pasted = "postgresql://app:[YOUR-PASSWORD]@db.test/shop?schema=public"
+    assert "A placeholder was left in" in ada.client.post(ADD, filled(url=pasted)).content.decode()
+    page = ada.client.post(ADD, filled(url=pasted, password="real"), follow=True)
+    assert url_of("orders") == "postgresql://app:real@db.test/shop"
+    assert "backups include all schemas" in page.content.decode()
+
+
 def test_one_part_of_a_stored_url_is_changed_and_the_others_stay(ada: Belongings) -> None:
     ada.client.post(page_of(ada.database), filled(name="shop-ada", url="", password="new one"))
     assert url_of("shop-ada") == "postgresql://app:new%20one@db.ada.test/shop"

@@ -65,6 +65,11 @@ def test_a_typed_url_is_kept_over_the_check_and_sealed_in_the_row(shop: Shop) ->
         page_of(shop.client, url)
 
 
+def test_a_url_may_be_pasted_from_an_env_file(shop: Shop) -> None:
+    page = page_of(shop.client, ADD, filled(shop, target__url=f'DATABASE_URL="{shop.url}"'))
+    assert f"postgres:••••@127.0.0.1:{shop.server.port}" in page
+
+
 def test_a_kept_url_is_nobody_elses(shop: Shop, eve: Belongings) -> None:
     sent = Form(page_of(shop.client, ADD, filled(shop))).sent("check", source__database=str(eve.database.pk))
     assert sent["target-kept"] != [""]

@@ -4,11 +4,13 @@ shows nowhere.
 
 from __future__ import annotations
 
+import shlex
 import socket
 import subprocess
 import tempfile
 import uuid
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import psycopg
@@ -16,10 +18,11 @@ import pytest
 from hypothesis import assume, example, given
 from hypothesis import strategies as st
 from psycopg import pq, sql
-from psycopg.conninfo import conninfo_to_dict
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from jobs.pgtools.connection import url
 from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.user_input import read_connection
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.pgtools.mask import MASK, mask_secrets
 from jobs.pgtools.programs import binaries
@@ -170,6 +173,45 @@ def test_a_child_gets_what_the_url_says_and_nothing_else(text: str, trusted: boo
         for value in environment.values():
             assert "\0" not in value
         assert _modes(Path(folder)) <= {0o600}
+
+
+FRAGMENTS = [
+    "psql ", "pg_dump ", "-h ", "-d", "--set=", "PGPASSWORD=", "URL=", "host=", "Host=", "user=u", "ssl=",
+    "h", "postgres://", "u:p@", "?", "&", ";", " ", "'", '"', "{", "}", "\\", "\u201c", "\u201d",
+    "\n", "%", ",", ":1",
+]  # fmt: skip
+
+
+@examples(150)
+@given(urls() | anything | st.lists(st.sampled_from(FRAGMENTS), max_size=12).map("".join))
+def test_any_pasted_text_is_read_or_refused_in_words(text: str) -> None:
+    with suppress(InvalidConninfo):
+        Conninfo.parse(read_connection(text).url)
+
+
+@examples(60)
+@given(sound_urls())
+def test_a_pasted_url_keeps_its_meaning(text: str) -> None:
+    expected = _accepted(text, True)
+    try:
+        pasted = read_connection(text).url
+    except InvalidConninfo:
+        assume(False)
+    assert Conninfo.parse(pasted, trusted=True) == expected
+
+
+@examples(100)
+@given(st.text("ab ;=#@/%&?'\"\\{}$\u00e9", min_size=1, max_size=8).map(lambda text: f"{text}x"))
+def test_a_password_is_the_same_in_every_format(password: str) -> None:
+    keywords = make_conninfo(host="h", password=password, user="u")
+    for text in (
+        keywords,
+        f"psql {shlex.quote(keywords)}",
+        f"PGPASSWORD={shlex.quote(password)} psql -h h -U u",
+        'Host=h;Password="{}";Username=u'.format(password.replace('"', '""')),
+        "Server=h;Pwd={" + password.replace("}", "}}") + "};Uid=u",
+    ):
+        assert Conninfo.parse(read_connection(text).url).password == password, text
 
 
 def _accepted(text: str, trusted: bool) -> Conninfo:

@@ -115,3 +115,18 @@ def test_unreadable_certificate_file_is_named(call: Call, superuser: User, url: 
 
     assert said.code == 2
     assert missing in said.err
+
+
+def test_a_pasted_command_is_read_from_stdin(call: Call, superuser: User, url: str) -> None:
+    pasted = f"# production\npsql \\\n  '{url}?schema=public'\n"
+
+    said = call("add_database", "shop", "--url", "-", stdin=pasted)
+
+    assert (said.code, "all schemas" in said.err) == (0, True)
+    assert Database.objects.get().checked_at is not None
+
+
+def test_a_failed_login_explains_percent_signs(call: Call, superuser: User, url: str) -> None:
+    wrong = url.replace(f":{urlsplit(url).password}@", ":p%41ss@")
+
+    assert "write % as %25" in call("add_database", "shop", "--url", "-", stdin=wrong).err

@@ -21,7 +21,8 @@ LINES = [
 ]  # fmt: skip
 # In a process of its own, which can be given up: an expression cannot be interrupted.
 READ = """
-import json, re, sys
+import contextlib, json, re, sys
+from jobs.pgtools.errors import InvalidConninfo
 from jobs.pgtools import error_messages as hints
 from jobs.pgtools.connection import user_input
 from jobs.pgtools.dump import progress
@@ -35,7 +36,8 @@ for line in lines:
     restore_hints.with_restore_hint(line)
     log.RestoreErrors().feed(line)
     progress.parse_progress_line(line)
-    user_input.normalize_url(line)
+    with contextlib.suppress(InvalidConninfo):
+        user_input.read_connection(line)
     for expression in expressions:
         re.match(expression, line)
 """

@@ -161,6 +161,8 @@ class DatabaseAdmin(EditableAdmin[Database]):
         # Do not overwrite the columns that workers write (facts, checked_at) unless the connection changed.
         obj.save(update_fields=form.updated_columns() if change else None)
         self.record_saved(request, obj, form, change, AUDITED_FIELDS)
+        for note in form.connection_notes:
+            self.message_user(request, note)
         if RETEST_FIELDS & set(form.changed_data):
             self.test_after_save(request, partial(actions.test_connection, request, obj, saved=True))
 

@@ -25,7 +25,7 @@ from jobs.databases.discovery import unique_name
 from jobs.databases.registration import set_connection
 from jobs.models import Database
 from jobs.pgtools.connection import url
-from jobs.pgtools.connection.user_input import PARTS, build_url, normalize_url
+from jobs.pgtools.connection.user_input import PARTS, build_url, is_connection_string, read_connection
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.secrets import decrypt
 
@@ -65,6 +65,8 @@ def _part_field(label: str, help_text: str = "", **attributes: str) -> forms.Cha
 
 
 class ConnectionFields(forms.Form):
+    connection_notes: tuple[str, ...] = ()  # Remarks about the submitted URL, set by `submitted_url`.
+
     url = forms.CharField(label="URL", required=False, widget=WriteOnlyInput({"placeholder": EXAMPLE_URL}))
     host = _part_field("Host", "Host name or IP address. You can also paste a full URL here.")
     port = _part_field("Port", inputmode="numeric", placeholder="5432")
@@ -84,11 +86,13 @@ class ConnectionFields(forms.Form):
         Individual fields override the corresponding parts of the submitted URL or, if there is none, of
         `stored`. Raise `InvalidConninfo` if the fields cannot be merged into that URL.
         """
-        pasted = normalize_url(str(self.cleaned_data.get("url") or ""))
+        text = str(self.cleaned_data.get("url") or "")
         entered = {param: self.cleaned_data.get(name, "") for name, param in CONNECTION_PARAMS.items()}
         parts = {param: value for param, value in entered.items() if value}
-        if "://" in parts.get("host", ""):
-            pasted = pasted or normalize_url(parts.pop("host"))
+        if not text and is_connection_string(parts.get("host", "")):
+            text = parts.pop("host")
+        found = read_connection(text, password_follows="password" in parts)
+        pasted, self.connection_notes = found.url, found.notes
         if not parts:
             return pasted
         base = pasted or stored
@@ -320,7 +324,7 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         """Return the URL field's help text, escaped because the admin renders help texts as HTML."""
         if not self.instance.sealed_url:
             return (
-                "Accepts postgres://…, jdbc:postgresql://…, or a line from an .env file. "
+                "Accepts postgres://…, JDBC and .NET strings, a psql command, or a line from an .env file. "
                 "It is stored encrypted, and the password is never shown again."
             )
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from django import forms
+from django.contrib import messages
 from django.http import HttpRequest
 from django.utils.html import format_html
 
@@ -17,6 +18,7 @@ from jobs.admin.databases.forms import EXAMPLE_URL
 from jobs.admin.restores.forms import DatabaseChoice, DestinationForm, with_values
 from jobs.databases.conninfo import parse_connection
 from jobs.models import Database
+from jobs.pgtools.connection.user_input import read_connection
 from jobs.pgtools.dump.options import FIELDS
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.services import visible_to
@@ -84,11 +86,15 @@ class EndpointForm(forms.Form):
 
     def _accept_url(self, url: str, values: dict[str, Any], *, is_new: bool) -> None:
         try:
+            pasted = read_connection(url)
+            url = pasted.url
             parse_connection(url, owner=current_user(self.request))
         except InvalidConninfo as error:
             self.add_error("url", str(error))
             return
         values["end"] = url
+        for note in pasted.notes:
+            messages.info(self.request, note)
         if is_new:
             token = secret_inputs.store_secret(self.request, url)
             self.data = with_values(self.data, {self.add_prefix("url"): "", self.add_prefix("kept"): token})

@@ -13,7 +13,7 @@ from django.db import transaction
 
 from jobs.databases import registration
 from jobs.databases.conninfo import conninfo_for
-from jobs.management.arguments import read_url
+from jobs.management.arguments import read_url, to_url
 from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
 from jobs.management.text import format_size, printable
 from jobs.models import Database
@@ -67,7 +67,7 @@ class Command(PgbrCommand):
         if value:
             return read_url(self, value, "--url")
         if sys.stdin.isatty():
-            return getpass("URL (not shown): ").strip()
+            return to_url(self, getpass("URL (not shown): "))
         raise Refused("No URL was given. Pass `--url -` and write the URL to stdin.")
 
     def _report(self, database: Database, facts: Mapping[str, Any] | None, *, as_json: bool) -> None:

@@ -17,6 +17,7 @@ from jobs.migrate.check import check_migration
 from jobs.migrate.dump_options import DUMP_OPTIONS, DUMP_PREFIX
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import Database
+from jobs.pgtools.connection.user_input import is_connection_string
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.restore.options import MIGRATION_FIELDS
 
@@ -63,7 +64,7 @@ class Command(TargetCommand):
         self.announce(job_id, user, options, message)
 
     def _side(self, user: User, reference: str, option: str) -> Database | str:
-        if reference == "-" or "://" in reference:
+        if reference == "-" or is_connection_string(reference):
             return read_url(self, reference, option)
         return services.find_database(user, reference)
 

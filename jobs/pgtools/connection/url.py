@@ -43,10 +43,6 @@ FORBIDDEN_OPTIONS = {
     "sslpassword": "provide the client key without a passphrase",
     "sslkeylogfile": "it writes the session's keys to a file",
     "pgbouncer": "connect to the server itself, not through a pooler",
-    "schema": "select schemas in the backup options instead",
-    "connection_limit": "it belongs to another client library",
-    "pool_timeout": "it belongs to another client library",
-    "sslaccept": "use sslmode",
     "sslidentity": "provide the client certificate and key separately",
 }
 INTEGER_OPTIONS = frozenset(
@@ -59,7 +55,7 @@ MAX_CONNECT_SECONDS = 600
 MAX_HOSTS = 16  # each host can use up the whole connect timeout
 MAX_URL_CHARS = 10_000  # every option and 16 hosts need a tenth of this
 OPTIONS_HINT = f"Supported options: {', '.join(sorted(SAFE_OPTIONS))}."
-ENCODE_HINT = "Characters such as @ : / ? # % in a password must be percent-encoded (%40 for @)."
+ENCODE_HINT = "Characters such as @ : / ? # % in a password must be percent-encoded (%40 for @, %2F for /)."
 
 
 def parse_url(url: str, *, trusted: bool) -> dict[str, str]:
@@ -75,14 +71,17 @@ def parse_url(url: str, *, trusted: bool) -> dict[str, str]:
         raise InvalidConninfo("The URL must begin with postgresql:// (or postgres://).")
     if re.search(r"[\x00\ud800-\udfff]", url):  # JSON input can contain lone surrogates
         raise InvalidConninfo(f"The URL contains an invalid character. {ENCODE_HINT}")
-    values = {key: value for key, value in _parse(url).items() if key not in IGNORED_OPTIONS and value != ""}
+    values = {
+        key: value for key, value in read_keywords(url).items() if key not in IGNORED_OPTIONS and value != ""
+    }
     _check_names(values, trusted)
     _check_target(values, trusted)
     _check_values(values)
     return values
 
 
-def _parse(url: str) -> dict[str, str]:
+def read_keywords(url: str) -> dict[str, str]:
+    """Return a URL's libpq keywords without validating them, or raise `InvalidConninfo`."""
     query = url.partition("?")[2]
     for name, advice in FORBIDDEN_OPTIONS.items():
         if re.search(rf"(^|&){name}=", query):
@@ -100,8 +99,10 @@ def _explain_parse_error(text: str) -> str:
         return (
             f"The URL has an option after ? that PostgreSQL does not recognize. {OPTIONS_HINT} {ENCODE_HINT}"
         )
+    if "unexpected spaces" in text:
+        return "The URL contains a space. Remove it, or write it as %20."
     if "percent-encoded" in text or "forbidden value %00" in text:
-        return f"The URL has a % that is not followed by two hexadecimal digits, or %00. {ENCODE_HINT}"
+        return "The URL has a % that is not followed by two hexadecimal digits, or %00. Write % as %25."
     if "IPv6" in text or '"]"' in text:
         return "The URL's IPv6 address must be in brackets, as in [2001:db8::1]."
     return f"The URL cannot be read as postgresql://user:password@host:port/database. {ENCODE_HINT}"
