@@ -13,7 +13,7 @@ from jobs.models import Database, Storage
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.services import NotFound, ServiceError
 from jobs.util.metadata_guard import is_metadata_address
-from schedules import cron
+from schedules.cron.user_input import read_timing
 from schedules.models import Schedule
 from schedules.retention import Policy
 
@@ -104,8 +104,7 @@ def validate_plan(plan: Plan, database: Database) -> dict[str, Any]:
         raise ServiceError(f"A schedule needs a name of 1 to {MAX_NAME_CHARS} printable characters.")
     if plan.overlap not in OVERLAP_CHOICES:
         raise ServiceError(f"overlap must be one of {', '.join(OVERLAP_CHOICES)}, not {plan.overlap!r}.")
-    expression, timezone = " ".join(plan.cron_expression.split()), plan.timezone.strip()
-    cron.check(expression, timezone)
+    expression, timezone = read_timing(plan.cron_expression, plan.timezone)
     _check_storages(plan.storages, database)
     return {
         "name": name,

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, time
-from functools import cache
 from typing import Any
 
 from django import forms
@@ -15,7 +14,8 @@ from django.utils import timezone
 from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
 from schedules import cron
 from schedules.cron.describe import describe_cron
-from schedules.cron.zones import get_zone, zone_names
+from schedules.cron.user_input import read_timing, read_zone
+from schedules.cron.zones import get_zone
 
 PRESETS = {"hourly": "Hourly", "daily": "Daily", "weekly": "Weekly", "monthly": "Monthly", "custom": "Custom"}
 WEEKDAYS = {"1": "Mon", "2": "Tue", "3": "Wed", "4": "Thu", "5": "Fri", "6": "Sat", "0": "Sun"}
@@ -36,11 +36,6 @@ PRESET_FIELDS: Mapping[str, set[str]] = {
     "custom": {"cron"},
 }
 ALL_PRESET_FIELDS = frozenset().union(*PRESET_FIELDS.values())
-
-
-@cache
-def _zones_by_lowercase() -> dict[str, str]:
-    return {name.lower(): name for name in zone_names()}
 
 
 class TimingForm(forms.Form):
@@ -94,13 +89,10 @@ class TimingForm(forms.Form):
             self.fields[name].required = False
 
     def clean_timezone(self) -> str:
-        given = str(self.cleaned_data["timezone"])
-        found = _zones_by_lowercase().get(given.lower(), given)
         try:
-            get_zone(found)
+            return read_zone(str(self.cleaned_data["timezone"]))
         except cron.CronError as error:
             raise ValidationError(str(error).removeprefix("time zone: ")) from error
-        return found
 
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
@@ -116,7 +108,10 @@ class TimingForm(forms.Form):
 
     def zone_or(self, default: str) -> str:
         """Return the entered time zone even if the form is invalid, or `default` if it is unknown."""
-        return _zones_by_lowercase().get(str(self["timezone"].value()).lower(), default)
+        try:
+            return read_zone(str(self["timezone"].value()))
+        except cron.CronError:
+            return default
 
     def as_bound(self) -> TimingForm:
         """Return this form if it is bound, otherwise a copy bound to its initial values."""
@@ -130,9 +125,8 @@ class TimingForm(forms.Form):
         return TimingPreview(expression, zone, cron.upcoming(expression, zone, timezone.now(), PREVIEW_RUNS))
 
     def _check(self, values: dict[str, Any]) -> None:
-        values["expression"] = build_expression(values)
         try:
-            cron.check(values["expression"], values["timezone"])
+            values["expression"], _ = read_timing(build_expression(values), values["timezone"])
         except cron.CronError as error:
             self.add_error("cron" if values["preset"] == "custom" else None, str(error))
 
@@ -185,7 +179,7 @@ class TimingPreview:
 
     @property
     def warnings(self) -> list[str]:
-        return cron.warnings(self.expression)
+        return cron.warnings(self.expression, self.zone)
 
     @property
     def rows(self) -> list[tuple[datetime, str, str]]:

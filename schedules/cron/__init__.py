@@ -28,7 +28,7 @@ from zoneinfo import ZoneInfo
 from croniter import croniter
 
 from schedules.cron.fields import CronError, ParsedCron, parse
-from schedules.cron.zones import find_offset_change, first_instant_at, get_zone
+from schedules.cron.zones import find_offset_change, first_instant_at, get_zone, zone_warnings
 
 __all__ = ["CronError", "check", "next_run", "previous_run", "upcoming", "warnings"]
 
@@ -45,14 +45,15 @@ def check(expression: str, timezone: str) -> None:
     get_zone(timezone)
 
 
-def warnings(expression: str) -> list[str]:
-    """Return warnings about parts of the expression that may be unintended. Raises `CronError`."""
+def warnings(expression: str, timezone: str = "UTC") -> list[str]:
+    """Return warnings about parts of the timing that may be unintended. Raises `CronError`."""
     fields = parse(expression)
     if not (fields.day_set and fields.weekday_set):
-        return []
+        return zone_warnings(timezone)
     return [
         "Day of month and day of week are both set, so the schedule runs on days that match either field. "
-        "Use * for the field that should be ignored."
+        "Use * for the field that should be ignored.",
+        *zone_warnings(timezone),
     ]
 
 

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from schedules import cron
 from schedules.cron.describe import describe_cron
 from schedules.cron.fields import CronError
+from schedules.cron.user_input import read_timing
 from schedules.cron.zones import zone_names
 from tests.fuzz.profile import examples
 from tests.fuzz.strategies import anything
@@ -77,3 +78,31 @@ def test_slots_come_later_and_later_and_none_is_left_out(
         assert cron.next_run(expression, zone, middle) == slot
         assert cron.previous_run(expression, zone, slot, after) == slot
         assert cron.next_run(expression, zone, slot - timedelta(microseconds=1)) == slot
+
+
+@examples(100)
+@given(
+    st.sampled_from(["", '"', "CRON_TZ=Asia/Tokyo ", "TZ= "]),
+    loose | sound | anything,
+    st.sampled_from(["", '"', " # note", " /bin/true"]),
+    st.none() | zones.map(str.lower) | anything,
+)
+def test_typed_timings_are_stored_in_a_form_that_workers_read(
+    before: str, expression: str, after: str, zone: str | None
+) -> None:
+    try:
+        stored = read_timing(before + expression + after, zone)
+    except CronError:
+        return
+    cron.check(*stored)
+    assert read_timing(*stored) == stored
+
+
+@examples(60)
+@given(sound, st.sampled_from(ZONES))
+def test_a_standard_timing_is_stored_unchanged(expression: str, zone: str) -> None:
+    try:
+        cron.check(expression, zone)
+    except CronError:
+        return
+    assert read_timing(expression, zone) == (expression, zone)

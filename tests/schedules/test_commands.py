@@ -258,3 +258,10 @@ def test_made_run_and_waited_for(manage: Call, start_worker: StartWorker, superu
     assert (told["status"], told["database"]) == ("completed", "shop")
     (listed,) = manage("list_schedules", "--json").objects
     assert (listed["state"], listed["last_success_id"]) == ("healthy", told["id"])
+
+
+def test_a_pasted_timing_is_stored_in_standard_form(call: Call, shop: str) -> None:
+    said = call(*ADD[:-1], "CRON_TZ=etc/gmt+2 0 3 ? * Monday")
+
+    assert (said.code, "is UTC-2" in said.err) == (0, True)
+    assert Schedule.objects.values_list("cron_expression", "timezone").get() == ("0 3 * * mon", "Etc/GMT+2")

@@ -18,6 +18,7 @@ from jobs.pgtools.dump.options import FIELDS
 from jobs.services import find_database, find_storage
 from jobs.util.text import parse_bytes
 from schedules import cron, encryption, services
+from schedules.cron.user_input import read_timing
 from schedules.management import listing
 from schedules.models import Schedule
 from schedules.retention import Policy
@@ -53,7 +54,6 @@ class Command(PgbrCommand):
         )
         parser.add_argument(
             "--timezone",
-            default="UTC",
             metavar="ZONE",
             help="time zone, such as Europe/Berlin (default: UTC)",
         )
@@ -107,7 +107,7 @@ class Command(PgbrCommand):
             schedule = services.create(database, _plan_from_options(database, options), by=user)
         except cron.CronError as error:
             raise Refused(str(error)) from error
-        for warning in cron.warnings(schedule.cron_expression):
+        for warning in cron.warnings(schedule.cron_expression, schedule.timezone):
             self.print_notice(f"warning: {warning}")
         if warning := encryption.drill_warning(schedule):
             self.print_notice(f"warning: {warning}")
@@ -162,10 +162,11 @@ def _positive_size(text: str) -> int:
 
 
 def _plan_from_options(database: Database, options: Mapping[str, Any]) -> Plan:
+    expression, timezone = read_timing(options["cron"], options["timezone"])
     return Plan(
         name=options["name"],
-        cron_expression=options["cron"],
-        timezone=options["timezone"],
+        cron_expression=expression,
+        timezone=timezone,
         flags=given_options(FIELDS, options),
         enabled=not options["disabled"],
         skip_missed=options["skip_missed"],

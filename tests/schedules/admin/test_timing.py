@@ -98,3 +98,11 @@ def test_only_an_untouched_new_form_takes_the_zone_of_the_browser(ada: Belonging
     assert not asks(step_of(nightly, "edit"))
     assert not asks(f"{ADD}?like={nightly.pk}")
     assert "data-new" not in ada.client.post(ADD, form_of(ada, ADD).sent("check")).content.decode()
+
+
+def test_the_editor_reads_pasted_timings(ada: Belongings) -> None:
+    form = TimingForm({"preset": "custom", "cron": '"0 3 ? * Monday"', "timezone": "america/new york"})
+    assert form.is_valid()
+    assert form.cleaned_data["expression"] == "0 3 * * mon"
+    assert form.cleaned_data["timezone"] == "America/New_York"
+    assert "is UTC-2" in reading(ada, **DAILY | {"timezone": "Etc/GMT+2"})
