@@ -9,13 +9,19 @@ from django.core.checks import CheckMessage, Error, Warning, register
 from django.core.exceptions import ImproperlyConfigured
 
 from jobs.crypto.fernet import InvalidMasterKey, Keyring
-from pgbr import web_sizing
+from pgbr import env, env_file, web_sizing
 
 # Workers and commands run only the checks with this tag. Django's own would load the whole admin.
 CONFIGURATION = "configuration"
 GENERATE_KEY_COMMAND = (
     'python3 -c "import base64, os; print(base64.urlsafe_b64encode(os.urandom(32)).decode())"'
 )
+
+
+@register(CONFIGURATION)
+def check_env_file(**_: Any) -> list[CheckMessage]:
+    hint = "Correct the line, then restart the web server and the workers."
+    return [Warning(warning, hint=hint, id="pgbr.W003") for warning in env_file.WARNINGS]
 
 
 @register(CONFIGURATION)
@@ -61,7 +67,9 @@ def check_storage(**_: Any) -> list[CheckMessage]:
     if storage and not (storage["access_key_id"] and storage["secret_access_key"]):
         message = "STORAGE_BUCKET is set without STORAGE_ACCESS_KEY_ID and STORAGE_SECRET_ACCESS_KEY."
         hint = "Set both (or their _FILE variants), or unset STORAGE_BUCKET."
-        return [Error(message, hint=hint, id="pgbr.E005")]
+        # Earlier versions skipped such a line and started, so this one has to start too.
+        level = Warning if "STORAGE_BUCKET" in env.NEWLY_READ else Error
+        return [level(message, hint=hint, id="pgbr.E005")]
     return []
 
 

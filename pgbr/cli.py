@@ -43,6 +43,7 @@ def _run(name: str, flags: set[str]) -> None:
     """Run a command that needs the settings. A configuration error exits with status 2 and one message."""
     from django.core.exceptions import ImproperlyConfigured
 
+    from pgbr import env_file
     from pgbr.postgres.os_user import LocalServerError
 
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", SETTINGS_MODULE)
@@ -54,7 +55,8 @@ def _run(name: str, flags: set[str]) -> None:
         else:
             _run_management_command(name, flags)
     except (ImproperlyConfigured, LocalServerError) as error:
-        sys.stderr.write(f"{error}\n")
+        # A line that was not read may be the cause, and the checks that report it have not run yet.
+        sys.stderr.writelines(f"{line}\n" for line in (*env_file.WARNINGS, error))
         sys.exit(2)
 
 

@@ -2,27 +2,30 @@
 
 Configuration is read only here and in the settings module. Every value is parsed at startup. An invalid one
 raises `ImproperlyConfigured` with the variable's name, its value and the expected format, and never falls
-back silently to a default.
+back silently to a default. The one exception is described at `_or_ignore_line`.
 """
 
 from __future__ import annotations
 
-import io
+import functools
 import ipaddress
 import os
+import re
 import warnings
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, ParamSpec, TypeVar
 from urllib.parse import unquote, urlsplit
 
 import environ
 from django.core.exceptions import ImproperlyConfigured
 
-from pgbr import paths
+from pgbr import env_file, paths
 from pgbr.state import default_home
 
 Value = TypeVar("Value", int, float)
+Result = TypeVar("Result")
+Arguments = ParamSpec("Arguments")
 DATABASE_URL_FORMAT = (
     "postgresql://user:password@host:port/database (percent-encode @ : / ? # % in values, such as @ as %40)"
 )
@@ -31,6 +34,41 @@ EMAIL_URL_FORMAT = (
 )
 # Maps a URL scheme to (default port, use STARTTLS, use implicit TLS).
 SMTP_SCHEMES = {"smtp": (25, False, False), "smtp+tls": (587, True, False), "smtp+ssl": (465, False, True)}
+# Maps each variable from a .env line that earlier versions skipped to (its location, the value they used).
+NEWLY_READ: dict[str, tuple[str, str]] = {}
+
+
+def _ignore_lines(names: Sequence[str], reason: str) -> bool:
+    """Undo the newly read .env lines that set `names`, with a warning. Return whether there were any."""
+    found = [name for name in names if name in NEWLY_READ]
+    for name in found:
+        location, os.environ[name] = NEWLY_READ.pop(name)
+        env_file.WARNINGS.append(f"{location} is ignored, because {reason}.")
+    return bool(found)
+
+
+def _or_ignore_line(*names: str) -> Callable[[Callable[Arguments, Result]], Callable[Arguments, Result]]:
+    """Make a parser warn instead of fail if the invalid value is on a line that earlier versions skipped.
+
+    A file that started pgbr before an upgrade must start it afterwards. `names` are the variables that the
+    parser reads, by default its first argument.
+    """
+
+    def decorate(parse: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
+        @functools.wraps(parse)
+        def parse_or_ignore(*args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
+            try:
+                return parse(*args, **kwargs)
+            except ImproperlyConfigured:
+                read = names or (str(args[0]),)
+                reason = f"it is not a usable setting of {' or '.join(read)}"
+                if not _ignore_lines([*read, *(f"{name}_FILE" for name in read)], reason):
+                    raise
+            return parse(*args, **kwargs)
+
+        return parse_or_ignore
+
+    return decorate
 
 
 def text(name: str, default: str = "") -> str:
@@ -41,6 +79,7 @@ def text(name: str, default: str = "") -> str:
     return os.environ.get(name, "").strip() or default
 
 
+@_or_ignore_line()
 def secret(name: str) -> str:
     """Return a secret from the environment variable NAME, or from the file that NAME_FILE points to.
 
@@ -65,6 +104,7 @@ def comma_list(name: str) -> list[str]:
     return [word for word in (part.strip() for part in text(name).split(",")) if word]
 
 
+@_or_ignore_line()
 def networks(name: str) -> list[str]:
     """Parse an environment variable as a comma-separated list of IP addresses or networks.
 
@@ -80,6 +120,7 @@ def networks(name: str) -> list[str]:
     return comma_list(name)
 
 
+@_or_ignore_line()
 def url(name: str, default: str = "") -> str:
     """Return an environment variable as a validated http or https URL without a trailing slash."""
     given = text(name, default)
@@ -93,14 +134,17 @@ def url(name: str, default: str = "") -> str:
     return given.rstrip("/")
 
 
+@_or_ignore_line()
 def integer(name: str, default: int, *, minimum: int, maximum: int = 2**53) -> int:
     return _parse_number(name, default, int, minimum, maximum, "a whole number")
 
 
+@_or_ignore_line()
 def seconds(name: str, default: float, *, minimum: float = 0.0, maximum: float = 10.0**7) -> float:
     return _parse_number(name, default, float, minimum, maximum, "a number of seconds")
 
 
+@_or_ignore_line()
 def boolean(name: str, default: bool = False) -> bool:
     given = text(name).lower()
     if not given:
@@ -112,6 +156,7 @@ def boolean(name: str, default: bool = False) -> bool:
     raise ImproperlyConfigured(f"{name}={given!r} must be true or false.")
 
 
+@_or_ignore_line()
 def choice(name: str, default: str, choices: Sequence[str]) -> str:
     given = text(name, default).lower()
     if given not in choices:
@@ -144,8 +189,24 @@ def home() -> Path:
     return default_home(paths.ROOT)
 
 
+def encryption_keys() -> list[str]:
+    """Return the keys in ENCRYPTION_KEY. A system check validates them."""
+    keys = [key.strip() for key in secret("ENCRYPTION_KEY").split(",") if key.strip()]
+    is_valid = all(re.fullmatch(r"[\w+/-]{43}=", key) for key in keys)
+    if not is_valid and _ignore_lines(["ENCRYPTION_KEY"], "it is not a usable setting of ENCRYPTION_KEY"):
+        return encryption_keys()
+    return keys
+
+
+@_or_ignore_line("DATABASE_URL")
 def database_url() -> str | None:
     """Return DATABASE_URL, or None if the embedded PostgreSQL should be used."""
+    if not (secret("SECRET_KEY") and encryption_keys()):
+        _ignore_lines(
+            ["DATABASE_URL", "DATABASE_URL_FILE"], "DATABASE_URL needs SECRET_KEY and ENCRYPTION_KEY"
+        )
+    if "DATABASE_URL" in NEWLY_READ and text("DATABASE_URL"):
+        database(secret("DATABASE_URL"))
     return secret("DATABASE_URL") or None
 
 
@@ -161,6 +222,7 @@ def database(url: str) -> dict[str, Any]:
     return found | {key: unquote(found[key]) for key in ("HOST", "NAME")}
 
 
+@_or_ignore_line("DATABASE_DIRECT_URL")
 def direct_database_url() -> str:
     """Return DATABASE_DIRECT_URL, or "" if DATABASE_URL is used for all connections."""
     given = secret("DATABASE_DIRECT_URL")
@@ -169,6 +231,7 @@ def direct_database_url() -> str:
     return given
 
 
+@_or_ignore_line("EMAIL_URL")
 def email() -> dict[str, Any]:
     """Convert EMAIL_URL to Django email settings.
 
@@ -207,9 +270,10 @@ def storage() -> dict[str, Any] | None:
     if config["bucket"]:
         return config
     for name in ("endpoint", "access_key_id", "secret_access_key"):
-        if config[name]:
+        variable = f"STORAGE_{name.upper()}"
+        if config[name] and not _ignore_lines([variable, f"{variable}_FILE"], "STORAGE_BUCKET is not set"):
             raise ImproperlyConfigured(
-                f"STORAGE_{name.upper()} is set without STORAGE_BUCKET, so backups would be stored on "
+                f"{variable} is set without STORAGE_BUCKET, so backups would be stored on "
                 "this host. Set STORAGE_BUCKET, or unset the other STORAGE_ variables."
             )
     return None
@@ -231,19 +295,30 @@ def _load_files() -> None:
 def _load(path: Path, *, required: bool = False) -> None:
     """Add the variables from one .env file to the environment.
 
-    An unreadable file is skipped, unless that could start the wrong instance. That case and invalid UTF-8
-    raise `ImproperlyConfigured`.
+    An unreadable file is skipped, unless that could start the wrong instance. That case and an unknown
+    encoding raise `ImproperlyConfigured`. Lines that cannot be read are added to `env_file.WARNINGS`.
     """
     try:
-        content = path.read_text(encoding="utf-8")
-    except UnicodeDecodeError as error:
-        raise ImproperlyConfigured(f"The settings file {path} is not valid UTF-8.") from error
+        settings, unreadable = env_file.parse(path.read_bytes())
+    except env_file.EncodingError as error:
+        raise ImproperlyConfigured(f"The settings file {path} {error}") from None
     except OSError as error:
         # A checkout's .env may be meant for Docker Compose and be readable only by its owner.
         if required or (paths.INSTALLED and os.path.isfile(path)):
             raise ImproperlyConfigured(f"The settings file {path} cannot be read: {error}") from error
         return
-    environ.Env.read_env(io.StringIO(content))
+    problems = dict.fromkeys(unreadable, env_file.UNREADABLE)
+    earlier = {setting.name: setting.value for setting in settings if not setting.newly_read}
+    for name, setting in {setting.name: setting for setting in settings}.items():
+        # The values are also equal if a parent process loaded the same file.
+        if os.environ.setdefault(name, setting.value) != setting.value:
+            continue
+        if setting.newly_read:
+            NEWLY_READ[name] = (f"Line {setting.line} of {path}", earlier.get(name, ""))
+        if setting.warning:
+            problems[setting.line] = setting.warning
+    found = (f"Line {line} of {path} {problem}" for line, problem in sorted(problems.items()))
+    env_file.WARNINGS.extend([warning for warning in found if warning not in env_file.WARNINGS])
 
 
 _load_files()

@@ -41,7 +41,10 @@ def post_worker_init(worker: Any) -> None:
     from dashboard.events import hub
     from dashboard.server import memory
     from jobs.storage.s3 import client
+    from pgbr import env_file
 
+    for warning in env_file.WARNINGS:  # Commands show these as system checks, which Gunicorn does not run.
+        worker.log.warning(warning)
     hub.start_hub()
     worker.at_stop(hub.end_streams)
     fallback_notifier.start_watching()

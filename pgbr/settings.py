@@ -52,10 +52,12 @@ DATABASE_DIRECT_URL = env.direct_database_url()
 
 # A system check reports empty keys and explains how to generate them.
 SECRET_KEY = env.secret("SECRET_KEY")
-ENCRYPTION_KEYS = [key.strip() for key in env.secret("ENCRYPTION_KEY").split(",") if key.strip()]
+ENCRYPTION_KEYS = env.encryption_keys()
 if EMBEDDED_DATABASE:
     SECRET_KEY = SECRET_KEY or keys.get_or_create_key(PGBR_HOME, "secret")
-    ENCRYPTION_KEYS = ENCRYPTION_KEYS or [keys.get_or_create_key(PGBR_HOME, "encryption")]
+    # Where earlier versions skipped the line in .env, the generated key has encrypted the stored secrets.
+    if not ENCRYPTION_KEYS or env.NEWLY_READ.keys() & {"ENCRYPTION_KEY", "ENCRYPTION_KEY_FILE"}:
+        ENCRYPTION_KEYS.append(keys.get_or_create_key(PGBR_HOME, "encryption"))
 
 
 # Web server -----------------------------------------------------------------------------------------

@@ -1,0 +1,40 @@
+"""Any bytes are read as a settings file or refused in words, and secrets keep their earlier meaning."""
+
+from __future__ import annotations
+
+import io
+import os
+
+import environ
+from hypothesis import given
+from hypothesis import strategies as st
+
+from pgbr import env_file
+from tests.fuzz.profile import examples
+
+PIECES = ["A", "b", "SECRET_KEY", "=", " ", "#", '"', "'", "\\", "${", "\n", "\r", "\0", "\ufeff", "export "]
+texts = st.lists(st.sampled_from(PIECES), max_size=20).map("".join)
+files = st.builds(str.encode, texts, st.sampled_from(["utf-8", "utf-16", "utf-16-be"])) | st.binary()
+
+
+@examples(150)
+@given(files)
+def test_any_file_gives_values_that_fit_the_environment(content: bytes) -> None:
+    try:
+        settings, unreadable = env_file.parse(content)
+    except env_file.EncodingError:
+        return
+    assert {setting.line for setting in settings}.isdisjoint(unreadable)
+    for setting in settings:
+        assert b"\0" not in os.fsencode(setting.name) + setting.value.encode()
+
+
+@examples(150)
+@given(st.text("ab #$\\=\"'n", max_size=12).map(str.strip))
+def test_a_secret_is_read_as_django_environ_reads_it(value: str) -> None:
+    class Isolated(environ.Env):  # type: ignore[misc]
+        ENVIRON: dict[str, str] = {}
+
+    Isolated.read_env(io.StringIO(f"SECRET_KEY={value}"))
+    (setting,), _ = env_file.parse(f"SECRET_KEY={value}".encode())
+    assert setting.value == Isolated.ENVIRON["SECRET_KEY"]

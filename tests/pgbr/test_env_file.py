@@ -1,0 +1,135 @@
+"""Settings files as editors save them and as people type them."""
+
+from __future__ import annotations
+
+import os
+import runpy
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+
+from pgbr import env, env_file
+from tests.workers import CHECKOUT
+
+Load = Callable[[str | bytes], dict[str, Any]]
+KEY = "A" * 43 + "="
+
+
+@pytest.fixture
+def load(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Load:
+    """Return the settings that result from a file with the given content."""
+    monkeypatch.setattr(os, "environ", {"PGBR_HOME": str(tmp_path)})
+    monkeypatch.setattr(env, "NEWLY_READ", {})
+    monkeypatch.setattr(env_file, "WARNINGS", [])
+
+    def run(content: str | bytes) -> dict[str, Any]:
+        (tmp_path / ".env").write_bytes(content.encode() if isinstance(content, str) else content)
+        env._load(tmp_path / ".env")
+        return runpy.run_path(str(CHECKOUT / "pgbr" / "settings.py"))
+
+    return run
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        "STORAGE_BUCKET=b # folder",
+        'STORAGE_BUCKET= "b"',
+        "STORAGE_BUCKET='b' # it's here",
+        "STORAGE_BUCKET = b",
+        "  # indented\r\n \r\n\texport  STORAGE_BUCKET\u00a0=\u201cb\u201d \r\n",
+        "\ufeffSTORAGE_BUCKET=b",
+        "# gr\u00f6\u00dfe\nSTORAGE_BUCKET=b".encode("cp1252"),
+        *("STORAGE_BUCKET=b\r\n".encode(name) for name in ("utf-16", "utf-16-le", "utf-16-be", "utf-32")),
+    ],
+)
+def test_a_line_is_read(load: Load, content: str | bytes) -> None:
+    assert load(content)["ENVIRONMENT_STORAGE"]["bucket"] == "b"
+    assert env_file.WARNINGS == []
+
+
+@pytest.mark.parametrize(
+    ("line", "value", "says"),
+    [
+        ("METRICS_TOKEN=s3cret # x", "s3cret # x", "part of the secret"),
+        ('METRICS_TOKEN="s3cret" # x', '"s3cret" # x', "part of the secret"),
+        ('METRICS_TOKEN="s3cret # x"', "s3cret # x", ""),
+        ("METRICS_TOKEN=s3cret#$x", "s3cret#$x", ""),
+        ("STORAGE_PREFIX=${s3cret}/y", "${s3cret}/y", "not expanded"),
+        ("STORAGE_PREFIX='${P}/y'", "${P}/y", ""),
+        ('STORAGE_PREFIX="s3cret', '"s3cret', "quote"),
+        ("trash_days=14", "14", "upper-case"),
+        ("no_proxy=a", "a", ""),
+        ("METRICS_TOKEN: s3cret", None, "cannot be read"),
+        ("METRICS_TOKEN=s3cret\0", None, "cannot be read"),
+    ],
+)
+def test_a_doubtful_line_is_reported_by_number(load: Load, line: str, value: str | None, says: str) -> None:
+    load(f"# settings\n{line}\n")
+    assert os.environ.get(line.partition("=")[0]) == value
+    assert "TRASH_DAYS" not in os.environ
+    assert [warning[:10] for warning in env_file.WARNINGS] == (["Line 2 of "] if says else [])
+    shown = "".join(warning.partition("/.env ")[2] for warning in env_file.WARNINGS)
+    assert says in shown
+    assert "s3cret" not in shown
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "TRASH_DAYS = soon",
+        "DEBUG = perhaps",
+        "STORAGE_ENDPOINT = https://s3.test",
+        "SECRET_KEY_FILE = /nowhere",
+        "EMAIL_URL = soon",
+        "ENCRYPTION_KEY = soon",
+        "DATABASE_URL = postgresql://u@db.test/d",
+        f"DATABASE_URL = soon\nSECRET_KEY=s\nENCRYPTION_KEY={KEY}",
+    ],
+)
+def test_an_unusable_line_that_was_skipped_before_does_not_stop_pgbr(load: Load, line: str) -> None:
+    settings = load(f"TRASH_DAYS=3\n{line}")
+    assert (settings["TRASH_DAYS"], settings["EMBEDDED_DATABASE"]) == (3, True)
+    (warning,) = env_file.WARNINGS
+    assert warning.startswith("Line 2 of ")
+    assert "soon" not in warning
+
+
+def test_an_invalid_value_on_an_ordinary_line_still_stops_pgbr(load: Load) -> None:
+    with pytest.raises(ImproperlyConfigured, match="TRASH_DAYS"):
+        load("TRASH_DAYS=soon")
+
+
+def test_a_newly_read_key_keeps_the_generated_one_for_decryption(load: Load) -> None:
+    (generated,) = load("")["ENCRYPTION_KEYS"]
+    assert load(f"ENCRYPTION_KEY = {KEY}")["ENCRYPTION_KEYS"] == [KEY, generated]
+
+
+def test_a_value_in_an_unknown_encoding_is_refused(load: Load) -> None:
+    with pytest.raises(ImproperlyConfigured, match=r"\.env is not valid UTF-8 in line 2"):
+        load(b"\nSTORAGE_PREFIX=gr\xf6\xdfe")
+
+
+@pytest.mark.parametrize("command", ["check", "doctor"])
+def test_warnings_appear_at_startup_and_in_doctor(tmp_path: Path, command: str) -> None:
+    (tmp_path / ".env").write_text("STORAGE_BUCKET = b\nMETRICS_TOKEN s3cret\n", encoding="utf-16")
+    variables = {
+        "PGBR_ENV_FILE": str(tmp_path / ".env"),
+        "PGBR_HOME": str(tmp_path),
+        "DATABASE_URL": f"postgresql://u@/d?host={tmp_path}",
+        "SECRET_KEY": "s",
+        "ENCRYPTION_KEY": KEY,
+    }
+    argv = [sys.executable, "manage.py", command]
+    done = subprocess.run(
+        argv, cwd=CHECKOUT, env=os.environ | variables, capture_output=True, text=True, check=False
+    )
+    shown = " ".join((done.stdout + done.stderr).split())
+    assert f"Line 2 of {tmp_path}/.env cannot be read" in shown
+    assert "s3cret" not in shown
+    assert done.returncode == 0 or command == "doctor"  # Doctor also finds that the database is missing.
