@@ -10,6 +10,7 @@ from jobs.admin.common.paging import format_thousands
 from jobs.admin.common.progress import job_progress
 from jobs.audit import display_name
 from jobs.models import QueuedJob
+from jobs.pgtools.dump.privileges import privileges_remedy
 from jobs.processors.summaries import subject_of_payload
 from pgbr import __version__
 from pgbr.invocation import public_command
@@ -24,6 +25,7 @@ FORMATTERS = (
 for name in FORMATTERS:
     register.filter(name, getattr(formats, name))
 register.filter("about", display_name)
+register.filter("privileges_remedy", lambda found: privileges_remedy(list(map(str, formats.listed(found)))))
 register.filter("labels", with_labels)
 register.filter("moving", job_progress)
 register.simple_tag(formats.format_elapsed, name="between")

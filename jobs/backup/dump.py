@@ -20,6 +20,7 @@ from typing import IO, Any, cast
 
 from jobs.backup.sink import READ_BYTES, Sink
 from jobs.crypto import age
+from jobs.databases.dump_errors import add_privilege_advice
 from jobs.databases.source import SourceDatabase
 from jobs.host import scratch
 from jobs.pgtools.dump.flags import DumpFlags
@@ -214,6 +215,8 @@ class Dump:
                     "busy."
                 ) from error
             self.control.check_tool(error)
+            name = self.environment.get("PGAPPNAME", "pgbr")
+            add_privilege_advice(error, self.source.conninfo, self.flags, self.folder, name)
             raise
         self.control.check()
 

@@ -33,6 +33,7 @@ from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.errors import PgToolsError, QueryFailed, ToolFailed
 from jobs.pgtools.fingerprint import Fingerprint
 from jobs.pgtools.mask import mask_secrets
+from jobs.pgtools.server_errors import SEVERITY
 from jobs.processors.control import JobControl, Stopped
 
 SNAPSHOT_TIMEOUT_SECONDS = 60.0
@@ -42,8 +43,12 @@ OVERTIME_RATIO = 0.25
 MIN_OVERTIME_SECONDS = 30.0
 CANCEL_SECONDS = 10.0
 # pg_dump errors that fingerprinting can cause: the snapshot is from another server because the host name
-# leads to several, or the server has no second connection slot free.
-CONFLICT_ERRORS = re.compile(r"(?:ERROR|FATAL): .*(?:snapshot|too many|connection slots)")
+# leads to several, or the server has no second connection slot free. The server's words depend on its
+# language, so any refused login counts: the same login has just succeeded.
+CONFLICT_ERRORS = re.compile(
+    rf"SET TRANSACTION SNAPSHOT|connection to (?:server|database) .* failed: {SEVERITY}"
+    r"|(?:ERROR|FATAL): .*(?:snapshot|too many|connection slots)"
+)
 RETRY_DELAYS = (0.5, 3.0)  # seconds for the server to notice that the fingerprint connection has closed
 DISABLE_TIMEOUTS = """
     SET statement_timeout = 0;

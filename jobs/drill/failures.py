@@ -1,7 +1,7 @@
 """Classify drill failures as the fault of the backup or of the environment, and record them.
 
-Each error is the one-line message of a failed statement. pg_restore does not report SQLSTATE codes, so errors
-are classified by their text.
+Each error is the one-line message of a failed statement, and is classified by its SQLSTATE. pg_restore
+reports none, so its errors are classified by their text, and it connects only to servers that speak English.
 """
 
 from __future__ import annotations
@@ -9,18 +9,23 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from uuid import UUID
 
+import psycopg
 from django.db.models.functions import Now
 
 from jobs.catalog import copies
 from jobs.catalog.artifact import ArtifactCorrupt, VerifyingReader, backup_artifacts
 from jobs.models import BackupJob, RestoreJob
 from jobs.models.history import Proof
+from jobs.pgtools.connection.session import Session
 from jobs.pgtools.errors import DamagedArchive, ToolFailed, UnknownContent
-from jobs.pgtools.restore.error_parser import SERVER_ERROR
-from jobs.pgtools.restore.hints import with_restore_hint
+from jobs.pgtools.restore.causes import UNDEFINED, UNDEFINED_OBJECT
+from jobs.pgtools.restore.error_parser import SERVER_ERROR, WORKER_LOST
+from jobs.pgtools.restore.hints import Attempt, with_restore_hint
 from jobs.pgtools.script.errors import ScriptError, ScriptFailed
+from jobs.pgtools.server_errors import exception_chain, facts_of, quoted_names
 from jobs.processors.base import HandBack, JobFailed
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
@@ -30,28 +35,45 @@ from jobs.restore.apply import RestoreIncomplete
 from jobs.restore.processor import mark_damaged_on_error
 from jobs.storage.base import StoreError
 
-# Server and connection failures that do not depend on the backup (SQLSTATE classes 08, 53 and 57). They are
-# matched by text, because pg_restore does not report SQLSTATE codes.
-SERVER_FAILURE = re.compile(
+
+@dataclass(frozen=True)
+class ErrorKind:
+    """A kind of error: its SQLSTATE codes or classes, and a pattern for errors that have no code."""
+
+    sqlstates: tuple[str, ...]
+    english: str
+
+    def matches(self, error: str) -> bool:
+        sqlstate = facts_of(error).sqlstate
+        return sqlstate.startswith(self.sqlstates) if sqlstate else bool(re.search(self.english, error))
+
+
+# Server and connection failures that do not depend on the backup.
+SERVER_FAILURE = ErrorKind(
+    ("08", "53", "57"),
     r"terminating connection|server closed the connection|connection (?:to (?:the )?server|was lost)|"
     r"could not (?:send|receive) data|SSL (?:SYSCALL )?error|SSL connection has been closed|"
-    r"canceling statement|No space left on device|could not extend file|out of (?:shared )?memory"
+    r"canceling statement|No space left on device|could not extend file|out of (?:shared )?memory",
 )
-WORKER_LOST = re.compile(r"a worker process died unexpectedly|could not write to the communication channel")
 
 # A drill restores as an unprivileged role (see `prepare_sandbox`). Errors about objects that need a
 # superuser, or that the temporary server lacks, say nothing about the backup.
-SANDBOX_LIMITATION = re.compile(
+SANDBOX_LIMITATION = ErrorKind(
+    ("42501", "58P01"),  # insufficient_privilege, undefined_file
     r"permission denied|(?:must be|only) (?:a )?superuser|must be owner|must be able to SET ROLE|"
     r"could not create locale|could not access file|could not open \S+ file|"
     r'unrecognized configuration parameter|(?:role|tablespace) "[^"]*" does not exist|'
-    r'collation "[^"]*" for encoding'
+    r'collation "[^"]*" for encoding',
 )
+# The files of PostgreSQL's source that report an undefined role, tablespace, setting, collation or text
+# search object. An undefined type has the same SQLSTATE.
+ENVIRONMENT_SOURCES = ("acl.c", "tablespace.c", "guc.c", "namespace.c")
 # Features that depend on how PostgreSQL was built (ICU, libxml, lz4) or on data installed on the host.
-MISSING_FEATURE = re.compile(
+MISSING_FEATURE = ErrorKind(
+    ("0A000", "F0000"),  # feature_not_supported, config_file_error
     r"not supported (?:in|by) this build|requires the server to be built with|unsupported XML feature|"
     r"compression method \w+ not supported|could not open collator|ICU locale|"
-    r'text search \w+ "pg_catalog\.[^"]*" does not exist|time zone "[^"]*" not recognized'
+    r'text search \w+ "pg_catalog\.[^"]*" does not exist|time zone "[^"]*" not recognized',
 )
 PARTITION_BOUNDS = re.compile(
     r"partition constraint|no partition of relation|empty range bound|would overlap partition"
@@ -61,13 +83,14 @@ MISSING_KEY = re.compile(r'violates foreign key constraint.* is not present in t
 LOADS_ROWS = re.compile(r"^TABLE DATA |^line \d+: (?:COPY|INSERT) ")
 # Rows that any server would reject (SQLSTATE classes 22 and 23). These messages include the row's values,
 # which can contain any text.
-BAD_ROWS = re.compile(
+BAD_ROWS = ErrorKind(
+    ("23", "22001", "22007", "22021", "22P02", "22P04"),
     r"violates (?:unique|check|not-null|foreign key|exclusion|partition) constraint|is violated by|"
     r"could not create (?:unique index|exclusion constraint)|invalid (?:input|byte sequence)|"
-    r"value too long|missing data for column|extra data after"
+    r"value too long|missing data for column|extra data after",
 )
 MISSING_OBJECT = re.compile(r": ([^:]*) does not exist")
-OBJECT_NAME = re.compile(r'"([^"]+)"|([\w$.]+)\(')
+CALLED_NAME = re.compile(r"([\w$.]+)\(")
 
 
 class DrillInconclusive(JobFailed):
@@ -81,13 +104,25 @@ class DrillFailed(JobFailed):
 BACKUP_ERRORS = (DrillFailed, ArtifactCorrupt, DamagedArchive, UnknownContent, ScriptError, RestoreIncomplete)
 
 
+def speaks_english(session: Session) -> bool:
+    """Return whether the server's messages are in English, by provoking a harmless error.
+
+    `lc_messages` does not tell, because the server may take its language from the environment.
+    """
+    try:
+        with session.transaction():
+            session.execute("SELECT pg_catalog.int4div(1, 0)")
+    except psycopg.errors.DivisionByZero as error:
+        return error.diag.message_primary == "division by zero"
+    return False
+
+
 def require_no_server_failure(errors: Iterable[str]) -> None:
     """Raise `DrillInconclusive` if any statement failed because of a server or connection failure."""
     for error in errors:
-        if SERVER_FAILURE.search(error) and not BAD_ROWS.search(error):
-            raise DrillInconclusive(
-                with_restore_hint(f"The drill was interrupted, so the backup was not tested: {error}")
-            )
+        if SERVER_FAILURE.matches(error) and not BAD_ROWS.matches(error):
+            message = f"The drill was interrupted, so the backup was not tested: {error}"
+            raise DrillInconclusive(with_restore_hint(message, Attempt(fixed_options=True), facts_of(error)))
 
 
 def is_backup_at_fault(error: BaseException | None) -> bool:
@@ -95,10 +130,7 @@ def is_backup_at_fault(error: BaseException | None) -> bool:
 
     It was not if a storage or server was unreachable, a disk was full or a tool was killed.
     """
-    causes = []
-    while error is not None:
-        causes.append(error)
-        error = error.__cause__
+    causes = list(exception_chain(error))
     inconclusive = any(isinstance(cause, DrillInconclusive) for cause in causes)
     return not inconclusive and any(map(_is_backup_error, causes))
 
@@ -106,10 +138,10 @@ def is_backup_at_fault(error: BaseException | None) -> bool:
 def _is_backup_error(error: BaseException) -> bool:
     if isinstance(error, ToolFailed):
         return not (
-            error.killed_by_signal or _lost_parallel_worker(error.log) or SERVER_FAILURE.search(error.log)
+            error.killed_by_signal or _lost_parallel_worker(error.log) or SERVER_FAILURE.matches(error.log)
         )
     if isinstance(error, ScriptFailed):
-        return not SERVER_FAILURE.search(error.reason)
+        return not SERVER_FAILURE.matches(error.reason)
     return isinstance(error, BACKUP_ERRORS)
 
 
@@ -186,9 +218,9 @@ def classify_errors(
     """
     excused, backup_errors = list[str](), list[str]()
     for error in errors:
-        unavailable = lacks_extensions or SANDBOX_LIMITATION.search(error) or MISSING_FEATURE.search(error)
+        unavailable = lacks_extensions or _is_unavailable(error)
         is_gap = (
-            ((unavailable or _follows_from_excused(error, excused)) and not BAD_ROWS.search(error))
+            ((unavailable or _follows_from_excused(error, excused)) and not BAD_ROWS.matches(error))
             or _is_caused_by_locale(error, locale_dependent)
             or _references_unloaded_table(error, excused)
         )
@@ -202,16 +234,38 @@ def is_mentioned(name: str, errors: Sequence[str]) -> bool:
     return any(whole.search(error.replace('"', "")) for error in errors)
 
 
+def is_about_partition_bounds(error: str) -> bool:
+    """Return whether a row fits no partition, or the bounds of a partition are invalid."""
+    facts = facts_of(error)
+    if not facts.sqlstate:
+        return bool(PARTITION_BOUNDS.search(error))
+    return facts.sqlstate == "42P17" or (facts.sqlstate == "23514" and not facts.constraint)
+
+
+def _is_unavailable(error: str) -> bool:
+    """Return whether a statement needs a privilege, an object or a feature that the drill's server lacks."""
+    facts = facts_of(error)
+    undefined = facts.sqlstate == UNDEFINED_OBJECT and facts.source_file in ENVIRONMENT_SOURCES
+    # invalid_parameter_value: an unknown locale, time zone or compression method, unless it is about a row.
+    unknown = facts.sqlstate == "22023" and not LOADS_ROWS.search(error)
+    return undefined or unknown or SANDBOX_LIMITATION.matches(error) or MISSING_FEATURE.matches(error)
+
+
 def _is_caused_by_locale(error: str, locale_dependent: Collection[str]) -> bool:
+    facts = facts_of(error)
+    if facts.sqlstate == "23514" and facts.constraint:  # check_violation
+        return facts.constraint in locale_dependent
     if check := CHECK_VIOLATION.search(error):
         return check[1] in locale_dependent
-    return bool(locale_dependent and PARTITION_BOUNDS.search(error))
+    return bool(locale_dependent) and is_about_partition_bounds(error)
 
 
 def _references_unloaded_table(error: str, excused: Sequence[str]) -> bool:
     """Return whether a foreign key failed because the rows it references could not be loaded here."""
-    key = MISSING_KEY.search(error)
-    return bool(key and is_mentioned(key[1], [other for other in excused if LOADS_ROWS.search(other)]))
+    facts = facts_of(error)
+    tables = quoted_names(facts.detail) if facts.sqlstate == "23503" else MISSING_KEY.findall(error)
+    unloaded = [other for other in excused if LOADS_ROWS.search(other)]
+    return any(is_mentioned(table, unloaded) for table in tables)
 
 
 def _follows_from_excused(error: str, excused: Sequence[str]) -> bool:
@@ -220,8 +274,12 @@ def _follows_from_excused(error: str, excused: Sequence[str]) -> bool:
     That is the case if it is about a missing object that one of the `excused` errors failed to create. This
     is assumed if the missing object has no name, as with an operator.
     """
-    missing = MISSING_OBJECT.search(error)
+    facts = facts_of(error)
+    if facts.sqlstate:
+        missing = facts.message if facts.sqlstate in UNDEFINED else ""
+    else:
+        missing = found[1] if (found := MISSING_OBJECT.search(error)) else ""
     if not (missing and excused):
         return False
-    names = [quoted or called for quoted, called in OBJECT_NAME.findall(missing[1])]
+    names = quoted_names(missing) + CALLED_NAME.findall(missing)
     return not names or any(is_mentioned(name, excused) for name in names)

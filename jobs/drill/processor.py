@@ -22,6 +22,7 @@ from jobs.drill.failures import (
     record_backup_failure,
     require_no_server_failure,
     save_drill_result,
+    speaks_english,
 )
 from jobs.drill.restrictions import (
     Sandbox,
@@ -175,6 +176,8 @@ def _restore_and_compare(
         assert not isinstance(prepared, Outcome)  # noqa: S101  # A drill always restores from the start.
         prepared = replace(prepared, destination_spec=replace(prepared.destination_spec, inspect=compare))
         prepared.loader.warnings = list(source.warnings)
+        if not speaks_english(lock.maintenance_session):  # Only pgbr's own session receives SQLSTATE codes.
+            prepared.loader.plan = replace(prepared.loader.plan, via_sql=True, jobs=1)
         started = time.monotonic()
         with run_restore(job, prepared, folder) as outcome:
             log = outcome.columns["log"]

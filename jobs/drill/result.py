@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from jobs.drill.failures import PARTITION_BOUNDS, classify_errors, is_mentioned
+from jobs.drill.failures import classify_errors, is_about_partition_bounds, is_mentioned
 from jobs.models.history import Proof
 from jobs.pgtools import fingerprint
 from jobs.pgtools.connection.session import decode_name, read_only_transaction
@@ -93,7 +93,7 @@ def _is_explained(difference: Difference, refused: Sequence[str], locale_depende
     if difference.kind != "table":
         return bool(refused)
     # Its rows are counted together with its partitions, and errors name the partitions.
-    if difference.name in locale_dependent and any(map(PARTITION_BOUNDS.search, refused)):
+    if difference.name in locale_dependent and any(map(is_about_partition_bounds, refused)):
         return True
     return is_mentioned(difference.name, refused)
 

@@ -13,6 +13,7 @@ from typing import Any
 import psycopg
 
 from jobs.backup.globals import dump_globals
+from jobs.databases.dump_errors import add_privilege_advice
 from jobs.databases.source import SourceDatabase
 from jobs.host import scratch
 from jobs.host.programs import toolsets_for
@@ -214,6 +215,7 @@ class DumpPipe:
                 child.check()
         except ToolFailed as error:
             self.control.check_tool(error)
+            add_privilege_advice(error, self.source.conninfo, self.flags, self.folder, self.application_name)
             raise
         self.control.check()
 

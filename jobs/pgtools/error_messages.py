@@ -5,8 +5,24 @@ from __future__ import annotations
 import re
 import signal
 
+from jobs.pgtools.server_errors import SEVERITY, quoted_names
 from pgbr.invocation import command
 
+GRANT_HINT = "Grant the role USAGE and SELECT, or membership in pg_read_all_data."
+LARGE_OBJECT_HINT = (
+    "Each large object needs its own privilege: have its owner run GRANT SELECT ON LARGE OBJECT oid TO the "
+    "role, or connect as that owner."
+)
+ROW_SECURITY_HINT = "Use the tables' owner, or a role with BYPASSRLS."
+CLOSED_HINT = "The server closed the connection. Check its log."
+LOCK_HINT = "Another session holds a lock on a table. Try again later, or increase the lock wait timeout."
+# For errors on pgbr's own sessions. libpq reports no SQLSTATE for a failed login.
+SQLSTATE_HINTS = {
+    **dict.fromkeys(("57P01", "57P02", "08006"), CLOSED_HINT),
+    "53100": "The database server's disk is full. Free up space there, then re-run the job.",
+    "55P03": LOCK_HINT,
+}
+# The words of libpq, the tools and English servers.
 HINTS = (
     (
         r"password authentication failed",
@@ -46,16 +62,14 @@ HINTS = (
         "fewer jobs concurrently.",
     ),
     (r"server version mismatch", f"Install newer client tools: `{command('pgtools install MAJOR')}`."),
-    (r"row-level security", "Use the tables' owner, or a role with BYPASSRLS."),
-    (r"permission denied for", "Grant the role USAGE and SELECT, or membership in pg_read_all_data."),
+    (r"row-level security", ROW_SECURITY_HINT),
+    (r"permission denied for large object", LARGE_OBJECT_HINT),
+    (r"permission denied for", GRANT_HINT),
     (
         r"server closed the connection|terminating connection|the connection is (?:lost|closed)",
-        "The server closed the connection. Check its log.",
+        CLOSED_HINT,
     ),
-    (
-        r"lock timeout|LOCK TABLE",
-        ("Another session holds a lock on a table. Try again later, or increase the lock wait timeout."),
-    ),
+    (r"lock timeout|LOCK TABLE", LOCK_HINT),
     (
         r"No space left on device",
         ("Free disk space on this host, or use a format that needs no temporary files."),
@@ -87,6 +101,33 @@ def with_hint(text: str, *, longest: int = 2_000) -> str:
     if len(text) > longest:
         text = f"{text[:longest]}…"
     return f"{text.rstrip('.')}. {advice}" if advice else text
+
+
+def format_query_error(text: str, sqlstate: str | None) -> str:
+    """Format the error of a query on pgbr's own session as one line, with advice for its SQLSTATE."""
+    if not sqlstate:
+        return format_connection_error(text)
+    line = " ".join(text[:MAX_SEARCHED_CHARS].split())
+    advice = SQLSTATE_HINTS.get(sqlstate)
+    return f"{line.rstrip('.')}. {advice}" if advice else line
+
+
+def format_login_error(text: str, user: str, dbname: str) -> str:
+    """Format the error of a failed login like `format_connection_error`.
+
+    If the server's words are unknown, as in another language, the advice follows the name that they quote.
+    """
+    message = format_connection_error(text)
+    refusal = re.search(f"failed: {SEVERITY}(.*)", text[:MAX_SEARCHED_CHARS])
+    if refusal is None or find_hint(message):
+        return message
+    names, checks = quoted_names(refusal[1]), []
+    if user in names:
+        checks.append("the user and password are correct, and that the role may log in")
+    if dbname in names:
+        checks.append("the database exists, and that the role may connect to it")
+    checks.append("the server and the role have a free connection slot")
+    return f"{message.rstrip('.')}. " + " ".join(f"Check that {check}." for check in checks)
 
 
 def format_connection_error(text: str) -> str:

@@ -9,7 +9,7 @@ import psycopg
 
 from jobs.host import scratch
 from jobs.pgtools.archive import cancellation
-from jobs.pgtools.error_messages import format_connection_error
+from jobs.pgtools.error_messages import format_query_error
 from jobs.pgtools.errors import PgToolsError
 from jobs.pgtools.mask import mask_secrets
 from jobs.processors.base import JobFailed
@@ -58,4 +58,5 @@ def first_line(error: Exception) -> str:
 
 def masked_reason(error: Exception, secrets: tuple[str, ...]) -> str:
     """Return the message of a connection or query error for users, with `secrets` masked."""
-    return format_connection_error(mask_secrets(str(error), secrets))
+    sqlstate = error.sqlstate if isinstance(error, psycopg.Error) else None
+    return format_query_error(mask_secrets(str(error), secrets), sqlstate)

@@ -9,12 +9,14 @@ from typing import Any
 import psycopg
 
 from jobs.models.history import WritingRow
-from jobs.pgtools.restore.hints import with_restore_hint
+from jobs.pgtools.restore.hints import Attempt, with_restore_hint
+from jobs.pgtools.script.errors import ScriptFailed
+from jobs.pgtools.server_errors import ErrorFacts, exception_chain, facts_of
 from jobs.processors.base import FailedAtTarget, JobFailed, Outcome
 from jobs.processors.control import JobControl, Stop, Stopped
 from jobs.processors.errors import as_job_failure, first_line
 from jobs.queue.job import Job
-from jobs.restore.loader import ArchiveLoader
+from jobs.restore.loader import ArchiveLoader, LoadFailed
 from jobs.restore.loss_report import LossReport
 from jobs.restore.resume import was_target_touched
 from jobs.restore.target import properties, sessions
@@ -66,7 +68,14 @@ def apply_restore(
     except SwapOutcomeUnknown as failure:
         raise JobFailed(str(failure), **_result_columns(loader)) from failure
     except JobFailed as failure:
-        message, values = with_restore_hint(str(failure)), _result_columns(loader) | failure.values
+        attempt = Attempt(
+            loader.flags,
+            spec.mode,
+            plain=loader.contents.format == "plain",
+            fixed_options=spec.inspect is not None,
+            single_transaction=loader.plan.single_transaction,
+        )
+        message, values = _with_advice(failure, attempt), _result_columns(loader) | failure.values
         if _is_target_gone(lock, spec):
             message += "" if TARGET_GONE in message else f" The target {TARGET_GONE}."
         elif was_target_touched(row):
@@ -93,7 +102,8 @@ def note_target_unchanged(row: WritingRow, control: JobControl) -> Iterator[None
     except JobFailed as failure:
         if row.touched_at is not None or row.mode == "new":
             raise
-        message = f"{with_restore_hint(str(failure))} {TARGET_UNCHANGED}"
+        # Nothing was loaded yet, so no restore option can help.
+        message = f"{_with_advice(failure, Attempt(fixed_options=True))} {TARGET_UNCHANGED}"
         raise JobFailed(message, **failure.values) from failure
 
 
@@ -115,6 +125,18 @@ def resume_after_swap(lock: TargetLock, row: WritingRow, mode: str) -> Outcome |
             "this job restored."
         )
     return LossReport(lock).add_after_swap(Outcome(columns | {"warnings": warnings}), row)
+
+
+def _with_advice(failure: JobFailed, attempt: Attempt) -> str:
+    """Return a failure's message with advice for the server's error behind it."""
+    for error in exception_chain(failure):
+        if isinstance(error, LoadFailed):
+            return with_restore_hint(str(failure), attempt, error.facts, error.cause)
+        if isinstance(error, ScriptFailed) and facts_of(error.args[0]).sqlstate:
+            return with_restore_hint(str(failure), attempt, facts_of(error.args[0]))
+        if isinstance(error, psycopg.Error) and error.sqlstate:
+            return with_restore_hint(str(failure), attempt, ErrorFacts.from_error(error))
+    return with_restore_hint(str(failure), attempt)
 
 
 def _load_and_promote(

@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+import psycopg
+
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.select import format_use_list
 from jobs.pgtools.connection.conninfo import Conninfo
@@ -16,6 +18,8 @@ from jobs.pgtools.dump.progress import bytes_per_second, seconds_left
 from jobs.pgtools.errors import PgToolsError, ToolFailed
 from jobs.pgtools.normalize.review import review_script
 from jobs.pgtools.programs.process import ToolProcess, spawn
+from jobs.pgtools.restore.causes import Cause, find_cause
+from jobs.pgtools.restore.diagnosis import diagnose
 from jobs.pgtools.restore.error_parser import RestoreErrors
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.progress import RestoreProgress
@@ -24,6 +28,7 @@ from jobs.pgtools.restore.superuser import blocked_script_message, candidate_sco
 from jobs.pgtools.script.errors import Interrupted, ScriptFailed
 from jobs.pgtools.script.loader import ScriptLoader
 from jobs.pgtools.script.superuser import ScriptSkips
+from jobs.pgtools.server_errors import ErrorFacts, facts_of
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from jobs.processors.progress_writer import ByteMeter, LogTail
@@ -34,6 +39,14 @@ from jobs.restore.target.superuser import find_skips, needs_probing
 from jobs.util.text import pluralize
 
 READ_BYTES = 256 * 1024
+
+
+class LoadFailed(JobFailed):
+    """Statements of a dump failed. `facts` and `cause` describe the first one."""
+
+    def __init__(self, message: str, facts: ErrorFacts, cause: Cause | None = None) -> None:
+        super().__init__(message)
+        self.facts, self.cause = facts, cause
 
 
 @dataclass
@@ -237,10 +250,26 @@ class ArchiveLoader:
             if not (self.flags.accept_errors and self._restore_errors.complete):
                 if self.errors:
                     summary = self._restore_errors.summary().rstrip(".")
-                    raise JobFailed(f"pg_restore failed: {summary}.") from error
+                    facts = self._restore_errors.facts
+                    cause = find_cause(summary, facts) or self._diagnose()
+                    raise LoadFailed(f"pg_restore failed: {summary}.", facts, cause) from error
                 raise
         self.control.check()
         self._collect_errors()
+
+    def _diagnose(self) -> Cause | None:
+        """Ask the target's catalogs why pg_restore's first error occurred. Return None if unknown."""
+        toc, errors = self.contents.toc, self._restore_errors
+        if toc is None or errors.entry is None or self.conninfo is None:
+            return None
+        try:
+            with (
+                self.lock.open_session(self.conninfo.dbname) as session,
+                self._kill_on_abort(lambda: sessions.cancel_statement(session)),
+            ):
+                return diagnose(session, toc, errors.entry, errors.facts, self.flags)
+        except (PgToolsError, psycopg.Error):
+            return None
 
     def _collect_errors(self) -> None:
         self.errors, self.first_errors = self._restore_errors.count, list(self._restore_errors.first)
@@ -288,9 +317,9 @@ class ArchiveLoader:
         self.warnings += skip_warnings(skips.refused, skips.dependents) if skips else []
         self.warnings += result.notices
         if self.errors and not self.flags.accept_errors:
-            raise JobFailed(
-                f"{pluralize(self.errors, 'statement')} failed. First error: {self.first_errors[0]}"
-            )
+            first = self.first_errors[0]
+            message = f"{pluralize(self.errors, 'statement')} failed. First error: {first}"
+            raise LoadFailed(message, facts_of(first))
 
     def _on_stray(self, line: int, name: str) -> None:
         ending = f" has {name}, which was skipped, as was any more of it between statements."

@@ -25,6 +25,7 @@ class DiskSpaceGuard:
     """A guard that keeps a dump from filling the disk. A tiny file can unpack to any size."""
 
     folder: Path
+    parallel: bool = False  # whether the dump is staged for parallel jobs
     _granted: int = 0
 
     def reserve(self, count: int) -> None:
@@ -34,10 +35,10 @@ class DiskSpaceGuard:
             return
         free = shutil.disk_usage(self.folder).free
         if free < RESERVE_BYTES + count + SPACE_CHECK_BYTES:
+            instead = ", or use `--jobs 1` to stream a custom-format dump" if self.parallel else ""
             raise JobFailed(
                 f"The unpacked dump does not fit in the temporary directory {self.folder.parent}, which has "
-                f"{format_bytes(free)} free. Free up space, or use `--jobs 1` to stream a custom-format "
-                "dump."
+                f"{format_bytes(free)} free. Free up space{instead}."
             )
         self._granted = SPACE_CHECK_BYTES
 
@@ -47,7 +48,8 @@ def stage_artifact(stored: Artifact, loader: ArchiveLoader, folder: Path, verifi
 
     Raises `StoreError`, `JobFailed`, `PgToolsError` or `Stopped`.
     """
-    contents, control, space_guard = loader.contents, loader.control, DiskSpaceGuard(folder)
+    contents, control = loader.contents, loader.control
+    space_guard = DiskSpaceGuard(folder, parallel=loader.plan.jobs > 1)
     path = folder / "artifact"
     is_file = contents.is_verbatim and contents.format != "directory" and not stored.sealed
     if is_file and stored.store.link(stored.key, path):

@@ -175,7 +175,9 @@ def test_an_extension_that_needs_a_superuser(cli: Cli, format: str) -> None:
     source.execute("CREATE EXTENSION pageinspect")
     backup = cli.backup(source, format=format)
 
-    assert_advises(cli.fails(backup, target), "as a superuser first", "--mode empty --no-extension-comments")
+    error = cli.fails(backup, target)
+    assert_advises(error, "as a superuser first", "--no-extension-comments")
+    assert "--mode empty" not in error, "That is the mode of this restore."
 
     target.execute("CREATE EXTENSION pageinspect")
     if format == "plain":

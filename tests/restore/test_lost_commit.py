@@ -36,7 +36,7 @@ ANALYZE = "restore.apply._analyze"  # comes after the COMMIT, and may take an ho
         ("custom", b"COMMIT\0", "unknown whether"),
         ("directory", b"COMMIT\0", "unknown whether"),
         ("plain", b"COMMIT\0", "unknown whether"),
-        ("custom", b"c.relnamespace WHERE n.nspname = ANY", "was already committed"),
+        ("custom", b"WHERE n.nspname <> 'pg_toast'", "was already committed"),
     ],
 )
 def test_what_is_committed_is_not_called_rolled_back(

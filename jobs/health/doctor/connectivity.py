@@ -18,7 +18,7 @@ from jobs.host.identity import host_of
 from jobs.models import Database, Storage
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.flags import DumpFlags
-from jobs.pgtools.dump.privileges import missing_privileges
+from jobs.pgtools.dump.privileges import missing_privileges, privileges_remedy
 from jobs.pgtools.errors import NoClientTools, PgToolsError
 from jobs.pgtools.programs import binaries
 from jobs.pgtools.programs.toolset import Toolset
@@ -34,7 +34,6 @@ BUCKET_REMEDY = (
 FULL_CONSEQUENCE = "backups to this storage fail when it is full"
 
 MAX_PRIVILEGES_SHOWN = 5
-GRANT_REMEDY = "Grant these privileges or membership in pg_read_all_data. Otherwise, full backups fail."
 
 # A check of one storage or server. It avoids the metadata database and can run in any thread.
 PreparedCheck = Callable[[], Finding]
@@ -118,5 +117,6 @@ def _check_server(subject: str, conninfo: Conninfo, tools: Sequence[Toolset]) ->
     if missing:
         more = len(missing) - MAX_PRIVILEGES_SHOWN
         shown = "; ".join(missing[:MAX_PRIVILEGES_SHOWN]) + (f" and {more} more" if more > 0 else "")
-        return warning(subject, f"{where}: the role lacks {shown}.", GRANT_REMEDY)
+        remedy = f"{privileges_remedy(missing)} Otherwise, full backups fail or are incomplete."
+        return warning(subject, f"{where}: the role lacks {shown}.", remedy)
     return ok(subject, f"{where}, using pg_dump {toolset.label}")

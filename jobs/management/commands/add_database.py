@@ -18,6 +18,7 @@ from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_opt
 from jobs.management.text import format_size, printable
 from jobs.models import Database
 from jobs.models.database import SslMode
+from jobs.pgtools.dump.privileges import privileges_remedy
 from jobs.pgtools.versions import old_version_note
 
 TLS_FILE_OPTIONS = {
@@ -92,6 +93,7 @@ def _format_facts(facts: Mapping[str, Any]) -> list[str]:
         *lines,
         "  A full backup needs these missing privileges:",
         *(f"    {privilege}" for privilege in missing),
+        f"  {privileges_remedy(missing)}",
     ]
 
 

@@ -23,7 +23,7 @@ from psycopg import pq
 from psycopg.conninfo import make_conninfo
 
 from jobs.pgtools.connection import tls, url
-from jobs.pgtools.error_messages import format_connection_error
+from jobs.pgtools.error_messages import format_login_error
 from jobs.pgtools.errors import ConnectionFailed, InvalidConninfo
 from jobs.pgtools.mask import MASK, mask_secrets
 
@@ -189,7 +189,7 @@ class Conninfo:
                 make_conninfo("", **_with_explicit_defaults(values)), autocommit=True, prepare_threshold=None
             )
         except psycopg.Error as error:
-            reason = format_connection_error(mask_secrets(str(error), self.secrets))
+            reason = format_login_error(mask_secrets(str(error), self.secrets), self.user, self.dbname)
         # Raise outside the handler so that psycopg's unmasked error is not chained to this one.
         where = f'{self.host_label}, database "{self.dbname}", as "{self.user}"'
         raise ConnectionFailed(f"Cannot connect to {where}: {reason}")

@@ -8,7 +8,7 @@ from typing import Any
 
 import psycopg
 
-from jobs.pgtools.error_messages import format_connection_error
+from jobs.pgtools.error_messages import GRANT_HINT, format_query_error
 from jobs.pgtools.errors import QueryFailed
 
 Session = psycopg.Connection[Any]
@@ -84,7 +84,9 @@ def read_only_transaction(conn: Session, *, lock_seconds: int = 5) -> Iterator[S
             conn.execute(f"{TRANSACTION_SETUP} SET LOCAL lock_timeout = '{lock_seconds}s'")
             yield conn
     except psycopg.Error as error:
-        message = format_connection_error(str(error))
+        message = format_query_error(str(error), error.sqlstate)
+        if isinstance(error, psycopg.errors.InsufficientPrivilege):
+            message = f"{message.rstrip('.')}. {GRANT_HINT}"
         raise QueryFailed(f'A query on database "{conn.info.dbname}" failed: {message}') from error
 
 

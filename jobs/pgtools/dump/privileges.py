@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Sequence
 from typing import Any
 
 from jobs.pgtools.connection.session import Session, read_only_transaction
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.selection import FROM, Condition, dumped_relations, relations_with_rows
+from jobs.pgtools.error_messages import GRANT_HINT, LARGE_OBJECT_HINT, ROW_SECURITY_HINT
 
 NAME = "pg_catalog.quote_ident(n.nspname) || '.' || pg_catalog.quote_ident(c.relname)"
 HAS_SCHEMA_USAGE = "pg_catalog.has_schema_privilege(n.oid, 'USAGE')"
@@ -24,6 +27,13 @@ SUBSCRIPTIONS = """
     WHERE d.datname = pg_catalog.current_database()"""
 SUPERUSER = "SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user"
 MAX_NAMES_SHOWN = 20
+# How the phrases of `missing_privileges` begin, and the remedy for each. The phrases are stored as text.
+REMEDIES = (
+    (r"USAGE on schema |SELECT on (?:table|sequence) ", GRANT_HINT),
+    (r"BYPASSRLS ", ROW_SECURITY_HINT),
+    (r"SELECT on \d+ large objects", LARGE_OBJECT_HINT),
+    (r"superuser, ", "Only a superuser can back up subscriptions."),
+)
 
 
 def missing_privileges(conn: Session, flags: DumpFlags) -> list[str]:
@@ -47,6 +57,11 @@ def missing_privileges(conn: Session, flags: DumpFlags) -> list[str]:
         if not flags.no_subscriptions and (count := _fetch_value(conn, SUBSCRIPTIONS)):
             found.append(f"superuser, for {count} subscriptions that would otherwise be omitted")
     return found
+
+
+def privileges_remedy(missing: Sequence[str]) -> str:
+    """Return a sentence for each kind of privilege in `missing` that says how to obtain it."""
+    return " ".join(text for start, text in REMEDIES if any(re.match(start, phrase) for phrase in missing))
 
 
 def _denied_schemas(flags: DumpFlags) -> Condition:

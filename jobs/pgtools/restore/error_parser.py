@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 
+from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.toc import Toc
+from jobs.pgtools.server_errors import ERROR_SEVERITY, SEVERITY, ErrorFacts
 
 # Parallel workers write "pg_restore:", the space, "error: " and the text separately, so they interleave.
 PREFIX = r"(?:pg_restore:| )*"
@@ -13,12 +16,14 @@ ERROR = re.compile(PREFIX + r"(?:error|fatal): +(.*)$")
 IGNORED = re.compile(PREFIX + r"warning: errors ignored on restore: ([0-9]{1,10})$")
 DETAIL = re.compile(r"(?:DETAIL|HINT): +(.*)$")
 # Server errors belong to the most recently reported entry. All others are pg_restore's own.
-SERVER_ERROR = re.compile(
-    r"(?:could not execute query: +)?(?:ERROR|FATAL): +|COPY failed|error returned by PQ"
-)
-NOISE = re.compile(r"could not execute query: +|\b(?:ERROR|FATAL): +")
+SERVER_ERROR = re.compile(rf"(?:could not execute query: +)?{SEVERITY}|COPY failed|error returned by PQ")
+SERVER_MESSAGE = re.compile(rf"(?<!\S){SEVERITY}")
+NOISE = re.compile(rf"could not execute query: +|{SERVER_MESSAGE.pattern}")
+COMMAND = "Command was: "
+# A parallel pg_restore reports this after a worker has exited, whether it failed or was killed.
+WORKER_LOST = re.compile(r"a worker process died unexpectedly|could not write to the communication channel")
 # See CommitTransaction in pg_backup_db.c. Unless the server rejected the commit, it may have succeeded.
-UNANSWERED_COMMIT = re.compile(r"could not commit database transaction(?!: +ERROR:)")
+UNANSWERED_COMMIT = re.compile(rf"could not commit database transaction(?!: +{ERROR_SEVERITY})")
 MAX_ERRORS_SHOWN = 20
 MAX_ERROR_CHARS = 500
 
@@ -34,6 +39,7 @@ class RestoreErrors:
     - `complete`: whether pg_restore reached the end and reported ignored errors. Any other failure means that
       it aborted.
     - `rolled_back`: whether the first error proves that a --single-transaction restore did not commit.
+    - `entry`, `facts`: the archive entry and the details of the first error, if the server reported it.
     """
 
     def __init__(self, toc: Toc | None = None) -> None:
@@ -45,6 +51,9 @@ class RestoreErrors:
         self.first: list[str] = []
         self.complete = False
         self.rolled_back = False
+        self.entry: Entry | None = None
+        self.facts = ErrorFacts()
+        self._current: Entry | None = None
 
     def feed(self, line: str) -> None:
         line = line.rstrip("\r\n")
@@ -53,6 +62,7 @@ class RestoreErrors:
             self.count = self.count or int(match[1])
         elif match := ENTRY.match(line):
             self._object, self._in_first = self._entry_name(int(match[1]), match[2]), False
+            self._current = self._toc.by_id.get(int(match[1])) if self._toc else None
         elif match := ERROR.match(line):
             if _is_interleaved(match[1]):
                 self._pending += 1
@@ -65,6 +75,8 @@ class RestoreErrors:
         elif self._pending and line.strip():
             self._pending -= 1
             self._begin(line.strip())
+        if self.count == 1 and self.facts.message:
+            self._collect_facts(line)
         self.complete &= bool(IGNORED.match(line)) or not line.strip()
 
     def summary(self) -> str:
@@ -75,15 +87,30 @@ class RestoreErrors:
         return f"{errors}. First error: {self.first[0]}" if self.first else errors
 
     def _begin(self, text: str) -> None:
+        self.complete = False
+        if self.count and WORKER_LOST.match(text):  # a consequence of the earlier error
+            self._in_first = False
+            return
         self.count += 1
         if self.count == 1:
             self.rolled_back = not UNANSWERED_COMMIT.match(text)
-        self.complete = False
+            if SERVER_ERROR.match(text):
+                message = SERVER_MESSAGE.split(text, maxsplit=1)[-1]
+                statement = "COPY" if text.startswith("COPY") else ""
+                self.entry, self.facts = self._current, ErrorFacts(message=message, statement=statement)
         self._in_first = len(self.first) < MAX_ERRORS_SHOWN
         if self._in_first:
             prefix = f"{self._object}: " if self._object and SERVER_ERROR.match(text) else ""
             self.first.append("")
             self._add(prefix + NOISE.sub("", text))
+
+    def _collect_facts(self, line: str) -> None:
+        if line.startswith(COMMAND):
+            self.facts = replace(self.facts, statement=self.facts.statement or line.removeprefix(COMMAND))
+        elif line.startswith("QUERY:"):
+            self.facts = replace(self.facts, in_function=True)
+        elif line.startswith("DETAIL:"):
+            self.facts = replace(self.facts, detail=line.removeprefix("DETAIL:").strip())
 
     def _add(self, text: str) -> None:
         whole = self.first[-1] + text

@@ -1,112 +1,279 @@
-"""Advice for the errors that a server or pg_restore reports during a restore."""
+"""Advice for a failed restore. It never recommends an option that is already set or that cannot be set."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
+from dataclasses import dataclass, field
 
 from jobs.pgtools.error_messages import MAX_SEARCHED_CHARS, find_hint
+from jobs.pgtools.restore.causes import Cause, find_cause
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.server_errors import ErrorFacts, quoted_names
 
-# An error does not show whether the source is partial, so no hint recommends the mode "replace".
-WITHOUT_OWNERS = (
-    "Restore without owners and privileges (`--no-owner --no-privileges`), or connect as a superuser or a "
-    "member of the roles."
-)
-NEW_DATABASE = "restore into a new database (`--mode new --as NAME`)"
-IN_PLACE = (
-    "To restore tables in place from an archive with definitions and rows, select them with `--table` and "
-    f"omit `--schema-only`, `--data-only` and `--section`. Otherwise, {NEW_DATABASE}."
-)
 # The errors of pgbr's archive readers end with their own advice.
 OWN_ADVICE = re.compile(r"(?:upload (?:it|the file)|create the dump) again|rows are never skipped")
-HINTS = (
-    (
-        r"could not read from input file|could not (?:un|de)compress|input file is too short"
-        r"|input file does not appear|found unexpected|corrupt",
-        "The dump is corrupt or truncated. Restore another copy or backup, or upload a new dump.",
-    ),
-    (r"is truncated", "Restore another copy or backup, or upload a new dump."),
-    (
-        r'(?<!database) "[^"]*"[^"]* already exists|multiple primary keys',
-        f"The target already has this object. {IN_PLACE}",
-    ),
-    (r"other objects depend on it", f"pgbr does not drop dependent objects. {IN_PLACE}"),
-    (
-        r"duplicate key value|violates unique constraint",
-        f"The target already has rows with these keys. {IN_PLACE} A data-only source needs the table "
-        "definitions restored there first.",
-    ),
-    (
-        r"violates foreign key constraint",
-        "These rows reference rows that the target does not have yet. Restore the referenced tables first "
-        "(`--table`), or connect as a superuser and load all tables with `--data-only --disable-triggers`.",
-    ),
-    (
-        r"violates check constraint",
-        f"The target has a constraint that these rows do not meet. Correct the constraint, or {NEW_DATABASE} "
-        "with the source's definitions.",
-    ),
-    (
-        r"must be owner of extension",
-        "Only the owner of an extension may comment on it. Add `--no-extension-comments`.",
-    ),
-    (
-        r"must be owner of|permission denied for (?:table|sequence)",
-        f"The object belongs to another role. Connect as its owner or as a superuser, or {NEW_DATABASE} with "
-        "`--no-owner --no-privileges`.",
-    ),
-    (r"must be member of role|must be able to SET ROLE|permission denied to set role", WITHOUT_OWNERS),
-    (
-        r'role "[^"]*" does not exist',
-        "Create the role first, or restore without owners and privileges (`--no-owner --no-privileges`).",
-    ),
-    (
-        r"permission denied to create extension|could not open extension control"
-        r"|extension .* is not available",
-        "Install the extension as a superuser first, in an empty database, and restore into that database "
-        "with `--mode empty --no-extension-comments`.",
-    ),
-    (
-        r"permission denied for (?:schema|database)",
-        "The connecting role and the owners of the objects need the CREATE privilege there. Have the "
-        "database's owner GRANT CREATE, or restore into a database of your own with `--no-owner`.",
-    ),
-    (
-        r"permission denied to (?:create|alter|grant) role",
-        "The file creates or changes roles. Connect as a superuser or a role with CREATEROLE, or remove "
-        "those statements from the file.",
-    ),
-    (r"permission denied", WITHOUT_OWNERS),
-    (
-        r"out of shared memory",
-        "The single transaction ran out of locks. Use `--no-single-transaction`, or raise "
-        "max_locks_per_transaction on the server.",
-    ),
-    (
-        r"No space left on device|could not extend file|disk full|DiskFull",
-        "The database server's disk is full. Free up space there, then re-run the job.",
-    ),
-    (
-        r"has no equivalent in encoding|invalid byte sequence for encoding",
-        f"To keep the encoding of the source, {NEW_DATABASE}.",
-    ),
-    (
-        r"terminating connection|server closed the connection|connection to server was lost",
-        "The server or an administrator terminated the connection. Check the server log.",
-    ),
-    (
-        r"(?:relation|schema|type|function|operator|column) .*does not exist",
-        "The dump needs an object that the target does not have. Select that object, or restore the "
-        "definitions too.",
-    ),
+
+
+@dataclass(frozen=True)
+class Attempt:
+    """How a restore was run. `plain` is true for an SQL script, and `fixed_options` for a drill."""
+
+    flags: RestoreFlags = field(default_factory=RestoreFlags)
+    mode: str = "existing"
+    plain: bool = False
+    fixed_options: bool = False
+    single_transaction: bool = True
+
+    @property
+    def creates_database(self) -> bool:
+        return self.mode in ("new", "replace")
+
+    @property
+    def owner_flags(self) -> str:
+        """Return those of --no-owner and --no-privileges that are not in effect yet."""
+        kept = {"--no-owner": self.flags.restores_owners, "--no-privileges": self.flags.restores_privileges}
+        return " ".join(flag for flag, is_kept in kept.items() if is_kept)
+
+
+@dataclass(frozen=True)
+class Remedy:
+    """A sentence of advice and the condition under which it helps.
+
+    The text may contain {owner_flags}, and {role} for the SQL name of the role in the server's message.
+    """
+
+    text: str
+    helps: Callable[[Attempt, ErrorFacts], object] = lambda _attempt, _facts: True
+
+
+def _is_about(facts: ErrorFacts, kind: str) -> bool:
+    return facts.statement.upper().startswith((f"CREATE {kind} ", f"ALTER {kind} "))
+
+
+# An error does not show whether the source is partial, so no remedy recommends the mode "replace".
+NEW_DATABASE = Remedy(
+    "restore into a new database (`--mode new --as NAME`)", lambda run, _: not run.creates_database
 )
+IN_PLACE = Remedy(
+    "restore tables in place: use an archive with definitions and rows, select them with `--table`, and omit "
+    "`--schema-only`, `--data-only` and `--section`",
+    lambda run, _: run.mode == "existing" and not run.flags.tables,
+)
+WHOLE_TABLES = Remedy(
+    "restore the selected tables in place: use an archive with definitions and rows, and omit "
+    "`--schema-only`, `--data-only`, `--section`, `--continue-on-error` and `--no-single-transaction`",
+    lambda run, _: run.mode == "existing" and run.flags.tables and not run.flags.restores_tables_in_place,
+)
+CORRECT_FILE = Remedy("correct the statement in the file", lambda run, _: run.plain and run.creates_database)
+WITHOUT_OWNERS = Remedy(
+    "restore without owners and privileges (`{owner_flags}`)",
+    lambda run, facts: run.owner_flags and not _is_about(facts, "POLICY"),
+)
+SKIP_OBJECTS = Remedy(
+    "skip such objects with `--skip-superuser-objects`", lambda run, _: not run.flags.skip_superuser_objects
+)
+ANOTHER_COPY = Remedy("restore another copy or backup, or upload a new dump")
+
+# An explanation, followed by alternative remedies.
+ADVICE: dict[Cause, tuple[str, *tuple[Remedy, ...]]] = {
+    Cause.CORRUPT: ("The dump is corrupt or truncated.", ANOTHER_COPY),
+    Cause.TRUNCATED: ("", ANOTHER_COPY),
+    Cause.OBJECT_EXISTS: (
+        "The target already has this object.",
+        IN_PLACE,
+        WHOLE_TABLES,
+        NEW_DATABASE,
+        CORRECT_FILE,
+    ),
+    Cause.DEPENDENTS: (
+        "pgbr does not drop dependent objects.",
+        IN_PLACE,
+        WHOLE_TABLES,
+        NEW_DATABASE,
+        CORRECT_FILE,
+    ),
+    Cause.DUPLICATE_KEY: (
+        "The target already has rows with these keys.",
+        IN_PLACE,
+        WHOLE_TABLES,
+        Remedy(
+            f"{NEW_DATABASE.text}, where a data-only source needs the table definitions restored first",
+            NEW_DATABASE.helps,
+        ),
+        CORRECT_FILE,
+    ),
+    Cause.FOREIGN_KEY: (
+        "These rows reference rows that the target does not have yet.",
+        Remedy(
+            "restore the referenced tables first (`--table`)",
+            lambda run, _: not (run.plain or run.flags.tables or run.creates_database),
+        ),
+        Remedy("select the referenced tables too", lambda run, _: run.flags.selects),
+        Remedy("load the referenced rows first", lambda run, _: run.plain),
+        Remedy(
+            "connect as a superuser and load all tables with `--disable-triggers`",
+            lambda run, _: run.flags.data_only and not run.flags.disable_triggers,
+        ),
+        Remedy(
+            "connect as a superuser and load all tables with `--data-only --disable-triggers`",
+            lambda run, _: not (run.plain or run.flags.data_only or run.creates_database),
+        ),
+    ),
+    Cause.CHECK: (
+        "The target has a constraint that these rows do not meet.",
+        Remedy("correct the constraint"),
+        Remedy(f"{NEW_DATABASE.text} with the source's definitions", NEW_DATABASE.helps),
+    ),
+    Cause.EXTENSION: (
+        "",
+        Remedy(
+            "install the extension as a superuser first, in an empty database, and restore into that "
+            "database with `--mode empty --no-extension-comments`",
+            lambda run, _: run.creates_database and not run.flags.no_extension_comments,
+        ),
+        Remedy(
+            "install the extension as a superuser first, in an empty database, and restore into that "
+            "database with `--mode empty`",
+            lambda run, _: run.creates_database and run.flags.no_extension_comments,
+        ),
+        Remedy(
+            "install the extension in the target as a superuser first, and add `--no-extension-comments`",
+            lambda run, _: not (run.creates_database or run.flags.no_extension_comments),
+        ),
+        Remedy(
+            "install the extension in the target as a superuser first",
+            lambda run, _: not run.creates_database and run.flags.no_extension_comments,
+        ),
+        SKIP_OBJECTS,
+    ),
+    Cause.EXTENSION_COMMENT: (
+        "Only the owner of an extension may comment on it.",
+        Remedy("add `--no-extension-comments`", lambda run, _: not run.flags.no_extension_comments),
+    ),
+    Cause.NOT_OWNER: (
+        "The object belongs to another role.",
+        Remedy("connect as its owner or as a superuser"),
+        Remedy(
+            f"{NEW_DATABASE.text} with `{{owner_flags}}`",
+            lambda run, _: not run.creates_database and run.owner_flags,
+        ),
+        Remedy(NEW_DATABASE.text, lambda run, _: not (run.creates_database or run.owner_flags)),
+        Remedy(WITHOUT_OWNERS.text, lambda run, _: run.creates_database and run.owner_flags),
+    ),
+    Cause.CANNOT_ASSIGN: ("", WITHOUT_OWNERS, Remedy("connect as a superuser or a member of the roles")),
+    Cause.MISSING_ROLE: (
+        "",
+        Remedy("create the role first: CREATE ROLE {role} NOLOGIN"),
+        WITHOUT_OWNERS,
+        Remedy(
+            "use `--continue-on-error` to restore without the policies that name this role",
+            lambda run, facts: _is_about(facts, "POLICY") and not run.flags.accept_errors,
+        ),
+    ),
+    Cause.CANNOT_CREATE: (
+        "The connecting role and the owners of the objects need the CREATE privilege there.",
+        Remedy("have the database's owner GRANT CREATE"),
+        Remedy(
+            "restore into a database of your own with `--no-owner`", lambda run, _: run.flags.restores_owners
+        ),
+    ),
+    Cause.CHANGES_ROLES: (
+        "The file creates or changes roles.",
+        Remedy("connect as a superuser or a role with CREATEROLE, or remove those statements from the file"),
+    ),
+    Cause.NEEDS_SUPERUSER: (
+        "",
+        Remedy("connect as a superuser"),
+        SKIP_OBJECTS,
+        Remedy(
+            "add `--no-publications`",
+            lambda run, facts: _is_about(facts, "PUBLICATION") and not run.flags.no_publications,
+        ),
+        Remedy(
+            "add `--no-subscriptions`",
+            lambda run, facts: _is_about(facts, "SUBSCRIPTION") and not run.flags.no_subscriptions,
+        ),
+        Remedy(
+            "use `--continue-on-error` to skip the statements that fail",
+            lambda run, _: not run.flags.accept_errors,
+        ),
+    ),
+    Cause.OUT_OF_LOCKS: (
+        "The transaction ran out of locks.",
+        Remedy("use `--no-single-transaction`", lambda run, _: run.single_transaction),
+        Remedy("raise max_locks_per_transaction on the server"),
+    ),
+    Cause.DISK_FULL: (
+        "The database server's disk is full.",
+        Remedy("free up space there, then re-run the job"),
+    ),
+    Cause.ENCODING: (
+        "",
+        Remedy(f"to keep the encoding of the source, {NEW_DATABASE.text}", NEW_DATABASE.helps),
+        Remedy(
+            "check that the file is saved in the encoding that its client_encoding names, or else as UTF-8",
+            lambda run, _: run.plain,
+        ),
+    ),
+    Cause.DISCONNECTED: (
+        "The server or an administrator terminated the connection.",
+        Remedy("check the server log"),
+    ),
+    Cause.SEARCH_PATH: (
+        "A function names an object without its schema, and a restore runs with an empty search_path.",
+        Remedy(
+            "run ALTER FUNCTION … SET search_path = public (or the object's schema) in the database that "
+            "defines it, and use a new dump if that is the source"
+        ),
+        Remedy(
+            "use `--continue-on-error`, then alter the restored function and run REFRESH MATERIALIZED VIEW",
+            lambda run, facts: facts.statement.upper().startswith("REFRESH") and not run.flags.accept_errors,
+        ),
+    ),
+    Cause.MISSING_OBJECT: (
+        "The dump needs an object that the target does not have.",
+        Remedy("select that object too", lambda run, _: run.flags.selects and run.flags.restores_definitions),
+        Remedy(
+            "to create it, restore the definitions too", lambda run, _: not run.flags.restores_definitions
+        ),
+        Remedy(
+            "create that object in the target first, or restore the definitions too",
+            lambda run, _: run.flags.restores_definitions and not run.creates_database,
+        ),
+        Remedy(
+            "use a dump that includes it, or restore into a database that has it (`--mode existing`)",
+            lambda run, _: run.creates_database,
+        ),
+    ),
+}
 
 
-def with_restore_hint(text: str) -> str:
-    """Append advice to a restore's error message, unless none is known or it already has some."""
+def with_restore_hint(
+    text: str, attempt: Attempt | None = None, facts: ErrorFacts | None = None, cause: Cause | None = None
+) -> str:
+    """Append advice to a restore's error message, unless none is known or it already has some.
+
+    Without a `cause`, it is derived from the facts or the text.
+    """
     if (known_hint := find_hint(text)) and known_hint in text:
         return text
     searched = text[:MAX_SEARCHED_CHARS]
     if OWN_ADVICE.search(searched):
         return text
-    advice = next((advice for pattern, advice in HINTS if re.search(pattern, searched)), "")
+    facts = facts or ErrorFacts(message=searched)
+    cause = cause or find_cause(text, facts)
+    advice = format_advice(cause, attempt or Attempt(), facts) if cause else ""
     return f"{text.rstrip('.')}. {advice}" if advice and advice not in text else text
+
+
+def format_advice(cause: Cause, attempt: Attempt, facts: ErrorFacts) -> str:
+    """Return the explanation of a cause, followed by the remedies that can help this attempt."""
+    explanation, *remedies = ADVICE[cause]
+    texts = [remedy.text for remedy in remedies if remedy.helps(attempt, facts)]
+    names = quoted_names(facts.message)
+    role = '"{}"'.format(names[0].replace('"', '""')) if names else "…"
+    texts = [text for text in texts if not (attempt.fixed_options and "`" in text)]
+    texts = [text.format(owner_flags=attempt.owner_flags, role=role) for text in texts]
+    sentences = [f"Or {text}." if at else f"{text[0].upper()}{text[1:]}." for at, text in enumerate(texts)]
+    return " ".join(filter(None, [explanation, *sentences]))

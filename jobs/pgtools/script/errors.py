@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 
 import psycopg
 
 from jobs.pgtools.errors import PgToolsError
 from jobs.pgtools.script.items import Statement
+from jobs.pgtools.server_errors import ErrorFacts, ErrorText, facts_of
 
 MAX_HEAD_CHARS = 120
 MAX_REASON_CHARS = 600
 # The meaning of a backslash in a literal depends on settings, so everything after one is hidden.
 _LITERAL = re.compile(r"'(?:[^'\\]|'')*(?:'|\\.*|$)|\$\w*\$.*")
-_COPY_LINE = re.compile(r"^COPY .+?, line (\d+)", re.MULTILINE)
+# "COPY orders, line 3" in the server's language.
+_COPY_LINE = re.compile(r"^\S{0,64}COPY.{0,200}?[,、] ?[^\W\d]{1,20} ?(\d+)", re.MULTILINE)
 
 
 class ScriptError(PgToolsError):
@@ -50,7 +53,8 @@ class Interrupted(Exception):
 
 def format_script_error(line: int, head: str, reason: str) -> str:
     """Format an error as one line with its line number, statement and reason."""
-    return f"{f'line {line}: ' if line else ''}{head}: {reason}"
+    text = f"{f'line {line}: ' if line else ''}{head}: {reason}"
+    return ErrorText(text, replace(facts_of(reason), statement=head))
 
 
 def statement_head(text: bytes) -> str:
@@ -64,15 +68,15 @@ def statement_head(text: bytes) -> str:
 
 
 def format_server_error(error: psycopg.Error) -> str:
-    """Return the message from the server or libpq as one line."""
+    """Return the message from the server or libpq as one line. The server's is an `ErrorText`."""
     diag = error.diag
     if diag.message_primary is None:
         return " ".join(str(error).split())[:MAX_REASON_CHARS]
-    parts = [f"{diag.severity}: {diag.message_primary}"]
+    parts = [f"{diag.severity_nonlocalized or diag.severity}: {diag.message_primary}"]
     for name, text in (("DETAIL", diag.message_detail), ("HINT", diag.message_hint)):
         if text:
             parts.append(f"{name}: {text}")
-    return " ".join(" ".join(parts).split())[:MAX_REASON_CHARS]
+    return ErrorText(" ".join(" ".join(parts).split())[:MAX_REASON_CHARS], ErrorFacts.from_error(error))
 
 
 def error_line(error: psycopg.Error, item: Statement, data_line: int) -> int:

@@ -344,7 +344,8 @@ class ScriptLoader:
 
     def _record_notice(self, notice: psycopg.errors.Diagnostic) -> None:
         if len(self._result.notices) < MAX_MESSAGES:
-            self._result.notices.append(f"line {self._line}: {notice.severity}: {notice.message_primary}")
+            severity = notice.severity_nonlocalized or notice.severity
+            self._result.notices.append(f"line {self._line}: {severity}: {notice.message_primary}")
 
     def _with_heartbeat(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         for chunk in chunks:

@@ -11,6 +11,7 @@ from jobs.pgtools.introspect.target import TargetFacts
 from jobs.pgtools.programs.toolset import Toolset
 from jobs.pgtools.restore.client import choose_client, needs_sql_script
 from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.hints import Attempt
 from jobs.pgtools.restore.scope import (
     estimate_locks,
     required_roles,
@@ -40,12 +41,12 @@ def check_version(
     if major <= facts.major:
         yield Finding("ok", f"From PostgreSQL {major} into PostgreSQL {facts.major}")
         return
+    skip = "" if flags.accept_errors else ", or use `--continue-on-error` to skip the statements that fail"
     yield Finding(
         failure_level(flags),
         f"The dump is from PostgreSQL {major}, but the target runs the older PostgreSQL {facts.major}",
         "The dump may use features that the target does not support.",
-        f"Restore into PostgreSQL {major} or later, or use `--continue-on-error` to skip the statements "
-        "that fail.",
+        f"Restore into PostgreSQL {major} or later{skip}.",
     )
 
 
@@ -170,19 +171,21 @@ def _check_roles(
             remedy = (
                 f" Alternatively, have a superuser run: ALTER ROLE {quote_identifier(facts.user)} CREATEROLE;"
             )
-        yield Finding(
-            "stop", title, reason, f"Create the roles manually, or use `--missing-roles skip`.{remedy}"
-        )
+        skip = ", or use `--missing-roles skip`" if Attempt(flags).owner_flags else ""
+        yield Finding("stop", title, reason, f"Create the roles manually{skip}.{remedy}")
         return
     create = (
         "To create them from the source's definitions, use `--missing-roles create`. " if has_globals else ""
     )
+    unset = Attempt(flags).owner_flags
+    omit = "To restore without owners and privileges, use `--missing-roles skip`."
+    if not flags.role:
+        omit += f" To assign all objects to one role, use `{unset}` with `--role NAME`."
     yield Finding(
         failure_level(flags),
         title,
         "These roles own objects in the dump, or are named in its privileges or policies.",
-        f"{create}To restore without owners and privileges, use `--missing-roles skip`. To assign all "
-        "objects to one role, use `--no-owner --no-privileges` with `--role NAME`."
+        f"{create}{omit if unset else 'Create the roles manually with CREATE ROLE.'}"
         + (
             " Roles that are named in policies must exist in any case."
             if not flags.restores_privileges

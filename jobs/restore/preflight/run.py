@@ -113,7 +113,7 @@ def _check_disk_space(
         return
     figures = f"needs {format_bytes(needed_bytes)}, and {format_bytes(free_bytes)} is free"
     if needed_bytes > free_bytes:
-        can_stream = contents.format == "custom" and flags.restores_everything
+        can_stream = contents.format == "custom" and flags.restores_everything and flags.jobs != 1
         instead = ", or use `--jobs 1` to stream the dump" if can_stream else ""
         yield Finding(
             "stop",

@@ -11,6 +11,9 @@ from jobs.util.text import format_bytes, pluralize, quote_identifier
 
 TEMPLATES = ("template0", "template1")
 MAINTENANCE_DATABASE = "postgres"
+USE_EMPTY_DATABASE = (
+    "Have an empty database created, and restore into it with `--mode empty --single-transaction`."
+)
 
 
 def check_server(facts: TargetFacts, mode: str, *, protected: bool, own: bool) -> Iterator[Finding]:
@@ -135,7 +138,7 @@ def _check_empty(facts: TargetFacts, flags: RestoreFlags, *, full: bool) -> Iter
         yield from _check_create_privilege(facts, flags, "stop")
         yield Finding("ok", f'The database "{facts.name}" is empty', "It stays empty if the restore fails.")
         return
-    yield from _check_swap(facts)
+    yield from _check_swap(facts, "Use `--single-transaction`.")
     yield Finding(
         "ok",
         f'The database "{facts.name}" is empty and will be swapped with a temporary database',
@@ -143,7 +146,7 @@ def _check_empty(facts: TargetFacts, flags: RestoreFlags, *, full: bool) -> Iter
     )
 
 
-def _check_swap(facts: TargetFacts) -> Iterator[Finding]:
+def _check_swap(facts: TargetFacts, without_createdb: str = USE_EMPTY_DATABASE) -> Iterator[Finding]:
     if facts.name == MAINTENANCE_DATABASE:
         yield Finding(
             "stop",
@@ -151,7 +154,7 @@ def _check_swap(facts: TargetFacts) -> Iterator[Finding]:
             "pgbr's other jobs on this server hold their locks in it, and other tools depend on it.",
             "Restore into another database, or use `--mode existing`.",
         )
-    yield from _check_createdb(facts)
+    yield from _check_createdb(facts, without_createdb)
     if not facts.owns:
         yield Finding(
             "stop",
@@ -253,13 +256,12 @@ def _describe_effect(flags: RestoreFlags) -> str:
     return "new objects will be added. The restore fails if one of them already exists"
 
 
-def _check_createdb(facts: TargetFacts) -> Iterator[Finding]:
+def _check_createdb(facts: TargetFacts, remedy: str = USE_EMPTY_DATABASE) -> Iterator[Finding]:
     if not facts.may_create_database:
         yield Finding(
             "stop",
             f'The role "{facts.user}" cannot create databases',
-            remedy="Have an empty database created, and restore into it with "
-            "`--mode empty --single-transaction`. Alternatively, have a superuser run: ALTER ROLE "
+            remedy=f"{remedy} Alternatively, have a superuser run: ALTER ROLE "
             f"{quote_identifier(facts.user)} CREATEDB;",
         )
 

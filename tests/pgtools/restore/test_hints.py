@@ -1,8 +1,15 @@
 from __future__ import annotations
 
+import re
+
 import pytest
 
-from jobs.pgtools.restore.hints import HINTS, with_restore_hint
+from jobs.pgtools.restore.causes import Cause, find_cause
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.hints import Attempt, format_advice, with_restore_hint
+from jobs.pgtools.restore.options import MODES, PRESETS
+from jobs.pgtools.server_errors import ErrorFacts, quoted_names
+from tests.pgtools.restore.logs import parse_restore_errors
 
 # What servers and tools of 14 to 18 say, and a word of the advice.
 SAID = [
@@ -24,6 +31,7 @@ SAID = [
     ('role "gone" does not exist', "Create the role first"),
     ('permission denied to create extension "postgres_fdw"', "as a superuser first"),
     ('extension "postgis" is not available', "as a superuser first"),
+    ("must be superuser to create FOR ALL TABLES publication", "as a superuser"),
     ("permission denied to create role", "CREATEROLE"),
     ("permission denied for schema public", "GRANT CREATE"),
     ("permission denied for table t", "as its owner"),
@@ -62,6 +70,60 @@ def test_other_texts_stay_as_they_are() -> None:
 
 
 def test_each_advice_is_given_for_something() -> None:
-    assert {with_restore_hint(text).removeprefix(f"{text.rstrip('.')}. ") for text, _ in SAID} == {
-        advice for _, advice in HINTS
-    }
+    # No text identifies SEARCH_PATH.
+    assert {find_cause(text, ErrorFacts()) for text, _ in SAID} == set(Cause) - {Cause.SEARCH_PATH}
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize(
+    "options",
+    [
+        PRESETS["managed"] | {"no_publications": True, "accept_errors": True},
+        {"no_owner": True},
+        {"tables": ["t"]},
+        {"data_only": True, "disable_triggers": True},
+    ],
+)
+def test_no_advice_recommends_an_option_that_is_set(mode: str, options: dict[str, object]) -> None:
+    attempt = Attempt(RestoreFlags.from_dict(options), mode, single_transaction=False)
+    given = [f"--mode {mode}", "--no-single-transaction"]
+    given += [field.flag for field in RestoreFlags._fields if field.name in options]
+    for cause in Cause:
+        for statement in ("CREATE PUBLICATION p", "CREATE SUBSCRIPTION s", "CREATE POLICY p", "REFRESH"):
+            advice = format_advice(cause, attempt, ErrorFacts(statement=statement))
+            recommended = re.sub(r"omit [^.]*", "", advice)
+            assert [flag for flag in given if flag in recommended] == [], advice
+
+
+def test_a_drill_is_offered_no_options() -> None:
+    attempt = Attempt(fixed_options=True)
+    assert [cause for cause in Cause if "`" in format_advice(cause, attempt, ErrorFacts())] == []
+
+
+def test_an_sqlstate_takes_precedence_over_the_text() -> None:
+    facts = ErrorFacts(sqlstate="23505")
+    assert find_cause('duplicate key: Key (note)=("a" is corrupt)', facts) is Cause.DUPLICATE_KEY
+
+
+@pytest.mark.parametrize(
+    ("severity", "message"),
+    [
+        ("FEHLER", "Rolle »web« existiert nicht"),
+        ("ERREUR", "le rôle « web » n'existe pas"),
+        ("ERROR", "no existe el rol «web»"),
+        ("오류", '"web" 롤(role) 없음'),
+    ],
+)
+def test_an_error_is_understood_in_any_language(severity: str, message: str) -> None:
+    errors = parse_restore_errors(
+        [
+            "pg_restore: from TOC entry 5; 0 16 POLICY t p app",
+            f"pg_restore: error: could not execute query: {severity}:  {message}",
+            "Command was: CREATE POLICY p ON public.t TO web;",
+            "pg_restore: error: a worker process died unexpectedly",
+        ]
+    )
+    assert (errors.count, errors.first) == (1, [f"POLICY t p: {message}"])
+    assert (quoted_names(errors.facts.message), errors.facts.statement[:13]) == (["web"], "CREATE POLICY")
+    refused = f"pg_restore: error: could not commit database transaction: {severity}:  {message}"
+    assert parse_restore_errors([refused]).rolled_back

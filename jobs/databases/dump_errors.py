@@ -1,0 +1,44 @@
+"""Advice for a failed pg_dump from the source's catalogs, which works in any language of the server."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from jobs.databases.source import source_session
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.privileges import missing_privileges, privileges_remedy
+from jobs.pgtools.error_messages import find_hint
+from jobs.pgtools.errors import PgToolsError, ToolFailed
+from jobs.pgtools.server_errors import ERROR_SEVERITY
+
+CONNECT_SECONDS, SESSION_SECONDS = 5, 15
+MAX_PRIVILEGES_SHOWN = 3
+
+
+def add_privilege_advice(
+    error: ToolFailed, conninfo: Conninfo, flags: DumpFlags, folder: Path, application_name: str
+) -> None:
+    """If the server rejected a query of pg_dump and the role lacks privileges, name them in `error`.
+
+    They replace the advice from the error's text, where a denied LOCK TABLE looks like a lock timeout.
+    """
+    if error.killed_by_signal or not re.search(ERROR_SEVERITY, error.message):
+        return
+    try:
+        with source_session(
+            conninfo, folder, application_name, seconds=SESSION_SECONDS, connect_seconds=CONNECT_SECONDS
+        ) as session:
+            if flags.role:
+                session.execute("SELECT pg_catalog.set_config('role', %s, false)", [flags.role])
+            # pg_dump only warns about subscriptions that it cannot read.
+            missing = [one for one in missing_privileges(session, flags) if not one.startswith("superuser")]
+    except PgToolsError:
+        return
+    if missing:
+        text = str(error).removesuffix(find_hint(error.message)).rstrip(". ")
+        more = ", and more" if len(missing) > MAX_PRIVILEGES_SHOWN else ""
+        shown = "; ".join(missing[:MAX_PRIVILEGES_SHOWN])
+        error.message = f"{text}. The role lacks {shown}{more}. {privileges_remedy(missing)}"
+        error.args = (error.message,)
