@@ -296,6 +296,7 @@ class ArchiveLoader:
                 target_name=self.conninfo.dbname,
                 single_transaction=self.plan.single_transaction,
                 accept_errors=not self.flags.stops_at_errors,
+                empty_target=self.mode != "existing",
                 role=self.flags.role if self.plan.client is None else "",
                 on_progress=self._on_progress,
                 stop=lambda: self.control.stopped() or self.lock.lost,

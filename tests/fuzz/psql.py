@@ -82,15 +82,16 @@ class Judge:
         place.mkdir()
         try:
             ready = [self.ready(script, place / str(n)) for n, script in enumerate(scripts)]
-            said = self._psql(major, b"".join(_framed(n, script) for n, script in enumerate(ready)))
+            said = self.psql(major, b"".join(_framed(n, script) for n, script in enumerate(ready)))
             return any(place.iterdir()) or any(f"done-{n}\n" not in said for n in range(len(scripts)))
         finally:
             shutil.rmtree(place)
 
-    def _psql(self, major: int, script: bytes) -> str:
+    def psql(self, major: int, script: bytes, *options: str) -> str:
+        """Run a script through psql and return its output."""
         toolset = binaries.install_toolset(major, servers.cache())
-        argv = [str(toolset.tool("psql")), "-X", "-q", "-w", self.server.superuser_url(self.name)]
-        environment = {"PATH": os.defpath, **toolset.environment()}
+        argv = [str(toolset.tool("psql")), "-X", "-q", "-w", *options, self.server.superuser_url(self.name)]
+        environment = {"PATH": os.defpath, "PGCLIENTENCODING": "UTF8", **toolset.environment()}
         done = subprocess.run(
             argv, input=script, env=environment, cwd=self.folder, timeout=SECONDS, check=False,
             stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,

@@ -19,6 +19,7 @@ TOKENS = [
     b"\xc3\xa4", b"\xff", b"\x81", b"\x8f", b"\xa4\x5c", b"\x95\x5c", b"\x81\x30\x81\x30", b"\0",
     b"\xef\xbb\xbf",
     b"\\unrestrict abc\n", b"\\connect DBNAME\n", b"\\encoding SQL_ASCII\n",
+    b"\\encoding SJIS\n", b"\\echo ", b"\\dt ", b"\\set ECHO ", b" \\g\n", b"`touch CANARY`",
 ]  # fmt: skip
 ENCODINGS = [
     "UTF8", "SJIS", "SHIFT_JIS_2004", "BIG5", "GBK", "GB18030", "UHC", "JOHAB", "EUC_JP", "LATIN1",
@@ -53,12 +54,18 @@ rows = st.lists(st.sampled_from([b"a", b"\\.", b"\\.\\.", b"\\. ", b"\\", b"'", 
 copies = st.builds(
     lambda head, lines, end: head + lines + end,
     st.sampled_from(
-        [b"COPY fuzz FROM stdin;\n", b"copy fuzz (a) from STDIN ; -- '\n", b"COPY fuzz FROM stdin;\r\n"]
+        [
+            b"COPY fuzz FROM stdin;\n",
+            b"copy fuzz (a) from STDIN ; -- '\n",
+            b"COPY fuzz FROM stdin;\r\n",
+            b"\\copy fuzz from stdin\n",
+        ]
     ),
     rows,
     st.sampled_from([b"\\.\n", b"\\.\r\n", b"\\.\n", b""]),
 )
 BODY = b"CREATE OR REPLACE FUNCTION fuzz() RETURNS int LANGUAGE sql BEGIN ATOMIC SELECT %s; END;\n"
 bodies = pieces.map(lambda text: BODY % text.replace(b"%", b""))
-statements = selects | selects | settings | copies | bodies | tokens
+printing = pieces.map(lambda text: b"\\echo " + text + b"\n")
+statements = selects | selects | settings | copies | bodies | printing | tokens
 scripts = st.lists(statements, min_size=1, max_size=6).map(b"".join)

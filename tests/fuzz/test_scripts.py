@@ -1,22 +1,27 @@
-"""What the lexer of plain SQL lets through, psql runs without a command of its own."""
+"""What the lexer of plain SQL lets through, psql runs harmlessly and with the same result."""
 
 from __future__ import annotations
 
 import uuid
 from collections.abc import Iterator
 
+import psycopg
 import pytest
 from hypothesis import Phase, event, example, given, settings
 from hypothesis import strategies as st
 from psycopg import sql
 
+from jobs.pgtools.inventory import Inventory
 from jobs.pgtools.script.errors import ScriptError
+from jobs.pgtools.script.inventory import scan_script
 from jobs.pgtools.script.items import CopyData, Item
 from jobs.pgtools.script.scanner import Scanner
-from tests import servers
+from tests import sample, servers
+from tests.fuzz.ordinary_scripts import RESET, ordinary_scripts
 from tests.fuzz.profile import LONG, examples
 from tests.fuzz.psql import Judge
 from tests.fuzz.scripts import ENCODINGS, scripts
+from tests.pgtools.script.conftest import Target
 
 pytestmark = pytest.mark.slow
 
@@ -56,6 +61,30 @@ def test_psql_runs_no_command_in_what_is_let_through(judge: Judge, written: list
     passed = [script for script in written if judge.lets_through(script)]
     event(f"{len(passed) * 10 // len(written)} of 10 were let through")
     assert judge.misread(major, passed) == []
+
+
+@settings(examples(12), phases=[Phase.explicit, Phase.generate])
+@given(ordinary_scripts(), st.booleans())
+def test_pgbr_and_psql_load_the_same_contents(judge: Judge, written: str, single: bool) -> None:
+    target, file = Target(judge.server, judge.name), judge.folder / "script.sql"
+    script = judge.ready(written.encode(), file)
+    file.write_bytes(script)
+
+    def take_contents() -> tuple[dict[str, tuple[object, ...]], object]:
+        found = sample.rows(judge.server, judge.name), sample.definitions(judge.server, judge.name)
+        with psycopg.connect(judge.server.superuser_url(judge.name), autocommit=True) as session:
+            session.execute(judge.ready(RESET, file))
+        return found
+
+    take_contents()
+    judge.psql(17, b"", "--set=ON_ERROR_STOP=1", f"--file={file}")
+    expected = take_contents()
+    target.load(script, single_transaction=single)
+    assert take_contents() == expected
+    inventory = Inventory()
+    scan_script([script], inventory)
+    filled = {name for name, (count, *_) in expected[0].items() if count and "fuzz" not in name}
+    assert {'"{}"."{}"'.format(*key) for key, rows in inventory.rows.items() if rows} == filled
 
 
 @examples(200)

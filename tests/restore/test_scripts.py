@@ -144,3 +144,32 @@ def test_errors_that_nobody_accepted_fail_the_job_that_went_on_after_them(failin
     )
     row = failing.take(upload, "new", {"exit_on_error": False}, "2 statements failed", '"a" already exists')
     assert "SELECT x" in " ".join(row.warnings)
+
+
+@pytest.mark.parametrize(
+    ("head", "expected", "warning"),
+    [
+        ("SET client_encoding = 'SQL_ASCII';", "SQL_ASCII c", ""),
+        ("CREATE DATABASE shop ENCODING = 'WIN1252' LOCALE = 'C';", "WIN1252 c", ""),
+        ("CREATE DATABASE shop ENCODING 'UTF8' LOCALE_PROVIDER builtin LOCALE 'C';", "UTF8 b", ""),
+        (
+            "CREATE DATABASE shop ENCODING 'WIN1252' LOCALE 'German_Germany.1252';",
+            "WIN1252 c",
+            "German_Germany",
+        ),
+    ],
+)
+def test_a_new_database_has_the_scripts_encoding_and_locale(
+    restores: Restores, head: str, expected: str, warning: str
+) -> None:
+    script = (
+        f"\\set ON_ERROR_STOP on\n\\c postgres\n{head}\nALTER DATABASE shop SET datestyle = 'ISO, DMY';\n"
+        "\\c shop;\n\\echo Loading\nCREATE TABLE t AS SELECT '03/04/2024'::date AS day;\n\\dt\n"
+    )
+    server, name = servers.get(17), restores.name()
+    upload = restores.upload(script.encode(), "shop.sql")
+    row = completed(restores.take(restores.at(server, name), upload, "new", name))
+    facts = "SELECT concat_ws(' ', getdatabaseencoding(), datlocprovider, to_char(day, 'Mon'))::bytea"
+    found = number(server, name, f"{facts} FROM t, pg_database WHERE datname = current_database()")
+    assert found == f"{expected} Apr".encode()
+    assert [warning in text for text in row.warnings] == ([True] if warning else [])

@@ -84,6 +84,7 @@ class Contents:
     - `layers`: the steps that turn a decompressed upload into the dump, in order. A backup has none.
     - `container`: how a directory archive is packed: "tar" or "zip".
     - `reviewed`: whether this is an uploaded script, which must be loaded through `review_script`.
+    - `plain_head`: the first 64 KiB of plain SQL.
     """
 
     format: str
@@ -95,6 +96,7 @@ class Contents:
     layers: tuple[Layer, ...] = ()
     container: str = "tar"
     reviewed: bool = False
+    plain_head: bytes = field(default=b"", repr=False)
 
     def normalize(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the dump as pg_dump wrote it, given the decrypted chunks of the stored file.
@@ -260,7 +262,9 @@ class _Inspection:
             if self.upload:
                 review_head(start, self.layers, complete=len(start) < HEAD_BYTES)
             client, server = parse_versions(start)
-            return Contents("plain", self.codec, None, {}, client, server, reviewed=self.upload)
+            return Contents(
+                "plain", self.codec, None, {}, client, server, reviewed=self.upload, plain_head=start
+            )
         if kind == "tar":  # It was hidden behind something that a layer removes.
             contents = _inspect_members(Container("tar", ChunkStream(stream), search=False), self.codec)
             assert contents is not None  # noqa: S101  # Only a search finds a single file.

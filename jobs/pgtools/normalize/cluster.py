@@ -15,7 +15,7 @@ from itertools import chain
 from jobs.pgtools.errors import UnknownContent
 from jobs.pgtools.normalize.layer import Layer
 from jobs.pgtools.script.items import Connect
-from jobs.pgtools.script.meta_commands import parse_meta_command
+from jobs.pgtools.script.meta_commands import parse_meta_commands
 from jobs.util.text import format_names
 
 CLUSTER_HEADER = re.compile(rb"^--\n-- PostgreSQL database cluster dump\n--\n", re.M)
@@ -150,6 +150,6 @@ class _ClusterReader:
 
 def _connected_name(text: bytes) -> str:
     lines = CONNECT_LINE.findall(text)
-    command = parse_meta_command(lines[-1], 1) if lines else None
-    name = command.name if isinstance(command, Connect) else ""
+    commands = parse_meta_commands(lines[-1], 1, standard_strings=True, encoding="UTF8") if lines else []
+    name = next((command.name for command in commands if isinstance(command, Connect)), "")
     return name.encode(errors="surrogateescape").decode(errors="backslashreplace").replace("\0", "")

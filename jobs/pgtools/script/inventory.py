@@ -13,15 +13,16 @@ from jobs.pgtools.archive import cancellation
 from jobs.pgtools.archive.entry import PYTHON_CODECS
 from jobs.pgtools.archive.relations import RelationKey
 from jobs.pgtools.inventory import Inventory
-from jobs.pgtools.script.items import CopyData, CopyEnd, Statement
+from jobs.pgtools.script.items import Connect, CopyData, CopyEnd, Statement
 from jobs.pgtools.script.lexer import statement_words
 from jobs.pgtools.script.scanner import Scanner
 from jobs.pgtools.script.superuser import superuser_object
-from jobs.pgtools.script.truncation import TruncationDetector
 
 MAX_WORDS = 2_000
 INSERT_WORDS = 6  # enough for INSERT INTO schema.table; the values can be megabytes long
-_RELEVANT = re.compile(rb"(?:COPY|CREATE|DELETE|DROP|INSERT|SET|TRUNCATE)\b", re.IGNORECASE)
+_RELEVANT = re.compile(
+    rb"(?:ALTER\s+DATABASE|COPY|CREATE|DELETE|DROP|INSERT|RESET|SET|TRUNCATE)\b", re.IGNORECASE
+)
 # Each pattern matches the words in front of the first name.
 _CREATE_TABLE = re.compile(r"CREATE (?:UNLOGGED )?TABLE (?:IF NOT EXISTS )?")
 _CREATE_EXTENSION = re.compile(r"CREATE EXTENSION (?:IF NOT EXISTS )?")
@@ -29,7 +30,9 @@ _LOAD = re.compile(r"INSERT INTO |COPY ")
 _DROP_TABLE = re.compile(r"DROP TABLE (?:IF EXISTS )?")
 _DROP_SCHEMA = re.compile(r"DROP SCHEMA (?:IF EXISTS )?(?=.* CASCADE$)")
 _TRUNCATE = re.compile(r"TRUNCATE (?:TABLE )?(?:ONLY )?|DELETE FROM (?:ONLY )?(?!.* WHERE )")
-_SET = re.compile(r"SET (?:SESSION |LOCAL )?(\S+) (?:=|TO) ")
+_SET = re.compile(r"(ALTER DATABASE \S+ )?SET (?:SESSION |LOCAL )?(NAMES|\S+(?= = | TO )) (?:= |TO )?")
+_RESET = re.compile(r"(ALTER DATABASE \S+ )?RESET (\S+)$")
+_DEFAULTS = {"SEARCH_PATH": "public", "CLIENT_ENCODING": "UTF8", "STANDARD_CONFORMING_STRINGS": "on"}
 _FROM_QUERY = re.compile(r" AS (?:\( )?(?:SELECT|VALUES|TABLE|WITH)\b(?!.* WITH NO DATA$)")
 
 
@@ -46,8 +49,9 @@ class _ScriptReader:
         self._inventory = inventory
         inventory.complete = inventory.tables_complete = False
         inventory.blank = True
-        self._truncation = TruncationDetector(chunks)
-        self._scanner = Scanner(self._truncation, on_stray=lambda _line, _name: None)
+        self._scanner = Scanner(chunks, on_stray=lambda _line, _name: None)
+        self._database_defaults = dict(_DEFAULTS)  # They take effect at the next \connect.
+        self._session_defaults = dict(_DEFAULTS)
         self._schema = "public"
         self._copy_target: RelationKey | None = None
 
@@ -64,6 +68,9 @@ class _ScriptReader:
                 inventory.rows[self._copy_target] = True
             elif isinstance(item, CopyEnd) and self._copy_target:
                 inventory.rows.setdefault(self._copy_target, False)
+            elif isinstance(item, Connect):
+                self._session_defaults = dict(self._database_defaults)
+                self._change("ALL", "default", for_database=False)
         inventory.complete = inventory.tables_complete = True
 
     def _statement(self, item: Statement) -> None:
@@ -93,14 +100,16 @@ class _ScriptReader:
                 inventory.truncated.add(key)
                 inventory.rows.pop(key, None)
         elif (match := _SET.match(shape)) and (values := names(match)):
-            self._set(match[1], values[0][-1])
+            self._change(match[2], values[0][-1], for_database=bool(match[1]))
+        elif match := _RESET.match(shape):
+            self._change(match[2], "default", for_database=bool(match[1]))
 
     def _load(self, keys: list[RelationKey], *, copy: bool) -> None:
         self._copy_target = keys[0] if keys and copy else None
         if keys and not copy:
             self._inventory.rows[keys[0]] = True
         # pg_dump creates every table before it loads the first one.
-        self._inventory.tables_complete = self._inventory.tables_complete or self._truncation.from_pg_dump
+        self._inventory.tables_complete = self._inventory.tables_complete or self._scanner.in_dump
 
     def _drop(self, keys: list[RelationKey]) -> None:
         for key in keys:
@@ -108,9 +117,17 @@ class _ScriptReader:
             self._inventory.tables.discard(key)
             self._inventory.rows.pop(key, None)
 
+    def _change(self, setting: str, value: str, *, for_database: bool) -> None:
+        setting = "CLIENT_ENCODING" if setting == "NAMES" else setting
+        for name in _DEFAULTS.keys() if setting == "ALL" else _DEFAULTS.keys() & {setting}:
+            if for_database:
+                self._database_defaults[name] = _DEFAULTS[name] if value == "default" else value
+            else:
+                self._set(name, self._session_defaults[name] if value == "default" else value)
+
     def _set(self, setting: str, value: str) -> None:
         if setting == "SEARCH_PATH":
-            self._schema = "public" if value in ("$user", "default") else value
+            self._schema = "public" if value == "$user" else value
         elif setting == "CLIENT_ENCODING":
             self._scanner.encoding = value.upper()
         elif setting == "STANDARD_CONFORMING_STRINGS":

@@ -36,10 +36,44 @@ class CopyEnd:
 
 @dataclass(frozen=True)
 class Connect:
-    r"""A \connect to the database `name`, with the same user and server."""
+    r"""A \connect to the database `name` on the same server. An empty `name` or `user` is unchanged."""
 
     line: int
     name: str
+    user: str = ""
 
 
-Item = Statement | CopyData | CopyEnd | Connect
+@dataclass(frozen=True)
+class StopOnError:
+    """A change of psql's variable ON_ERROR_STOP."""
+
+    enabled: bool
+
+
+@dataclass(frozen=True)
+class DumpStart:
+    """The opening comment of a dump from pg_dump or pg_restore."""
+
+
+@dataclass(frozen=True)
+class Truncated:
+    """A sign on `line` that a dump lacks its end. `place` says what is on that line."""
+
+    line: int
+    place: str
+
+
+@dataclass(frozen=True)
+class Restrict:
+    r"""A \restrict or \unrestrict. The scanner handles it."""
+
+    key: bytes
+    begins: bool
+
+
+@dataclass(frozen=True)
+class Quit:
+    r"""A \quit. The scanner handles it."""
+
+
+Item = Statement | CopyData | CopyEnd | Connect | StopOnError | DumpStart | Truncated

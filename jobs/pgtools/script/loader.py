@@ -11,6 +11,9 @@ from typing import Any
 
 import psycopg
 
+from jobs.pgtools.script import reconnect
+from jobs.pgtools.script.cleanup import MISSING, Cleanup, drops_one_object
+from jobs.pgtools.script.create_database import database_options, describe_differences
 from jobs.pgtools.script.errors import (
     Interrupted,
     ScriptError,
@@ -20,57 +23,21 @@ from jobs.pgtools.script.errors import (
     format_server_error,
     statement_head,
 )
-from jobs.pgtools.script.items import Connect, CopyData, CopyEnd, Statement
+from jobs.pgtools.script.items import Connect, CopyData, CopyEnd, DumpStart, Statement, StopOnError, Truncated
 from jobs.pgtools.script.policy import VERSION_SPECIFIC_SETTINGS, StatementPolicy, quote_ascii_identifier
 from jobs.pgtools.script.scanner import Scanner
 from jobs.pgtools.script.session import POLL_SECONDS, RawSession
 from jobs.pgtools.script.superuser import ScriptSkips
-from jobs.pgtools.script.truncation import TruncationDetector
-
-# undefined_table, undefined_column, undefined_object, undefined_function, invalid_schema_name
-MISSING = frozenset({"42P01", "42703", "42704", "42883", "3F000"})
-INHERITED_CONSTRAINT = "42P16"  # invalid_table_definition
-REQUIRED_BY_PARENT = "2BP01"  # dependent_objects_still_exist
-
-_SETTING = re.compile(rb"SET\s|SELECT pg_catalog\.set_config\(|(?:DROP|CREATE|ALTER) DATABASE\s")
-_DROP_CONSTRAINT = re.compile(rb"ALTER TABLE\s.*\sDROP CONSTRAINT\s", re.DOTALL)
-# pg_dump breaks a dependency loop by replacing a view with one that selects only NULLs.
-_DROP = re.compile(
-    rb"DROP\s|ALTER\s.*\sDROP\s|SELECT pg_catalog\.lo_unlink\("
-    rb"|CREATE OR REPLACE VIEW\s.*\sAS\s+SELECT\s+NULL::",
-    re.DOTALL,
-)
+from jobs.pgtools.script.truncation import HEADER
 
 MAX_MESSAGES = 20
 BATCH_BYTES = 1 << 16
+INVALID_BYTES = "22021"  # character_not_in_repertoire
+_HEADER_LINE = b"\n" + HEADER + b"\n"
 _INSERT = re.compile(rb"INSERT\s", re.IGNORECASE)
 _UNKNOWN_SETTINGS = (
     "SELECT n FROM unnest(%s::text[]) AS n WHERE n NOT IN (SELECT name FROM pg_catalog.pg_settings)"
 )
-
-
-class Cleanup:
-    """A tracker of the DROP statements at the start of a script, some of whose errors are harmless.
-
-    `pg_dump --clean` writes them. Without `--if-exists` they fail for every object that the target lacks.
-    Even with it, they fail for the keys and indexes of partitions, which can only be dropped through their
-    parent. In both cases the script can continue. Tracking ends at the first statement that creates or loads
-    something.
-    """
-
-    def __init__(self) -> None:
-        self._finished = False
-
-    def harmless_errors(self, statement: bytes) -> frozenset[str]:
-        """Return the SQLSTATE codes to ignore for the script's next statement."""
-        if self._finished or _SETTING.match(statement):
-            return frozenset()
-        if statement.startswith(b"DROP INDEX"):
-            return MISSING | {REQUIRED_BY_PARENT}
-        if _DROP_CONSTRAINT.match(statement):
-            return MISSING | {INHERITED_CONSTRAINT}
-        self._finished = not _DROP.match(statement)
-        return frozenset() if self._finished else MISSING
 
 
 @dataclass
@@ -92,7 +59,9 @@ class ScriptLoader:
     """A loader that runs one script on `connection`, which must be in autocommit mode.
 
     - `target_name`: the name of the connected database, which replaces the name used in the script.
-    - `accept_errors`: count failed statements and continue. This is ignored with `single_transaction`.
+    - `accept_errors`: count failed statements and continue. This is ignored with `single_transaction`, and
+      while the script has ON_ERROR_STOP set.
+    - `empty_target`: the database is empty, so a DROP of a missing object is harmless in any script.
     - `role`: a role to set before loading.
     - `skip`: the options from `OMITTED_STATEMENTS` whose statements are omitted.
     - `on_progress(line, head)`: called a few times per second with the current statement's start.
@@ -111,6 +80,7 @@ class ScriptLoader:
         target_name: str,
         single_transaction: bool,
         accept_errors: bool,
+        empty_target: bool = False,
         role: str = "",
         on_progress: Callable[[int, str], None],
         stop: Callable[[], bool],
@@ -139,7 +109,11 @@ class ScriptLoader:
         self._inserts: list[Statement] = []
         self._insert_bytes = 0
         self._cleanup = Cleanup()
-        self._truncation = TruncationDetector(())
+        self._empty_target = empty_target
+        self._stop_on_error = self._sql_ascii = self._swallowed_header = False
+        self._job_settings: reconnect.Settings = {}
+        self._first_defaults: reconnect.Settings = {}
+        self._new_defaults: dict[bytes, bytes] = {}
 
     def run(self, chunks: Iterable[bytes], before_commit: Callable[[], None]) -> ScriptResult:
         """Load the script from decompressed `chunks` of any size.
@@ -155,9 +129,11 @@ class ScriptLoader:
         self._connection.add_notice_handler(self._record_notice)
         try:
             policy = self._begin()
-            ends = self._truncation = TruncationDetector(chunks)
-            self._run_items(Scanner(self._with_heartbeat(ends), self._on_stray), policy)
-            self._check_end(ends)
+            source = self._with_heartbeat(chunks)
+            self._run_items(Scanner(source, self._on_stray), policy)
+            for _ in source:  # What follows \quit still counts for the checksum.
+                pass
+            self._check_end()
             before_commit()
             if owns_transaction:
                 self._run_internal(b"COMMIT")
@@ -170,9 +146,10 @@ class ScriptLoader:
 
     def _begin(self) -> StatementPolicy:
         self._run_internal(b"SET client_encoding = 'UTF8'")
-        if self._role:
-            self._run_internal(b"SET ROLE " + quote_ascii_identifier(self._role))
+        self._set_role()
         unknown = self._unknown_settings()
+        self._job_settings = self._read_settings(reconnect.JOB_SETTINGS)
+        self._first_defaults = self._read_settings(reconnect.DEFAULT_SETTINGS)
         # The caller may have cleared search_path, but scripts rely on the database's default.
         self._run_internal(b"RESET search_path")
         if self._single and not self._wire.in_transaction:
@@ -180,6 +157,50 @@ class ScriptLoader:
         return StatementPolicy(
             self._target_name, single_transaction=self._single, unknown=unknown, skip=self._skip
         )
+
+    def _set_role(self) -> None:
+        if self._role:
+            self._run_internal(b"SET ROLE " + quote_ascii_identifier(self._role))
+
+    def _read_settings(self, query: str) -> reconnect.Settings:
+        try:
+            return reconnect.read_settings(self._connection, query)
+        except psycopg.Error as error:
+            raise ScriptFailed(0, "reading the settings", format_server_error(error)) from error
+
+    def _connect(self, item: Connect, policy: StatementPolicy) -> None:
+        r"""Give the session the state that a new one would have after psql's \connect."""
+        self._line = item.line
+        policy.connect(item)
+        if item.user and item.user.encode("utf-8", "surrogateescape") != self._connection.pgconn.user:
+            raise ScriptError(
+                item.line,
+                "the psql command \\connect is not supported with another user than the restore's. Remove "
+                "the user, and use SET ROLE if it should own the objects.",
+            )
+        if policy.in_transaction if self._single else self._wire.in_transaction:
+            raise ScriptError(item.line, "\\connect would roll back the open transaction. COMMIT is missing.")
+        self._run_internal(b"SET client_encoding = 'UTF8'")
+        defaults = self._read_settings(reconnect.DEFAULT_SETTINGS)
+        if removed := sorted(self._first_defaults.keys() - defaults.keys()):
+            raise ScriptError(
+                item.line,
+                f"\\connect cannot apply the removal of the setting {removed[0].decode('utf-8', 'replace')}. "
+                "Reset it before the restore.",
+            )
+        for text in (*reconnect.DISCARD_STATE, b"SET client_encoding = 'UTF8'"):
+            self._run_internal(text)
+        self._sql_ascii, self._new_defaults = False, {}
+        for name, value in self._job_settings.items():
+            self._run_internal(reconnect.set_statement(name, value))
+        for name, value in sorted(defaults.items() - self._first_defaults.items()):
+            # A new session also only warns, for example about a text search configuration that is missing.
+            with self._handle_errors():
+                if error := self._try(reconnect.set_statement(name, value), None):
+                    self._warn(f"A setting is not in effect after \\connect: {format_server_error(error)}")
+                else:
+                    self._new_defaults[name] = value
+        self._set_role()
 
     def _unknown_settings(self) -> frozenset[str]:
         try:
@@ -200,7 +221,7 @@ class ScriptLoader:
         self._sync_scanner(scanner)
         for item in scanner:
             if isinstance(item, Statement):
-                self._handle_statement(item, policy)
+                self._handle_statement(item, policy, in_dump=scanner.in_dump)
                 self._sync_scanner(scanner)
                 continue
             self._flush_inserts()
@@ -210,7 +231,15 @@ class ScriptLoader:
                 case CopyEnd():
                     self._end_copy()
                 case Connect():
-                    policy.connect(item)
+                    self._connect(item, policy)
+                    self._sync_scanner(scanner)
+                case StopOnError():
+                    self._stop_on_error = item.enabled
+                case DumpStart():
+                    self._cleanup = Cleanup()
+                case Truncated():
+                    reason = "the closing comment of pg_dump is missing. The file is truncated."
+                    self._fail(item.line, item.place, reason)
         self._flush_inserts()
 
     def _sync_scanner(self, scanner: Scanner) -> None:
@@ -220,8 +249,15 @@ class ScriptLoader:
         """
         scanner.standard_strings = self._wire.setting("standard_conforming_strings") == "on"
         scanner.encoding = self._wire.setting("client_encoding")
+        if scanner.encoding != "SQL_ASCII" or self._copying:
+            return
+        if (own := self._wire.setting("server_encoding")) != "SQL_ASCII":
+            # Neither encoding converts anything, but with SQL_ASCII, COPY would store invalid bytes.
+            self._run_internal(b"SET client_encoding = " + quote_ascii_identifier(own))
+            scanner.encoding, self._sql_ascii = own, True
 
-    def _handle_statement(self, item: Statement, policy: StatementPolicy) -> None:
+    def _handle_statement(self, item: Statement, policy: StatementPolicy, *, in_dump: bool) -> None:
+        policy.check_database(item)
         if self._rewrite is not None:
             if (rewritten := self._rewrite(item.text)) is None:
                 return
@@ -237,44 +273,78 @@ class ScriptLoader:
         if (text := policy.filter_statement(item)) is None:
             if self._skips:
                 self._skips.record_omitted(item.text)
+            self._compare_database(item)
             return
-        harmless = harmless if self._truncation.from_pg_dump else frozenset()
-        if tolerated := harmless | (self._skips.tolerated_errors(text) if self._skips else frozenset()):
-            self._send_cleanup(item, text, tolerated)
-        else:
-            self._send(item, text)
+        skippable = self._skips.tolerated_errors(text) if self._skips else frozenset()
+        if tolerated := skippable | (harmless if in_dump else frozenset()):
+            if (error := self._send_cleanup(item, text, tolerated)) and self._skips:
+                self._skips.record(text, error)
+        elif self._empty_target and (harmless or drops_one_object(text)):
+            if error := self._send_cleanup(item, text, MISSING):
+                self._warn(f"Nothing to drop: {error.diag.message_primary}")
+        elif self._send(item, text) and self._new_defaults:
+            for repeated in reconnect.repeated_defaults(item, self._new_defaults):
+                self._run_internal(repeated)
 
-    def _send_cleanup(self, item: Statement, text: bytes, harmless: frozenset[str]) -> None:
-        """Run a DROP of pg_dump or a skippable statement, ignoring the SQLSTATE codes in `harmless`."""
+    def _compare_database(self, item: Statement) -> None:
+        """Warn if a skipped statement is a CREATE DATABASE that the target does not match."""
+        if not (options := database_options(item)):
+            return
         self._current, self._line, self._data_line = item, item.line, 0
-        self._beat()
-        self._result.statements += 1
-        guarded = self._wire.in_transaction
+        restore = b"SET client_encoding = " + quote_ascii_identifier(self._wire.setting("client_encoding"))
         with self._handle_errors():
-            if guarded:
-                self._wire.query(b"SAVEPOINT pgbr")
-            try:
-                self._wire.query(text)
-            except psycopg.Error as error:
-                if error.sqlstate not in harmless:
-                    raise
-                if self._skips:
-                    self._skips.record(text, error)
-                if guarded:
-                    self._wire.query(b"ROLLBACK TO SAVEPOINT pgbr")
-            if guarded:
-                self._wire.query(b"RELEASE SAVEPOINT pgbr")
+            self._wire.query(b"SET client_encoding = 'UTF8'")  # psycopg cannot decode every encoding
+            warning = describe_differences(self._connection, options)
+            self._wire.query(restore)
+            if warning:
+                self._result.notices.insert(0, f"line {item.line}: {warning}")
+                del self._result.notices[MAX_MESSAGES:]
 
-    def _send(self, item: Statement, text: bytes) -> None:
+    def _send_cleanup(self, item: Statement, text: bytes, harmless: frozenset[str]) -> psycopg.Error | None:
+        """Run a DROP or a skippable statement, and return its error if the SQLSTATE is in `harmless`."""
+        self._start(item)
+        error = None
+        with self._handle_errors():
+            error = self._try(text, harmless)
+        return error  # noqa: RET504  # The block may swallow an exception.
+
+    def _try(self, text: bytes, harmless: frozenset[str] | None) -> psycopg.Error | None:
+        """Run a statement, and return a harmless error without aborting the transaction.
+
+        `harmless` holds SQLSTATE codes, or is None for any error that the session survives.
+        """
+        guarded, failure = self._wire.in_transaction, None
+        if guarded:
+            self._wire.query(b"SAVEPOINT pgbr")
+        try:
+            self._wire.query(text)
+        except psycopg.Error as error:
+            if self._wire.lost or (harmless is not None and error.sqlstate not in harmless):
+                raise
+            failure = error
+            if guarded:
+                self._wire.query(b"ROLLBACK TO SAVEPOINT pgbr")
+        if guarded:
+            self._wire.query(b"RELEASE SAVEPOINT pgbr")
+        return failure
+
+    def _start(self, item: Statement) -> None:
         self._current, self._line, self._data_line = item, item.line, 0
+        self._swallowed_header = False
         self._beat()
         self._result.statements += 1
+
+    def _send(self, item: Statement, text: bytes) -> bool:
+        """Run a statement, and return False if it fails with an accepted error."""
+        self._start(item)
+        errors = self._result.errors
         with self._handle_errors():
             self._copying = self._wire.query(text)
             if self._copying != item.takes_data:
                 raise ScriptError(
                     item.line, "the server and pgbr disagree on whether this statement is a COPY."
                 )
+        return self._result.errors == errors
 
     def _flush_inserts(self) -> None:
         """Send the buffered INSERT statements in one message, because round trips dominate their cost.
@@ -301,6 +371,7 @@ class ScriptLoader:
         """Send a piece of COPY data, or discard it if the server rejected the COPY."""
         self._line, self._data_line = item.line, self._data_line or item.line
         if self._copying:
+            self._swallowed_header = self._swallowed_header or _HEADER_LINE in item.data
             with self._handle_errors():
                 self._wire.copy(item.data)
 
@@ -310,15 +381,9 @@ class ScriptLoader:
             with self._handle_errors():
                 self._wire.end_copy()
 
-    def _check_end(self, ends: TruncationDetector) -> None:
+    def _check_end(self) -> None:
         if self._wire.in_transaction and not self._single:
             raise ScriptError(self._line, "the script ends inside an open transaction. COMMIT is missing.")
-        if ends.is_truncated:
-            self._fail(
-                self._line,
-                "end of the file",
-                "the closing comment of pg_dump is missing. The file is truncated.",
-            )
 
     @contextmanager
     def _handle_errors(self) -> Iterator[None]:
@@ -333,19 +398,35 @@ class ScriptLoader:
             statement, reason = statement_head(self._current.text), format_server_error(error)
             if self._wire.lost or error.diag.severity_nonlocalized in ("FATAL", "PANIC"):
                 raise ScriptFailed(line, statement, f"the connection was lost: {reason}") from error
-            self._fail(line, statement, reason, error)
+            self._fail(line, statement, reason + self._explain(error), error)
+
+    def _explain(self, error: psycopg.Error) -> str:
+        """Return what the script shows about the cause of a server error, as text to append to it."""
+        if self._swallowed_header or _HEADER_LINE in self._current.text:
+            return ". Another dump starts inside this statement, so the one before it is truncated."
+        if self._sql_ascii and error.sqlstate == INVALID_BYTES:
+            return (
+                ". The script is in SQL_ASCII. Restore it into a database with that encoding, or name its "
+                "real encoding in SET client_encoding."
+            )
+        return ""
 
     def _fail(self, line: int, statement: str, reason: str, cause: Exception | None = None) -> None:
         if not self._accept_errors:
+            raise ScriptFailed(line, statement, reason) from cause
+        if self._stop_on_error:
+            reason = f"{reason.rstrip('.')}. The script sets ON_ERROR_STOP. Remove that line to continue."
             raise ScriptFailed(line, statement, reason) from cause
         self._result.errors += 1
         if len(self._result.first) < MAX_MESSAGES:
             self._result.first.append(format_script_error(line, statement, reason))
 
     def _record_notice(self, notice: psycopg.errors.Diagnostic) -> None:
+        self._warn(f"{notice.severity_nonlocalized or notice.severity}: {notice.message_primary}")
+
+    def _warn(self, text: str) -> None:
         if len(self._result.notices) < MAX_MESSAGES:
-            severity = notice.severity_nonlocalized or notice.severity
-            self._result.notices.append(f"line {self._line}: {severity}: {notice.message_primary}")
+            self._result.notices.append(f"line {self._line}: {text}")
 
     def _with_heartbeat(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         for chunk in chunks:

@@ -41,14 +41,27 @@ _ROLLS_BACK = re.compile(
 # pg_dump writes this when `--schema` selects public, although every new database already has that schema.
 _CREATES_PUBLIC = re.compile(rb'CREATE SCHEMA (?:public|"public");?')
 _SET = re.compile(r"SET (?:SESSION |LOCAL )?(\S+) ")
+# Scripts connect to these in order to drop and create their own database.
+_MAINTENANCE_DATABASES = (b"postgres", b"template1")
+# Statements that do the same in any database. Scripts use DO to create a role unless it exists.
+_SERVER_WIDE = re.compile(
+    r"(?:SET|RESET|SHOW|DO|BEGIN|START|COMMIT|END)\b|SELECT (?!.* INTO )|(?:GRANT|REVOKE) (?!.* ON )|"
+    r"(?:CREATE|ALTER|DROP|COMMENT ON) (?:ROLE|USER(?! MAPPING)|GROUP|TABLESPACE) "
+)
+# This prepares for DROP DATABASE, which is skipped. It would disconnect the users of the original database.
+_EVICTS = re.compile(
+    rb"SELECT\s+(?:pg_catalog\.)?pg_terminate_backend\b(?=.*\bdatname\s*=\s*')", re.IGNORECASE | re.DOTALL
+)
 
 
 class StatementPolicy:
     """A filter that is applied to each statement of one script in turn.
 
-    A script may refer to only one database, whose name is replaced with the target's. `unknown` lists the
-    `VERSION_SPECIFIC_SETTINGS` that the server does not have, and `skip` the options from
-    `OMITTED_STATEMENTS` that apply.
+    A script may refer to only one database, whose name is replaced with the target's. It may also connect to
+    a maintenance database for server-wide statements. `unknown` lists the `VERSION_SPECIFIC_SETTINGS` that
+    the server does not have, and `skip` the options from `OMITTED_STATEMENTS` that apply.
+
+    `in_transaction` is true between a BEGIN and a COMMIT that the single transaction absorbs.
     """
 
     def __init__(
@@ -58,13 +71,26 @@ class StatementPolicy:
         self._single = single_transaction
         self._unknown = unknown
         self._source_name: bytes | None = None
+        self._connected: bytes | None = None
+        self.in_transaction = False
         self._skip = re.compile(
             "|".join(f"(?:{OMITTED_STATEMENTS[name]})" for name in sorted(skip)) or r"(?!)"
         )
 
     def connect(self, item: Connect) -> None:
-        r"""Validate a \connect. It is not executed, because the session is already on the target."""
-        self._require_same_database(item.name.encode("utf-8", "surrogateescape"), item.line)
+        r"""Validate the database of a \connect. The session stays on the target."""
+        if not (name := item.name.encode("utf-8", "surrogateescape")):
+            return
+        self._connected = name.lower() if name.lower() == self._source_name else name
+        if name not in _MAINTENANCE_DATABASES:
+            self._require_same_database(self._connected, item.line)
+
+    def check_database(self, item: Statement) -> None:
+        """Raise `ScriptError` if psql would run the statement in a second database and change that."""
+        if self._connected is not None and self._connected != self._source_name:
+            keywords = " ".join(word.key for word in islice(statement_words(item), _MAX_WORDS))
+            if not (_SERVER_WIDE.match(keywords) or _DATABASE.match(keywords)):
+                self._require_same_database(self._connected, item.line)
 
     def filter_statement(self, item: Statement) -> bytes | None:
         """Return the SQL to send for a script's statement, possibly rewritten, or None to skip it.
@@ -72,13 +98,16 @@ class StatementPolicy:
         Raise `ScriptError` if the statement is forbidden.
         """
         if not _RELEVANT.match(item.text):
-            return item.text
+            return None if _EVICTS.match(item.text) else item.text
         if _CREATES_PUBLIC.fullmatch(item.text):
             return b"CREATE SCHEMA IF NOT EXISTS public"
         _refuse_unsafe_copy(item)
         found = list(islice(statement_words(item), _MAX_WORDS))
         keywords = " ".join(word.key for word in found)
-        if self._is_omitted(keywords) or (self._single and _is_nested_transaction(keywords, item.line)):
+        if self._is_omitted(keywords):
+            return None
+        if self._single and _is_nested_transaction(keywords, item.line):
+            self.in_transaction = bool(_BEGINS.match(keywords))
             return None
         named = _DATABASE.match(keywords)
         if named and len(found) > named.group().count(" "):
@@ -91,6 +120,8 @@ class StatementPolicy:
 
     def _retarget_database(self, item: Statement, keywords: str, rest: list[Word]) -> bytes | None:
         name = item.text[rest[0].start : rest[0].end]
+        if name == b":":
+            raise ScriptError(item.line, "psql variables are not supported. Write the name of the database.")
         self._require_same_database(_fold_identifier(name), item.line)
         following = rest[1].key if len(rest) > 1 else ""
         if following == "," or (following == "RENAME" and keywords.startswith("ALTER DATABASE")):

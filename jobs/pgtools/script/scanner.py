@@ -14,7 +14,7 @@ from jobs.pgtools.script.copy_data import (
     skip_rest_of_line,
 )
 from jobs.pgtools.script.errors import ScriptError
-from jobs.pgtools.script.items import Connect, Item, Statement
+from jobs.pgtools.script.items import Item, Quit, Restrict, Statement
 from jobs.pgtools.script.lexer import (
     BLANK,
     Word,
@@ -22,10 +22,12 @@ from jobs.pgtools.script.lexer import (
     iter_words,
     last_token_start,
     plain_text_end,
+    statement_words,
     token_end,
 )
-from jobs.pgtools.script.meta_commands import meta_command_error, parse_meta_command
+from jobs.pgtools.script.meta_commands import SEND, meta_command_error, parse_meta_commands
 from jobs.pgtools.script.stray import skip_stray_text
+from jobs.pgtools.script.truncation import HEADER, TruncationDetector
 
 _COMMENTS = (b"/*", b"--")
 
@@ -35,16 +37,22 @@ _FUNCTION_HEADS = {
 }  # fmt: skip
 
 
-def skip_blank(source: ScriptBuffer) -> bool:
+def skip_blank(source: ScriptBuffer, dumps: TruncationDetector) -> bool:
     """Skip white space and comments, and return False if the script ends there."""
     while True:
         blank = BLANK.match(source.masked_text, source.start)
-        source.advance(blank.end() if blank else source.start)
+        _skip_to(source, blank.end() if blank else source.start, dumps)
         rest = source.masked_text[source.start : source.start + 2]
         if rest in _COMMENTS:
-            source.advance(_token_end(source, 0, standard_strings=True) + source.start)
+            _skip_to(source, _token_end(source, 0, standard_strings=True) + source.start, dumps)
         elif len(rest) == 2 or not source.read_more():
             return rest != b""
+
+
+def _skip_to(source: ScriptBuffer, end: int, dumps: TruncationDetector) -> None:
+    if end - source.start >= len(HEADER) and not source.text.startswith(b"/*", source.start):
+        dumps.read_comments(source.text[source.start : end], source.line)
+    source.advance(end)
 
 
 def is_separator(source: ScriptBuffer, at: int) -> bool:
@@ -78,7 +86,7 @@ def next_statement(source: ScriptBuffer, *, standard_strings: bool) -> bytes:
         end = source.start + at
         inside = depth > 0 or body.is_open(source.masked_text, source.start, end, standard_strings)
         if sign == b"\\" and (inside or not is_separator(source, at)):
-            raise _backslash_error(source, at)
+            return _take_at_command(source, at, inside=inside)
         if not inside:
             return _take_statement(source, at, 2 if sign == b"\\" else 1)
         at += 1
@@ -121,11 +129,20 @@ def _take_statement(source: ScriptBuffer, at: int, width: int) -> bytes:
     return text
 
 
-def _backslash_error(source: ScriptBuffer, at: int) -> ScriptError:
-    while len(source.text) - source.start - at < 32 and source.read_more():
+def _rest_of_line(source: ScriptBuffer, at: int) -> bytes:
+    """Return the text from offset `at` after the current position up to the next line break."""
+    while (end := source.text.find(b"\n", source.start + at)) < 0 and source.read_more():
         pass
+    return source.text[source.start + at : end if end >= 0 else None]
+
+
+def _take_at_command(source: ScriptBuffer, at: int, *, inside: bool) -> bytes:
+    r"""Consume and return a statement that ends with `\g`. Raise `ScriptError` for any other command."""
+    command = _rest_of_line(source, at)
+    if not inside and SEND.fullmatch(command):
+        return _take_statement(source, at, len(command))
     source.advance(source.start + at)
-    return meta_command_error(source.text[source.start : source.start + 32], source.line)
+    raise meta_command_error(command, source.line, in_statement=True)
 
 
 class FunctionBodyTracker:
@@ -176,6 +193,10 @@ def _is_function(text: bytes) -> bool:
     return any(tuple(first[: len(head)]) == head for head in _FUNCTION_HEADS)
 
 
+def _first_name(item: Statement) -> str:
+    return next((word.key for word in statement_words(item) if _is_name(word)), "")
+
+
 def _is_name(word: Word) -> bool:
     return len(word.key) > 1 or word.key == "_" or word.key.isalpha() or not word.key.isascii()
 
@@ -193,6 +214,8 @@ class Scanner:
         self._source = ScriptBuffer(chunks)
         self._on_stray = on_stray
         self.standard_strings = True
+        self._dumps = TruncationDetector()
+        self._quit = False
 
     @property
     def encoding(self) -> str:
@@ -202,40 +225,68 @@ class Scanner:
     def encoding(self, name: str) -> None:
         self._source.encoding = name
 
+    @property
+    def in_dump(self) -> bool:
+        """Whether the current item is between the opening and closing comments of a dump."""
+        return self._dumps.in_dump
+
     def __iter__(self) -> Iterator[Item]:
-        source = self._source
-        while skip_blank(source):
-            line = source.line
+        source, dumps = self._source, self._dumps
+        while not self._quit and skip_blank(source, dumps):
+            if dumps.found:
+                yield from self._take_found()
             if self._on_stray and (stray := skip_stray_text(source)):
                 self._on_stray(source.line, stray)
                 continue
             if source.masked_text.startswith(b"\\", source.start) and not is_separator(source, 0):
-                if connect := self._read_meta_command():
-                    yield connect
-                continue
-            text = next_statement(source, standard_strings=self.standard_strings)
-            item = Statement(line, text, standard_strings=self.standard_strings, encoding=self.encoding)
-            if copy_direction(item) == "in":
-                item = replace(item, takes_data=True)
-                skip_rest_of_line(source)
-            if text:
-                before = self._scan_settings
-                yield item
-                if self._scan_settings != before:
-                    refuse_rest_of_line(source)
-            if item.takes_data:
-                yield from read_copy_data(source, line)
+                yield from self._read_meta_commands()
+            else:
+                yield from self._read_statement()
+        dumps.end(source.line, "\\quit" if self._quit else "end of the file")
+        yield from self._take_found()
+
+    def _take_found(self) -> Iterable[Item]:
+        found, self._dumps.found = self._dumps.found, []
+        return found
+
+    def _read_statement(self) -> Iterator[Item]:
+        source, line = self._source, self._source.line
+        text = next_statement(source, standard_strings=self.standard_strings)
+        item = Statement(line, text, standard_strings=self.standard_strings, encoding=self.encoding)
+        if not text[:1].isalpha() and _first_name(item) == "COPY":
+            # Some versions of psql skip the following lines as data, and others run them.
+            raise ScriptError(line, "unexpected text precedes COPY. Remove it.")
+        if copy_direction(item) == "in":
+            item = replace(item, takes_data=True)
+            skip_rest_of_line(source)
+        if text:
+            before = self._scan_settings
+            yield item
+            if self._scan_settings != before:
+                refuse_rest_of_line(source)
+        if item.takes_data:
+            yield from read_copy_data(source, line)
 
     @property
     def _scan_settings(self) -> tuple[bool, str]:
         """Return the settings that affect scanning. All encodings that need no masking are equivalent."""
         return self.standard_strings, self.encoding if needs_masking(self.encoding) else ""
 
-    def _read_meta_command(self) -> Connect | None:
-        source = self._source
-        while (end := source.text.find(b"\n", source.start) + 1) == 0 and source.read_more():
-            pass
-        line = source.line
-        text = source.text[source.start : end or len(source.text)]
+    def _read_meta_commands(self) -> Iterator[Item]:
+        source, line = self._source, self._source.line
+        text = _rest_of_line(source, 0)
         source.advance(source.start + len(text))
-        return parse_meta_command(text, line)
+        for command in parse_meta_commands(
+            text, line, standard_strings=self.standard_strings, encoding=self.encoding
+        ):
+            if isinstance(command, Quit):
+                self._quit = True
+                return
+            if isinstance(command, Restrict):
+                self._dumps.restrict(command, line)
+            elif isinstance(command, Statement) and command.takes_data:
+                skip_rest_of_line(source)
+                yield command
+                yield from read_copy_data(source, line)
+            else:
+                yield command

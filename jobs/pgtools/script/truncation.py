@@ -1,34 +1,48 @@
-"""Detection of a plain dump that was truncated between two statements."""
+"""Detection of truncated plain dumps in a script that may hold several dumps and other statements."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
 
-_KEPT_BYTES = 4096
-_HEADER = re.compile(rb"^-- PostgreSQL database dump\r?$", re.MULTILINE)
-_FOOTER = b"-- PostgreSQL database dump complete"
+from jobs.pgtools.script.items import DumpStart, Restrict, Truncated
+
+HEADER = b"-- PostgreSQL database dump"
+_MARKER = re.compile(rb"^[ \t]*" + HEADER + rb"( complete)?[ \t\r]*$", re.MULTILINE)
 
 
 class TruncationDetector:
-    """A pass-through iterable that detects a truncated SQL dump from its first and last bytes."""
+    """A tracker that pairs the opening and closing lines that pg_dump and pg_restore write.
 
-    def __init__(self, chunks: Iterable[bytes]) -> None:
-        self._chunks = chunks
-        self._first = self._last = b""
+    It is given only the comments between statements, so the same words in data or in a function body do not
+    count. The caller takes what it finds from `found`.
+    """
 
-    def __iter__(self) -> Iterator[bytes]:
-        for chunk in self._chunks:
-            self._first += chunk[: _KEPT_BYTES - len(self._first)]
-            self._last = (self._last + chunk[-_KEPT_BYTES:])[-_KEPT_BYTES:]
-            yield chunk
+    def __init__(self) -> None:
+        self.in_dump = False
+        self.found: list[DumpStart | Truncated] = []
+        self._key = b""
 
-    @property
-    def from_pg_dump(self) -> bool:
-        """Whether the script starts with the header that pg_dump and pg_restore write."""
-        return bool(_HEADER.search(self._first))
+    def read_comments(self, text: bytes, line: int) -> None:
+        """Read white space and line comments that start on `line`."""
+        at = 0
+        for marker in _MARKER.finditer(text):
+            line, at = line + text.count(b"\n", at, marker.start()), marker.start()
+            if not marker[1]:
+                self.end(line, "start of the next dump")
+                self.found.append(DumpStart())
+            self.in_dump = not marker[1]
 
-    @property
-    def is_truncated(self) -> bool:
-        """Return whether the script has pg_dump's header but lacks its closing comment."""
-        return self.from_pg_dump and _FOOTER not in self._last
+    def restrict(self, item: Restrict, line: int) -> None:
+        """Check that a dump ends with its own key.
+
+        If a dump is cut off inside COPY data or a string, the start of the next one is read as part of that.
+        """
+        if not item.begins and self._key not in (b"", item.key):
+            self.found.append(Truncated(line, "\\unrestrict with the key of another dump"))
+        self._key = item.key if item.begins else b""
+
+    def end(self, line: int, place: str) -> None:
+        """Note that no dump may be open on `line`, which `place` describes."""
+        if self.in_dump:
+            self.found.append(Truncated(line, place))
+        self.in_dump, self._key = False, b""

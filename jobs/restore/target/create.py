@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import psycopg
@@ -14,7 +14,7 @@ from jobs.processors.base import JobFailed
 from jobs.processors.errors import first_line
 from jobs.restore.target.sessions import Session
 
-BUILTIN_SINCE, PROVIDER_SINCE = 17, 15
+BUILTIN_SINCE, ICU_RULES_SINCE, PROVIDER_SINCE = 17, 16, 15
 DATABASE_ATTRIBUTES = """
 SELECT pg_catalog.pg_get_userbyid(datdba), datconnlimit, datacl IS NOT NULL
 FROM pg_catalog.pg_database WHERE datname = %s
@@ -37,19 +37,25 @@ DATABASE_PRIVILEGES = frozenset({"CONNECT", "CREATE", "TEMPORARY"})
 
 @dataclass(frozen=True)
 class DatabaseProperties:
-    """The encoding and locale of a new database. An empty string means the server's default."""
+    """The encoding and locale of a new database. An empty string means the server's default.
+
+    Unless they are `required`, a server that lacks the locale uses another. The script loader reports that.
+    """
 
     encoding: str = ""
     locale_provider: str = ""  # libc, icu or builtin
     collate: str = ""
     ctype: str = ""
     locale: str = ""  # only for the icu and builtin providers
+    icu_rules: str = ""
+    required: bool = True
 
     @classmethod
     def from_manifest(cls, values: Mapping[str, Any]) -> DatabaseProperties:
         """Build the properties from the "database" section of a manifest."""
-        known = {name: values.get(name) for name in cls.__dataclass_fields__}
-        return cls(**{name: value if isinstance(value, str) else "" for name, value in known.items()})
+        names = [name for name in cls.__dataclass_fields__ if name != "required"]
+        known: dict[str, Any] = {name: values[name] for name in names if isinstance(values.get(name), str)}
+        return cls(**known)
 
 
 def create_database(
@@ -61,6 +67,11 @@ def create_database(
     before the restore, because only the owner's privileges allow it to own objects in the schema public.
     Raises `JobFailed` with the server's reason.
     """
+    if not properties.required:
+        for attempt in (replace(properties, required=True), DatabaseProperties(properties.encoding)):
+            with suppress(JobFailed):
+                return create_database(session, name, attempt, owner, tablespace)
+        properties = DatabaseProperties(properties.encoding, "libc", "C", "C")  # fits every encoding
     statement = sql.SQL("CREATE DATABASE {} TEMPLATE template0{}").format(
         sql.Identifier(name), _locale_clauses(properties, session.info.server_version // 10000)
     )
@@ -234,6 +245,10 @@ def _locale_clauses(properties: DatabaseProperties, major: int) -> sql.Composabl
     if provider != "libc":
         given["LOCALE_PROVIDER"] = provider
         given["ICU_LOCALE" if provider == "icu" else "BUILTIN_LOCALE"] = properties.locale
+    elif properties.locale_provider and major >= PROVIDER_SINCE:
+        given["LOCALE_PROVIDER"] = provider  # The server's default may be another one.
+    if provider == "icu" and properties.icu_rules and major >= ICU_RULES_SINCE:
+        given["ICU_RULES"] = properties.icu_rules
     if properties.collate:
         given["LC_COLLATE"] = properties.collate
     if properties.ctype:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import asdict
 from typing import Any
 
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.script.create_database import script_properties
 from jobs.pgtools.script.errors import Interrupted
 from jobs.pgtools.script.loader import ScriptLoader
 from jobs.processors.control import JobControl
@@ -20,16 +22,16 @@ DATABASE_ENTRY_PREFIX = "DATABASE "
 
 
 def source_properties(manifest: Mapping[str, Any], contents: Contents) -> DatabaseProperties:
-    """Return the source's encoding and locale from the manifest, or else from the archive.
+    """Return the source's encoding and locale from the manifest, or else from the dump.
 
-    For plain SQL without a manifest they are unknown, and the server's defaults apply.
+    If neither names them, the server's defaults apply.
     """
     if manifest.get("encoding"):
         return DatabaseProperties.from_manifest(manifest)
-    found = contents.toc.database() if contents.toc is not None else None
+    found = contents.toc.database() if contents.toc is not None else script_properties(contents.plain_head)
     if found is None:
         return DatabaseProperties()
-    return DatabaseProperties(found.encoding, found.locale_provider, found.collate, found.ctype, found.locale)
+    return DatabaseProperties(**asdict(found), required=contents.toc is not None)
 
 
 def source_owner(manifest: Mapping[str, Any], contents: Contents, flags: RestoreFlags) -> str:

@@ -47,7 +47,9 @@ COMMANDS = [
     r"\ef",
     r"\ev",
     r"\s SENTINEL",
-    r"\set ECHO all",
+    r"\set HISTFILE SENTINEL",
+    r"\set ECHO `touch SENTINEL`",
+    r"\set ON_ERROR_STOP `touch SENTINEL`",
     r"\set x `touch SENTINEL`",
     r"\echo `touch SENTINEL`",
     r"\qecho `touch SENTINEL`",
@@ -60,14 +62,30 @@ COMMANDS = [
     r"\cd /",
     r"\lo_import SENTINEL",
     r"\lo_export 1 SENTINEL",
-    r"\encoding LATIN1",
     r"\encoding SQL_ASCII `touch SENTINEL`",
-    r"\timing",
-    r"\d",
-    r"\p",
+    r"\timing `touch SENTINEL`",
+    r"\dt `touch SENTINEL`",
+    r"\q `touch SENTINEL`",
+    r"\echo 'a'`touch SENTINEL`",
+    r"\echo a \! touch SENTINEL",
+    r"\echo a\o SENTINEL",
+    r"\x \\ \w SENTINEL",
+    r"\echo a \\ SELECT 1 \g SENTINEL",
+    r"SELECT 1 \g (format=csv) SENTINEL",
+    r"SELECT 1 \g \o SENTINEL",
+    r"SELECT 1; \g",
+    r"\copy made FROM pstdin",
+    r"\copy made FROM stdin.csv",
+    r"\copy made FROM 'stdin'",
+    r"\COPY made FROM PROGRAM 'touch SENTINEL # from stdin '",
+    r"\copy (SELECT 1 FROM stdin ) TO SENTINEL",
     r"\r",
-    r"\q",
-    r"\?",
+    r"\c shop other_user",
+    r"\c shop - - 1",
+    r"\c 'dbname=shop user=other_user'",
+    r"\c 'dbname=shop passfile=SENTINEL'",
+    r"\c service=other",
+    "\\connect '\"' \\echo `touch SENTINEL` '\"'",
     "\\",
     r"\connect `touch SENTINEL`",
     r"\connect other - example.org",
@@ -76,7 +94,7 @@ COMMANDS = [
     r"\c postgresql://example.org/other",
     '\\c "host=example.org"',
     "\\connect :x",
-    "\\connect - postgres",
+    "\\connect - other_user",
 ]  # fmt: skip
 HIDDEN = {
     "after a string with a backslash": "SELECT 'a\\';\n\\! touch SENTINEL\n SELECT '';",
@@ -166,6 +184,6 @@ def test_data_of_a_refused_copy_is_never_read_as_commands(target: Target, tmp_pa
 
 
 def test_nothing_after_a_command_is_sent(target: Target) -> None:
-    with pytest.raises(ScriptError, match=r"^Line 3: the psql command \\q is not supported"):
-        target.load(f"{MADE}INSERT INTO made VALUES (1);\n\\q\nDROP TABLE made;\n", single_transaction=False)
+    with pytest.raises(ScriptError, match=r"^Line 3: the psql command \\r is not supported"):
+        target.load(f"{MADE}INSERT INTO made VALUES (1);\n\\r\nDROP TABLE made;\n", single_transaction=False)
     assert target.ask("SELECT to_regclass('made')::text") == "made"
