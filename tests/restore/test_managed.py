@@ -136,7 +136,8 @@ def test_a_table_that_needs_a_refused_object_fails_the_restore(cli: Cli, format:
 
     error = cli.fails(backup, target, MANAGED)
 
-    assert_names(error, "public.pages", "extension pg_buffercache", "`--mode empty`")
+    assert_names(error, "public.pages", "extension pg_buffercache", "installed in an empty database")
+    assert "--mode empty" not in error, "That is the mode of this restore."
     assert "definitions too" not in error
     if format == "custom":
         assert_names(findings_text(cli.check(backup, target, MANAGED), "warn"), "table public.pages")

@@ -19,8 +19,7 @@ TYPE_KINDS = frozenset({"TYPE", "DOMAIN", "TABLE", "VIEW", "MATERIALIZED VIEW", 
 # These are skipped with their object and are not named.
 PART_KINDS = ATTACHED_KINDS | {"MATERIALIZED VIEW DATA", "INDEX ATTACH", "SUBSCRIPTION TABLE", "SHELL TYPE"}
 INSTALL_FIRST = (
-    "Connect as a superuser, or have the extensions installed in an empty database and restore into it with "
-    "`--mode empty`."
+    "Connect as a superuser, or have the extensions installed in an empty database and restore into it."
 )
 BLOCKED_ADVICE = (
     f"{INSTALL_FIRST} Otherwise, leave those tables out with `--exclude-table` or `--exclude-schema`."
