@@ -71,7 +71,7 @@ DIALECTS: tuple[tuple[re.Pattern[bytes], str], ...] = (
     (re.compile(rb"^PRAGMA \w|\bKEY AUTOINCREMENT\b", re.I | re.M), "SQLite"),
     (
         re.compile(
-            rb"^SET (?:@|(?:SQL_MODE|FOREIGN_KEY_CHECKS|AUTOCOMMIT) ?=|NAMES utf8)|\) ?ENGINE ?= ?\w+ ?[;DA]"
+            rb"^SET (?:@|SQL_MODE ?=|FOREIGN_KEY_CHECKS ?=|NAMES utf8)|\) ?ENGINE ?= ?\w+ ?[;DA]"
             rb"|^(?:USE|(?:CREATE|DROP) (?:TABLE|DATABASE|SCHEMA)|INSERT INTO)[A-Z ]{1,20}`",
             re.I | re.M,
         ),
@@ -135,7 +135,12 @@ def detect_format(head: bytes) -> str:
 
 
 def _detect_text_format(head: bytes) -> str:
-    if b"\0" in head:
+    if (zero := head.find(b"\0")) >= 0:
+        if looks_like_sql(head[:zero]) and (lines := head.count(b"\n", 0, zero)):
+            raise UnknownContent(
+                f"Line {lines + 1} has a zero byte, which PostgreSQL does not allow in text. Remove it. If "
+                "files were joined, save all of them as UTF-8 first."
+            )
         raise _unknown_content_error("binary data in an unknown format.")
     start = head.removeprefix(BOM).lstrip()
     for pattern, description in TEXT_SIGNATURES:

@@ -24,10 +24,12 @@ from jobs.pgtools.normalize.line_endings import LineEndings
 from jobs.pgtools.normalize.terminal_output import ERROR, MESSAGE, TerminalOutput, failed_dump_error
 
 _FOOTER = re.compile(rb"-- PostgreSQL database (?:cluster )?dump complete")
-_CRLF_HEADER = b"-- PostgreSQL database dump\r"
+_CRLF_DUMP = re.compile(rb"-- PostgreSQL database dump(?: complete)?\r")
+_CRLF_STATEMENT = re.compile(rb";\r\n")
 _COMMENT = re.compile(rb"--[^\n]*+|/\*.*?(?:\*/|\Z)", re.S)
 # What the usual code pages make of accented Latin letters and of quotation marks, and lost characters.
 _GARBLED = re.compile("[├┬][^\0-\x7f─-╿]|├[╝╢╣║╗╜╛┤│▒]|Ã[\xa0-\xbf]|â€|ΓÇ|ÔÇ|\ufffd")
+_GARBLED_SIGNS = "├┬Ã€Ç\ufffd"  # Each match has one, and looking for them is much faster.
 
 
 def review_script(
@@ -71,7 +73,7 @@ class _Review:
         self._warned: set[str] = set()
         self._started = self._seen_non_ascii = False
         self._encoding = "UTF8"
-        self._expects_utf8 = True  # until the script names another encoding, or has valid non-ASCII text
+        self._expects_utf8 = True
         self.from_pg_dump = False
         self.last_error = b""  # in the latest block
 
@@ -107,11 +109,12 @@ class _Review:
                 )
 
     def _check_line_endings(self, line: int, block: bytes) -> None:
-        # In the output of pg_dump, a carriage return is part of a value unless another dump was appended.
-        if b"\r" in block and (at := block.find(_CRLF_HEADER if self.from_pg_dump else b";\r\n")) >= 0:
+        # In the output of pg_dump, a carriage return is part of a value unless its own comments have one.
+        pattern = _CRLF_DUMP if self.from_pg_dump else _CRLF_STATEMENT
+        if b"\r" in block and (found := pattern.search(block)):
             self._warn(
                 "line endings",
-                line + block.count(b"\n", 0, at),
+                line + block.count(b"\n", 0, found.start()),
                 "ends with CRLF, but other lines end with LF. With mixed line endings, values and function "
                 "bodies keep their carriage returns. To remove them, convert the file with dos2unix.",
             )
@@ -134,12 +137,11 @@ class _Review:
         if not (in_doubt or self._expects_utf8 or self._from_windows) or text.isascii():
             return
         if (invalid := first_invalid_byte(text)) >= 0:
-            # A stray byte in a file that is otherwise UTF-8 is left to the server, which rejects the row.
-            if self._expects_utf8 and text[:invalid].replace(BOM, b"").isascii():
+            if self._expects_utf8 and not self._is_utf8_dump(text[:invalid]):
                 _refuse_outside_comments(line, text)
             self._warned.add("declaration")  # The file was not saved as UTF-8.
             return
-        self._expects_utf8 = self._expects_utf8 and text.replace(BOM, b"").isascii()
+        self._expects_utf8 = self._expects_utf8 and not self._is_utf8_dump(text)
         if in_doubt:
             self._warn(
                 "declaration",
@@ -151,8 +153,12 @@ class _Review:
         elif self._from_windows and "garbled" not in self._warned:
             self._check_garbled(line, text.decode("utf-8", "ignore"))
 
+    def _is_utf8_dump(self, valid: bytes) -> bool:
+        """Return whether valid text proves that pg_dump wrote UTF-8, so any invalid byte is a bad value."""
+        return self.from_pg_dump and not valid.replace(BOM, b"").isascii()
+
     def _check_garbled(self, line: int, text: str) -> None:
-        found = _GARBLED.search(text)
+        found = _GARBLED.search(text) if any(sign in text for sign in _GARBLED_SIGNS) else None
         if not found and not self._seen_non_ascii and garbling_code_page(text):
             found = re.search(r"[^\0-\x7f]{1,4}", text)
         self._seen_non_ascii = True

@@ -52,7 +52,7 @@ _VERBOSE = re.compile(_PROGRAM + rb"(?:[^\n]{0,80}OID[^\n]{0,80}16383|reading |c
 _PROGRESS = re.compile(
     _PROGRAM + rb"(?:last built-in|reading|identifying|finding|flagging|saving|connecting|dropping|creating"
     rb"|processing|dumping|executing|restoring|restored|implied|disabling|enabling|warning:|detail:|hint:)"
-    rb" [^\n\t\\']{0,1000}\n"
+    rb" [^\n\t\\']{0,1000}+\n"
 )
 _CREDENTIALS = re.compile(r"(?<=://)\S*(?=@)|(?<=password=)\S+")
 

@@ -94,7 +94,11 @@ def read_copy_data(source: ScriptBuffer, line: int) -> Iterator[CopyData | CopyE
             yield CopyEnd()
             return
         if not source.read_more():
-            raise ScriptError(line, "the data of this COPY has no end marker (\\.). The file is truncated.")
+            raise ScriptError(
+                line,
+                "the data of this COPY has no end marker (\\.). The file is truncated. If the marker is "
+                "there, remove the spaces around it.",
+            )
 
 
 def _find_data_end(source: ScriptBuffer) -> tuple[int, int]:

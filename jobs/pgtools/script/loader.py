@@ -32,6 +32,7 @@ from jobs.pgtools.script.truncation import HEADER
 
 MAX_MESSAGES = 20
 BATCH_BYTES = 1 << 16
+SYNTAX_ERROR = "42601"
 INVALID_BYTES = "22021"  # character_not_in_repertoire
 _HEADER_LINE = b"\n" + HEADER + b"\n"
 _INSERT = re.compile(rb"INSERT\s", re.IGNORECASE)
@@ -404,6 +405,8 @@ class ScriptLoader:
         """Return what the script shows about the cause of a server error, as text to append to it."""
         if self._swallowed_header or _HEADER_LINE in self._current.text:
             return ". Another dump starts inside this statement, so the one before it is truncated."
+        if error.sqlstate == SYNTAX_ERROR and "\xa0" in (error.diag.message_primary or ""):
+            return ". It has a no-break space (U+00A0), as text from a web page does. Retype that space."
         if self._sql_ascii and error.sqlstate == INVALID_BYTES:
             return (
                 ". The script is in SQL_ASCII. Restore it into a database with that encoding, or name its "

@@ -106,6 +106,7 @@ DOUBTFUL = {
     "mojibake in UTF-8": (crlf(dump(FILLER + copy("╨┤╨░")).encode()), "╨┤╨░", "garbled"),
     "a message as a row": (dump(copy("pg_dump: error: x")).encode(), "pg_dump: error: x\n", "as data"),
     "mixed line endings": (SCRIPT + crlf(SCRIPT), "one\r\ntwo", "mixed line endings"),
+    "one LF in a CRLF dump": (crlf(PLAIN).replace(b"\r\nCOPY", b"\nCOPY"), "one\r\ntwo", "mixed line"),
     "a CRLF dump appended": (PLAIN + crlf(PLAIN), "one\r\ntwo", "mixed line endings"),
 }
 
@@ -160,6 +161,8 @@ REFUSED_AT_UPLOAD = {
     "a tar file in UTF-16": (("toc.dat" + "\0" * 600).encode("utf-16"), "PowerShell"),
     "half a character": (TEXT.encode("utf-16")[:-1], "truncated"),
     "ANSI": (SCRIPT.decode().encode("cp1252"), "Line 6 is not valid UTF-8 .* SET client_encoding"),
+    "ANSI after UTF-8": (SCRIPT + SCRIPT.decode().encode("cp1252"), "Line 12 is not valid UTF-8"),
+    "UTF-16 after UTF-8": (SCRIPT + SCRIPT.decode().encode("utf-16"), "Line 7 has a zero byte"),
     "UTF8 saved as ANSI": (dump(copy("Zoë")).encode("cp1252"), "Save it as UTF-8"),
     "phpMyAdmin": (b'-- phpMyAdmin SQL Dump\n\nSET SQL_MODE = "NO_AUTO_VALUE_ON_ZERO";\n', "MySQL"),
     "Workbench": (b"-- MySQL Workbench\nSET @OLD_UNIQUE_CHECKS=@@UNIQUE_CHECKS;\n", "MySQL"),

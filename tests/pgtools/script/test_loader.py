@@ -43,6 +43,11 @@ def test_an_error_within_a_long_statement_is_told_by_its_own_line(target: Target
         target.load("\nSELECT 1,\n 2,\nFROM nothing;\n")
 
 
+def test_a_no_break_space_in_a_statement_is_named(target: Target) -> None:
+    with pytest.raises(ScriptFailed, match="no-break space"):
+        target.load("CREATE\xa0TABLE t (a int);")
+
+
 def test_a_bad_row_is_told_by_its_line_in_the_file(target: Target) -> None:
     with pytest.raises(ScriptFailed, match=r'line 5: COPY t FROM stdin: ERROR: invalid input .* "x"'):
         target.load(f"{TABLE}COPY t FROM stdin;\n1\n2\nx\n4\n\\.\n")
