@@ -40,7 +40,7 @@ from tests.pgtools.archive import forge
         (b"\x00\x01\x02\x03" * 300, "binary data"),
         (b"-----BEGIN PGP MESSAGE-----", "encrypted"),
     ],
-    ids=range(24),
+    ids=range(23),
 )
 def test_what_is_no_dump_is_named(head: bytes, words: str) -> None:
     with pytest.raises(UnknownContent, match=words):
