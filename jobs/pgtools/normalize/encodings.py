@@ -6,6 +6,7 @@ import codecs
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import chain
 
 from jobs.pgtools.archive.toc import MAGIC
 from jobs.pgtools.errors import UnknownContent
@@ -23,6 +24,10 @@ _STARTS = {
 }
 DECLARATION = re.compile(
     rb"(?:^|(?<=\r))(?:SET (?:client_encoding ?(?:=|TO)|NAMES)|\\encoding) *'?([\w-]{1,20})", re.I | re.M
+)
+# The declaration of each further dump, as in a pg_dumpall file. Inside a value, its quotes would be doubled.
+_DUMP_DECLARATION = re.compile(
+    rb"(-- PostgreSQL database dump[\r\n][^']{0,1000}SET client_encoding = ')(?!SQL_ASCII)\w+"
 )
 _FIRST_OBJECT = re.compile(rb"[\r\n](?:CREATE|INSERT|COPY|DO)\s", re.I)
 # The server converts no text in these encodings.
@@ -56,8 +61,8 @@ class SavedAsUnicode(Layer):
         first = next(blocks, b"").removeprefix(codecs.BOM_UTF8)
         if self.declared and (found := DECLARATION.search(first)):
             first = first[: found.start(1)] + b"UTF8" + first[found.end(1) :]
-        yield first
-        yield from blocks
+        for block in chain([first], blocks):
+            yield _DUMP_DECLARATION.sub(rb"\1UTF8", block) if self.declared else block
 
     def _transcode(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         try:

@@ -90,6 +90,10 @@ def test_a_converted_dump_keeps_the_carriage_returns_of_its_values() -> None:
     assert load(crlf(dump(inserts("a\r\nb")).encode())).sent.endswith(inserts("a\r\nb").encode())
 
 
+def test_every_dump_in_a_unicode_file_is_declared_as_utf8() -> None:
+    assert load(BOM + dump(BODY, "LATIN1").encode() * 2).sent == load(PLAIN * 2).sent
+
+
 def test_a_single_line_keeps_its_carriage_return() -> None:
     assert load(b"SELECT 'a\rb';").sent == b"SELECT 'a\rb';\n"
 
