@@ -21,7 +21,8 @@ from jobs.pgtools.normalize.encodings import (
 )
 from jobs.pgtools.normalize.layer import Layer
 from jobs.pgtools.normalize.line_endings import LineEndings
-from jobs.pgtools.normalize.terminal_output import ERROR, MESSAGE, TerminalOutput, failed_dump_error
+from jobs.pgtools.normalize.terminal_output import TerminalOutput
+from jobs.pgtools.tool_messages import ERROR, MESSAGE, failed_dump_error
 
 _FOOTER = re.compile(rb"-- PostgreSQL database (?:cluster )?dump complete")
 _CRLF_DUMP = re.compile(rb"-- PostgreSQL database dump(?: complete)?\r")

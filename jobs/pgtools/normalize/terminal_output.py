@@ -1,4 +1,4 @@
-"""Recognition and removal of the messages, prompts and banners that get into a dump through 2>&1 or -t."""
+"""Removal of the messages, prompts and banners that get into a dump through 2>&1 or -t."""
 
 from __future__ import annotations
 
@@ -12,34 +12,18 @@ from jobs.pgtools.archive.toc import MAGIC, Toc
 from jobs.pgtools.errors import UnknownContent
 from jobs.pgtools.normalize.blocks import line_blocks
 from jobs.pgtools.normalize.layer import Layer
+from jobs.pgtools.tool_messages import (
+    ERROR,
+    ESCAPE,
+    FAILURE,
+    MESSAGE,
+    PROGRAM,
+    STRAY_LINE,
+    failed_dump_error,
+    is_stray_line,
+    quote_message,
+)
 
-MAX_QUOTED_CHARS = 200
-
-_PROGRAM = rb"pg_(?:dump|dumpall|restore)(?:\.exe)?: "
-MESSAGE = re.compile(_PROGRAM)
-# "error" in pg_dump's main translations, and the errors of versions before 12.
-ERROR = re.compile(
-    _PROGRAM
-    + "(?:(?:error|fatal|Fehler|erreur|errore|erro|fel|ошибка|помилка|エラー|错误|오류) ?:".encode()
-    + rb"|\[(?:archiver|custom archiver|tar archiver)|aborting because|terminated by user)[^\r\n]*"
-)
-# The failure of the command that was to run pg_dump.
-_COMMAND_ERROR = (
-    rb"(?:Error response from daemon|Error from server|OCI runtime exec failed|the input device is not a TTY"
-    rb"|command terminated with exit code|ssh: connect to host|Permission denied \("
-    rb"|[\w/.-]{1,20}: (?:line \d+: |\d+: )?pg_dump(?:all)?: (?:command )?not found)[^\r\n]*"
-)
-FAILURE = re.compile(ERROR.pattern + rb"|" + _COMMAND_ERROR)
-_ESCAPE = rb"\x1b(?:\[[0-?]{0,20}[ -/]{0,2}[@-~]|\][^\x07\x1b\n]{0,200}\x07|[()][0-B]|[=>])"
-ESCAPE = re.compile(_ESCAPE)
-# The start of a line that a tool wrote. No SQL statement starts like this.
-STRAY_LINE = re.compile(
-    _PROGRAM + rb"|" + _COMMAND_ERROR + rb"|Password(?: for user [^\r\n]{1,63})?:|\[sudo\] password"
-    rb"|(?:WARNING|Warning|NOTICE|DETAIL|HINT|nohup|mesg|stdin|sudo|perl|-?bash|mysqldump): |WARN\[|time=\""
-    rb"|(?:Shared c|C)onnection to \S+ closed|Pseudo-terminal will not|Last login: |Script (?:started|done)"
-    rb"|Default(?:ed|ing) container |Unable to use a TTY|If you don't see a command prompt|pod \""
-    rb"|could not change directory to "
-)
 _DUMP_START = re.compile(
     rb"--\r{0,3}\n-- PostgreSQL database (?:cluster )?dump\r{0,3}\n|" + MAGIC + rb"\x01|toc\.dat\0"
     rb"|(?P<compressed>\x1f\x8b\x08|\x28\xb5\x2f\xfd|\x04\x22\x4d\x18)"
@@ -47,14 +31,13 @@ _DUMP_START = re.compile(
 _BINARY = re.compile(rb"[\0-\x06\x0e-\x1a]")
 _STATEMENT_END = re.compile(rb";[ \t\r]*+(?:--|$)", re.M)
 # The first message of pg_dump --verbose has these words in every language.
-_VERBOSE = re.compile(_PROGRAM + rb"(?:[^\n]{0,80}OID[^\n]{0,80}16383|reading |creating |executing )")
+_VERBOSE = re.compile(PROGRAM + rb"(?:[^\n]{0,80}OID[^\n]{0,80}16383|reading |creating |executing )")
 # A value that quotes such a message is normally followed by a tab, an escape or a closing quote.
 _PROGRESS = re.compile(
-    _PROGRAM + rb"(?:last built-in|reading|identifying|finding|flagging|saving|connecting|dropping|creating"
+    PROGRAM + rb"(?:last built-in|reading|identifying|finding|flagging|saving|connecting|dropping|creating"
     rb"|processing|dumping|executing|restoring|restored|implied|disabling|enabling|warning:|detail:|hint:)"
     rb" [^\n\t\\']{0,1000}+\n"
 )
-_CREDENTIALS = re.compile(r"(?<=://)\S*(?=@)|(?<=password=)\S+")
 
 WITHOUT_MESSAGES = "Create the dump again with pg_dump --file, or without 2>&1 and -t."
 MESSAGES_IN_ARCHIVE = (
@@ -114,7 +97,7 @@ def detect_terminal_output(head: bytes) -> Layer | None:
         raise UnknownContent(MESSAGES_IN_ARCHIVE)
     if not verbose and not head[length:].strip():
         raise UnknownContent(f"The file contains only messages or prompts, and no dump. {WITHOUT_MESSAGES}")
-    warning = re.search(_PROGRAM + rb"warning: [^\r\n]*", before)
+    warning = re.search(PROGRAM + rb"warning: [^\r\n]*", before)
     return TerminalOutput(length, verbose, quote_message(warning[0]) if warning else "")
 
 
@@ -153,13 +136,6 @@ def _stray_lines_length(head: bytes) -> int:
     return length
 
 
-def is_stray_line(line: bytes) -> bool:
-    """Return whether a tool wrote this line. A prompt that is followed by a statement does not count."""
-    if MESSAGE.match(line):
-        return True
-    return bool(STRAY_LINE.match(line)) and not line.rstrip().endswith(b";")
-
-
 def _without_progress(block: bytes) -> bytes:
     """Remove the messages of pg_dump --verbose, which start wherever its output buffer was flushed."""
     if failure := ERROR.search(block):
@@ -171,18 +147,3 @@ def _without_progress(block: bytes) -> bytes:
             f"some of them from data. {WITHOUT_MESSAGES}"
         )
     return block
-
-
-def failed_dump_error(message: bytes) -> UnknownContent:
-    """Return the error for a file with the error message of pg_dump or of the command that ran it."""
-    source = "pg_dump's error message" if MESSAGE.match(message) else "the error message"
-    return UnknownContent(
-        f"The dump failed, and the file contains {source}: “{quote_message(message)}”. Fix that error, and "
-        "create the dump again."
-    )
-
-
-def quote_message(message: bytes) -> str:
-    """Return the start of a message as one line of printable text, without passwords."""
-    text = " ".join(message[: 8 * MAX_QUOTED_CHARS].decode("utf-8", "replace").split())
-    return _CREDENTIALS.sub("…", "".join(filter(str.isprintable, text)))[:MAX_QUOTED_CHARS]

@@ -7,15 +7,15 @@ from __future__ import annotations
 
 import re
 
-from jobs.pgtools.normalize.terminal_output import (
+from jobs.pgtools.script.buffer import BYTE_ORDER_MARK, ScriptBuffer
+from jobs.pgtools.script.errors import ScriptError
+from jobs.pgtools.tool_messages import (
     ESCAPE,
     FAILURE,
     STRAY_LINE,
     failed_dump_error,
     is_stray_line,
 )
-from jobs.pgtools.script.buffer import BYTE_ORDER_MARK, ScriptBuffer
-from jobs.pgtools.script.errors import ScriptError
 
 # Joining files on Windows with `copy` appends Ctrl-Z.
 _INVISIBLE = re.compile(BYTE_ORDER_MARK + rb"|\x1a|" + ESCAPE.pattern)
