@@ -13,7 +13,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
-from functools import partial
 from itertools import chain, pairwise
 
 import zstandard
@@ -38,7 +37,7 @@ from jobs.pgtools.archive.zip import ZipReader
 from jobs.pgtools.errors import DamagedArchive, UnknownContent
 from jobs.pgtools.normalize.cluster import ClusterDatabase, detect_cluster
 from jobs.pgtools.normalize.containers import Decompress, Extract
-from jobs.pgtools.normalize.detection import DETECTORS, HEAD_BYTES, detect_layers, peek
+from jobs.pgtools.normalize.detection import HEAD_BYTES, detect_layers, peek
 from jobs.pgtools.normalize.layer import Layer
 from jobs.pgtools.normalize.line_endings import detect_line_endings
 from jobs.pgtools.normalize.review import review_head
@@ -253,10 +252,12 @@ class _Inspection:
 
     def _identify(self, stream: Iterator[bytes]) -> Contents:
         if self.upload:
-            cluster = partial(detect_cluster, self.source_database)
-            layers, stream = detect_layers(stream, [*DETECTORS, cluster])
+            layers, stream = detect_layers(stream)
             self.layers += layers
         start, stream = peek(stream)
+        if self.upload and (cluster := detect_cluster(self.source_database, start)):
+            self.layers.append(cluster)
+            start, stream = peek(cluster.apply(stream, first_only=True))
         kind = detect_format(start)
         if kind == "plain":
             if self.upload:

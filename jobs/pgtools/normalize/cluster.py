@@ -19,13 +19,15 @@ from jobs.pgtools.script.meta_commands import parse_meta_commands
 from jobs.util.text import format_names
 
 CLUSTER_HEADER = re.compile(rb"^--\n-- PostgreSQL database cluster dump\n--\n", re.M)
-CLUSTER_FOOTER = b"-- PostgreSQL database cluster dump complete"
+CLUSTER_COMMENT = b"-- PostgreSQL database cluster dump"
+CLUSTER_FOOTER = CLUSTER_COMMENT + b" complete"
 SCRIPT_HEADER = b"--\n-- PostgreSQL database dump\n--\n"
 SCRIPT_FOOTER = b"\n--\n-- PostgreSQL database dump complete\n--\n"
 CONNECT_LINE = re.compile(rb"^\\connect [^\n]*\n", re.M)
 FIRST_OBJECT = re.compile(rb"^(?:CREATE (?!DATABASE )|COPY |INSERT |SELECT pg_catalog\.lo_)", re.M)
 CONTEXT_BYTES = 64 << 10  # where the \connect line is expected, before or after the start of a script
 MAX_DATABASES = 10_000
+UNNAMED = "unnamed"  # for output of pg_dump that was appended to the roles, and has no \connect line
 NO_DATABASES = "This pg_dumpall file has no database with any objects. To create its roles, run it with psql."
 
 
@@ -39,12 +41,14 @@ def detect_cluster(name: str | None, head: bytes) -> ClusterDatabase | None:
 class ClusterDatabase(Layer):
     """The script of the database `name`, or of the only database that has objects if `name` is "".
 
-    If `name` is None, no database has been chosen yet, and the file is passed on whole for inspection.
+    If `name` is None, no database has been chosen yet, and the file is passed on whole for inspection. In
+    files that were joined, a database can have several scripts.
     """
 
     name: str | None
 
-    def apply(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+    def apply(self, chunks: Iterator[bytes], *, first_only: bool = False) -> Iterator[bytes]:
+        """With `first_only`, the file is not read beyond the first script of a database chosen by name."""
         if self.name is None:
             yield from chunks
             return
@@ -52,6 +56,8 @@ class ClusterDatabase(Layer):
         for script in reader.scripts():
             if script.name == self.name or (not self.name and reader.names == [script.name]):
                 yield from script.chunks
+                if first_only and self.name:
+                    return
         require_choice(reader.names, self.name)
         if not self.name and not reader.complete:
             raise UnknownContent(
@@ -67,7 +73,7 @@ class ClusterDatabase(Layer):
     def warning(self) -> str:
         return (
             "Only one database is restored from this pg_dumpall file. Its roles and tablespaces are not "
-            "restored."
+            "restored, nor is anything else outside that database's dump."
         )
 
 
@@ -113,21 +119,24 @@ class _ClusterReader:
             before = b""
             for chunk in self._read_through(SCRIPT_HEADER):
                 before = (before + chunk)[-CONTEXT_BYTES:]
+            if (comment := before.rfind(CLUSTER_COMMENT)) >= 0:
+                self.complete = before.startswith(CLUSTER_FOOTER, comment)
             if not self._found:
-                self.complete = CLUSTER_FOOTER in before
                 return
             rest, head = self._read_through(SCRIPT_FOOTER), SCRIPT_HEADER
             while len(head) < CONTEXT_BYTES and (chunk := next(rest, b"")):
                 head += chunk
             first = FIRST_OBJECT.search(head)
             name = _connected_name(head[: first.start() if first else None]) or _connected_name(before)
-            if name not in ("", "template1", *self.names) and (first or len(head) >= CONTEXT_BYTES):
-                self._add(name)
-                yield _Script(name, chain([head], rest))
+            if name != "template1" and (first or len(head) >= CONTEXT_BYTES):
+                self._add(name or UNNAMED)
+                yield _Script(name or UNNAMED, chain([head], rest))
             for _ in rest:
                 pass
 
     def _add(self, name: str) -> None:
+        if name in self.names:
+            return
         if len(self.names) == MAX_DATABASES:
             raise UnknownContent(f"A pg_dumpall file can have at most {MAX_DATABASES:,} databases.")
         self.names.append(name)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from itertools import chain
 
 from jobs.pgtools.archive.inputs import ChunkStream
@@ -22,13 +22,11 @@ Detector = Callable[[bytes], Layer | None]
 DETECTORS: tuple[Detector, ...] = (detect_unicode, detect_terminal_output, detect_line_endings)
 
 
-def detect_layers(
-    chunks: Iterator[bytes], detectors: Sequence[Detector] = DETECTORS
-) -> tuple[tuple[Layer, ...], Iterator[bytes]]:
+def detect_layers(chunks: Iterator[bytes]) -> tuple[tuple[Layer, ...], Iterator[bytes]]:
     """Return the layers that an unpacked upload needs, and its content with those layers applied."""
     layers: list[Layer] = []
     head, chunks = peek(chunks)
-    for detect in detectors:
+    for detect in DETECTORS:
         if layer := detect(head):
             layers.append(layer)
             head, chunks = peek(layer.apply(chunks))

@@ -35,6 +35,12 @@ def dump(body: str, encoding: str = "UTF8") -> str:
     )
 
 
+def cluster(*scripts: str) -> str:
+    """Return a pg_dumpall file, which has only roles if there are no scripts."""
+    comment = "--\n-- PostgreSQL database cluster dump{}\n--\n\n"
+    return comment.format("") + "CREATE ROLE shop;\n" + "".join(scripts) + comment.format(" complete")
+
+
 def crlf(data: bytes) -> bytes:
     return data.replace(b"\n", b"\r\n")
 
