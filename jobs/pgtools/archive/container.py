@@ -43,6 +43,7 @@ DUMP_SUFFIXES = frozenset(
         "zip",
     ]
 )
+CLUSTER_END = re.compile(rb"\n-- PostgreSQL database cluster dump complete\s+--\s*\Z")
 DOCUMENT_NAME = re.compile(r"readme|license|notes|install|changelog|copying")
 SAMPLE_BYTES = 16 << 10
 # How much is read to find more names for the message about several dumps.
@@ -198,8 +199,8 @@ def list_names(names: list[str]) -> str:
 def _may_be_dump(name: str, sample: bytes) -> bool:
     """Return whether a member is a dump or may contain one, given its lower-case name and first bytes.
 
-    Output of pg_dump counts under any name. Otherwise the name decides first, because a README can start like
-    SQL, and a script can be in any encoding.
+    Output of pg_dump counts under any name, and that of pg_dumpall --globals-only under none. Otherwise the
+    name decides first, because a README can start like SQL, and a script can be in any encoding.
     """
     if not sample:
         return False
@@ -207,6 +208,8 @@ def _may_be_dump(name: str, sample: bytes) -> bool:
     if codec != "none":
         with suppress(DamagedArchive):  # The sample is truncated, and may not even hold one whole block.
             text = next(decompress_chunks([sample], codec), b"")[:SAMPLE_BYTES]
+    if text.startswith(b"--") and CLUSTER_END.search(text) and b"-- PostgreSQL database dump" not in text:
+        return False
     if text.startswith(MAGIC) or DUMP_HEADER.search(text[:1024].replace(b"\0", b"")):
         return True
     if container_type(text) == "tar" and text.startswith(b"toc.dat\0"):

@@ -19,6 +19,7 @@ from jobs.pgtools.errors import DamagedArchive, UnknownContent
 from tests.pgtools.archive import forge
 from tests.pgtools.archive.conftest import Dumps, contents_of
 from tests.pgtools.archive.forge import COMPRESSORS, tar, zipped
+from tests.pgtools.normalize.texts import cluster
 
 Members = list[tuple[str, bytes]]
 NOISE = random.Random(1).randbytes(100_000)  # noqa: S311
@@ -37,6 +38,7 @@ CLUTTER: Members = [
     ("dump.log.gz", gzip.compress(b"pg_dump: dumping contents")),
     ("filestore/0a1b2c", zipped([("word/document.xml", b"<w/>")])),
     ("empty.sql", b""),
+    ("globals.sql", cluster().encode()),
 ]
 PACKERS: dict[str, Callable[[Members], bytes]] = {
     "tar": tar,
