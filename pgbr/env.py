@@ -21,7 +21,7 @@ import environ
 from django.core.exceptions import ImproperlyConfigured
 
 from pgbr import env_file, paths
-from pgbr.state import default_home
+from pgbr.state import STATE_DIRS, default_home
 
 Value = TypeVar("Value", int, float)
 Result = TypeVar("Result")
@@ -36,6 +36,7 @@ EMAIL_URL_FORMAT = (
 SMTP_SCHEMES = {"smtp": (25, False, False), "smtp+tls": (587, True, False), "smtp+ssl": (465, False, True)}
 # Maps each variable from a .env line that earlier versions skipped to (its location, the value they used).
 NEWLY_READ: dict[str, tuple[str, str]] = {}
+USE_ANYWAY = "To apply it, write it as NAME=value without spaces, in UTF-8 without a byte order mark"
 
 
 def _ignore_lines(names: Sequence[str], reason: str) -> bool:
@@ -181,7 +182,14 @@ def _parse_number(
 
 def home() -> Path:
     """Return the state directory (PGBR_HOME) as an absolute path. It may not exist yet."""
-    given = text("PGBR_HOME")
+    if "PGBR_HOME" in NEWLY_READ:
+        before, after = (_resolve_home(given) for given in (NEWLY_READ["PGBR_HOME"][1], text("PGBR_HOME")))
+        if _has_state(before) and not _has_state(after):
+            _ignore_lines(["PGBR_HOME"], f"this instance's data is in {before}. {USE_ANYWAY}")
+    return _resolve_home(text("PGBR_HOME"))
+
+
+def _resolve_home(given: str) -> Path:
     if given:
         return Path(given).expanduser().absolute()
     if paths.INSTALLED:
@@ -189,11 +197,38 @@ def home() -> Path:
     return default_home(paths.ROOT)
 
 
+def _has_state(directory: Path) -> bool:
+    return any(os.path.exists(directory / name) for name in STATE_DIRS)
+
+
+def origins(name: str) -> list[str]:
+    """Parse an environment variable as a comma-separated list of origins. A system check validates them."""
+    if not all("://" in origin for origin in comma_list(name)):
+        _ignore_lines([name], "each origin must begin with https:// or http://")
+    return comma_list(name)
+
+
+def heartbeat_timings() -> tuple[float, float]:
+    """Return HEARTBEAT_SECONDS and STALE_SECONDS. A system check validates their ratio."""
+    heartbeat, stale = (
+        seconds("HEARTBEAT_SECONDS", 15, minimum=0.1),
+        seconds("STALE_SECONDS", 90, minimum=0.5),
+    )
+    reason = "STALE_SECONDS must be at least twice HEARTBEAT_SECONDS"
+    if stale < 2 * heartbeat and _ignore_lines(["HEARTBEAT_SECONDS", "STALE_SECONDS"], reason):
+        return heartbeat_timings()
+    return heartbeat, stale
+
+
 def encryption_keys() -> list[str]:
     """Return the keys in ENCRYPTION_KEY. A system check validates them."""
-    keys = [key.strip() for key in secret("ENCRYPTION_KEY").split(",") if key.strip()]
+    given = secret("ENCRYPTION_KEY")
+    # If a newly read line overrides another, the keys on that one have encrypted the stored secrets.
+    _, earlier = NEWLY_READ.get("ENCRYPTION_KEY", ("", ""))
+    keys = [key.strip() for key in f"{given},{earlier}".split(",") if key.strip()]
     is_valid = all(re.fullmatch(r"[\w+/-]{43}=", key) for key in keys)
-    if not is_valid and _ignore_lines(["ENCRYPTION_KEY"], "it is not a usable setting of ENCRYPTION_KEY"):
+    names = ["ENCRYPTION_KEY", "ENCRYPTION_KEY_FILE"]
+    if not is_valid and _ignore_lines(names, "it is not a usable setting of ENCRYPTION_KEY"):
         return encryption_keys()
     return keys
 
@@ -201,11 +236,12 @@ def encryption_keys() -> list[str]:
 @_or_ignore_line("DATABASE_URL")
 def database_url() -> str | None:
     """Return DATABASE_URL, or None if the embedded PostgreSQL should be used."""
+    names = ["DATABASE_URL", "DATABASE_URL_FILE"]
     if not (secret("SECRET_KEY") and encryption_keys()):
-        _ignore_lines(
-            ["DATABASE_URL", "DATABASE_URL_FILE"], "DATABASE_URL needs SECRET_KEY and ENCRYPTION_KEY"
-        )
-    if "DATABASE_URL" in NEWLY_READ and text("DATABASE_URL"):
+        _ignore_lines(names, "DATABASE_URL needs SECRET_KEY and ENCRYPTION_KEY")
+    if os.path.exists(home() / "embedded"):
+        _ignore_lines(names, f"this instance's data is in the embedded database. {USE_ANYWAY}")
+    if NEWLY_READ.keys() & names:
         database(secret("DATABASE_URL"))
     return secret("DATABASE_URL") or None
 
@@ -309,7 +345,11 @@ def _load(path: Path, *, required: bool = False) -> None:
         return
     problems = dict.fromkeys(unreadable, env_file.UNREADABLE)
     earlier = {setting.name: setting.value for setting in settings if not setting.newly_read}
-    for name, setting in {setting.name: setting for setting in settings}.items():
+    # A newly read line without a value must not unset what is in use.
+    latest = {
+        setting.name: setting for setting in settings if setting.value.strip() or not setting.newly_read
+    }
+    for name, setting in latest.items():
         # The values are also equal if a parent process loaded the same file.
         if os.environ.setdefault(name, setting.value) != setting.value:
             continue

@@ -64,7 +64,7 @@ if EMBEDDED_DATABASE:
 
 BASE_URL = env.url("BASE_URL", "http://127.0.0.1:8000")
 ALLOWED_HOSTS = env.comma_list("ALLOWED_HOSTS") or ["127.0.0.1", "localhost", "[::1]"]
-CSRF_TRUSTED_ORIGINS = env.comma_list("CSRF_TRUSTED_ORIGINS")
+CSRF_TRUSTED_ORIGINS = env.origins("CSRF_TRUSTED_ORIGINS")
 TRUSTED_PROXIES = env.networks("TRUSTED_PROXIES")
 METRICS_TOKEN = env.secret("METRICS_TOKEN")
 UPLOAD_MAX_BYTES = env.integer("UPLOAD_MAX_BYTES", 100 * 2**30, minimum=1)
@@ -199,8 +199,7 @@ DEFAULT_FROM_EMAIL = env.text("DEFAULT_FROM_EMAIL", "pgbr@localhost")
 
 WORKER_CONCURRENCY = env.integer("WORKER_CONCURRENCY", 5, minimum=1, maximum=200)
 SHUTDOWN_GRACE_SECONDS = env.seconds("SHUTDOWN_GRACE_SECONDS", 30)
-HEARTBEAT_SECONDS = env.seconds("HEARTBEAT_SECONDS", 15, minimum=0.1)
-STALE_SECONDS = env.seconds("STALE_SECONDS", 90, minimum=0.5)
+HEARTBEAT_SECONDS, STALE_SECONDS = env.heartbeat_timings()
 POLL_SECONDS = env.seconds("POLL_SECONDS", 5, minimum=0.1)
 TICK_SECONDS = env.seconds("TICK_SECONDS", 30, minimum=0.1)
 STALL_LIMIT = env.integer("STALL_LIMIT", 2, minimum=1, maximum=100)

@@ -15,6 +15,7 @@ VALUES = {
     "secret": "secret",
     "comma_list": "list",
     "networks": "list",
+    "origins": "list",
     "url": "URL",
     "integer": "number",
     "seconds": "seconds",

@@ -87,6 +87,11 @@ def test_a_doubtful_line_is_reported_by_number(load: Load, line: str, value: str
         "STORAGE_ENDPOINT = https://s3.test",
         "SECRET_KEY_FILE = /nowhere",
         "EMAIL_URL = soon",
+        "STALE_SECONDS = 20",
+        "HEARTBEAT_SECONDS = 60",
+        "CSRF_TRUSTED_ORIGINS = soon.test",
+        f"ENCRYPTION_KEY_FILE = {__file__}",
+        f"DATABASE_URL_FILE = {__file__}\nSECRET_KEY=s\nENCRYPTION_KEY={KEY}",
         "ENCRYPTION_KEY = soon",
         "DATABASE_URL = postgresql://u@db.test/d",
         f"DATABASE_URL = soon\nSECRET_KEY=s\nENCRYPTION_KEY={KEY}",
@@ -108,6 +113,26 @@ def test_an_invalid_value_on_an_ordinary_line_still_stops_pgbr(load: Load) -> No
 def test_a_newly_read_key_keeps_the_generated_one_for_decryption(load: Load) -> None:
     (generated,) = load("")["ENCRYPTION_KEYS"]
     assert load(f"ENCRYPTION_KEY = {KEY}")["ENCRYPTION_KEYS"] == [KEY, generated]
+
+
+def test_a_newly_read_line_does_not_discard_the_keys_in_use(load: Load) -> None:
+    new = "B" + KEY[1:]
+    settings = load(f"ENCRYPTION_KEY={KEY}\nENCRYPTION_KEY = {new}\nSECRET_KEY=s\nSECRET_KEY =")
+    assert (settings["ENCRYPTION_KEYS"][:2], settings["SECRET_KEY"]) == ([new, KEY], "s")
+
+
+@pytest.mark.parametrize("in_use", [True, False])
+def test_a_newly_read_line_does_not_switch_to_another_instance(
+    load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, in_use: bool
+) -> None:
+    del os.environ["PGBR_HOME"]
+    monkeypatch.setattr(env, "default_home", lambda *_: tmp_path)
+    if in_use:
+        (tmp_path / "embedded").mkdir()
+    lines = f"PGBR_HOME = {tmp_path}/new\nDATABASE_URL = postgresql://u@db.test/d\n"
+    settings = load(f"{lines}SECRET_KEY=s\nENCRYPTION_KEY={KEY}")
+    assert (settings["PGBR_HOME"] == tmp_path, settings["EMBEDDED_DATABASE"]) == (in_use, in_use)
+    assert len(env_file.WARNINGS) == 2 * in_use
 
 
 def test_a_value_in_an_unknown_encoding_is_refused(load: Load) -> None:
