@@ -42,7 +42,7 @@ from jobs.models.queue import IN_QUEUE
 from jobs.models.scope_queries import covers
 from jobs.models.storage import CopyState
 from jobs.roles import Role, require_role
-from jobs.storage.base import FOREVER, Store, StoreError
+from jobs.storage.base import FOREVER, ObjectInfo, Store, StoreError
 from jobs.storage.object_names import globals_key, manifest_key
 from jobs.util.backoff import backoff_delay
 
@@ -224,13 +224,14 @@ def _lock_newest_retained(rows: QuerySet[BackupJob], storage_id: UUID, excluded:
     """Lock the newest backup that keeps a valid copy in the storage, and return its (time, id).
 
     Backups whose id is in `excluded` are ignored. The copy is locked too, so that it cannot be deleted
-    concurrently. Return None if there is no such backup.
+    concurrently. A copy behind a delete marker does not count, because a lifecycle rule may remove it. Return
+    None if there is no such backup.
     """
     kept = {"copies__storage_id": storage_id, "copies__state": CopyState.GOOD, "copies__delete_after": None}
-    others = rows.filter(**kept).exclude(id__in=excluded)
+    others = rows.filter(**kept, copies__hidden=False).exclude(id__in=excluded)
     newest = others.annotate(moment=retention_time()).order_by("-moment", "-id")
     for backup in lock_backups(rows.filter(id__in=list(newest.values_list("id", flat=True)[:1]))):
-        good = _good_copies(storage_id, [backup.id]).filter(delete_after=None)
+        good = _good_copies(storage_id, [backup.id]).filter(delete_after=None, hidden=False)
         if good.select_for_update(no_key=True).exists():
             return _sort_key(backup)
     return None
@@ -329,19 +330,22 @@ def _delete_objects(store: Store, copy: BackupCopy) -> None:
 
 
 def _postpone(copy: BackupCopy, until: datetime, **columns: Any) -> None:
-    state = CopyState.GOOD if _is_intact(copy) else CopyState.DELETING
-    _fence(copy).update(state=state, next_attempt_at=until, **columns)
+    found = _find_intact(copy)
+    # Unless a lock stopped the deletion, a hidden file is one that this deletion has already removed.
+    if found and (not found.hidden or "locked_until" in columns):
+        columns |= {"state": CopyState.GOOD, "hidden": found.hidden}
+    _fence(copy).update(next_attempt_at=until, **columns)
 
 
-def _is_intact(copy: BackupCopy) -> bool:
-    """Return whether the copy is still stored and restorable, as in a storage that never deletes."""
+def _find_intact(copy: BackupCopy) -> ObjectInfo | None:
+    """Return the copy's object if it is still stored and restorable, as in a storage that never deletes."""
     if not copy.is_first and copy.completed_at is None:
-        return False
+        return None
     try:
-        store = store_for(copy.storage, retry_seconds=0).including_hidden()
-        return store.stat(copy.storage_key).size == copy.size
+        found = store_for(copy.storage, retry_seconds=0).including_hidden().stat(copy.storage_key)
     except (StoreError, CannotDecrypt):
-        return False
+        return None
+    return found if found.size == copy.size else None
 
 
 @transaction.atomic

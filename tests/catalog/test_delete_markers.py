@@ -10,6 +10,7 @@ from botocore.exceptions import ClientError
 from django.contrib.auth.models import User
 from django.urls import reverse
 
+from jobs.catalog.deletion import _lock_newest_retained
 from jobs.catalog.download import open_store, probe_storage
 from jobs.catalog.storages import store_for
 from jobs.catalog.sweep.task import sweep_storage
@@ -76,7 +77,32 @@ def test_a_scan_reports_a_hidden_backup_until_its_marker_is_removed(
 def test_a_hidden_backup_is_not_forgotten_while_it_is_locked(hidden: BackupCopy, user: User) -> None:
     assert not delete_permanently(hidden.backup, by=user)
     hidden.refresh_from_db()
-    assert (hidden.state, bool(hidden.locked_until)) == ("good", True)
+    assert (hidden.state, bool(hidden.locked_until), hidden.hidden) == ("good", True, True)
+
+
+def test_a_deletion_that_fails_halfway_does_not_bring_the_backup_back(
+    locking: Storage, finished_backup: FinishedBackup, user: User, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copy, delete = finished_backup(locking).copies.get(), S3Store.delete
+
+    def delete_only_the_dump(store: S3Store, key: str) -> None:
+        if key != copy.storage_key:
+            raise StoreError("The storage is busy.", transient=True)
+        delete(store, key)
+
+    monkeypatch.setattr(S3Store, "delete", delete_only_the_dump)
+    delete_permanently(copy.backup, by=user)
+    copy.refresh_from_db()
+    assert (copy.state, copy.error) == ("deleting", "The storage is busy.")
+
+
+@pytest.mark.parametrize("is_hidden", [True, False])
+def test_retention_does_not_rely_on_a_hidden_backup(
+    s3_storage: Storage, finished_backup: FinishedBackup, is_hidden: bool
+) -> None:
+    older, newer = finished_backup(s3_storage), finished_backup(s3_storage)
+    newer.copies.update(hidden=is_hidden)
+    assert bool(_lock_newest_retained(BackupJob.objects.all(), s3_storage.id, {older.id})) != is_hidden
 
 
 def test_a_deletion_that_only_adds_a_marker_is_reported(
