@@ -49,7 +49,7 @@ from jobs.queue.job import Job, current_owner
 from jobs.storage.base import Store, StoreError, is_caused_by_store
 from jobs.storage.object_names import ENCRYPTED_SUFFIX, globals_key, manifest_key, object_key
 
-UNKNOWN_DUMP_BYTES = 32 * 10**9  # gives parts that fit the usual buffers and stay equal up to 160 GB
+UNKNOWN_DUMP_BYTES = 160 * 10**9  # about the most that equal parts cover within MAX_BUFFERED_BYTES
 MAX_TEXT_EXPANSION = 4  # an uncompressed dump's maximum size, as a multiple of the database's size
 
 log = logging.getLogger(__name__)

@@ -66,7 +66,7 @@ def upload(mebibytes: int, *, hint: int | None, **columns: Any) -> None:
     ("mebibytes", "columns"),
     [
         (6_500, {}),
-        (32_000, {}),
+        (12_000, {}),
         (500_000, {"max_parts": 1000}),
         (500_000, {"endpoint": "https://s3.fr-par.scw.cloud"}),
     ],

@@ -39,8 +39,8 @@ def test_ten_thousand_parts_always_reach_the_largest_object(hint: int | None) ->
 
 def test_parts_stay_small_and_equal_as_far_as_the_hint_reaches() -> None:
     assert {part_size(number, 6_000 * MIB) for number in range(1, 5001)} == {PART}
-    assert {part_size(number, 30_000 * MIB) for number in range(1, 5001)} == {30 * MIB}
-    assert {part_size(number, 100_000 * MIB) for number in range(1, 5001)} == {32 * MIB}
+    assert {part_size(number, 30_000 * MIB) for number in range(1, 5001)} == {12 * MIB}
+    assert {part_size(number, 100_000 * MIB) for number in range(1, 5001)} == {20 * MIB}
     assert {part_size(number, 500_000 * MIB) for number in range(1, 5001)} == {100 * MIB}
     assert part_size(5000, None) == PART
 

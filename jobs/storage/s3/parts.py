@@ -17,6 +17,7 @@ MIN_PART_BYTES = 6 * MIB
 MAX_PART_BYTES = 5 * 1024 * MIB  # S3's limit, like 10,000 parts and 5 TiB per object
 MAX_PARTS = 10_000
 PORTABLE_PARTS = 1_000  # Scaleway's limit, the lowest known
+MAX_PORTABLE_PART_BYTES = 12 * MIB  # Four of these stay within a job's 60 MB.
 LOWEST_MAX_PARTS = 100  # the lowest limit that can be configured
 # With two threads, a storage on the same host slows pg_dump down. bench.backup measured a ratio to
 # upload_fileobj of 1.10 with two and 1.06 with three. A fourth gains nothing.
@@ -34,13 +35,13 @@ def part_size(number: int, size_hint: int | None, max_parts: int = MAX_PARTS) ->
     """Return the size in bytes of part `number` (from 1) of an S3 upload of at most `max_parts` parts.
 
     The planned parts, at least half of `max_parts`, are of equal size, which R2 requires, and cover
-    `size_hint`. They cover it in 1,000 parts if all buffers then fit in MAX_BUFFERED_BYTES, because a storage
+    `size_hint`. They cover it in 1,000 parts if MAX_PORTABLE_PART_BYTES is enough for that, because a storage
     may have that limit without pgbr knowing. The remaining parts double in size ten times, so that 10,000
     parts reach 5 TiB.
     """
     planned = min(MAX_PARTS // 2, max_parts * 9 // 10) if size_hint else max_parts // 2
     needed, portable = (-(-(size_hint or 0) // count // MIB) * MIB for count in (planned, PORTABLE_PARTS))
-    base = max(MIN_PART_BYTES, needed, min(portable, MAX_BUFFERED_BYTES // (THREADS + 1)))
+    base = max(MIN_PART_BYTES, needed, min(portable, MAX_PORTABLE_PART_BYTES))
     doublings = -(-max(0, number - planned) // max(1, (max_parts - planned) // 10))
     return int(min(MAX_PART_BYTES, base << doublings))
 
