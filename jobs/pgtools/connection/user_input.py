@@ -36,7 +36,7 @@ SEMICOLON_PAIR = re.compile(
     r"""(\w[\w ]*)=\s*+("(?:""|[^"])*"|'(?:''|[^'])*'|\{(?:\}\}|[^}])*\}|[^;]*)\s*(?:;[\s;]*|\Z)"""
 )
 PLACEHOLDER = re.compile(
-    r"(?i:[\[<{]+[a-z _-]{0,30}(?:password|passwd|pwd)[a-z _-]{0,30}[\]>}]+|your[_-]?password(?:[_-]here)?)"
+    r"(?i:[\[<{]+[a-z _-]{0,30}(?:password|passwd|pwd)[a-z _-]{0,30}[\]>}]+)"
     r"|\$\{\w+\}|\$[A-Z_]{0,30}PASS(?:WORD)?|[*\u2022\u25cf]{3,}"
 )
 
@@ -168,6 +168,9 @@ class _Reader:
                 "A placeholder was left in for the password. Replace it, including any brackets, with the "
                 "real password. If it is the real one, use a URL and percent-encode its first character."
             )
+        # Test servers that were set up from a tutorial really have this password.
+        if not self.password_follows and re.fullmatch(r"(?i)your[_-]?password(?:[_-]here)?", password):
+            self.notes.append("If the login fails, check whether a placeholder was left in for the password.")
 
 
 def _options(values: Mapping[str, str]) -> dict[str, str]:

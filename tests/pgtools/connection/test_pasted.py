@@ -205,3 +205,9 @@ def test_parts_mean_what_was_typed(parts: dict[str, str]) -> None:
     read = (found.host, found.dbname, found.user, found.password)
     assert read == (parts["host"], parts["dbname"], parts["user"], parts["password"])
     assert found.port in (parts["port"], "5432", ",".join([parts["port"]] * 2))
+
+
+def test_a_password_that_may_be_real_gets_only_a_note() -> None:
+    found = read_connection("postgresql://u:yourpassword@h/d")
+    assert found.url == "postgresql://u:yourpassword@h/d"
+    assert "placeholder" in found.notes[0]
