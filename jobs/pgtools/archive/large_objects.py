@@ -36,17 +36,22 @@ class LargeObjectFolder:
 
     def __init__(self) -> None:
         self._seen = 0
+        self._first = self._last = 0  # how many entries were kept before the first and last folded one
         self._groups: dict[tuple[str, str, str], tuple[Entry, array[int]]] = {}
         self._templates: dict[bytes, array[int]] = {}
         self._pattern: re.Pattern[bytes] | None = None
 
-    def add(self, entry: Entry, reader: ArchiveReader, start: int) -> bool:
-        """Fold the entry that `reader` has just read from position `start`, or return False to keep it."""
+    def add(self, entry: Entry, reader: ArchiveReader, start: int, kept: int) -> bool:
+        """Fold the entry that `reader` has just read from position `start`, or return False to keep it.
+
+        `kept` is the number of entries that were kept so far.
+        """
         if entry.kind not in KINDS or not (oid := _oid_of(entry)):
             return False
         self._seen += 1
         if self._seen <= UNFOLDED_ENTRIES:
             return False
+        self._first, self._last = self._first if self._groups else kept, kept
         key = entry.kind, entry.owner, entry.definition.replace(oid, "") if entry.kind == "ACL" else ""
         if key not in self._groups:
             self._groups[key] = entry, array("i")
@@ -68,10 +73,17 @@ class LargeObjectFolder:
                 count += 1
         return count
 
-    def entries(self) -> list[Entry]:
-        """Return one entry per group. Those that create large objects come before those that need them."""
-        folded = (replace(entry, folded=ids) for entry, ids in self._groups.values())
-        return sorted(folded, key=lambda entry: entry.kind != "BLOB")
+    def merge(self, kept: tuple[Entry, ...]) -> tuple[Entry, ...]:
+        """Return the kept entries with one entry per group among them, in an order that can be restored.
+
+        Comments and the like come last, because since version 17 they lie between the BLOB METADATA entries
+        that create their objects.
+        """
+        folded = [replace(entry, folded=ids) for entry, ids in self._groups.values()]
+        creating = (entry for entry in folded if entry.kind == "BLOB")
+        attached = (entry for entry in folded if entry.kind != "BLOB")
+        first, last = self._first, self._last
+        return (*kept[:first], *creating, *kept[first:last], *attached, *kept[last:])
 
     def _learn(self, raw: bytes, entry: Entry, oid: str, ids: array[int]) -> None:
         numbers = [int(oid), *entry.depends_on]

@@ -242,7 +242,7 @@ def _read_entries(
     if count > MAX_ENTRIES:
         limits.exceeded(f"{count:,} entries in its table of contents, more than {MAX_ENTRIES:,}")
     entries: dict[int, Entry] = {}
-    folder, folded_at = LargeObjectFolder(), None
+    folder = LargeObjectFolder()
     dependencies = 0
     while count:
         cancellation.check_cancelled()
@@ -252,15 +252,13 @@ def _read_entries(
         if entry.dump_id in entries:
             raise damaged_toc_error(f"it has two entries numbered {entry.dump_id}")
         count -= 1
-        if folder.add(entry, reader, start):
-            folded_at = len(entries) if folded_at is None else folded_at
+        if folder.add(entry, reader, start, len(entries)):
             count -= folder.skip_similar(reader, count)
             continue
         entries[entry.dump_id] = entry
         if entry.kind == "ENCODING":
             text.set_encoding(entry.definition)
-    kept = tuple(entries.values())
-    return kept if folded_at is None else (*kept[:folded_at], *folder.entries(), *kept[folded_at:])
+    return folder.merge(tuple(entries.values()))
 
 
 def _read_entry(

@@ -73,6 +73,18 @@ def test_folding_keeps_every_id_role_and_lock(monkeypatch: pytest.MonkeyPatch) -
     assert (place[1], place[2]) == (0, len(place) - 1)
 
 
+def test_folded_comments_follow_the_batches_of_version_17(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(large_objects, "UNFOLDED_ENTRIES", 1)
+    entries = []
+    for batch in (1000, 2000, 3000):
+        entries.append(forge.entry(batch, "BLOB METADATA", str(batch), schema="", section=3))
+        entries += [attached(batch + n, batch, "COMMENT", "COMMENT ON {} IS 'x';\n") for n in (1, 2)]
+    found = parsed(forge.toc(entries))
+    order = list(found.unfold(found.by_id))
+    assert len(found.entries) < len(order) == len(entries)
+    assert all(order.index(one // 1000 * 1000) <= order.index(one) for one in order)
+
+
 def test_templates_accept_only_what_the_parser_accepts(monkeypatch: pytest.MonkeyPatch) -> None:
     def outcome(data: bytes) -> object:
         try:
