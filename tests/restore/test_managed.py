@@ -147,6 +147,27 @@ def test_a_table_that_needs_a_refused_object_fails_the_restore(cli: Cli, format:
     assert "public.pages" in target.rows()
 
 
+@pytest.mark.parametrize(
+    ("statement", "named"),
+    [
+        ("GRANT SELECT ON orders TO absent", "absent"),
+        ("ALTER TABLE orders OWNER TO absent", "absent"),
+        ("CREATE DOMAIN d AS int; ALTER DOMAIN d ADD CHECK (pg_buffercache_pages() IS NULL)", "buffercache"),
+    ],
+)
+def test_a_skip_does_not_hide_a_lost_privilege_or_constraint(cli: Cli, statement: str, named: str) -> None:
+    script = cli.file(f"CREATE EXTENSION pg_buffercache;\n{ORDERS}\n{statement};\n".encode())
+    error = cli.fails(script, cli.target(None), "--skip-superuser-objects")
+    assert named in error
+    assert ("probably needs" in error) == (named != "absent")
+
+
+def test_a_superuser_installs_extensions_only_once(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    source = source_with(cli, "CREATE EXTENSION tcn; CREATE PUBLICATION p FOR ALL TABLES")
+    monkeypatch.delattr(superuser, "_is_extension_refused")
+    cli.succeeds(cli.backup(source), cli.target(None, user=servers.SUPERUSER))
+
+
 def test_rows_of_an_extension_and_triggers_on_tables_are_not_skipped(cli: Cli) -> None:
     source = source_with(
         cli,
@@ -191,6 +212,7 @@ def test_an_extension_of_another_provider_is_skipped(cli: Cli, format: str) -> N
         ("CREATE CAST (a AS b) WITHOUT FUNCTION", "cast (a AS b)"),
         ("CREATE SUBSCRIPTION s CONNECTION 'password=secret' PUBLICATION p", "subscription s"),
         ("CREATE FUNCTION f(language c) RETURNS int LANGUAGE sql NOT LEAKPROOF AS $$ LANGUAGE c $$", None),
+        ("CREATE FUNCTION f() RETURNS int LANGUAGE sql BEGIN ATOMIC SELECT 1 FROM language c; END", None),
         ("CREATE PUBLICATION p FOR TABLE t", None),
         ("CREATE TYPE t AS (n int)", None),
     ],

@@ -279,7 +279,8 @@ class ScriptLoader:
         skippable = self._skips.tolerated_errors(text) if self._skips else frozenset()
         if tolerated := skippable | (harmless if in_dump else frozenset()):
             if (error := self._send_cleanup(item, text, tolerated)) and self._skips:
-                self._skips.record(text, error)
+                with self._handle_errors():
+                    self._skips.record(text, error)
         elif self._empty_target and (harmless or drops_one_object(text)):
             if error := self._send_cleanup(item, text, MISSING):
                 self._warn(f"Nothing to drop: {error.diag.message_primary}")

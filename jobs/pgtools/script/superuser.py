@@ -70,7 +70,7 @@ _DEPENDENT = re.compile(rf"CREATE (?:OR REPLACE )?(?:{_SKIPPABLE}) (?!.*\bPARTIT
 # Statements that complete an object, and are not worth reporting if it was skipped.
 _ATTACHED = re.compile(
     rf"COMMENT ON |SECURITY LABEL |GRANT .* ON |REVOKE .* ON |REFRESH MATERIALIZED VIEW "
-    rf"|ALTER (?:{_SKIPPABLE}) |ALTER TABLE .* OWNER TO "
+    rf"|ALTER (?!(?:DOMAIN|TYPE) .* ADD )(?:{_SKIPPABLE}) |ALTER TABLE .* OWNER TO "
 )
 # Statements that need a superuser depending on their arguments. Only the owner may drop an extension.
 _MAY_BE_REFUSED = re.compile(r"CREATE CAST |ALTER DATABASE \S+ SET ")
@@ -93,7 +93,7 @@ def superuser_object(statement: bytes) -> SuperuserObject | None:
     """Return the object that a statement creates, if that normally needs a superuser and is no extension."""
     if not _RELEVANT.match(statement):
         return None
-    shape = _shape(statement)
+    shape = _shape(statement).partition(" BEGIN ATOMIC ")[0]  # A body may name a table called language.
     if language := _UNTRUSTED_FUNCTION.match(shape):
         return SuperuserObject(_label(statement), f"DO LANGUAGE {language[1].lower()} ''")
     probe = next((probe for pattern, probe in _PROBES.items() if re.match(pattern, shape)), None)
@@ -154,10 +154,15 @@ class ScriptSkips:
         )
 
     def record(self, statement: bytes, error: psycopg.Error) -> None:
-        """Record a failed statement, if it creates an object and failed with a tolerated error."""
+        """Record a failed statement, if it creates an object and failed with a tolerated error.
+
+        Raise the error again if it is about a missing role, which no skipped object explains.
+        """
         shape = _shape(statement)
         if shape.startswith("DROP ") or error.sqlstate not in self.tolerated_errors(statement):
             return
+        if _is_missing_role(error):
+            raise error
         if error.sqlstate not in UNDEFINED or shape.startswith("CREATE EXTENSION "):
             self.refused[_label(statement)] = None
         elif _DEPENDENT.match(shape) and (label := _label(statement)) not in self.refused:
@@ -171,4 +176,11 @@ class ScriptSkips:
     def may_explain(self, error: Exception) -> bool:
         """Return whether the error that ended the script may be due to a skipped object."""
         cause = error.__cause__
-        return bool(self.refused) and isinstance(cause, psycopg.Error) and cause.sqlstate in UNDEFINED
+        if not self.refused or not isinstance(cause, psycopg.Error):
+            return False
+        return cause.sqlstate in UNDEFINED and not _is_missing_role(cause)
+
+
+def _is_missing_role(error: psycopg.Error) -> bool:
+    """Tell a role from a type or server, which have the same SQLSTATE, in any language of messages."""
+    return error.diag.source_function in ("get_role_oid", "get_rolespec_tuple")

@@ -66,11 +66,14 @@ def find_skips(session: Session, toc: Toc, scope: Toc, flags: RestoreFlags) -> S
     with session.transaction(force_rollback=True):
         if flags.role:
             session.execute(sql.SQL("SET LOCAL ROLE {}").format(sql.Identifier(flags.role)))
+        is_superuser = session.execute(IS_SUPERUSER).fetchone() == (True,)
+        if is_superuser and not flags.skip_superuser_objects:
+            return plan_skips(scope, ())
         foreign = {name for (name,) in session.execute(FOREIGN_EXTENSIONS).fetchall()}
         refused = {entry.dump_id for entry in extensions if _is_extension_refused(session, entry)}
         parts = [entry for entry in extension_parts(toc) if entry.dump_id in scope.by_id] if refused else []
         orphaned = [entry for entry in parts if not _has_object(session, entry)]
-        if session.execute(IS_SUPERUSER).fetchone() != (True,):
+        if not is_superuser:
             probes = superuser_entries(scope)
             denied = {one for one in set(probes.values()) if _is_refused(session, one.encode(), REFUSED)}
             refused |= {dump_id for dump_id, probe in probes.items() if probe in denied}
