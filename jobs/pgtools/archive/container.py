@@ -63,6 +63,10 @@ def container_type(head: bytes) -> str:
     return "tar"
 
 
+class SeveralDumps(UnknownContent):
+    """A container has more than one file or directory that may be a dump."""
+
+
 class Container:
     """A sequential reader of a tar or zip file that raises `UnknownContent` when it meets a second dump.
 
@@ -85,9 +89,10 @@ class Container:
 
     @classmethod
     def of_stream(cls, stream: ChunkStream, *, search: bool = True) -> Container:
-        """Open a stream that is a zip file or else a tar file."""
+        """Open a directory archive in a zip file or else a tar file. Only a zip file is searched."""
         head = stream.read(BLOCK)
-        return cls(container_type(head) or "tar", ChunkStream(chain([head], stream.rest())), search=search)
+        kind = container_type(head) or "tar"
+        return cls(kind, ChunkStream(chain([head], stream.rest())), search=search and kind == "zip")
 
     def next(self) -> TarMember | None:
         """Return the next member, or None at the end, skipping the unread part of the current one."""
@@ -129,7 +134,7 @@ class Container:
                     self._advance()
         if len(self.dumps) > 1:
             more = "" if self._ended or len(self.dumps) > MAX_NAMES_SHOWN else " and perhaps more"
-            raise UnknownContent(
+            raise SeveralDumps(
                 f"This {self.kind} file contains several files that may be dumps: {list_names(self.dumps)}"
                 f"{more}. Unpack it, and use the one that you want to restore."
             )

@@ -11,8 +11,9 @@ import re
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import chain, pairwise
 
 import zstandard
@@ -22,6 +23,7 @@ from jobs.pgtools.archive.container import (
     RESTORE_SCRIPT,
     TOC_NAMES,
     Container,
+    SeveralDumps,
     container_type,
     list_names,
     split_member_path,
@@ -178,7 +180,17 @@ def inspect_dump(
     `ArchiveReadCancelled` once `stop()` returns true.
     """
     with cancellation.cancel_when(stop), ExitStack() as resources:
-        return _Inspection(read, size, seekable, upload, source_database, resources).run()
+        inspection = partial(_Inspection, read, size, seekable, upload, source_database, resources)
+        try:
+            return inspection().run()
+        except SeveralDumps:
+            if not seekable:
+                raise
+            # A directory archive in a tar file takes precedence over other files, as in earlier releases.
+            with suppress(UnknownContent):
+                if (contents := inspection(search=False).run()).format == "directory" and not contents.layers:
+                    return contents
+            raise
 
 
 @dataclass
@@ -191,6 +203,7 @@ class _Inspection:
     upload: bool
     source_database: str | None
     resources: ExitStack
+    search: bool = True  # whether a single file in a tar file can be the dump
     codec: str = "none"
     layers: list[Layer] = field(default_factory=list)
     unread: list[Iterator[object]] = field(default_factory=list)  # the rest of each container
@@ -235,7 +248,8 @@ class _Inspection:
                 if ranged := kind == "tar" and self.seekable and self._is_verbatim:
                     close_chunks(chunks)
                     source = self.resources.enter_context(closing(RangeReader(self.read, self.size)))
-                container = Container(kind, source, search=self.upload, watch=self.guard.watch)
+                search = self.upload and (self.search or kind == "zip")
+                container = Container(kind, source, search=search, watch=self.guard.watch)
                 if contents := _inspect_members(container, self.codec, complete=ranged):
                     self.unread.append(iter(container.next, None))
                     return contents

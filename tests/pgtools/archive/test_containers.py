@@ -134,8 +134,6 @@ def test_a_tar_archive_in_a_zip_file_whole_or_extracted(dumps: Dumps, tmp_path: 
 SEVERAL: list[tuple[Members, str]] = [
     ([("a.sql", SCRIPT), ("README", b"x"), ("b.dump", CUSTOM), ("c", SCRIPT)], "a.sql, b.dump, c. Unpack"),
     ([("a/toc.dat", TOC), ("b/1.dat", b"x"), ("b/toc.dat", TOC)], "a/toc.dat, b/toc.dat. Unpack"),
-    ([("a/toc.dat", TOC), ("a/1.dat", NOISE), ("roles.sql", SCRIPT)], "a/toc.dat, roles.sql. Unpack"),
-    ([("shop.sql", SCRIPT), ("a/toc.dat", TOC)], "shop.sql, a/toc.dat. Unpack"),
     ([(f"{number}.sql", SCRIPT[:99]) for number in range(9)], "3.sql, 4.sql and more. Unpack"),
 ]
 
@@ -145,6 +143,15 @@ SEVERAL: list[tuple[Members, str]] = [
 def test_several_dumps_are_refused_by_name(packer: str, members: Members, words: str) -> None:
     with pytest.raises(UnknownContent, match=words):
         inspected(PACKERS[packer](members))
+
+
+@pytest.mark.parametrize("order", [list, reversed])
+def test_a_directory_archive_beside_a_script_wins_only_in_a_tar_file(order: Callable, tmp_path: Path) -> None:
+    members = list(order([("a/toc.dat", TOC), ("a/1.dat", NOISE), ("roles.sql", SCRIPT)]))
+    for number, packed in enumerate((tar(members), gzip.compress(tar(members)))):
+        assert unpacked(packed, tmp_path / str(number)).keys() == {"toc.dat", "1.dat"}
+    with pytest.raises(UnknownContent, match=r"may be dumps: .*roles\.sql"):
+        inspected(zipped(members))
 
 
 @pytest.mark.parametrize("first", ["shop.sql", "a/1.dat"])
