@@ -17,7 +17,7 @@ class UnsupportedTarget(PgToolsError):
 
 def old_version_note(major: int) -> str:
     """Return what does not work for a server of this major version, or "" if everything does."""
-    if major >= MIN_TARGET_MAJOR:
+    if not 0 < major < MIN_TARGET_MAJOR:
         return ""
     restores = f"restores need a server with PostgreSQL {MIN_TARGET_MAJOR} or newer"
     if major < MIN_SOURCE_MAJOR:

@@ -102,7 +102,7 @@ def _report_connection(
         messages.warning(request, f"{summary} A full backup needs more privileges, listed below.")
     else:
         messages.success(request, summary)
-    if note := old_version_note(facts["version_num"] // 10000):
+    if note := old_version_note(facts.get("version_num", 0) // 10000):
         messages.warning(request, note)
 
 

@@ -60,6 +60,7 @@ TEXT_SIGNATURES: tuple[tuple[re.Pattern[bytes], str], ...] = (
         ("an XML document, perhaps an error response from an object store."),
     ),
     (re.compile(rb"[{\[]"), "JSON."),
+    (re.compile(rb"UEdETVA|H4sI|LS0KLS0g"), "a dump that was encoded with base64. Decode it first."),
     (re.compile(rb"version https://git-lfs"), "a Git LFS pointer instead of the file itself."),
 )
 DUMP_HEADER = re.compile(rb"^-- PostgreSQL database (?:cluster )?dump\r{0,3}\n", re.M)

@@ -17,14 +17,14 @@ from typing import Any
 import psycopg
 from psycopg import pq
 
-from jobs.pgtools.connection.session import Session
+from jobs.pgtools.connection.session import Session, decode_name
 from jobs.pgtools.errors import ConnectionFailed, PoolerDetected
 
 # The order in which the two sessions run the probe. A LIFO pool immediately gives the second session the
 # first one's backend. A FIFO pool changes the backend at "0, 0" and "1, 1".
 PROBE_ORDER = (0, 1, 0, 0, 1, 1, 0, 1, 1, 0)
 ANSWER_SECONDS = 5
-MAX_NAME_BYTES = 63
+IS_NAMED = "SELECT pg_catalog.current_database() OPERATOR(pg_catalog.=) %s::pg_catalog.name"
 # The database owner controls search_path, so every name is qualified, even those of types. The timestamp is
 # fetched as text because psycopg cannot parse it in every DateStyle.
 PROBE_QUERY = (
@@ -69,11 +69,10 @@ def require_named_database(conn: Session) -> None:
     asked = conn.info.dbname
     if not asked.isascii():  # The server returns other names in the wrong encoding from some databases.
         return
-    (reached,) = conn.execute("SELECT pg_catalog.current_database()").fetchone() or ("",)
-    reached = reached.decode(errors="replace") if isinstance(reached, bytes) else reached
-    if reached != asked[:MAX_NAME_BYTES]:
+    if conn.execute(IS_NAMED, [asked]).fetchone() == (False,):
+        (reached,) = conn.execute("SELECT pg_catalog.current_database()").fetchone() or ("",)
         raise PoolerDetected(
-            f'A pooler routes connections for "{asked}" to the database "{reached}", so a restore could '
+            f'A pooler routes connections for "{asked}" to the database "{decode_name(reached)}", so a restore could '
             "write into the wrong database. Use the server's direct address, or a pool that keeps database "
             "names (in PgBouncer, an entry without dbname=)."
         )

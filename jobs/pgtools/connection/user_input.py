@@ -101,7 +101,11 @@ class _Reader:
 
     def read(self, text: str) -> str:
         if scheme := SCHEME.match(text):
-            return self._from_url(scheme[0] if scheme[0] in SCHEMES else SCHEMES[0], text[scheme.end() :])
+            rest = text[scheme.end() :]
+            if scheme[0].lower().startswith("jdbc:"):  # The JDBC driver decodes + in an option as a space.
+                address, mark, query = rest.partition("?")
+                rest = address + mark + query.replace("+", "%20")
+            return self._from_url(scheme[0] if scheme[0] in SCHEMES else SCHEMES[0], rest)
         if text.startswith(("prisma://", "prisma+postgres://")):
             raise InvalidConninfo(
                 "This is a Prisma Accelerate URL, which only Prisma Client can use. Enter the database's "

@@ -35,12 +35,13 @@ from tests.pgtools.archive import forge
         (b'<?xml version="1.0"?><Error><Code>NoSuchKey', "error response from an object store"),
         (b'{"id": 1}', "JSON"),
         (b"[1, 2]", "JSON"),
+        (b"UEdETVABEAAECAEB", "base64"),
         (b"id,name\n1,Ada\n", "text that is not SQL"),
         (b"Dear all, please find", "text that is not SQL"),
         (b"\x00\x01\x02\x03" * 300, "binary data"),
         (b"-----BEGIN PGP MESSAGE-----", "encrypted"),
     ],
-    ids=range(23),
+    ids=range(24),
 )
 def test_what_is_no_dump_is_named(head: bytes, words: str) -> None:
     with pytest.raises(UnknownContent, match=words):

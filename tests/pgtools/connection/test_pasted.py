@@ -97,6 +97,7 @@ def test_a_name_is_not_a_connection_string(name: str) -> None:
         ("host=h user=u password=a;b=c;", "a;b=c;"),
         ("host=h user=u password='a \\' b'", "a ' b"),
         ("host=h user=u password=it\u2019s", "it\u2019s"),
+        ("jdbc:postgresql://h/d?user=u&password=a+b%2Bc", "a b+c"),
         ("jdbc:postgresql://h/d?user=u@server&password=a=b;", "a=b;"),
         ("postgresql://u:a#b?c@h/d", "a#b?c"),
         ("postgresql://u:%5BYOUR-PASSWORD]@h/d", "[YOUR-PASSWORD]"),
