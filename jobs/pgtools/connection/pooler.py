@@ -72,9 +72,9 @@ def require_named_database(conn: Session) -> None:
     if conn.execute(IS_NAMED, [asked]).fetchone() == (False,):
         (reached,) = conn.execute("SELECT pg_catalog.current_database()").fetchone() or ("",)
         raise PoolerDetected(
-            f'A pooler routes connections for "{asked}" to the database "{decode_name(reached)}", so a restore could '
-            "write into the wrong database. Use the server's direct address, or a pool that keeps database "
-            "names (in PgBouncer, an entry without dbname=)."
+            f'A pooler routes connections for "{asked}" to the database "{decode_name(reached)}", so a '
+            "restore could write into the wrong database. Use the server's direct address, or a pool that "
+            "keeps database names (in PgBouncer, an entry without dbname=)."
         )
 
 

@@ -52,7 +52,7 @@ _BOOLEANS = {
 }
 
 _USE_PSQL = (
-    "Remove it with its statement, if it ends one, or run the script with psql and back up the result."
+    "Remove it and any statement that it ends, or run the script with psql and back up the result."
 )
 _NO_FILES = "pgbr never lets a script run a program or use a file."
 _REASONS = {
