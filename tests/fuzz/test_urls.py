@@ -202,6 +202,7 @@ def test_a_pasted_url_keeps_its_meaning(text: str) -> None:
 
 @examples(100)
 @given(st.text("ab ;=#@/%&?'\"\\{}$\u00e9", min_size=1, max_size=8).map(lambda text: f"{text}x"))
+@example(" \\ x")
 def test_a_password_is_the_same_in_every_format(password: str) -> None:
     keywords = make_conninfo(host="h", password=password, user="u")
     for text in (

@@ -31,6 +31,8 @@ VARIABLES = {
 }
 PROGRAM = re.compile(rf"(?:[\w./-]*/)?({'|'.join(VALUE_LETTERS)})(?:\.exe)?")
 START = re.compile(rf"(?:(?:export|env)\s+)?(?:{'|'.join(VARIABLES)})\s*=|{PROGRAM.pattern}\s+[^\s=]")
+# A browser removes the line break after a backslash, which leaves an escaped space.
+QUOTED_OR_CONTINUATION = re.compile(r"""\s\\\s|('[^']*'|"(?:\\.|[^"\\])*"|\\.)""", re.DOTALL)
 END = re.compile(r"\d?>|[<|;]|&&")
 
 
@@ -50,8 +52,8 @@ def is_command_line(text: str) -> bool:
 def read_command_line(text: str) -> CommandLine:
     """Parse `[PGPASSWORD=… …] [PROGRAM ARGUMENTS]`, or raise `InvalidConninfo`."""
     text = re.sub(r"^(PG[A-Z]+) = ", r"\1=", text)  # DigitalOcean's console adds these spaces.
-    # A browser removes the line break after a backslash, which leaves an escaped space.
-    lexer = shlex.shlex(re.sub(r"\s\\\s", " ", text), posix=True, punctuation_chars=";")
+    text = QUOTED_OR_CONTINUATION.sub(lambda found: found[1] or " ", text)
+    lexer = shlex.shlex(text, posix=True, punctuation_chars=";")
     lexer.whitespace_split, lexer.commenters = True, ""
     try:
         words = iter(list(lexer))
