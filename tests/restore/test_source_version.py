@@ -19,4 +19,4 @@ def test_the_major_version_is_read_from_releases_and_prereleases(
 ) -> None:
     stored = Mock(manifest={"server_version": version}, copy=None)
     with patch("jobs.restore.processor.check_backup", return_value=[]):
-        assert restore_spec(stored, Mock(), RestoreFlags(), "new").source_major == major
+        assert restore_spec(stored, Mock(layers=()), RestoreFlags(), "new").source_major == major
