@@ -60,17 +60,17 @@ DISABLE_TIMEOUTS = """
 log = logging.getLogger(__name__)
 
 
-def fingerprint_level(source: SourceDatabase, *, sealed: bool) -> str:
+def fingerprint_level(source: SourceDatabase, *, sealed: bool, flags: DumpFlags | None = None) -> str:
     """Return how much of a database to fingerprint: one of the fingerprint `LEVELS`, or "off".
 
-    In automatic mode, small databases get row counts and checksums, and large ones only row counts. So do
-    encrypted backups, because anyone who can read the manifest could otherwise guess a small table's rows
-    from its hash.
+    In automatic mode the source only counts rows, because a drill hashes the dump's COPY data. A small dump
+    with INSERT statements is hashed on the source instead, unless it is encrypted: anyone who can read the
+    manifest could guess a small table's rows from its hash.
     """
     if settings.FINGERPRINT != "auto":
         return str(settings.FINGERPRINT)
     small = source.bytes <= settings.FINGERPRINT_FULL_BYTES
-    return "full" if small and not sealed else "counts"
+    return "full" if flags and flags.dumps_inserts() and small and not sealed else "counts"
 
 
 @dataclass

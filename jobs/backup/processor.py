@@ -228,7 +228,7 @@ def _write_backup(
         source, request.flags, folder, environment, control, request.database.max_duration, request.seal_to
     )
     try:
-        level = fingerprint_level(source, sealed=bool(request.seal_to))
+        level = fingerprint_level(source, sealed=bool(request.seal_to), flags=request.flags)
         fingerprinter = Fingerprinter(source, request.flags, folder, f"pgbr/{job.id}", control, level)
         with fingerprinter.running():
             sink = _stream_dump(job, request, dump, fingerprinter, control, copy)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from pytest_django.fixtures import Settings
 
 from jobs.pgtools.fingerprint import compare_fingerprints
 from tests.backup.conftest import Backups, MakeSource
@@ -16,10 +17,11 @@ TIMES = 50
 
 
 def test_fifty_backups_of_a_busy_database_hold_what_they_say(
-    backups: Backups, make_source: MakeSource, tmp_path: Path
+    backups: Backups, make_source: MakeSource, tmp_path: Path, settings: Settings
 ) -> None:
     source = make_source(17, ORDERS)
     database = backups.register(source.url)
+    settings.FINGERPRINT = "full"
     seen = set()
     with writing(source):
         for _ in range(TIMES):

@@ -31,8 +31,9 @@ pytestmark = pytest.mark.slow
     ids=str,
 )
 def test_a_backup_keeps_what_its_copy_will_hold(
-    backups: Backups, make_source: MakeSource, tmp_path: Path, flags: dict[str, Any]
+    backups: Backups, make_source: MakeSource, tmp_path: Path, settings: Settings, flags: dict[str, Any]
 ) -> None:
+    settings.FINGERPRINT = "full"
     source = make_source(17, ORDERS)
     with writing(source):
         row = backups.take(source.url, flags)
@@ -57,14 +58,26 @@ def test_no_room_for_a_second_session_is_no_reason_to_fail(backups: Backups, mak
 
 
 @pytest.mark.parametrize(
-    ("setting", "limit", "level"),
-    [("auto", 2**30, "full"), ("auto", 100, "counts"), ("sample", 100, "sample"), ("off", 2**30, None)],
+    ("setting", "limit", "flags", "level"),
+    [
+        ("auto", 2**30, {}, "counts"),
+        ("auto", 2**30, {"rows_per_insert": 100}, "full"),
+        ("auto", 100, {"inserts": True}, "counts"),
+        ("sample", 100, {}, "sample"),
+        ("off", 2**30, {}, None),
+    ],
 )
 def test_how_much_is_read_is_a_setting(
-    backups: Backups, make_source: MakeSource, settings: Settings, setting: str, limit: int, level: str | None
+    backups: Backups,
+    make_source: MakeSource,
+    settings: Settings,
+    setting: str,
+    limit: int,
+    flags: dict[str, Any],
+    level: str | None,
 ) -> None:
     settings.FINGERPRINT, settings.FINGERPRINT_FULL_BYTES = setting, limit
-    row = backups.take(make_source(17, ORDERS).url, {})
+    row = backups.take(make_source(17, ORDERS).url, flags)
     backups.assert_whole(row)
     found = parse_fingerprint((row.manifest or {})["fingerprint"])
     assert (found and found.level) == level
@@ -72,7 +85,7 @@ def test_how_much_is_read_is_a_setting(
 
 
 END_READER = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-    WHERE datname = %s AND wait_event_type = 'Lock' AND query LIKE '%%hashtextextended%%'"""
+    WHERE datname = %s AND wait_event_type = 'Lock' AND query LIKE '%%SAVEPOINT one%%'"""
 
 
 def test_a_reader_that_is_cut_off_costs_only_the_fingerprint(

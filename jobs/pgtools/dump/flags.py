@@ -88,6 +88,10 @@ class DumpFlags(BaseFlags):
     def dumps_rows(self) -> bool:
         return not self.schema_only and (not self.section or "data" in self.section)
 
+    def dumps_inserts(self) -> bool:
+        """Return whether rows are dumped as INSERT statements instead of COPY data."""
+        return bool(self.inserts or self.column_inserts or self.rows_per_insert)
+
     def dumps_large_objects(self) -> bool:
         """Return whether pg_dump includes large objects (see -b in its manual)."""
         if self.large_objects is not None:

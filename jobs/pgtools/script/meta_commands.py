@@ -51,9 +51,7 @@ _BOOLEANS = {
     **dict.fromkeys((b"off", b"0", b"f", b"false", b"n", b"no", b"interactive"), False),
 }
 
-_USE_PSQL = (
-    "Remove it and any statement that it ends, or run the script with psql and back up the result."
-)
+_USE_PSQL = "Remove it and any statement that it ends, or run the script with psql and back up the result."
 _NO_FILES = "pgbr never lets a script run a program or use a file."
 _REASONS = {
     r"\\(?:i|ir|include|include_relative)": f"{_NO_FILES} Put the contents of that file in its place.",
