@@ -19,7 +19,7 @@ from jobs.queue.job import Job
 from jobs.restore.loader import ArchiveLoader, LoadFailed
 from jobs.restore.loss_report import LossReport
 from jobs.restore.resume import was_target_touched
-from jobs.restore.target import properties, sessions
+from jobs.restore.target import properties, session_defaults, sessions
 from jobs.restore.target.destination import (
     Destination,
     DestinationSpec,
@@ -59,10 +59,12 @@ def apply_restore(
     load_into = losses.with_snapshots(load_into, loader)
     lock.session_group.begin_writing()
     drop_leftovers(lock, job.id)
+    # A script may set the same defaults itself, and resetting ours would remove them.
+    defaults = loader.plan.settings if loader.plan.client else {}
     try:
         with (
             as_job_failure(control, lock.conninfo.secrets),
-            open_destination(lock, job, spec, control) as destination,
+            open_destination(lock, job, spec, control, defaults) as destination,
         ):
             columns = _load_and_promote(job, destination, spec, loader, load_into)
     except SwapOutcomeUnknown as failure:
@@ -152,6 +154,10 @@ def _load_and_promote(
     _require_complete(lock, destination, loader)
     if loader.flags.analyze:
         _analyze(lock, destination, loader, control)
+    if destination.tuned:
+        session_defaults.reset_defaults(
+            lock.maintenance_session, destination.conninfo.dbname, destination.tuned
+        )
     # Apply these last: the source's connection limit, for example, could lock this job out.
     loader.warnings += properties.apply_properties(
         lock, destination, loader.contents, spec.settings, loader.flags, spec.mode, control

@@ -33,7 +33,7 @@ from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from jobs.processors.progress_writer import ByteMeter, LogTail
 from jobs.restore.plan import RestorePlan
-from jobs.restore.target import sessions
+from jobs.restore.target import session_defaults, sessions
 from jobs.restore.target.lock import TargetLock
 from jobs.restore.target.superuser import find_skips, needs_probing
 from jobs.util.text import pluralize
@@ -218,6 +218,9 @@ class ArchiveLoader:
             single_transaction=self.plan.single_transaction and dbname is not None,
         )
         environment = self.conninfo.environment(self.lock.folder, self.lock.application_name)
+        # A temporary database has the settings as defaults, and a pooler may reject PGOPTIONS.
+        if not self.plan.via_swap and not self.plan.tuning.pooled:
+            environment = session_defaults.with_options(environment, self.plan.settings)
         child = spawn(
             argv,
             environment | client.environment(),
@@ -291,6 +294,8 @@ class ArchiveLoader:
         with session, self._kill_on_abort(lambda: sessions.cancel_statement(session)):
             # From here on, a worker that takes over the lock finds this session and terminates it.
             self.lock.confirm()
+            for setting in self.plan.settings.items():
+                session.execute("SELECT pg_catalog.set_config(%s, %s, false)", setting)
             loader = ScriptLoader(
                 session,
                 target_name=self.conninfo.dbname,

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import os
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.parallel import tables_unsafe_in_parallel
+from jobs.pgtools.introspect.target import TargetFacts
 from jobs.pgtools.programs.toolset import Toolset
 from jobs.pgtools.restore.client import needs_sql_script
 from jobs.pgtools.restore.flags import PARALLEL_FORMATS, RestoreFlags
-
-MAX_DEFAULT_JOBS = 4
+from jobs.restore.tuning import Tuning, tune_for
 
 
 @dataclass(frozen=True)
@@ -22,6 +21,7 @@ class RestorePlan:
     - `staged`: write the dump to disk first, so that its checksum is verified before the target is touched.
     - `via_sql`: the client is too new for the server, so pg_restore only generates SQL, which pgbr sends.
     - `client` is None for plain SQL.
+    - `tuning`: what the target can afford. Its `jobs` applies even where this plan cannot use them.
     """
 
     via_swap: bool
@@ -31,6 +31,12 @@ class RestorePlan:
     via_sql: bool
     client: Toolset | None
     serial_tables: tuple[str, ...] = ()  # tables that rule out parallel jobs
+    tuning: Tuning = field(default_factory=Tuning)
+
+    @property
+    def settings(self) -> dict[str, str]:
+        """Return the settings for the sessions that load the dump. The jobs share the target's memory."""
+        return self.tuning.settings(self.jobs, via_swap=self.via_swap)
 
 
 def plan_restore(
@@ -41,6 +47,7 @@ def plan_restore(
     client: Toolset | None,
     *,
     can_stage: bool = True,
+    facts: TargetFacts | None = None,
 ) -> RestorePlan:
     """Decide how to run a restore: staged or streamed, in one transaction or in parallel jobs.
 
@@ -48,10 +55,12 @@ def plan_restore(
     """
     via_sql = client is not None and needs_sql_script(client, target_major)
     single = flags.in_one_transaction(mode)
-    jobs = _choose_jobs(contents, flags, mode, single=single, via_sql=via_sql, can_stage=can_stage)
+    via_swap = mode in ("new", "replace") or (mode == "empty" and not single)
+    tuning = tune_for(facts, via_swap=via_swap) if facts else Tuning()
+    serial = single or via_sql or contents.format not in PARALLEL_FORMATS
+    jobs = 1 if serial else _choose_jobs(contents, flags, mode, tuning, can_stage=can_stage)
     unsafe = tables_unsafe_in_parallel(contents.toc) if jobs > 1 and contents.toc is not None else []
     jobs = 1 if unsafe else jobs
-    via_swap = mode in ("new", "replace") or (mode == "empty" and not single)
     # pg_restore commits where the archive ends, and a layer may find a defect only after that.
     checked_late = contents.format == "custom" and bool(contents.layers) and not via_swap
     return RestorePlan(
@@ -62,19 +71,18 @@ def plan_restore(
         via_sql=via_sql,
         client=client,
         serial_tables=tuple(".".join(key) for key in unsafe),
+        tuning=tuning,
     )
 
 
 def _choose_jobs(
-    contents: Contents, flags: RestoreFlags, mode: str, *, single: bool, via_sql: bool, can_stage: bool
+    contents: Contents, flags: RestoreFlags, mode: str, tuning: Tuning, *, can_stage: bool
 ) -> int:
-    if contents.format not in PARALLEL_FORMATS or single or via_sql:
-        return 1
     if flags.jobs or mode not in ("new", "replace"):
         return max(flags.jobs, 1)
     if contents.format == "custom" and not can_stage:
         return 1
-    return max(1, min(MAX_DEFAULT_JOBS, os.cpu_count() or 1))
+    return tuning.jobs
 
 
 def _needs_disk(contents: Contents, flags: RestoreFlags) -> bool:

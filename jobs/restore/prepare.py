@@ -98,7 +98,9 @@ def run_preflight(
     free = max(0, shutil.disk_usage(scratch).free - RESERVE_BYTES)
     needed = _staging_bytes(spec)
     can_stage = needed <= free and not spec.streamed
-    plan = plan_restore(spec.contents, flags, spec.mode, facts.major, client, can_stage=can_stage)
+    plan = plan_restore(
+        spec.contents, flags, spec.mode, facts.major, client, can_stage=can_stage, facts=facts
+    )
     planned = _plan_in_place(inside, spec, flags, facts)
     tables = planned if isinstance(planned, TablePlan) else None
     if tables is not None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 from contextlib import suppress
 from pathlib import Path
@@ -86,7 +85,6 @@ def test_cancelled_in_the_middle_nothing_is_left(
     assert backup.proof is None
 
 
-@pytest.mark.skipif(os.cpu_count() == 1, reason="a drill restores in parallel only on several cores")
 def test_a_killed_parallel_process_of_pg_restore_is_not_the_backups_fault(
     backup: BackupJob, start_worker: StartWorker, tool_folders: list[str]
 ) -> None:

@@ -30,6 +30,20 @@ SERVER_QUERY = """
             + pg_catalog.current_setting('max_wal_senders')::int
             + COALESCE(pg_catalog.current_setting('autovacuum_worker_slots', true),
                 pg_catalog.current_setting('autovacuum_max_workers'))::int) AS lock_budget,
+        pg_catalog.pg_size_bytes(pg_catalog.current_setting('shared_buffers')) AS shared_buffers_bytes,
+        pg_catalog.pg_size_bytes(pg_catalog.current_setting('effective_cache_size')) AS effective_cache_bytes,
+        pg_catalog.pg_size_bytes(pg_catalog.current_setting('maintenance_work_mem')) AS maintenance_bytes,
+        pg_catalog.current_setting('max_parallel_workers')::int AS parallel_workers,
+        ARRAY(SELECT s.name FROM pg_catalog.pg_settings s WHERE s.source = 'client') AS client_settings,
+        (SELECT LEAST(
+                pg_catalog.current_setting('max_connections')::int - count(a.pid)
+                - pg_catalog.current_setting('superuser_reserved_connections')::int
+                - COALESCE(pg_catalog.current_setting('reserved_connections', true)::int, 0),
+                CASE WHEN NOT l.rolsuper THEN NULLIF(l.rolconnlimit, -1) END
+                - count(*) FILTER (WHERE a.usesysid = l.oid))
+            FROM pg_catalog.pg_roles l
+            LEFT JOIN pg_catalog.pg_stat_activity a ON a.datid IS NOT NULL AND a.usesysid IS NOT NULL
+            WHERE l.rolname = session_user GROUP BY l.oid, l.rolsuper, l.rolconnlimit) AS free_connections,
         ARRAY(SELECT o.rolname::text FROM pg_catalog.pg_roles o) AS roles,
         ARRAY(SELECT o.rolname::text FROM pg_catalog.pg_roles o
             WHERE pg_catalog.pg_has_role(o.oid, CASE
@@ -49,6 +63,7 @@ DATABASE_QUERY = """
         pg_catalog.pg_encoding_to_char(d.encoding)::text AS encoding,
         pg_catalog.pg_has_role(d.datdba, 'USAGE') AS owns, s.sessions, s.may_end_sessions,
         (SELECT count(*) FROM pg_catalog.pg_prepared_xacts p WHERE p.database = d.datname) AS prepared,
+        NULLIF(d.datconnlimit, -1) - s.sessions - 1 AS database_free_connections,
         t.spcname::text AS tablespace,
         t.spcname = 'pg_default' OR pg_catalog.has_tablespace_privilege(t.oid, 'CREATE')
             AS may_use_tablespace,
@@ -104,6 +119,8 @@ CONTENTS_QUERY = f"""
         ARRAY(SELECT e.extname::text FROM pg_catalog.pg_extension e
             WHERE NOT pg_catalog.pg_has_role(e.extowner, 'USAGE')) AS foreign_extensions,
         pg_catalog.current_setting('default_transaction_read_only')::bool AS database_read_only,
+        pg_catalog.pg_size_bytes(pg_catalog.current_setting('maintenance_work_mem'))
+            AS database_maintenance_bytes,
         pg_catalog.has_database_privilege(pg_catalog.current_database(), 'CREATE') AND COALESCE(
             (SELECT pg_catalog.has_schema_privilege(n.oid, 'CREATE') FROM pg_catalog.pg_namespace n
             WHERE n.nspname = 'public'), true) AS may_create,
@@ -138,6 +155,12 @@ class TargetFacts:
     - `read_only`, `database_read_only`: whether sessions default to read-only on the server and in this
       database.
     - `subscriptions`, `replication_slots`: the database's enabled subscriptions and logical slots.
+    - `maintenance_bytes`, `database_maintenance_bytes`: maintenance_work_mem on the server and in this
+      database.
+    - `client_settings`: the settings that the connection's own options set.
+    - `free_connections`: how many more sessions the limits of the server and the role allow.
+      `database_free_connections` is the same for the database's limit, or None if it has none.
+    - `pooled`: whether the session goes through a pooler, which reports a process id of its own.
     """
 
     name: str
@@ -177,6 +200,15 @@ class TargetFacts:
     may_use_tablespace: bool = True
     subscriptions: frozenset[str] = frozenset()
     replication_slots: frozenset[str] = frozenset()
+    shared_buffers_bytes: int = 128 * 2**20
+    effective_cache_bytes: int = 4 * 2**30
+    maintenance_bytes: int = 64 * 2**20
+    database_maintenance_bytes: int = 0
+    parallel_workers: int = 8
+    client_settings: frozenset[str] = frozenset()
+    free_connections: int | None = None
+    database_free_connections: int | None = None
+    pooled: bool = False
 
     @property
     def contents_known(self) -> bool:
@@ -211,6 +243,7 @@ def _query_facts(maintenance: Session, inside: Session | None, name: str) -> dic
     content = _fetch_row(inside, CONTENTS_QUERY) if inside is not None else {}
     ours = [answer.pop("pid") for answer in (found, content) if answer]
     existing = _fetch_row(maintenance, DATABASE_QUERY, name=name, ours=ours)
+    found["pooled"] = ours[0] != maintenance.info.backend_pid
     found["system_identifier"] = system_identifier(maintenance)
     if existing:
         found |= existing | {"exists": True, "size_bytes": _database_size(maintenance, name)}

@@ -27,7 +27,7 @@ from jobs.processors.control import JobControl
 from jobs.processors.errors import first_line
 from jobs.queue import finish
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job
-from jobs.restore.target import create, names, sessions, swap
+from jobs.restore.target import create, names, session_defaults, sessions, swap
 from jobs.restore.target.create import DatabaseProperties
 from jobs.restore.target.lock import TargetLock, find_database_name, find_database_oid
 from jobs.restore.target.sessions import Session
@@ -52,13 +52,15 @@ class SwapOutcomeUnknown(JobFailed):
 class Destination:
     """The database that a restore writes into: the target itself or a temporary database.
 
-    `via_swap` is true for a temporary database.
+    `via_swap` is true for a temporary database. `tuned` names the role's defaults that were set in it, which
+    must be reset before it becomes the target.
     """
 
     conninfo: Conninfo
     via_swap: bool
     promote: Callable[[], dict[str, Any]]  # makes it the target; returns columns for the history row
     warnings: list[str] = field(default_factory=list)
+    tuned: list[str] = field(default_factory=list)
 
 
 LoadFunction = Callable[[Destination], None]
@@ -101,9 +103,15 @@ def drop_leftovers(lock: TargetLock, job_id: UUID) -> None:
 
 @contextmanager
 def open_destination(
-    lock: TargetLock, job: Job, spec: DestinationSpec, control: JobControl
+    lock: TargetLock,
+    job: Job,
+    spec: DestinationSpec,
+    control: JobControl,
+    defaults: Mapping[str, str] | None = None,
 ) -> Iterator[Destination]:
     """Yield the database to restore into, creating a temporary one if needed.
+
+    `defaults` are settings for this role's sessions in a temporary database.
 
     On exit the temporary database is dropped. If that fails, its name stays in the history row for later
     cleanup. Raises `JobFailed`.
@@ -125,6 +133,7 @@ def open_destination(
             destination.warnings += create.create_database(
                 lock.maintenance_session, name, spec.properties, owner, tablespace
             )
+        destination.tuned = session_defaults.set_defaults(lock.maintenance_session, name, defaults or {})
         _require_reachable(lock, name)
         destination.promote = lambda: _promote(lock, job, spec, control, name, destination.warnings)
         yield destination

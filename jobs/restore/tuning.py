@@ -1,0 +1,62 @@
+"""Choose a restore's parallel jobs and session settings from what the target server can afford."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from jobs.pgtools.introspect.target import TargetFacts
+
+MIB = 2**20
+USUAL_JOBS, MAX_JOBS = 4, 8
+# PostgreSQL's default maintenance_work_mem for each of the usual jobs. Any server is assumed to have this.
+MIN_BUDGET_BYTES = USUAL_JOBS * 64 * MIB
+MAX_MAINTENANCE_BYTES = 1024 * MIB  # Index builds gain little from more.
+
+
+@dataclass(frozen=True)
+class Tuning:
+    """What a target can afford. The defaults describe an unknown server, whose memory is not raised.
+
+    - `jobs`: the number of parallel jobs to use unless the user chooses one.
+    - `budget_bytes`: the memory that all jobs together may use to build indexes.
+    - `maintenance_bytes`: the server's own maintenance_work_mem.
+    - `fixed`: the settings that the user's URL sets.
+    - `pooled`: whether sessions go through a pooler.
+    """
+
+    jobs: int = USUAL_JOBS
+    budget_bytes: int = 0
+    maintenance_bytes: int = 0
+    fixed: frozenset[str] = frozenset()
+    pooled: bool = False
+
+    def settings(self, jobs: int, *, via_swap: bool) -> dict[str, str]:
+        """Return the settings for each of `jobs` sessions that load a dump at the same time.
+
+        Commits in a temporary database need not wait for the disk. The swap commits later, from a session
+        with the server's own setting, and WAL is flushed and replicated in order.
+        """
+        chosen = {"synchronous_commit": "off"} if via_swap else {}
+        megabytes = min(self.budget_bytes // jobs, MAX_MAINTENANCE_BYTES) // MIB
+        if megabytes * MIB > self.maintenance_bytes:
+            chosen["maintenance_work_mem"] = f"{megabytes}MB"
+        return {name: value for name, value in chosen.items() if name not in self.fixed}
+
+
+def tune_for(facts: TargetFacts, *, via_swap: bool) -> Tuning:
+    """Estimate what the target can afford from its settings, because SQL cannot see memory or cores.
+
+    The settings and connection limit of the target database do not apply to a temporary one (`via_swap`).
+    """
+    # Both are about a quarter of the memory of a tuned server.
+    budget = min(facts.shared_buffers_bytes, facts.effective_cache_bytes // 2)
+    own = max(facts.maintenance_bytes, 0 if via_swap else facts.database_maintenance_bytes)
+    # max_parallel_workers defaults to 8, and is usually set to the number of cores.
+    by_cores = max(min(facts.parallel_workers, USUAL_JOBS), facts.parallel_workers // 2)
+    by_memory = max(budget, MIN_BUDGET_BYTES) // max(own, 1)
+    # A pooler's own limit is unknown. Two jobs overlap reading with writing even on the smallest server.
+    jobs = max(2, min(by_cores, by_memory, USUAL_JOBS if facts.pooled else MAX_JOBS))
+    # One connection watches for lock waits, and half of the rest stay free for other clients and jobs.
+    limits = facts.free_connections, None if via_swap else facts.database_free_connections
+    jobs = min([jobs, *((free - 1) // 2 for free in limits if free is not None)])
+    return Tuning(max(jobs, 1), budget, own, facts.client_settings, facts.pooled)
