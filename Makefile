@@ -148,7 +148,7 @@ drills: setup-dev
 matrix: setup-dev
 	@$(PY) -m tests.restore.matrix
 
-# Writes docs/benchmarks.md. make bench ONLY="queue backup" updates only those sections.
+# Writes docs/benchmarks.md. make bench ONLY="queue speed" updates only those sections.
 bench: setup-dev
 	$(PY) -m bench $(ONLY)
 

@@ -13,8 +13,8 @@ import psycopg
 from psycopg import sql
 
 from bench.house import LONGEST_JOB, House
-from bench.processes import cpu, watched
-from bench.ways import WATCHED_EACH, Run, served, timed
+from bench.processes import cpu
+from bench.ways import Run, served, timed
 from jobs.catalog.download import require_good_copies
 from jobs.databases.conninfo import conninfo_for
 from jobs.migrate import enqueue as migrate_enqueue
@@ -23,11 +23,12 @@ from jobs.restore import enqueue as restore_enqueue
 from tests.waiting import until
 
 TARGET = "arrived"
+TUNING = "-c maintenance_work_mem=512MB -c synchronous_commit=off"
 
 
 def restore(place: House, backup: BackupJob, flags: Mapping[str, Any], pids: Sequence[int]) -> Run:
     """Time a pgbr restore into a new database. `pids` are the worker's processes."""
-    order = restore_enqueue.RestoreOrder(place.database, "new", TARGET, {**flags, "analyze": False}, backup)
+    order = restore_enqueue.RestoreOrder(place.database, "new", TARGET, flags, backup)
     return _through_the_queue(
         place,
         RestoreJob,
@@ -37,47 +38,35 @@ def restore(place: House, backup: BackupJob, flags: Mapping[str, Any], pids: Seq
     )
 
 
-def migration(place: House, pids: Sequence[int], *, staged_jobs: int = 0) -> Run:
-    """Time a pgbr migration into a new database.
-
-    The dump is streamed, unless `staged_jobs` is set: then it is staged on disk, and both the dump and the
-    restore use that many parallel jobs.
-    """
-    parallel = {"jobs": staged_jobs} if staged_jobs else {}
-    order = migrate_enqueue.MigrationOrder(
-        place.database,
-        place.database,
-        "new",
-        TARGET,
-        dump_flags=parallel,
-        restore_flags={**parallel, "analyze": False},
-        staged=bool(staged_jobs),
-    )
+def migration(place: House, pids: Sequence[int]) -> Run:
+    """Time a pgbr migration into a new database, with the default options."""
+    order = migrate_enqueue.MigrationOrder(place.database, place.database, "new", TARGET)
     return _through_the_queue(
         place, MigrationJob, lambda: migrate_enqueue.enqueue_migration(order, by=place.user), pids, 0
     )
 
 
-def bare_restore(place: House, backup: BackupJob, jobs: int) -> Run:
-    """Time pg_restore on the file that pgbr stored. With one job, it reads from standard input."""
+def bare_restore(place: House, backup: BackupJob, *, tuned: bool = False) -> Run:
+    """Time pg_restore and ANALYZE on the file that pgbr stored. `tuned` adds four jobs and `TUNING`."""
     copy = require_good_copies(backup)[0]
-    path = f"{copy.storage.folder}/{copy.storage_key}"
+    command = [
+        *_pg_restore(place),
+        *(["--jobs=4"] if tuned else []),
+        f"{copy.storage.folder}/{copy.storage_key}",
+    ]
+    environment = place.environment | ({"PGOPTIONS": TUNING} if tuned else {})
 
     def work() -> int:
         _statement(place, "CREATE DATABASE {} TEMPLATE template0")
-        command = _pg_restore(place)
-        if jobs > 1:
-            subprocess.run([*command, f"--jobs={jobs}", path], env=place.environment, check=True)
-        else:
-            with open(path, "rb") as file:
-                subprocess.run(command, env=place.environment, stdin=file, check=True)
+        subprocess.run(command, env=environment, check=True)
+        _statement(place, "ANALYZE", TARGET)
         return copy.size or 0
 
     return _dropped_after(place, lambda: timed(place, work))
 
 
 def bare_migration(place: House) -> Run:
-    """Time an uncompressed pg_dump piped into pg_restore."""
+    """Time an uncompressed pg_dump piped into pg_restore, and ANALYZE."""
 
     def work() -> int:
         _statement(place, "CREATE DATABASE {} TEMPLATE template0")
@@ -86,44 +75,24 @@ def bare_migration(place: House) -> Run:
             subprocess.run(_pg_restore(place), env=place.environment, stdin=child.stdout, check=True)
         if child.returncode:
             raise SystemExit("pg_dump failed")
+        _statement(place, "ANALYZE", TARGET)
         return 0
 
     return _dropped_after(place, lambda: timed(place, work))
 
 
-def bare_staged_migration(place: House, jobs: int) -> Run:
-    """Time a parallel pg_dump to a directory followed by a parallel pg_restore, as a script would."""
-    folder = place.scratch / "between"
-
-    def work() -> int:
-        _statement(place, "CREATE DATABASE {} TEMPLATE template0")
-        dump = [str(place.toolset.tool("pg_dump")), "-Fd", "-Z", "lz4:1", f"--jobs={jobs}", "-f", str(folder)]
-        subprocess.run(dump, env=place.environment, check=True)
-        load = [*_pg_restore(place), f"--jobs={jobs}", str(folder)]
-        subprocess.run(load, env=place.environment, check=True)
-        return sum(file.stat().st_size for file in folder.iterdir())
-
-    try:
-        return _dropped_after(place, lambda: timed(place, work))
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
-
-
-def copydb(place: House, jobs: int) -> Run:
-    """Time pgcopydb, using the same pg_dump and pg_restore as the other methods.
-
-    Raise `CalledProcessError` if pgcopydb fails, for example because it does not support the server's
-    version.
-    """
+def copydb(place: House) -> Run:
+    """Time pgcopydb, which runs VACUUM ANALYZE itself, with the same client tools as the other methods."""
     folder = place.scratch / "pgcopydb"
     source, target = (_url(place, name) for name in (place.database.name, TARGET))
     command = ["pgcopydb", "clone", "--source", source, "--target", target, "--dir", str(folder)]
-    command += [f"--table-jobs={jobs}", f"--index-jobs={jobs}"]
     environment = place.environment | {"PATH": f"{place.toolset.bin}{os.pathsep}{os.environ['PATH']}"}
 
     def work() -> int:
         _statement(place, "CREATE DATABASE {} TEMPLATE template0")
-        subprocess.run(command, env=environment, check=True, capture_output=True, text=True)
+        done = subprocess.run(command, env=environment, check=False, capture_output=True, text=True)
+        if done.returncode:
+            raise SystemExit(f"pgcopydb failed: {done.stderr[-2000:]}")
         return 0
 
     try:
@@ -145,8 +114,7 @@ def _through_the_queue(
 ) -> Run:
     before, server = cpu(pids), served(place)
     job_id = enqueue()
-    with watched(pids, WATCHED_EACH) as watch:
-        until(lambda: _ended(job_id), "the job ends", seconds=LONGEST_JOB)
+    until(lambda: _ended(job_id), "the job ends", seconds=LONGEST_JOB)
     spent = cpu(pids).since(before)
     row, queued = model.objects.get(id=job_id), QueuedJob.objects.get(id=job_id)
     if row.status != "completed" or row.started_at is None or row.completed_at is None:
@@ -158,7 +126,6 @@ def _through_the_queue(
         tools_cpu=spent.tools,
         server_cpu=served(place) - server,
         stored=stored or getattr(row, "size", 0) or 0,
-        resident=watch.highest.total,
     )
     return _dropped_after(place, lambda: run)
 
@@ -179,7 +146,7 @@ def _dropped_after(place: House, work: Callable[[], Run]) -> Run:
         _statement(place, "CHECKPOINT")
 
 
-def _statement(place: House, statement: str) -> None:
-    conninfo = conninfo_for(place.database).replace_database("postgres")
+def _statement(place: House, statement: str, database: str = "postgres") -> None:
+    conninfo = conninfo_for(place.database).replace_database(database)
     with conninfo.connect(place.scratch, "bench") as session, psycopg.ClientCursor(session) as cursor:
         cursor.execute(sql.SQL(statement).format(sql.Identifier(TARGET)))

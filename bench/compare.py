@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import os
-import sys
+import subprocess
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from statistics import median
 
 from bench.processes import MB
 from bench.ways import Run
+from jobs.pgtools.errors import InvalidFlags
 
 LINES = (
     "Medians, in seconds and MB. `cpu` covers pgbr's processes or the caller of upload_fileobj, `tools cpu` "
-    "the client tools, and `server cpu` the source's sessions. `resident` is the worker's peak memory."
+    "the client tools, and `server cpu` the source's sessions."
 )
 RATIOS = (
     "The median, lowest and highest of the per-round ratios. `extra` is the difference between the median "
@@ -25,8 +26,7 @@ RATIOS = (
 class Line:
     """The summary of one method's runs, in seconds and MB.
 
-    Values are medians over the rounds, except for `fastest`, `slowest` and `resident`, which is the maximum
-    of any round.
+    Values are medians over the rounds, except for `fastest` and `slowest`.
     """
 
     way: str
@@ -38,7 +38,6 @@ class Line:
     tools_cpu: float
     server_cpu: float
     stored: float
-    resident: float
 
 
 @dataclass(frozen=True)
@@ -60,17 +59,27 @@ class Ratio:
     from_enqueueing: float
 
 
-def rounds_of(ways: dict[str, Callable[[], Run]], rounds: int) -> dict[str, list[Run]]:
-    """Run each method once per round and return the runs by method.
+def rounds_of(ways: Mapping[str, Callable[[], Run]], rounds: int) -> dict[str, list[Run]]:
+    """Run each method once per round, print each run, and return the runs by method.
 
-    Every second round reverses the order.
+    Every second round reverses the order. A method that fails is reported and left out of the result, so that
+    the other measurements are not lost.
     """
     found: dict[str, list[Run]] = {way: [] for way in ways}
-    for number in range(rounds):
-        for way in ways if number % 2 == 0 else reversed(ways):
+    for number in range(1, rounds + 1):
+        for way in list(found if number % 2 else reversed(found)):
             os.sync()  # Flush the previous run's writes so that they do not slow down this one.
-            found[way].append(ways[way]())
-            print(f"round {number + 1}, {way}: {found[way][-1].seconds:.2f} s", file=sys.stderr)
+            try:
+                run = ways[way]()
+            except (SystemExit, subprocess.CalledProcessError, InvalidFlags) as error:
+                if isinstance(error, SystemExit) and not isinstance(error.code, str):
+                    raise  # A signal ends the benchmark.
+                print(f"round {number}, {way}: FAILED: {error}", flush=True)
+                del found[way]
+                continue
+            found[way].append(run)
+            spent = f"pgbr {run.cpu:.2f}, tools {run.tools_cpu:.2f}, server {run.server_cpu:.2f}"
+            print(f"round {number}, {way}: {run.seconds:.2f} s (CPU: {spent})", flush=True)
     return found
 
 
@@ -86,7 +95,6 @@ def summary(way: str, runs: list[Run]) -> Line:
         tools_cpu=round(median(run.tools_cpu for run in runs), 2),
         server_cpu=round(median(run.server_cpu for run in runs), 2),
         stored=round(median(run.stored for run in runs) / MB, 1),
-        resident=round(max(run.resident for run in runs)),
     )
 
 

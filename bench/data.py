@@ -13,6 +13,7 @@ import psycopg
 from psycopg import sql
 
 MB = 10**6
+DATABASE_SIZE = sql.SQL("SELECT pg_database_size(current_database())")
 WORDS = (
     "amber basin cedar delta ember fjord glade harbor island jasmine kernel lagoon meadow nectar opal "
     "prairie quartz river summit timber umbra valley willow xenon yonder zephyr anchor beacon canyon "
@@ -37,13 +38,21 @@ CREATE FUNCTION pg_temp.noise(n int) RETURNS bytea LANGUAGE sql VOLATILE AS $$
     SELECT decode(string_agg(md5(random()::text), ''), 'hex') FROM generate_series(1, n / 16) $$
 """).format(words=sql.Literal(WORDS))
 
+# Every index includes the id. Otherwise the repeated batches would be deduplicated, and large databases would
+# have disproportionately small indexes.
 INDEXES = sql.SQL("""
 ALTER TABLE customers ADD PRIMARY KEY (id);
+CREATE INDEX ON customers (email, id);
+CREATE INDEX ON customers (name, id);
 ALTER TABLE orders ADD PRIMARY KEY (id);
-CREATE INDEX ON orders (customer_id);
-CREATE INDEX ON orders (placed_at);
+CREATE INDEX ON orders (customer_id, id);
+CREATE INDEX ON orders (uid, id);
 ALTER TABLE readings ADD PRIMARY KEY (id);
-ALTER TABLE files ADD PRIMARY KEY (id)
+CREATE INDEX ON readings (sensor, at, id);
+CREATE INDEX ON readings (at, id);
+ALTER TABLE files ADD PRIMARY KEY (id);
+CREATE INDEX ON files (name, id);
+CREATE INDEX ON files (kind, id)
 """)
 
 
@@ -64,7 +73,7 @@ class Table:
 
 TABLES = [
     Table(
-        "orders", 0.57, 25_000,
+        "orders", 0.21, 25_000,
         """i, 1 + floor(random() * 50000), md5(random()::text)::uuid,
         timestamptz '2024-01-01Z' + i * interval '37 s', 1 + floor(random() * 9), random() * 5000,
         (ARRAY['open', 'paid', 'packed', 'shipped', 'returned'])[1 + i % 5], pg_temp.some_words(5 + i % 8),
@@ -74,13 +83,13 @@ TABLES = [
         "customer_id, uid, placed_at, quantity, amount, status, note, details",
     ),
     Table(
-        "readings", 0.125, 120_000,
+        "readings", 0.13, 120_000,
         """i, i % 500, timestamptz '2025-01-01Z' + i * interval '1 s', random() * 20, 20 + random() * 20,
         15 + random() * 10""",
         "sensor, at, low, high, mean",
     ),
     Table(
-        "customers", 0.06, 30_000,
+        "customers", 0.17, 30_000,
         """i, md5(random()::text)::uuid, initcap(pg_temp.some_words(2)),
         substr(md5(random()::text), 1, 9) || '@example.com', date '2015-01-01' + i % 3650,
         jsonb_build_object('language', (ARRAY['en', 'de', 'fr', 'cs'])[1 + i % 4],
@@ -88,7 +97,7 @@ TABLES = [
         "uid, name, email, since, preferences",
     ),
     Table(
-        "files", 0.13, 400,
+        "files", 0.14, 400,
         """i, pg_temp.some_words(2) || '.bin', 'application/octet-stream',
         pg_temp.noise(4096 + floor(random() * 32768)::int)""",
         "name, kind, content",
@@ -99,8 +108,8 @@ TABLES = [
 def fill(url: str, megabytes: int, *, seed: float = 0.42) -> int:
     """Fill an empty database to about `megabytes` and return its size in bytes.
 
-    The size includes indexes (about 15%). The tables are left frozen and analyzed. `seed` must be between -1
-    and 1.
+    The size includes indexes (about a third). The tables are left frozen and analyzed. `seed` must be between
+    -1 and 1.
     """
     with psycopg.connect(url, autocommit=True) as connection:
         connection.execute("SET synchronous_commit = off")
@@ -110,7 +119,27 @@ def fill(url: str, megabytes: int, *, seed: float = 0.42) -> int:
             _fill(connection, table, int(megabytes * MB * table.share))
         connection.execute(INDEXES)
         connection.execute("VACUUM (FREEZE, ANALYZE)")
-        return _number(connection, sql.SQL("SELECT pg_database_size(current_database())"))
+        return _number(connection, DATABASE_SIZE)
+
+
+def small_tables(url: str, *, count: int, rows: int) -> int:
+    """Create `count` tables with a primary key and `rows` rows each. Return the database's size in bytes."""
+    create = sql.SQL("""
+        CREATE TABLE {0} (id int PRIMARY KEY, name varchar(40) NOT NULL, amount numeric(12,2));
+        INSERT INTO {0} SELECT i, md5(i::text), i * 1.5 FROM generate_series(1, {1}) i
+    """)
+    with psycopg.connect(url, autocommit=True) as connection:
+        connection.execute("SET synchronous_commit = off")
+        for number in range(count):
+            connection.execute(create.format(sql.Identifier(f"table_{number}"), sql.Literal(rows)))
+        connection.execute("VACUUM (FREEZE, ANALYZE)")
+        return _number(connection, DATABASE_SIZE)
+
+
+def table_bytes(url: str) -> int:
+    """Return the size of a database's tables without their indexes."""
+    with psycopg.connect(url) as connection:
+        return _number(connection, sql.SQL("SELECT sum(pg_table_size(relid)) FROM pg_stat_user_tables"))
 
 
 def _fill(connection: psycopg.Connection[tuple[object, ...]], table: Table, size: int) -> None:
@@ -120,8 +149,9 @@ def _fill(connection: psycopg.Connection[tuple[object, ...]], table: Table, size
     batch = _number(connection, sql.SQL("SELECT pg_table_size({})").format(sql.Literal(table.name)))
     again = sql.SQL("INSERT INTO {0} SELECT id + {1}, {2} FROM {0} WHERE ctid < {3}::tid AND id <= {4}")
     end = sql.Literal(f"({_pages(connection, table.name)},0)")
-    for number in range(1, max(1, round(size / batch))):
-        ids, rows = sql.Literal(number * table.rows), sql.Literal(table.rows)
+    total = table.rows * size // batch
+    for done in range(table.rows, total, table.rows):
+        ids, rows = sql.Literal(done), sql.Literal(min(table.rows, total - done))
         connection.execute(again.format(name, ids, sql.SQL(table.others), end, rows))
 
 

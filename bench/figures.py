@@ -33,47 +33,85 @@ def _ratio(row: Row) -> str:
 
 
 def _comparison(result: Result) -> str:
-    """Return a table that compares each pgbr method with its first baseline."""
-    methods = _by("way", _rows(result, "methods"))
-    table: dict[str, list[Any]] = {}
-    for row in _rows(result, "ratios"):
-        ours, baseline = (f"{methods[row[side]]['seconds']:.2f} s" for side in ("of", "to"))
-        table.setdefault(row["of"], [row["of"], ours, f"`{row['to']}`", baseline, _ratio(row)])
-    return markdown(["Method", "Time", "Baseline", "Time", "Ratio"], list(table.values()))
+    """Return a table with a row for each method, and its time and ratio at each size."""
+    rows = _rows(result, "Comparisons")
+    sizes = list(dict.fromkeys(row["size"] for row in rows))
+    cells: dict[str, dict[str, list[str]]] = {}
+    for row in rows:
+        ratio = "baseline" if row["way"] == row["baseline"] else _ratio(row)
+        cells.setdefault(row["way"], {})[row["size"]] = [f"{row['seconds']:.2f} s", ratio]
+    return markdown(
+        ["Method", *(head for size in sizes for head in (size, "Ratio"))],
+        [[way, *(cell for size in sizes for cell in at.get(size, ["", ""]))] for way, at in cells.items()],
+    )
 
 
-def backup(result: Result) -> list[str]:
-    facts, methods = result["facts"], _by("way", _rows(result, "methods"))
-    ours, gzip = methods["pgbr to a directory"], methods["pg_dump -Fc -Z 9 -f FILE"]
+def _growth(result: Result, what: str) -> list[str]:
+    """Return the growth table with its introduction, or nothing if only one size was measured."""
+    if not any(section["title"] == "Growth" for section in result["sections"]):
+        return []
+    rows = [
+        [row["way"], f"{row['growth']:.1f}x", f"{row['baseline growth']:.1f}x", f"{row['ratio']:.2f}"]
+        for row in _rows(result, "Growth")
+    ]
     return [
-        f"A {facts['database']} database was backed up {facts['rounds']} times with pg_dump "
-        f"{facts['pg_dump']} and the default fingerprint level. pgbr's time includes dumping the roles, "
-        "fingerprinting, hashing and writing the manifest. The S3 baseline uploads with boto3.",
-        _comparison(result),
-        f"pgbr's zstd-compressed backup was {ours['stored']} MB. With maximum gzip compression, "
-        f"`pg_dump -Fc -Z 9` took {gzip['seconds']:.2f} s and wrote {gzip['stored']} MB.",
+        f"With more {what}, the times grew by these factors:",
+        markdown(["Method", "Growth", "Baseline's growth", "Ratio"], rows),
     ]
 
 
-def fingerprints(result: Result) -> list[str]:
-    facts = result["facts"]
-    rows = [[f"`{row['of']}`", _ratio(row)] for row in _rows(result, "ratios")]
+def _rounds(result: Result) -> str:
+    return f"Each method ran {result['facts']['rounds']} times on PostgreSQL {result['facts']['server']}."
+
+
+def speed(result: Result) -> list[str]:
     return [
-        "A [fingerprint](verification.md) records row counts and checksums. By default, unencrypted "
-        "backups up to `FINGERPRINT_FULL_BYTES` use `full`, which competes with pg_dump for CPU, and all "
-        "others use `counts`. The ratios compare "
-        f"{facts['rounds']} backups of a {facts['database']} database at each level with `FINGERPRINT=off`.",
-        markdown(["`FINGERPRINT`", "Ratio"], rows),
+        "The database has four tables with three indexes each. Without the indexes, they take "
+        f"{result['facts']['tables']}. {_rounds(result)} pgbr's time includes the roles, row counts, "
+        "checksums, manifest and pre-flight checks. Tuned sessions have `maintenance_work_mem=512MB` and "
+        "`synchronous_commit=off`.",
+        _comparison(result),
+        *_growth(result, "rows"),
     ]
 
 
-def restore(result: Result) -> list[str]:
-    facts = result["facts"]
+def copydb(result: Result) -> list[str]:
     return [
-        f"A {facts['database']} database was restored or migrated {facts['rounds']} times into a new "
-        f"database on the same server, with pg_restore {facts['pg_restore']} and without ANALYZE. "
-        "pgbr's time includes the pre-flight checks and, for restores, checksum verification.",
+        f"pgbr and pgcopydb {result['facts']['pgcopydb']} copied the same four tables with their default "
+        f"options. pgcopydb runs `VACUUM ANALYZE`, and pgbr runs `ANALYZE`. {_rounds(result)}",
         _comparison(result),
+    ]
+
+
+def tables(result: Result) -> list[str]:
+    return [
+        f"Each table has a primary key and {result['facts']['rows']} rows. {_rounds(result)}",
+        _comparison(result),
+        *_growth(result, "tables"),
+    ]
+
+
+def fleet(result: Result) -> list[str]:
+    facts = result["facts"]
+    rows = [
+        [
+            row["databases"],
+            row["at once"],
+            f"{row['seconds']:.2f} s",
+            f"{row['baseline seconds']:.2f} s",
+            _ratio(row),
+            row["connections"],
+            "" if row["gap"] is None else f"{row['gap']:.2f} s",
+        ]
+        for row in _rows(result, "Fleets")
+    ]
+    heads = ["Databases", "At a time", "pgbr", "`xargs pg_dump`", "Ratio", "Connections", "Longest gap"]
+    return [
+        f"Each database has {facts['tables']} tables of {facts['rows']:,} rows, and all are on one server. "
+        "pgbr's time runs from enqueueing all backups for a new worker until the last one completes. "
+        "Connections are pgbr's to the source server, per backup. With a concurrency limit of one, the gap "
+        f"is the time from one backup's completion to the next one's start. {_rounds(result)}",
+        markdown(heads, rows),
     ]
 
 
@@ -168,9 +206,10 @@ def archives(result: Result) -> list[str]:
 
 # The heading and renderer of each benchmark in `bench.suite.SUITE`, in the order of the page.
 SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
-    "backup": ("Backup time", backup),
-    "proof": ("Fingerprint overhead", fingerprints),
-    "restore": ("Restore and migration time", restore),
+    "speed": ("Backups, restores and migrations", speed),
+    "copydb": ("Migrations compared with pgcopydb", copydb),
+    "fleet": ("Many databases", fleet),
+    "tables": ("Many tables", tables),
     "idle": ("Idle memory and CPU", idle),
     "memory": ("Memory during jobs", memory),
     "queue": ("Queue throughput", queue),

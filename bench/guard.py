@@ -84,7 +84,7 @@ def to_s3(place: House, best: Best) -> tuple[float, float]:
 def restored(place: House, best: Best) -> tuple[float, float]:
     _, backup = place.back_up(place.folder)
     ours = best(lambda: restore(place, backup, {"jobs": 1}, []))
-    bare = best(lambda: bare_restore(place, backup, 1))
+    bare = best(lambda: bare_restore(place, backup))
     place.delete(backup)
     return beside(place, best, ours, bare)
 

@@ -10,9 +10,10 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -25,6 +26,7 @@ import django
 
 django.setup()
 
+import psycopg
 from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.db import transaction
@@ -42,12 +44,20 @@ from jobs.models import BackupJob, Database, QueuedJob, Storage, WorkerProcess
 from jobs.pgtools.programs.binaries import choose_toolset
 from jobs.pgtools.programs.toolset import Toolset
 from jobs.secrets import encrypt
+from pgbr.embedded import server as embedded
 from tests import s3server, servers
 from tests.waiting import until
 from tests.workers import RunningWorker
 
 # The application role creates the restore targets and runs CHECKPOINT between runs.
 BENCH_RIGHTS = sql.SQL("ALTER ROLE app CREATEDB SUPERUSER")
+# PostgreSQL's defaults for the settings that `tests.servers` changes.
+DEFAULT_SETTINGS = {
+    "fsync": "on",
+    "synchronous_commit": "on",
+    "full_page_writes": "on",
+    "shared_buffers": "128MB",
+}
 ROLES = {"backup", "restore", "migration", "upkeep"}
 LONGEST_JOB = 3600.0
 # The production values. Test workers use shorter ones by default.
@@ -68,11 +78,29 @@ class House:
     size: int
     toolset: Toolset
     environment: dict[str, str]
-    s3: s3server.S3Server
     folder: Storage
-    bucket: Storage
     scratch: Path
+    server: servers.TestServer
     postmaster: int
+
+    @property
+    def s3(self) -> s3server.S3Server:
+        """The S3 server, which starts on first use."""
+        return s3server.shared()
+
+    @property
+    def bucket(self) -> Storage:
+        return _bucket()
+
+    def with_database(self, name: str, fill: Callable[[str], int]) -> House:
+        """Return this installation with a new source database. `fill` takes its URL and returns its size."""
+        url = self.server.create_database(name)
+        size = fill(url)
+        self.server.execute(sql.SQL("CHECKPOINT"))
+        database = register(self.user, name, url, by=self.user)
+        return replace(
+            self, database=database, size=size, environment=self.environment | {"PGDATABASE": name}
+        )
 
     @contextmanager
     def worker(self) -> Iterator[RunningWorker]:
@@ -100,9 +128,10 @@ class House:
                 services.enqueue_backup(self.database, flags or {}, by=self.user, storage=storage)
                 for _ in range(count)
             ]
-        return [self._completed(job_id) for job_id in jobs]
+        return [self.completed(job_id) for job_id in jobs]
 
-    def _completed(self, job_id: UUID) -> tuple[QueuedJob, BackupJob]:
+    def completed(self, job_id: UUID) -> tuple[QueuedJob, BackupJob]:
+        """Wait for a backup and return its queue row and history row. Exit if it did not complete."""
         until(lambda: _status(job_id) not in {"pending", "active"}, "the backup ends", seconds=LONGEST_JOB)
         queued, row = QueuedJob.objects.get(id=job_id), BackupJob.objects.get(id=job_id)
         if row.status != "completed":
@@ -114,8 +143,11 @@ class House:
 
 
 @contextmanager
-def house(major: int, megabytes: int) -> Iterator[House]:
-    """Set up an idle installation with a source database of the given size and major version."""
+def house(major: int, megabytes: int = 0, *, durable: bool = False) -> Iterator[House]:
+    """Set up an idle installation with a source database of the given size, by default an empty one.
+
+    The servers have the tests' fast settings, or PostgreSQL's defaults if `durable` is set.
+    """
     end_gently()
     call_command("migrate", verbosity=0)
     user = User.objects.create_superuser("bench")
@@ -125,28 +157,51 @@ def house(major: int, megabytes: int) -> Iterator[House]:
         scratch = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=tests.environment.HOME)))
         url = server.create_database("source")
         server.execute(BENCH_RIGHTS)
-        size = data.fill(url, megabytes)
+        if durable:
+            _use_default_settings(server)
+        size = data.fill(url, megabytes) if megabytes else 0
         database = register(user, "source", url, by=user)
         toolset = choose_toolset(major, toolsets())
-        s3 = s3server.shared()
         yield House(
             user=user,
             database=database,
             size=size,
             toolset=toolset,
             environment=conninfo_for(database).environment(scratch, "bench") | toolset.environment(),
-            s3=s3,
             folder=default_storage(),
-            bucket=Storage.objects.create(
-                name="bucket",
-                endpoint=s3.endpoint,
-                bucket=s3.new_bucket(),
-                access_key_id=s3.access_key,
-                sealed_secret=encrypt(s3.secret_key),
-            ),
             scratch=scratch,
+            server=server,
             postmaster=server.cluster.pid() or 0,
         )
+
+
+def _use_default_settings(source: servers.TestServer) -> None:
+    """Undo the tests' tuning of the source server and of the embedded server."""
+    for name, value in DEFAULT_SETTINGS.items():
+        source.execute(sql.SQL("ALTER SYSTEM SET {} = {}").format(sql.Identifier(name), value))
+    # The tests' password verifier is cheaper to check than a real one.
+    source.execute(sql.SQL("ALTER ROLE app PASSWORD {}").format(servers.PASSWORDS[servers.APP]))
+    source.stop("fast")
+    source.start()
+    root = embedded.superuser(tests.environment.HOME)
+    with psycopg.connect(
+        host=root.host, port=root.port, user=root.user, password=root.password, autocommit=True
+    ) as session:
+        session.execute("ALTER SYSTEM RESET fsync")
+        session.execute("ALTER SYSTEM RESET full_page_writes")
+        session.execute("SELECT pg_reload_conf()")
+
+
+@cache
+def _bucket() -> Storage:
+    s3 = s3server.shared()
+    return Storage.objects.create(
+        name="bucket",
+        endpoint=s3.endpoint,
+        bucket=s3.new_bucket(),
+        access_key_id=s3.access_key,
+        sealed_secret=encrypt(s3.secret_key),
+    )
 
 
 def _signed_on() -> set[str]:

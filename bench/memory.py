@@ -1,6 +1,6 @@
 """Measure a worker's memory growth while it backs up, restores and migrates a large database.
 
-    python -m bench.memory [--size MB] [--major N] [--json FILE]
+    python -m bench.memory [--size MB] [--methods NAME ...] [--major N] [--json FILE]
 
 The baseline is a new, idle worker, so modules imported by the first job count as growth. Memory is the sum of
 the proportional set sizes (PSS) of the worker's processes: their private memory plus their share of shared
@@ -11,14 +11,16 @@ from __future__ import annotations
 
 import argparse
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from bench import arrivals
 from bench.house import House, house
 from bench.processes import MB, Memory, at_rest, own_processes, watched
 from bench.report import Section, add_json_option, at_most, conclude
+from bench.ways import PARALLEL
 from jobs.models import BackupJob, Storage
 
 # Growth limits in MB, for one job of any kind and for as many concurrent backups as a worker has slots.
@@ -58,6 +60,7 @@ def measure(place: House, target: str, work: Callable[[], int]) -> Growth:
             stored = work()
         seconds = time.monotonic() - start
         after = at_rest(pids)
+    print(f"{target}: {watch.highest.total - idle.total:+.1f} MB in {seconds:.1f} s", flush=True)
     return Growth(
         target=target,
         stored=round(stored / MB, 1),
@@ -71,8 +74,8 @@ def measure(place: House, target: str, work: Callable[[], int]) -> Growth:
     )
 
 
-def back_up(place: House, storage: Storage) -> int:
-    _, row = place.back_up(storage)
+def back_up(place: House, storage: Storage, flags: Mapping[str, Any] | None = None) -> int:
+    _, row = place.back_up(storage, flags)
     place.delete(row)
     return row.size or 0
 
@@ -95,21 +98,34 @@ def _storages(place: House) -> dict[str, Storage]:
     return {"a directory": place.folder, "S3": place.bucket}
 
 
-def all_of(place: House) -> Iterator[Growth]:
-    yield measure(place, "backup to a directory", partial(back_up, place, place.folder))
-    yield measure(place, "backup to S3", partial(back_up, place, place.bucket))
+def backups(place: House) -> Iterator[Growth]:
+    for name, storage in _storages(place).items():
+        yield measure(place, f"backup to {name}", partial(back_up, place, storage))
+
+
+def parallel_backups(place: House) -> Iterator[Growth]:
+    for name, storage in _storages(place).items():
+        yield measure(place, f"parallel backup to {name}", partial(back_up, place, storage, PARALLEL))
+
+
+def restores(place: House) -> Iterator[Growth]:
     for name, storage in _storages(place).items():
         with place.worker():
             _, row = place.back_up(storage)
-        for jobs in (1, 2):
-            work = partial(restored, place, row, jobs)
-            yield measure(place, f"restore from {name}, {jobs} jobs", work)
+        yield measure(place, f"restore from {name}, streamed", partial(restored, place, row, {"jobs": 1}))
+        yield measure(place, f"restore from {name}, default", partial(restored, place, row, {}))
         place.delete(row)
-    yield measure(place, "migration", lambda: arrivals.migration(place, []).stored)
 
 
-def restored(place: House, row: BackupJob, jobs: int) -> int:
-    return arrivals.restore(place, row, {"jobs": jobs}, []).stored
+def migrations(place: House) -> Iterator[Growth]:
+    yield measure(place, "parallel migration", lambda: arrivals.migration(place, []).stored)
+
+
+ALONE = {"backup": backups, "parallel": parallel_backups, "restore": restores, "migration": migrations}
+
+
+def restored(place: House, row: BackupJob, flags: Mapping[str, Any]) -> int:
+    return arrivals.restore(place, row, flags, []).stored
 
 
 def _peak(memory: Memory) -> float:
@@ -122,13 +138,18 @@ def main() -> None:
     parser.add_argument(
         "--major", type=int, default=17, help="PostgreSQL major version (default: %(default)s)"
     )
+    methods = [*ALONE, "concurrent"]
+    parser.add_argument(
+        "--methods", nargs="+", choices=methods, default=methods, help="workloads to run (default: all)"
+    )
     add_json_option(parser)
     given = parser.parse_args()
     with house(given.major, given.size) as place:
-        alone, crowded = list(all_of(place)), list(together(place))
+        alone = [one for name, run in ALONE.items() if name in given.methods for one in run(place)]
+        crowded = list(together(place)) if "concurrent" in given.methods else []
         size = round(place.size / MB)
-    aims = [at_most("memory: worker growth during one job", max(one.growth for one in alone), LIMIT, " MB")]
-    for one, (name, limit) in zip(crowded, LIMITS_TOGETHER.items(), strict=True):
+    aims = [at_most(f"memory: growth during a {one.target}", one.growth, LIMIT, " MB") for one in alone]
+    for one, (name, limit) in zip(crowded, LIMITS_TOGETHER.items(), strict=False):
         aims.append(
             at_most(
                 f"memory: growth during {TOGETHER} concurrent backups to {name}", one.growth, limit, " MB"

@@ -89,6 +89,7 @@ def conclude(
 
     `facts` are the parameters of the run, such as the database size. They are shown above the tables.
     """
+    sections = [section for section in sections if section.rows]
     told = ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in facts.items())
     where = machine()
     print(f"\n{told}; {where['cores']} cores, load average {where['load']} at the start.")

@@ -35,8 +35,8 @@ def ways_of(place: House, vault: Storage, pids: list[int]) -> dict[str, Callable
         "backup": partial(pgbr, place, place.folder, pids),
         "encrypted uncompressed backup": partial(pgbr, place, vault, pids, PLAIN),
         "uncompressed backup": partial(pgbr, place, place.folder, pids, PLAIN),
-        "encrypted restore": partial(restore, place, backups[vault], {"jobs": 1}, pids),
-        "restore": partial(restore, place, backups[place.folder], {"jobs": 1}, pids),
+        "encrypted restore": partial(restore, place, backups[vault], {"jobs": 1, "analyze": False}, pids),
+        "restore": partial(restore, place, backups[place.folder], {"jobs": 1, "analyze": False}, pids),
     }
 
 
@@ -53,7 +53,10 @@ def main() -> None:
         folder, key = str(place.scratch / "vault"), age.generate_key()
         vault = Storage.objects.create(user=place.user, name="vault", kind="folder", folder=folder)
         set_encryption(vault, [age.public_key(key)], [key], by=place.user)
-        found = rounds_of(ways_of(place, vault, own_processes(worker.pid)), given.rounds)
+        ways = ways_of(place, vault, own_processes(worker.pid))
+        found = rounds_of(ways, given.rounds)
+        if len(found) < len(ways):
+            raise SystemExit("A method failed.")
         facts = {"database": f"{place.size / MB:.0f} MB", "rounds": given.rounds}
     names = list(found)
     pairs = list(zip(names[::2], names[1::2], strict=True))

@@ -16,6 +16,7 @@ class Bench:
     full: tuple[str, ...] = ()
 
 
+FIVE_ROUNDS = ("--rounds", "5")
 CURVES = ("--svg", "bench/results/growth.svg")
 A_TENTH = (
     "1000 10000 100000 --rounds 4 --times 50 --wear 5000 --pages 5 --ticks 10 --schedules 1000 10000 "
@@ -30,27 +31,10 @@ SUITE = (
         quick=("--jobs", "400", "--pings", "150", "--rounds", "5", "--processes", "1"),
         full=("--jobs", "5000", "--pings", "1000", "--rounds", "7"),
     ),
-    Bench(
-        "backup",
-        "bench.backup",
-        "Backup",
-        quick=("--size", "200", "--rounds", "5"),
-        full=("--size", "1500", "--rounds", "5"),
-    ),
-    Bench(
-        "restore",
-        "bench.restore",
-        "Restore and migration",
-        quick=("--size", "100", "--rounds", "5"),
-        full=("--size", "1500", "--rounds", "5"),
-    ),
-    Bench(
-        "proof",
-        "bench.proof",
-        "Fingerprints",
-        quick=("--size", "200", "--rounds", "3"),
-        full=("--size", "1500", "--rounds", "5"),
-    ),
+    Bench("speed", "bench.speed", "Backup, restore and migration", full=FIVE_ROUNDS),
+    Bench("copydb", "bench.copydb", "pgcopydb", full=FIVE_ROUNDS),
+    Bench("fleet", "bench.fleet", "Many databases", full=FIVE_ROUNDS),
+    Bench("tables", "bench.tables", "Many tables", full=FIVE_ROUNDS),
     Bench("memory", "bench.memory", "Memory", quick=("--size", "150"), full=("--size", "2000")),
     Bench(
         "scale",

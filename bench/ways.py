@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from bench.house import House
-from bench.processes import children, cpu, watched
+from bench.processes import children, cpu
 from jobs.models import Storage
 from tests.waiting import until
 
-WATCHED_EACH = 0.2  # Seconds between memory samples. Each sample costs a millisecond of CPU per process.
+PARALLEL = {"jobs": "auto"}
 
 
 @dataclass(frozen=True)
@@ -26,8 +26,7 @@ class Run:
     For pgbr, `seconds` runs from the job's start to its completion, as recorded in its history row, and
     `waited` runs from enqueueing to completion. `cpu` is the CPU time of pgbr's processes (for boto3, of the
     calling process), `tools_cpu` that of pg_dump and other subprocesses, and `server_cpu` that of the source
-    server's sessions. `resident` is the peak memory of all worker processes together in MB, or 0 if no worker
-    is involved.
+    server's sessions. Only `bench.fleet` measures `connections` and `gap`.
     """
 
     seconds: float
@@ -36,7 +35,8 @@ class Run:
     tools_cpu: float
     server_cpu: float
     stored: int
-    resident: float = 0.0
+    connections: float = 0.0
+    gap: float = 0.0
 
 
 def bare_file(place: House, *options: str) -> Run:
@@ -49,20 +49,6 @@ def bare_directory(place: House, jobs: int, *options: str) -> Run:
     folder = place.scratch / "bare.dir"
     dump = _pg_dump(place, "-Fd", f"--jobs={jobs}", *options, "-f", str(folder))
     return _into(folder, place, lambda: _check(place, dump))
-
-
-def gzipped(place: House) -> Run:
-    """Time a plain SQL dump piped through gzip without syncing, as in a typical script."""
-    file = place.scratch / "bare.sql.gz"
-
-    def work() -> None:
-        dumping = subprocess.Popen(_pg_dump(place), env=place.environment, stdout=subprocess.PIPE)
-        with dumping as child, open(file, "wb") as target:
-            subprocess.run(["gzip"], stdin=child.stdout, stdout=target, check=True)
-        if child.returncode:
-            raise SystemExit("pg_dump failed")
-
-    return _into(file, place, work)
 
 
 def bare_s3(place: House, *options: str) -> Run:
@@ -90,8 +76,7 @@ def bare_s3(place: House, *options: str) -> Run:
 def pgbr(place: House, storage: Storage, pids: Sequence[int], flags: Mapping[str, Any] | None = None) -> Run:
     """Time a pgbr backup through the queue. `pids` are the worker's processes."""
     before, server = cpu(pids), served(place)
-    with watched(pids, WATCHED_EACH) as watch:
-        queued, row = place.back_up(storage, flags)
+    queued, row = place.back_up(storage, flags)
     spent = cpu(pids).since(before)
     assert row.started_at is not None
     assert row.completed_at is not None
@@ -103,7 +88,6 @@ def pgbr(place: House, storage: Storage, pids: Sequence[int], flags: Mapping[str
         tools_cpu=spent.tools,
         server_cpu=served(place) - server,
         stored=row.size or 0,
-        resident=watch.highest.total,
     )
 
 

@@ -19,8 +19,11 @@ MIN_MEMORY_BYTES = 8 << 30
 def _temporary_root() -> str:
     """Return /dev/shm if it is large enough, else /tmp. Both are short: a socket path has at most 107 bytes.
 
-    Every test database is hundreds of small files, which are much cheaper to create in memory.
+    Every test database is hundreds of small files, which are much cheaper to create in memory. Benchmarks
+    that need a disk set TEST_RUN_ROOT.
     """
+    if root := os.environ.get("TEST_RUN_ROOT"):
+        return root
     memory = "/dev/shm"
     if not os.access(memory, os.W_OK) or os.statvfs(memory).f_flag & os.ST_NOEXEC:
         return "/tmp"

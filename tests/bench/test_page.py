@@ -54,10 +54,20 @@ def stored(name: str) -> Any:
 
 
 def test_the_page_gets_them_between_its_marks(tmp_path: Path) -> None:
-    result = stored("proof")
-    result["facts"]["database"] = "5 MB"
-    result["sections"][1]["rows"][0][2:5] = [1.0667, 1, 1.1]
-    (tmp_path / "proof.json").write_text(json.dumps(result))
+    rows = [
+        ["5 MB", "bare", "bare", 1.5, 1, 1, 1],
+        ["5 MB", "ours", "bare", 1.6, 1.0667, 1, 1.1],
+        ["5 MB", "only small", "bare", 3, 2, 2, 2],
+        ["50 MB", "bare", "bare", 15, 1, 1, 1],
+        ["50 MB", "ours", "bare", 12, 0.8, 0.7, 0.9],
+    ]
+    heads = ["size", "way", "baseline", "seconds", "ratio", "lowest", "highest"]
+    result = stored("idle") | {
+        "bench": "speed",
+        "facts": {"server": "17.1", "rounds": 3, "tables": "3 MB and 30 MB"},
+        "sections": [{"title": "Comparisons", "heads": heads, "rows": rows}],
+    }
+    (tmp_path / "speed.json").write_text(json.dumps(result))
     file = tmp_path / "page.md"
     file.write_text(f"by hand\n\n{page.BEGIN}\nof the last time\n{page.END}\n\nby hand, too\n")
     for _ in range(2):  # again, it is the same page
@@ -66,15 +76,19 @@ def test_the_page_gets_them_between_its_marks(tmp_path: Path) -> None:
         assert text.startswith("by hand\n")
         assert text.endswith("\nby hand, too\n")
         assert "of the last time" not in text
-        assert text.count("| `counts` | 1.07 (1.00 to 1.10) |") == 1
-        assert "| `FINGERPRINT` | Ratio |\n| --- | --- |\n" in text
-        assert "5 MB" in text
-        assert f"Measured on {result['at'][:10]} with `python -m bench.proof`" in text
+        assert "| Method | 5 MB | Ratio | 50 MB | Ratio |\n" in text
+        assert "| bare | 1.50 s | baseline | 15.00 s | baseline |" in text
+        assert text.count("| ours | 1.60 s | 1.07 (1.00 to 1.10) | 12.00 s | 0.80 (0.70 to 0.90) |") == 1
+        assert "| only small | 3.00 s | 2.00 (2.00 to 2.00) |  |  |" in text
+        assert "3 MB and 30 MB" in text
+        assert f"Measured on {result['at'][:10]} with `python -m bench.speed`" in text
 
 
 def test_the_published_page_matches_the_stored_results() -> None:
     text = page.PAGE.read_text(encoding="utf-8")
-    assert text == page.between_marks(text, page.rendered([stored(bench.name) for bench in SUITE]))
+    results = [stored(file.stem) for file in page.RESULTS.glob("*.json")]
+    assert text == page.between_marks(text, page.rendered(results))
+    assert {result["bench"] for result in results} <= set(SECTIONS)
     assert set(SECTIONS) == {bench.name for bench in SUITE}
 
 

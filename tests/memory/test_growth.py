@@ -18,7 +18,7 @@ from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
-MEGABYTES = 200  # some 70 MB stored: many times what is ever held in memory
+MEGABYTES = 240  # some 70 MB stored: many times what is ever held in memory
 PROCESSES = 4  # beside the supervisor
 
 

@@ -19,7 +19,7 @@ MAX_PARTS = 10_000
 PORTABLE_PARTS = 1_000  # Scaleway's limit, the lowest known
 MAX_PORTABLE_PART_BYTES = 12 * MIB  # Four of these stay within a job's 60 MB.
 LOWEST_MAX_PARTS = 100  # the lowest limit that can be configured
-# With two threads, a storage on the same host slows pg_dump down. bench.backup measured a ratio to
+# With two threads, a storage on the same host slows pg_dump down. bench.speed measured a ratio to
 # upload_fileobj of 1.10 with two and 1.06 with three. A fourth gains nothing.
 THREADS = 3
 MAX_BUFFERED_BYTES = 128 * MIB  # buffer memory per upload, unless two parts need more

@@ -1,0 +1,8 @@
+"""Keep a benchmark's servers, backups and scratch files on disk, where tests would use /dev/shm.
+
+Import this module before `bench.house`. Set TEST_RUN_ROOT to use a directory other than /tmp.
+"""
+
+import os
+
+os.environ.setdefault("TEST_RUN_ROOT", "/tmp")
