@@ -1,30 +1,31 @@
 """Running pg_dump into a `Sink`.
 
-Output is streamed, except that the directory format is staged on disk and sent as one tar file.
+Output is streamed, except that the directory format is staged on disk and packed into one tar file.
 """
 
 from __future__ import annotations
 
-import os
+import heapq
 import shutil
 import signal
-import tarfile
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import IO, Any, cast
+from subprocess import TimeoutExpired
+from typing import IO, Any
 
+from jobs.backup import packing
 from jobs.backup.sink import READ_BYTES, Sink
 from jobs.crypto import age
 from jobs.databases.dump_errors import add_privilege_advice
 from jobs.databases.source import SourceDatabase
 from jobs.host import scratch
 from jobs.pgtools.dump.flags import DumpFlags
-from jobs.pgtools.dump.progress import DumpProgress, bytes_per_second, seconds_left
+from jobs.pgtools.dump.progress import LARGE_OBJECTS, DumpProgress, bytes_per_second, seconds_left
 from jobs.pgtools.errors import DumpTimedOut, ToolFailed
 from jobs.pgtools.programs.process import ToolProcess, spawn
 from jobs.pgtools.undo_names import DUMP_EXCLUSIONS
@@ -88,7 +89,8 @@ class Dump:
         """
         sink = self._sink
         with self._lock:
-            self._progress.advance(sink.meter.bytes)
+            if self.flags.format != "directory":  # There, the bytes stored belong to finished tables.
+                self._progress.advance(sink.meter.bytes)
             share, current, step = self._progress.share(), self._progress.current, self._progress.step
             done, total = self._progress.tables_done, self._progress.tables_total
         count, elapsed = sink.meter.bytes, sink.meter.seconds
@@ -135,29 +137,39 @@ class Dump:
         shutil.rmtree(directory, ignore_errors=True)
         try:
             with self._spawn(directory) as child, scratch.guard_free_space(self.folder, child.kill):
-                self._check(child)
+                files = packing.finished_files(directory, partial(self._wait, child))
+                self._store(packing.tar_chunks(self._checked(files)), sink)
         except scratch.DiskFull as error:
             raise JobFailed(self._no_space_message("The disk is full")) from error
         except ToolFailed as error:
             if error.returncode == -signal.SIGXFSZ or "No space left on device" in error.log:
                 raise JobFailed(self._no_space_message("The disk is full")) from error
             raise
+
+    def _wait(self, child: ToolProcess, seconds: float) -> bool:
+        """Wait at most `seconds` for pg_dump, and return whether it has succeeded. Raise if it has failed."""
+        try:
+            child.wait(seconds)
+        except TimeoutExpired:
+            return False
+        self._check(child)
         self.phase = "storing"
-        with open(directory / "toc.dat", "rb") as toc:
-            self._check_format(toc.read(READ_BYTES))
-        # In stream-writing mode, tarfile calls only write() on its file object.
-        plain = nullcontext(cast(IO[bytes], sink))
-        with (
-            age.encrypting_writer(sink, self.seal_to) if self.seal_to else plain as stream,
-            tarfile.open(fileobj=stream, mode="w|", bufsize=READ_BYTES, format=tarfile.PAX_FORMAT) as tar,
-        ):
-            # Large objects come last, so that a reader finds toc.dat without passing millions of them.
-            for name in sorted(os.listdir(directory), key=lambda name: (name.startswith("blob_"), name)):
-                tar.add(directory / name, arcname=name, recursive=False, filter=_strip_owner)
-                (directory / name).unlink()
-                # tarfile would keep a record of every file in memory.
-                tar.members.clear()  # type: ignore[attr-defined]
-                tar.inodes.clear()  # type: ignore[attr-defined]
+        return True
+
+    def _checked(self, files: Iterator[Path]) -> Iterator[Path]:
+        for path in files:
+            if path.name == packing.TOC:
+                with path.open("rb") as toc:
+                    self._check_format(toc.read(READ_BYTES))
+            yield path
+
+    def _store(self, chunks: Iterator[bytes], sink: Sink) -> None:
+        first = next(chunks)  # If pg_dump fails at startup, not even the encryption header must be written.
+        if self.seal_to:
+            age.encrypt_stream(chain([first], chunks), sink, self.seal_to)
+        else:
+            for chunk in chain([first], chunks):
+                sink.write(chunk)
 
     @contextmanager
     def _spawn(self, directory: Path | None) -> Iterator[ToolProcess]:
@@ -227,7 +239,12 @@ class Dump:
 
     def _require_space(self) -> None:
         codec = self.flags.compression(self.source.toolset).partition(":")[0]
-        needed = int(self.source.bytes * STAGED_RATIO.get(codec, STAGED_RATIO_COMPRESSED))
+        staged = self.source.bytes
+        if self.source.counted and packing.can_pack_early(self.folder):
+            # One table per job, one that is being stored, and the large objects, which stay until the end.
+            sizes = dict(self.source.weights)
+            staged = sizes.pop(LARGE_OBJECTS, 0) + sum(heapq.nlargest(self.flags.jobs + 1, sizes.values()))
+        needed = int(staged * STAGED_RATIO.get(codec, STAGED_RATIO_COMPRESSED))
         free = shutil.disk_usage(self.folder).free
         if free < needed:
             raise JobFailed(self._no_space_message(f"The dump needs about {format_bytes(needed)}"))
@@ -238,10 +255,3 @@ class Dump:
             f"{problem}: the directory format is staged in {self.folder.parent}, which has {free} free. Free "
             "up disk space there, or use the custom format, which needs none."
         )
-
-
-def _strip_owner(entry: tarfile.TarInfo) -> tarfile.TarInfo:
-    entry.uid = entry.gid = 0
-    entry.uname = entry.gname = ""
-    entry.mtime = int(entry.mtime)  # A fraction would add an extended header of 1 kB to each file.
-    return entry

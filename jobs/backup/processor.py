@@ -19,6 +19,7 @@ from jobs.backup.dump import Dump
 from jobs.backup.fingerprinter import Fingerprinter, fingerprint_level
 from jobs.backup.globals import dump_globals
 from jobs.backup.manifest import build_manifest
+from jobs.backup.parallelism import with_chosen_jobs
 from jobs.backup.sink import Sink
 from jobs.catalog import copies
 from jobs.catalog.manifest import encode_manifest, size_warnings
@@ -219,6 +220,9 @@ def _write_backup(
     copy: BackupCopy,
 ) -> Outcome:
     key = copy.storage_key
+    request = replace(
+        request, flags=with_chosen_jobs(request.flags, source, folder, f"pgbr/{job.id}", control)
+    )
     environment = request.conninfo.environment(folder, f"pgbr/{job.id}") | source.toolset.environment()
     globals_sql, warning = dump_globals(source, folder, environment, control)
     if globals_sql and request.seal_to:  # The globals contain password hashes.

@@ -23,7 +23,7 @@ from jobs.models.history import Status
 from jobs.models.scope_queries import explain_choice, preferred
 from jobs.models.storage import CopyState
 from jobs.pgtools.connection.user_input import read_connection
-from jobs.pgtools.options import Field
+from jobs.pgtools.options import AUTO, Field
 from jobs.services import NotFound, visible_to
 from pgbr.invocation import command
 
@@ -187,6 +187,13 @@ def given_options(options: Iterable[Field], values: Mapping[str, Any], prefix: s
     return {field.name: values[prefix + field.name] for field in options if prefix + field.name in values}
 
 
+def _number_or_auto(text: str) -> int | str:
+    try:
+        return text if text == AUTO else int(text)
+    except ValueError:
+        raise argparse.ArgumentTypeError(f"invalid int value: {text!r} (use a number or {AUTO})") from None
+
+
 def _argument_kwargs(field: Field, default: object) -> dict[str, Any]:
     """Return the add_argument() keyword arguments for an option.
 
@@ -201,6 +208,8 @@ def _argument_kwargs(field: Field, default: object) -> dict[str, Any]:
         return shared | {"action": argparse.BooleanOptionalAction}
     if field.kind == "switch":
         return shared | {"action": "store_true"}
+    if field.auto:
+        return shared | {"type": _number_or_auto, "metavar": "N"}
     if field.kind == "number":
         return shared | {"type": int, "metavar": "N"}
     if field.kind == "patterns":

@@ -19,6 +19,7 @@ MAX_TEXT_CHARS = 1000
 
 Kind = Literal["choice", "codec", "switch", "either", "number", "text", "patterns", "sections"]
 Group = Literal["common", "what", "how", "advanced"]
+AUTO = "auto"
 SECTIONS = ("pre-data", "data", "post-data")
 
 
@@ -39,7 +40,10 @@ def _check_value(field: Field, value: object) -> list[str]:
 
 def _check_number(field: Field, value: object) -> list[str]:
     fits = isinstance(value, int) and not isinstance(value, bool) and field.low <= value <= field.high
-    return [] if fits else [f"`{field.flag}` must be a whole number from {field.low} to {field.high}."]
+    if fits or (field.auto and value == AUTO):
+        return []
+    alternative = f", or {AUTO}" if field.auto else ""
+    return [f"`{field.flag}` must be a whole number from {field.low} to {field.high}{alternative}."]
 
 
 def _check_text(field: Field, value: object) -> list[str]:
@@ -99,7 +103,7 @@ class Field:
     - "codec": "CODEC[:LEVEL]".
     - "switch": a bool.
     - "either": a bool or None.
-    - "number": an int from `low` to `high`.
+    - "number": an int from `low` to `high`, or "auto" if `auto` is true.
     - "patterns": a list of psql patterns, each with at most `dots` separating dots.
     - "sections": a list of items from `SECTIONS`.
     """
@@ -116,6 +120,7 @@ class Field:
     high: int = 0
     dots: int = 0
     alias: str = ""  # A former name of `option` that the command line still accepts.
+    auto: bool = False
 
     @property
     def flag(self) -> str:

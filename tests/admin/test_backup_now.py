@@ -186,7 +186,7 @@ def page_of(ada: Belongings, **sent: Any) -> Any:
 def test_the_command_that_will_run_is_shown_for_the_servers_own_version(ada: Belongings) -> None:
     save_server_facts(ada.database, {"version": "14.9 (Debian 14.9-1)"})
     first = ada.client.get(url_of(ada)).content.decode()
-    assert "pg_dump --no-password --verbose --format=custom --compress=6" in first
+    assert "pg_dump --no-password --verbose --format=custom --compress=1" in first
     checked = page_of(ada, step="check", schema_only="on", live="1")
     assert "--schema-only" in checked.content.decode()
     assert PASSWORD not in checked.content.decode()

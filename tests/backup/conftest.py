@@ -20,6 +20,7 @@ from jobs.db.connections import close_shared_connection
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
 from jobs.queue.claim import claim
 from jobs.secrets import encrypt
+from jobs.storage.object_names import globals_key
 from jobs.worker.runner import JobRun
 from tests import s3server, sample, servers
 from tests.backup.restore_tools import toolset
@@ -155,7 +156,7 @@ class Backups:
         assert (copy.state, copy.size, copy.sha256) == ("good", row.size, row.sha256)
         found = {info.key for info in store_for(copy.storage).list("") if str(row.id)[:8] in info.key}
         expected = {row.storage_key, f"{row.storage_key}.json"}
-        assert found == (expected | {f"{row.storage_key}.globals.sql"} if copy.has_globals else expected)
+        assert found == (expected | {globals_key(row.storage_key or "")} if copy.has_globals else expected)
         assert self.scratch() == []
 
 

@@ -179,8 +179,8 @@ def test_an_exclusion_that_matches_nothing_is_a_warning(backups: Backups, shop: 
 @pytest.mark.parametrize(
     ("major", "flags", "used", "extension"),
     [
-        (14, {"compress": "zstd:3"}, "gzip:6", ".dump"),
-        (16, {"compress": "zstd:9", "format": "plain"}, "gzip:6", ".sql.gz"),
+        (14, {"compress": "zstd:3"}, "gzip:1", ".dump"),
+        (16, {"compress": "zstd:9", "format": "plain"}, "gzip:1", ".sql.gz"),
         (16, {"compress": "lz4", "format": "directory"}, "gzip:1", ".tar"),
     ],
 )

@@ -16,6 +16,7 @@ from jobs.admin.common import formats
 from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.summary import can_download, display_toolset, good_backups, server_facts
 from jobs.admin.restores.source import SourceDisplay
+from jobs.backup.parallelism import would_benefit
 from jobs.catalog import trash
 from jobs.catalog.copier.offsite import backups_without_offsite_copy
 from jobs.catalog.encryption import needs_private_key, source_recipients
@@ -25,7 +26,7 @@ from jobs.models.history import DRILL, Proof
 from jobs.models.queue import IN_QUEUE
 from jobs.models.scope_queries import covers, preferred
 from jobs.models.storage import CopyState
-from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.flags import AUTO_JOBS, DumpFlags
 from jobs.pgtools.dump.scope import Coverage
 from jobs.pgtools.errors import InvalidFlags
 from jobs.storage.object_names import ENCRYPTED_SUFFIX
@@ -43,6 +44,7 @@ def backup_context(backup: BackupJob) -> dict[str, Any]:
         "words": words,
         "file_type": _file_type(backup),
         "command": command,
+        "suggests_parallel": would_benefit(backup.manifest),
         "copies": shown,
         "offsite_warning": warnings.get(backup.pk),
         "recipients": source_recipients(backup),
@@ -144,6 +146,10 @@ def describe_backup_options(backup: BackupJob) -> tuple[str, str]:
     version = str(manifest.get("client_version") or expected_version(backup.database))
     # The codec that was used depends on the build of pg_dump, not only on its version.
     used = replace(flags, compress=str(manifest.get("compression") or flags.compress))
+    match manifest:
+        case {"flags": dict(recorded)} if flags.jobs == AUTO_JOBS:
+            chosen = recorded.get("jobs")
+            used = replace(used, jobs=chosen if isinstance(chosen, int) else 1)
     try:
         return flags.describe(), format_dump_command(used, version)
     except InvalidFlags:

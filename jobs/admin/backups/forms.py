@@ -7,12 +7,12 @@ from typing import Any, ClassVar
 
 from django import forms
 
-from jobs.admin.common.option_form import OptionForm
+from jobs.admin.common.option_form import Flags, OptionForm
 from jobs.catalog.storages import usable_storages
 from jobs.models import Database, Storage
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.options import FIELDS, MANUAL, PRESETS
-from jobs.pgtools.options import Field
+from jobs.pgtools.options import AUTO, Field
 
 
 class DumpForm(OptionForm):
@@ -32,6 +32,12 @@ class DumpForm(OptionForm):
         "how": "Output",
         "advanced": "Advanced",
     }
+
+    def build_flags(self, values: Mapping[str, Any]) -> Flags:
+        # A browser always submits a format, so the default one counts as not given.
+        if values.get("jobs") == AUTO and values.get("format") == DumpFlags.format:
+            values = {**values, "format": "directory"}
+        return super().build_flags(values)
 
 
 class BackupForm(DumpForm):

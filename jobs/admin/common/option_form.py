@@ -12,7 +12,7 @@ from django import forms
 from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
 from jobs.pgtools.errors import InvalidFlags
-from jobs.pgtools.options import Field, manual_url
+from jobs.pgtools.options import AUTO, Field, manual_url
 
 MAX_DIGITS = 18  # int() raises ValueError for a string with thousands of digits.
 LEADING_FLAG = re.compile(r"`(--[a-z-]+)")
@@ -48,6 +48,16 @@ class OptionGroup:
     title: str
     rows: list[OptionRow]
     is_open: bool
+
+
+class NumberOrAutoField(forms.IntegerField):
+    """A form field for a whole number or the word "auto"."""
+
+    widget = forms.TextInput(NO_AUTOFILL_ATTRS | {"size": 6})
+    default_error_messages = {"invalid": f"Enter a whole number or {AUTO}."}
+
+    def clean(self, value: Any) -> Any:
+        return AUTO if str(value).strip().lower() == AUTO else super().clean(value)
 
 
 class OptionForm(forms.Form):
@@ -185,7 +195,8 @@ class OptionForm(forms.Form):
         if field.kind == "either":
             return forms.ChoiceField(choices=list(self.either.items()), initial="", **shared)
         if field.kind == "number":
-            return forms.IntegerField(min_value=field.low, max_value=field.high, initial=default, **shared)
+            number = NumberOrAutoField if field.auto else forms.IntegerField
+            return number(min_value=field.low, max_value=field.high, initial=default, **shared)
         if field.kind == "sections":
             boxes = forms.CheckboxSelectMultiple()
             return forms.MultipleChoiceField(choices=choices, widget=boxes, initial=[], **shared)

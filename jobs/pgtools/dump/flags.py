@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from jobs.pgtools.dump.options import FIELDS
 from jobs.pgtools.errors import InvalidFlags
-from jobs.pgtools.options import BaseFlags, Field, describe_option, option_arguments
+from jobs.pgtools.options import AUTO, BaseFlags, Field, describe_option, option_arguments
 from jobs.pgtools.programs.toolset import Toolset
 
 DEFAULT_CODEC = "zstd:3"
-FALLBACK_CODEC = "gzip:6"
+FALLBACK_CODEC = "gzip:1"  # Higher levels take up to three times as long, for a slightly smaller file.
+AUTO_JOBS = 0  # `DumpFlags.jobs` for "auto", until the worker has chosen a number
 FILE_EXTENSIONS = {"custom": "dump", "directory": "tar", "tar": "tar"}
 PLAIN_EXTENSIONS = {"none": "sql", "gzip": "sql.gz", "zstd": "sql.zst"}
 
@@ -67,6 +69,20 @@ class DumpFlags(BaseFlags):
     quote_all_identifiers: bool = False
     serializable_deferrable: bool = False
 
+    def __post_init__(self) -> None:
+        if str(self.jobs) == AUTO:
+            object.__setattr__(self, "jobs", AUTO_JOBS)
+
+    @classmethod
+    def from_dict(cls, values: object) -> Self:
+        """Build flags as `BaseFlags.from_dict` does. With automatic jobs, the default format is directory."""
+        if isinstance(values, Mapping) and values.get("jobs") == AUTO:
+            values = {"format": "directory", **values}
+        return super().from_dict(values)
+
+    def to_dict(self) -> dict[str, Any]:
+        return super().to_dict() | ({"jobs": AUTO} if self.jobs == AUTO_JOBS else {})
+
     def extension(self) -> str:
         """Return the backup file's extension: dump, sql, sql.gz, sql.zst or tar."""
         return FILE_EXTENSIONS.get(self.format) or PLAIN_EXTENSIONS[self._codec()]
@@ -83,7 +99,7 @@ class DumpFlags(BaseFlags):
         """Return these dump options, switched to gzip if pg_dump lacks the chosen compression method."""
         if self._codec() in toolset.compressors or "gzip" not in toolset.compressors:
             return self
-        return replace(self, compress="gzip:1" if self._codec() == "lz4" else FALLBACK_CODEC)
+        return replace(self, compress=FALLBACK_CODEC)
 
     def dumps_rows(self) -> bool:
         return not self.schema_only and (not self.section or "data" in self.section)
@@ -123,9 +139,8 @@ class DumpFlags(BaseFlags):
         if self.compress:
             words.append("uncompressed" if self.compress == "none" else f"compressed with {self.compress}")
         given = self.to_dict().keys() - {"format", "compress"}
-        words += [
-            describe_option(field, getattr(self, field.name)) for field in FIELDS if field.name in given
-        ]
+        values = vars(self) | {"jobs": self.jobs or AUTO}
+        words += [describe_option(field, values[field.name]) for field in FIELDS if field.name in given]
         return ", ".join(words)
 
     def _codec(self) -> str:
@@ -146,6 +161,10 @@ class DumpFlags(BaseFlags):
         problems = []
         if self.jobs > 1 and self.format != "directory":
             problems.append("`--jobs` requires the directory format.")
+        if self.jobs == AUTO_JOBS and self.format != "directory":
+            problems.append(
+                f"`--jobs` requires the directory format, so auto cannot be used with {self.format}."
+            )
         if self.format == "tar" and self._codec() != "none":
             problems.append("`--compress` cannot be used with the tar format.")
         if self.format == "plain" and self._codec() == "lz4":
@@ -193,6 +212,8 @@ def _option_arguments(field: Field, value: Any, major: int) -> list[str]:
     if field.name in ("format", "compress"):
         return []
     if field.name == "jobs":
+        if value == AUTO_JOBS:  # Only in a preview.
+            return ["--jobs=N"]
         return [f"--jobs={value}"] if value > 1 else []
     if field.name == "lock_wait_timeout":
         return [f"--lock-wait-timeout={value * 1000}"] if value else []

@@ -28,11 +28,11 @@ FIELDS = (
           "common", choices=FORMATS),
     Field("compress", "codec", "compress", "Compression",
           "zstd:1 to zstd:22, gzip:1 to gzip:9, lz4:1 to lz4:12, or none. Default: none for plain and tar, "
-          "otherwise zstd:3 (gzip:6 if the client tools lack zstd).", "common"),
+          "otherwise zstd:3 (gzip:1 if the client tools lack zstd).", "common"),
     Field("jobs", "number", "jobs", "Parallel jobs",
-          "Number of tables to dump in parallel, each over a separate connection. Requires the directory "
-          "format.",
-          "common", low=1, high=64),
+          "Number of tables to dump in parallel, each over a separate connection, or auto. Requires the "
+          "directory format, which auto selects.",
+          "common", low=1, high=64, auto=True),
     switch("data_only", "Data only", "Dump rows and large objects, but no definitions.", "what"),
     switch("schema_only", "Schema only", "Dump definitions, but no rows.", "what"),
     _patterns("schemas", "schema", "Include schemas",

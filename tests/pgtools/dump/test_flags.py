@@ -64,8 +64,8 @@ REFUSED: list[tuple[Any, list[str]]] = [
 ]  # fmt: skip
 ARGV: list[tuple[dict[str, Any], Toolset, list[str]]] = [
     ({}, NEW, ["--format=custom", "--compress=zstd:3", "--lock-wait-timeout=60000"]),
-    ({}, OLD, ["--format=custom", "--compress=6", "--lock-wait-timeout=60000"]),
-    ({}, BARE, ["--format=custom", "--compress=gzip:6", "--lock-wait-timeout=60000"]),
+    ({}, OLD, ["--format=custom", "--compress=1", "--lock-wait-timeout=60000"]),
+    ({}, BARE, ["--format=custom", "--compress=gzip:1", "--lock-wait-timeout=60000"]),
     ({"lock_wait_timeout": 0, "compress": "none"}, NEW, ["--format=custom", "--compress=none"]),
     ({"lock_wait_timeout": 0, "compress": "none"}, OLD, ["--format=custom", "--compress=0"]),
     ({"lock_wait_timeout": 0, "compress": "gzip"}, OLD, ["--format=custom", "--compress=6"]),
