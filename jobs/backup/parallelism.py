@@ -92,6 +92,6 @@ def _free_connections(source: SourceDatabase, folder: Path, name: str, control: 
             limit.watch(session)
             clear_search_path(session)
             free, pid = session.execute(FREE_CONNECTIONS).fetchone() or (0, 0)
-            return int(free) if pid == session.info.backend_pid else 0
+            return free if isinstance(free, int) and pid == session.info.backend_pid else 0
     except (PgToolsError, psycopg.Error):
         return 0

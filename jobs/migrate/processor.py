@@ -150,6 +150,7 @@ def migration_dump_flags(values: object, *, staged: bool) -> DumpFlags:
     """Return the pg_dump options for a migration. pgbr chooses the format. Raises `InvalidFlags`."""
     if not isinstance(values, Mapping):
         return DumpFlags.from_dict(values)
+    values = {name: value for name, value in values.items() if (name, value) != ("jobs", "auto")}
     chosen = [
         f"{name}: This option cannot be set for a migration." for name in MANAGED_OPTIONS if name in values
     ]

@@ -115,7 +115,7 @@ def test_the_page_of_a_running_backup_tells_how_far_it_is(ada: Belongings) -> No
 def test_until_it_has_chosen_its_client_a_backup_shows_what_the_servers_own_does(ada: Belongings) -> None:
     save_server_facts(ada.database, {"version": "14.9 (Debian 14.9-1)"})
     row = made(ada, "running")
-    assert "--format=custom --compress=6 " in strip_tags(page(ada.client, row))
+    assert "--format=custom --compress=1 " in strip_tags(page(ada.client, row))
     BackupJob.objects.filter(pk=row.pk).update(manifest={"client_version": "17.4"})
     assert "--format=custom --compress=zstd:3 " in strip_tags(page(ada.client, row))
 

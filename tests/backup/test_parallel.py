@@ -16,6 +16,7 @@ from psycopg import sql
 from jobs.admin.backups.forms import DumpForm
 from jobs.backup import packing, parallelism
 from jobs.crypto import age
+from jobs.migrate.processor import migration_dump_flags
 from jobs.models import BackupJob
 from jobs.pgtools.archive.contents import inspect_dump
 from jobs.pgtools.dump.flags import DumpFlags
@@ -161,6 +162,11 @@ def test_auto_selects_the_directory_format_unless_another_is_given() -> None:
     assert form.is_valid()
     assert form.cleaned_data["given"] == AUTO
     assert "jobs" in DumpForm({"format": "plain", "jobs": "auto"}).errors
+
+
+@pytest.mark.parametrize("staged", [False, True])
+def test_auto_is_the_default_of_a_migration(staged: bool) -> None:
+    assert migration_dump_flags({"jobs": "auto"}, staged=staged) == migration_dump_flags({}, staged=staged)
 
 
 def test_parallel_jobs_are_suggested_for_several_large_tables(

@@ -84,6 +84,7 @@ def test_nobody_to_run_it_is_said(call: Call, shop: str) -> None:
         (["shop", "--storage", "attic"], "There is no storage named 'attic'"),
         (["shop", "--user", "nobody"], "no user named 'nobody'"),
         (["shop", "--format=zip"], "invalid choice"),
+        (["shop", "--jobs=auto", "--format=plain"], "auto cannot be used with plain"),
         (["shop", "--jobs=many"], "invalid int value"),
         ([], "arguments are required"),
     ],
