@@ -30,7 +30,7 @@ from jobs.health.problems import is_usable, worker_states
 from jobs.models import BackupJob, Database, NotificationTarget, QueuedJob, Storage, TimelineLine, UsageSample
 from jobs.models.activity import REQUEUE_EVENTS
 from jobs.models.history import HISTORY, Proof, Status
-from jobs.models.queue import IN_QUEUE, QueueStatus
+from jobs.models.queue import IN_QUEUE, UNCHECKED, QueueStatus
 from jobs.models.scope_queries import has_data, is_full, preferred_value
 from jobs.models.worker import UPKEEP
 from jobs.notifications.channel_settings import with_last_error
@@ -160,6 +160,7 @@ def _queue_metrics() -> Iterable[Metric]:
     counted = QueuedJob.objects.filter(status__in=IN_QUEUE).order_by().values_list("queue", "status")
     found = {(queue, status): number for queue, status, number in counted.annotate(number=Count("*"))}
     due = QueuedJob.objects.filter(status=QueueStatus.PENDING, run_at__lte=Now()).order_by()
+    due = due.filter(waits_for__in=("", UNCHECKED))  # More workers would not start a blocked job.
     waits = dict(due.values_list("queue").annotate(waits=Now() - Min("run_at")))
     for queue in settings.PROCESSORS:
         for status, label in STATE_LABELS.items():

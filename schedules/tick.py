@@ -46,6 +46,9 @@ TIMING_FIELDS = ("id", "cron_expression", "timezone", "next_run_at")
 LOADED_FIELDS = (
     "id", "user_id", "database__id", "database__user_id", "database__name", "cron_expression", "timezone",
     "flags", "next_run_at", "skip_missed", "overlap", "broken", "seal_to",
+    # For the concurrency limit:
+    "database__max_parallel", "database__sealed_url", "database__sslmode", "database__ca_certificate",
+    "database__client_certificate", "database__sealed_client_key", "database__user__is_superuser",
 )  # fmt: skip
 
 CLOCK = "SELECT clock_timestamp() AS now"
@@ -273,7 +276,7 @@ def _run_batch(choose: Callable[[datetime], QuerySet[Schedule]]) -> tuple[int, i
 def _lock_batch(chosen: QuerySet[Schedule]) -> list[Schedule]:
     """Lock a batch of schedules, skipping locked rows so that one open transaction blocks no others."""
     locked = chosen.filter(enabled=True).select_for_update(skip_locked=True, of=("self",), no_key=True)
-    return list(locked.select_related("database").only(*LOADED_FIELDS)[:BATCH])
+    return list(locked.select_related("database__user").only(*LOADED_FIELDS)[:BATCH])
 
 
 def _storages_by_schedule(schedules: Sequence[UUID]) -> Mapping[UUID, Sequence[Storage]]:

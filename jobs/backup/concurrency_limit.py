@@ -2,7 +2,8 @@
 
 While it runs, a dump holds a numbered advisory lock on the server through a dedicated connection. Advisory
 locks are per database, so all dumps take theirs in "postgres". Dumps without a limit take no lock and are not
-counted.
+counted. The queue normally starts a job only when a slot is free (`jobs.queue.admission`), so these locks
+stop only the dumps that it cannot count.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from jobs.pgtools.errors import ConnectionFailed
 from jobs.processors.base import HandBack
 from jobs.processors.control import JobControl
 from jobs.queue.job import Job
-from jobs.util.backoff import blocked_job_delay
+from jobs.util.backoff import blocked_job_delay, retry_during_handover
 
 LOCK_CLASS_ID = 0x70676273  # "pgbs", the lock's first key; the second is the slot number, from 1
 LOCK_DATABASE = "postgres"
@@ -114,6 +115,7 @@ def _lock_free_slot(session: Session, conninfo: Conninfo, limit: int, job: Job) 
         deadline.watch(session)
         with read_only_transaction(session):
             session.execute(DISABLE_IDLE_TIMEOUT)
+            retry_during_handover(lambda: _fetch_int(session, COUNT_LOCKS, LOCK_CLASS_ID) < limit)
             taken = any(_fetch_int(session, TRY_LOCK, LOCK_CLASS_ID, slot) for slot in range(1, limit + 1))
             others = _fetch_int(session, COUNT_LOCKS, LOCK_CLASS_ID) - taken
     if not taken or others >= limit:

@@ -14,12 +14,14 @@ from django.db.models.functions import Now
 
 from jobs.audit import record_action
 from jobs.catalog.storages import usable_storages
+from jobs.databases.needs import dump_needs
 from jobs.errors import NotFound, ServiceError
 from jobs.models import Database, QueuedJob, Storage
 from jobs.models.activity import TimelineEvent
 from jobs.models.base import Queue
 from jobs.models.queue import QueueStatus
 from jobs.pgtools.dump.flags import DumpFlags
+from jobs.queue.admission import need_columns
 from jobs.queue.history import record_event
 from jobs.roles import Role, require_role, visible_to
 
@@ -83,7 +85,9 @@ def plan_backup(
     late: bool = False,
     **columns: Any,
 ) -> QueuedJob:
-    """Return an unsaved backup job for the database's owner, without running any query.
+    """Return an unsaved backup job for the database's owner.
+
+    No query runs, except to load the owner of a database that has a concurrency limit.
 
     `seal_to` lists public keys to encrypt to, in addition to those of the storage.
 
@@ -102,4 +106,5 @@ def plan_backup(
         payload["seal_to"] = list(seal_to)
     if late:
         payload["late"] = True
+    columns |= need_columns(dump_needs(database))
     return QueuedJob(queue=Queue.BACKUP, user_id=database.user_id, payload=payload, **columns)

@@ -12,6 +12,7 @@ from django.db import transaction
 
 from jobs.audit import record_action
 from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.databases.needs import dump_needs, target_need
 from jobs.errors import ServiceError
 from jobs.migrate.processor import migration_dump_flags, option_problems
 from jobs.models import Database, MigrationJob
@@ -19,6 +20,7 @@ from jobs.models.base import Queue
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
 from jobs.restore.enqueue import refuse_protected, require_visible, validate_target
 from jobs.roles import Role, require_role
@@ -65,7 +67,9 @@ def enqueue_migration(order: MigrationOrder, *, by: User, owner: User | None = N
     payload = {"mode": order.mode, "target_name": order.target_name, "flags": flags}
     payload |= _endpoint_payload("source", order.source, source)
     payload |= _endpoint_payload("target", order.target, target)
-    job_id = enqueue(Queue.MIGRATION, owner.pk, payload)
+    needs = dump_needs(order.source) if isinstance(order.source, Database) else []
+    needs.append(target_need(owner.pk, target, order.target_name))
+    job_id = enqueue(Queue.MIGRATION, owner.pk, payload, **need_columns(needs))
     MigrationJob.objects.create(
         id=job_id,
         user=owner,

@@ -35,6 +35,7 @@ class QueueStatus(models.TextChoices):
 
 
 IN_QUEUE = (QueueStatus.PENDING, QueueStatus.ACTIVE)  # queued or running
+UNCHECKED = "admission"  # `waits_for` of a job whose needs no worker has checked yet
 
 
 class QueuedJob(Owned):
@@ -57,6 +58,9 @@ class QueuedJob(Owned):
         default="", db_default="", help_text="Private age keys for this job, deleted when it ends."
     )
     completed_at = models.DateTimeField(null=True)
+    # See `jobs.queue.admission`.
+    needs = models.JSONField(null=True, help_text="The servers and targets that must be free for this job.")
+    waits_for = models.TextField(default="", db_default="", help_text="Empty if the job can be claimed.")
 
     class Meta:
         db_table = "job_queue"
@@ -74,6 +78,7 @@ class QueuedJob(Owned):
         indexes = [
             models.Index(
                 F("queue"),
+                F("waits_for"),
                 F("run_at"),
                 F("created_at"),
                 condition=Q(status="pending"),
@@ -82,6 +87,11 @@ class QueuedJob(Owned):
             # heartbeat_at is deliberately not indexed, so that heartbeats are HOT updates, which touch no
             # index. The reaper reads all active rows instead, and there are few.
             models.Index(F("claim_id"), condition=Q(status="active"), name="job_queue_held"),
+            models.Index(
+                F("id"),
+                condition=Q(needs__isnull=False) & (Q(status="active") | Q(status="pending", waits_for="")),
+                name="job_queue_in_use",
+            ),
             # This finds a schedule's unfinished jobs without reading a week of finished ones.
             models.Index(F("schedule_id"), condition=Q(status__in=IN_QUEUE), name="job_queue_unfinished"),
             models.Index(F("completed_at"), condition=Q(completed_at__isnull=False), name="job_queue_purge"),
@@ -91,3 +101,8 @@ class QueuedJob(Owned):
 
     def __str__(self) -> str:
         return f"{self.queue} {self.id}"
+
+    @property
+    def is_blocked(self) -> bool:
+        """Return whether the job is queued behind others that use its server or target."""
+        return self.status == QueueStatus.PENDING and self.waits_for not in ("", UNCHECKED)

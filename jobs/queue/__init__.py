@@ -6,5 +6,5 @@ finalizes both rows under its claim, again in one statement. After 90 s without 
 requeues the job. The original worker can then write nothing about it, because its claim id no longer matches.
 
 Suggested reading order: `jobs.queue.sql`, `jobs.queue.claim`, `jobs.queue.heartbeat`,
-`jobs.queue.finish`, `jobs.queue.reap`.
+`jobs.queue.finish`, `jobs.queue.reap`, `jobs.queue.admission`.
 """

@@ -9,6 +9,7 @@ from django.db.utils import DataError, IntegrityError, OperationalError
 from jobs.db.locks import is_lock_timeout, lock_timeout
 from jobs.db.sql import fetch_rows
 from jobs.queue import notify, sql
+from jobs.queue.admission import admit
 from jobs.queue.job import Job, to_job
 
 log = logging.getLogger(__name__)
@@ -18,13 +19,15 @@ log = logging.getLogger(__name__)
 def claim(queue: str, slots: int, worker: str) -> list[Job]:
     """Claim up to `slots` due jobs for `worker`, earliest first, and return them.
 
-    Each job gets a new claim id and a running history row. If the history rows cannot be written, the jobs
-    are claimed without them and have `begun` set to False.
+    Jobs whose server or target is busy stay queued. Each claimed job gets a new claim id and a running
+    history row. If the history rows cannot be written, the jobs are claimed without them and have `begun` set
+    to False.
 
     Call this outside a transaction: the claims must be committed when it returns.
     """
     if slots <= 0:
         return []
+    admit(queue, slots)
     parameters = {"queue": queue, "slots": slots, "worker": worker, "channel": notify.EVENTS}
     try:
         found = fetch_rows(sql.CLAIM_WITH_HISTORY[queue], parameters)

@@ -21,7 +21,7 @@ def enqueue_many(planned: Sequence[QueuedJob], detail: str = "") -> set[UUID]:
     A scheduled time that already has a job, in the queue or only in the history, does not get a second one.
     `detail` is added to each job's timeline.
     """
-    names = ("id", "user_id", "payload", "schedule_id", "slot")
+    names = ("id", "user_id", "payload", "schedule_id", "slot", "needs", "waits_for")
     columns = [{name: getattr(job, name) for name in names} for job in planned]
     parameters = {"planned": json.dumps(columns, default=str), "detail": detail}
     return {row["id"] for row in fetch_rows(sql.ENQUEUE_BACKUPS, parameters)}

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import lru_cache
 
+from jobs.models.queue import UNCHECKED
+
 HISTORY_TABLES = {"backup": "backup_jobs", "restore": "restore_jobs", "migration": "migration_jobs"}
 UUID_PATTERN = "^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$"
 
@@ -119,7 +121,7 @@ _CLAIM = """
 WITH due AS MATERIALIZED (
     SELECT id
     FROM job_queue
-    WHERE queue = %(queue)s AND status = 'pending' AND run_at <= now()
+    WHERE queue = %(queue)s AND status = 'pending' AND waits_for = '' AND run_at <= now()
     ORDER BY run_at, created_at
     LIMIT %(slots)s
     FOR UPDATE SKIP LOCKED
@@ -167,13 +169,15 @@ START_HISTORY = {
 # Each scheduled time fires once. It is skipped if the queue or the history already has a job for it.
 ENQUEUE_BACKUPS = """
 WITH planned AS MATERIALIZED (
-    SELECT id, user_id, payload, schedule_id, slot
+    SELECT *
     FROM jsonb_to_recordset(%(planned)s::jsonb)
-        AS row (id uuid, user_id integer, payload jsonb, schedule_id uuid, slot timestamptz)
+        AS row (id uuid, user_id integer, payload jsonb, schedule_id uuid, slot timestamptz, needs jsonb,
+                waits_for text)
 ), queued AS (
     INSERT INTO job_queue
-        (id, queue, user_id, payload, status, attempts, max_attempts, stalls, schedule_id, slot)
-    SELECT id, 'backup', user_id, payload, 'pending', 0, 1, 0, schedule_id, slot
+        (id, queue, user_id, payload, status, attempts, max_attempts, stalls, schedule_id, slot, needs,
+         waits_for)
+    SELECT id, 'backup', user_id, payload, 'pending', 0, 1, 0, schedule_id, slot, needs, waits_for
     FROM planned
     WHERE NOT EXISTS (
         SELECT FROM backup_jobs AS history
@@ -264,19 +268,20 @@ def finish_statement(queue: str, columns: tuple[str, ...]) -> str:
 
 
 # Requeue a job. With refund = 1, the attempt does not count towards max_attempts.
-REQUEUE = """
+REQUEUE = f"""
 UPDATE job_queue
 SET status = 'pending',
     run_at = now() + make_interval(secs => %(delay)s),
     attempts = attempts - %(refund)s,
     stalls = stalls + %(stalled)s,
     last_error = %(reason)s,
+    waits_for = CASE WHEN needs IS NULL THEN '' ELSE '{UNCHECKED}' END,
     claim_id = NULL,
     locked_by = NULL,
     locked_at = NULL,
     heartbeat_at = NULL
 WHERE id = %(id)s AND claim_id = %(claim_id)s AND status = 'active'
-"""
+"""  # noqa: S608  # built only from a constant
 
 # Find jobs whose heartbeat has timed out. After a database restart, wait for one timeout period so that
 # healthy workers can reconnect. A job is not stale while a live process reports that a lock kept it from

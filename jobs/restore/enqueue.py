@@ -13,6 +13,7 @@ from django.db import models, transaction
 from jobs.audit import record_action
 from jobs.catalog.encryption import require_key
 from jobs.databases.conninfo import conninfo_for
+from jobs.databases.needs import target_need
 from jobs.errors import NotFound, ServiceError
 from jobs.models import BackupJob, Database, RestoreJob, Upload
 from jobs.models.base import Queue
@@ -23,6 +24,7 @@ from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.option_checks import mode_problems
 from jobs.pgtools.restore.options import MODES
+from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
 from jobs.restore.target import names
 from jobs.restore.target.protection import protected_by_address
@@ -59,7 +61,8 @@ def enqueue_restore(order: RestoreOrder, *, by: User) -> UUID:
     flags = RestoreFlags.from_dict(order.flags)
     if problems := mode_problems(flags, order.mode, plain=True):
         raise InvalidFlags(problems)
-    refuse_protected(conninfo_for(order.database), order.target_name)
+    conninfo = conninfo_for(order.database)
+    refuse_protected(conninfo, order.target_name)
     payload = {
         "database_id": str(order.database.id),
         "database_name": order.database.name,
@@ -67,9 +70,10 @@ def enqueue_restore(order: RestoreOrder, *, by: User) -> UUID:
         "mode": order.mode,
         "flags": flags.to_dict(),
     } | _source_payload(order, by)
+    needs = need_columns([target_need(order.database.user_id, conninfo, order.target_name)])
     # The keys are erased when the job ends, whatever its final status (see `jobs.queue.sql`).
     job_id = enqueue(
-        Queue.RESTORE, order.database.user_id, payload, sealed_key=encrypt("\n".join(order.keys))
+        Queue.RESTORE, order.database.user_id, payload, sealed_key=encrypt("\n".join(order.keys)), **needs
     )
     record_action(by, "restore", order.database, job=str(job_id), mode=order.mode, target=order.target_name)
     return job_id

@@ -30,7 +30,7 @@ TEXT = f"{MARK}'\"><script>{MARK}</script><img src={MARK} onerror={MARK}>\u202e\
 # Columns that the database or the code interprets, so they cannot hold arbitrary text.
 MORE_THAN_TEXT = {
     "id", "state", "status", "queue", "mode", "kind", "origin", "role", "sha256", "sealed_url",
-    "sealed_secret",
+    "sealed_secret", "needs", "waits_for",
     "sealed_client_key", "source_sealed_url", "target_sealed_url", "cron_expression", "timezone", "folder",
     "password", "event", "object_type", "object_id", "sslmode", "overlap", "client_certificate",
     "storage_key", "sealed_address",

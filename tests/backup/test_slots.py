@@ -15,6 +15,7 @@ from django.utils import timezone
 
 from jobs.backup import concurrency_limit
 from jobs.models import BackupJob, QueuedJob, TimelineLine
+from jobs.util import backoff
 from jobs.util.backoff import blocked_job_delay
 from tests.backup.conftest import Backups, Source
 from tests.servers import TestServer
@@ -23,6 +24,7 @@ from tests.waiting import PATIENCE, until
 # A dump waits at a locked table, what is asked before a dump does not wait at a partitioned one.
 DDL = "CREATE TABLE gate (n int) PARTITION BY RANGE (n); CREATE TABLE orders AS SELECT 1 AS n"
 WAITS_AT_THE_GATE = "SELECT 1 FROM pg_stat_activity WHERE application_name = %s AND wait_event_type = 'Lock'"
+COUNTING = "SELECT 1 FROM pg_stat_activity WHERE application_name = %s AND query LIKE '%%objsubid = 2%%'"
 HOLDERS = "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND classid::bigint = %s"
 
 
@@ -86,13 +88,41 @@ def test_two_dumps_on_one_server_take_turns_and_another_server_is_not_delayed(
         due_now(third)
         backups.start().join(PATIENCE)
         assert BackupJob.objects.get(id=third).status == "completed"
+        waiting = QueuedJob.objects.get(id=second)
+        assert waiting.is_blocked
+        assert f":{one.server.port} to end, and the concurrency limit is 1" in str(waiting.last_error)
+        assert list(TimelineLine.objects.filter(job_id=second).values_list("event")) == [("enqueued",)]
+        assert BackupJob.objects.get(id=first).status == "running"
+    backups.assert_whole(BackupJob.objects.get(id=first))
+    backups.assert_whole(backups.finish(second))
+
+
+def test_a_dump_that_the_queue_does_not_count_holds_a_slot_too(
+    backups: Backups, one: Source, another: Source
+) -> None:
+    first = backups.order(backups.register(one.url, max_parallel=1))
+    QueuedJob.objects.filter(id=first).update(needs=None, waits_for="")  # as the previous version enqueues it
+    with dumping(backups, one, first):
+        second = backups.order(backups.register(another.url, max_parallel=1))
+        backups.start().join(PATIENCE)
         assert_waits(
             second, f"1 dump is running on 127.0.0.1:{one.server.port}, and the concurrency limit is 1"
         )
-        assert BackupJob.objects.get(id=first).status == "running"
-    backups.assert_whole(BackupJob.objects.get(id=first))
     due_now(second)
     backups.assert_whole(backups.finish(second))
+
+
+def test_a_slot_that_is_being_released_is_waited_for(
+    backups: Backups, one: Source, admin: psycopg.Connection[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backoff, "HANDOVER_SECONDS", PATIENCE)
+    admin.execute("SELECT pg_advisory_lock(%s, 1)", [concurrency_limit.LOCK_CLASS_ID])
+    job_id = backups.order(backups.register(one.url, max_parallel=1))
+    thread = backups.start()
+    until(lambda: admin.execute(COUNTING, [f"pgbr/{job_id}"]).fetchone(), "the job finds the slot taken")
+    admin.execute("SELECT pg_advisory_unlock_all()")
+    thread.join(PATIENCE)
+    backups.assert_whole(BackupJob.objects.get(id=job_id))
 
 
 def test_dumps_without_a_limit_neither_wait_nor_count(backups: Backups, one: Source, another: Source) -> None:

@@ -92,6 +92,26 @@ def finish(*jobs: uuid.UUID) -> None:
         assert (queued.status, queued.last_error, queued.attempts) == ("completed", None, 1)
 
 
+def hide_from_the_queue(*jobs: uuid.UUID) -> None:
+    """Leave it to the lock on the target to keep these jobs apart, as for jobs of different accounts."""
+    QueuedJob.objects.filter(id__in=jobs).update(needs=None, waits_for="")
+
+
+def test_jobs_for_a_busy_target_are_not_claimed(restores: Restores, shop: Source, backup: BackupJob) -> None:
+    server = servers.get(17)
+    name = restores.target(server, ORDERS)
+    at = restores.at(server, name)
+    first, second = (restores.order(at, backup, "existing", name, ADD) for _ in range(2))
+    migration = enqueue_migration(MigrationOrder(shop.url, at, "replace", name), by=restores.backups.user)
+    (job,) = claim("restore", 5, "tests")
+    assert (job.id, claim("migration", 5, "tests")) == (first, [])
+    for waiting in QueuedJob.objects.filter(id__in=[second, migration]):
+        assert f'another job, which is writing to "{name}"' in (waiting.last_error or "")
+    JobRun(job).run()
+    assert [job.id for job in claim("migration", 5, "tests")] == [migration]
+    assert claim("restore", 5, "tests") == []
+
+
 def test_two_into_one_target_take_turns_and_one_into_another_is_not_delayed(
     restores: Restores, shop: Source, backup: BackupJob
 ) -> None:
@@ -99,6 +119,7 @@ def test_two_into_one_target_take_turns_and_one_into_another_is_not_delayed(
     name, other = restores.target(server, ORDERS), restores.target(server, ORDERS)
     at = restores.at(server, name)
     together = {restores.order(at, backup, "existing", name, ADD) for _ in range(2)}
+    hide_from_the_queue(*together)
     with gate(server, name):
         threads = start("restore")
         first = writer(server, name)
@@ -151,6 +172,7 @@ def test_logins_that_meet_only_in_the_target_itself_take_turns_too(
         threads = start("restore")
         assert writer(server, name) == first
         second = restores.order(logins[1], backup, "existing", name, ADD)
+        hide_from_the_queue(second)
         threads += start("restore")
         until(lambda: QueuedJob.objects.filter(id=second, status="pending").exists(), "it is handed back")
         assert "which is writing to" in (QueuedJob.objects.get(id=second).last_error or "")
@@ -186,6 +208,7 @@ def test_a_migration_that_reads_from_a_target_goes_on_and_one_that_is_over_is_en
     name = restores.target(server, ORDERS)
     at, url = restores.at(server, name), server.url(name, servers.RESTORER)
     migration = enqueue_migration(MigrationOrder(at, shop.url, "replace", name), by=restores.backups.user)
+    hide_from_the_queue(migration)
     queued = QueuedJob.objects.filter(id=migration)
     with psycopg.connect(url, autocommit=True, application_name=f"pgbr/{migration}") as reader:
         queued.update(status="active", claim_id=uuid.uuid4(), locked_by="another", heartbeat_at=Now())

@@ -28,6 +28,7 @@ from jobs.admin.databases import actions, forms
 from jobs.admin.databases.forms import DatabaseForm
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import FAILURE_KEY, conninfo_for
+from jobs.databases.needs import update_queued_dumps
 from jobs.history.bulk_delete import Selection
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.models.base import Queue
@@ -160,6 +161,8 @@ class DatabaseAdmin(EditableAdmin[Database]):
         form.apply(obj)
         # Do not overwrite the columns that workers write (facts, checked_at) unless the connection changed.
         obj.save(update_fields=form.updated_columns() if change else None)
+        if change and {"max_parallel", "url"} & set(form.changed_data):
+            update_queued_dumps(obj)
         self.record_saved(request, obj, form, change, AUDITED_FIELDS)
         for note in form.connection_notes:
             self.message_user(request, note)

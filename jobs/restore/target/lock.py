@@ -26,7 +26,7 @@ from jobs.processors.errors import masked_reason
 from jobs.processors.lock_watch import WatchedServer
 from jobs.restore.target import sessions
 from jobs.restore.target.sessions import Session, SessionGroup
-from jobs.util.backoff import blocked_job_delay
+from jobs.util.backoff import blocked_job_delay, retry_during_handover
 
 TARGET_LOCK_KEY = 0x70676272_74617267  # "pgbrtarg"
 TRY_LOCK = "SELECT pg_catalog.pg_try_advisory_lock(%s)"
@@ -308,7 +308,7 @@ def _lock_or_requeue(lock: TargetLock, session: Session, key: int, since: dateti
 
     A holder that has been idle for more than MAX_IDLE_SECONDS is terminated, and the job is still requeued.
     """
-    if session.execute(TRY_LOCK, [key]).fetchone() == (True,):
+    if retry_during_handover(lambda: session.execute(TRY_LOCK, [key]).fetchone() == (True,)):
         return
     row = session.execute(LOCKED_BY, [MAX_IDLE_SECONDS, key]).fetchone()
     holder, pid, abandoned = row or ("", None, False)
