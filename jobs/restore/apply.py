@@ -16,10 +16,11 @@ from jobs.processors.base import FailedAtTarget, JobFailed, Outcome
 from jobs.processors.control import JobControl, Stop, Stopped
 from jobs.processors.errors import as_job_failure, first_line
 from jobs.queue.job import Job
+from jobs.restore.analyze import analyze_database
 from jobs.restore.loader import ArchiveLoader, LoadFailed
 from jobs.restore.loss_report import LossReport
 from jobs.restore.resume import was_target_touched
-from jobs.restore.target import properties, session_defaults, sessions
+from jobs.restore.target import properties, session_defaults
 from jobs.restore.target.destination import (
     Destination,
     DestinationSpec,
@@ -193,12 +194,7 @@ def _analyze(lock: TargetLock, destination: Destination, loader: ArchiveLoader, 
     """
     loader.phase = "analyzing"
     try:
-        with (
-            lock.open_session(destination.conninfo.dbname) as session,
-            control.kill_on_stop(lambda: sessions.cancel_statement(session)),
-            lock.kill_on_loss(lambda: sessions.cancel_statement(session)),
-        ):
-            session.execute("ANALYZE")
+        analyze_database(lock, destination.conninfo.dbname, loader.plan.jobs, control)
     except psycopg.Error as error:
         control.check()
         lock.check()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.parallel import tables_unsafe_in_parallel
@@ -18,7 +18,7 @@ class RestorePlan:
     """How one restore runs: its client, its parallel jobs, and whether it is staged or streamed.
 
     - `via_swap`: restore into a temporary database, which then takes the target's name.
-    - `staged`: write the dump to disk first, so that its checksum is verified before the target is touched.
+    - `staged`: put the dump on disk first. Its checksum is verified before the target is touched.
     - `via_sql`: the client is too new for the server, so pg_restore only generates SQL, which pgbr sends.
     - `client` is None for plain SQL.
     - `tuning`: what the target can afford. Its `jobs` applies even where this plan cannot use them.
@@ -38,6 +38,13 @@ class RestorePlan:
         """Return the settings for the sessions that load the dump. The jobs share the target's memory."""
         return self.tuning.settings(self.jobs, via_swap=self.via_swap)
 
+    def streamed(self, contents: Contents) -> RestorePlan | None:
+        """Return this plan without staging, or None if the dump cannot be streamed safely.
+
+        A temporary database needs no transaction, because the checksum is known before the swap.
+        """
+        return replace(self, jobs=1, staged=False) if self.via_swap and contents.format == "custom" else None
+
 
 def plan_restore(
     contents: Contents,
@@ -51,7 +58,7 @@ def plan_restore(
 ) -> RestorePlan:
     """Decide how to run a restore: staged or streamed, in one transaction or in parallel jobs.
 
-    `can_stage` is true if there is enough disk space for the dump, or if the file is already local.
+    `can_stage` is false if the dump is never on disk. Without `facts`, the target is not tuned.
     """
     via_sql = client is not None and needs_sql_script(client, target_major)
     single = flags.in_one_transaction(mode)

@@ -29,7 +29,12 @@ from jobs.processors.control import JobControl
 from jobs.restore.plan import RestorePlan, plan_restore
 from jobs.restore.preflight.compatibility import single_job_finding
 from jobs.restore.preflight.finding import Finding, Forecast
-from jobs.restore.preflight.run import blocking_findings, collect_findings, sort_by_severity
+from jobs.restore.preflight.run import (
+    blocking_findings,
+    collect_findings,
+    sort_by_severity,
+    streaming_finding,
+)
 from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
 from jobs.restore.target import roles
 from jobs.restore.target.lock import TargetLock
@@ -97,10 +102,11 @@ def run_preflight(
     client = _find_client(spec, facts, tools)
     free = max(0, shutil.disk_usage(scratch).free - RESERVE_BYTES)
     needed = _staging_bytes(spec)
-    can_stage = needed <= free and not spec.streamed
     plan = plan_restore(
-        spec.contents, flags, spec.mode, facts.major, client, can_stage=can_stage, facts=facts
+        spec.contents, flags, spec.mode, facts.major, client, can_stage=not spec.streamed, facts=facts
     )
+    streamed = plan.streamed(spec.contents) if spec.stored and plan.staged and needed > free else None
+    plan = streamed or plan
     planned = _plan_in_place(inside, spec, flags, facts)
     tables = planned if isinstance(planned, TablePlan) else None
     if tables is not None:
@@ -123,6 +129,8 @@ def run_preflight(
     )
     if facts.empty:  # nothing to drop, and pg_restore --clean fails on some views whose schema is missing
         flags = flags.for_mode("empty")
+    if streamed:
+        found.append(streaming_finding(needed, free))
     if plan.serial_tables and tables is None:
         found.append(single_job_finding(plan.serial_tables))
     found = sort_by_severity([*spec.source_findings, *planned.findings, *found])

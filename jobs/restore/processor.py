@@ -34,13 +34,18 @@ from jobs.restore.preflight.run import check_backup
 from jobs.restore.prepare import RestoreSpec, prepare_target, run_locked_preflight
 from jobs.restore.request import RestoreRequest, load_request
 from jobs.restore.resume import recover_committed, require_repeatable
-from jobs.restore.staging import stage_artifact
+from jobs.restore.staging import is_out_of_space, link_artifact, stage_artifact, verify_during
 from jobs.restore.tables.in_place_restore import COMMITTED_BEFORE, committed_columns, restore_tables
 from jobs.restore.tables.plan import TablePlan
 from jobs.restore.target import properties
 from jobs.restore.target.destination import Destination, DestinationSpec, LoadFunction
 from jobs.restore.target.lock import TargetLock, lock_target
 from jobs.storage.base import StoreError
+
+STREAMED_INSTEAD = (
+    "The dump was streamed with one job, because the worker's temporary directory ran out of space. Free up "
+    "space there for a faster restore."
+)
 
 
 class RestoreProcessor:
@@ -152,7 +157,7 @@ def run_restore(job: Job, prepared: PreparedRestore, folder: Path) -> Iterator[O
     with report_progress(job, control, loader), limits.lifted(prepared.found[0].copy is not None):
         if prepared.tables is not None:
             with note_target_unchanged(prepared.row, control):
-                archive = _stage_intact_copy(prepared.found, loader, folder, control)
+                archive = _stage_intact_copy(list(prepared.found), loader, folder, control)
             yield restore_tables(job, prepared.tables, archive, loader)
             return
         with note_target_unchanged(prepared.row, control):
@@ -212,41 +217,64 @@ def _make_load_function(
     """Return the function that loads the dump into a destination.
 
     A staged dump is downloaded and verified now, before the target is touched. A streamed dump is verified
-    before the commit or the swap.
+    before the commit or the swap. So is a local file for a temporary database, unless it has another copy,
+    which can only take its place before the load begins.
     """
     if not loader.plan.staged:
-        verifier = VerifyingReader(found[0], control.stopped)
+        return partial(_load_stream, found[0], loader)
+    if loader.plan.via_swap and len(found) == 1 and (linked := link_artifact(found[0], loader, folder)):
+        return partial(_load_linked, found[0], loader, linked)
+    remaining = list(found)
+    try:
+        path = _stage_intact_copy(remaining, loader, folder, control)
+    except (JobFailed, OSError) as error:
+        plan = loader.plan.streamed(loader.contents)
+        if plan is None or not is_out_of_space(error):
+            raise
+        loader.plan = plan
+        loader.warnings.append(STREAMED_INSTEAD)
+    else:
+        return lambda destination: loader.load_staged(destination.conninfo, path)
+    if len(remaining) < len(found):
+        _require_same_contents(remaining[0], loader, control)
+    return partial(_load_stream, remaining[0], loader)
 
-        def stream(destination: Destination) -> None:
-            opened = found[0].decrypt_if_needed(loader.count_bytes(verifier), stop=control.stopped)
-            chunks = loader.contents.normalize(opened)
-            with mark_damaged_on_error(found[0], control):
-                loader.load_stream(
-                    destination.conninfo, chunks, verifier.require_intact, foreign=found[0].copy is None
-                )
 
-        return stream
-    path = _stage_intact_copy(found, loader, folder, control)
-    return lambda destination: loader.load_staged(destination.conninfo, path)
+def _load_stream(stored: Artifact, loader: ArchiveLoader, destination: Destination) -> None:
+    control = loader.control
+    verifier = VerifyingReader(stored, control.stopped)
+    opened = stored.decrypt_if_needed(loader.count_bytes(verifier), stop=control.stopped)
+    chunks = loader.contents.normalize(opened)
+    with mark_damaged_on_error(stored, control):
+        loader.load_stream(destination.conninfo, chunks, verifier.require_intact, foreign=stored.copy is None)
+
+
+def _load_linked(stored: Artifact, loader: ArchiveLoader, path: Path, destination: Destination) -> None:
+    with mark_damaged_on_error(stored, loader.control):
+        verify_during(lambda: loader.load_staged(destination.conninfo, path), loader, stored, path)
 
 
 def _stage_intact_copy(
-    found: list[Artifact], loader: ArchiveLoader, folder: Path, control: JobControl
+    remaining: list[Artifact], loader: ArchiveLoader, folder: Path, control: JobControl
 ) -> Path:
-    """Put the first intact copy of a backup or upload on local disk, and return its path."""
-    for number, stored in enumerate(found):
+    """Put the first intact copy of a backup or upload on local disk, and return its path.
+
+    Copies that cannot be read are removed from `remaining`. A failure leaves no files behind.
+    """
+    for number, stored in enumerate(list(remaining)):
         copy_folder = folder / f"copy-{number}"
-        copy_folder.mkdir()
         try:
+            copy_folder.mkdir()
             with mark_damaged_on_error(stored, control):
                 path = stage_artifact(stored, loader, copy_folder, VerifyingReader(stored, control.stopped))
-        except (StoreError, PgToolsError) as error:
+        except (StoreError, PgToolsError, JobFailed, OSError) as error:
             control.check()
-            if number == len(found) - 1:
+            loader.reset_byte_count()
+            shutil.rmtree(copy_folder, ignore_errors=True)
+            if len(remaining) == 1 or not isinstance(error, StoreError | PgToolsError):
                 raise
             loader.warnings.append(f"Another copy was used: {error}")
-            loader.reset_byte_count()
-            shutil.rmtree(copy_folder)
+            del remaining[0]
         else:
             if number:
                 _require_same_contents(stored, loader, control)

@@ -2,22 +2,36 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
-from jobs.catalog.artifact import Artifact, VerifyingReader
+import psycopg
+
+from jobs.catalog.artifact import Artifact, ArtifactCorrupt, VerifyingReader
 from jobs.host.scratch import RESERVE_BYTES
 from jobs.pgtools.archive.container import Container
 from jobs.pgtools.archive.inputs import RangeReader
 from jobs.pgtools.archive.unpack import unpack_archive
+from jobs.pgtools.errors import PgToolsError
 from jobs.processors.base import JobFailed
 from jobs.restore.loader import READ_BYTES, ArchiveLoader
 from jobs.util.text import format_bytes
 
 SPACE_CHECK_BYTES = 32 * 2**20  # bytes written between two checks of the free space
+
+
+class NoSpaceToStage(JobFailed):
+    """The dump does not fit in the temporary directory."""
+
+
+def is_out_of_space(error: Exception) -> bool:
+    full = isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
+    return full or isinstance(error, NoSpaceToStage)
 
 
 @dataclass
@@ -29,18 +43,52 @@ class DiskSpaceGuard:
     _granted: int = 0
 
     def reserve(self, count: int) -> None:
-        """Account for `count` bytes before writing them. Raises `JobFailed` if they do not fit."""
+        """Account for `count` bytes before writing them. Raises `NoSpaceToStage` if they do not fit."""
         if count <= self._granted:
             self._granted -= count
             return
         free = shutil.disk_usage(self.folder).free
         if free < RESERVE_BYTES + count + SPACE_CHECK_BYTES:
             instead = ", or use `--jobs 1` to stream a custom-format dump" if self.parallel else ""
-            raise JobFailed(
+            raise NoSpaceToStage(
                 f"The unpacked dump does not fit in the temporary directory {self.folder.parent}, which has "
                 f"{format_bytes(free)} free. Free up space{instead}."
             )
         self._granted = SPACE_CHECK_BYTES
+
+
+def link_artifact(stored: Artifact, loader: ArchiveLoader, folder: Path) -> Path | None:
+    """Link a dump into `folder` without verifying it. Return None if it has to be copied instead."""
+    contents, path = loader.contents, folder / "artifact"
+    is_file = contents.is_verbatim and contents.format != "directory" and not stored.sealed
+    return path if is_file and stored.store.link(stored.key, path) else None
+
+
+def verify_during(load: Callable[[], None], loader: ArchiveLoader, stored: Artifact, path: Path) -> None:
+    """Call `load` while another thread verifies the checksum of the file at `path`.
+
+    A mismatch aborts the load and is raised instead of the load's own error, which it explains. `load` must
+    write only to a temporary database.
+    """
+
+    def verify() -> None:
+        try:
+            VerifyingReader(stored, loader.control.stopped).read_file(path)
+        except ArtifactCorrupt:
+            loader.abort()
+            raise
+
+    failure: Exception | None = None
+    with ThreadPoolExecutor(1, "checksum") as pool:
+        verified = pool.submit(verify)
+        try:
+            load()
+        except (JobFailed, PgToolsError, psycopg.Error) as error:
+            failure = error
+    verified.result()
+    if failure is not None:
+        raise failure
+    loader.control.check()  # A stop ends the verification early.
 
 
 def stage_artifact(stored: Artifact, loader: ArchiveLoader, folder: Path, verifier: VerifyingReader) -> Path:
@@ -50,18 +98,17 @@ def stage_artifact(stored: Artifact, loader: ArchiveLoader, folder: Path, verifi
     """
     contents, control = loader.contents, loader.control
     space_guard = DiskSpaceGuard(folder, parallel=loader.plan.jobs > 1)
-    path = folder / "artifact"
-    is_file = contents.is_verbatim and contents.format != "directory" and not stored.sealed
-    if is_file and stored.store.link(stored.key, path):
-        verifier.read_file(path)
+    if linked := link_artifact(stored, loader, folder):
+        verifier.read_file(linked)
         control.check()
-        return path
+        return linked
+    path = folder / "artifact"
     opened = stored.decrypt_if_needed(loader.count_bytes(verifier), stop=control.stopped)
     chunks = contents.normalize(opened)
     if contents.format == "directory":
         path = unpack_archive(chunks, folder / "dump", reserve=space_guard.reserve, stop=control.stopped)
     else:
-        with open(path, "xb", buffering=0) as file:
+        with open(path, "xb") as file:  # Without a buffer, a full disk can cut a write short silently.
             for chunk in chunks:
                 space_guard.reserve(len(chunk))
                 file.write(chunk)

@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import BackupJob, Database, MigrationJob, RestoreJob
-from jobs.restore import staging
+from jobs.restore import processor
 from tests import sample, servers
 from tests.backup.conftest import Source
 from tests.restore import packing
@@ -148,11 +148,11 @@ class Comparison:
             self.restores.target(server, "" if case.mode == "empty" else "CREATE TABLE old ()", name)
         target = self.restores.at(server, name)
         begun = time.monotonic()
-        with patch("jobs.restore.processor.stage_artifact", wraps=staging.stage_artifact) as stage:
+        with patch("jobs.restore.processor._load_stream", wraps=processor._load_stream) as stream:
             row = self._restore(case, source, target, name)
         seconds = time.monotonic() - begun
         found = self._differences(case, row, server, name)
-        way = case.migration or ("staged" if stage.called else "stream")
+        way = case.migration or ("stream" if stream.called else "staged")
         server.drop_database(name)
         return Result(
             case,

@@ -273,9 +273,9 @@ def test_an_option_that_does_not_apply(cli: Cli, format: str, option: str, advic
 
 
 def test_too_little_space_for_parallel_jobs(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
-    backup, target = cli.backup(cli.target(ORDERS)), cli.target(None)
+    backup, target = cli.backup(cli.target(ORDERS)), cli.target(ORDERS)
     monkeypatch.setattr(prepare, "_staging_bytes", lambda _: 2**60)
-    assert_advises(cli.refused(backup, target, "--jobs=2"), "--jobs 1")
-    assert "--jobs 1" not in cli.refused(backup, target, "--table=orders")
-    cli.succeeds(backup, target, "--jobs=1")
+    assert_advises(cli.refused(backup, target, EXISTING, "--clean", "--jobs=2"), "--jobs 1")
+    assert "--jobs 1" not in cli.refused(backup, target, EXISTING, "--table=orders")
+    cli.succeeds(backup, target, EXISTING, "--clean", "--jobs=1")
     assert target.rows() == RESTORED

@@ -207,13 +207,14 @@ def test_a_bomb_stops_where_the_disk_would_be_full(
     """Some kilobytes that unpack to 200 MB."""
     zeros, disk = bytes(200 << 20), SmallDisk(failing.restores.backups.root / "scratch", 64 << 20)
     bombs = (artifact + zeros, tar_of(*members(failing, source), Member("9999.dat", zeros)))
+    in_place = STAGED | {"clean": True}  # For a temporary database, the archive would be streamed instead.
     packed = [zstandard.compress(content, 1) for content in bombs]
     for content in [*packed, forge.zipped([("shop.dump.zst", packed[0])])]:
         upload = failing.restores.upload(content, "shop.zst")
         assert (upload.size or 0) < 1 << 20
         with monkeypatch.context() as patch:
             patch.setattr("shutil.disk_usage", disk)
-            failing.take(upload, "replace", STAGED, "does not fit", "Free up space", "is unchanged")
+            failing.take(upload, "existing", in_place, "does not fit", "Free up space", "is unchanged")
         assert 0 < disk.most < 64 << 20
 
 

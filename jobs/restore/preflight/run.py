@@ -125,6 +125,16 @@ def _check_disk_space(
         yield Finding("ok", f"Enough disk space on the worker: the dump {figures}")
 
 
+def streaming_finding(needed_bytes: int, free_bytes: int) -> Finding:
+    """Return the warning for a dump that is streamed because there is no space to stage it."""
+    return Finding(
+        "warn",
+        "The dump is streamed with one job, which is slower",
+        f"A copy on the worker needs {format_bytes(needed_bytes)}, and {format_bytes(free_bytes)} is free.",
+        "For a faster restore, free up space in the worker's temporary directory.",
+    )
+
+
 def check_backup(stored: Artifact) -> Iterator[Finding]:
     """Warn if a backup lacks rows, has an unacknowledged anomaly alert or failed its restore drill."""
     for warning in MissingRows.from_manifest(stored.manifest).warnings():

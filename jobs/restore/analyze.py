@@ -1,0 +1,75 @@
+"""Collect a restored database's planner statistics, in several sessions if that saves time."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+
+import psycopg
+from psycopg import sql
+
+from jobs.pgtools.errors import PgToolsError
+from jobs.processors.control import JobControl
+from jobs.restore.target import sessions
+from jobs.restore.target.lock import TargetLock
+from jobs.restore.target.sessions import Session
+
+# What a plain ANALYZE covers, largest first. Partitions are analyzed with their root, whose size is 0.
+TABLES = """
+SELECT n.nspname, c.relname, c.relkind = 'p' OR size >= %s
+FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace,
+    pg_catalog.pg_relation_size(c.oid) AS size
+WHERE c.relkind IN ('r', 'm', 'p') AND NOT c.relispartition AND c.relpersistence <> 't'
+ORDER BY c.relkind = 'p' DESC, size DESC
+"""
+# Another session pays off for one large table, or for this many small ones.
+LARGE_BYTES, SMALL_TABLES = 2**20, 200
+
+
+def analyze_database(lock: TargetLock, name: str, jobs: int, control: JobControl) -> None:
+    """Analyze the database `name` in at most `jobs` sessions. Raises `psycopg.Error` or `PgToolsError`."""
+    with _cancellable_session(lock, name, control) as session:
+        # A plain ANALYZE needs no second connection, no schema privileges and no names in UTF-8.
+        with suppress(psycopg.Error, PgToolsError):
+            if jobs > 1 and _analyze_in_parallel(session, lock, name, jobs, control):
+                return
+        control.check()
+        lock.check()
+        session.execute("ANALYZE")
+
+
+def _analyze_in_parallel(first: Session, lock: TargetLock, name: str, jobs: int, control: JobControl) -> bool:
+    """Analyze table by table and return True, or return False if there is too little to share."""
+    tables = first.execute(TABLES, [LARGE_BYTES]).fetchall()
+    jobs = min(jobs, sum(large for _, _, large in tables) + len(tables) // SMALL_TABLES)
+    if jobs < 2:
+        return False
+    pending = deque(sql.Identifier(schema, table) for schema, table, _ in tables)
+
+    def work(session: Session) -> None:
+        try:
+            with suppress(IndexError):  # No table is left.
+                while not (control.stopped() or lock.lost):
+                    session.execute(sql.SQL("ANALYZE {}").format(pending.popleft()))
+        finally:
+            pending.clear()
+
+    with ExitStack() as stack:
+        others = [stack.enter_context(_cancellable_session(lock, name, control)) for _ in range(jobs - 1)]
+        with ThreadPoolExecutor(jobs, "analyze") as pool:
+            list(pool.map(work, [first, *others]))
+    control.check()
+    lock.check()
+    return True
+
+
+@contextmanager
+def _cancellable_session(lock: TargetLock, name: str, control: JobControl) -> Iterator[Session]:
+    with (
+        lock.open_session(name) as session,
+        control.kill_on_stop(lambda: sessions.cancel_statement(session)),
+        lock.kill_on_loss(lambda: sessions.cancel_statement(session)),
+    ):
+        yield session
