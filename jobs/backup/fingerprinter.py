@@ -1,8 +1,8 @@
 """Fingerprinting of the source database during a dump, for comparison with a restored copy.
 
-A fingerprint holds row counts and checksums. It is read on a dedicated connection that exports its snapshot
-to pg_dump, so both see the same data. A fingerprinting error never fails the backup, which gets a warning and
-no fingerprint instead.
+A fingerprint holds row counts and checksums. It is read on the connection that inspected the source, which
+exports its snapshot to pg_dump, so both see the same data. A fingerprinting error never fails the backup,
+which gets a warning and no fingerprint instead.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from pathlib import Path
 
 import psycopg
 from django.conf import settings
@@ -24,11 +23,11 @@ from psycopg import IsolationLevel
 
 from jobs.backup.dump import Dump
 from jobs.backup.sink import Sink
-from jobs.databases.source import SourceDatabase
+from jobs.databases.source import SourceConnection, SourceDatabase
 from jobs.host import scratch
 from jobs.pgtools import fingerprint
 from jobs.pgtools.connection.deadline import SessionDeadline, disconnect_session
-from jobs.pgtools.connection.session import Session, clear_search_path
+from jobs.pgtools.connection.session import Session
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.errors import PgToolsError, QueryFailed, ToolFailed
 from jobs.pgtools.fingerprint import Fingerprint
@@ -82,8 +81,7 @@ class Fingerprinter:
 
     source: SourceDatabase
     flags: DumpFlags
-    folder: Path
-    application_name: str
+    connection: SourceConnection
     control: JobControl
     level: str
     snapshot: str = ""
@@ -114,6 +112,7 @@ class Fingerprinter:
     def begin(self) -> None:
         """Start the fingerprinting thread, and wait until it has exported a snapshot for pg_dump."""
         if self.level == "off":
+            self.connection.release()
             return
         threading.Thread(target=self._work, name="pgbr-fingerprint", daemon=True).start()
         try:
@@ -184,7 +183,8 @@ class Fingerprinter:
         self.snapshot = ""
         reason = mask_secrets(_describe_error(error), self.source.conninfo.secrets)
         expected = isinstance(error, PgToolsError | psycopg.Error | OSError)
-        log.warning("%s: no fingerprint: %s", self.application_name, reason, exc_info=not expected)
+        name = self.connection.application_name
+        log.warning("%s: no fingerprint: %s", name, reason, exc_info=not expected)
         self.warnings.append(
             f"Row counts and checksums were not recorded, so a drill cannot compare against them: {reason}"
         )
@@ -202,12 +202,10 @@ class Fingerprinter:
 
     @contextmanager
     def _open_transaction(self, limit: SessionDeadline) -> Iterator[Session]:
-        with self.source.conninfo.connect(self.folder, self.application_name) as session:
-            limit.watch(session)
+        with self.connection.take(limit) as session:
             self._session = session
             if self._closed:
                 raise QueryFailed("fingerprinting was stopped before it started")
-            clear_search_path(session)
             session.execute(DISABLE_TIMEOUTS)
             if self.flags.role:
                 session.execute("SELECT pg_catalog.set_config('role', %s, false)", [self.flags.role])

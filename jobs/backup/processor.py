@@ -8,7 +8,6 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 from django.db.utils import Error
@@ -17,7 +16,7 @@ from jobs.backup import concurrency_limit
 from jobs.backup.anomalies import detect_anomalies, pin_previous_backup
 from jobs.backup.dump import Dump
 from jobs.backup.fingerprinter import Fingerprinter, fingerprint_level
-from jobs.backup.globals import dump_globals
+from jobs.backup.globals import current_globals
 from jobs.backup.manifest import build_manifest
 from jobs.backup.parallelism import with_chosen_jobs
 from jobs.backup.sink import Sink
@@ -33,7 +32,7 @@ from jobs.catalog.storages import (
 from jobs.crypto import age
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for, save_server_facts
-from jobs.databases.source import SourceDatabase, inspect_source
+from jobs.databases.source import SourceConnection, SourceDatabase, inspect_source
 from jobs.host import scratch
 from jobs.models import BackupCopy, BackupJob, Database, Storage
 from jobs.models.instance import instance_key
@@ -80,9 +79,12 @@ class BackupProcessor:
             as_job_failure(control, request.conninfo.secrets),
             scratch.temporary_folder(f"{job.queue}-{job.id.hex[:8]}") as folder,
             watch_locks(job, control, f"pgbr/{job.id}", WatchedServer(request.conninfo, folder)),
+            SourceConnection(request.conninfo, folder, f"pgbr/{job.id}") as connection,
         ):
             scratch.sweep_orphans()
-            source = inspect_source(request.conninfo, request.flags, folder, f"pgbr/{job.id}", control)
+            source = inspect_source(
+                request.conninfo, request.flags, folder, f"pgbr/{job.id}", control, keep_in=connection
+            )
             request, source = _with_available_codec(request, source)
             control.check()
             request.store.prepare()
@@ -90,7 +92,7 @@ class BackupProcessor:
                 request.conninfo, request.database.max_parallel, job, folder, control
             ) as warnings:
                 source = replace(source, warnings=[*source.warnings, *warnings])
-                with _store_with_cleanup(job, request, source, folder, control) as outcome:
+                with _store_with_cleanup(job, request, source, connection, control) as outcome:
                     yield outcome
 
 
@@ -177,7 +179,11 @@ def _with_available_codec(
 
 @contextmanager
 def _store_with_cleanup(
-    job: Job, request: BackupRequest, source: SourceDatabase, folder: Path, control: JobControl
+    job: Job,
+    request: BackupRequest,
+    source: SourceDatabase,
+    connection: SourceConnection,
+    control: JobControl,
 ) -> Iterator[Outcome]:
     """Run the backup, store its dump and manifest, and yield the outcome for the caller to record.
 
@@ -189,7 +195,7 @@ def _store_with_cleanup(
     key = object_key(request.storage.prefix, name, request.started_at, job.id, job.claim_id, extension)
     copy = control.retry_on_outage(lambda: copies.start_copy(job, request.storage, key))
     try:
-        yield _write_backup(job, request, source, folder, control, copy)
+        yield _write_backup(job, request, source, connection, control, copy)
     except VerdictUnknown:
         raise
     except BaseException as cause:
@@ -215,16 +221,16 @@ def _write_backup(
     job: Job,
     request: BackupRequest,
     source: SourceDatabase,
-    folder: Path,
+    connection: SourceConnection,
     control: JobControl,
     copy: BackupCopy,
 ) -> Outcome:
-    key = copy.storage_key
+    key, folder = copy.storage_key, connection.folder
     request = replace(
         request, flags=with_chosen_jobs(request.flags, source, folder, f"pgbr/{job.id}", control)
     )
     environment = request.conninfo.environment(folder, f"pgbr/{job.id}") | source.toolset.environment()
-    globals_sql, warning = dump_globals(source, folder, environment, control)
+    globals_sql, warning = current_globals(request.database.user_id, source, connection, environment, control)
     if globals_sql and request.seal_to:  # The globals contain password hashes.
         globals_sql = age.encrypt_bytes(globals_sql, request.seal_to)
     warnings = [*source.warnings, *([warning] if warning else [])]
@@ -233,7 +239,7 @@ def _write_backup(
     )
     try:
         level = fingerprint_level(source, sealed=bool(request.seal_to), flags=request.flags)
-        fingerprinter = Fingerprinter(source, request.flags, folder, f"pgbr/{job.id}", control, level)
+        fingerprinter = Fingerprinter(source, request.flags, connection, control, level)
         with fingerprinter.running():
             sink = _stream_dump(job, request, dump, fingerprinter, control, copy)
             fingerprint = fingerprinter.fingerprint()

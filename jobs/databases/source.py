@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from typing import Self
 
 import psycopg
 
@@ -52,6 +54,65 @@ class SourceDatabase:
         return sum(self.weights.values()) if self.counted else self.facts.size_bytes or 0
 
 
+class SourceConnection:
+    """A connection to the source that the steps of a job pass on, so that they need not each open one.
+
+    A step owns the session from `take` until it calls `keep` or closes it. A step's thread may be abandoned
+    after a stop, so a session that arrives after the `with` block has ended is closed.
+    """
+
+    def __init__(self, conninfo: Conninfo, folder: Path, application_name: str) -> None:
+        self.conninfo, self.folder, self.application_name = conninfo, folder, application_name
+        self._lock = threading.Lock()
+        self._idle: Session | None = None
+        self._ended = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._ended = True
+        self.release()
+
+    def keep(self, session: Session) -> None:
+        """Keep an idle session for the next step."""
+        with self._lock:
+            self._idle = session
+        if self._ended:
+            self.release()
+
+    def release(self) -> None:
+        """Close the kept session, if there is one, to free its connection slot on the server."""
+        if session := self._pop():
+            session.close()
+
+    def take(self, limit: SessionDeadline) -> Session:
+        """Return a session with an empty search_path, watched by `limit`.
+
+        This is the kept session, or a new one if there is none or the server has closed it meanwhile. Raise
+        `ConnectionFailed` or `psycopg.Error`.
+        """
+        if kept := self._pop():
+            with suppress(psycopg.Error):
+                return _prepare(kept, limit)
+        return _prepare(self.conninfo.connect(self.folder, self.application_name), limit)
+
+    def _pop(self) -> Session | None:
+        with self._lock:
+            session, self._idle = self._idle, None
+        return session
+
+
+def _prepare(session: Session, limit: SessionDeadline) -> Session:
+    try:
+        limit.watch(session)
+        clear_search_path(session)
+    except BaseException:
+        session.close()
+        raise
+    return session
+
+
 @contextmanager
 def source_session(
     conninfo: Conninfo,
@@ -60,11 +121,13 @@ def source_session(
     *,
     seconds: float = SESSION_TIMEOUT_SECONDS,
     connect_seconds: int | None = None,
+    keep_in: SourceConnection | None = None,
 ) -> Iterator[Session]:
     """Open a connection that no pooler shares with other clients, and yield it.
 
     `folder` holds the files that libpq reads. The connection is cut off after `seconds`. Connecting times out
-    after about `connect_seconds`, or as the URL specifies if that is None.
+    after about `connect_seconds`, or as the URL specifies if that is None. If the block succeeds, the
+    connection is passed to `keep_in` instead of being closed.
 
     Raise `ConnectionFailed`, `PoolerDetected`, or `QueryFailed` if the connection fails while in use.
     """
@@ -78,10 +141,14 @@ def source_session(
 
     with SessionDeadline(seconds) as limit:
         try:
-            with connect() as connection:
+            with ExitStack() as closing:
+                connection = closing.enter_context(connect())
                 pooler.refuse_pooler(connection, connect)
                 clear_search_path(connection)
                 yield connection
+                if keep_in is not None:
+                    keep_in.keep(connection)
+                    closing.pop_all()
         except (psycopg.Error, QueryFailed) as error:
             if not limit.exceeded and isinstance(error, QueryFailed):
                 raise
@@ -102,12 +169,13 @@ def inspect_source(
     *,
     spare: Collection[int] = (),
     read: QueryRunner | None = None,
+    keep_in: SourceConnection | None = None,
 ) -> SourceDatabase:
     """Connect to the source database, and return what a dump needs to know about it.
 
     This also terminates sessions left by an earlier run of the job: all that use `application_name`, except
     the pids in `spare`. `read` runs queries on the metadata database from another thread, and defaults to the
-    jobs' shared connection.
+    jobs' shared connection. `keep_in` receives the connection afterwards.
 
     Raise `PgToolsError` for a failed login, a pooler, client tools that are too old, a pattern that matches
     nothing, or the metadata database when its owner is not a superuser. Raise `Stopped` as soon as a stop is
@@ -117,7 +185,7 @@ def inspect_source(
 
     def inspect() -> SourceDatabase:
         with (
-            source_session(conninfo, folder, application_name) as connection,
+            source_session(conninfo, folder, application_name, keep_in=keep_in) as connection,
             control.kill_on_stop(partial(disconnect_session, connection)),
         ):
             terminate_sessions(connection, application_name, control.confirm_claim, spare=spare)

@@ -114,7 +114,8 @@ def test_scratch_that_fails_the_reader_is_told_and_is_no_defect(
     begin = Fingerprinter.begin
 
     def without_its_folder(reader: Fingerprinter) -> None:
-        reader.folder /= "gone"
+        reader.connection.release()
+        reader.connection.folder /= "gone"
         begin(reader)
 
     monkeypatch.setattr(Fingerprinter, "begin", without_its_folder)

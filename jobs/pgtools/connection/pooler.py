@@ -36,20 +36,23 @@ PROBE_QUERY = (
 def refuse_pooler(conn: Session, open_another: Callable[[], Session]) -> None:
     """Raise `PoolerDetected` if a connection pooler shares server sessions between clients.
 
-    Two sessions are opened at the same time and each sets the otherwise unused parameter pgbr.probe, which is
-    reset afterwards. Like pg_dump's own SET, this makes some proxies pin the session. The sessions then take
-    turns querying their backend process and the parameter.
+    A pooler invents the pid that it reports at login, because it has to route cancel requests itself. If that
+    pid is the backend's own, the connection is direct and needs no probe.
+
+    Otherwise two sessions are opened at the same time and each sets the otherwise unused parameter
+    pgbr.probe, which is reset afterwards. Like pg_dump's own SET, this makes some proxies pin the session.
+    The sessions then take turns querying their backend process and the parameter.
 
     A direct connection, or a pooler in session mode, keeps one backend and its own parameters. Sessions are
-    therefore shared if both see the same backend, or if one sees two backends or the wrong value. A backend
-    pid that differs from the one reported at login is normal behind any proxy and is ignored.
+    therefore shared if both see the same backend, or if one sees two backends or the wrong value.
 
     If no second session is available (no free connection, a role's connection limit, or a pool that queues
     it), only `conn` is probed.
     """
-    # A session-mode pool assigns a backend at the first query. Make sure `conn` gets one before the second
-    # session can take the last.
-    conn.execute("SELECT 1")
+    # A session-mode pool assigns a backend at the first query. This one also makes sure that `conn` gets one
+    # before the second session can take the last.
+    if conn.execute("SELECT pg_catalog.pg_backend_pid()").fetchone() == (conn.info.backend_pid,):
+        return
     try:
         other = open_another()
     except ConnectionFailed:
