@@ -52,8 +52,8 @@ RETRY_DELAYS = (0.5, 3.0)  # seconds for the server to notice that the fingerpri
 DISABLE_TIMEOUTS = """
     SET statement_timeout = 0;
     SET idle_in_transaction_session_timeout = 0;
-    SELECT pg_catalog.set_config(name, '0', false) FROM pg_catalog.pg_settings
-        WHERE name = 'transaction_timeout'
+    SELECT pg_catalog.set_config('transaction_timeout', '0', false)
+        WHERE pg_catalog.current_setting('transaction_timeout', true) IS NOT NULL
 """
 
 log = logging.getLogger(__name__)
@@ -218,12 +218,15 @@ class Fingerprinter:
 
     def _read_fingerprint(self, session: Session) -> Fingerprint:
         (snapshot,) = session.execute("SELECT pg_catalog.pg_export_snapshot()").fetchone() or ("",)
-        before = fingerprint.read_sequences(session, self.flags)
+        sequences = fingerprint.list_sequences(session, self.flags)
+        before = fingerprint.read_sequences(session, sequences)
         self._exported.set_result(str(snapshot))
-        found = fingerprint.read_fingerprint(session, self.flags, self.level, stop=self._is_past_deadline)
+        found = fingerprint.read_fingerprint(
+            session, self.flags, self.level, stop=self._is_past_deadline, sequences=sequences
+        )
         self._dumped.wait()
         try:
-            after = fingerprint.read_sequences(session, self.flags)
+            after = fingerprint.read_sequences(session, sequences)
         except (QueryFailed, psycopg.Error):
             after = {}
         return found.with_sequence_ranges(before, after)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from urllib.parse import quote, quote_plus
 
 MASK = "••••"
@@ -12,10 +12,19 @@ MIN_SECRET_CHARS = 3
 
 def mask_secrets(text: str, secrets: Iterable[str]) -> str:
     """Replace every secret in `text`, whether literal or percent-encoded, with dots."""
+    return masker(secrets)(text)
+
+
+def masker(secrets: Iterable[str]) -> Callable[[str], str]:
+    """Return a function that works like `mask_secrets`, and is cheaper for many texts."""
     spellings = {
         spelling for secret in secrets for spelling in (secret, quote(secret, safe=""), quote_plus(secret))
     }
-    for spelling in sorted(spellings, key=len, reverse=True):
-        if len(spelling) >= MIN_SECRET_CHARS:
+    longest_first = sorted((one for one in spellings if len(one) >= MIN_SECRET_CHARS), key=len, reverse=True)
+
+    def mask(text: str) -> str:
+        for spelling in longest_first:
             text = text.replace(spelling, MASK)
-    return text
+        return text
+
+    return mask

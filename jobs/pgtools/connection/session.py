@@ -13,13 +13,15 @@ from jobs.pgtools.errors import QueryFailed
 
 Session = psycopg.Connection[Any]
 STATEMENT_SECONDS = 60
-# pgbr.shown saves the schemas of the session's search_path, in order, for resolving table patterns.
+# pgbr.shown saves the schemas of the session's search_path, in order, for resolving table patterns. With
+# thousands of tables, JIT would spend longer compiling a catalog query than the query takes.
 TRANSACTION_SETUP = f"""
     SET LOCAL search_path TO DEFAULT;
     SELECT pg_catalog.set_config(
         'pgbr.shown', (pg_catalog.current_schemas(true))::pg_catalog.text, true);
     SET LOCAL search_path = '';
     SET LOCAL transaction_read_only = on;
+    SET LOCAL jit = off;
     SET LOCAL statement_timeout = '{STATEMENT_SECONDS}s';
 """
 NO_SEARCH_PATH = "SELECT pg_catalog.set_config('search_path', '', false)"

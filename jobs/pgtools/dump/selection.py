@@ -172,6 +172,8 @@ def unmatched_patterns(conn: Session, flags: DumpFlags) -> list[tuple[str, str]]
     pg_dump silently ignores an unmatched exclusion, so a misspelled one dumps what it was meant to exclude.
     Raise `QueryFailed` on a database error.
     """
+    if not any(getattr(flags, name) for name in PATTERN_FIELDS):
+        return []
     with read_only_transaction(conn):
         return [
             (name, pattern)

@@ -10,7 +10,7 @@ from jobs.pgtools.fingerprint.model import (
     parse_fingerprint,
     parse_listing,
 )
-from jobs.pgtools.fingerprint.reader import flags_for_copy, read_fingerprint, read_sequences
+from jobs.pgtools.fingerprint.reader import flags_for_copy, list_sequences, read_fingerprint, read_sequences
 
 __all__ = [
     "DATA_KINDS",
@@ -21,6 +21,7 @@ __all__ = [
     "Listing",
     "compare_fingerprints",
     "flags_for_copy",
+    "list_sequences",
     "parse_fingerprint",
     "parse_listing",
     "read_fingerprint",

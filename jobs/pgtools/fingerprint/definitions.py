@@ -8,6 +8,8 @@ prints many of them slightly differently after a dump and restore.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.selection import (
     Condition,
@@ -126,44 +128,44 @@ RELATION_QUERIES = {
 }
 SCHEMA_QUERIES = {"function": FUNCTION, "type": TYPE, "schema": SCHEMA}
 
-# Only the first `MAX_LISTING_BYTES` of names are returned. The server aggregates the rest into one row.
+# Only the first `MAX_LISTING_BYTES` of each kind's names are returned. The server aggregates the rest into
+# one row.
 LISTING_QUERY = f"""
-SELECT CASE WHEN f.size <= {MAX_LISTING_BYTES} THEN f.name END, count(*), sum(f.hash) FROM (
-    SELECT name::text, hashtextextended(concat_ws(' ', name, facts) COLLATE "C", 0) AS hash,
-        sum(octet_length(name::text) + {ENTRY_OVERHEAD}) OVER (ORDER BY name::text COLLATE "C") AS size
+SELECT f.kind, CASE WHEN f.size <= {MAX_LISTING_BYTES} THEN f.name END, count(*), sum(f.hash) FROM (
+    SELECT kind, name, hashtextextended(concat_ws(' ', name, facts) COLLATE "C", 0) AS hash,
+        sum(octet_length(name) + {ENTRY_OVERHEAD}) OVER (PARTITION BY kind ORDER BY name) AS size
     FROM found
-) AS f GROUP BY 1"""
+) AS f GROUP BY 1, 2"""
+KIND_QUERY = 'SELECT {}, name::text COLLATE "C", facts::text COLLATE "C" FROM ({}) AS one (name, facts)'
 
 
-def definition_queries(flags: DumpFlags) -> dict[str, Condition]:
-    """Return, for each kind of object, a query that hashes the definitions a dump would contain.
+def definitions_query(flags: DumpFlags) -> tuple[list[str], Condition]:
+    """Return the kinds of objects whose definitions a dump would contain, and one query that hashes them.
 
-    Each query yields rows of name, count and hash. Objects beyond the size limit are aggregated into one row
-    with a NULL name. Return {} if a dump with these flags contains no definitions, or only some of them.
+    The query yields rows of the kind's index, name, count and hash. A kind's objects beyond the size limit
+    are aggregated into one row with a NULL name. There are no kinds, and no query to run, if a dump with
+    these flags contains no definitions, or only some of them.
     """
     if flags.data_only or (flags.section and len(set(flags.section)) < 3):
-        return {}
+        return [], ("", [])
     kinds = RELATION_QUERIES if flags.tables else RELATION_QUERIES | SCHEMA_QUERIES
     omitted = {"grant"} if flags.no_privileges else set()
     omitted |= {"policy"} if flags.no_policies else set()
-    found = {
-        kind: _listing_query(query, dumped_ctes(flags))
-        for kind, query in kinds.items()
-        if kind not in omitted
-    }
+    queries = {kind: query for kind, query in kinds.items() if kind not in omitted}
+    ctes, values = dumped_ctes(flags)
     if flags.extensions or not (flags.schemas or flags.tables):
-        where, values = dumped_extensions(flags)
-        found["extension"] = _listing_query(EXTENSION.format(where))[0], values
-    return found
+        where, patterns = dumped_extensions(flags)
+        queries["extension"], values = EXTENSION.format(where), [*values, *patterns]
+    return list(queries), (_listing_query(queries.values(), f"{ctes},"), values)
 
 
 def large_objects_query(*, content: bool) -> Condition:
     """Return a query that lists large objects as rows of OID, count and hash.
 
     The hash covers their data only if `content` is set. The rows have the same form as those of
-    `definition_queries`.
+    `definitions_query`.
     """
-    return _listing_query(LARGE_OBJECT.format(CONTENT_HASH if content else "''"))
+    return _listing_query([LARGE_OBJECT.format(CONTENT_HASH if content else "''")]), []
 
 
 def dumped_ctes(flags: DumpFlags) -> Condition:
@@ -180,6 +182,6 @@ def dumped_ctes(flags: DumpFlags) -> Condition:
     return text, [*first, *second, *third]
 
 
-def _listing_query(query: str, of: Condition = ("", [])) -> Condition:
-    before, values = of
-    return f"WITH {before}{',' if before else ''} found (name, facts) AS ({query}) {LISTING_QUERY}", values
+def _listing_query(queries: Iterable[str], ctes: str = "") -> str:
+    found = " UNION ALL ".join(KIND_QUERY.format(index, query) for index, query in enumerate(queries))
+    return f"WITH {ctes} found (kind, name, facts) AS ({found}) {LISTING_QUERY}"

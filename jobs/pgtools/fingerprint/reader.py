@@ -15,8 +15,8 @@ from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.selection import PATTERN_FIELDS, Condition
 from jobs.pgtools.errors import QueryFailed
 from jobs.pgtools.fingerprint import rows
-from jobs.pgtools.fingerprint.batch import OUT_OF_TIME, run_queries
-from jobs.pgtools.fingerprint.definitions import definition_queries, large_objects_query
+from jobs.pgtools.fingerprint.batch import OUT_OF_TIME, RowQuery, run_queries
+from jobs.pgtools.fingerprint.definitions import definitions_query, large_objects_query
 from jobs.pgtools.fingerprint.model import (
     LARGE_OBJECT,
     LEVELS,
@@ -44,10 +44,9 @@ SETTINGS = """
     SET LOCAL bytea_output = hex;
     SET LOCAL lc_monetary = 'C';
     SET LOCAL quote_all_identifiers = off;
-    SET LOCAL jit = off;
     SET LOCAL max_parallel_workers_per_gather = 0;
-    SELECT set_config(name, 'view, foreign-table', true) FROM pg_settings
-        WHERE name = 'restrict_nonsystem_relation_kind'
+    SELECT set_config('restrict_nonsystem_relation_kind', 'view, foreign-table', true)
+        WHERE current_setting('restrict_nonsystem_relation_kind', true) IS NOT NULL
 """
 
 SERVER_QUERY = "SELECT current_setting('server_version_num')::int / 10000, current_setting('server_encoding')"
@@ -78,23 +77,31 @@ def fingerprint_transaction(conn: Session) -> Iterator[None]:
 
 
 def read_fingerprint(
-    conn: Session, flags: DumpFlags, level: str, *, stop: StopCheck = never_stop
+    conn: Session,
+    flags: DumpFlags,
+    level: str,
+    *,
+    stop: StopCheck = never_stop,
+    sequences: list[RowQuery] | None = None,
 ) -> Fingerprint:
     """Return the fingerprint of what a dump with `flags` would contain in this transaction's snapshot.
 
     `level` is one of `LEVELS`. Objects that cannot be read, or are not reached before `stop()` returns
     true, are listed in the result's `unread`. To interrupt the table that is being read, also cancel the
-    session's statement. Raise `QueryFailed` on a database error.
+    session's statement. `sequences` saves a query if the caller has the result of `list_sequences`. Raise
+    `QueryFailed` on a database error.
     """
     if level not in LEVELS:
         raise ValueError(f"level is one of {', '.join(LEVELS)}, not {level!r}")
     unread: UnreadReasons = {}
     with fingerprint_transaction(conn):
         major, encoding = conn.execute(SERVER_QUERY).fetchone() or (0, "")
-        kinds = {kind: _read_listing(conn, query) for kind, query in definition_queries(flags).items()}
+        kinds = _read_listings(conn, *definitions_query(flags))
         if flags.dumps_rows():
             flags = _effective_flags(conn, flags)
-            positions = _read_positions(conn, flags, unread)
+            if sequences is None:
+                sequences = rows.sequence_queries(conn, flags)
+            positions = _read_positions(conn, sequences, unread)
             kinds[SEQUENCE] = build_listing({name: format_range(at, at) for name, at in positions.items()})
             kinds[ROWS] = _read_rows(conn, flags, level, stop, unread)
         if flags.dumps_large_objects():
@@ -102,15 +109,23 @@ def read_fingerprint(
     return Fingerprint(level, major, decode_name(encoding), kinds, _format_unread(unread))
 
 
-def read_sequences(conn: Session, flags: DumpFlags) -> SequencePositions:
-    """Return the current position of each dumped sequence, or raise `QueryFailed`.
+def list_sequences(conn: Session, flags: DumpFlags) -> list[RowQuery]:
+    """Return a query for each dumped sequence, for use in the same snapshot, or raise `QueryFailed`."""
+    if not flags.dumps_rows():
+        return []
+    with fingerprint_transaction(conn):
+        return rows.sequence_queries(conn, _effective_flags(conn, flags))
+
+
+def read_sequences(conn: Session, sequences: list[RowQuery]) -> SequencePositions:
+    """Return the current position of each sequence from `list_sequences`, or raise `QueryFailed`.
 
     Sequences ignore snapshots, so a dump contains the value that each had when pg_dump reached it.
     """
-    if not flags.dumps_rows():
+    if not sequences:
         return {}
     with fingerprint_transaction(conn):
-        return _read_positions(conn, _effective_flags(conn, flags), {})
+        return _read_positions(conn, sequences, {})
 
 
 def flags_for_copy(flags: DumpFlags) -> DumpFlags:
@@ -131,8 +146,20 @@ def _effective_flags(conn: Session, flags: DumpFlags) -> DumpFlags:
     return replace(flags, no_unlogged_table_data=True) if in_recovery else flags
 
 
-def _read_listing(conn: Session, query: Condition) -> Listing:
-    found = {name: (count, int(total)) for name, count, total in conn.execute(*query)}
+def _read_listings(conn: Session, kinds: list[str], query: Condition) -> dict[str, Listing]:
+    if not kinds:
+        return {}
+    found: dict[str, dict[Any, tuple[int, int]]] = {kind: {} for kind in kinds}
+    for index, name, count, total in conn.execute(*query):
+        found[kinds[index]][name] = count, int(total)
+    return {kind: _as_listing(entries) for kind, entries in found.items()}
+
+
+def _list_large_objects(conn: Session, *, content: bool) -> Listing:
+    return _read_listings(conn, [LARGE_OBJECT], large_objects_query(content=content))[LARGE_OBJECT]
+
+
+def _as_listing(found: dict[Any, tuple[int, int]]) -> Listing:
     others, total = found.pop(None, (0, 0))
     named = {decode_name(name): format_hash(number)[8:] for name, (_, number) in found.items()}
     return Listing(dict(sorted(named.items())), others, format_hash(total) if others else "")
@@ -143,20 +170,20 @@ def _read_large_objects(conn: Session, level: str, stop: StopCheck, unread: Unre
     if level == "full" and not stop():
         try:
             with conn.transaction():
-                return _read_listing(conn, large_objects_query(content=True))
+                return _list_large_objects(conn, content=True)
         except psycopg.Error as error:
             if conn.closed:
                 raise
             unread["the content of large objects"] = error.diag.message_primary or str(error)
     elif level == "full":
         unread["the content of large objects"] = OUT_OF_TIME
-    found = _read_listing(conn, large_objects_query(content=False))
+    found = _list_large_objects(conn, content=False)
     return Listing(dict.fromkeys(found.named, ""), found.others)
 
 
-def _read_positions(conn: Session, flags: DumpFlags, unread: UnreadReasons) -> SequencePositions:
+def _read_positions(conn: Session, sequences: list[RowQuery], unread: UnreadReasons) -> SequencePositions:
     found: SequencePositions = {}
-    for name, row in run_queries(conn, rows.sequence_queries(conn, flags), never_stop):
+    for name, row in run_queries(conn, sequences, never_stop):
         if isinstance(row, str):
             unread[f"sequence {name}"], found[name] = row, None
         else:

@@ -7,6 +7,7 @@ never used.
 
 from __future__ import annotations
 
+import glob
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -39,12 +40,15 @@ def discover_toolsets(extra: Sequence[Path] = (), installed: Path | None = None)
     `extra` lists the directories configured in PGBR_PG_BIN, and `installed` is where `install_toolset` puts
     its files. Directories without a complete, working set are skipped. Call `probe_toolset` to find out why.
     """
-    toolsets: dict[Path, Toolset] = {}
+    toolsets: dict[tuple[int, int], Toolset] = {}
     for folder in _candidate_folders(extra, installed):
-        real = folder.resolve()
-        if real not in toolsets:
+        try:
+            status = folder.stat()
+        except OSError:
+            continue
+        if (identity := (status.st_dev, status.st_ino)) not in toolsets:
             with suppress(NoClientTools):
-                toolsets[real] = probe_toolset(folder)
+                toolsets[identity] = probe_toolset(folder)
     return list(toolsets.values())
 
 
@@ -120,7 +124,7 @@ def _format_majors(toolsets: Sequence[Toolset]) -> str:
 def _candidate_folders(extra: Sequence[Path], installed: Path | None) -> Iterator[Path]:
     yield from extra
     for pattern in SYSTEM_GLOBS:
-        yield from sorted(Path("/").glob(pattern.removeprefix("/")))
+        yield from map(Path, sorted(glob.glob(pattern)))  # Path.glob is several times slower
     yield from (Path(entry) for entry in os.get_exec_path() if os.path.isabs(entry))
     if installed is not None:
         yield from installed_folders(installed)

@@ -25,7 +25,7 @@ from typing import IO, Any
 
 from jobs.pgtools.error_messages import format_tool_error
 from jobs.pgtools.errors import ToolFailed
-from jobs.pgtools.mask import mask_secrets
+from jobs.pgtools.mask import masker
 
 OnLine = Callable[[str], object]
 # Time for pg_dump to cancel its query at the server after SIGTERM.
@@ -237,7 +237,7 @@ class BoundedLog:
     """A log that keeps the first 200 and last 300 lines. It can be read while another thread adds."""
 
     def __init__(self, secrets: Sequence[str] = ()) -> None:
-        self._secrets = tuple(secrets)
+        self._mask = masker(secrets)
         self._lock = threading.Lock()
         self._head: list[str] = []
         self._tail: deque[str] = deque(maxlen=TAIL_LINES)
@@ -245,7 +245,7 @@ class BoundedLog:
 
     def add(self, line: str) -> str:
         """Add a line and return it as stored: with secrets masked and truncated to 2000 characters."""
-        line = mask_secrets(line, self._secrets)
+        line = self._mask(line)
         if len(line) > MAX_LINE_CHARS:
             line = line[:MAX_LINE_CHARS] + " …"
         with self._lock:

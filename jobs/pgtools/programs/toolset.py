@@ -62,7 +62,7 @@ def probe_toolset(folder: Path) -> Toolset:
 def _check_tool(path: Path) -> None:
     if not os.access(path, os.X_OK):
         raise NoClientTools(f"{path} is missing or not executable.")
-    if path.resolve().name == "pg_wrapper":
+    if path.is_symlink() and path.resolve().name == "pg_wrapper":
         # Debian's wrapper picks a version based on HOME and the local clusters, not on the server.
         raise NoClientTools(f"{path} is Debian's wrapper script. Use /usr/lib/postgresql/*/bin instead.")
 
