@@ -20,7 +20,6 @@ from psycopg.conninfo import make_conninfo
 
 from jobs.catalog.manifest import MAX_GLOBALS_BYTES
 from jobs.databases.source import SourceConnection, SourceDatabase
-from jobs.pgtools.connection.deadline import SessionDeadline, disconnect_session
 from jobs.pgtools.connection.session import read_only_transaction
 from jobs.pgtools.dump.flags import globals_argv
 from jobs.pgtools.errors import PgToolsError, ToolFailed
@@ -123,13 +122,12 @@ def _read_checksum(source: SourceDatabase, connection: SourceConnection, control
         roles="pg_authid" if source.facts.reads_role_passwords else "pg_roles",
         parameters=PARAMETER_GRANTS if source.facts.major >= 15 else "",
     )
-    with suppress(PgToolsError, psycopg.Error), SessionDeadline(CHECKSUM_SECONDS) as limit:
-        session = connection.take(limit)
-        try:
-            with control.kill_on_stop(partial(disconnect_session, session)), read_only_transaction(session):
-                return str(session.execute(query).fetchone() or "")
-        finally:
-            connection.keep(session)
+    with (
+        suppress(PgToolsError, psycopg.Error),
+        connection.borrow(CHECKSUM_SECONDS, control) as session,
+        read_only_transaction(session),
+    ):
+        return str(session.execute(query).fetchone() or "")
     return ""
 
 

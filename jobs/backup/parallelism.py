@@ -7,13 +7,10 @@ import os
 from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 
 import psycopg
 
-from jobs.databases.source import SourceDatabase
-from jobs.pgtools.connection.deadline import SessionDeadline, disconnect_session
-from jobs.pgtools.connection.session import clear_search_path
+from jobs.databases.source import SourceConnection, SourceDatabase
 from jobs.pgtools.dump.flags import AUTO_JOBS, DumpFlags
 from jobs.pgtools.errors import PgToolsError
 from jobs.processors.control import JobControl
@@ -59,16 +56,14 @@ def would_benefit(manifest: object) -> bool:
 
 
 def with_chosen_jobs(
-    flags: DumpFlags, source: SourceDatabase, folder: Path, application_name: str, control: JobControl
+    flags: DumpFlags, source: SourceDatabase, connection: SourceConnection, control: JobControl
 ) -> DumpFlags:
     """Return the dump options with `--jobs auto` replaced by a number. Raise `Stopped` on a stop request."""
     if flags.jobs != AUTO_JOBS:
         return flags
     jobs = min(useful_jobs(source.weights.values()), worker_cores())
     if jobs > 1:
-        free = control.run_interruptibly(
-            partial(_free_connections, source, folder, application_name, control)
-        )
+        free = control.run_interruptibly(partial(_free_connections, connection, control))
         # Half is left for the application. pg_dump's leader and the fingerprint need one connection each.
         jobs = max(1, min(jobs, free // 2 - 2))
     return replace(flags, jobs=jobs)
@@ -78,19 +73,13 @@ def worker_cores() -> int:
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
-def _free_connections(source: SourceDatabase, folder: Path, name: str, control: JobControl) -> int:
+def _free_connections(connection: SourceConnection, control: JobControl) -> int:
     """Return how many more connections the source accepts, or 0 if that is unknown.
 
     It is unknown behind a pooler, which invents the pid that it reports at login, and hides its pool size.
     """
     try:
-        with (
-            SessionDeadline(QUERY_SECONDS) as limit,
-            source.conninfo.connect(folder, name) as session,
-            control.kill_on_stop(partial(disconnect_session, session)),
-        ):
-            limit.watch(session)
-            clear_search_path(session)
+        with connection.borrow(QUERY_SECONDS, control) as session:
             free, pid = session.execute(FREE_CONNECTIONS).fetchone() or (0, 0)
             return free if isinstance(free, int) and pid == session.info.backend_pid else 0
     except (PgToolsError, psycopg.Error):

@@ -226,9 +226,7 @@ def _write_backup(
     copy: BackupCopy,
 ) -> Outcome:
     key, folder = copy.storage_key, connection.folder
-    request = replace(
-        request, flags=with_chosen_jobs(request.flags, source, folder, f"pgbr/{job.id}", control)
-    )
+    request = replace(request, flags=with_chosen_jobs(request.flags, source, connection, control))
     environment = request.conninfo.environment(folder, f"pgbr/{job.id}") | source.toolset.environment()
     globals_sql, warning = current_globals(request.database.user_id, source, connection, environment, control)
     if globals_sql and request.seal_to:  # The globals contain password hashes.

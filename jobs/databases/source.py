@@ -97,6 +97,17 @@ class SourceConnection:
                 return _prepare(kept, limit)
         return _prepare(self.conninfo.connect(self.folder, self.application_name), limit)
 
+    @contextmanager
+    def borrow(self, seconds: float, control: JobControl) -> Iterator[Session]:
+        """Take the session for the block and keep it afterwards. A stop or `seconds` cuts it off."""
+        with SessionDeadline(seconds) as limit:
+            session = self.take(limit)
+            try:
+                with control.kill_on_stop(partial(disconnect_session, session)):
+                    yield session
+            finally:
+                self.keep(session)
+
     def _pop(self) -> Session | None:
         with self._lock:
             session, self._idle = self._idle, None
