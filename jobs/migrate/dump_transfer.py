@@ -82,10 +82,10 @@ class DumpPipe:
         flags = replace(self.flags, format="custom", compress="none", jobs=1, data_only=False, section=())
         path = self.folder / "outline"
         size = 0
-        with self._pg_dump(replace(flags, schema_only=True)) as child, open(path, "xb", buffering=0) as file:
+        with self.pg_dump(replace(flags, schema_only=True)) as child, open(path, "xb", buffering=0) as file:
             for chunk in _read_stdout(child):
                 size += file.write(chunk)
-            self._wait_for_exit(child)
+            self.wait_for_exit(child)
         contents = inspect_dump(lambda start: _read_file(path, start), size)
         path.unlink()
         sections = self.flags.section
@@ -118,10 +118,10 @@ class DumpPipe:
         codec = "lz4:1" if "lz4" in self.source.toolset.compressors else "none"
         flags = replace(self.flags, format="directory", compress=codec, jobs=self._jobs)
         with (
-            self._pg_dump(flags, self._directory) as child,
+            self.pg_dump(flags, self._directory) as child,
             scratch.guard_free_space(self.folder, child.kill),
         ):
-            self._wait_for_exit(child)
+            self.wait_for_exit(child)
         self.count = sum(path.stat().st_size for path in self._directory.iterdir())
         with open(self._directory / "toc.dat", "rb") as file:
             self._read_toc(file.read)
@@ -137,30 +137,34 @@ class DumpPipe:
             shutil.rmtree(self._directory, ignore_errors=True)
             return
         flags = replace(self.flags, format="custom", compress="none", jobs=1)
-        with self._pg_dump(flags) as child:
+        with self.pg_dump(flags) as child:
             head = _ReplayableStream(_read_stdout(child))
             try:
                 self._read_toc(head.read)
             except DamagedArchive:
                 if head.at_eof:
-                    self._wait_for_exit(child)  # Raise pg_dump's own error, which gives the cause.
+                    self.wait_for_exit(child)  # Raise pg_dump's own error, which gives the cause.
                 raise
             # The last chunk, and with it the commit, is withheld until pg_dump has exited successfully.
             with self._abort_load_on_failure(child):
                 self._loader.load_stream(
-                    destination.conninfo, self._count_bytes(head.replay()), lambda: self._wait_for_exit(child)
+                    destination.conninfo, self._count_bytes(head.replay()), lambda: self.wait_for_exit(child)
                 )
 
     def snapshot(self) -> dict[str, Any]:
         """Return the migration's progress, using pg_dump's per-table progress while pg_dump is running."""
         progress = self._loader.snapshot()
-        with self._lock:
-            self._progress.advance(self.count)
-            share, current = self._progress.share(), self._progress.current
+        share, current = self.dump_progress()
         if self._loader.phase == "dumping" or (self._loader.phase == "restoring" and not self.staged):
             progress |= {"share": round(share, 4), "bytes": self.count}
             progress["table"] = ", ".join(current) or progress["table"]
         return progress
+
+    def dump_progress(self) -> tuple[float, tuple[str, ...]]:
+        """Return the completed fraction of the dump, and the tables being dumped."""
+        with self._lock:
+            self._progress.advance(self.count)
+            return self._progress.share(), self._progress.current
 
     @contextmanager
     def _abort_load_on_failure(self, child: ToolProcess) -> Iterator[None]:
@@ -180,19 +184,22 @@ class DumpPipe:
             yield
         except (PgToolsError, JobFailed, psycopg.Error):
             if child.returncode:
-                self._wait_for_exit(child)  # pg_dump failed first, so its error gives the cause.
+                self.wait_for_exit(child)  # pg_dump failed first, so its error gives the cause.
             raise
         finally:
             done.set()
             thread.join()
 
     @contextmanager
-    def _pg_dump(self, flags: DumpFlags, directory: Path | None = None) -> Iterator[ToolProcess]:
+    def pg_dump(
+        self, flags: DumpFlags, directory: Path | None = None, *, snapshot: str = ""
+    ) -> Iterator[ToolProcess]:
+        """Run pg_dump during the block, optionally in an exported snapshot."""
         tools = self.source.toolset
         with dump_side_errors():
             argv = flags.argv(tools, directory)
         child = spawn(
-            [*argv, *DUMP_EXCLUSIONS],
+            [*argv, *DUMP_EXCLUSIONS, *([f"--snapshot={snapshot}"] if snapshot else [])],
             self._environment(),
             cwd=self.folder,
             stdout=directory is None,
@@ -209,7 +216,8 @@ class DumpPipe:
         environment = self.source.conninfo.environment(self.folder, self.application_name)
         return environment | self.source.toolset.environment()
 
-    def _wait_for_exit(self, child: ToolProcess) -> None:
+    def wait_for_exit(self, child: ToolProcess) -> None:
+        """Wait for pg_dump, and raise `ToolFailed` or `Stopped` unless it succeeded."""
         try:
             with dump_side_errors():
                 child.check()

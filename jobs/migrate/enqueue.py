@@ -31,7 +31,7 @@ from jobs.secrets import decrypt, encrypt
 class MigrationOrder:
     """A request to migrate `source` into the database `target_name` on the server of `target`.
 
-    `source` and `target` are each a registered database or a URL. A `staged` migration runs in parallel
+    `source` and `target` are each a registered database or a URL. A `staged` migration goes
     through this host's disk. The flags are those of `DumpFlags` and `RestoreFlags`, except for the dump's
     format and compression, which pgbr chooses.
     """

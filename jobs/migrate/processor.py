@@ -17,6 +17,7 @@ from jobs.host import scratch
 from jobs.migrate.dump_options import dump_side_errors, prefix_dump_flags
 from jobs.migrate.dump_transfer import DumpPipe, choose_toolset
 from jobs.migrate.same_database import require_distinct_target
+from jobs.migrate.transfer import Transfer
 from jobs.models import Database, MigrationJob
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.connection.conninfo import Conninfo
@@ -43,6 +44,9 @@ from jobs.restore.target.lock import TargetLock, lock_target
 from jobs.secrets import decrypt
 
 SINGLE_JOB_MESSAGE = "`--jobs`: Parallel jobs require a staged migration (`--staged`)."
+EXISTING_JOBS_MESSAGE = (
+    "`--jobs`: With `--mode existing`, parallel jobs require a staged migration (`--staged`)."
+)
 MANAGED_OPTIONS = ("format", "compress", "clean", "if_exists", "create")
 
 
@@ -113,13 +117,14 @@ def _run_migration(
         loader = ArchiveLoader(contents, preflight.flags, request.mode, preflight.plan, lock, control, None)
         loader.warnings = preflight.warnings  # One list, because the pipe adds to it later.
         pipe.attach(loader, preflight)
-        with _transfer(job, request.row, pipe, loader) as outcome:
+        with _transfer(job, request.row, Transfer(pipe, loader, preflight, request.restore.jobs)) as outcome:
             yield outcome
 
 
 @contextmanager
-def _transfer(job: Job, row: MigrationJob, pipe: DumpPipe, loader: ArchiveLoader) -> Iterator[Outcome]:
+def _transfer(job: Job, row: MigrationJob, transfer: Transfer) -> Iterator[Outcome]:
     """Dump the source, restore it into the target and yield the outcome, reporting progress meanwhile."""
+    pipe, loader = transfer.pipe, transfer.loader
     facts, flags = pipe.source.facts, loader.flags
     properties = DatabaseProperties(
         facts.encoding, facts.locale_provider, facts.collate, facts.ctype, facts.locale
@@ -128,17 +133,22 @@ def _transfer(job: Job, row: MigrationJob, pipe: DumpPipe, loader: ArchiveLoader
     spec = DestinationSpec(
         loader.mode, loader.plan.via_swap, flags.keep_days, properties, owner, facts.database_settings
     )
-    with report_progress(job, loader.control, pipe):
+    with report_progress(job, loader.control, transfer), ExitStack() as stack:
         with note_target_unchanged(row, loader.control):
             pipe.stage()
-        with apply_restore(job, row, spec, loader, pipe.run) as outcome:
-            columns = dict(outcome.columns) | {"size": pipe.count}
-            columns["log"] = "\n".join(part for part in (pipe.log, str(columns.get("log", ""))) if part)
-            yield Outcome(columns, outcome.also)
+        try:
+            outcome = stack.enter_context(apply_restore(job, row, spec, loader, transfer.run))
+        except JobFailed as failure:
+            failure.values["log"] = "\n".join(filter(None, (transfer.method, loader.log)))
+            raise
+        log = "\n".join(filter(None, (transfer.method, pipe.log, loader.log)))
+        yield Outcome(dict(outcome.columns) | {"size": transfer.size, "log": log}, outcome.also)
 
 
 def migration_spec(pipe: DumpPipe, contents: Contents, flags: RestoreFlags, mode: str) -> RestoreSpec:
     size = pipe.source.bytes if pipe.staged else 0
+    if flags.jobs > 1 and not pipe.staged:  # `Transfer` divides the work among several pg_restores.
+        flags = replace(flags, jobs=1, single_transaction=False)
     scope = scope_of(pipe.flags.to_dict()).kind
     return RestoreSpec(
         contents, flags, mode, size, streamed=not pipe.staged, globals_sql=pipe.globals_sql, scope=scope
@@ -164,8 +174,8 @@ def migration_dump_flags(values: object, *, staged: bool) -> DumpFlags:
 def option_problems(restore: RestoreFlags, mode: str, *, staged: bool) -> list[str]:
     """Return one sentence for each conflict among a migration's options."""
     problems = mode_problems(restore, mode)
-    if restore.jobs > 1 and not staged:
-        problems.append(SINGLE_JOB_MESSAGE)
+    if restore.jobs > 1 and mode == "existing" and not staged:
+        problems.append(EXISTING_JOBS_MESSAGE)
     return problems
 
 

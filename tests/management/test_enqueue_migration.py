@@ -109,7 +109,10 @@ def test_source_and_target_may_not_be_the_same(call: Call, shop: Target) -> None
         (["--from", "nosuch", "--to", "shop"], "There is no database named 'nosuch'"),
         (["--from", "shop", "--to", "postgresql://nobody"], "has no user"),
         (["--from", "shop", "--to", "Host=db.test;Password=x"], "has no user"),
-        (["--from", "shop", "--to", "shop", "--as", "copy", "--jobs", "4"], "require a staged migration"),
+        (
+            ["--from", "shop", "--to", "shop", "--as", "copy", "--dump-jobs", "4"],
+            "require a staged migration",
+        ),
         (
             ["--from", "shop", "--to", "shop", "--as", "copy", "--dump-data-only", "--dump-schema-only"],
             "`--dump-data-only` and `--dump-schema-only`",

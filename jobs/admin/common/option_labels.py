@@ -46,8 +46,8 @@ MISSING_ROLES_CHOICES = {
 }
 STREAM, STAGED = "stream", "staged"
 TRANSFER_METHODS = {
-    STREAM: "Stream: pipe pg_dump directly into pg_restore, without storing the dump",
-    STAGED: "Staged: dump to the worker's disk, then restore, both in parallel. Faster, but needs disk space",
+    STREAM: "Stream: pipe pg_dump into pg_restore, in parallel where possible, without storing the dump",
+    STAGED: "Staged: dump to the worker's disk, then restore, both in parallel. Needs disk space",
 }
 
 

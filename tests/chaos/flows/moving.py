@@ -22,12 +22,14 @@ def acts(scene: Scene) -> dict[str, tuple[float, Act]]:
             make_empty(scene.server(target), name)
         if mode == "new":
             name = fresh_name(dice, name)
+        # These databases are too small to be migrated in parallel by default.
+        flags = RESTORE_FLAGS.get(mode, {"jobs": 2} if dice.random() < 0.6 else {})
         order = MigrationOrder(
             _end(scene, dice, database), _end(scene, dice, target), mode, name,
-            restore_flags=RESTORE_FLAGS.get(mode, {}), staged=staged and mode in ("new", "replace"),
+            restore_flags=flags, staged=staged and mode in ("new", "replace"),
         )  # fmt: skip
         job = scene.promise(enqueue_migration(order, by=scene.stage.user))
-        return f"done: {job}, {database} into {name} ({mode}{', staged' if staged else ''})"
+        return f"done: {job}, {database} into {name} ({mode}{', staged' if staged else ''}, {flags})"
 
     return {"migrate": (7, migrate)}
 

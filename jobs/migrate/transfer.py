@@ -1,0 +1,272 @@
+"""Copy a migration's source in parallel streams where possible, and otherwise through `DumpPipe`.
+
+The main stream is the usual dump without the rows of the largest tables, which extra streams carry. Its table
+of contents is saved, and everything but rows is restored from that, so one pg_dump decides what exists.
+
+All dumps start at once, and nothing is loaded until each has its snapshot and locks. Until then, any problem
+only means falling back to a single pipe. The target is always a temporary database, so streams commit freely.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+from jobs.migrate import parallel_plan
+from jobs.migrate.dump_transfer import DumpPipe
+from jobs.migrate.parallel_plan import SourceTable, Steps, UseSinglePipe
+from jobs.migrate.snapshot import SharedSnapshot, share_snapshot
+from jobs.migrate.stream import Stream
+from jobs.pgtools.archive import limits
+from jobs.pgtools.archive.select import format_use_list
+from jobs.pgtools.archive.toc import Toc
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.dump.progress import MAX_SHARE, seconds_left
+from jobs.pgtools.errors import PgToolsError
+from jobs.pgtools.programs.process import BoundedLog, ToolProcess
+from jobs.pgtools.restore.progress import SECTION_SHARES
+from jobs.processors.base import JobFailed
+from jobs.processors.errors import first_line
+from jobs.restore.loader import ArchiveLoader
+from jobs.restore.prepare import PreflightResult, write_list_file
+from jobs.restore.target.destination import Destination
+from jobs.util.text import pluralize
+
+Result = TypeVar("Result")
+CHECK_SECONDS = 0.5
+ROWS_SHARE = 1 - SECTION_SHARES["post-data"]
+SPARE_CONNECTIONS = 2  # on the target, for the lock check and the diagnosis of an error
+
+
+class PartLoader(ArchiveLoader):
+    """A loader for some entries of an archive, from which the superuser-only ones were already removed."""
+
+    def allowed_ids(self, conninfo: Conninfo) -> set[int]:
+        """Return the dump ids to restore: those in `list_file` that the role can create."""
+        self._skip_superuser_objects(conninfo)
+        if self.list_file:
+            return set(map(int, self.list_file.read_text().split(";")[:-1]))
+        return set(self.contents.toc.by_id if self.contents.toc else ())
+
+    def load(self, conninfo: Conninfo, archive: Path | Callable[[ToolProcess], None]) -> None:
+        """Restore from a file, or from a function that feeds pg_restore."""
+        self.begin(conninfo, None)
+        with self._pg_restore(
+            archive if isinstance(archive, Path) else None, dbname=conninfo.dbname
+        ) as child:
+            if not isinstance(archive, Path):
+                archive(child)
+            self._wait_for_exit(child)
+
+
+@dataclass
+class Transfer:
+    """The copying of one migration. `requested` is the user's number of jobs, or 0 for automatic.
+
+    `method` is a line for the job's log that says how the data was copied. `snapshot` may be called from
+    another thread.
+    """
+
+    pipe: DumpPipe
+    loader: ArchiveLoader
+    preflight: PreflightResult
+    requested: int
+    method: str = ""
+
+    def __post_init__(self) -> None:
+        self.log_tail = self.pipe.log_tail
+        self._streams: list[Stream] = []
+        self._parts: list[PartLoader] = []
+        self._finishing: PartLoader | None = None
+        self._share = 0.0
+        self._jobs = 1
+        if self.pipe.staged:
+            self._announce("staged on the worker's disk")
+            return
+        try:
+            self._jobs = self._choose_jobs()
+        except UseSinglePipe as reason:
+            self._announce(f"a single pipe, because {reason}")
+        # The plan's jobs share the target's memory.
+        self.loader.plan = replace(self.loader.plan, jobs=self._jobs)
+
+    @property
+    def size(self) -> int:
+        """The number of bytes that pg_dump has written so far."""
+        return self.pipe.count + sum(stream.pipe.count for stream in self._streams)
+
+    def run(self, destination: Destination) -> None:
+        """Load the source into the destination. Raises `PgToolsError`, `JobFailed` or `Stopped`."""
+        if self._jobs > 1:
+            try:
+                self._run_parallel(destination.conninfo)
+            except UseSinglePipe as reason:
+                self._streams = []
+                self._announce(f"a single pipe, because {reason}")
+                self.loader.plan = replace(self.loader.plan, jobs=1)
+            else:
+                return
+        self.pipe.run(destination)
+
+    def snapshot(self) -> dict[str, Any]:
+        """Return the migration's progress in the format of `ArchiveLoader.snapshot`."""
+        streams = self._streams
+        if not streams or not self._parts:
+            return self.pipe.snapshot()
+        if self._finishing is not None:
+            step = self._finishing.snapshot()
+            share, table = max(step["share"], ROWS_SHARE), step["table"]
+        else:
+            dumps = [(one.pipe.source.bytes, *one.pipe.dump_progress()) for one in streams]
+            total = sum(size for size, _, _ in dumps) or 1
+            share = ROWS_SHARE * sum(size * done for size, done, _ in dumps) / total
+            table = ", ".join(name for _, _, names in dumps for name in names)
+        self._share = min(max(self._share, share), MAX_SHARE)
+        self.loader.meter.add(self.size - self.loader.meter.bytes)
+        progress = self.loader.snapshot() | {"share": round(self._share, 4), "table": table}
+        left = seconds_left(self._share, self.loader.meter.seconds)
+        return progress | {"eta": round(left) if left and self.loader.phase == "restoring" else None}
+
+    def _choose_jobs(self) -> int:
+        plan, source = self.loader.plan, self.pipe.source
+        if self.requested == 1:
+            raise UseSinglePipe("one job was requested")
+        parallel_plan.require_parallel_options(self.pipe.flags, self.loader.flags, plan)
+        if not self.requested and source.bytes < parallel_plan.MIN_BYTES:
+            raise UseSinglePipe("the database is small")
+        if plan.tuning.pooled:
+            raise UseSinglePipe("the target is behind a pooler, which may have too few connections")
+        jobs, free = self.requested or plan.tuning.jobs, self.preflight.facts.free_connections
+        jobs = jobs if free is None else min(jobs, free - SPARE_CONNECTIONS)
+        if jobs < 2:
+            raise UseSinglePipe("the target has too few free connections")
+        return jobs
+
+    def _announce(self, method: str) -> None:
+        self.method = f"pgbr: method: {method}"
+        self.log_tail.add(self.method)
+
+    @limits.lifted()
+    def _run_parallel(self, target: Conninfo) -> None:
+        archive = self.loader.lock.folder / "schema"
+        try:
+            with ExitStack() as stack:
+                shared = stack.enter_context(share_snapshot(self.pipe, self._jobs))
+                main, *extra = self._start_dumps(shared, stack)
+                streams = pluralize(len(self._streams), "stream")
+                self._announce(f"parallel, with {streams} for rows and {self._jobs} jobs for indexes")
+                archive.write_bytes(self._streams[0].toc_bytes())
+                listed = self._select_entries(target, main)
+                steps = parallel_plan.split_entries(main, listed)
+                definitions = self._part(main, steps.definitions)
+                self._supervise(shared, [partial(definitions.load, target, archive)])
+                parts = [self._part(main, steps.rows)]
+                parts += [self._part(toc, parallel_plan.rows_to_load(toc, main, listed)) for toc in extra]
+                pairs = zip(parts, self._streams, strict=True)
+                self._supervise(shared, [partial(part.load, target, stream.feed) for part, stream in pairs])
+                shared.check()  # The locks were held until the last row was read.
+            self._finish(target, archive, main, steps)
+        except JobFailed:
+            if failed := next((part for part in self._parts if part.errors), None):
+                self.loader.errors, self.loader.first_errors = failed.errors, failed.first_errors
+            raise
+        finally:
+            self.pipe.log = _join_logs([stream.pipe.log for stream in self._streams])
+            self.loader.log = _join_logs([part.log for part in self._parts])
+
+    def _start_dumps(self, shared: SharedSnapshot, stack: ExitStack) -> list[Toc]:
+        """Start every pg_dump and return the tables of contents, the main stream's first."""
+        source, flags = self.pipe.source, replace(self.pipe.flags, format="custom", compress="none", jobs=1)
+        utf8 = source.facts.encoding == "UTF8" and not flags.encoding
+        groups = parallel_plan.assign_tables(shared.tables, source.weights, shared.streams, utf8=utf8)
+        moved = [table for group in groups for table in group]
+        main_flags = replace(flags, exclude_table_data=flags.exclude_table_data + _patterns(moved))
+        # The user's exclusions stay, so that pg_dump has the last word on them.
+        flags = replace(
+            flags, schemas=(), exclude_schemas=(), extensions=(), large_objects=False, section=("data",)
+        )
+        dumps = [(main_flags, source.weights.keys() - {table.label for table in moved})]
+        dumps += [(replace(flags, tables=_patterns(one)), {table.label for table in one}) for one in groups]
+        try:
+            for options, labels in dumps:
+                weights = {label: source.weights.get(label, 0) for label in labels}
+                pipe = replace(self.pipe, source=replace(source, weights=weights))
+                dump = stack.enter_context(pipe.pg_dump(options, snapshot=shared.id))
+                self._streams.append(Stream(pipe, dump))
+            tocs = self._supervise(shared, [stream.read_toc for stream in self._streams])
+        except (PgToolsError, JobFailed) as error:
+            self.pipe.control.check()
+            raise UseSinglePipe(f"the streams could not start: {first_line(error)}") from error
+        parallel_plan.require_rows_once(shared.tables, groups, tocs[0], tocs[1:])
+        return tocs
+
+    def _select_entries(self, target: Conninfo, toc: Toc) -> set[int]:
+        """Return the dump ids of the main archive that a single pipe would restore."""
+        loader = self.loader
+        loader.contents = replace(loader.contents, toc=toc)
+        whole = self._loader_for(toc, write_list_file(toc, self.preflight, loader.mode, loader.lock.folder))
+        listed = whole.allowed_ids(target)
+        loader.skipped = whole.skipped
+        loader.begin(target, None)
+        return listed
+
+    def _finish(self, target: Conninfo, archive: Path, toc: Toc, steps: Steps) -> None:
+        for ids, jobs in ((steps.indexes, self._jobs), (steps.rest, 1), (steps.refreshes, self._jobs)):
+            if ids:
+                self._finishing = self._part(toc, ids, min(jobs, len(ids)))
+                self._finishing.load(target, archive)
+
+    def _part(self, toc: Toc, ids: Sequence[int], jobs: int = 1) -> PartLoader:
+        path = self.loader.lock.folder / f"list-{len(self._parts)}"
+        path.write_text(format_use_list(ids), encoding="utf-8")
+        self._parts.append(self._loader_for(toc, path, jobs))
+        return self._parts[-1]
+
+    def _loader_for(self, toc: Toc, list_file: Path | None, jobs: int = 1) -> PartLoader:
+        whole = self.loader
+        contents, plan = replace(whole.contents, toc=toc), replace(whole.plan, jobs=jobs)
+        part = PartLoader(contents, whole.flags, whole.mode, plan, whole.lock, whole.control, None)
+        part.list_file, part.warnings, part.log_tail = list_file, whole.warnings, self.log_tail
+        return part
+
+    def _supervise(self, shared: SharedSnapshot, tasks: Sequence[Callable[[], Result]]) -> list[Result]:
+        """Run each task in a thread while watching the source. The first failure stops all tools."""
+        with ThreadPoolExecutor(len(tasks), "pgbr-stream") as pool:
+            futures = [pool.submit(task) for task in tasks]
+            try:
+                while True:
+                    done, running = wait(futures, CHECK_SECONDS, FIRST_EXCEPTION)
+                    for future in done:
+                        future.result()
+                    if not running:
+                        return [future.result() for future in futures]
+                    shared.check()
+                    for stream in self._streams:
+                        if stream.dump.returncode:  # Its pg_restore may be too busy to notice.
+                            stream.pipe.wait_for_exit(stream.dump)
+            finally:
+                # Repeated, because a task may only be about to start its pg_restore.
+                while not all(future.done() for future in futures):
+                    for part in self._parts:
+                        part.abort()
+                    for stream in self._streams:
+                        stream.dump.kill()
+                    wait(futures, CHECK_SECONDS)
+
+
+def _patterns(tables: Sequence[SourceTable]) -> tuple[str, ...]:
+    return tuple(os.fsdecode(table.sql) for table in tables)
+
+
+def _join_logs(logs: Sequence[str]) -> str:
+    joined = BoundedLog()
+    for log in logs:
+        for line in log.splitlines():
+            joined.add(line)
+    return joined.text()

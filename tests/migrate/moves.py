@@ -1,0 +1,62 @@
+"""Helpers for parallel migrations within one test server."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import psycopg
+import pytest
+
+from jobs.migrate.enqueue import MigrationOrder
+from jobs.models import MigrationJob
+from tests import servers
+from tests.backup.conftest import Source
+from tests.restore.conftest import Restores
+
+PARALLEL = "pgbr: method: parallel"
+SINGLE = "pgbr: method: a single pipe, because "
+TABLES = """
+CREATE TABLE a (id serial PRIMARY KEY, text text);
+CREATE TABLE b (id int PRIMARY KEY REFERENCES a, text text);
+INSERT INTO a (text) SELECT md5(n::text) FROM generate_series(1, 3000) AS n;
+INSERT INTO b SELECT * FROM a WHERE id <= 2000;
+"""
+
+
+def migrate(
+    restores: Restores,
+    source: Source,
+    dump: dict[str, Any] | None = None,
+    *,
+    mode: str = "new",
+    name: str = "",
+    url: str = "",
+    **flags: Any,
+) -> MigrationJob:
+    """Migrate as a superuser, with two jobs unless `flags` say otherwise. `url` replaces the source's."""
+    server, name = source.server, name or restores.name()
+    target = restores.at(server, name, servers.SUPERUSER)
+    url = url or server.superuser_url(source.name)
+    return restores.migrate(MigrationOrder(url, target, mode, name, dump or {}, {"jobs": 2} | flags))
+
+
+def connect(source: Source) -> psycopg.Connection[Any]:
+    return psycopg.connect(source.server.superuser_url(source.name), autocommit=True)
+
+
+def execute(source: Source, statements: str) -> None:
+    with connect(source) as session:
+        session.execute(statements.encode())
+
+
+def before(monkeypatch: pytest.MonkeyPatch, owner: object, name: str, action: Callable[..., object]) -> None:
+    """Call `action` with the arguments of the first call of a function, before that call."""
+    original, pending = getattr(owner, name), [action]
+
+    def wrapper(*arguments: Any, **keywords: Any) -> Any:
+        if pending:
+            pending.pop()(*arguments)
+        return original(*arguments, **keywords)
+
+    monkeypatch.setattr(owner, name, wrapper)

@@ -1,0 +1,146 @@
+"""A parallel migration that is interrupted at any step leaves the target unchanged, and nothing behind."""
+
+from __future__ import annotations
+
+import os
+import signal
+import uuid
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
+from jobs.migrate.transfer import Transfer
+from jobs.models import MigrationJob
+from jobs.processors.control import Stop
+from jobs.queue.cancel import cancel
+from jobs.queue.reap import reap_dead_worker
+from tests import servers
+from tests.backup.conftest import MakeSource, Source
+from tests.migrate.moves import PARALLEL, before, execute
+from tests.restore import overtaking
+from tests.restore.conftest import Restores, completed, number, stray
+from tests.waiting import until
+
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.slow]
+
+# In a copy, pause() sleeps at the step for which a role exists. The rows do not fit into the pipes.
+PAUSING = """
+CREATE FUNCTION pause(step text, n int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
+    IF n = 1 AND EXISTS (SELECT FROM pg_roles WHERE rolname = step || ' {mark}') THEN
+        PERFORM pg_sleep(120);
+    END IF;
+    RETURN n;
+END $$;
+CREATE TABLE a (n int CHECK (pause('rows', n) = n), text text);
+INSERT INTO a SELECT n, repeat('x', 100000) FROM generate_series(1, 300) AS n;
+CREATE TABLE b (LIKE a INCLUDING ALL);
+INSERT INTO b TABLE a;
+CREATE INDEX ON a (pause('indexes', n));
+CREATE INDEX ON b (pause('indexes', n));
+CREATE MATERIALIZED VIEW v AS SELECT pause('rest', n) FROM a;
+"""
+MARK = uuid.uuid4().hex[:8]
+SESSIONS = "SELECT count({}) FROM pg_stat_activity WHERE application_name = 'pgbr/{}' AND {}"
+
+
+@pytest.fixture(scope="module")
+def source(make_source: MakeSource) -> Source:
+    return make_source(17, PAUSING.format(mark=MARK))
+
+
+@pytest.fixture
+def paused(source: Source, step: str) -> Iterator[None]:
+    execute(source, f'CREATE ROLE "{step} {MARK}"')
+    yield
+    execute(source, f'DROP ROLE "{step} {MARK}"')
+
+
+def tools(job: uuid.UUID) -> dict[int, bytes]:
+    """Return the command line of each of the job's processes."""
+    found = {}
+    for folder in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if f"PGAPPNAME=pgbr/{job}".encode() in (folder / "environ").read_bytes():
+                found[int(folder.name)] = (folder / "cmdline").read_bytes()
+    return found
+
+
+def require_nothing_running(server: servers.TestServer, job: uuid.UUID) -> None:
+    until(lambda: not tools(job), "the tools are gone", seconds=20)
+    until(lambda: not number(server, "postgres", SESSIONS.format("*", job, "true")), "no session", seconds=20)
+
+
+@pytest.mark.usefixtures("paused")
+@pytest.mark.parametrize(
+    ("step", "victim", "words"),
+    [
+        ("rows", "--section=data", "pg_dump"),
+        ("rows", "--exclude-table-data", "pg_dump"),
+        ("rows", "list-2", "pg_restore"),
+        ("rows", "snapshot", "snapshot was lost"),
+        ("rows", "cancel", ""),
+        ("indexes", "--jobs=2", "pg_restore"),
+        ("indexes", "cancel", ""),
+        ("rest", "--use-list", "pg_restore"),
+    ],
+)
+def test_an_interruption_leaves_nothing(
+    restores: Restores, source: Source, monkeypatch: pytest.MonkeyPatch, step: str, victim: str, words: str
+) -> None:
+    server, transfers = source.server, list[Transfer]()
+    before(monkeypatch, Transfer, "run", lambda transfer, _: transfers.append(transfer))
+    name = restores.target(server, "CREATE TABLE old AS SELECT 1 AS n")
+    order = MigrationOrder(source.url, restores.at(server, name), "replace", name, {}, {"jobs": 2})
+    job = enqueue_migration(order, by=restores.backups.user)
+    thread = restores.run("migration")
+    sleeping = SESSIONS.format("*", job, "wait_event = 'PgSleep'")
+    until(
+        lambda: number(server, "postgres", sleeping) == (1 if step == "rest" else 2), "it pauses", seconds=30
+    )
+    progress = transfers[0].snapshot()
+    assert progress["bytes"] > 100_000
+    assert (progress["share"] >= 0.7) == (step != "rows")
+
+    if victim == "cancel":
+        cancel(job, "by the test")
+        transfers[0].pipe.control.stop(Stop.CANCEL)
+    elif victim == "snapshot":
+        holder = f"datname = '{source.name}' AND query NOT LIKE 'COPY%'"
+        assert number(server, "postgres", SESSIONS.format("pg_terminate_backend(pid)", job, holder)) == 1
+    else:
+        os.kill(min(pid for pid, line in tools(job).items() if victim.encode() in line), signal.SIGKILL)
+    thread.join(60)
+
+    row = MigrationJob.objects.get(id=job)
+    assert row.status == ("cancelled" if victim == "cancel" else "failed")
+    if words:
+        assert words in (row.error or "")
+        assert "The target is unchanged." in (row.error or "")
+    assert number(server, name, "SELECT n FROM old") == 1
+    require_nothing_running(server, job)
+    assert not stray(server)
+    assert not restores.backups.scratch()
+
+
+@pytest.mark.parametrize(
+    "step", ["transfer.Transfer._start_dumps", "stream.Stream.feed", "transfer.Transfer._finish"]
+)
+def test_another_worker_repeats_the_migration_of_a_killed_one(
+    restores: Restores, shop: Source, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    monkeypatch.setitem(overtaking.WAYS, "parallel", ("migration", "replace", {}, {"jobs": 2}))
+    scene = overtaking.Overtaking(restores, shop, "parallel")
+    job, name = scene._order()
+    with scene._worker(job, "killed", f"migrate.{step}"):
+        assert stray(shop.server)
+    require_nothing_running(shop.server, job.id)
+    assert scene._rows(name) == 1
+
+    reap_dead_worker("killed")
+    restores.run("migration").join(60)
+    assert completed(MigrationJob.objects.get(id=job.id)).log.startswith(PARALLEL)
+    assert scene._rows(name) == 50
+    assert not stray(shop.server)
