@@ -167,6 +167,8 @@ def _error_lines(tool: str, log: str) -> list[str]:
     found: list[str] = []
     in_group = False
     for line in log.splitlines():
+        if found and tool == "pg_dump" and line.endswith("a worker process died unexpectedly"):
+            continue  # The worker has already reported the cause.
         match = start.match(line)
         in_group = bool(in_group and (match or line.startswith("\t") or DETAIL.match(line)))
         if match or in_group:

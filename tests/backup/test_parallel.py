@@ -107,8 +107,7 @@ def test_a_dump_that_fails_after_a_table_was_stored_leaves_nothing(
     thread.join(120)
     row = BackupJob.objects.get(id=job_id)
     assert row.status == "failed"
-    assert "Internal error" not in row.error
-    assert "canceling statement" in row.log
+    assert "canceling statement" in row.error
     assert (backups.files(), backups.scratch()) == (set(), [])
 
 
