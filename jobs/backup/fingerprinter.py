@@ -186,7 +186,7 @@ class Fingerprinter:
         name = self.connection.application_name
         log.warning("%s: no fingerprint: %s", name, reason, exc_info=not expected)
         self.warnings.append(
-            f"Row counts and checksums were not recorded, so a drill cannot compare against them: {reason}"
+            f"Row counts were not recorded, so a drill cannot compare against them: {reason}"
         )
 
     # Background thread ---------------------------------------------------------------------------

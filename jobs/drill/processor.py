@@ -16,6 +16,7 @@ from django.conf import settings
 
 from jobs.catalog import artifact, copies
 from jobs.databases.conninfo import conninfo_for
+from jobs.drill.data import compare_with_backup
 from jobs.drill.failures import (
     DrillFailed,
     DrillInconclusive,
@@ -32,7 +33,7 @@ from jobs.drill.restrictions import (
     source_extensions,
     unavailable_extensions,
 )
-from jobs.drill.result import compare_fingerprint, evaluate_drill, find_locale_dependent
+from jobs.drill.result import compare_fingerprint, evaluate_drill, find_locale_dependent, log_comparison
 from jobs.host import drill_server, scratch
 from jobs.models import BackupJob, RestoreJob
 from jobs.models.history import Proof
@@ -158,13 +159,14 @@ def _restore_and_compare(
         sandbox.login, name, "new", DRILL_FLAGS, backup, None, row, properties=sandbox.properties
     )
     needed = source_extensions(source.contents, source.stored.database)
-    started, seconds, comparison = 0.0, 0.0, None
+    started, seconds, comparison, data = 0.0, 0.0, None, None
     locale_dependent: set[str] = set()
 
     def compare(destination: Destination) -> None:
-        nonlocal seconds, comparison
+        nonlocal seconds, comparison, data
         seconds = time.monotonic() - started
         comparison = compare_fingerprint(source.stored.manifest, lock, destination.conninfo.dbname, control)
+        data = compare_with_backup(source.stored, loader, destination.conninfo)
         if sandbox.locale_gap:
             locale_dependent.update(find_locale_dependent(lock, destination.conninfo.dbname))
 
@@ -175,22 +177,24 @@ def _restore_and_compare(
         prepared = prepare_restore(request, source, lock, folder, control)
         assert not isinstance(prepared, Outcome)  # noqa: S101  # A drill always restores from the start.
         prepared = replace(prepared, destination_spec=replace(prepared.destination_spec, inspect=compare))
-        prepared.loader.warnings = list(source.warnings)
+        loader = prepared.loader
+        loader.warnings = list(source.warnings)
         if not speaks_english(lock.maintenance_session):  # Only pgbr's own session receives SQLSTATE codes.
-            prepared.loader.plan = replace(prepared.loader.plan, via_sql=True, jobs=1)
+            loader.plan = replace(loader.plan, via_sql=True, jobs=1)
         started = time.monotonic()
         with run_restore(job, prepared, folder) as outcome:
-            log = outcome.columns["log"]
-    errors = prepared.loader.first_errors
+            log = log_comparison(outcome.columns["log"] or "", data)
+    errors = loader.first_errors
     require_no_server_failure(errors)
     gaps = MissingRows.from_manifest(source.stored.manifest).warnings()
     if sandbox.locale_gap:  # This is only a warning if everything was still restored and compared.
-        (gaps if errors else prepared.loader.warnings).append(sandbox.locale_gap)
+        (gaps if errors else loader.warnings).append(sandbox.locale_gap)
     found = evaluate_drill(
         missing_extensions=missing,
         errors=errors,
-        unlisted=prepared.loader.errors - len(errors),
+        unlisted=loader.errors - len(errors),
         compared=comparison,
+        data=data,
         gaps=gaps,
         locale_dependent=locale_dependent,
     )
@@ -198,7 +202,7 @@ def _restore_and_compare(
         raise DrillFailed(
             f"The restored database does not match the source. {found.format_reasons()}", log=log
         )
-    warnings = [*found.reasons, *(one for one in prepared.loader.warnings if not NOTICE.match(one))]
+    warnings = [*found.reasons, *(one for one in loader.warnings if not NOTICE.match(one))]
     return Outcome(
         {"log": log, "warnings": warnings}, lambda: save_drill_result(job, backup, found.proof, seconds)
     )

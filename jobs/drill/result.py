@@ -13,14 +13,19 @@ from jobs.pgtools.connection.session import decode_name, read_only_transaction
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.fingerprint import Difference
+from jobs.pgtools.fingerprint.reader import MAX_UNREAD_MESSAGES
+from jobs.pgtools.fingerprint.restored_data import DataComparison
 from jobs.processors.control import JobControl
 from jobs.restore.target import sessions
 from jobs.restore.target.lock import TargetLock
 from jobs.util.text import pluralize
 
 MAX_REASONS_SHOWN = 10
-NOT_COMPARED = "The backup was restored, but its data was not compared because it has no fingerprint."
+NOT_COMPARED_PREFIX = "The backup was restored, but its data was not compared"
+NOT_COMPARED = f"{NOT_COMPARED_PREFIX} with the source because it has no fingerprint."
 LEGACY_NOT_COMPARED = "Only that it restores is proven"  # Earlier versions stored this, followed by a reason.
+# Starts the last line of a drill's log if it compared the contents of rows with the backup file.
+CONTENTS_COMPARED = "pgbr: compared with the backup file: "
 
 # Check constraints and partitioned tables that use the database's default collation, whose OID is 100.
 LOCALE_DEPENDENT = """
@@ -52,6 +57,7 @@ def evaluate_drill(
     missing_extensions: Sequence[str],
     errors: Sequence[str],
     compared: FingerprintComparison | None,
+    data: DataComparison | None = None,
     unlisted: int = 0,
     gaps: Sequence[str] = (),
     locale_dependent: Collection[str] = (),
@@ -61,6 +67,7 @@ def evaluate_drill(
     - `missing_extensions` lists the extensions that the temporary server does not have.
     - `errors` are the first failed statements, and `unlisted` is the number of later ones.
     - `compared` is None if the backup has no fingerprint.
+    - `data` is the comparison with the rows and large objects in the backup file.
     - `gaps` are sentences about anything else that rules out a clean pass.
     - See `classify_errors` for `locale_dependent`.
     """
@@ -76,13 +83,31 @@ def evaluate_drill(
     untested += [f"Not restored on the drill server: {error}" for error in excused]
     if unlisted:
         untested.append(f"{pluralize(unlisted, 'more statement')} failed for reasons that were not analyzed")
-    for difference in compared.differences if compared else ():
+    differences = list(compared.differences) if compared else []
+    reported = {(one.kind, one.name) for one in differences}
+    differences += [one for one in (data.differences if data else ()) if (one.kind, one.name) not in reported]
+    for difference in differences:
         explained = unlisted or _is_explained(difference, excused, locale_dependent)
         (untested if explained else failures).append(str(difference))
     if failures:
         return DrillResult(Proof.FAILED, [_as_sentence(one) for one in failures])
     untested += compared.skipped if compared else [NOT_COMPARED]
+    untested += _describe_unread(data.unread) if data else []
     return DrillResult(Proof.PARTLY if untested else Proof.PROVEN, [_as_sentence(one) for one in untested])
+
+
+def _describe_unread(unread: dict[str, str]) -> list[str]:
+    found = [f"{name} was not compared with the backup file: {reason}" for name, reason in unread.items()]
+    more = len(found) - MAX_UNREAD_MESSAGES
+    return found[:MAX_UNREAD_MESSAGES] + ([f"and {more} more were not compared"] if more > 0 else [])
+
+
+def log_comparison(log: str, data: DataComparison | None) -> str:
+    """Return a drill's log, with a last line about the rows that were compared with the backup file."""
+    if data is None or not data.tables:
+        return log
+    amount = f"{pluralize(data.rows, 'row')} in {pluralize(data.tables, 'table')}"
+    return f"{log.rstrip()}\n{CONTENTS_COMPARED}{amount}".lstrip()
 
 
 def _is_explained(difference: Difference, refused: Sequence[str], locale_dependent: Collection[str]) -> bool:
@@ -116,7 +141,7 @@ class FingerprintComparison:
 def compare_fingerprint(
     manifest: dict[str, Any], lock: TargetLock, name: str, control: JobControl
 ) -> FingerprintComparison | None:
-    """Compare a restored database with the fingerprint (row counts and checksums) of its backup.
+    """Compare a restored database with the fingerprint that its backup recorded on the source.
 
     Return None if the backup has no usable fingerprint. Owners and privileges are not compared, because a
     drill does not restore them.

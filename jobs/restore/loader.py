@@ -73,6 +73,7 @@ class ArchiveLoader:
     committing: bool = False  # Once set, the load may be committed even if the job is stopped.
     committed: bool = False  # known to be committed
     list_file: Path | None = None
+    staged_path: Path | None = None  # the file or directory that `load_staged` was given
     skipped: frozenset[int] = frozenset()  # the dump ids of superuser-only objects and their dependents
 
     def __post_init__(self) -> None:
@@ -89,6 +90,7 @@ class ArchiveLoader:
 
         Raises `ToolFailed`, `ScriptError`, `Stopped` or `JobFailed`.
         """
+        self.staged_path = path
         self._skip_superuser_objects(conninfo)
         self.begin(conninfo, None if self.plan.client else self.total)
         if self.contents.format == "plain":

@@ -8,7 +8,7 @@ import pytest
 
 from jobs.admin.restores.selection import SelectedObjects
 from jobs.drill.enqueue import request_drill
-from jobs.drill.result import NOT_COMPARED
+from jobs.drill.result import CONTENTS_COMPARED, NOT_COMPARED
 from jobs.models import BackupJob, QueuedJob, RestoreJob
 from tests.admin.conftest import Belongings, stored_backup
 from tests.admin.forms import Form
@@ -110,6 +110,8 @@ def test_a_drill_says_what_it_compared(ada: Belongings) -> None:
     page = job_page(ada, mode="drill", proof="partly", target_name="crm")
     for shown in ("(row counts only", "except for the gaps", "temporary database on an existing server"):
         assert shown in page, shown
+    page = job_page(ada, mode="drill", proof="proven", log=f"{CONTENTS_COMPARED}3001 rows in 2 tables")
+    assert ("(row counts)" in page, "every restored row matches the backup file" in page) == (True, True)
 
 
 def test_a_scheduled_drill_is_labelled_in_the_job_list(ada: Belongings) -> None:

@@ -6,14 +6,15 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import islice, zip_longest
 from typing import Any
 
 import pytest
 
-from tests import servers
-from tests.backup.conftest import Source
+from tests import sample, servers
+from tests.backup.conftest import MakeSource
+from tests.drill.awkward_values import AWKWARD, SESSIONS, url_with_settings
 from tests.drill.conftest import Drills
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.majors]
@@ -60,8 +61,10 @@ def in_words(value: object) -> str:
 
 @pytest.mark.parametrize(("major", "options"), list(chosen()), ids=in_words)
 def test_a_healthy_backup_is_proven(
-    drills: Drills, samples: Callable[[int], Source], major: int, options: dict[str, Any]
+    drills: Drills, make_source: MakeSource, major: int, options: dict[str, Any]
 ) -> None:
-    row = drills.take(drills.backup(samples(major), options))
+    source = make_source(major, f"{sample.DDL}; {AWKWARD}", "-Samplé \"'\\")
+    url = url_with_settings(source, SESSIONS[(major + OPTIONS.index(options)) % len(SESSIONS)])
+    row = drills.take(drills.restores.backups.take(url, options))
     assert (row.error, row.warnings) == (None, [])
     assert (row.status, row.proof) == ("completed", "proven")

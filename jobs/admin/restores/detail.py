@@ -10,7 +10,7 @@ from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.summary import display_toolset
 from jobs.admin.restores.selection import SelectedObjects, format_count
 from jobs.admin.restores.source import SourceDisplay, describe_restored_scope
-from jobs.drill.result import LEGACY_NOT_COMPARED, NOT_COMPARED
+from jobs.drill.result import CONTENTS_COMPARED, LEGACY_NOT_COMPARED, NOT_COMPARED_PREFIX
 from jobs.models import BackupJob, RestoreJob, WritingRow
 from jobs.models.history import Proof
 from jobs.pgtools.errors import InvalidFlags
@@ -46,18 +46,24 @@ def describe_comparison(drill: RestoreJob, fingerprint: Fingerprint | None) -> s
     A failed drill may not have reached the comparison. If it did, its error lists the differences.
     """
     passed = drill.proof in (Proof.PROVEN, Proof.PARTLY)
-    skipped = any(warning.startswith((NOT_COMPARED, LEGACY_NOT_COMPARED)) for warning in warnings_of(drill))
+    skipped = any(one.startswith((NOT_COMPARED_PREFIX, LEGACY_NOT_COMPARED)) for one in warnings_of(drill))
     if not passed or fingerprint is None or skipped:
         return ""
     parts = []
+    with_file = CONTENTS_COMPARED in (drill.log or "")
     if rows := fingerprint.rows:
         amount = f"{format_count(sum(rows.values()), 'row')} in {format_count(len(rows), 'table')}"
-        parts.append(f"{amount} ({ROW_CHECKS[fingerprint.level]})")
+        checks = (
+            "row counts" if with_file and fingerprint.level == "counts" else ROW_CHECKS[fingerprint.level]
+        )
+        parts.append(f"{amount} ({checks})")
     if fingerprint.kinds.keys() - set(DATA_KINDS):
         parts.append("object definitions")
     if not parts:
         return ""
     result = "They match the source at the time of the backup"
+    if with_file:
+        result += ", and every restored row matches the backup file"
     gaps = "" if drill.proof == Proof.PROVEN else ", except for the gaps listed in the warnings"
     return f"{' and '.join(parts).capitalize()}. {result}{gaps}."
 

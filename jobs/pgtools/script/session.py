@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import select
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from time import monotonic
 from typing import Any
@@ -82,6 +82,30 @@ class RawSession:
         self._pgconn.put_copy_end()
         self._flush()
         self._read_results()
+
+    def copy_out(self, text: bytes, block_bytes: int) -> Iterator[bytes]:
+        """Run a COPY TO STDOUT, and yield its data in blocks of whole rows. Raise `psycopg.Error`."""
+        self._pgconn.send_query_params(text, None)
+        self._flush()
+        result = self._next_result()
+        if result is not None and result.status != pq.ExecStatus.COPY_OUT:
+            self._read_results()
+            raise error_from_result(result, self._connection.info.encoding)
+        block, read_row = bytearray(), self._pgconn.get_copy_data
+        while True:
+            size, row = read_row(1)
+            if size < 0:
+                break
+            if size == 0:
+                self._wait(select.POLLIN)
+                continue
+            block += row
+            if len(block) >= block_bytes:
+                self._beat()
+                yield bytes(block)
+                block.clear()
+        self._read_results()
+        yield bytes(block)
 
     def abandon(self) -> None:
         """Cancel any running statement and roll back, or close the connection if that takes too long."""
