@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ from jobs.services import ServiceError
 from tests import servers
 from tests.backup.conftest import Source, in_a_thread
 from tests.restore.conftest import Restores, completed, databases, number
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -76,6 +78,8 @@ def test_an_undo_whose_target_was_replaced_before_it_was_told(
     begin(row, undo, "record_swap")
     assert row.backup is not None
     assert row.database is not None
+    # Within the same second, the next restore would reuse the name that the undo has freed.
+    until(lambda: f"{datetime.now(UTC):%H%M%S}" != (row.kept_name or "")[-6:], "the next second")
     completed(restores.take(row.database, row.backup, "replace", row.target_name))
     in_a_thread(reconcile_interrupted_undos)
     row.refresh_from_db()
