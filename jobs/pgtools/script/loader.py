@@ -29,6 +29,7 @@ from jobs.pgtools.script.scanner import Scanner
 from jobs.pgtools.script.session import POLL_SECONDS, RawSession
 from jobs.pgtools.script.superuser import ScriptSkips
 from jobs.pgtools.script.truncation import HEADER
+from jobs.pgtools.server_errors import ErrorText, facts_of
 
 MAX_MESSAGES = 20
 BATCH_BYTES = 1 << 16
@@ -400,7 +401,7 @@ class ScriptLoader:
             statement, reason = statement_head(self._current.text), format_server_error(error)
             if self._wire.lost or error.diag.severity_nonlocalized in ("FATAL", "PANIC"):
                 raise ScriptFailed(line, statement, f"the connection was lost: {reason}") from error
-            self._fail(line, statement, reason + self._explain(error), error)
+            self._fail(line, statement, ErrorText(reason + self._explain(error), facts_of(reason)), error)
 
     def _explain(self, error: psycopg.Error) -> str:
         """Return what the script shows about the cause of a server error, as text to append to it."""
@@ -419,8 +420,8 @@ class ScriptLoader:
         if not self._accept_errors:
             raise ScriptFailed(line, statement, reason) from cause
         if self._stop_on_error:
-            reason = f"{reason.rstrip('.')}. The script sets ON_ERROR_STOP. Remove that line to continue."
-            raise ScriptFailed(line, statement, reason) from cause
+            text = f"{reason.rstrip('.')}. The script sets ON_ERROR_STOP. Remove that line to continue."
+            raise ScriptFailed(line, statement, ErrorText(text, facts_of(reason))) from cause
         self._result.errors += 1
         if len(self._result.first) < MAX_MESSAGES:
             self._result.first.append(format_script_error(line, statement, reason))
