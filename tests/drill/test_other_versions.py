@@ -63,6 +63,13 @@ def test_an_old_server_is_backed_up_drilled_restored_and_migrated(drills: Drills
     assert sample.rows(newest, restored) == sample.rows(newest, migrated) == sample.rows(old.server, old.name)
 
 
+def test_an_old_server_is_migrated_in_parallel(restores: Restores, old: Source) -> None:
+    newest, name = servers.get(18), restores.name()
+    row = restores.migrate(MigrationOrder(old.url, restores.at(newest, name), "new", name, {}, {"jobs": 2}))
+    assert completed(row).log.startswith("pgbr: method: parallel")
+    assert sample.rows(newest, name) == sample.rows(old.server, old.name)
+
+
 @pytest.mark.parametrize("mode", ["new", "replace", "existing"])
 def test_an_old_server_is_refused_as_a_target(restores: Restores, old: Source, mode: str) -> None:
     backup = restores.backups.take(old.url, {})

@@ -87,6 +87,16 @@ def test_a_migration_within_one_pooler_works(
     assert number(shop.server, name, COUNT) == 50
 
 
+@pytest.mark.parametrize("side", ["source", "target"])
+def test_a_migration_through_a_pooler_uses_a_single_pipe(
+    restores: Restores, shop: Source, port: int, side: str
+) -> None:
+    target, name = make_target(restores, port if side == "target" else shop.server.port, "new")
+    source = pooled_url(port, shop.name) if side == "source" else shop.url
+    row = completed(restores.migrate(MigrationOrder(source, target, "new", name, {}, {"jobs": 4})))
+    assert f"a single pipe, because the {side} is behind a pooler" in row.log
+
+
 def test_a_pooler_with_a_fixed_list_of_databases_is_named_as_the_cause(
     restores: Restores, shop: Source
 ) -> None:
