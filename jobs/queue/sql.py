@@ -267,11 +267,13 @@ def finish_statement(queue: str, columns: tuple[str, ...]) -> str:
     return _FINISH.replace("<table>", HISTORY_TABLES[queue]).replace("<columns>", also)
 
 
-# Requeue a job. With refund = 1, the attempt does not count towards max_attempts.
+# Requeue a job. With refund = 1, the attempt does not count towards max_attempts. An interrupted job keeps
+# its place ahead of those that wait for its server or target, or it would overwrite what a later job wrote.
 REQUEUE = f"""
 UPDATE job_queue
 SET status = 'pending',
-    run_at = now() + make_interval(secs => %(delay)s),
+    run_at = CASE WHEN needs IS NOT NULL AND %(delay)s = 0 THEN run_at
+                  ELSE now() + make_interval(secs => %(delay)s) END,
     attempts = attempts - %(refund)s,
     stalls = stalls + %(stalled)s,
     last_error = %(reason)s,

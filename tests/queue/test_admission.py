@@ -148,3 +148,15 @@ def test_a_claim_does_not_read_the_blocked_jobs(user: User) -> None:
         before = fetch_rows(rows_read, {})[0]["n"]
         assert len(claimed()) == 1
         assert fetch_rows(rows_read, {})[0]["n"] - before < 50
+
+
+@pytest.mark.parametrize(
+    "interrupt", [lambda job: finish.requeue(job, "Shut down."), lambda job: reap_dead_worker(job.worker)]
+)
+def test_an_interrupted_job_keeps_its_turn_at_the_target(user: User, interrupt: Callable[[Job], Any]) -> None:
+    """Otherwise it would overwrite what a later job wrote."""
+    migration = MigrationOrder(register(user, None), f"{OTHER_SERVER}/shop", "replace", "shop")
+    first, _ = (enqueue_migration(migration, by=user) for _ in range(2))
+    (job,) = claim("migration", 5, "w")
+    interrupt(job)
+    assert [job.id, *claimed(queue="migration")] == [first, first]
