@@ -28,6 +28,7 @@ from jobs.models import BackupCopy, Database, QueuedJob, Storage, UsageSample
 from jobs.models.queue import IN_QUEUE
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.queue import notify
+from jobs.queue.admission import forget_needs
 from schedules.models import ScheduleStorage
 
 MAX_LOGGED_NAMES = 50
@@ -171,6 +172,7 @@ def apply_changes(scope: HandoverScope, new: User) -> HandoverChanges:
     for row in _split_discoveries(scope):
         Database.objects.filter(id=row.id).update(watch_schedule_id=None)
     jobs = [job.id for job in scope.jobs()]
+    forget_needs(scope.jobs())  # Otherwise one account would see exactly when the other's job ends.
     for rows in (scope.jobs(), scope.backups(), scope.restores(), scope.migrations(), scope.uploads()):
         rows.update(user=new)
     _reassign(schedules, scope.old, new)

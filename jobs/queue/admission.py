@@ -19,11 +19,12 @@ from collections.abc import Sequence
 from typing import Any, TypedDict
 
 from django.db import transaction
+from django.db.models import QuerySet
 from django.db.utils import OperationalError
 
 from jobs.db.locks import is_lock_timeout
 from jobs.db.sql import execute, fetch_rows
-from jobs.models.queue import UNCHECKED
+from jobs.models.queue import IN_QUEUE, UNCHECKED, QueuedJob
 from jobs.queue import notify
 
 BATCH_SIZE = 100  # unchecked jobs per transaction
@@ -88,6 +89,13 @@ class Need(TypedDict):
 def need_columns(needs: Sequence[Need]) -> dict[str, Any]:
     """Return the job_queue columns for a queued job with these needs."""
     return {"needs": list(needs) or None, "waits_for": UNCHECKED if needs else ""}
+
+
+def forget_needs(jobs: QuerySet[QueuedJob]) -> None:
+    """Exempt unfinished jobs from admission, which leaves it to the advisory locks to keep them apart."""
+    unfinished = jobs.filter(status__in=IN_QUEUE, needs__isnull=False)
+    unfinished.exclude(waits_for__in=("", UNCHECKED)).update(last_error=None)
+    unfinished.update(**need_columns([]))
 
 
 def admit(queue: str, slots: int) -> None:

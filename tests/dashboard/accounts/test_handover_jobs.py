@@ -15,7 +15,7 @@ from jobs.models.base import Queue
 from jobs.queue import finish
 from jobs.queue.claim import claim
 from jobs.secrets import encrypt
-from jobs.services import enqueue
+from jobs.services import enqueue, enqueue_backup
 from tests.admin.conftest import Belongings
 from tests.dashboard.accounts.conftest import give, one, owned_by
 from tests.processors_for_tests import STORED
@@ -89,3 +89,21 @@ def test_a_payload_of_any_shape_goes_along(
     give(one(ada), grace, superuser)
     give(HandoverScope(ada.user), grace, superuser)
     assert owned_by(ada.user) == {}
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("moved", ["running", "waiting"])
+def test_no_job_stays_queued_behind_one_of_another_account(
+    ada: Belongings, grace: User, superuser: User, moved: str
+) -> None:
+    QueuedJob.objects.all().delete()
+    url = encrypt("postgresql://a:b@127.0.0.1:1/crm")
+    databases = {
+        name: Database.objects.create(user=ada.user, name=name, sealed_url=url, max_parallel=1)
+        for name in ("running", "waiting")
+    }
+    running, waiting = (enqueue_backup(each, {}, by=ada.user) for each in databases.values())
+    assert [job.id for job in claim("backup", 5, "worker")] == [running]
+    give(HandoverScope(ada.user, frozenset({databases[moved].pk})), grace, superuser)
+    assert [job.id for job in claim("backup", 5, "worker")] == [waiting]
+    assert QueuedJob.objects.get(id=waiting).last_error is None
