@@ -180,7 +180,9 @@ def _compare_with_earlier(
         for row in stats.values("size", "rows", "schema")[:BASELINE_BACKUPS]
     ]
     current = BackupStats(size, now.kinds.get(ROWS) if now else None, now.schema if now else "")
-    last = parse_fingerprint(earlier.values_list("manifest__fingerprint", flat=True).first())
+    last = None
+    if before and before[0].schema != current.schema:
+        last = parse_fingerprint(earlier.values_list("manifest__fingerprint", flat=True).first())
     changed = compare_fingerprints(last, now) if last and now else []
     schema_changes = [each for each in changed if each.kind not in DATA_KINDS]
     return compare_with_history(current, before[::-1], schema_changes)

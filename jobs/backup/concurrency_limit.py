@@ -4,19 +4,24 @@ While it runs, a dump holds a numbered advisory lock on the server through a ded
 locks are per database, so all dumps take theirs in "postgres". Dumps without a limit take no lock and are not
 counted. The queue normally starts a job only when a slot is free (`jobs.queue.admission`), so these locks
 stop only the dumps that it cannot count.
+
+After a dump, its connection stays open briefly for the next dump with the same login.
 """
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import contextmanager, suppress
+from dataclasses import astuple, dataclass
 from functools import partial
 from pathlib import Path
 
+import psycopg
+
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.connection.deadline import SessionDeadline
-from jobs.pgtools.connection.session import Session, read_only_transaction
+from jobs.pgtools.connection.session import Session, backend_pid, read_only_transaction
 from jobs.pgtools.errors import ConnectionFailed
 from jobs.processors.base import HandBack
 from jobs.processors.control import JobControl
@@ -26,6 +31,7 @@ from jobs.util.backoff import blocked_job_delay, retry_during_handover
 LOCK_CLASS_ID = 0x70676273  # "pgbs", the lock's first key; the second is the slot number, from 1
 LOCK_DATABASE = "postgres"
 TIMEOUT_SECONDS = 60.0
+SPARE_SECONDS = 2.0  # how long an unused connection stays open, and how long it may take to answer
 # The session that holds the lock is idle, so disable the idle timeout. It does not exist before PostgreSQL
 # 14.
 DISABLE_IDLE_TIMEOUT = """
@@ -33,6 +39,7 @@ SELECT pg_catalog.set_config(name, '0', false)
 FROM pg_catalog.pg_settings WHERE name = 'idle_session_timeout'
 """
 TRY_LOCK = "SELECT pg_catalog.pg_try_advisory_lock(%s, %s)"
+RESET = "SELECT pg_catalog.pg_advisory_unlock_all(), pg_catalog.set_config('application_name', %s, false)"
 # In pg_locks, objsubid = 2 marks advisory locks with two keys.
 COUNT_LOCKS = """
 SELECT pg_catalog.count(*)
@@ -53,6 +60,60 @@ class DumpSlot:
     warnings: list[str]
 
 
+class SpareSessions:
+    """At most one idle session per login, each closed after `SPARE_SECONDS`."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._idle: dict[str, tuple[Session, threading.Timer]] = {}
+
+    def put(self, login: str, session: Session) -> None:
+        """Release the session's slot, and keep the session for the next dump."""
+        if not _reset(session, "pgbr"):
+            return
+        timer = threading.Timer(SPARE_SECONDS, self._close, [login])
+        timer.daemon = True
+        with self._lock:
+            if login in self._idle:
+                session.close()
+            else:
+                self._idle[login] = session, timer
+                timer.start()
+
+    def take(self, login: str, application_name: str) -> Session | None:
+        """Return the login's idle session under a new name, or None if there is none that still works."""
+        session = self._pop(login)
+        return session if session and _reset(session, application_name) else None
+
+    def _close(self, login: str) -> None:
+        if session := self._pop(login):
+            session.close()
+
+    def _pop(self, login: str) -> Session | None:
+        with self._lock:
+            session, timer = self._idle.pop(login, (None, None))
+        if timer:
+            timer.cancel()
+        return session
+
+
+def _reset(session: Session, application_name: str) -> bool:
+    """Release the session's locks and rename it. If that fails, close it and return False.
+
+    A session behind a pooler is closed too, because other clients may be waiting for its backend.
+    """
+    with suppress(psycopg.Error, OSError), SessionDeadline(SPARE_SECONDS) as deadline:
+        deadline.watch(session)
+        if backend_pid(session) == session.info.backend_pid:
+            session.execute(RESET, [application_name])
+            return True
+    session.close()
+    return False
+
+
+_spares = SpareSessions()
+
+
 @contextmanager
 def hold_dump_slot(
     conninfo: Conninfo, limit: int | None, job: Job, folder: Path, control: JobControl
@@ -70,8 +131,18 @@ def hold_dump_slot(
     slot = control.run_interruptibly(partial(_acquire, conninfo, limit, job, folder, control))
     try:
         yield slot.warnings
-    finally:
+    except BaseException:
         slot.session.close()
+        raise
+    if slot.warnings:  # The session is in the source database, so it is of no use to other dumps.
+        slot.session.close()
+    else:
+        _spares.put(_login(conninfo), slot.session)
+
+
+def _login(conninfo: Conninfo) -> str:
+    """Return a key that is equal only for the same address, role, credentials and options."""
+    return ascii(astuple(conninfo.replace_database(LOCK_DATABASE)))
 
 
 def _acquire(conninfo: Conninfo, limit: int, job: Job, folder: Path, control: JobControl) -> DumpSlot:
@@ -91,6 +162,8 @@ def _connect(conninfo: Conninfo, limit: int, folder: Path, application_name: str
     If the role cannot connect to "postgres", use the source database. The limit then covers only dumps of
     that database.
     """
+    if spare := _spares.take(_login(conninfo), application_name):
+        return DumpSlot(spare, [])
     try:
         lock_database = conninfo.replace_database(LOCK_DATABASE)
         return DumpSlot(lock_database.connect(folder, application_name), [])

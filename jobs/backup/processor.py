@@ -129,7 +129,7 @@ def _load_request(job: Job) -> BackupRequest:
 def _find_database(job: Job, payload: dict[str, Any]) -> Database:
     database_id = parse_uuid(payload, "database_id")
     owned = Database.objects.filter(id=database_id, user_id__in=current_owner(job))
-    found = owned.select_related("user", "storage").first()
+    found = owned.select_related("user").first()
     if found is None:
         raise JobFailed(f"{missing_database_message(payload)} Add it again to back it up.")
     return found

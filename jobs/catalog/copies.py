@@ -151,6 +151,8 @@ def discard_unfinished(copy: BackupCopy, *, settled: bool = False) -> bool:
 
 def leftover_copies(job: Job) -> list[BackupCopy]:
     """Return the unfinished copies that earlier runs of a backup job left and that need deleting."""
+    if not BackupCopy.objects.filter(backup_id=job.id).exists():  # usually true, and a much cheaper query
+        return []
     return list(_abandoned_copies().filter(backup_id=job.id, cleared_at=None))
 
 

@@ -12,9 +12,12 @@ import pytest
 from django.contrib.auth.models import User
 from psycopg import sql
 
+from jobs.backup import concurrency_limit, processor
 from jobs.backup import globals as server_globals
-from jobs.backup import processor
 from jobs.models import BackupJob
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.fingerprint import read_fingerprint
+from jobs.pgtools.fingerprint.definitions import ABSENT_KINDS
 from jobs.queue.claim import claim
 from jobs.worker.runner import JobRun
 from tests import servers
@@ -69,6 +72,53 @@ def test_a_backup_connects_once_for_itself_and_once_for_pg_dump(backups: Backups
     row = backups.take(quiet.url, {})
     assert (row.warnings, bool((row.manifest or {})["fingerprint"])) == ([], True)
     assert sessions(quiet) - before == 2
+
+
+def test_limited_backups_pass_on_the_connection_of_their_slot(
+    backups: Backups, quiet: Source, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spare = "SELECT pid FROM pg_stat_activity WHERE datname = 'postgres' AND application_name = 'pgbr'"
+    locks = "SELECT 1 FROM pg_locks WHERE locktype = 'advisory'"
+    with psycopg.connect(quiet.server.superuser_url(), autocommit=True) as admin:
+        with monkeypatch.context() as patch:
+            patch.setattr(concurrency_limit, "SPARE_SECONDS", PATIENCE)
+            backups.take(quiet.url, {}, max_parallel=1)
+            ((pid,),) = admin.execute(spare)
+            backups.take(quiet.url, {}, max_parallel=1)
+            assert admin.execute(spare).fetchall() == [(pid,)]
+            assert not admin.execute(locks).fetchall()
+        admin.execute("SELECT pg_terminate_backend(%s, 10000)", [pid])
+        row = backups.take(quiet.url, {}, max_parallel=1)
+        assert (row.status, row.warnings) == ("completed", [])
+        until(lambda: not admin.execute(spare).fetchall(), "the unused connection is closed")
+
+
+@pytest.mark.parametrize("major", [min(servers.MAJORS), max(servers.MAJORS)])
+def test_only_kinds_without_objects_are_skipped(make_source: MakeSource, major: int) -> None:
+    source = make_source(major, TABLE)
+    function = "CREATE FUNCTION public.f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN END'"
+    with psycopg.connect(source.server.superuser_url(source.name)) as session:
+        assert len(session.execute(ABSENT_KINDS).fetchall()) == 8
+        for kind, change in (
+            ("view", "CREATE VIEW v AS SELECT 1"),
+            ("materialized view", "CREATE MATERIALIZED VIEW v AS SELECT 1"),
+            ("function", function),
+            ("trigger", f"{function}; CREATE TRIGGER t AFTER INSERT ON orders EXECUTE FUNCTION f()"),
+            ("rule", "CREATE RULE r AS ON INSERT TO orders DO NOTHING"),
+            ("policy", "CREATE POLICY p ON orders USING (true)"),
+            ("type", "CREATE TYPE t AS (n int)"),
+            ("type", "CREATE TYPE t AS ENUM ()"),
+            ("type", "CREATE TYPE t AS RANGE (subtype = int)"),
+            ("type", "CREATE DOMAIN t AS int"),
+            ("grant", "GRANT SELECT ON orders TO PUBLIC"),
+            ("grant", "GRANT SELECT (n) ON orders TO PUBLIC"),
+            ("grant", f"{function}; REVOKE ALL ON FUNCTION f() FROM PUBLIC"),
+            ("grant", "GRANT USAGE ON SCHEMA public TO pg_monitor"),
+            ("grant", "CREATE SCHEMA s; GRANT USAGE ON SCHEMA s TO PUBLIC"),
+        ):
+            session.execute(change)
+            assert read_fingerprint(session, DumpFlags(), "counts").kinds[kind].named, change
+            session.rollback()
 
 
 def test_concurrent_backups_of_a_server_share_one_run_of_pg_dumpall(

@@ -8,7 +8,7 @@ prints many of them slightly differently after a dump and restore.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Mapping
 
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.selection import (
@@ -128,6 +128,33 @@ RELATION_QUERIES = {
 }
 SCHEMA_QUERIES = {"function": FUNCTION, "type": TYPE, "schema": SCHEMA}
 
+# In a small database, planning a kind's query takes longer than running it, and most kinds have no objects.
+# This cheap query names the kinds whose queries cannot return a row, whatever the dump's options are.
+ABSENT_KINDS = """
+    WITH own AS (
+        SELECT * FROM pg_namespace WHERE NOT starts_with(nspname, 'pg_') AND nspname <> 'information_schema'
+    ), relations AS (
+        SELECT oid, relkind, relacl FROM pg_class WHERE relnamespace = ANY (ARRAY(SELECT oid FROM own))
+    ), functions AS (SELECT proacl FROM pg_proc WHERE pronamespace = ANY (ARRAY(SELECT oid FROM own)))
+    SELECT kind FROM (VALUES
+        ('view', EXISTS (SELECT FROM relations WHERE relkind = 'v')),
+        ('materialized view', EXISTS (SELECT FROM relations WHERE relkind = 'm')),
+        ('trigger', EXISTS (SELECT FROM pg_trigger WHERE NOT tgisinternal)),
+        ('rule', EXISTS (
+            SELECT FROM pg_rewrite WHERE rulename <> '_RETURN' AND ev_class <> 'pg_settings'::regclass)),
+        ('policy', EXISTS (SELECT FROM pg_policy)),
+        ('function', EXISTS (SELECT FROM functions)),
+        ('type', EXISTS (SELECT FROM relations WHERE relkind = 'c') OR EXISTS (
+            SELECT FROM pg_type
+            WHERE typtype IN ('e', 'd', 'r') AND typnamespace = ANY (ARRAY(SELECT oid FROM own)))),
+        ('grant', EXISTS (SELECT FROM relations WHERE relacl IS NOT NULL)
+            OR EXISTS (SELECT FROM functions WHERE proacl IS NOT NULL)
+            OR EXISTS (SELECT FROM own, aclexplode(nspacl)
+                WHERE nspname <> 'public' OR grantee NOT IN (0, nspowner))
+            OR EXISTS (SELECT FROM pg_attribute
+                WHERE attacl IS NOT NULL AND attrelid = ANY (ARRAY(SELECT oid FROM relations))))
+    ) AS kinds (kind, present) WHERE NOT present"""
+
 # Only the first `MAX_LISTING_BYTES` of each kind's names are returned. The server aggregates the rest into
 # one row.
 LISTING_QUERY = f"""
@@ -139,12 +166,12 @@ SELECT f.kind, CASE WHEN f.size <= {MAX_LISTING_BYTES} THEN f.name END, count(*)
 KIND_QUERY = 'SELECT {}, name::text COLLATE "C", facts::text COLLATE "C" FROM ({}) AS one (name, facts)'
 
 
-def definitions_query(flags: DumpFlags) -> tuple[list[str], Condition]:
+def definitions_query(flags: DumpFlags, absent: Collection[str] = ()) -> tuple[list[str], Condition]:
     """Return the kinds of objects whose definitions a dump would contain, and one query that hashes them.
 
     The query yields rows of the kind's index, name, count and hash. A kind's objects beyond the size limit
     are aggregated into one row with a NULL name. There are no kinds, and no query to run, if a dump with
-    these flags contains no definitions, or only some of them.
+    these flags contains no definitions, or only some of them. The query skips the kinds in `absent`.
     """
     if flags.data_only or (flags.section and len(set(flags.section)) < 3):
         return [], ("", [])
@@ -156,7 +183,8 @@ def definitions_query(flags: DumpFlags) -> tuple[list[str], Condition]:
     if flags.extensions or not (flags.schemas or flags.tables):
         where, patterns = dumped_extensions(flags)
         queries["extension"], values = EXTENSION.format(where), [*values, *patterns]
-    return list(queries), (_listing_query(queries.values(), f"{ctes},"), values)
+    needed = {index: query for index, (kind, query) in enumerate(queries.items()) if kind not in absent}
+    return list(queries), (_listing_query(needed, f"{ctes},"), values)
 
 
 def large_objects_query(*, content: bool) -> Condition:
@@ -165,7 +193,7 @@ def large_objects_query(*, content: bool) -> Condition:
     The hash covers their data only if `content` is set. The rows have the same form as those of
     `definitions_query`.
     """
-    return _listing_query([LARGE_OBJECT.format(CONTENT_HASH if content else "''")]), []
+    return _listing_query({0: LARGE_OBJECT.format(CONTENT_HASH if content else "''")}), []
 
 
 def dumped_ctes(flags: DumpFlags) -> Condition:
@@ -182,6 +210,6 @@ def dumped_ctes(flags: DumpFlags) -> Condition:
     return text, [*first, *second, *third]
 
 
-def _listing_query(queries: Iterable[str], ctes: str = "") -> str:
-    found = " UNION ALL ".join(KIND_QUERY.format(index, query) for index, query in enumerate(queries))
+def _listing_query(queries: Mapping[int, str], ctes: str = "") -> str:
+    found = " UNION ALL ".join(KIND_QUERY.format(index, query) for index, query in queries.items())
     return f"WITH {ctes} found (kind, name, facts) AS ({found}) {LISTING_QUERY}"

@@ -16,7 +16,7 @@ from jobs.pgtools.dump.selection import PATTERN_FIELDS, Condition
 from jobs.pgtools.errors import QueryFailed
 from jobs.pgtools.fingerprint import rows
 from jobs.pgtools.fingerprint.batch import OUT_OF_TIME, RowQuery, run_queries
-from jobs.pgtools.fingerprint.definitions import definitions_query, large_objects_query
+from jobs.pgtools.fingerprint.definitions import ABSENT_KINDS, definitions_query, large_objects_query
 from jobs.pgtools.fingerprint.model import (
     LARGE_OBJECT,
     LEVELS,
@@ -96,7 +96,8 @@ def read_fingerprint(
     unread: UnreadReasons = {}
     with fingerprint_transaction(conn):
         major, encoding = conn.execute(SERVER_QUERY).fetchone() or (0, "")
-        kinds = _read_listings(conn, *definitions_query(flags))
+        absent = {decode_name(kind) for (kind,) in conn.execute(ABSENT_KINDS)}
+        kinds = _read_listings(conn, *definitions_query(flags, absent))
         if flags.dumps_rows():
             flags = _effective_flags(conn, flags)
             if sequences is None:

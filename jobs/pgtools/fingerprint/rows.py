@@ -30,6 +30,14 @@ TABLES = """
     ) AS k
     WHERE d.relkind = 'r' AND d.with_rows
     ORDER BY d.relpages, d.oid"""
+# Counting needs no columns.
+TABLES_TO_COUNT = """
+    SELECT COALESCE(root.name, d.name), quote_ident(d.nspname) || '.' || quote_ident(d.relname),
+        NULL, NULL, GREATEST(d.relpages, 0)
+    FROM dumped d LEFT JOIN dumped root ON d.relispartition AND root.oid = pg_partition_root(d.oid)
+    WHERE d.relkind = 'r' AND d.with_rows
+    ORDER BY d.relpages, d.oid"""
+ANY_SEQUENCE = "SELECT 1 FROM pg_sequence LIMIT 1"
 # A dumped table includes the sequences that it owns, even if the patterns exclude them.
 SEQUENCES = """
     SELECT n.nspname || '.' || c.relname, quote_ident(n.nspname) || '.' || quote_ident(c.relname),
@@ -52,14 +60,17 @@ def table_queries(conn: Session, flags: DumpFlags, level: str) -> list[RowQuery]
 
     The query for a partition is named after its root table, so names can repeat.
     """
+    tables = TABLES_TO_COUNT if level == "counts" else TABLES
     return [
         RowQuery(decode_name(name), COUNT % (_hash_sum(level, columns, key), encode_name(table)), pages)
-        for name, table, columns, key, pages in _query_dumped(conn, flags, TABLES)
+        for name, table, columns, key, pages in _query_dumped(conn, flags, tables)
     ]
 
 
 def sequence_queries(conn: Session, flags: DumpFlags) -> list[RowQuery]:
     """Return a query for each sequence that yields its next value and its increment."""
+    if not conn.execute(ANY_SEQUENCE).fetchone():
+        return []
     return [
         RowQuery(decode_name(name), NEXT_VALUE % (encode_name(step), encode_name(step), encode_name(seq)))
         for name, seq, step in _query_dumped(conn, flags, SEQUENCES)
