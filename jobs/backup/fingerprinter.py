@@ -41,6 +41,7 @@ SNAPSHOT_TIMEOUT_SECONDS = 60.0
 OVERTIME_RATIO = 0.25
 MIN_OVERTIME_SECONDS = 30.0
 CANCEL_SECONDS = 10.0
+LOGOUT_SECONDS = 1.0
 # pg_dump errors that fingerprinting can cause: the snapshot is from another server because the host name
 # leads to several, or the server has no second connection slot free. The server's words depend on its
 # language, so any refused login counts: the same login has just succeeded.
@@ -95,6 +96,7 @@ class Fingerprinter:
         self._closed = False
         self._started = time.monotonic()
         self._deadline = math.inf
+        self._thread = threading.Thread(target=self._work, name="pgbr-fingerprint", daemon=True)
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -114,7 +116,7 @@ class Fingerprinter:
         if self.level == "off":
             self.connection.release()
             return
-        threading.Thread(target=self._work, name="pgbr-fingerprint", daemon=True).start()
+        self._thread.start()
         try:
             self.snapshot = self.control.run_interruptibly(
                 lambda: self._exported.result(SNAPSHOT_TIMEOUT_SECONDS)
@@ -162,9 +164,13 @@ class Fingerprinter:
         """Stop fingerprinting: cancel any running query and close the connection."""
         self._closed = True
         self._dumped.set()
-        if self._session is not None:
+        if self._session is None:
+            return
+        if self._read.done():  # No query is running, and a cancel request would cost a connection.
+            self._thread.join(LOGOUT_SECONDS)
+        else:
             self._cancel(self._session)
-            disconnect_session(self._session)
+        disconnect_session(self._session)
 
     def _wait_for_result(self) -> Fingerprint:
         with suppress(TimeoutError):

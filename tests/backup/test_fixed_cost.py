@@ -14,6 +14,7 @@ from psycopg import sql
 
 from jobs.backup import concurrency_limit, processor
 from jobs.backup import globals as server_globals
+from jobs.backup.fingerprinter import Fingerprinter
 from jobs.models import BackupJob
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.fingerprint import read_fingerprint
@@ -66,12 +67,17 @@ def sessions(source: Source) -> int:
         return int((admin.execute(SESSIONS, [source.name]).fetchone() or (0,))[0])
 
 
-def test_a_backup_connects_once_for_itself_and_once_for_pg_dump(backups: Backups, quiet: Source) -> None:
+def test_a_backup_connects_once_for_itself_and_once_for_pg_dump(
+    backups: Backups, quiet: Source, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cancelled = []
+    monkeypatch.setattr(Fingerprinter, "_cancel", lambda _, session: cancelled.append(session))
     backups.take(quiet.url, {})
     before = sessions(quiet)
     row = backups.take(quiet.url, {})
     assert (row.warnings, bool((row.manifest or {})["fingerprint"])) == ([], True)
     assert sessions(quiet) - before == 2
+    assert not cancelled
 
 
 def test_limited_backups_pass_on_the_connection_of_their_slot(
