@@ -39,6 +39,8 @@ from jobs.restore.target.destination import Destination
 from jobs.util.text import pluralize
 
 Result = TypeVar("Result")
+METHOD = "pgbr: method: "  # starts the log of a job that has completed or failed
+PARALLEL = "parallel"
 CHECK_SECONDS = 0.5
 ROWS_SHARE = 1 - SECTION_SHARES["post-data"]
 SPARE_CONNECTIONS = 2  # on the target, for the lock check and the diagnosis of an error
@@ -149,7 +151,7 @@ class Transfer:
         return jobs
 
     def _announce(self, method: str) -> None:
-        self.method = f"pgbr: method: {method}"
+        self.method = METHOD + method
         self.log_tail.add(self.method)
 
     @limits.lifted()
@@ -160,7 +162,7 @@ class Transfer:
                 shared = stack.enter_context(share_snapshot(self.pipe, self._jobs))
                 main, *extra = self._start_dumps(shared, stack)
                 streams = pluralize(len(self._streams), "stream")
-                self._announce(f"parallel, with {streams} for rows and {self._jobs} jobs for indexes")
+                self._announce(f"{PARALLEL}, with {streams} for rows and {self._jobs} jobs for indexes")
                 archive.write_bytes(self._streams[0].toc_bytes())
                 listed = self._select_entries(target, main)
                 steps = parallel_plan.split_entries(main, listed)

@@ -234,6 +234,26 @@ def test_a_migration_shows_both_commands(ada: Belongings) -> None:
     assert 'data-copy="restore-command"' in shown
 
 
+@pytest.mark.parametrize(
+    ("status", "log", "commands"),
+    [
+        ("completed", "pgbr: method: parallel, with 4 streams for rows and 4 jobs for indexes", False),
+        ("cancelled", "pg_restore: processing data", False),
+        ("completed", "pgbr: method: a single pipe, because the source has too few free connections", True),
+    ],
+)
+def test_a_migration_shows_only_commands_that_ran(
+    ada: Belongings, status: str, log: str, commands: bool
+) -> None:
+    row = MigrationJob.objects.create(
+        user=ada.user, status=status, mode="new", target_name="copy", target_database_name="copy",
+        flags={"restore": {"jobs": 4}}, log=log,
+    )  # fmt: skip
+    shown = strip_tags(page(ada.client, row))
+    assert ("pg_dump --no-password" in shown, "pg_restore --no-password" in shown) == (commands, commands)
+    assert "--jobs=4" not in shown
+
+
 def test_times_are_in_the_zone_that_the_browser_names(ada: Belongings) -> None:
     row = made(ada, "failed", error="x", started_at="2026-03-04T12:00:05Z")
     assert "2026-03-04 12:00:05 UTC" in page(ada.client, row)

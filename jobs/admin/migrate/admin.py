@@ -21,6 +21,7 @@ from jobs.admin.restores.detail import format_restore_command
 from jobs.admin.restores.source import describe_restored_scope
 from jobs.audit import migration_name
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
+from jobs.migrate.transfer import METHOD, PARALLEL
 from jobs.models import MigrationJob
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.scope import scope_of
@@ -55,7 +56,14 @@ def _restore_command(migration: MigrationJob, values: Any, staged: bool) -> str:
         flags = RestoreFlags.from_dict(values or {})
     except InvalidFlags:
         return ""
+    if flags.jobs > 1 and not staged:  # The migration fell back to a single pipe.
+        flags = replace(flags, jobs=1, single_transaction=False)
     return format_restore_command(migration, flags, "directory" if staged else "custom")
+
+
+def _may_be_parallel(row: MigrationJob) -> bool:
+    """Return whether a streamed migration ran in parallel, or has not recorded its method."""
+    return row.status not in ("completed", "failed") or (row.log or "").startswith(METHOD + PARALLEL)
 
 
 @admin.register(MigrationJob)
@@ -84,11 +92,12 @@ class MigrationAdmin(TargetJobAdmin[MigrationJob]):
     def detail_context(self, request: HttpRequest, row: MigrationJob) -> dict[str, Any]:
         flags = row.flags if isinstance(row.flags, dict) else {}
         staged = flags.get("staged") is True
+        two_commands = staged or not _may_be_parallel(row)
         return super().detail_context(request, row) | {
             "migration": row,
             "way": TRANSFER_METHODS["staged" if staged else "stream"],
             "dump_words": _describe_flags(DumpFlags, flags.get("dump")),
             "restore_words": _describe_flags(RestoreFlags, flags.get("restore"), flags.get("dump")),
-            "dump_command": _dump_command(flags.get("dump"), staged),
-            "restore_command": _restore_command(row, flags.get("restore"), staged),
+            "dump_command": _dump_command(flags.get("dump"), staged) if two_commands else "",
+            "restore_command": _restore_command(row, flags.get("restore"), staged) if two_commands else "",
         }
