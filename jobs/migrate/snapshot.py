@@ -51,12 +51,20 @@ SELECT LEAST(
 FROM pg_roles r, pg_database d WHERE r.rolname = session_user AND d.datname = current_database()
 """
 # Such a function may read other tables while rows are loaded, and would depend on the order of the streams.
-CHECK_FUNCTION = f"""
-SELECT {name_bytes("p.proname")} FROM pg_constraint c
-JOIN pg_depend d ON d.classid = 'pg_constraint'::regclass AND d.objid = c.oid
+# IMMUTABLE is not enforced. Before version 15, the column depends on the function, not its expression.
+READING_FUNCTION = f"""
+WITH generated AS (
+    SELECT e.oid, e.adrelid, e.adnum FROM pg_attrdef e
+    JOIN pg_attribute a ON (a.attrelid, a.attnum) = (e.adrelid, e.adnum) WHERE a.attgenerated = 's'
+), caller (classid, objid, objsubid) AS (
+    SELECT 'pg_constraint'::regclass, oid, 0 FROM pg_constraint WHERE contype = 'c' AND convalidated
+    UNION ALL SELECT 'pg_attrdef'::regclass, oid, 0 FROM generated
+    UNION ALL SELECT 'pg_class'::regclass, adrelid, adnum FROM generated
+)
+SELECT {name_bytes("p.proname")} FROM caller JOIN pg_depend d USING (classid, objid, objsubid)
 JOIN pg_proc p ON d.refclassid = 'pg_proc'::regclass AND p.oid = d.refobjid
 JOIN pg_language l ON l.oid = p.prolang
-WHERE c.contype = 'c' AND c.convalidated AND p.provolatile <> 'i' AND l.lanname NOT IN ('c', 'internal')
+WHERE l.lanname NOT IN ('c', 'internal') AND (p.provolatile <> 'i' OR p.prosrc ~* '[[:<:]]from[[:>:]]')
 LIMIT 1
 """  # noqa: S608  # Only constants are interpolated.
 IN_EXTENSION = """EXISTS (
@@ -135,8 +143,9 @@ def _export(pipe: DumpPipe, session: Session, jobs: int) -> SharedSnapshot:
     streams = min(jobs, free // 2)  # The other half is left to the application.
     if streams < 2:
         raise UseSinglePipe("the source has too few free connections")
-    if function := session.execute(CHECK_FUNCTION).fetchone():
-        raise UseSinglePipe(f"a check constraint calls {decode_name(function[0])}, which may read tables")
+    if function := session.execute(READING_FUNCTION).fetchone():
+        name = decode_name(function[0])
+        raise UseSinglePipe(f"a check constraint or generated column calls {name}, which may read tables")
     if pipe.flags.role:
         session.execute("SELECT set_config('role', %s, false)", [pipe.flags.role])
     for _ in range(LOCK_ATTEMPTS):

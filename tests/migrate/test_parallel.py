@@ -295,6 +295,55 @@ def test_a_check_that_reads_another_table_gets_a_single_pipe(
     in_one_pipe(migrate(restores, make_source(17, TABLES + check)), "calls known")
 
 
+@pytest.mark.parametrize(
+    ("major", "column"),
+    [(14, "GENERATED ALWAYS AS (look(id)) STORED"), (17, "GENERATED ALWAYS AS (look(id)) STORED"),
+     (17, "DEFAULT look(1) CHECK (look(id) IS NOT NULL)")],
+)  # fmt: skip
+def test_an_immutable_function_that_reads_another_table_gets_a_single_pipe(
+    restores: Restores, make_source: MakeSource, major: int, column: str
+) -> None:
+    reader = f"""CREATE FUNCTION look(int) RETURNS text LANGUAGE plpgsql IMMUTABLE AS
+        'BEGIN RETURN (SELECT text FROM public.a WHERE id = $1); END';
+        CREATE TABLE c (id int, text text {column}); INSERT INTO c VALUES (1)"""
+    source = make_source(major, TABLES + reader)
+    same(source.server, source, in_one_pipe(migrate(restores, source), "calls look"))
+
+
+@pytest.mark.parametrize("jobs", [0, 4])
+def test_a_target_with_few_connections_gets_a_single_pipe(
+    restores: Restores, small: Source, monkeypatch: pytest.MonkeyPatch, jobs: int
+) -> None:
+    monkeypatch.setattr(parallel_plan, "MIN_BYTES", 0)
+    server, name, role = small.server, restores.name(), f"few_{uuid.uuid4().hex[:8]}"
+    execute(small, f"CREATE ROLE {role} CREATEDB LOGIN PASSWORD 'x1y2z3' CONNECTION LIMIT 4")
+    flags = {"jobs": jobs, "no_owner": True, "no_privileges": True}
+    try:
+        order = MigrationOrder(small.url, server.url("postgres", role, "x1y2z3"), "new", name, {}, flags)
+        in_one_pipe(restores.migrate(order), "the target has too few free connections")
+        assert sample.rows(server, name) == sample.rows(server, small.name)
+    finally:
+        server.drop_database(name)
+        execute(small, f"DROP ROLE {role}")
+
+
+@pytest.mark.parametrize("major", [14, 17])
+def test_many_large_objects_keep_their_privileges_and_comments(
+    restores: Restores, make_source: MakeSource, major: int
+) -> None:
+    objects = """DO $$ BEGIN FOR n IN 5000..5600 LOOP
+        PERFORM lo_from_bytea(n, n::text::bytea);
+        EXECUTE format('GRANT SELECT ON LARGE OBJECT %s TO PUBLIC', n);
+        EXECUTE format('COMMENT ON LARGE OBJECT %1$s IS %1$L', n);
+        IF n % 2 = 0 THEN EXECUTE format('GRANT UPDATE ON LARGE OBJECT %s TO PUBLIC', n); END IF;
+    END LOOP; END $$"""
+    listed = """SELECT array_agg((oid, lomowner, lomacl, obj_description(oid, 'pg_largeobject'), lo_get(oid))
+        ::text ORDER BY oid) FROM pg_largeobject_metadata"""
+    source = make_source(major, TABLES + objects)
+    name = in_parallel(migrate(restores, source))
+    assert number(source.server, name, listed) == number(source.server, source.name, listed)
+
+
 def test_jobs_give_up_the_transaction_only_for_a_temporary_database(
     restores: Restores, small: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:

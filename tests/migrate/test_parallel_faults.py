@@ -8,18 +8,20 @@ import uuid
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from jobs.migrate import snapshot
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
-from jobs.migrate.transfer import Transfer
+from jobs.migrate.transfer import PartLoader, Transfer
 from jobs.models import MigrationJob
 from jobs.processors.control import Stop
 from jobs.queue.cancel import cancel
 from jobs.queue.reap import reap_dead_worker
 from tests import servers
 from tests.backup.conftest import MakeSource, Source
-from tests.migrate.moves import PARALLEL, before, execute
+from tests.migrate.moves import PARALLEL, TABLES, before, connect, execute
 from tests.restore import overtaking
 from tests.restore.conftest import Restores, completed, number, stray
 from tests.waiting import until
@@ -29,7 +31,7 @@ pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.slow]
 # In a copy, pause() sleeps at the step for which a role exists. The rows do not fit into the pipes.
 PAUSING = """
 CREATE FUNCTION pause(step text, n int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
-    IF n = 1 AND EXISTS (SELECT FROM pg_roles WHERE rolname = step || ' {mark}') THEN
+    IF n = 1 AND to_regrole(quote_ident(step || ' {mark}')) IS NOT NULL THEN
         PERFORM pg_sleep(120);
     END IF;
     RETURN n;
@@ -125,9 +127,56 @@ def test_an_interruption_leaves_nothing(
     assert not restores.backups.scratch()
 
 
+@pytest.fixture(scope="module")
+def small(make_source: MakeSource) -> Source:
+    views = "CREATE MATERIALIZED VIEW y AS TABLE a; CREATE MATERIALIZED VIEW z AS TABLE b"
+    return make_source(17, f"{TABLES} GRANT SELECT ON a TO PUBLIC; {views}")
+
+
+@pytest.mark.parametrize("step", ["locks", "dumps", "list-0", "list-4", "list-5"])
+def test_cancelling_at_a_short_step_leaves_nothing(
+    restores: Restores, small: Source, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    """The lists are those of the definitions, of the rest, and of the materialized views."""
+    server, transfers, load = small.server, list[Transfer](), PartLoader.load
+    name = restores.target(server, "CREATE TABLE old AS SELECT 1 AS n")
+    order = MigrationOrder(small.url, restores.at(server, name), "replace", name, {}, {"jobs": 2})
+    job = enqueue_migration(order, by=restores.backups.user)
+
+    def stop(*_: object) -> None:
+        cancel(job, "by the test")
+        transfers[0].pipe.control.stop(Stop.CANCEL)
+
+    def load_or_stop(part: PartLoader, *arguments: Any) -> None:
+        if part.list_file and part.list_file.name == step:
+            before(monkeypatch, part, "_wait_for_exit", stop)
+        load(part, *arguments)
+
+    before(monkeypatch, Transfer, "run", lambda transfer, _: transfers.append(transfer))
+    monkeypatch.setattr(PartLoader, "load", load_or_stop)
+    with connect(small) as blocker:
+        if step == "locks":
+            before(monkeypatch, snapshot, "_lock_and_export", lambda *_: blocker.execute("BEGIN; LOCK b"))
+        elif step == "dumps":
+            before(monkeypatch, Transfer, "_supervise", stop)
+        thread = restores.run("migration")
+        if step == "locks":
+            waiting = SESSIONS.format("*", job, "wait_event_type = 'Lock'")
+            until(lambda: number(server, "postgres", waiting), "it waits for the lock", seconds=30)
+            stop()
+        thread.join(30)
+        assert MigrationJob.objects.get(id=job).status == "cancelled"
+        require_nothing_running(server, job)
+    assert number(server, name, "SELECT n FROM old") == 1
+    assert not stray(server)
+    assert not restores.backups.scratch()
+
+
 @pytest.mark.parametrize(
-    "step", ["transfer.Transfer._start_dumps", "stream.Stream.feed", "transfer.Transfer._finish"]
-)
+    "step",
+    ["transfer.Transfer._start_dumps", "transfer.PartLoader.load", "stream.Stream.feed",
+     "transfer.Transfer._finish"],
+)  # fmt: skip
 def test_another_worker_repeats_the_migration_of_a_killed_one(
     restores: Restores, shop: Source, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
