@@ -7,6 +7,7 @@ import pytest
 from django.utils import timezone
 
 from jobs.admin.common import formats
+from jobs.admin.restores.base_admin import describe_target
 
 NOW = datetime(2026, 3, 4, 12, 0, tzinfo=UTC)
 
@@ -102,3 +103,8 @@ def test_a_status_is_colour_and_icon_and_word_and_escaped() -> None:
     assert formats.ICONS["failed"] in badge
     assert "&lt;b&gt;" in badge
     assert "badge-pending" in formats.status('"><script>')
+
+
+def test_a_target_is_named_before_the_connection_that_leads_to_it() -> None:
+    assert describe_target("shop", "shop") == "shop"
+    assert describe_target("shop", "copy") == "copy (via shop)"

@@ -175,10 +175,10 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
 def describe_target(registered: str, name: str) -> str:
     """Return the label of a restore's or migration's target database.
 
-    This is the registered name ("shop"), or "shop (shop_copy)" if the actual database name differs. The label
-    of a target given by URL already contains the name: "shop at db.example.com:5432".
+    This is the registered name ("shop"), or "shop_copy (via shop)" if the actual database name differs. The
+    label of a target given by URL already contains the name: "shop at db.example.com:5432".
     """
-    return registered if not name or is_named_after(registered, name) else f"{registered} ({name})"
+    return registered if not name or is_named_after(registered, name) else f"{name} (via {registered})"
 
 
 def connection_name(row: RestoreJob | MigrationJob) -> str:
