@@ -191,7 +191,7 @@ def is_alive(pid: int) -> bool:
 
 
 def _old_toolset(major: int) -> binaries.Toolset:
-    """Install an old version in a directory of its own, where pgbr does not find its client tools."""
+    """Install an old version in a separate directory, where pgbr does not find its client tools."""
     build = conda.ensure(cache() / "old", "postgresql", major)
     with suppress(FileExistsError):  # The build of version 12 does not depend on conda-forge's tzdata.
         (build.prefix / "share" / "zoneinfo").symlink_to("/usr/share/zoneinfo")

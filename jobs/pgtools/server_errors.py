@@ -24,7 +24,7 @@ QUOTED = re.compile(r'"([^"]{1,200})"|(?:»|>>)(.{1,200}?)(?:«|<<)|(?:«|<<)\s?
 
 @dataclass(frozen=True)
 class ErrorFacts:
-    """What is known about a failed statement. Unknown values are empty.
+    """The details of a failed statement. Unknown values are empty.
 
     - `message`, `detail`: the server's words, in its language.
     - `statement`: the start of the statement.

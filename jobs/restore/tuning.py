@@ -15,7 +15,7 @@ MAX_MAINTENANCE_BYTES = 1024 * MIB  # Index builds gain little from more.
 
 @dataclass(frozen=True)
 class Tuning:
-    """What a target can afford. The defaults describe an unknown server, whose memory is not raised.
+    """A target's resource limits. The defaults describe an unknown server, whose memory is not raised.
 
     - `jobs`: the number of parallel jobs to use unless the user chooses one.
     - `budget_bytes`: the memory that all jobs together may use to build indexes.

@@ -1,4 +1,4 @@
-"""What the lexer of plain SQL lets through, psql runs harmlessly and with the same result."""
+"""Scripts that pgbr accepts are harmless in psql and give the same result there."""
 
 from __future__ import annotations
 

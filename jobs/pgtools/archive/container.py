@@ -89,7 +89,7 @@ class Container:
 
     @classmethod
     def of_stream(cls, stream: ChunkStream, *, search: bool = True) -> Container:
-        """Open a directory archive in a zip file or else a tar file. Only a zip file is searched."""
+        """Open a zip or tar file with a directory archive. Only a zip file is searched for other dumps."""
         head = stream.read(BLOCK)
         kind = container_type(head) or "tar"
         return cls(kind, ChunkStream(chain([head], stream.rest())), search=search and kind == "zip")

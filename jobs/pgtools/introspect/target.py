@@ -160,7 +160,7 @@ class TargetFacts:
     - `client_settings`: the settings that the connection's own options set.
     - `free_connections`: how many more sessions the limits of the server and the role allow.
       `database_free_connections` is the same for the database's limit, or None if it has none.
-    - `pooled`: whether the session goes through a pooler, which reports a process id of its own.
+    - `pooled`: whether the session goes through a pooler, which reports an invented backend pid.
     """
 
     name: str

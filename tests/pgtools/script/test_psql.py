@@ -119,14 +119,14 @@ def test_connect_does_not_commit_what_psql_would_roll_back(target: Target, singl
 
 
 def test_a_script_may_visit_the_maintenance_database_but_not_change_it(target: Target) -> None:
-    anew = (
+    reset = (
         "\\c postgres\n"
         f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{target.name}';\n"
         "DROP DATABASE IF EXISTS shop;\nCREATE DATABASE Shop;\n"
     )
-    target.load(f"{anew}\\c Shop\n{TABLE}\\c postgres\nALTER DATABASE shop SET work_mem = '5MB';\n")
+    target.load(f"{reset}\\c Shop\n{TABLE}\\c postgres\nALTER DATABASE shop SET work_mem = '5MB';\n")
     target.load("\\c postgres\nINSERT INTO t VALUES ('a');\n")
-    for script in (f"{anew}DROP TABLE t;\n", "\\c postgres\nINSERT INTO t VALUES ('b');\n\\c shop\n"):
+    for script in (f"{reset}DROP TABLE t;\n", "\\c postgres\nINSERT INTO t VALUES ('b');\n\\c shop\n"):
         with pytest.raises(ScriptError, match="refers to the databases"):
             target.load(script)
     assert target.ask(ROWS) == ["a"]
