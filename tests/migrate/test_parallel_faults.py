@@ -19,6 +19,8 @@ from jobs.models import MigrationJob
 from jobs.processors.control import Stop
 from jobs.queue.cancel import cancel
 from jobs.queue.reap import reap_dead_worker
+from jobs.restore import analyze
+from jobs.restore.target import properties
 from tests import servers
 from tests.backup.conftest import MakeSource, Source
 from tests.migrate.moves import PARALLEL, TABLES, before, connect, execute
@@ -130,10 +132,11 @@ def test_an_interruption_leaves_nothing(
 @pytest.fixture(scope="module")
 def small(make_source: MakeSource) -> Source:
     views = "CREATE MATERIALIZED VIEW y AS TABLE a; CREATE MATERIALIZED VIEW z AS TABLE b"
-    return make_source(17, f"{TABLES} GRANT SELECT ON a TO PUBLIC; {views}")
+    orders = "CREATE TABLE orders AS SELECT generate_series(1, 50) AS n;"
+    return make_source(17, f"{TABLES} {orders} GRANT SELECT ON a TO PUBLIC; {views}")
 
 
-@pytest.mark.parametrize("step", ["locks", "dumps", "list-0", "list-4", "list-5"])
+@pytest.mark.parametrize("step", ["locks", "dumps", "list-0", "list-4", "list-5", "analyze", "swap"])
 def test_cancelling_at_a_short_step_leaves_nothing(
     restores: Restores, small: Source, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -159,6 +162,10 @@ def test_cancelling_at_a_short_step_leaves_nothing(
             before(monkeypatch, snapshot, "_lock_and_export", lambda *_: blocker.execute("BEGIN; LOCK b"))
         elif step == "dumps":
             before(monkeypatch, Transfer, "_supervise", stop)
+        elif step == "analyze":
+            before(monkeypatch, analyze, "_analyze_in_parallel", stop)
+        elif step == "swap":
+            before(monkeypatch, properties, "apply_properties", stop)
         thread = restores.run("migration")
         if step == "locks":
             waiting = SESSIONS.format("*", job, "wait_event_type = 'Lock'")
@@ -174,16 +181,29 @@ def test_cancelling_at_a_short_step_leaves_nothing(
 
 @pytest.mark.parametrize(
     "step",
-    ["transfer.Transfer._start_dumps", "transfer.PartLoader.load", "stream.Stream.feed",
-     "transfer.Transfer._finish"],
+    ["migrate.snapshot._lock_and_export", "migrate.transfer.Transfer._start_dumps",
+     "migrate.stream.Stream.read_toc", "migrate.transfer.PartLoader.load", "migrate.stream.Stream.feed",
+     "migrate.transfer.Transfer._finish", "list-3", "list-4", "list-5",
+     "restore.analyze._analyze_in_parallel", "restore.target.destination._swap"],
 )  # fmt: skip
 def test_another_worker_repeats_the_migration_of_a_killed_one(
-    restores: Restores, shop: Source, monkeypatch: pytest.MonkeyPatch, step: str
+    restores: Restores, shop: Source, small: Source, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
+    """The lists hold the indexes, the rest and the materialized views."""
+    test_pid, wait_for_exit = os.getpid(), PartLoader._wait_for_exit
+
+    def halt_at_list(part: PartLoader, *arguments: Any) -> None:
+        if os.getpid() != test_pid and part.list_file and part.list_file.name == step:
+            signal.raise_signal(signal.SIGSTOP)
+        wait_for_exit(part, *arguments)
+
+    if step.startswith("list-"):
+        shop = small
+        monkeypatch.setattr(PartLoader, "_wait_for_exit", halt_at_list)
     monkeypatch.setitem(overtaking.WAYS, "parallel", ("migration", "replace", {}, {"jobs": 2}))
     scene = overtaking.Overtaking(restores, shop, "parallel")
     job, name = scene._order()
-    with scene._worker(job, "killed", f"migrate.{step}"):
+    with scene._worker(job, "killed", step):
         assert stray(shop.server)
     require_nothing_running(shop.server, job.id)
     assert scene._rows(name) == 1
