@@ -66,7 +66,7 @@ def test_flags_reach_the_job_as_given(ada: Belongings) -> None:
 @pytest.mark.parametrize(
     ("changed", "reason"),
     [
-        ({"jobs": "4"}, "requires the directory format"),
+        ({"jobs": "4"}, "requires the directory format. Use “Format: directory”."),
         ({"data_only": "on", "schema_only": "on"}, "cannot be used together"),
         ({"compress": "bzip2"}, "bzip2"),
         ({"format": "tape"}, "Select a valid choice"),

@@ -104,7 +104,7 @@ def test_all_problems_are_told_at_once(call: Call, shop: str) -> None:
     said = call("enqueue_backup", shop, "--if-exists", "--jobs=3")
 
     assert "`--if-exists` requires `--clean`" in said.err
-    assert "requires the directory format" in said.err
+    assert "requires the directory format. Use `--format directory`." in said.err
 
 
 def test_anothers_database_is_unknown(call: Call, shop: str, user: User, other_user: User, url: str) -> None:

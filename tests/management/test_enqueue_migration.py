@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 from django.contrib.auth.models import User
 
+from jobs.admin.restores.forms import RestoreOptionsForm
 from jobs.management.arguments import given_options
 from jobs.management.commands import enqueue_migration
 from jobs.models import MigrationJob, QueuedJob
@@ -34,6 +35,13 @@ def test_each_side_has_its_options() -> None:
         {"tables": ["a*"], "large_objects": False},
         {"tables": ["b*"], "analyze": False},
     )
+
+
+def test_auto_jobs_are_stored_as_the_default() -> None:
+    assert parsed("--jobs", "auto") == parsed("--jobs", "0") == ({}, {})
+    form = RestoreOptionsForm({"jobs": "auto", "analyze": "on", "exit_on_error": "on"})
+    assert form.is_valid(), form.errors
+    assert form.cleaned_data["given"] == {}
 
 
 def test_registered_databases_are_named(call: Call, shop: Target, make_target: MakeTarget) -> None:

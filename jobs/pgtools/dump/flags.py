@@ -160,10 +160,11 @@ class DumpFlags(BaseFlags):
         inserts = self.inserts or self.column_inserts or self.rows_per_insert
         problems = []
         if self.jobs > 1 and self.format != "directory":
-            problems.append("`--jobs` requires the directory format.")
+            problems.append("`--jobs` requires the directory format. Use `--format directory`.")
         if self.jobs == AUTO_JOBS and self.format != "directory":
             problems.append(
-                f"`--jobs` requires the directory format, so auto cannot be used with {self.format}."
+                f"`--jobs` requires the directory format, so auto cannot be used with {self.format}. "
+                "Use `--format directory` or `--jobs 1`."
             )
         if self.format == "tar" and self._codec() != "none":
             problems.append("`--compress` cannot be used with the tar format.")

@@ -22,16 +22,16 @@ def _patterns(
 
 FIELDS = (
     Field("format", "choice", "format", "Format",
-          "custom: one compressed file that supports selective and parallel restores. directory: dumped"
-          " in parallel and stored as one tar file. plain: an SQL script. tar: uncompressed, and writes "
-          "each table to a temporary file first.",
+          "custom: one compressed file that supports selective and parallel restores. It is the default, "
+          "which `--jobs auto` changes to directory. directory: dumped in parallel and stored as one tar "
+          "file. plain: an SQL script. tar: uncompressed, and writes each table to a temporary file first.",
           "common", choices=FORMATS),
     Field("compress", "codec", "compress", "Compression",
           "zstd:1 to zstd:22, gzip:1 to gzip:9, lz4:1 to lz4:12, or none. Default: none for plain and tar, "
           "otherwise zstd:3 (gzip:1 if the client tools lack zstd).", "common"),
     Field("jobs", "number", "jobs", "Parallel jobs",
-          "Number of tables to dump in parallel, each over a separate connection, or auto. Requires the "
-          "directory format, which auto selects.",
+          "Number of tables to dump in parallel, each over a separate connection, or auto. For a number "
+          "above 1, also select the directory format. auto selects it for you.",
           "common", low=1, high=64, auto=True),
     switch("data_only", "Data only", "Dump rows and large objects, but no definitions.", "what"),
     switch("schema_only", "Schema only", "Dump definitions, but no rows.", "what"),

@@ -9,7 +9,7 @@ from typing import Any
 from psycopg.conninfo import make_conninfo
 
 from jobs.pgtools.errors import InvalidFlags
-from jobs.pgtools.options import BaseFlags, Field, describe_option, option_arguments
+from jobs.pgtools.options import AUTO, BaseFlags, Field, describe_option, option_arguments
 from jobs.pgtools.programs.toolset import Toolset
 from jobs.pgtools.restore.options import PGBR_OPTIONS, RESTORE_FIELDS, SELECTION_OPTIONS
 from jobs.pgtools.script.policy import OMITTED_STATEMENTS
@@ -60,6 +60,10 @@ class RestoreFlags(BaseFlags):
     lock_timeout: int = 10
     skip_superuser_objects: bool = False
     source_database: str = ""
+
+    def __post_init__(self) -> None:
+        if str(self.jobs) == AUTO:  # Workers of the previous version accept only a number.
+            object.__setattr__(self, "jobs", 0)
 
     @property
     def stops_at_errors(self) -> bool:

@@ -23,8 +23,9 @@ RESTORE_FIELDS = (
           "role from the source (pgbr backups and migrations only). skip: restore without owners and "
           "privileges.", "common", choices=("refuse", "create", "skip")),
     Field("jobs", "number", "jobs", "Parallel jobs",
-          "Number of tables and indexes to restore concurrently, with one connection each. 0: automatic.",
-          "common", high=64),
+          "Number of tables and indexes to restore concurrently, with one connection each. "
+          "auto or 0: automatic.",
+          "common", high=64, auto=True),
     switch("analyze", "Run ANALYZE", "Collect planner statistics after the restore.", "common"),
     Field("keep_days", "number", "keep-days", "Keep for Undo",
           "Number of days to keep the previous database, or the previous rows of restored tables. "
