@@ -23,6 +23,7 @@ from jobs.migrate.dump_transfer import DumpPipe
 from jobs.migrate.parallel_plan import SourceTable, Steps, UseSinglePipe
 from jobs.migrate.snapshot import SharedSnapshot, share_snapshot
 from jobs.migrate.stream import Stream
+from jobs.models import MigrationJob
 from jobs.pgtools.archive import limits
 from jobs.pgtools.archive.select import format_use_list
 from jobs.pgtools.archive.toc import Toc
@@ -260,6 +261,13 @@ class Transfer:
                     for stream in self._streams:
                         stream.dump.kill()
                     wait(futures, CHECK_SECONDS)
+
+
+def recorded_method(row: MigrationJob) -> str:
+    """Return how a completed or failed migration copied its data, or "" if its log does not say."""
+    line = (row.log or "").partition("\n")[0]
+    recorded = row.status in ("completed", "failed") and line.startswith(METHOD)
+    return line.removeprefix(METHOD) if recorded else ""
 
 
 def _patterns(tables: Sequence[SourceTable]) -> tuple[str, ...]:

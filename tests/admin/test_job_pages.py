@@ -252,6 +252,8 @@ def test_a_migration_shows_only_commands_that_ran(
     shown = strip_tags(page(ada.client, row))
     assert ("pg_dump --no-password" in shown, "pg_restore --no-password" in shown) == (commands, commands)
     assert "--jobs=4" not in shown
+    method = log.removeprefix("pgbr: method: ").capitalize() if status == "completed" else "Stream: pipe"
+    assert f"Transfer method{method}" in shown
 
 
 def test_times_are_in_the_zone_that_the_browser_names(ada: Belongings) -> None:

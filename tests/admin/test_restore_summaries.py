@@ -9,6 +9,8 @@ import pytest
 from jobs.admin.restores.selection import SelectedObjects
 from jobs.drill.enqueue import request_drill
 from jobs.drill.result import CONTENTS_COMPARED, NOT_COMPARED
+from jobs.management.commands import drill
+from jobs.management.listing import find_job
 from jobs.models import BackupJob, QueuedJob, RestoreJob
 from tests.admin.conftest import Belongings, stored_backup
 from tests.admin.forms import Form
@@ -102,6 +104,9 @@ def test_a_drill_says_what_it_compared(ada: Belongings) -> None:
     page = job_page(ada, mode="drill", proof="proven")
     assert "3,001 rows in 2 tables (row counts and checksums) and object definitions" in page
     assert "temporary instance" in page
+    view = find_job(ada.user, RestoreJob.objects.get(proof="proven").id)
+    label, _, sentence = drill.Command().format_result(view).splitlines()[-1].partition(": ")
+    assert f"<dt>{label.strip().capitalize()}</dt><dd>{sentence}</dd>" in page
     assert "<dt>Compared" not in job_page(ada, mode="drill", proof="failed", status="failed")
     assert "<dt>Compared" not in job_page(ada, mode="drill", proof="partly", warnings=[NOT_COMPARED])
     old = "Only that it restores is proven: the backup was made without a fingerprint."

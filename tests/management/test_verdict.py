@@ -7,7 +7,8 @@ from django.contrib.auth.models import User
 from django.utils import timezone
 
 from jobs.management import listing
-from jobs.models import BackupJob, RestoreJob
+from jobs.management.commands import enqueue_migration
+from jobs.models import BackupJob, MigrationJob, RestoreJob
 
 pytestmark = pytest.mark.django_db
 
@@ -20,6 +21,20 @@ def test_a_drill_says_what_it_has_proven(user: User, proof: str, words: str) -> 
     view = listing.find_job(user, row.id)
     assert f"  drill   {words}" in view.format_result().splitlines()
     assert (view.as_dict()["kind"], view.as_dict()["proof"]) == ("drill", proof)
+
+
+@pytest.mark.parametrize(
+    ("log", "last"),
+    [
+        ("pgbr: method: parallel\x1b\npg_dump: reading", "  method  parallel"),
+        ("pg_dump: reading", "completed in"),
+    ],
+)
+def test_a_migration_names_its_method(user: User, log: str, last: str) -> None:
+    row = MigrationJob.objects.create(user=user, status="completed", completed_at=timezone.now(), log=log)
+    result = enqueue_migration.Command().format_result(listing.find_job(user, row.id))
+    assert result.splitlines()[-1].startswith(last)
+    assert "\x1b" not in result
 
 
 def test_a_backup_tells_of_its_alarm(user: User) -> None:

@@ -21,7 +21,7 @@ from jobs.admin.restores.detail import format_restore_command
 from jobs.admin.restores.source import describe_restored_scope
 from jobs.audit import migration_name
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
-from jobs.migrate.transfer import METHOD, PARALLEL
+from jobs.migrate.transfer import PARALLEL, recorded_method
 from jobs.models import MigrationJob
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.scope import scope_of
@@ -63,7 +63,7 @@ def _restore_command(migration: MigrationJob, values: Any, staged: bool) -> str:
 
 def _may_be_parallel(row: MigrationJob) -> bool:
     """Return whether a streamed migration ran in parallel, or has not recorded its method."""
-    return row.status not in ("completed", "failed") or (row.log or "").startswith(METHOD + PARALLEL)
+    return row.status not in ("completed", "failed") or recorded_method(row).startswith(PARALLEL)
 
 
 @admin.register(MigrationJob)
@@ -96,6 +96,7 @@ class MigrationAdmin(TargetJobAdmin[MigrationJob]):
         return super().detail_context(request, row) | {
             "migration": row,
             "way": TRANSFER_METHODS["staged" if staged else "stream"],
+            "method": with_labels(recorded_method(row)),
             "dump_words": _describe_flags(DumpFlags, flags.get("dump")),
             "restore_words": _describe_flags(RestoreFlags, flags.get("restore"), flags.get("dump")),
             "dump_command": _dump_command(flags.get("dump"), staged) if two_commands else "",

@@ -8,21 +8,13 @@ from typing import Any
 
 from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.summary import display_toolset
-from jobs.admin.restores.selection import SelectedObjects, format_count
+from jobs.admin.restores.selection import SelectedObjects
 from jobs.admin.restores.source import SourceDisplay, describe_restored_scope
-from jobs.drill.result import CONTENTS_COMPARED, LEGACY_NOT_COMPARED, NOT_COMPARED_PREFIX
+from jobs.drill.summary import describe_comparison
 from jobs.models import BackupJob, RestoreJob, WritingRow
-from jobs.models.history import Proof
 from jobs.pgtools.errors import InvalidFlags
-from jobs.pgtools.fingerprint import DATA_KINDS, Fingerprint, parse_fingerprint
+from jobs.pgtools.fingerprint import parse_fingerprint
 from jobs.pgtools.restore.flags import PARALLEL_FORMATS, RestoreFlags
-from jobs.processors.summaries import warnings_of
-
-ROW_CHECKS = {
-    "full": "row counts and checksums",
-    "sample": "row counts and checksums of a sample",
-    "counts": "row counts only, not contents",
-}
 
 
 def restore_context(restore: RestoreJob) -> dict[str, Any]:
@@ -30,42 +22,13 @@ def restore_context(restore: RestoreJob) -> dict[str, Any]:
     source = SourceDisplay(row) if row is not None else None
     words, line = describe_restore_options(restore, source)
     context = {"restore": restore, "source": source, "words": words, "command": line}
-    manifest = restore.backup.manifest_dict if restore.backup else {}
-    fingerprint = parse_fingerprint(manifest.get("fingerprint"))
     if restore.is_drill:
         place = "database on an existing server" if restore.target_name else "instance"
-        compared = describe_comparison(restore, fingerprint)
-        return context | {"mode": f"drill in a temporary {place}", "compared": compared}
+        return context | {"mode": f"drill in a temporary {place}", "compared": describe_comparison(restore)}
+    manifest = restore.backup.manifest_dict if restore.backup else {}
+    fingerprint = parse_fingerprint(manifest.get("fingerprint"))
     row_counts = fingerprint.rows if fingerprint else {}
     return context | {"selected": SelectedObjects.from_flags(restore.flags, row_counts)}
-
-
-def describe_comparison(drill: RestoreJob, fingerprint: Fingerprint | None) -> str:
-    """Describe what a passed drill compared with its backup's fingerprint, or return "" if that is unknown.
-
-    A failed drill may not have reached the comparison. If it did, its error lists the differences.
-    """
-    passed = drill.proof in (Proof.PROVEN, Proof.PARTLY)
-    skipped = any(one.startswith((NOT_COMPARED_PREFIX, LEGACY_NOT_COMPARED)) for one in warnings_of(drill))
-    if not passed or fingerprint is None or skipped:
-        return ""
-    parts = []
-    with_file = CONTENTS_COMPARED in (drill.log or "")
-    if rows := fingerprint.rows:
-        amount = f"{format_count(sum(rows.values()), 'row')} in {format_count(len(rows), 'table')}"
-        checks = (
-            "row counts" if with_file and fingerprint.level == "counts" else ROW_CHECKS[fingerprint.level]
-        )
-        parts.append(f"{amount} ({checks})")
-    if fingerprint.kinds.keys() - set(DATA_KINDS):
-        parts.append("object definitions")
-    if not parts:
-        return ""
-    result = "They match the source at the time of the backup"
-    if with_file:
-        result += ", and every restored row matches the backup file"
-    gaps = "" if drill.proof == Proof.PROVEN else ", except for the gaps listed in the warnings"
-    return f"{' and '.join(parts).capitalize()}. {result}{gaps}."
 
 
 def describe_restore_options(restore: RestoreJob, source: SourceDisplay | None) -> tuple[str, str]:

@@ -8,8 +8,11 @@ from django.core.management.base import CommandParser
 
 from jobs import services
 from jobs.drill.enqueue import enqueue_drill
+from jobs.drill.summary import describe_comparison
 from jobs.management.arguments import LATEST_PREFIX, find_backup
 from jobs.management.base import JobCommand, acting_user
+from jobs.management.listing import JobView
+from jobs.models import RestoreJob
 
 
 class Command(JobCommand):
@@ -33,3 +36,8 @@ class Command(JobCommand):
         job_id = enqueue_drill(backup, by=user, at=at)
         scope = "" if backup.scope.is_full else f" ({backup.scope.label})"
         self.announce(job_id, user, options, f"Drill of backup {backup.id}{scope} queued: {job_id}")
+
+    def format_result(self, view: JobView) -> str:
+        drill = RestoreJob.objects.filter(id=view.id).first()
+        compared = describe_comparison(drill) if drill else ""
+        return super().format_result(view) + (f"\n  compared: {compared}" if compared else "")
