@@ -8,8 +8,8 @@ from jobs.pgtools.introspect.target import TargetFacts
 
 MIB = 2**20
 USUAL_JOBS, MAX_JOBS = 4, 8
-# PostgreSQL's default maintenance_work_mem for each of the usual jobs. Any server is assumed to have this.
-MIN_BUDGET_BYTES = USUAL_JOBS * 64 * MIB
+DEFAULT_MAINTENANCE_BYTES = 64 * MIB  # PostgreSQL's default
+MIN_BUDGET_BYTES = USUAL_JOBS * DEFAULT_MAINTENANCE_BYTES  # Any server is assumed to have this.
 MAX_MAINTENANCE_BYTES = 1024 * MIB  # Index builds gain little from more.
 
 
@@ -40,6 +40,9 @@ class Tuning:
         megabytes = min(self.budget_bytes // jobs, MAX_MAINTENANCE_BYTES) // MIB
         if megabytes * MIB > self.maintenance_bytes:
             chosen["maintenance_work_mem"] = f"{megabytes}MB"
+        elif jobs >= USUAL_JOBS and 0 < self.maintenance_bytes <= DEFAULT_MAINTENANCE_BYTES:
+            # The jobs already occupy a server this small, so a worker for each index only adds a merge step.
+            chosen["max_parallel_maintenance_workers"] = "0"
         return {name: value for name, value in chosen.items() if name not in self.fixed}
 
 

@@ -67,6 +67,21 @@ def test_jobs_and_memory_follow_the_target(facts: dict[str, Any], jobs: int, mem
     assert (tuning.jobs, tuning.settings(jobs, via_swap=True).get("maintenance_work_mem")) == (jobs, memory)
 
 
+@pytest.mark.parametrize(
+    ("facts", "jobs", "workers"),
+    [
+        ({}, 4, "0"),
+        ({}, 2, None),
+        ({"shared_buffers_bytes": 2 * GIB}, 4, None),
+        ({"maintenance_bytes": 256 * MIB}, 4, None),
+        ({"client_settings": frozenset({"max_parallel_maintenance_workers"})}, 4, None),
+    ],
+)
+def test_only_a_busy_small_server_builds_indexes_without_workers(facts, jobs, workers) -> None:
+    settings = tune_for(replace(EMPTY, **facts), via_swap=True).settings(jobs, via_swap=True)
+    assert settings.get("max_parallel_maintenance_workers") == workers
+
+
 def test_the_target_databases_own_limits_apply_to_a_direct_restore() -> None:
     facts = replace(EMPTY, database_free_connections=3, database_maintenance_bytes=GIB)
     tuning = tune_for(facts, via_swap=False)
