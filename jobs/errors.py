@@ -11,3 +11,15 @@ class NotFound(ServiceError):
 
 class Forbidden(ServiceError):
     """The user may see the object, but their role does not permit the action."""
+
+
+class Conflict(ServiceError):
+    """The request is valid, but the object's current state does not allow it."""
+
+
+class InvalidValue(ServiceError):
+    """One setting is invalid. `field` is its public name, with dots for nested ones, such as `keep.daily`."""
+
+    def __init__(self, field: str, message: str) -> None:
+        super().__init__(message)
+        self.field = field

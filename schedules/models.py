@@ -8,7 +8,7 @@ from django.db.models import Q
 from django.db.models.functions import Now
 
 from jobs.models import BackupJob, Database, Storage
-from jobs.models.base import Owned, UuidModel, one_of
+from jobs.models.base import Configurable, Owned, UuidModel, one_of
 from jobs.models.queue import Readable
 from jobs.pgtools.dump.scope import Scope, scope_of
 
@@ -32,7 +32,7 @@ class Keeping(models.Model):
         abstract = True
 
 
-class Schedule(Owned, Keeping):
+class Schedule(Owned, Keeping, Configurable):
     """A recurring backup of one database, with its retention, drill and ping settings."""
 
     # Migration 0002 adds ON DELETE CASCADE in PostgreSQL, so a plain DELETE also removes the schedules.

@@ -12,9 +12,11 @@ including those of `schedules.models`, are:
 - `notification_targets`, `notification_troubles`: notification channels; ongoing problems.
 - `notifications`, `backup_schedule_pings`: the outboxes.
 - `uploads`, `worker_processes`, `activity_events`: uploaded dumps; live worker processes; the audit log.
+- `api_tokens`, `api_idempotency_keys`: hashed API tokens; the jobs that recent API requests created.
 """
 
 from jobs.models.activity import ActivityEvent, TimelineLine
+from jobs.models.api import ApiToken, IdempotencyKey
 from jobs.models.database import Database
 from jobs.models.history import BackupJob, HistoryRow, MigrationJob, RestoreJob, WritingRow
 from jobs.models.instance import Instance, Origin
@@ -25,10 +27,12 @@ from jobs.models.worker import WorkerProcess
 
 __all__ = [
     "ActivityEvent",
+    "ApiToken",
     "BackupCopy",
     "BackupJob",
     "Database",
     "HistoryRow",
+    "IdempotencyKey",
     "Instance",
     "LastingTrouble",
     "MigrationJob",

@@ -66,6 +66,7 @@ class ActivityEvent(models.Model):
     object_name = models.TextField(default="")
     detail = models.JSONField(default=dict)
     address = models.GenericIPAddressField(null=True)
+    token_name = models.TextField(default="", db_default="", help_text="The API token that was used, if any.")
 
     class Meta:
         db_table = "activity_events"

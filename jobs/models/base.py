@@ -35,6 +35,20 @@ class Owned(UuidModel):
         abstract = True
 
 
+class Configurable(models.Model):
+    """An abstract model for objects that a configuration file can define."""
+
+    managed_by = models.TextField(
+        default="",
+        db_default="",
+        editable=False,
+        help_text="The name of the configuration file that defines this object, if any.",
+    )
+
+    class Meta:
+        abstract = True
+
+
 def one_of(field: str, choices: type[models.TextChoices], name: str) -> models.CheckConstraint:
     """Return a CHECK constraint that limits `field` to `choices`, even for writes in raw SQL."""
     return models.CheckConstraint(condition=models.Q(**{f"{field}__in": choices.values}), name=name)

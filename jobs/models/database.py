@@ -5,7 +5,7 @@ from __future__ import annotations
 from django.core.validators import MinValueValidator
 from django.db import models
 
-from jobs.models.base import Owned
+from jobs.models.base import Configurable, Owned
 
 
 class SslMode(models.TextChoices):
@@ -19,7 +19,7 @@ class SslMode(models.TextChoices):
     VERIFY_FULL = "verify-full", "verify-full: TLS, verify the certificate and host name"
 
 
-class Database(Owned):
+class Database(Owned, Configurable):
     name = models.CharField(max_length=100)
     sealed_url = models.TextField()
     sslmode = models.CharField("TLS mode", max_length=20, choices=SslMode.choices, default="", blank=True)

@@ -154,6 +154,10 @@ class BackupJob(HistoryRow):
     )
     late = models.BooleanField(default=False, help_text="A catch-up run for a missed scheduled time.")
     pinned = models.BooleanField(default=False)
+    label = models.CharField(max_length=100, default="", db_default="", blank=True)
+    expires_at = models.DateTimeField(
+        null=True, help_text="When it moves to the trash, unless pinned."
+    )
     trashed_at = models.DateTimeField(null=True, help_text="When the backup was moved to the trash.")
     trash_reason = models.TextField(default="", blank=True)
     alarm = ArrayField(
@@ -185,6 +189,11 @@ class BackupJob(HistoryRow):
             models.Index(fields=["user", "-created_at"], name="backup_jobs_user"),
             models.Index(fields=["database_name", "-created_at"], name="backup_jobs_name"),
             models.Index(fields=["-created_at"], condition=Q(pinned=True), name="backup_jobs_pinned"),
+            models.Index(
+                fields=["expires_at"],
+                condition=Q(expires_at__isnull=False, trashed_at=None),
+                name="backup_jobs_expiring",
+            ),
             # Include the columns that the Overview counts, because it reads thousands of rows scattered
             # across the table.
             models.Index(

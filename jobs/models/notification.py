@@ -8,7 +8,7 @@ from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
 
-from jobs.models.base import UuidModel, one_of
+from jobs.models.base import Configurable, UuidModel, one_of
 
 
 class Channel(models.TextChoices):
@@ -32,7 +32,7 @@ def usual_kinds() -> list[str]:
     return [kind.value for kind in EventKind if kind != EventKind.SUCCESS]
 
 
-class NotificationTarget(UuidModel):
+class NotificationTarget(UuidModel, Configurable):
     """A user's notification channel, which is deleted together with the user.
 
     It receives events that occur after `since`. If `chosen` is not empty, events about databases and

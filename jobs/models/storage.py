@@ -10,7 +10,7 @@ from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
 
-from jobs.models.base import Owned, UuidModel, one_of
+from jobs.models.base import Configurable, Owned, UuidModel, one_of
 from jobs.models.history import BackupJob
 from jobs.storage.object_names import ENCRYPTED_SUFFIX
 from jobs.storage.s3.parts import LOWEST_MAX_PARTS, MAX_PARTS
@@ -32,7 +32,7 @@ class Origin(models.TextChoices):
     SAVED = "saved", "added by a user"
 
 
-class Storage(UuidModel):
+class Storage(UuidModel, Configurable):
     # NULL marks an instance-wide storage, which every user can use and none can change.
     user = models.ForeignKey(settings.AUTH_USER_MODEL, null=True, blank=True, on_delete=models.PROTECT)
     created_at = models.DateTimeField(db_default=Now(), editable=False)
