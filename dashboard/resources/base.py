@@ -2,15 +2,36 @@
 
 from __future__ import annotations
 
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
+from difflib import get_close_matches
 from typing import Any, Generic, TypeVar
 
+from django import forms
 from django.contrib.auth.models import User
 from django.db import models
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, ValidationError
+
+from jobs.errors import InvalidValue
 
 Row = TypeVar("Row", bound=models.Model)
+Model = TypeVar("Model", bound=BaseModel)
+
+UNSTORABLE = re.compile(r"[\x00\ud800-\udfff]")  # PostgreSQL stores neither NUL nor lone surrogates.
+SETTING_NAME = re.compile(r"[\w-]{1,40}", re.ASCII)  # Any other unknown key may be a misplaced secret.
+MAX_DEPTH = 8
+# By pydantic's error type. Its own messages for these name Python types.
+MESSAGES = {
+    "missing": "This setting is required.",
+    "string_type": "The value must be a string.",
+    "int_type": "The value must be a whole number.",
+    "float_type": "The value must be a number.",
+    "bool_type": "The value must be true or false.",
+    "list_type": "The value must be a list.",
+    "dict_type": "The value must be a table (a JSON object).",
+    "model_type": "The value must be a table (a JSON object).",
+}
 
 
 class Settings(BaseModel):
@@ -67,3 +88,57 @@ class Resource(ABC, Generic[Row]):
     @abstractmethod
     def delete(self, row: Row, *, by: User) -> None:
         """Delete the object, but never a backup."""
+
+
+def parse_settings(model: type[Model], values: Mapping[str, Any]) -> Model:
+    """Check the names, types and ranges of settings. Raise `InvalidValue`, which never quotes a value."""
+    _require_storable(values, ())
+    try:
+        return model.model_validate(dict(values))
+    except ValidationError as error:
+        problems = error.errors(include_input=False, include_url=False)
+    # A misspelled setting is also reported as missing, and the misspelling is the cause.
+    problem = next((each for each in problems if each["type"] == "extra_forbidden"), problems[0])
+    path = problem["loc"]
+    if problem["type"] == "extra_forbidden":
+        similar = get_close_matches(str(path[-1])[:100], model.model_fields, 1) if len(path) == 1 else []
+        message = "This setting does not exist." + (f" Did you mean `{similar[0]}`?" if similar else "")
+    else:
+        text = re.sub(r"^(Input|String|List) should", "The value must", problem["msg"])
+        message = MESSAGES.get(problem["type"]) or f"{text.removeprefix('Value error, ').rstrip('.')}."
+    raise InvalidValue(_dotted(path), message)
+
+
+def require_valid(form: forms.BaseForm, names: Mapping[str, str], default: str = "") -> None:
+    """Raise the first error of a bound form as `InvalidValue`.
+
+    `names` maps form fields to the settings that are named differently. An error that belongs to no field is
+    reported for the setting `default`.
+    """
+    for field, errors in form.errors.as_data().items():
+        name = names.get(field, field) if field in form.fields else default
+        if errors[0].code == "required" or errors[0].message == "This field is required.":
+            raise InvalidValue(name, MESSAGES["missing"])
+        if errors[0].code == "invalid_choice":  # Django's message quotes the value.
+            raise InvalidValue(name, "The value is not one of the available choices.")
+        raise InvalidValue(name, errors[0].messages[0])
+
+
+def _require_storable(value: Any, path: tuple[int | str, ...]) -> None:
+    if len(path) > MAX_DEPTH:
+        raise InvalidValue(_dotted(path[:1]), "The value is nested too deeply.")
+    if isinstance(value, str) and UNSTORABLE.search(value):
+        raise InvalidValue(_dotted(path), "The text contains a NUL character or is not valid Unicode.")
+    if isinstance(value, Mapping):
+        for key, item in value.items():
+            _require_storable(key, (*path, key))
+            _require_storable(item, (*path, key))
+    elif isinstance(value, list):
+        for index, item in enumerate(value):
+            _require_storable(item, (*path, index))
+
+
+def _dotted(path: tuple[int | str, ...]) -> str:
+    """Return a setting's public name. An item of a list is reported as the list."""
+    names = (part for part in path if isinstance(part, str))
+    return ".".join(name if SETTING_NAME.fullmatch(name) else "?" for name in names)
