@@ -15,6 +15,7 @@ from jobs.errors import NotFound, ServiceError
 from jobs.migrate.enqueue import rerun_migration
 from jobs.models import BackupCopy, BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob, WritingRow
 from jobs.models.history import HISTORY
+from jobs.pgtools.restore.options import DESTRUCTIVE_MODES
 from jobs.restore.enqueue import rerun_restore
 from jobs.roles import Role, require_role
 
@@ -43,7 +44,7 @@ def rerun_job(job_id: UUID, *, by: User, confirmed: bool = False) -> UUID:
     row = _find_history_row(job_id, by)
     if row.status in {"pending", "running"}:
         raise ServiceError(f"Job {job_id} has not finished. Cancel it or wait for it to finish.")
-    if isinstance(row, WritingRow) and row.mode in ("replace", "existing") and not confirmed:
+    if isinstance(row, WritingRow) and row.mode in DESTRUCTIVE_MODES and not confirmed:
         raise Unconfirmed(row)
     new = _enqueue_again(row, by)
     record_action(by, "rerun", row, job=str(new))

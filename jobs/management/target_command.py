@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, replace
+from dataclasses import replace
 from typing import Any, TypeVar
 
 from django.core.management.base import CommandParser
@@ -13,20 +13,15 @@ from jobs.management.arguments import add_options, given_options
 from jobs.management.base import JobCommand, Refused, add_yes_option
 from jobs.management.listing import JobView
 from jobs.migrate.enqueue import MigrationOrder
-from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.options import Field
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.pgtools.restore.option_checks import mode_problems
-from jobs.pgtools.restore.options import MODES, PRESET_LABELS, PRESETS, RESTORE_FIELDS
+from jobs.pgtools.restore.options import DESTRUCTIVE_MODES, MODES, PRESET_LABELS, PRESETS, RESTORE_FIELDS
 from jobs.restore.check import CheckResult
-from jobs.restore.enqueue import RestoreOrder
-from jobs.restore.preflight.finding import Finding
-from jobs.restore.preflight.run import blocking_findings
+from jobs.restore.enqueue import RestoreOrder, implied_mode, preset_flags
 from jobs.util.text import pluralize
 
 Order = TypeVar("Order", RestoreOrder, MigrationOrder)
 
-DESTRUCTIVE_MODES = {"replace": "replaced", "existing": "modified"}
 GROUP_TITLES = {
     "common": "common restore options",
     "what": "objects to restore",
@@ -66,18 +61,14 @@ class TargetCommand(JobCommand):
 
     def mode(self, options: Mapping[str, Any]) -> str:
         """Return the restore mode that the options imply, or "" to let the preflight check suggest one."""
-        return options["mode"] or ("new" if options["as_name"] else "")
+        return implied_mode(options["mode"], options["as_name"])
 
     def flags(self, options: Mapping[str, Any]) -> dict[str, Any]:
         """Return the validated restore flags from the command's preset and options, as a dict.
 
         Raise `InvalidFlags` before any server is contacted or file stored.
         """
-        preset = dict(PRESETS[options["preset"]])
-        flags = RestoreFlags.from_dict(preset | given_options(RESTORE_FIELDS, options))
-        if (mode := self.mode(options)) and (problems := mode_problems(flags, mode, plain=True)):
-            raise InvalidFlags(problems)
-        return flags.to_dict()
+        return preset_flags(options["preset"], given_options(RESTORE_FIELDS, options), self.mode(options))
 
     def check_and_confirm(
         self, order: Order, run_check: Callable[[Order], CheckResult], options: Mapping[str, Any]
@@ -93,13 +84,12 @@ class TargetCommand(JobCommand):
             self._show(order, check, as_json=options["json"])
             raise SystemExit(1 if check.stops else 0)
         if check.stops:
-            raise Refused(" / ".join(map(_format_finding, blocking_findings(check.findings))))
-        self._printed_warnings = [_format_finding(one) for one in check.findings if one.level == "warn"]
+            raise Refused(check.refusal)
+        self._printed_warnings = check.warnings
         for warning in self._printed_warnings:
             self.print_notice(f"warning: {text.printable(warning)}")
         if order.mode in DESTRUCTIVE_MODES:
-            consequence = f"{_format_target(order, check)} will be {DESTRUCTIVE_MODES[order.mode]}"
-            self.confirm(options, consequence, order.target_name)
+            self.confirm(options, describe_consequence(order, check), order.target_name)
         return order
 
     def format_result(self, view: JobView) -> str:
@@ -112,23 +102,16 @@ class TargetCommand(JobCommand):
 
     def _show(self, order: RestoreOrder | MigrationOrder, check: CheckResult, *, as_json: bool) -> None:
         if as_json:
-            values = {
-                "stops": check.stops,
-                "mode": order.mode,
-                "host": check.host,
-                "target_name": order.target_name,
-                "findings": [asdict(finding) for finding in check.findings],
-            }
-            self.print_json(values | check.losses.as_dict())
+            self.print_json(check.as_dict(order.mode, order.target_name))
             return
         self.print_line(text.printable(f"{order.mode or 'no mode'}: {_format_target(order, check)}"))
         for finding in check.findings:
-            self.print_line(f"  {finding.level:<5} {text.printable(_format_finding(finding))}")
+            self.print_line(f"  {finding.level:<5} {text.printable(finding.text)}")
 
 
-def _format_finding(finding: Finding) -> str:
-    title = finding.title if finding.title.endswith((".", ":", "?")) else f"{finding.title}."
-    return " ".join(filter(None, [title, finding.detail, finding.remedy]))
+def describe_consequence(order: RestoreOrder | MigrationOrder, check: CheckResult) -> str:
+    """Return a clause that says what a destructive mode will do to the target."""
+    return f"{_format_target(order, check)} will be {DESTRUCTIVE_MODES[order.mode]}"
 
 
 def _format_target(order: RestoreOrder | MigrationOrder, check: CheckResult) -> str:

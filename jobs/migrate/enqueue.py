@@ -106,6 +106,11 @@ def resolve_endpoints(
     return _resolve_endpoint(order.source, by, owner or by), _resolve_endpoint(order.target, by, owner or by)
 
 
+def endpoint_dbname(endpoint: Database | str, by: User) -> str:
+    """Return the name on its server of a migration's source or target database."""
+    return _resolve_endpoint(endpoint, by, by).dbname
+
+
 def _resolve_endpoint(endpoint: Database | str, by: User, owner: User) -> Conninfo:
     """Return the connection settings for a migration's source or target, a database or a URL.
 

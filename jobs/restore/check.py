@@ -9,11 +9,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from functools import cache, partial
 from itertools import count
 from pathlib import Path
+from typing import Any
 
 import psycopg
 from django.contrib.auth.models import User
@@ -152,6 +153,21 @@ class CheckResult:
     @property
     def stops(self) -> bool:
         return bool(blocking_findings(self.findings))
+
+    @property
+    def refusal(self) -> str:
+        """Every blocker with its remedy, or "" if there is none."""
+        return " / ".join(finding.text for finding in blocking_findings(self.findings))
+
+    @property
+    def warnings(self) -> list[str]:
+        return [finding.text for finding in self.findings if finding.level == "warn"]
+
+    def as_dict(self, mode: str, target_name: str) -> dict[str, Any]:
+        """Return the result as the JSON of `--check --json` and of the API."""
+        findings = [asdict(finding) for finding in self.findings]
+        values = {"stops": self.stops, "mode": mode, "host": self.host, "target_name": target_name}
+        return values | {"findings": findings} | self.losses.as_dict()
 
 
 def check_restore(order: RestoreOrder, *, by: User) -> CheckResult:

@@ -23,7 +23,7 @@ from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.option_checks import mode_problems
-from jobs.pgtools.restore.options import MODES
+from jobs.pgtools.restore.options import MODES, PRESETS
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
 from jobs.restore.target import names
@@ -87,6 +87,22 @@ def rerun_restore(row: RestoreJob, *, by: User) -> UUID:
         raise ServiceError(f"The source of job {row.id}, {row.source_name!r}, no longer exists.")
     order = RestoreOrder(row.database, row.mode, row.target_name, row.flags, row.backup, row.upload)
     return enqueue_restore(order, by=by)
+
+
+def implied_mode(mode: str | None, target_name: str | None) -> str:
+    """Return the mode that a script asks for, or "" to let the pre-flight check suggest one.
+
+    A target name without a mode means a new database.
+    """
+    return mode or ("new" if target_name else "")
+
+
+def preset_flags(preset: str, given: Mapping[str, Any], mode: str) -> dict[str, Any]:
+    """Return the validated restore flags of a preset, overridden by `given`. Raises `InvalidFlags`."""
+    flags = RestoreFlags.from_dict({**PRESETS[preset], **given})
+    if mode and (problems := mode_problems(flags, mode, plain=True)):
+        raise InvalidFlags(problems)
+    return flags.to_dict()
 
 
 def require_visible(row: models.Model, by: User) -> None:

@@ -23,13 +23,14 @@ from jobs.admin.common.bulk_delete import confirm_bulk_delete, confirmation_url,
 from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.admin.common.job_admin import HistoryAdmin
 from jobs.admin.common.views import USER_ERRORS
-from jobs.admin.restores.forms import DESTRUCTIVE_MODES, MODE_DESCRIPTIONS
+from jobs.admin.restores.forms import MODE_DESCRIPTIONS
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import registered_names
 from jobs.history.bulk_delete import Selection
 from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob, WritingRow
 from jobs.pgtools.errors import InvalidConninfo
+from jobs.pgtools.restore.options import DESTRUCTIVE_MODES
 from jobs.processors.summaries import is_named_after
 from jobs.restore import undo
 

@@ -24,15 +24,9 @@ from jobs.admin.common.base import OwnedAdmin, current_user
 from jobs.admin.common.option_form import OptionForm, submitted_values
 from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.views import USER_ERRORS, render_page
-from jobs.admin.restores.forms import (
-    DESTRUCTIVE_MODES,
-    MODE_DESCRIPTIONS,
-    DestinationForm,
-    RestoreOptionsForm,
-    with_values,
-)
+from jobs.admin.restores.forms import MODE_DESCRIPTIONS, DestinationForm, RestoreOptionsForm, with_values
 from jobs.pgtools.errors import InvalidFlags
-from jobs.pgtools.restore.options import PRESET_LABELS
+from jobs.pgtools.restore.options import DESTRUCTIVE_MODES, PRESET_LABELS
 from jobs.restore.check import CheckResult
 
 SALT = "jobs.admin.restore_flow"

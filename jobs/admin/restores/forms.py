@@ -37,8 +37,6 @@ MODE_DESCRIPTIONS = {
     "existing": "restore into an existing database",
     "drill": "drill in a temporary database",
 }
-# Destructive modes, which the user must confirm by typing the target's name.
-DESTRUCTIVE_MODES = frozenset({"replace", "existing"})
 
 
 class RestoreOptionsForm(OptionForm):

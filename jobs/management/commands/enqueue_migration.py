@@ -9,7 +9,6 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
 from jobs import services
-from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.management.arguments import add_options, given_options, read_url
 from jobs.management.base import acting_user
 from jobs.management.listing import JobView
@@ -17,7 +16,7 @@ from jobs.management.target_command import TargetCommand
 from jobs.management.text import printable
 from jobs.migrate.check import check_migration
 from jobs.migrate.dump_options import DUMP_OPTIONS, DUMP_PREFIX
-from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
+from jobs.migrate.enqueue import MigrationOrder, endpoint_dbname, enqueue_migration
 from jobs.migrate.transfer import recorded_method
 from jobs.models import Database, MigrationJob
 from jobs.pgtools.connection.user_input import is_connection_string
@@ -56,7 +55,7 @@ class Command(TargetCommand):
             source=source,
             target=target,
             mode=self.mode(options),
-            target_name=options["as_name"] or _target_dbname(user, target),
+            target_name=options["as_name"] or endpoint_dbname(target, user),
             dump_flags=given_options(DUMP_OPTIONS, options, DUMP_PREFIX),
             restore_flags=self.flags(options),
             staged=options["staged"],
@@ -75,8 +74,3 @@ class Command(TargetCommand):
         if reference == "-" or is_connection_string(reference):
             return read_url(self, reference, option)
         return services.find_database(user, reference)
-
-
-def _target_dbname(user: User, target: Database | str) -> str:
-    found = parse_connection(target, owner=user) if isinstance(target, str) else conninfo_for(target)
-    return found.dbname

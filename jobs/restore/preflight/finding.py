@@ -21,6 +21,12 @@ class Finding:
     detail: str = ""
     remedy: str = ""
 
+    @property
+    def text(self) -> str:
+        """The title, detail and remedy as one paragraph."""
+        title = self.title if self.title.endswith((".", ":", "?")) else f"{self.title}."
+        return " ".join(filter(None, [title, self.detail, self.remedy]))
+
 
 class Forecast(Finding):
     """A finding that the job itself settles, and so does not repeat among its warnings."""
