@@ -231,6 +231,7 @@ UPKEEP_DUTIES = [
     ("jobs.host.scratch.sweep_orphans", "slow", 60.0),
     ("jobs.catalog.uploads.store.purge_expired", "slow", 300.0),
     ("jobs.catalog.deletion.delete_due", "slow", 60.0),
+    ("jobs.catalog.expiry.trash_expired", "slow", 300.0),
     ("jobs.catalog.trash.delete_expired", "slow", 300.0),
     ("jobs.history.wipe.delete_wiped_storages", "slow", 300.0),
     ("schedules.prune.task.prune_due", "slow", 60.0),

@@ -13,6 +13,7 @@ from django.db.models import Q
 from django.db.models.functions import Now
 
 from jobs.audit import record_action
+from jobs.catalog.expiry import KeepOptions
 from jobs.catalog.storages import usable_storages
 from jobs.databases.needs import dump_needs
 from jobs.errors import NotFound, ServiceError
@@ -40,10 +41,16 @@ def enqueue_backup(
     schedule_id: UUID | None = None,
     slot: datetime | None = None,
     max_attempts: int = 1,
+    label: str = "",
+    pin: bool = False,
+    expire_days: int | None = None,
 ) -> UUID:
     """Enqueue a backup on behalf of the database's owner, and return the job's id.
 
-    Raise `jobs.pgtools.errors.InvalidFlags` with every problem in `flags` (see `DumpFlags`), or `NotFound`.
+    The backup moves to the trash `expire_days` after it completes, but not while it is pinned.
+
+    Raise `jobs.pgtools.errors.InvalidFlags` with every problem in `flags` (see `DumpFlags`), `InvalidValue`
+    for the label or the expiry, or `NotFound`.
     """
     require_role(by, Role.OPERATOR)
     if not visible_to(by, Database.objects.filter(id=database.id)).exists():
@@ -52,6 +59,7 @@ def enqueue_backup(
         raise NotFound(f"There is no storage named {storage.name!r}.")
     columns: dict[str, Any] = {"schedule_id": schedule_id, "slot": slot, "max_attempts": max_attempts}
     planned = plan_backup(database, flags, storage=storage, seal_to=seal_to, **columns)
+    planned.payload |= KeepOptions(label, pin, expire_days).to_payload()
     planned.save(force_insert=True)
     record_event(planned.id, TimelineEvent.ENQUEUED)
     record_action(by, "backup", database, job=str(planned.id))

@@ -20,7 +20,7 @@ from jobs.backup.globals import current_globals
 from jobs.backup.manifest import build_manifest
 from jobs.backup.parallelism import with_chosen_jobs
 from jobs.backup.sink import Sink
-from jobs.catalog import copies
+from jobs.catalog import copies, expiry
 from jobs.catalog.manifest import encode_manifest, size_warnings
 from jobs.catalog.storages import (
     default_storage,
@@ -267,6 +267,7 @@ def _write_backup(
     def record_success() -> None:
         copies.mark_good(copy.id, size=sink.meter.bytes, sha256=sink.sha256, has_globals=bool(globals_sql))
         save_server_facts(request.database, asdict(source.facts))
+        expiry.start_expiry(job.id, job.payload)
         if alarm:
             pin_previous_backup(job.id, request.database, requested_flags)
 

@@ -50,8 +50,9 @@ def move_to_trash(backup: BackupJob, *, by: User, reason: str = "") -> None:
 def undelete(backup: BackupJob, *, by: User) -> bool:
     """Restore a backup from the trash, and return whether it is now pinned.
 
-    A scheduled backup is pinned, because retention would otherwise expire it again. Raise `NotFound`, or
-    `ServiceError` if the backup is being deleted or is not in the trash.
+    A scheduled backup is pinned, because retention would otherwise expire it again. An expiry date that has
+    passed is removed. Raise `NotFound`, or `ServiceError` if the backup is being deleted or is not in the
+    trash.
     """
     require_role(by, Role.ADMIN)
     with transaction.atomic():
@@ -231,6 +232,7 @@ def _undelete_rows(rows: QuerySet[BackupJob]) -> int:
     The caller must hold the backups' row locks.
     """
     deletion.cancel_deletion(BackupCopy.objects.filter(backup__in=rows.values("pk")))
+    rows.filter(expires_at__lte=Now()).update(expires_at=None)  # Otherwise they would expire again at once.
     rows.update(trashed_at=None, trash_reason="")
     return rows.filter(schedule_id__isnull=False, status=Status.COMPLETED).update(pinned=True)
 

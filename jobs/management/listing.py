@@ -11,10 +11,13 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db.models import QuerySet
 
-from jobs.management.text import format_elapsed, format_size, printable
-from jobs.models import HistoryRow, QueuedJob
+from jobs.catalog import trash
+from jobs.catalog.expiry import KeepOptions
+from jobs.management.text import format_elapsed, format_size, format_time, printable
+from jobs.models import BackupJob, HistoryRow, QueuedJob
 from jobs.models.history import HISTORY, Proof, Status
 from jobs.models.queue import QueueStatus
+from jobs.models.storage import CopyState
 from jobs.processors.summaries import (
     JobSubject,
     format_problems,
@@ -23,6 +26,7 @@ from jobs.processors.summaries import (
     warnings_of,
 )
 from jobs.services import NotFound, visible_to
+from jobs.storage.object_names import ENCRYPTED_SUFFIX
 from pgbr.invocation import command
 
 UNFINISHED_STATUSES = {
@@ -34,7 +38,7 @@ MAX_WARNINGS = 20
 DRILL_LABELS = {Proof.PROVEN.value: "passed", Proof.PARTLY.value: "passed with gaps"}
 JSON_FIELDS = (
     "id", "queue", "status", "database", "size", "sha256", "storage_key", "error",
-    "created_at", "started_at", "completed_at", "failed_statements", "proof",
+    "created_at", "started_at", "completed_at", "failed_statements", "proof", "label", "pinned", "expires_at",
 )  # fmt: skip
 
 
@@ -44,7 +48,8 @@ class JobView:
 
     `status` is a `jobs.models.history.Status` value, and `size` is in bytes. For a pending job,
     `error` says why it is waiting: for its turn on a server, or for a retry. `proof` is the result of a
-    drill (a test restore), and `alarm` holds a backup's anomaly alerts.
+    drill (a test restore), and `alarm` holds a backup's anomaly alerts. `expires_at` is set once a backup
+    has completed.
     """
 
     id: UUID
@@ -64,6 +69,9 @@ class JobView:
     proof: str | None = None
     alarm: Sequence[str] = ()
     failed_statements: int = 0
+    label: str = ""
+    pinned: bool = False
+    expires_at: datetime | None = None
 
     @property
     def database(self) -> str:
@@ -109,6 +117,10 @@ class JobView:
         if self.storage_key:
             lines += [f"  size    {format_size(self.size)}", f"  sha256  {self.sha256}"]
             lines += [f"  key     {printable(self.storage_key)}"]
+        if self.label:
+            lines += [f"  label   {printable(self.label)}"]
+        if self.pinned or self.expires_at:
+            lines += [f"  expires {'never (pinned)' if self.pinned else format_time(self.expires_at)}"]
         if self.kept_name:
             undo = command(f"undo_restore {self.id}")
             lines += [f"  undo    `{undo}` (previous data: {printable(self.kept_name)})"]
@@ -148,6 +160,23 @@ def newest_jobs(user: User, queue: str | None, status: str | None, limit: int) -
     pending_ids = [view.id for view in views if view.is_pending]
     reasons = dict(QueuedJob.objects.filter(id__in=pending_ids).values_list("id", "last_error"))
     return [replace(view, error=reasons[view.id]) if view.id in reasons else view for view in views]
+
+
+def backup_as_dict(backup: BackupJob) -> dict[str, Any]:
+    """Return a backup as JSON values: those of its job, where it is stored, and its state in the trash.
+
+    `storages` names the storages with a valid copy. `deletes_at` is when the trash deletes the backup, or the
+    first of its copies. For a list, prefetch `copies__storage`.
+    """
+    copies = sorted(backup.copies.all(), key=lambda copy: copy.created_at)
+    times = {"trashed_at": backup.trashed_at, "deletes_at": trash.deletion_time(backup)}
+    return _from_history(backup.queue.value, backup).as_dict() | {
+        "storages": [copy.storage.name for copy in copies if copy.state == CopyState.GOOD],
+        "encrypted": (backup.storage_key or "").endswith(ENCRYPTED_SUFFIX),
+        "schedule_id": str(backup.schedule_id) if backup.schedule_id else None,
+        **{name: moment.isoformat() if moment else None for name, moment in times.items()},
+        "trash_reason": backup.trash_reason or None,
+    }
 
 
 def no_worker_message(queue: str) -> str:
@@ -192,10 +221,14 @@ def _from_history(queue: str, row: HistoryRow) -> JobView:
         kept_name=getattr(row, "kept_name", None),
         proof=getattr(row, "proof", None),
         alarm=getattr(row, "alarm", None) or (),
+        label=getattr(row, "label", ""),
+        pinned=getattr(row, "pinned", False),
+        expires_at=getattr(row, "expires_at", None),
     )
 
 
 def _from_queue(job: QueuedJob) -> JobView:
+    keep = KeepOptions.from_payload(job.payload)
     return JobView(
         id=job.id,
         queue=job.queue,
@@ -203,4 +236,6 @@ def _from_queue(job: QueuedJob) -> JobView:
         subject=subject_of_payload(job.queue, job.payload),
         created_at=job.created_at,
         error=job.last_error if job.status == QueueStatus.PENDING else None,
+        label=keep.label,
+        pinned=keep.pin,
     )

@@ -12,6 +12,7 @@ from django.db.models.functions import Now
 from jobs.db.sql import execute, sanitize_text
 from jobs.models import TimelineLine
 from jobs.models.activity import TimelineEvent
+from jobs.models.base import Queue
 from jobs.models.history import HISTORY, Status, WritingRow
 from jobs.queue import sql
 from jobs.queue.job import QueueRow
@@ -35,6 +36,8 @@ def reset_to_pending(job: QueueRow) -> None:
 def cancel(job: QueueRow, reason: str) -> None:
     """Mark a queued job's history row as cancelled, creating it if the job never started."""
     values = {"status": Status.CANCELLED, "error": sanitize_text(reason), "completed_at": Now()}
+    if job.queue == Queue.BACKUP:
+        values["pinned"] = False
     rows = HISTORY[job.queue].objects.filter(id=job.id)
     if not rows.update(**values):
         start(job)

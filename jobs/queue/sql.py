@@ -72,7 +72,8 @@ _BACKUP_COLUMNS: Mapping[str, str] = {
     "slot": "CASE WHEN NOT EXISTS (SELECT FROM backup_jobs AS other WHERE other.id <> job.id "
     "AND other.schedule_id = job.schedule_id AND other.slot = job.slot) THEN job.slot END",
     "late": "COALESCE(job.payload -> 'late' = 'true', false)",
-    "pinned": "false",
+    "pinned": "COALESCE(job.payload -> 'pin' = 'true', false)",
+    "label": f"left({_payload_text('label')}, 100)",
     "trash_reason": "''",
 }
 _TARGET_COLUMNS: Mapping[str, str] = {
@@ -264,6 +265,8 @@ def finish_statement(queue: str, columns: tuple[str, ...]) -> str:
     Each column takes its value from the query parameter of the same name.
     """
     also = "".join(f", {column} = %({column})s" for column in columns)
+    if queue == "backup":  # A pin would only keep a backup without a file from being deleted.
+        also += ", pinned = history.pinned AND %(status)s = 'completed'"
     return _FINISH.replace("<table>", HISTORY_TABLES[queue]).replace("<columns>", also)
 
 
