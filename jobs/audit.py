@@ -21,6 +21,8 @@ STORED_TYPES = {"notification channel": "notification target"}
 
 # The IP address of the current request's client, or None in a command or a worker.
 _address: ContextVar[str | None] = ContextVar("address", default=None)
+# The name of the API token that the current request uses, if any.
+_token_name: ContextVar[str] = ContextVar("token_name", default="")
 
 
 @contextmanager
@@ -38,6 +40,16 @@ def client_address(address: str) -> Iterator[None]:
         yield
     finally:
         _address.reset(token)
+
+
+@contextmanager
+def using_token(name: str) -> Iterator[None]:
+    """Attribute the events recorded in the block to an API token."""
+    previous = _token_name.set(name)
+    try:
+        yield
+    finally:
+        _token_name.reset(previous)
 
 
 def record_action(by: User, action: str, subject: models.Model, **detail: Any) -> None:
@@ -74,6 +86,7 @@ def record_event(
         object_name=name[:MAX_NAME_LENGTH],
         detail=detail,
         address=_address.get(),
+        token_name=_token_name.get(),
     )
 
 

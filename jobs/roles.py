@@ -1,18 +1,24 @@
 """Access control: which objects a user can see, and whether they may view, run or administer them.
 
 Ownership decides what is visible (`visible_to`), and the role decides what is allowed. Superusers and users
-without an assigned role are admins.
+without an assigned role are admins. A request with an API token acts as a user from `acting_as`, for whom the
+same functions also apply the token's role and databases.
 """
 
 from __future__ import annotations
 
+from copy import copy
 from enum import IntEnum
-from typing import TypeVar
+from typing import Any, NoReturn, TypeVar
+from uuid import UUID
 
 from django.contrib.auth.models import Group, User
 from django.db import models
+from django.db.models import Q
 
 from jobs.errors import Forbidden
+from jobs.models.api import ApiToken, TokenRole
+from jobs.models.base import Queue
 
 Row = TypeVar("Row", bound=models.Model)
 
@@ -41,6 +47,68 @@ ROLE_DESCRIPTIONS = {
     Role.ADMIN: "run all jobs, and add, change and delete databases, schedules, storages and backups",
 }
 
+# The role that a user needs to create a token with each role, and for the token to have its full effect.
+OWNER_ROLE_NEEDED: dict[str, Role] = {
+    TokenRole.VIEWER: Role.VIEWER,
+    TokenRole.BACKUP: Role.OPERATOR,
+    TokenRole.OPERATOR: Role.OPERATOR,
+    TokenRole.ADMIN: Role.ADMIN,
+}
+# By model label: the columns that must all name one of a limited token's databases.
+DATABASE_COLUMNS = {
+    "jobs.Database": ("id",),
+    "jobs.BackupJob": ("database_id",),
+    "jobs.RestoreJob": ("database_id",),
+    "jobs.MigrationJob": ("source_database_id", "target_database_id"),
+    "schedules.Schedule": ("database_id",),
+}
+# By model label: the only rows that a token with the backup role can see.
+BACKUP_ROLE_ROWS = {"jobs.Database": Q(), "jobs.BackupJob": Q(), "jobs.QueuedJob": Q(queue=Queue.BACKUP)}
+
+
+def acting_as(token: ApiToken) -> User:
+    """Return a read-only copy of the token's owner that carries the token's limits.
+
+    The copy is a superuser only if the token limits nothing, so that every check of `is_superuser` is safe
+    without knowing about tokens. `sees_all_users` tells what it may see.
+    """
+    owner = token.user
+    user: Any = copy(owner)
+    user.save_base = _refuse_to_save
+    user.is_superuser = owner.is_superuser and token.role == TokenRole.ADMIN and token.database_ids is None
+    user.is_staff = True  # Downloads and uploads require it.
+    user._pgbr_token = token
+    granted = Role.VIEWER if token.role == TokenRole.BACKUP else OWNER_ROLE_NEEDED[token.role]
+    user._pgbr_role = min(role_of(owner), granted)
+    return user  # type: ignore[no-any-return]
+
+
+def _refuse_to_save(*_: Any, **__: Any) -> NoReturn:
+    raise TypeError("A user that carries a token's limits cannot be saved. Save `token_of(user).user`.")
+
+
+def token_of(user: object) -> ApiToken | None:
+    """Return the API token that the user acts through, if any."""
+    return getattr(user, "_pgbr_token", None)
+
+
+def is_backup_only(user: User) -> bool:
+    """Return whether the user acts through a token that can only start and watch backups."""
+    token = token_of(user)
+    return token is not None and token.role == TokenRole.BACKUP
+
+
+def is_database_limited(user: User) -> bool:
+    """Return whether the user acts through a token that is limited to some databases."""
+    token = token_of(user)
+    return token is not None and token.database_ids is not None
+
+
+def sees_all_users(user: User) -> bool:
+    """Return whether the user is a superuser or acts through a superuser's token, whatever its limits."""
+    token = token_of(user)
+    return (user if token is None else token.user).is_superuser
+
 
 def role_of(user: User) -> Role:
     """Return the user's role. It is queried once and cached on the `user` object."""
@@ -52,7 +120,13 @@ def role_of(user: User) -> Role:
 
 
 def has_role(user: User, needed: Role) -> bool:
-    return user.is_active and role_of(user) >= needed
+    return user.is_active and role_of(user) >= needed and not is_backup_only(user)
+
+
+def may_back_up(user: User) -> bool:
+    """Return whether the user may start backups, as an operator or through a token with the backup role."""
+    token = token_of(user)
+    return has_role(token.user if token and is_backup_only(user) else user, Role.OPERATOR)
 
 
 def require_role(by: User, needed: Role) -> None:
@@ -62,11 +136,41 @@ def require_role(by: User, needed: Role) -> None:
     """
     if not by.is_active:
         raise Forbidden(f"The user {by.get_username()} is not active.")
-    if role_of(by) < needed:
+    if not has_role(by, needed):
+        raise Forbidden(refusal_message(by, needed))
+
+
+def require_backup_role(by: User) -> None:
+    """Raise `Forbidden` unless the user may start backups."""
+    if not may_back_up(by):
+        require_role(by, Role.OPERATOR)
+
+
+def require_all_databases(by: User, action: str) -> None:
+    """Raise `Forbidden` for a token that is limited to some databases. `action` follows the word "cannot"."""
+    if is_database_limited(by):
         raise Forbidden(
-            f"This action requires {needed.phrase}, but {by.get_username()} has {role_of(by).phrase}. "
+            f"The token {str(token_of(by))!r} is limited to some databases, so it cannot {action}. "
+            "Use a token without a database limit."
+        )
+
+
+def refusal_message(user: User, needed: Role | None) -> str:
+    """Return why the user lacks a role and what to do. `needed` is None for a superuser's action."""
+    token = token_of(user)
+    owner = user if token is None else token.user
+    required = "a superuser" if needed is None else needed.phrase
+    if token is None or not (owner.is_superuser if needed is None else has_role(owner, needed)):
+        return (
+            f"This action requires {required}, but {owner.get_username()} has {role_of(owner).phrase}. "
             "A superuser can change the role."
         )
+    if needed is None:
+        return "This action requires a superuser's token with the admin role and no database limit."
+    return (
+        f"This action requires {required}, but the token {token.name!r} has the {token.role} role. "
+        f"Use a token with the {needed.group} role."
+    )
 
 
 def set_role(user: User, role: Role) -> None:
@@ -86,5 +190,26 @@ def _role_from_groups(user: User) -> Role:
 
 
 def visible_to(user: User, rows: models.QuerySet[Row]) -> models.QuerySet[Row]:
-    """Filter `rows` to those the user may access: their own, or all of them for a superuser."""
-    return rows if user.is_superuser else rows.filter(user_id=user.pk)
+    """Filter `rows` to those the user may access: their own, or all of them for a superuser.
+
+    A token's limits narrow this further, and hide all rows of a model that has no rule here.
+    """
+    if not sees_all_users(user):
+        rows = rows.filter(user_id=user.pk)
+    token, label = token_of(user), rows.model._meta.label
+    if is_backup_only(user):
+        rows = rows.filter(BACKUP_ROLE_ROWS[label]) if label in BACKUP_ROLE_ROWS else rows.none()
+    if token is None or token.database_ids is None:
+        return rows
+    if label == "jobs.QueuedJob":
+        return rows.filter(_queued_for(token.database_ids))
+    if label not in DATABASE_COLUMNS:
+        return rows.none()
+    return rows.filter(**{f"{column}__in": token.database_ids for column in DATABASE_COLUMNS[label]})
+
+
+def _queued_for(database_ids: list[UUID]) -> Q:
+    ids = [str(each) for each in database_ids]
+    both_sides = Q(payload__source_database_id__in=ids, payload__target_database_id__in=ids)
+    migration = Q(queue=Queue.MIGRATION)
+    return (migration & both_sides) | (~migration & Q(payload__database_id__in=ids))

@@ -22,7 +22,7 @@ from jobs.queue.enqueue import enqueue, enqueue_many
 from jobs.restore.check import check_restore
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.restore.undo import drop_previous, redo, undo
-from jobs.roles import visible_to
+from jobs.roles import sees_all_users, visible_to
 
 __all__ = [
     "Forbidden",
@@ -57,9 +57,10 @@ __all__ = [
 
 def find_database(user: User, name: str) -> Database:
     """Return the database called `name`, preferring the user's own. Raise `NotFound`."""
-    found = Database.objects.filter(user_id=user.pk, name=name).first()
-    if found is None and user.is_superuser:
-        candidates = list(Database.objects.filter(name=name)[:2])
+    named = visible_to(user, Database.objects.filter(name=name))
+    found = named.filter(user_id=user.pk).first()
+    if found is None and sees_all_users(user):
+        candidates = list(named[:2])
         if len(candidates) > 1:
             raise NotFound(f"Several users have a database named {name!r}. Choose the owner with --user.")
         found = candidates[0] if candidates else None

@@ -115,6 +115,7 @@ MIDDLEWARE = [
     "django.middleware.common.CommonMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
+    "dashboard.accounts.bearer.BearerTokenMiddleware",
     "dashboard.accounts.permissions.RoleMiddleware",
     "dashboard.events.middleware.EventTokenMiddleware",
     "dashboard.middleware.TimeZoneMiddleware",

@@ -19,7 +19,7 @@ from django.db import IntegrityError, transaction
 from jobs.audit import describe_changes, record_action
 from jobs.db.sql import fetch_rows
 from jobs.models import Database
-from jobs.roles import Role, require_role
+from jobs.roles import Role, require_role, sees_all_users
 from jobs.services import NotFound, ServiceError, enqueue_backup, visible_to
 from schedules import cron, pings, spec, tick
 from schedules.models import Schedule, ScheduleStorage
@@ -43,13 +43,13 @@ LOGGED_FIELDS = (
 
 def find(user: User, name: str) -> Schedule:
     """Return the schedule with this name, preferring the user's own. Raises `NotFound`."""
-    own = Schedule.objects.select_related("database", "user")
+    own = visible_to(user, Schedule.objects.select_related("database", "user"))
     found = own.filter(user_id=user.pk, name=name).first()
-    if found is None and user.is_superuser:
+    if found is None and sees_all_users(user):
         candidates = list(own.filter(name=name)[:2])
         found = candidates[0] if len(candidates) == 1 else None
     if found is None:
-        known = ", ".join(Schedule.objects.filter(user_id=user.pk).values_list("name", flat=True)[:10])
+        known = ", ".join(own.filter(user_id=user.pk).values_list("name", flat=True)[:10])
         hint = f"Available schedules: {known}." if known else "Add one with `add_schedule`."
         raise NotFound(f"Schedule {name!r} does not exist. {hint}")
     return found

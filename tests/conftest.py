@@ -15,6 +15,7 @@ from django.contrib import admin
 from django.contrib.auth.models import User
 from django.db import connection
 
+from dashboard.accounts import bearer
 from jobs.models import Database, QueuedJob, Storage
 from jobs.models.activity import TimelineEvent
 from jobs.queue.history import record_event
@@ -62,6 +63,12 @@ def no_unfinished_files() -> None:
     """Delete the partial files that earlier test modules left, because some tests assert there are none."""
     for path in list((STATE / "backups").rglob("*.part")):
         path.unlink(missing_ok=True)
+
+
+@pytest.fixture(autouse=True)
+def no_token_failures() -> None:
+    """Forget the unknown tokens of earlier tests, which all come from the same address."""
+    bearer.failures.clear()
 
 
 FAILED = pytest.StashKey[bool]()

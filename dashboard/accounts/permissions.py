@@ -8,17 +8,21 @@ which reject them. The services check roles again, to cover management commands.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cache
 from typing import Any, Literal
 
 from django.contrib.auth.models import User
-from django.http import HttpRequest, HttpResponseBase, JsonResponse
+from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import render
-from django.urls import ResolverMatch
+from django.urls import ResolverMatch, URLPattern, get_resolver
 
+from dashboard.accounts.bearer import json_error, unauthorized
 from dashboard.middleware import Middleware
-from jobs.roles import ROLE_DESCRIPTIONS, Role, has_role, role_of
+from jobs.roles import ROLE_DESCRIPTIONS, Role, has_role, may_back_up, refusal_message, role_of, token_of
 
-AccessLevel = Role | Literal["superuser"]
+# A token with the backup role has only the levels "watch" (otherwise viewer) and "back up" (operator).
+AccessLevel = Role | Literal["superuser", "watch", "back up"]
+API_NAMESPACE = "api"
 
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 CHANGELIST_SUFFIX = "_changelist"
@@ -28,10 +32,14 @@ PROBE_VIEWS = frozenset({"health", "ready"})
 
 @dataclass(frozen=True)
 class AccessRule:
-    """The access level a URL requires: `read` for safe methods such as GET, `write` for all others."""
+    """The access level a URL requires: `read` for safe methods such as GET, `write` for all others.
+
+    `method` is set only for an API operation, because several of them can share a path.
+    """
 
     read: AccessLevel
     write: AccessLevel
+    method: str = ""
 
 
 ANYBODY = AccessRule(Role.VIEWER, Role.VIEWER)
@@ -39,6 +47,12 @@ VIEW = AccessRule(Role.VIEWER, Role.ADMIN)
 OPERATE = AccessRule(Role.OPERATOR, Role.OPERATOR)
 ADMINISTER = AccessRule(Role.ADMIN, Role.ADMIN)
 SUPERUSER_ONLY = AccessRule("superuser", "superuser")
+WATCH = AccessRule("watch", Role.ADMIN)
+
+
+def _api_rules(method: str, level: AccessLevel, *names: str) -> dict[str, AccessRule]:
+    """Return the rules for API operations with these URL names, as in `_api_rules("GET", "watch", "job")`."""
+    return {f"{API_NAMESPACE}:{name}": AccessRule(level, level, method) for name in names}
 
 
 def _model_rules(model: str, rule: AccessRule, *steps: str) -> dict[str, AccessRule]:
@@ -110,6 +124,9 @@ URL_RULES: dict[str, AccessRule] = {
     "self-backup": SUPERUSER_ONLY,
     # Health checks and monitoring
     **dict.fromkeys(("health", "ready", "status", "metrics"), VIEW),
+    # Live updates
+    **dict.fromkeys(("events", "job"), WATCH),
+    # The HTTP API: one `_api_rules` entry for each operation
 }
 
 # Roles for changelist actions, keyed by (model, action). Unlisted actions require the admin role.
@@ -148,6 +165,8 @@ class RoleMiddleware(Middleware):
         if match is not None and match.view_name in PROBE_VIEWS:
             return None
         user = request.user
+        if token_of(user) is None and _rule_for(request).method:
+            return unauthorized(request, "Send an API token in the header `Authorization: Bearer <token>`.")
         if not isinstance(user, User) or not user.is_active:
             return None
         needed = required_level(request)
@@ -160,14 +179,41 @@ def may_open(user: User, view: str) -> bool:
 
 
 def _has_level(user: User, needed: AccessLevel) -> bool:
-    return user.is_superuser if isinstance(needed, str) else has_role(user, needed)
+    if isinstance(needed, Role):
+        return has_role(user, needed)
+    if needed == "superuser":
+        return user.is_superuser
+    return may_back_up(user) if needed == "back up" else user.is_active
+
+
+def _rule_for(request: HttpRequest) -> AccessRule:
+    match = request.resolver_match
+    if match is None:
+        return VIEW
+    if match.namespace == API_NAMESPACE:
+        # Django reports the name of a path's first operation, whatever the method.
+        for name in _names_on_same_path().get(match.view_name, ()):
+            if name in URL_RULES and URL_RULES[name].method == request.method:
+                return URL_RULES[name]
+    rule = URL_RULES.get(match.view_name, VIEW)
+    return VIEW if rule.method else rule
+
+
+@cache
+def _names_on_same_path() -> dict[str, list[str]]:
+    """Return, for each URL name of the API, the names of all operations on its path."""
+    by_path: dict[str, list[str]] = {}
+    for entry in get_resolver().namespace_dict[API_NAMESPACE][1].url_patterns:
+        if isinstance(entry, URLPattern):
+            by_path.setdefault(str(entry.pattern), []).append(f"{API_NAMESPACE}:{entry.name}")
+    return {name: names for names in by_path.values() for name in names}
 
 
 def required_level(request: HttpRequest) -> AccessLevel:
-    """Return the role, or "superuser", that the request requires."""
+    """Return the access level that the request requires."""
     match = request.resolver_match
     name = match.view_name if match is not None else ""
-    rule = URL_RULES.get(name, VIEW)
+    rule = _rule_for(request)
     if request.method in SAFE_METHODS:
         return rule.read
     if match is not None and name.endswith(CHANGELIST_SUFFIX) and rule is VIEW:
@@ -189,10 +235,9 @@ def _changelist_role(request: HttpRequest, match: ResolverMatch) -> Role:
 
 def forbidden_response(request: HttpRequest, user: User, needed: AccessLevel) -> HttpResponseBase:
     """Return a 403 response that states the required role and who can grant it."""
-    required = "a superuser" if isinstance(needed, str) else needed.phrase
-    role = role_of(user)
-    if request.path.startswith("/api/"):
-        message = f"This action requires {required}, but {user.get_username()} has {role.phrase}."
-        return JsonResponse({"error": f"{message} A superuser can change the role."}, status=403)
+    lacking = needed if isinstance(needed, Role) else None if needed == "superuser" else Role.OPERATOR
+    if request.path.startswith("/api/") or token_of(user) is not None:
+        return json_error(request, 403, "forbidden", refusal_message(user, lacking))
+    required, role = "a superuser" if lacking is None else lacking.phrase, role_of(user)
     context = {"required": required, "role": role.phrase, "may": ROLE_DESCRIPTIONS[role]}
     return render(request, "people/role_needed.html", context, status=403)

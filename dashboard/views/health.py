@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hmac
 from typing import Any
 
 from django.conf import settings
@@ -13,6 +12,7 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
 from dashboard import queries
+from dashboard.accounts.bearer import has_metrics_token
 from dashboard.events import hub
 from dashboard.home import problem_kinds
 from dashboard.home.problems import schedule_problems
@@ -117,7 +117,7 @@ def metrics(request: HttpRequest) -> HttpResponse:
 
     from dashboard.metrics import render_metrics
 
-    if _has_token(request) or (request.user.is_active and request.user.is_superuser):
+    if has_metrics_token(request) or (request.user.is_active and request.user.is_superuser):
         return HttpResponse(render_metrics(), content_type=CONTENT_TYPE_LATEST)
     return _unauthorized()
 
@@ -131,7 +131,7 @@ def status(request: HttpRequest) -> HttpResponse:
     storage failed its test. Monitors and superusers also get the number of event streams open in this
     process.
     """
-    if _has_token(request):
+    if has_metrics_token(request):
         found = instance_status(None) | _stream_stats()
     elif isinstance(request.user, User) and request.user.is_active:
         found = instance_status(request.user) | (_stream_stats() if request.user.is_superuser else {})
@@ -148,11 +148,3 @@ def _unauthorized() -> HttpResponse:
 def _stream_stats() -> dict[str, dict[str, int]]:
     running = hub.get_hub()
     return {"live": {"streams": running.streams if running else 0, "most": settings.SSE_MAX_CLIENTS}}
-
-
-def _has_token(request: HttpRequest) -> bool:
-    scheme, _, token = request.headers.get("Authorization", "").partition(" ")
-    expected = settings.METRICS_TOKEN
-    if not expected or scheme.lower() != "bearer":
-        return False
-    return hmac.compare_digest(token.strip().encode(), expected.encode())

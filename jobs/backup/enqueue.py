@@ -24,7 +24,7 @@ from jobs.models.queue import QueueStatus
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.queue.admission import need_columns
 from jobs.queue.history import record_event
-from jobs.roles import Role, require_role, visible_to
+from jobs.roles import require_backup_role, visible_to
 
 # An idle worker can claim a job between the two clicks of a double click.
 DOUBLE_CLICK_WINDOW = timedelta(seconds=10)
@@ -52,7 +52,7 @@ def enqueue_backup(
     Raise `jobs.pgtools.errors.InvalidFlags` with every problem in `flags` (see `DumpFlags`), `InvalidValue`
     for the label or the expiry, or `NotFound`.
     """
-    require_role(by, Role.OPERATOR)
+    require_backup_role(by)
     if not visible_to(by, Database.objects.filter(id=database.id)).exists():
         raise NotFound(f"There is no database named {database.name!r}.")
     if storage is not None and not usable_storages(database.user).filter(id=storage.id).exists():
@@ -73,7 +73,7 @@ def backup_at_once(database: Database, *, by: User) -> tuple[UUID, bool]:
     If an identical manual backup is already queued or has only just started, return that job instead, even
     for concurrent requests. Raise `NotFound` if the user cannot see the database.
     """
-    require_role(by, Role.OPERATOR)
+    require_backup_role(by)
     visible = visible_to(by, Database.objects.filter(id=database.id))
     list(visible.select_for_update(no_key=True).values_list("id"))
     planned = plan_backup(database, {})

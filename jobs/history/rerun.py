@@ -17,7 +17,7 @@ from jobs.models import BackupCopy, BackupJob, HistoryRow, MigrationJob, QueuedJ
 from jobs.models.history import HISTORY
 from jobs.pgtools.restore.options import DESTRUCTIVE_MODES
 from jobs.restore.enqueue import rerun_restore
-from jobs.roles import Role, require_role
+from jobs.roles import Role, require_role, visible_to
 
 
 class Unconfirmed(ServiceError):
@@ -96,7 +96,7 @@ def _original_storage_id(job_id: UUID) -> UUID | None:
 
 def _find_history_row(job_id: UUID, by: User) -> HistoryRow:
     for model in HISTORY.values():
-        row = model.objects.filter(id=job_id).first()
-        if row is not None and (by.is_superuser or row.user_id == by.pk):
+        row = visible_to(by, model.objects.filter(id=job_id)).first()
+        if row is not None:
             return row
     raise NotFound(f"Job {job_id} was not found in the history.")
