@@ -18,6 +18,7 @@ from django.db import IntegrityError, transaction
 
 from jobs.audit import describe_changes, record_action
 from jobs.db.sql import fetch_rows
+from jobs.errors import InvalidValue
 from jobs.models import Database
 from jobs.roles import Role, require_role, sees_all_users
 from jobs.services import NotFound, ServiceError, enqueue_backup, visible_to
@@ -98,7 +99,7 @@ def update(schedule: Schedule, plan: Plan, *, by: User) -> Schedule:
     Raises the same errors as `create`, and `ServiceError` if the schedule's database was changed.
     """
     require_role(by, Role.ADMIN)
-    row = _get_locked(schedule, by)
+    row = get_locked(schedule, by)
     if schedule.database_id != row.database_id:
         raise ServiceError(
             f"Schedule {row.name!r} belongs to database {row.database.name!r}, which cannot be changed. "
@@ -128,7 +129,7 @@ def set_enabled(schedule: Schedule, enabled: bool, *, by: User) -> Schedule:
     Raises `NotFound`, or `schedules.cron.CronError` when enabling a schedule with invalid timing.
     """
     require_role(by, Role.ADMIN)
-    row = _get_locked(schedule, by)
+    row = get_locked(schedule, by)
     if row.enabled != enabled:
         timing = {"cron_expression": row.cron_expression, "timezone": row.timezone, "enabled": enabled}
         row.next_run_at = _next_run_time(timing)
@@ -148,7 +149,7 @@ def clone(schedule: Schedule, name: str, *, by: User) -> Schedule:
 def delete(schedule: Schedule, *, by: User) -> None:
     """Delete a schedule. Its backups are kept and no longer pruned. Raises `NotFound`."""
     require_role(by, Role.ADMIN)
-    row = _get_locked(schedule, by)
+    row = get_locked(schedule, by)
     record_action(by, "delete", row, database=row.database.name)
     row.delete()
 
@@ -181,7 +182,7 @@ def _get_visible(schedule: Schedule, by: User) -> Schedule:
     return found
 
 
-def _get_locked(schedule: Schedule, by: User) -> Schedule:
+def get_locked(schedule: Schedule, by: User) -> Schedule:
     """Lock the schedule until the end of the transaction and return it reloaded."""
     list(Schedule.objects.select_for_update().filter(id=schedule.id).values_list("id"))
     return _get_visible(schedule, by)
@@ -231,4 +232,4 @@ def _next_run_time(timing: Mapping[str, Any]) -> datetime | None:
 def _duplicate_name_error(name: str, error: IntegrityError) -> ServiceError:
     if "schedules_name_per_user" not in str(error):
         raise error
-    return ServiceError(f"A schedule named {name!r} already exists. Choose another name.")
+    return InvalidValue("name", f"A schedule named {name!r} already exists. Choose another name.")

@@ -9,9 +9,10 @@ from urllib.parse import urlsplit
 
 from jobs.catalog.storages import usable_storages
 from jobs.crypto.age import parse_public_keys
+from jobs.errors import InvalidValue
 from jobs.models import Database, Storage
 from jobs.pgtools.dump.flags import DumpFlags
-from jobs.services import NotFound, ServiceError
+from jobs.services import NotFound
 from jobs.util.metadata_guard import is_metadata_address
 from schedules.cron.user_input import read_timing
 from schedules.models import Schedule
@@ -22,6 +23,7 @@ MAX_BYTES = 2**63 - 1
 MAX_NAME_CHARS, MAX_URL_CHARS, MAX_STORAGES = 100, 2000, 20
 OVERLAP_CHOICES = tuple(value for value, _ in Schedule._meta.get_field("overlap").choices or ())
 PING_URL_FIELDS = ("ping_start_url", "ping_success_url", "ping_failure_url")
+DATABASE_CHANGED_ERROR = "A schedule's database cannot be changed. Add a new schedule for the other database."
 
 
 @dataclass(frozen=True)
@@ -96,14 +98,16 @@ def encryption_recipients(schedule: Schedule, storages: Iterable[Storage]) -> li
 def validate_plan(plan: Plan, database: Database) -> dict[str, Any]:
     """Validate a schedule's settings and return them as `Schedule` column values.
 
-    `next_run_at` and other scheduler state are not included. Raises `ServiceError`,
+    `next_run_at` and other scheduler state are not included. Raises `InvalidValue`,
     `jobs.pgtools.errors.PgToolsError` (`InvalidFlags`, `InvalidAgeKey`) or `schedules.cron.CronError`.
     """
     name = plan.name.strip()
     if not name or len(name) > MAX_NAME_CHARS or not name.isprintable():
-        raise ServiceError(f"A schedule needs a name of 1 to {MAX_NAME_CHARS} printable characters.")
+        raise InvalidValue("name", f"A schedule needs a name of 1 to {MAX_NAME_CHARS} printable characters.")
     if plan.overlap not in OVERLAP_CHOICES:
-        raise ServiceError(f"overlap must be one of {', '.join(OVERLAP_CHOICES)}, not {plan.overlap!r}.")
+        raise InvalidValue(
+            "overlap", f"overlap must be one of {', '.join(OVERLAP_CHOICES)}, not {plan.overlap!r}."
+        )
     expression, timezone = read_timing(plan.cron_expression, plan.timezone)
     _check_storages(plan.storages, database)
     return {
@@ -125,7 +129,7 @@ def validate_plan(plan: Plan, database: Database) -> dict[str, Any]:
 
 
 def validate_policy(policy: Policy) -> dict[str, int | None]:
-    """Validate a policy and return its column values, with 0 as None. Raises `ServiceError`."""
+    """Validate a policy and return its column values, with 0 as None. Raises `InvalidValue`."""
     found = {name: value or None for name, value in vars(policy).items()}
     for name, value in found.items():
         _validate_int(name, value, minimum=1, maximum=MAX_BYTES if name == "keep_bytes" else MAX_COUNT)
@@ -135,16 +139,18 @@ def validate_policy(policy: Policy) -> dict[str, int | None]:
 def _validate_int(name: str, value: int | None, *, minimum: int, maximum: int = MAX_COUNT) -> int | None:
     if value is not None and not (type(value) is int and minimum <= value <= maximum):
         flag = f"--{name.replace('_', '-')}"
-        raise ServiceError(f"`{flag}` must be a whole number from {minimum} to {maximum}, or omitted.")
+        raise InvalidValue(name, f"`{flag}` must be a whole number from {minimum} to {maximum}, or omitted.")
     return value
 
 
 def _check_storages(targets: Sequence[Target], database: Database) -> None:
     ids = [target.storage.id for target in targets]
     if len(set(ids)) < len(ids):
-        raise ServiceError("The same storage is listed twice. Each storage holds one copy of a backup.")
+        raise InvalidValue(
+            "storages", "The same storage is listed twice. Each storage holds one copy of a backup."
+        )
     if len(ids) > MAX_STORAGES:
-        raise ServiceError(f"A schedule can have at most {MAX_STORAGES} storages.")
+        raise InvalidValue("storages", f"A schedule can have at most {MAX_STORAGES} storages.")
     usable = set(usable_storages(database.user).filter(id__in=ids).values_list("id", flat=True))
     for target in targets:
         if target.storage.id not in usable:
@@ -153,7 +159,7 @@ def _check_storages(targets: Sequence[Target], database: Database) -> None:
 
 
 def validate_ping_url(url: str, column: str) -> str:
-    """Validate a ping URL and return it stripped, or "" if it is empty. Raises `ServiceError`.
+    """Validate a ping URL and return it stripped, or "" if it is empty. Raises `InvalidValue`.
 
     A host name's addresses are not checked until the URL is called.
     """
@@ -165,14 +171,18 @@ def validate_ping_url(url: str, column: str) -> str:
         parts = urlsplit(url)
         host, _ = parts.hostname or "", parts.port
     except ValueError:
-        raise ServiceError(f"{label} is invalid. It must look like https://example.com/path.") from None
+        raise InvalidValue(
+            column, f"{label} is invalid. It must look like https://example.com/path."
+        ) from None
     has_bad_chars = any(char.isspace() or not char.isprintable() for char in url)
     if parts.scheme not in ("http", "https") or not host or len(url) > MAX_URL_CHARS or has_bad_chars:
-        raise ServiceError(f"{label} must look like https://example.com/path.")
+        raise InvalidValue(column, f"{label} must look like https://example.com/path.")
     if "@" in parts.netloc:
-        raise ServiceError(f"{label} must not contain a user or password, because the dashboard displays it.")
+        raise InvalidValue(
+            column, f"{label} must not contain a user or password, because the dashboard displays it."
+        )
     if _is_metadata_host(host):
-        raise ServiceError(f"{label} points to a cloud metadata address, which is not allowed.")
+        raise InvalidValue(column, f"{label} points to a cloud metadata address, which is not allowed.")
     return url
 
 

@@ -11,7 +11,6 @@ from django.conf import settings
 from django.contrib import admin, messages
 from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
-from django.core.validators import validate_email
 from django.db.models import QuerySet
 from django.forms import ModelForm
 from django.http import HttpRequest, HttpResponseBase
@@ -26,13 +25,13 @@ from jobs.admin.common.base import EditableAdmin, current_user
 from jobs.admin.common.confirm import Confirmation
 from jobs.admin.common.secret_inputs import WriteOnlyInput
 from jobs.admin.common.views import render_page
+from jobs.errors import InvalidValue
 from jobs.models import Database, NotificationTarget
 from jobs.models.notification import Channel, EventKind, usual_kinds
 from jobs.notifications import channel_settings
-from jobs.notifications.channel_senders import format_address, send_with_apprise, unavailable_reason
-from jobs.notifications.message import Message, new_secret, signing_key
-from jobs.secrets import encrypt
-from jobs.util import http
+from jobs.notifications.channel_senders import format_address
+from jobs.notifications.channel_settings import AUDITED_FIELDS, MAX_ADDRESS_CHARS, MAX_SECRET_CHARS
+from jobs.notifications.message import Message
 from jobs.util.http import RequestFailed
 
 FIELDSETS: list[Any] = [
@@ -40,8 +39,6 @@ FIELDSETS: list[Any] = [
     ("Advanced", {"fields": ["secret", "chosen"], "classes": ["collapse"]}),
 ]
 VIEW_ONLY_FIELDSETS: list[Any] = [(None, {"fields": ["name", "channel", "enabled"]})]
-# Fields whose old and new values are recorded in the audit log.
-AUDITED_FIELDS = ("name", "channel", "enabled", "kinds")
 MAX_RECENT = 30
 
 if TYPE_CHECKING:
@@ -57,13 +54,6 @@ SECRET_HELP = "Signs webhook requests. Default: pgbr generates one and shows it 
 KEEP_STORED_HELP = "A secret is stored. Leave blank to keep it."
 
 
-ADDRESS_VALIDATORS: dict[str, Callable[[str], object]] = {
-    Channel.EMAIL.value: validate_email,
-    Channel.WEBHOOK.value: http.parse_http_url,
-    Channel.APPRISE.value: lambda url: send_with_apprise(url, "", ""),
-}
-
-
 class NotificationForm(TargetModelForm):
     owner: User  # Set by the admin class.
     generated_secret = ""  # A generated webhook secret, which is displayed only once.
@@ -71,12 +61,16 @@ class NotificationForm(TargetModelForm):
     address = forms.CharField(
         label="Email address or URL",
         required=False,
-        max_length=2000,
+        max_length=MAX_ADDRESS_CHARS,
         widget=WriteOnlyInput(),
         help_text=ADDRESS_HELP,
     )
     secret = forms.CharField(
-        label="Webhook secret", required=False, max_length=200, widget=WriteOnlyInput(), help_text=SECRET_HELP
+        label="Webhook secret",
+        required=False,
+        max_length=MAX_SECRET_CHARS,
+        widget=WriteOnlyInput(),
+        help_text=SECRET_HELP,
     )
     kinds = forms.MultipleChoiceField(
         label="Notify when",
@@ -113,13 +107,10 @@ class NotificationForm(TargetModelForm):
             self.fields["secret"].help_text = KEEP_STORED_HELP
 
     def clean_name(self) -> str:
-        name = str(self.cleaned_data["name"]).strip()
-        if not name.isprintable():
-            raise ValidationError("Only printable characters are allowed.")
-        others = NotificationTarget.objects.filter(user=self.owner, name=name).exclude(pk=self.instance.pk)
-        if others.exists():
-            raise ValidationError(f"A channel named {name!r} already exists. Choose another name.")
-        return name
+        try:
+            return channel_settings.validate_name(self.cleaned_data["name"], self.owner, self.instance)
+        except InvalidValue as error:
+            raise ValidationError(str(error)) from error
 
     def clean_chosen(self) -> list[UUID]:
         return [UUID(one) for one in self.cleaned_data["chosen"]]
@@ -130,15 +121,9 @@ class NotificationForm(TargetModelForm):
         if not channel:
             return values
         is_new = self.instance._state.adding or "channel" in self.changed_data
-        if (is_new or address) and (reason := unavailable_reason(channel)):
-            self.add_error("channel", reason)
-        elif address:
-            self._validate_field("address", lambda: ADDRESS_VALIDATORS[channel](address))
-        elif is_new:
-            self.add_error("address", "This field is required.")
         secret = str(values.get("secret") or "").strip()
-        if channel == Channel.WEBHOOK and secret:
-            self._validate_field("secret", lambda: signing_key(secret))
+        self._check(lambda: channel_settings.validate_address(channel, address, is_new=is_new))
+        self._check(lambda: channel_settings.validate_secret(channel, secret))
         return values | {"address": address, "secret": secret}
 
     def apply(self, target: NotificationTarget) -> list[str]:
@@ -146,16 +131,9 @@ class NotificationForm(TargetModelForm):
 
         A webhook that has no secret gets a generated one. Return the names of the changed fields.
         """
-        changed = list(self.changed_data)
-        if self.cleaned_data["address"]:
-            target.sealed_address = encrypt(self.cleaned_data["address"])
-            changed.append("sealed_address")
-        secret = self.cleaned_data["secret"]
-        if target.channel == Channel.WEBHOOK and not (secret or target.sealed_secret):
-            secret = self.generated_secret = new_secret()
-        if secret:
-            target.sealed_secret = encrypt(secret)
-        return changed
+        address, secret = self.cleaned_data["address"], self.cleaned_data["secret"]
+        self.generated_secret = channel_settings.set_credentials(target, address, secret)
+        return [*self.changed_data, *(["sealed_address"] if address else [])]
 
     def _set_subject_choices(self) -> None:
         """Offer the owner's databases and schedules as the subjects to notify about.
@@ -172,13 +150,11 @@ class NotificationForm(TargetModelForm):
         field.choices = [group for group in groups if group[1]]
         self.initial["chosen"] = [str(one) for one in self.instance.chosen]
 
-    def _validate_field(self, field: str, check: Callable[[], object]) -> None:
+    def _check(self, validate: Callable[[], object]) -> None:
         try:
-            check()
-        except (ValueError, RequestFailed) as error:
-            self.add_error(field, str(error))
-        except ValidationError as error:
-            self.add_error(field, error)
+            validate()
+        except InvalidValue as error:
+            self.add_error("channel" if error.field == "type" else error.field, str(error))
 
 
 @admin.register(NotificationTarget)

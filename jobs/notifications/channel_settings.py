@@ -2,27 +2,98 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import asdict
 from typing import Any
 from uuid import uuid4
 
 from django.contrib.auth.models import User
+from django.core.exceptions import ValidationError
+from django.core.validators import validate_email
 from django.db import transaction
 from django.db.models import OuterRef, QuerySet, Subquery
 from django.db.models.functions import Now
 from django.utils import timezone
 
 from jobs.audit import record_action
+from jobs.errors import InvalidValue
 from jobs.models import Notification, NotificationTarget
-from jobs.notifications.channel_senders import deliver
-from jobs.notifications.message import Message
+from jobs.models.notification import Channel
+from jobs.notifications.channel_senders import deliver, send_with_apprise, unavailable_reason
+from jobs.notifications.message import Message, new_secret, signing_key
 from jobs.notifications.outbox import catch_up
 from jobs.roles import Role, require_role
+from jobs.secrets import encrypt
+from jobs.util.http import RequestFailed, parse_http_url
 
 # These fields select events. A change applies only to later events.
 SUBSCRIPTION_FIELDS = {"kinds", "chosen", "enabled"}
 TEST_MESSAGE = Message("Test message", "This notification channel is working.")
+# Fields whose old and new values are recorded in the audit log.
+AUDITED_FIELDS = ("name", "channel", "enabled", "kinds")
+MAX_ADDRESS_CHARS, MAX_SECRET_CHARS = 2000, 200
+ADDRESS_VALIDATORS: dict[str, Callable[[str], object]] = {
+    Channel.EMAIL.value: validate_email,
+    Channel.WEBHOOK.value: parse_http_url,
+    Channel.APPRISE.value: lambda url: send_with_apprise(url, "", ""),
+}
+
+
+def validate_name(name: str, owner: User, target: NotificationTarget) -> str:
+    """Return the stripped name for `target`, a new or saved channel. Raise `InvalidValue`."""
+    name = name.strip()
+    if not name:
+        raise InvalidValue("name", "The name must not be blank.")
+    if not name.isprintable():
+        raise InvalidValue("name", "Only printable characters are allowed.")
+    if NotificationTarget.objects.filter(user=owner, name=name).exclude(pk=target.pk).exists():
+        raise duplicate_name_error(name)
+    return name
+
+
+def duplicate_name_error(name: str) -> InvalidValue:
+    return InvalidValue("name", f"A channel named {name!r} already exists. Choose another name.")
+
+
+def validate_address(channel: str, address: str, *, is_new: bool) -> None:
+    """Check an address without using the network. Raise `InvalidValue` for "type" or "address".
+
+    An empty address keeps the stored one, unless the channel or its type is new.
+    """
+    if (is_new or address) and (reason := unavailable_reason(channel)):
+        raise InvalidValue("type", reason)
+    if address:
+        _validate("address", lambda: ADDRESS_VALIDATORS[channel](address))
+    elif is_new:
+        raise InvalidValue("address", "This field is required.")
+
+
+def validate_secret(channel: str, secret: str) -> None:
+    if channel == Channel.WEBHOOK and secret:
+        _validate("secret", lambda: signing_key(secret))
+
+
+def _validate(field: str, check: Callable[[], object]) -> None:
+    try:
+        check()
+    except (ValueError, RequestFailed) as error:
+        raise InvalidValue(field, str(error)) from error
+    except ValidationError as error:
+        raise InvalidValue(field, error.messages[0]) from error
+
+
+def set_credentials(target: NotificationTarget, address: str, secret: str) -> str:
+    """Encrypt an address and a secret onto a channel, without saving it. Empty ones keep the stored values.
+
+    A webhook that has no secret gets a generated one, which is returned. Otherwise the result is "".
+    """
+    needs_secret = target.channel == Channel.WEBHOOK and not (secret or target.sealed_secret)
+    generated = new_secret() if needs_secret else ""
+    if address:
+        target.sealed_address = encrypt(address)
+    if secret or generated:
+        target.sealed_secret = encrypt(secret or generated)
+    return generated
 
 
 def with_last_error(rows: QuerySet[NotificationTarget]) -> QuerySet[Any]:

@@ -16,9 +16,14 @@ from jobs.models import Database
 from jobs.services import ServiceError
 from schedules.models import Schedule
 from schedules.pings import SUCCESS_URL_HELP
-from schedules.spec import MAX_COUNT, MAX_NAME_CHARS, MAX_URL_CHARS, PING_URL_FIELDS, validate_ping_url
-
-DATABASE_CHANGED_ERROR = "A schedule's database cannot be changed. Add a new schedule for the other database."
+from schedules.spec import (
+    DATABASE_CHANGED_ERROR,
+    MAX_COUNT,
+    MAX_NAME_CHARS,
+    MAX_URL_CHARS,
+    PING_URL_FIELDS,
+    validate_ping_url,
+)
 
 
 class NameForm(forms.Form):

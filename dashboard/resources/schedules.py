@@ -1,0 +1,362 @@
+"""Schedules as plain settings. The names follow the options of `add_schedule`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import fields
+from typing import Annotated, Any, Literal
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.db.models import QuerySet
+from pydantic import BaseModel, BeforeValidator, Field
+
+from dashboard.resources.base import SETTING_NAME, Resource, Settings, parse_settings
+from jobs.crypto.age import InvalidAgeKey
+from jobs.errors import Conflict, InvalidValue, NotFound
+from jobs.models import Database
+from jobs.pgtools.dump import options
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.errors import InvalidFlags
+from jobs.roles import Role, require_role, visible_to
+from jobs.services import find_database, find_storage
+from jobs.util.text import SIZE_UNITS, parse_bytes
+from schedules import cron, encryption, services, spec
+from schedules.cron.user_input import read_timing, read_zone
+from schedules.health import ScheduleHealth
+from schedules.management import listing
+from schedules.models import PingKind, Schedule
+from schedules.retention import Policy
+from schedules.spec import MAX_BYTES, MAX_COUNT, MAX_NAME_CHARS, MAX_STORAGES, MAX_URL_CHARS, Plan, Target
+
+PING_COLUMNS = {f"health_check_{kind}": f"ping_{kind}_url" for kind in PingKind.values}
+SETTING_OF_COLUMN = {column: name for name, column in PING_COLUMNS.items()}
+OPTION_OF_FLAG = {option.flag: option.name for option in options.FIELDS}
+FLAG = re.compile(r"(?<=`)(--[a-z-]+)( ?)")
+MAX_CRON_CHARS, MAX_RECIPIENTS = 1000, 100  # The expression may come with a prefix and a comment.
+
+
+def _size_in_bytes(value: object) -> object:
+    if not isinstance(value, str):
+        return value
+    try:
+        return parse_bytes(value)
+    except ValueError:
+        raise ValueError('The value must be a number of bytes, or a size such as "50GB".') from None
+
+
+def _storage_table(value: object) -> object:
+    return {"name": value} if isinstance(value, str) else value
+
+
+Name = Annotated[str, Field(min_length=1, max_length=MAX_NAME_CHARS)]
+Count = Annotated[int, Field(ge=1, le=MAX_COUNT)]
+Bytes = Annotated[int, Field(ge=1, le=MAX_BYTES)]
+Size = Annotated[Bytes, BeforeValidator(_size_in_bytes, json_schema_input_type=Bytes | str)]
+Url = Annotated[str, Field(max_length=MAX_URL_CHARS)]
+
+
+class Retention(Settings):
+    """Retention rules. A backup is kept if any rule keeps it. Without rules, all backups are kept."""
+
+    last: Count | None = Field(None, description="Keep the newest N backups.")
+    days: Count | None = Field(None, description="Keep all backups from the last N days.")
+    hourly: Count | None = Field(None, description="Keep the newest backup of each of N hours.")
+    daily: Count | None = Field(None, description="Keep the newest backup of each of N days.")
+    weekly: Count | None = Field(None, description="Keep the newest backup of each of N weeks.")
+    monthly: Count | None = Field(None, description="Keep the newest backup of each of N months.")
+    yearly: Count | None = Field(None, description="Keep the newest backup of each of N years.")
+    bytes: Size | None = Field(None, description='The size limit, in bytes or as a string such as "50GB".')
+
+    def policy(self) -> Policy:
+        return Policy(**{f"keep_{rule}": value for rule, value in self})
+
+
+class ScheduleStorage(Settings):
+    """A storage that receives the backups. Without rules of its own, it uses the schedule's."""
+
+    name: Name
+    keep: Retention = Retention()
+
+
+StorageEntry = Annotated[
+    ScheduleStorage, BeforeValidator(_storage_table, json_schema_input_type=Name | ScheduleStorage)
+]
+
+
+class ScheduleSettings(Settings):
+    name: Name
+    database: Name = Field(description="The database to back up. It cannot be changed.")
+    cron: str = Field(max_length=MAX_CRON_CHARS, description='Such as "30 2 * * *", or "@daily".')
+    timezone: Name = Field("UTC", description="An IANA name, such as Europe/Berlin.")
+    enabled: bool = True
+    skip_missed: bool = Field(False, description="Skip the catch-up run after downtime.")
+    skip_overlap: bool = Field(False, description="Skip a run if the previous one is queued or running.")
+    options: dict[str, Any] = Field({}, description='Dump options, such as {"exclude_tables": ["logs"]}.')
+    keep: Retention = Retention()
+    keep_tested: bool = Field(False, description="Always keep the newest backup that passed a drill.")
+    keep_failed: Annotated[int, Field(ge=0, le=MAX_COUNT)] | None = Field(
+        None, description="Failed and cancelled runs to keep in the history. Default: all."
+    )
+    storages: list[StorageEntry] = Field(
+        [],
+        max_length=MAX_STORAGES,
+        description="Backups are written to the first and copied to the others. Default: the database's.",
+    )
+    drill_every: Count | None = Field(None, description="Run a drill every N backups.")
+    drill_days: Count | None = Field(None, description="Run a drill every N days.")
+    encrypt_to: list[Annotated[str, Field(max_length=200)]] = Field(
+        [], max_length=MAX_RECIPIENTS, description="Public age keys, in addition to the storages' keys."
+    )
+    health_check_start: Url = Field("", description="The URL to call when a backup starts.")
+    health_check_success: Url = Field("", description="The URL to call when a backup succeeds.")
+    health_check_failure: Url = Field("", description="The URL to call when a backup fails.")
+
+
+class ScheduleStorageDetails(BaseModel):
+    name: str
+    keep: dict[str, int]
+
+
+class ScheduleDetails(BaseModel):
+    id: UUID
+    name: str
+    owner: str
+    managed_by: str
+    database: str
+    cron: str
+    timezone: str
+    words: str = Field(description="The timing in English.")
+    enabled: bool
+    skip_missed: bool
+    skip_overlap: bool
+    options: dict[str, Any]
+    scope: str
+    selection: list[str]
+    omissions: list[str]
+    keep: dict[str, int]
+    keep_tested: bool
+    keep_failed: int | None
+    storages: list[ScheduleStorageDetails]
+    drill_every: int | None
+    drill_days: int | None
+    encrypt_to: list[str]
+    health_checks: list[Literal["start", "success", "failure"]] = Field(description="The URLs that are set.")
+    state: str
+    next_run_at: str | None
+    last_slot: str | None
+    last_status: str | None
+    last_success: str | None
+    last_success_id: UUID | None
+    failures: int
+    overdue: bool
+    running: bool
+    copies_lagging: int
+    drill_error: str | None
+    broken: str | None
+    retention_error: str | None
+
+
+class Schedules(Resource[Schedule]):
+    kind = "schedule"
+    plural = "schedules"
+    settings = ScheduleSettings
+    secrets = frozenset(PING_COLUMNS)
+    details = ScheduleDetails
+
+    def visible(self, user: User) -> QuerySet[Schedule]:
+        return visible_to(user, Schedule.objects.select_related("database", "user"))
+
+    def find(self, user: User, name: str) -> Schedule:
+        return services.find(user, name)
+
+    def read(self, row: Schedule) -> dict[str, Any]:
+        plan = spec.plan_of(row)
+        return {
+            "name": plan.name,
+            "database": row.database.name,
+            "cron": plan.cron_expression,
+            "timezone": plan.timezone,
+            "enabled": plan.enabled,
+            "skip_missed": plan.skip_missed,
+            "skip_overlap": plan.overlap == "skip",
+            "options": _stored_options(row),
+            "keep": _rules(plan.policy),
+            "keep_tested": plan.keep_proven,
+            "keep_failed": plan.keep_failed,
+            "storages": _storage_entries(plan.storages),
+            "drill_every": plan.drill_every,
+            "drill_days": plan.drill_days,
+            "encrypt_to": plan.seal_to.splitlines(),
+            **{name: getattr(plan, column) for name, column in PING_COLUMNS.items()},
+        }
+
+    def describe(self, row: Schedule) -> dict[str, Any]:
+        for found in self.describe_all([row]):
+            return found
+        raise NotFound(f"Schedule {row.name!r} no longer exists.")
+
+    def describe_all(self, rows: Sequence[Schedule]) -> list[dict[str, Any]]:
+        """Describe schedules in the given order, with the same number of queries for any number of them."""
+        chosen = Schedule.objects.filter(id__in=[row.id for row in rows]).select_related("user")
+        found = {row.id: _details(row, health) for row, health in listing.load_with_health(chosen)}
+        return [found[row.id] for row in rows if row.id in found]
+
+    def create(self, values: Mapping[str, Any], *, by: User) -> Schedule:
+        """Create a schedule. It belongs to the owner of its database."""
+        require_role(by, Role.ADMIN)
+        given = parse_settings(ScheduleSettings, values)
+        with _blaming("database", NotFound):
+            database = find_database(by, given.database)
+        plan = _plan(given, database, zone_given="timezone" in values)
+        with _public_names():
+            return services.create(database, plan, by=by)
+
+    @transaction.atomic
+    def update(self, row: Schedule, changes: Mapping[str, Any], *, by: User) -> Schedule:
+        require_role(by, Role.ADMIN)
+        row = services.get_locked(row, by)
+        given = parse_settings(ScheduleSettings, self.read(row) | dict(changes))
+        if given.database != row.database.name:
+            raise InvalidValue("database", spec.DATABASE_CHANGED_ERROR)
+        current = spec.targets_of(row)
+        plan = _plan(given, row.database, zone_given=True, current=current)
+        with _public_names():
+            columns = spec.validate_plan(plan, row.database)
+            if current == plan.storages and all(getattr(row, key) == new for key, new in columns.items()):
+                return row
+            return services.update(row, plan, by=by)
+
+    def delete(self, row: Schedule, *, by: User) -> None:
+        services.delete(row, by=by)
+
+    def run(self, row: Schedule, *, by: User) -> UUID:
+        """Enqueue a backup with the schedule's settings, and return the job's id."""
+        try:
+            return services.run_now(row, by=by)
+        except InvalidFlags as error:
+            raise Conflict(f"The schedule's options are invalid. {_without_flags(str(error))}") from error
+
+    def warnings(self, row: Schedule) -> list[str]:
+        """Return what is valid but probably unintended in a saved schedule."""
+        found = [*cron.warnings(row.cron_expression, row.timezone), encryption.drill_warning(row)]
+        return list(filter(None, found))
+
+
+SCHEDULES = Schedules()
+
+
+def _plan(
+    given: ScheduleSettings, database: Database, *, zone_given: bool, current: Sequence[Target] = ()
+) -> Plan:
+    """Convert settings to a `Plan`. A storage in `current` is preferred to another one with its name."""
+    with _blaming("timezone", cron.CronError):
+        zone = read_zone(given.timezone) if zone_given else None
+    with _blaming("cron", cron.CronError):
+        expression, zone = read_timing(given.cron, zone)
+    known = {target.storage.name: target.storage for target in current}
+    stored = [target.storage for target in current]
+    if [entry.name for entry in given.storages] != [storage.name for storage in stored]:
+        with _blaming("storages", NotFound):
+            stored = [known.get(entry.name) or find_storage(database, entry.name) for entry in given.storages]
+    return Plan(
+        name=given.name,
+        cron_expression=expression,
+        timezone=zone,
+        flags=_checked_options(given.options),
+        enabled=given.enabled,
+        skip_missed=given.skip_missed,
+        overlap="skip" if given.skip_overlap else "allow",
+        policy=given.keep.policy(),
+        keep_failed=given.keep_failed,
+        keep_proven=given.keep_tested,
+        drill_every=given.drill_every,
+        drill_days=given.drill_days,
+        storages=[
+            Target(one, entry.keep.policy()) for one, entry in zip(stored, given.storages, strict=True)
+        ],
+        seal_to="\n".join(given.encrypt_to),
+        **{column: getattr(given, name) for name, column in PING_COLUMNS.items()},
+    )
+
+
+def _checked_options(given: dict[str, Any]) -> dict[str, Any]:
+    for name in given:
+        if name not in options.BY_NAME:
+            field = f"options.{name}" if SETTING_NAME.fullmatch(name) else "options"
+            raise InvalidValue(field, "This option does not exist. Names are written as in `exclude_tables`.")
+    try:
+        return DumpFlags.from_dict(given).to_dict()
+    except InvalidFlags as error:
+        problem = error.problems[0]
+        named = (OPTION_OF_FLAG.get(flag) for flag, _ in FLAG.findall(problem))
+        field = next((f"options.{name}" for name in named if name in given), "options")
+        raise InvalidValue(field, _without_flags(problem)) from error
+
+
+def _without_flags(message: str) -> str:
+    """Replace command-line flags such as `--format directory` with settings: `format: directory`."""
+    return FLAG.sub(lambda flag: OPTION_OF_FLAG.get(flag[1], flag[1]) + (": " if flag[2] else ""), message)
+
+
+@contextmanager
+def _blaming(field: str, kind: type[Exception]) -> Iterator[None]:
+    try:
+        yield
+    except kind as error:
+        raise InvalidValue(field, str(error)) from error
+
+
+@contextmanager
+def _public_names() -> Iterator[None]:
+    """Report the errors of `schedules.services` under the names of the settings."""
+    try:
+        with _blaming("cron", cron.CronError), _blaming("encrypt_to", InvalidAgeKey):
+            yield
+    except InvalidValue as error:
+        error.field = SETTING_OF_COLUMN.get(error.field, error.field)
+        raise
+
+
+def _stored_options(row: Schedule) -> dict[str, Any]:
+    return dict(row.flags) if isinstance(row.flags, Mapping) else {}
+
+
+def _rules(policy: Policy) -> dict[str, int | str]:
+    found = {rule.name.removeprefix("keep_"): getattr(policy, rule.name) for rule in fields(policy)}
+    return {rule: _exact_size(value) if rule == "bytes" else value for rule, value in found.items() if value}
+
+
+def _exact_size(count: int) -> int | str:
+    """Return a size in the largest unit that divides it, such as "50GB" or "2GiB", or else in bytes."""
+    for power, unit in reversed(list(enumerate(SIZE_UNITS, 1))):
+        for base, name in ((1000, unit), (1024, f"{unit[0].upper()}iB")):
+            if count % base**power == 0:
+                return f"{count // base**power}{name}"
+    return count
+
+
+def _storage_entries(targets: Sequence[Target]) -> list[Any]:
+    """Return the storages as names, or as tables if any has its own retention rules."""
+    if not any(target.policy.is_set for target in targets):
+        return [target.storage.name for target in targets]
+    return [
+        {"name": target.storage.name} | ({"keep": _rules(target.policy)} if target.policy.is_set else {})
+        for target in targets
+    ]
+
+
+def _details(row: Schedule, health: ScheduleHealth) -> dict[str, Any]:
+    values = listing.as_dict(row, health) | {
+        "owner": row.user.get_username(),
+        "managed_by": row.managed_by,
+        "skip_overlap": row.overlap == "skip",
+        "options": _stored_options(row),
+        "keep_tested": row.keep_proven,
+        "encrypt_to": row.seal_to.splitlines(),
+        "health_checks": [kind for kind in PingKind.values if getattr(row, f"ping_{kind}_url")],
+    }
+    return ScheduleDetails.model_validate(values).model_dump(mode="json")
