@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from datetime import datetime
 from difflib import get_close_matches
 from typing import Any, Generic, TypeVar
 
 from django import forms
 from django.contrib.auth.models import User
-from django.db import models
+from django.db import IntegrityError, models
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from jobs.errors import InvalidValue
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.errors import Conflict, InvalidValue, NotFound
+from jobs.secrets import decrypt
 
 Row = TypeVar("Row", bound=models.Model)
 Model = TypeVar("Model", bound=BaseModel)
@@ -68,7 +72,10 @@ class Resource(ABC, Generic[Row]):
 
     @abstractmethod
     def read(self, row: Row) -> dict[str, Any]:
-        """Return all settings in their normal form, with decrypted secrets ("" if unset)."""
+        """Return all settings in their normal form, with decrypted secrets ("" if unset).
+
+        Raise `Conflict` if a secret cannot be decrypted.
+        """
 
     @abstractmethod
     def describe(self, row: Row) -> dict[str, Any]:
@@ -109,6 +116,11 @@ def parse_settings(model: type[Model], values: Mapping[str, Any]) -> Model:
     raise InvalidValue(_dotted(path), message)
 
 
+def given_settings(model: type[Settings], values: Mapping[str, Any]) -> dict[str, Any]:
+    """Check settings like `parse_settings`, and return only the top-level ones that were given."""
+    return parse_settings(model, values).model_dump(include=set(values))
+
+
 def require_valid(form: forms.BaseForm, names: Mapping[str, str], default: str = "") -> None:
     """Raise the first error of a bound form as `InvalidValue`.
 
@@ -122,6 +134,34 @@ def require_valid(form: forms.BaseForm, names: Mapping[str, str], default: str =
         if errors[0].code == "invalid_choice":  # Django's message quotes the value.
             raise InvalidValue(name, "The value is not one of the available choices.")
         raise InvalidValue(name, errors[0].messages[0])
+
+
+@contextmanager
+def name_must_be_free(kind: str) -> Iterator[None]:
+    """Raise `Conflict` if a concurrent request took the name after it was validated."""
+    try:
+        yield
+    except IntegrityError:
+        raise Conflict(f"Another request just added a {kind} with this name. Choose another name.") from None
+
+
+def storable_name(kind: str, name: str) -> str:
+    """Return a name to look up. Raise `NotFound` if no object can have it."""
+    if len(name) > 100 or UNSTORABLE.search(name):
+        raise NotFound(f"There is no {kind} with this name.")
+    return name
+
+
+def reveal(sealed: str, what: str) -> str:
+    """Decrypt a secret for `Resource.read`. Raise `Conflict`, which names it as `what`."""
+    try:
+        return decrypt(sealed, what)
+    except CannotDecrypt as error:
+        raise Conflict(str(error)) from None
+
+
+def iso_time(moment: datetime | None) -> str | None:
+    return moment.isoformat() if moment else None
 
 
 def _require_storable(value: Any, path: tuple[int | str, ...]) -> None:

@@ -126,9 +126,14 @@ def default_storage() -> Storage:
 
 def find_default_storage() -> Storage | None:
     """Return the default storage for display, or None if it has no row yet. This never writes."""
+    return default_storage_rows().first()
+
+
+def default_storage_rows() -> QuerySet[Storage]:
+    """Return a queryset whose first row, if it has one, is the default storage."""
     if settings.ENVIRONMENT_STORAGE is not None:
-        return Storage.objects.filter(origin=Origin.ENVIRONMENT).first()
-    return Storage.objects.filter(origin=Origin.BUILT_IN, home__in=("", home_name())).first()
+        return Storage.objects.filter(origin=Origin.ENVIRONMENT)
+    return Storage.objects.filter(origin=Origin.BUILT_IN, home__in=("", home_name()))
 
 
 def usable_storages(user: AbstractBaseUser) -> QuerySet[Storage]:

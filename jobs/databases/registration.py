@@ -15,7 +15,7 @@ from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases import source
 from jobs.databases.conninfo import conninfo_for, parse_connection, save_connection_error, save_server_facts
 from jobs.databases.metadata_database import reject_own_database, run_directly
-from jobs.errors import ServiceError
+from jobs.errors import NotFound, ServiceError
 from jobs.host import scratch
 from jobs.models import Database
 from jobs.pgtools.connection.conninfo import Conninfo
@@ -25,7 +25,7 @@ from jobs.pgtools.dump.privileges import missing_privileges
 from jobs.pgtools.errors import ConnectionFailed, PgToolsError
 from jobs.pgtools.introspect import server
 from jobs.processors.request_limits import CONNECT_SECONDS, inspection_limit
-from jobs.roles import Role, require_role
+from jobs.roles import Role, require_role, visible_to
 from jobs.secrets import encrypt
 
 MAX_SESSION_SECONDS = 60.0
@@ -74,6 +74,21 @@ def register(owner: User, name: str, url: str, *, by: User, **tls: str) -> Datab
     except IntegrityError as error:
         raise ServiceError(f"A database named {name!r} already exists. Choose another name.") from error
     return database
+
+
+@transaction.atomic
+def delete_database(database: Database, *, by: User) -> None:
+    """Remove a database and its schedules from pgbr. Raise `Forbidden` or `NotFound`.
+
+    Its backups and their history are kept. Retention belongs to the schedules, so it no longer applies: a
+    backup stays until someone deletes it, or until its own expiry date if it has one.
+    """
+    require_role(by, Role.ADMIN)
+    row = visible_to(by, Database.objects.select_for_update().filter(pk=database.pk)).first()
+    if row is None:
+        raise NotFound(f"There is no database named {database.name!r}.")
+    record_action(by, "delete", row)
+    row.delete()
 
 
 def set_connection(database: Database, url: str, **tls: str) -> None:

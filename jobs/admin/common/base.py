@@ -80,6 +80,11 @@ def _filter_parameter(entry: Any) -> str:
     return entry if isinstance(entry, str) else str(entry.parameter_name)
 
 
+def _delete_row(row: Model, *, by: User) -> None:
+    record_action(by, "delete", row)
+    row.delete()
+
+
 class OwnerFilter(admin.RelatedFieldListFilter):
     """An admin list filter by owner.
 
@@ -299,13 +304,23 @@ class EditableAdmin(OwnedAdmin[Row]):
 
     response_post_save_change = response_post_save_add
 
-    def confirm_delete(self, request: HttpRequest, row: Row, plan: Confirmation, done: str) -> Any:
-        """Ask for confirmation, then delete the row, log that, and show the message `done` on the list."""
+    def confirm_delete(
+        self,
+        request: HttpRequest,
+        row: Row,
+        plan: Confirmation,
+        done: str,
+        delete: Callable[..., None] | None = None,
+    ) -> Any:
+        """Ask for confirmation, then delete the row, log that, and show the message `done` on the list.
+
+        `delete` is the service that deletes and logs the row, if there is one.
+        """
 
         def destroy() -> HttpResponseBase:
-            record_action(current_user(request), "delete", row)
-            row.delete()
-            messages.success(request, done)
+            with views.report_errors(request):
+                (delete or _delete_row)(row, by=current_user(request))
+                messages.success(request, done)
             return redirect(self.url_name("changelist"))
 
         return confirm_action(self, request, plan, destroy, back=self.detail_url(row))

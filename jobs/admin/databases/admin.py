@@ -28,7 +28,7 @@ from jobs.admin.databases import actions, forms
 from jobs.admin.databases.forms import DatabaseForm
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import FAILURE_KEY, conninfo_for
-from jobs.databases.needs import update_queued_dumps
+from jobs.databases.registration import delete_database
 from jobs.history.bulk_delete import Selection
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.models.base import Queue
@@ -40,9 +40,6 @@ CERTIFICATE_FIELDS: list[Any] = ["ca_certificate", "client_certificate", "client
 ADVANCED_FIELDS: list[Any] = [
     "sslmode", *CERTIFICATE_FIELDS, "max_minutes", "max_rate", "max_parallel", *forms.WATCH_FIELDS,
 ]  # fmt: skip
-# Fields whose old and new values are recorded in the audit log. The URL and keys are secret and are left out.
-AUDITED_FIELDS = {"name", "sslmode", "storage", "protected", "max_minutes", "max_rate", "max_parallel"}
-AUDITED_FIELDS |= set(forms.WATCH_FIELDS)
 VIEW_ONLY_FIELDS: list[Any] = ["name", "server", "sslmode", "storage", "protected", "max_parallel", "watch"]
 RETEST_FIELDS = {"url", *forms.CONNECTION_FIELDS, "sslmode", *CERTIFICATE_FIELDS}
 
@@ -157,13 +154,8 @@ class DatabaseAdmin(EditableAdmin[Database]):
         self, request: HttpRequest, obj: Database, form: ModelForm[Database], change: bool
     ) -> None:
         assert isinstance(form, DatabaseForm)  # noqa: S101
-        obj.user = form.owner
         form.apply(obj)
-        # Do not overwrite the columns that workers write (facts, checked_at) unless the connection changed.
-        obj.save(update_fields=form.updated_columns() if change else None)
-        if change and {"max_parallel", "url"} & set(form.changed_data):
-            update_queued_dumps(obj)
-        self.record_saved(request, obj, form, change, AUDITED_FIELDS)
+        form.store(obj, by=current_user(request))
         for note in form.connection_notes:
             self.message_user(request, note)
         if RETEST_FIELDS & set(form.changed_data):
@@ -256,7 +248,7 @@ class DatabaseAdmin(EditableAdmin[Database]):
         database = self.get_or_404(request, object_id)
 
         done = f"{database.name} was removed from pgbr. Its backups are kept."
-        return self.confirm_delete(request, database, _delete_confirmation(database), done)
+        return self.confirm_delete(request, database, _delete_confirmation(database), done, delete_database)
 
 
 def _restore_button(database: Any) -> SafeString | str:

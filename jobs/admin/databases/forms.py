@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
 from django import forms
@@ -18,13 +19,17 @@ from jobs.admin.common.secret_inputs import (
     WriteOnlyTextarea,
     password_input,
 )
+from jobs.admin.common.views import form_changes
+from jobs.audit import record_action
 from jobs.catalog.storages import find_default_storage, usable_storages
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.databases.discovery import unique_name
+from jobs.databases.needs import update_queued_dumps
 from jobs.databases.registration import set_connection
 from jobs.models import Database
 from jobs.pgtools.connection import url
+from jobs.pgtools.connection.tls import validate_pem
 from jobs.pgtools.connection.user_input import PARTS, build_url, is_connection_string, read_connection
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.secrets import decrypt
@@ -53,6 +58,9 @@ CONNECTION_FIELDS: list[Any] = list(CONNECTION_PARAMS)
 MAX_PATTERNS, MAX_PATTERN_LENGTH = 100, 200
 WATCH_COLUMNS = ("watch", "watch_include", "watch_exclude", "watch_schedule_id")
 WATCH_FIELDS = ("watch", "include", "exclude", "schedule")
+# Fields whose old and new values are recorded in the audit log. The URL and keys are secret and are left out.
+AUDITED_FIELDS = {"name", "sslmode", "storage", "protected", "max_minutes", "max_rate", "max_parallel"}
+AUDITED_FIELDS |= set(WATCH_FIELDS)
 
 
 class _AlreadyReported(Exception):
@@ -182,9 +190,10 @@ class WatchFields(forms.Form):
 
 class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
     owner: User  # The current or future owner of the database, set by the admin class.
+    url_required = True  # A database that was imported from a storage has no URL.
 
     client_key = forms.CharField(label="Client key", required=False, widget=WriteOnlyTextarea())
-    max_minutes = forms.IntegerField(
+    max_minutes = forms.FloatField(
         label="Time limit (minutes)",
         required=False,
         min_value=1,
@@ -194,7 +203,7 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
     max_rate = forms.DecimalField(
         label="Bandwidth limit (MB/s)",
         required=False,
-        min_value=0.01,
+        min_value=Decimal("0.01"),
         max_value=100_000,
         help_text="The maximum rate at which a backup reads from the server. Default: no limit.",
     )
@@ -231,16 +240,21 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         }
         widgets = {"name": forms.TextInput({"class": "vTextField", "autocomplete": "off"})}
 
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
+    def __init__(self, *args: Any, owner: User | None = None, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        self.owner = owner or self.owner
         self.fields["name"].required = not self.instance._state.adding
         self.fields["url"].help_text = self._url_help()
         self.fields["client_key"].help_text = STORED_KEY_HELP if self.instance.sealed_client_key else KEY_HELP
         self._set_storage_choices()
         self.init_watch_fields(self.instance, self.owner)
-        self.initial["max_minutes"] = self.instance.max_duration and self.instance.max_duration // 60
+        self.initial["max_minutes"] = in_units(self.instance.max_duration, 60)
         limit = self.instance.bandwidth_limit
-        self.initial["max_rate"] = limit and round(limit / MEGABYTE, 2)
+        self.initial["max_rate"] = limit and Decimal(limit) / MEGABYTE
+
+    def clean_max_minutes(self) -> float | None:
+        minutes = self.cleaned_data["max_minutes"]
+        return in_units(minutes and round(minutes * 60), 60)
 
     def clean_name(self) -> str:
         name = str(self.cleaned_data["name"]).strip()
@@ -257,7 +271,7 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         values = super().clean() or self.cleaned_data
         try:
             connection = self._connection_arguments(values)
-            found = parse_connection(owner=self.owner, **connection)
+            dbname = self._validate_connection(connection)
         except InvalidConninfo as error:
             self.add_error(self._error_field(), str(error))
         except CannotDecrypt as error:
@@ -268,22 +282,41 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
             values["connection"] = connection
             if values.get("name") == "":
                 taken = Database.objects.filter(user_id=self.owner.pk).values_list("name", flat=True)
-                values["name"] = unique_name(found.dbname, set(taken))
+                values["name"] = unique_name(dbname, set(taken))
         return values
 
     def apply(self, database: Database) -> None:
         """Copy the values of the form's non-model fields to the database row."""
         connection = dict(self.cleaned_data["connection"])
+        database.user = self.owner
         set_connection(database, connection.pop("url"), **connection)
         minutes, rate = self.cleaned_data["max_minutes"], self.cleaned_data["max_rate"]
-        database.max_duration = minutes and minutes * 60
-        database.bandwidth_limit = rate and int(rate * MEGABYTE)
+        database.max_duration = minutes and round(minutes * 60)
+        database.bandwidth_limit = rate and round(rate * MEGABYTE)
         if self.has_connection_input():
             database.facts = database.checked_at = None
         self._watch_columns = self.apply_watch(database, connection_changed=self.has_connection_input())
 
-    def updated_columns(self) -> list[str]:
-        """Return the names of the `Database` columns to save for this form. Call it after `apply`."""
+    def store(self, database: Database, *, by: User) -> None:
+        """Save the row and record that in Activity. Call it after `apply`, in a transaction."""
+        if database._state.adding:
+            database.save(force_insert=True)
+            record_action(by, "add", database)
+            return
+        database.save(update_fields=self._updated_columns())
+        if self.has_connection_input() or "max_parallel" in self.changed_data:
+            update_queued_dumps(database)
+        record_action(by, "change", database, **form_changes(self, AUDITED_FIELDS))
+
+    def _validate_connection(self, connection: dict[str, str]) -> str:
+        """Return the database's name on the server, or "" if there is no URL. Raise `InvalidConninfo`."""
+        if connection["url"]:
+            return parse_connection(owner=self.owner, **connection).dbname
+        validate_pem(connection["ca_certificate"], connection["client_certificate"], connection["client_key"])
+        return ""
+
+    def _updated_columns(self) -> list[str]:
+        """Return the columns to save. Those that workers write are included only for a new connection."""
         check_columns = ["facts", "checked_at"] if self.has_connection_input() else []
         sealed = ["sealed_url", "sealed_client_key", "max_duration", "bandwidth_limit"]
         return [*DatabaseForm.Meta.fields, *sealed, *check_columns, *self._watch_columns]
@@ -298,7 +331,7 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         url = self.submitted_url(stored, self.owner) or stored
         if self.errors.keys() & set(CONNECTION_FIELDS):
             raise _AlreadyReported
-        if not url:
+        if not url and self.url_required:
             raise InvalidConninfo(f"Enter a host and user, or a connection URL such as {EXAMPLE_URL}")
         certificate = values.get("client_certificate", "")
         key = values.get("client_key", "")
@@ -342,6 +375,13 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         field.empty_label = f"Default ({default.name})" if default else "Default storage"
         for link in ("can_add_related", "can_change_related", "can_delete_related", "can_view_related"):
             setattr(field.widget, link, False)
+
+
+def in_units(amount: int | None, unit: int) -> float | None:
+    """Convert a stored limit to a larger unit without rounding. A whole number stays an int."""
+    if amount is None:
+        return None
+    return amount / unit if amount % unit else amount // unit
 
 
 def _merge_url_parts(base: str, parts: dict[str, str], owner: User) -> str:

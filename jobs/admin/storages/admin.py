@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 from django.contrib import admin, messages
-from django.db.models import BooleanField, ExpressionWrapper, Q, QuerySet, Value
+from django.db.models import QuerySet
 from django.forms import ModelForm
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
@@ -26,43 +26,27 @@ from jobs.admin.storages.actions import (
     stuck_deletions,
 )
 from jobs.admin.storages.detail import leftovers_by_storage, operation_results
-from jobs.admin.storages.forms import StorageForm
+from jobs.admin.storages.forms import ADVANCED_S3_FIELDS, ALL_FIELDS, StorageForm, editable_fields
 from jobs.audit import record_action
 from jobs.catalog.deletion import abandon_deletions
 from jobs.catalog.download import probe_storage
+from jobs.catalog.storage_rules import (
+    READ_ONLY,
+    can_edit,
+    count_schedules,
+    delete_storage,
+    deletion_blockers,
+    visible_storages,
+)
 from jobs.catalog.sweep.report import parse_report
 from jobs.catalog.sweep.task import last_sweep_time, request_sweep
-from jobs.models import BackupCopy, Database, Storage, Upload
+from jobs.models import Database, Storage
 from jobs.models.storage import Origin
 from jobs.util.text import pluralize
 
 FOLDER_VIEW_FIELDS = ["name", "kind", "added_by", "folder"]
 S3_VIEW_FIELDS = ["name", "kind", "added_by", "endpoint", "region", "bucket", "prefix"]
-
-# Fields whose old and new values are recorded in the audit log.
-AUDITED_FIELDS = (
-    "name",
-    "kind",
-    "folder",
-    "endpoint",
-    "region",
-    "bucket",
-    "prefix",
-    "force_path_style",
-    "max_parts",
-)
-S3_FIELDS = [
-    "endpoint",
-    "region",
-    "bucket",
-    "prefix",
-    "access_key_id",
-    "secret",
-    "force_path_style",
-    "ca_certificate",
-]
-MAIN_S3_FIELDS = ["provider", "region", "endpoint", "bucket", "access_key_id", "secret"]
-ADVANCED_S3_FIELDS = ["prefix", "force_path_style", "max_parts", "ca_certificate", "applied_provider"]
+RETEST_FIELDS = set(ALL_FIELDS) - {"name", "max_parts"}
 ADDED_BY: dict[str, str] = {
     Origin.BUILT_IN: "pgbr (built-in)",
     Origin.ENVIRONMENT: "Environment variables",
@@ -78,15 +62,7 @@ class StorageAdmin(EditableAdmin[Storage]):
     actions = ["test"]
 
     def filter_visible(self, request: HttpRequest, rows: QuerySet[Storage]) -> QuerySet[Storage]:
-        """Return the visible storages, annotated with `can_manage` if the user may manage them.
-
-        Everyone may use the instance's storages, but only a superuser may test them or read their errors.
-        """
-        if current_user(request).is_superuser:
-            return rows.annotate(can_manage=Value(True))
-        theirs = ExpressionWrapper(Q(user_id=request.user.pk, user__isnull=False), BooleanField())
-        mine = rows.filter(Q(user__isnull=True) | Q(user_id=request.user.pk), wiped_at=None)
-        return mine.annotate(can_manage=theirs)
+        return visible_storages(current_user(request), rows)
 
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> Any:
         """Show the list of storages. A superuser also sees the files that deleted accounts left behind."""
@@ -97,7 +73,8 @@ class StorageAdmin(EditableAdmin[Storage]):
         return obj is None or obj.user_id is None or super().is_visible(request, obj)
 
     def has_change_permission(self, request: HttpRequest, obj: Storage | None = None) -> bool:
-        return super().has_change_permission(request, obj) and (obj is None or _can_edit(request, obj))
+        allowed = super().has_change_permission(request, obj)
+        return allowed and (obj is None or can_edit(current_user(request), obj))
 
     def has_delete_permission(self, request: HttpRequest, obj: Storage | None = None) -> bool:
         return self.has_change_permission(request, obj)
@@ -111,23 +88,18 @@ class StorageAdmin(EditableAdmin[Storage]):
             fields = FOLDER_VIEW_FIELDS if obj.is_local else S3_VIEW_FIELDS
             hidden = set() if current_user(request).is_superuser else {"folder", "endpoint"}
             return [(None, {"fields": [name for name in fields if name not in hidden]})]
-        owner = current_user(request) if obj is None else obj.user
-        # Only a superuser may configure a local directory, because it is on the workers' own host.
-        kinds = ["kind", "folder"] if owner is None or owner.is_superuser else []
-        if not kinds and obj is not None and obj.is_local:
-            return [(None, {"fields": ["name"]})]
-        return [
-            (None, {"fields": ["name", *kinds, *MAIN_S3_FIELDS]}),
-            ("Advanced", {"fields": ADVANCED_S3_FIELDS, "classes": ["collapse", "for-s3"]}),
-        ]
+        editable = editable_fields(current_user(request) if obj is None else obj.user, obj)
+        main = (None, {"fields": [name for name in editable if name not in ADVANCED_S3_FIELDS]})
+        advanced = [name for name in editable if name in ADVANCED_S3_FIELDS]
+        if not advanced:
+            return [main]
+        return [main, ("Advanced", {"fields": advanced, "classes": ["collapse", "for-s3"]})]
 
     def save_model(self, request: HttpRequest, obj: Storage, form: ModelForm[Storage], change: bool) -> None:
         assert isinstance(form, StorageForm)  # noqa: S101
-        obj.user = form.owner
         form.apply(obj)
-        obj.save()
-        self.record_saved(request, obj, form, change, AUDITED_FIELDS)
-        if not change or {"folder", *S3_FIELDS} & set(form.changed_data):
+        form.store(obj, by=current_user(request))
+        if not change or RETEST_FIELDS & set(form.changed_data):
             self.test_after_save(
                 request, lambda: self._test(request, self.get_or_404(request, obj.pk), saved=True)
             )
@@ -264,18 +236,7 @@ class StorageAdmin(EditableAdmin[Storage]):
         plan = _delete_confirmation(storage, allowed=self.has_delete_permission(request, storage))
 
         done = f"{storage.name} was removed from pgbr. Its files were not deleted."
-        return self.confirm_delete(request, storage, plan, done)
-
-
-def _can_edit(request: HttpRequest, storage: Storage) -> bool:
-    is_owner = storage.user_id == request.user.pk
-    return storage.origin == Origin.SAVED and (is_owner or current_user(request).is_superuser)
-
-
-def _count_schedules(storage: Storage) -> int:
-    """Count the schedules that use the storage, without importing the higher-level schedules app."""
-    links = (link for link in storage._meta.related_objects if link.name == "schedulestorage")
-    return sum(link.related_model._default_manager.filter(storage=storage).count() for link in links)
+        return self.confirm_delete(request, storage, plan, done, delete_storage)
 
 
 def _is_ready_but_unused(storage: Storage) -> bool:
@@ -284,33 +245,15 @@ def _is_ready_but_unused(storage: Storage) -> bool:
         storage.origin == Origin.SAVED
         and not any(each.is_blocking for each in operation_results(storage, readable=False))
         and not Database.objects.filter(storage=storage).exists()
-        and not _count_schedules(storage)
+        and not count_schedules(storage)
     )
 
 
 def _delete_confirmation(storage: Storage, *, allowed: bool) -> Confirmation:
-    databases = Database.objects.filter(storage=storage).count()
-    counts = (
-        (
-            BackupCopy.objects.filter(storage=storage).count(),
-            "backup",
-            "It contains {}. Delete its backups first.",
-        ),
-        (
-            Upload.objects.filter(storage=storage).count(),
-            "upload",
-            "It contains {}. Delete its uploads first.",
-        ),
-        (databases, "database", "It is used by {}. Select a different storage there first."),
-        (_count_schedules(storage), "schedule", "It is used by {}. Remove it from every schedule first."),
-    )
-    blocked = [reason.format(pluralize(count, noun)) for count, noun, reason in counts if count]
-    if not allowed:
-        blocked = ["This is an instance-wide storage, which is managed through the server's configuration."]
     return Confirmation(
         title=f"Delete the storage {storage.name}",
         word=storage.name,
         lost=["The storage's settings, credentials and any stored private keys."],
         kept=["The bucket or directory and all files in it."],
-        blocked=blocked,
+        blocked=deletion_blockers(storage) if allowed else [READ_ONLY],
     )

@@ -11,6 +11,7 @@ from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
 
 from jobs.admin.common.secret_inputs import password_input
+from jobs.admin.common.views import form_changes
 from jobs.admin.storages.providers import (
     DEFAULT_REGION,
     OTHER,
@@ -19,6 +20,7 @@ from jobs.admin.storages.providers import (
     REGION_PLACEHOLDER,
     detect_provider,
 )
+from jobs.audit import record_action
 from jobs.models import BackupCopy, Storage, Upload
 from jobs.models.storage import StorageKind
 from jobs.pgtools.connection.tls import validate_pem
@@ -31,6 +33,12 @@ if TYPE_CHECKING:
 else:
     StorageModelForm = forms.ModelForm
 
+KIND_FIELDS = ["kind", "folder"]
+MAIN_S3_FIELDS = ["provider", "region", "endpoint", "bucket", "access_key_id", "secret"]
+ADVANCED_S3_FIELDS = ["prefix", "force_path_style", "max_parts", "ca_certificate", "applied_provider"]
+ALL_FIELDS = ["name", *KIND_FIELDS, *MAIN_S3_FIELDS, *ADVANCED_S3_FIELDS]
+# Fields whose old and new values are recorded in the audit log.
+AUDITED_FIELDS = set(ALL_FIELDS) - {"access_key_id", "secret", "ca_certificate"}
 # The fields that define where objects are stored. A copy records only its storage and key, so these must not
 # change while the storage holds objects.
 LOCATION_FIELDS = ("kind", "folder", "endpoint", "bucket")
@@ -38,6 +46,18 @@ TEXT_FIELDS = ("name", "folder", "region", "bucket", "prefix", "access_key_id")
 REQUIRED_FIELDS = {StorageKind.FOLDER: ["folder"], StorageKind.S3: ["bucket", "access_key_id"]}
 KEEP_STORED_HELP = "A secret access key is stored. Leave blank to keep it."
 NEW_STORAGE_HELP = "Encrypted at rest and never displayed again."
+
+
+def editable_fields(owner: User | None, storage: Storage | None) -> list[str]:
+    """Return the fields that may be set for a storage of `owner`. `storage` is None for a new one.
+
+    Only a superuser may configure a local directory, because it is on the workers' own host.
+    """
+    if owner is None or owner.is_superuser:
+        return ALL_FIELDS
+    if storage is not None and storage.is_local:
+        return ["name"]
+    return [name for name in ALL_FIELDS if name not in KIND_FIELDS]
 
 
 class ProviderSelect(forms.Select):
@@ -96,19 +116,7 @@ class StorageForm(StorageModelForm):
 
     class Meta:
         model = Storage
-        fields = [
-            "name",
-            "kind",
-            "folder",
-            "endpoint",
-            "region",
-            "bucket",
-            "prefix",
-            "access_key_id",
-            "force_path_style",
-            "max_parts",
-            "ca_certificate",
-        ]
+        fields = [name for name in ALL_FIELDS if name not in ("provider", "applied_provider", "secret")]
         help_texts = {
             "folder": "An absolute path that exists on every host that runs a worker or the web server.",
             "bucket": "pgbr creates a missing bucket if the access key has permission to do so.",
@@ -221,10 +229,22 @@ class StorageForm(StorageModelForm):
         return values
 
     def apply(self, storage: Storage) -> None:
+        """Copy the values of the form's non-model fields to the storage row."""
+        storage.user = self.owner
         if self.cleaned_data["secret"]:
             storage.sealed_secret = encrypt(self.cleaned_data["secret"])
         # The last test result applies to the old settings.
         storage.test_result = storage.tested_at = None
+
+    def store(self, storage: Storage, *, by: User) -> None:
+        """Save the row and record that in Activity. Call it after `apply`, in a transaction."""
+        if storage._state.adding:
+            storage.save(force_insert=True)
+            record_action(by, "add", storage)
+            return
+        # The row may be stale, so it must not overwrite encryption keys that were stored meanwhile.
+        storage.save(update_fields=[*StorageForm.Meta.fields, "sealed_secret", "test_result", "tested_at"])
+        record_action(by, "change", storage, **form_changes(self, AUDITED_FIELDS))
 
     def _validate_location_unchanged(self) -> None:
         moved = [name for name in LOCATION_FIELDS if name in self.changed_data]

@@ -1,0 +1,89 @@
+"""Who may see and change a storage, and the deletion of one that is no longer used."""
+
+from __future__ import annotations
+
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.db.models import BooleanField, ExpressionWrapper, Q, QuerySet, Value
+
+from jobs.audit import record_action
+from jobs.errors import Conflict, Forbidden, NotFound
+from jobs.models import BackupCopy, Database, Storage, Upload
+from jobs.models.storage import Origin
+from jobs.roles import (
+    Role,
+    is_backup_only,
+    is_database_limited,
+    require_all_databases,
+    require_role,
+    sees_all_users,
+)
+from jobs.util.text import pluralize
+
+READ_ONLY = "This is an instance-wide storage, which is managed through the server's configuration."
+
+
+def visible_storages(user: User, rows: QuerySet[Storage]) -> QuerySet[Storage]:
+    """Filter `rows` to those the user may see, annotated with `can_manage` if the user may manage them.
+
+    Everyone may use the instance's storages, but only a superuser may test them or read their errors.
+    """
+    if is_backup_only(user) or is_database_limited(user):
+        rows = rows.none()
+    if user.is_superuser:
+        return rows.annotate(can_manage=Value(True))
+    theirs = ExpressionWrapper(Q(user_id=user.pk, user__isnull=False), BooleanField())
+    if not sees_all_users(user):
+        rows = rows.filter(Q(user__isnull=True) | Q(user_id=user.pk), wiped_at=None)
+    return rows.annotate(can_manage=theirs)
+
+
+def can_edit(user: User, storage: Storage) -> bool:
+    """Return whether a user who has the Admin role may change and delete the storage."""
+    return storage.origin == Origin.SAVED and (storage.user_id == user.pk or user.is_superuser)
+
+
+def lock_visible(storage: Storage, by: User) -> Storage:
+    """Lock and return the storage's current row. Raise `NotFound` if `by` may not see it."""
+    row = visible_storages(by, Storage.objects.select_for_update(no_key=True).filter(pk=storage.pk)).first()
+    if row is None:
+        raise NotFound(f"There is no storage named {storage.name!r}.")
+    return row
+
+
+def count_schedules(storage: Storage) -> int:
+    """Count the schedules that use the storage, without importing the higher-level schedules app."""
+    links = (link for link in storage._meta.related_objects if link.name == "schedulestorage")
+    return sum(link.related_model._default_manager.filter(storage=storage).count() for link in links)
+
+
+def deletion_blockers(storage: Storage) -> list[str]:
+    """Return the reasons why the storage cannot be deleted now, each with its fix."""
+    backups, uploads, databases = (
+        model._default_manager.filter(storage=storage).count() for model in (BackupCopy, Upload, Database)
+    )
+    counts = (
+        (backups, "backup", "It contains {}. Delete its backups first."),
+        (uploads, "upload", "It contains {}. Delete its uploads first."),
+        (databases, "database", "It is used by {}. Select a different storage there first."),
+        (count_schedules(storage), "schedule", "It is used by {}. Remove it from every schedule first."),
+    )
+    return [reason.format(pluralize(count, noun)) for count, noun, reason in counts if count]
+
+
+@transaction.atomic
+def delete_storage(storage: Storage, *, by: User) -> None:
+    """Remove an unused storage, with its credentials and stored private keys. No file is deleted.
+
+    Raise `Forbidden`, `NotFound` or `Conflict`.
+    """
+    require_role(by, Role.ADMIN)
+    require_all_databases(by, "delete storages")
+    row = lock_visible(storage, by)
+    refusal = f"The storage {row.name!r} cannot be deleted."
+    if not can_edit(by, row):
+        raise Forbidden(f"{refusal} {READ_ONLY}")
+    if blockers := deletion_blockers(row):
+        raise Conflict(" ".join([refusal, *blockers]))
+    record_action(by, "delete", row)
+    row.delete()
