@@ -13,6 +13,7 @@ from jobs.health.problems import WorkerState
 from jobs.host.identity import home_name
 from jobs.models import Storage
 from jobs.models.storage import Origin
+from jobs.roles import is_backup_only, is_database_limited, sees_all_users
 
 
 def workers_per_queue(found: Iterable[WorkerState]) -> dict[str, dict[str, int]]:
@@ -37,4 +38,6 @@ def pick_default_storage(storages: Iterable[Storage]) -> Storage | None:
 
 def visible_storages(user: User | None) -> QuerySet[Storage]:
     """Return the storages the user may use, or all for a superuser or a monitoring token (None)."""
-    return Storage.objects.all() if user is None or user.is_superuser else usable_storages(user)
+    if user is not None and (is_database_limited(user) or is_backup_only(user)):
+        return Storage.objects.none()
+    return Storage.objects.all() if user is None or sees_all_users(user) else usable_storages(user)

@@ -1,7 +1,7 @@
 from django.contrib import admin
 from django.urls import URLPattern, path
 
-from dashboard.accounts import login_link, views
+from dashboard.accounts import login_link, token_pages, views
 from dashboard.views import downloads, events, health, home, job_list, job_summary, settings, uploads, wipe
 
 guarded = admin.site.admin_view
@@ -22,6 +22,12 @@ urlpatterns: list[URLPattern] = [
     path("admin/jobs/all/", guarded(job_list.job_list), name="job-list"),
     path("admin/jobs/restore/", guarded(job_list.start_restore), name="start-restore"),
     path("admin/settings/", guarded(settings.settings_page), name="settings"),
+    path("admin/settings/tokens/", guarded(token_pages.token_page), name="tokens"),
+    path(
+        "admin/settings/tokens/<uuid:token_id>/revoke/",
+        guarded(token_pages.revoke_token),
+        name="revoke-token",
+    ),
     path("admin/account/", guarded(views.account_page), name="account"),
     path("admin/account/sessions/", guarded(views.end_other_sessions), name="end-other-sessions"),
     path("admin/checklist/dismiss/", guarded(home.dismiss_checklist), name="dismiss-checklist"),

@@ -42,6 +42,9 @@ GROUPS = {
         "login_link": "Print a one-time link that sets a password and logs in",
         "createsuperuser": "Create a superuser",
         "changepassword": "Change a user's password",
+        "create_token": "Create an API token and print it",
+        "list_tokens": "List the API tokens and their last use",
+        "revoke_token": "Revoke an API token",
         "axes_reset": "Clear all login lockouts",
     },
     "Server administration": {

@@ -25,6 +25,7 @@ from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import Forbidden, ServiceError
 from jobs.models import BackupCopy, Database, QueuedJob, Storage, UsageSample
+from jobs.models.api import ApiToken, IdempotencyKey
 from jobs.models.queue import IN_QUEUE
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.queue import notify
@@ -175,12 +176,28 @@ def apply_changes(scope: HandoverScope, new: User) -> HandoverChanges:
     forget_needs(scope.jobs())  # Otherwise one account would see exactly when the other's job ends.
     for rows in (scope.jobs(), scope.backups(), scope.restores(), scope.migrations(), scope.uploads()):
         rows.update(user=new)
+    _limit_api_access(scope.old, databases, jobs)
     _reassign(schedules, scope.old, new)
     _reassign(databases, scope.old, new)
     scope.jobs().update(user=new)  # Include jobs that were queued in the meantime.
     for job in QueuedJob.objects.filter(id__in=jobs, status="active"):
         notify.send_event("progress", job.id)
     return changes
+
+
+def _limit_api_access(old: User, databases: list[Database], jobs: list[UUID]) -> None:
+    """Remove the transferred objects from the old owner's tokens and idempotency keys.
+
+    Tokens never move, because the old owner knows their secrets. A superuser still sees the objects, so their
+    scripts keep working.
+    """
+    if old.is_superuser:
+        return
+    moved = [row.pk for row in databases]
+    for token in ApiToken.objects.select_for_update().filter(user=old, database_ids__overlap=moved):
+        token.database_ids = [each for each in token.database_ids or () if each not in moved]
+        token.save(update_fields=["database_ids"])
+    IdempotencyKey.objects.filter(user=old, job_id__in=jobs).delete()
 
 
 def unique_name(preferred: str, taken: set[str], old: User) -> str:

@@ -67,7 +67,7 @@ URL_RULES: dict[str, AccessRule] = {
     # The user's own account and session
     **dict.fromkeys(("admin:login", "admin:logout", "login-link"), ANYBODY),
     **dict.fromkeys(("admin:password_change", "admin:password_change_done"), ANYBODY),
-    **dict.fromkeys(("account", "end-other-sessions"), ANYBODY),
+    **dict.fromkeys(("account", "end-other-sessions", "tokens", "revoke-token"), ANYBODY),
     "wipe-my-data": ADMINISTER,
     # The Overview and Django's built-in views
     **dict.fromkeys(("admin:index", "admin:app_list", "admin:autocomplete", "admin:jsi18n"), VIEW),

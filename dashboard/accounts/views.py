@@ -36,7 +36,7 @@ from jobs.util.text import format_names
 
 EVERYTHING = "everything"
 NO_INTERRUPTION_NOTE = "Schedules and running jobs continue, and no backup files are changed."
-DELETION_LOSES = ["The user account, with its role, sessions and notification channels."]
+DELETION_LOSES = ["The user account, with its role, sessions, API tokens and notification channels."]
 DELETION_KEEPS = "The user's actions remain in the activity log under their username."
 
 

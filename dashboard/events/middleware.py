@@ -13,6 +13,7 @@ from django.urls import reverse
 from dashboard.events import hub
 from dashboard.middleware import Middleware
 from jobs.db.sql import execute
+from jobs.models import ApiToken
 from jobs.queue import sql
 
 
@@ -48,6 +49,11 @@ def _on_account_changed(instance: User, update_fields: frozenset[str] | None = N
         reconnect_streams(instance)
 
 
+def _on_token_saved(instance: ApiToken, **_: Any) -> None:
+    if instance.revoked_at is not None:
+        reconnect_streams(instance.user)
+
+
 def _on_logged_out(request: HttpRequest, user: User | None, **_: Any) -> None:
     if user is not None:
         request.session.flush()  # Flush first, so that an immediate reconnect does not find the session.
@@ -57,4 +63,5 @@ def _on_logged_out(request: HttpRequest, user: User | None, **_: Any) -> None:
 def connect_signals() -> None:
     post_save.connect(_on_account_changed, sender=User)
     post_delete.connect(_on_account_changed, sender=User)
+    post_save.connect(_on_token_saved, sender=ApiToken)
     user_logged_out.connect(_on_logged_out)

@@ -1,6 +1,7 @@
 """The response body that sends a mailbox's events as Server-Sent Events.
 
-A stream ends when the browser disconnects, when it reaches its maximum age, or when the process stops.
+A stream ends when the browser disconnects, when it reaches its maximum age, when the process stops, or
+when its API token is no longer valid.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from django.db import connections
 
 from dashboard.events.hub import Hub
 from dashboard.events.mailbox import Mailbox, StreamMessage
+from dashboard.events.token_filter import TokenFilter
 from dashboard.server.pool import leave_pool
 
 # After this time the browser must reconnect, which checks its session again. The time varies by 10% so that
@@ -35,7 +37,10 @@ class EventStream:
     The same thread must iterate over it and close it.
     """
 
-    def __init__(self, hub: Hub, box: Mailbox, sock: socket.socket | None) -> None:
+    def __init__(
+        self, hub: Hub, box: Mailbox, sock: socket.socket | None, limits: TokenFilter | None = None
+    ) -> None:
+        self._limits = limits
         self._hub = hub
         self._box = box
         self._sock = sock
@@ -50,11 +55,25 @@ class EventStream:
         pause = RETRY_SECONDS * random.uniform(1000, 2000)  # noqa: S311  # nosec B311
         yield f"retry: {pause:.0f}\n\n".encode()
         end = time.monotonic() + MAX_STREAM_SECONDS * random.uniform(0.9, 1.1)  # noqa: S311  # nosec B311
+        if self._limits is not None:
+            end = min(end, time.monotonic() + self._limits.seconds_left())
         while (left := end - time.monotonic()) > 0:
-            messages = self._box.take(min(left, settings.SSE_PING_SECONDS))
+            messages = self._take(min(left, settings.SSE_PING_SECONDS))
             if messages is None:
                 return
             yield b"".join(map(encode_message, messages)) or KEEP_ALIVE
+
+    def _take(self, seconds: float) -> list[StreamMessage] | None:
+        """Return the next messages like `Mailbox.take`. Hidden ones do not end the wait."""
+        if self._limits is None:
+            return self._box.take(seconds)
+        end = time.monotonic() + seconds
+        while (messages := self._box.take(end - time.monotonic())) is not None:
+            allowed = self._limits.apply(messages)
+            close_db_connections()
+            if allowed != [] or time.monotonic() >= end:
+                return allowed
+        return None
 
     def close(self) -> None:
         if not self._closed:

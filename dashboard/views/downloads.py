@@ -20,6 +20,7 @@ from django.utils.cache import patch_cache_control
 from django.utils.http import content_disposition_header
 from django.views.decorators.http import require_safe
 
+from dashboard.accounts.bearer import json_error
 from dashboard.events.sse import close_db_connections
 from dashboard.server.pool import leave_pool
 from jobs.admin.common.base import current_user
@@ -28,6 +29,7 @@ from jobs.catalog.download import open_store, require_good_copies
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.models import BackupCopy, BackupJob
 from jobs.processors.request_limits import ConcurrencyLimit, TooManyRequests
+from jobs.roles import token_of
 from jobs.services import NotFound, visible_to
 from jobs.storage.base import ObjectMissing, StoreError
 from jobs.storage.object_names import safe_name
@@ -80,21 +82,32 @@ def download(request: HttpRequest, backup_id: UUID) -> HttpResponseBase:
     """
     backup = visible_to(current_user(request), BackupJob.objects.filter(pk=backup_id)).first()
     if backup is None:
-        raise Http404(f"There is no backup {backup_id}.")
+        return _not_found(request, f"There is no backup {backup_id}.")
     try:
         response = _serve_any_copy(request, backup)
     except NotFound as error:
-        raise Http404(str(error)) from error
+        return _not_found(request, str(error))
     except TooManyRequests as error:
-        context = {"reason": str(error), "busy": True}
-        refused = render(request, "unavailable.html", context, status=503)
+        refused = _unavailable(request, 503, str(error), busy=True)
         refused.headers["Retry-After"] = RETRY_AFTER
         return refused
     except (StoreError, CannotDecrypt) as error:
         is_missing = isinstance(error, ObjectMissing)
-        return render(request, "unavailable.html", {"reason": str(error)}, status=404 if is_missing else 503)
+        return _unavailable(request, 404 if is_missing else 503, str(error))
     patch_cache_control(response, private=True, no_store=True)
     return response
+
+
+def _not_found(request: HttpRequest, reason: str) -> HttpResponseBase:
+    if token_of(request.user) is None:
+        raise Http404(reason)
+    return json_error(request, 404, "not_found", reason)
+
+
+def _unavailable(request: HttpRequest, status: int, reason: str, *, busy: bool = False) -> HttpResponseBase:
+    if token_of(request.user) is None:
+        return render(request, "unavailable.html", {"reason": reason, "busy": busy}, status=status)
+    return json_error(request, status, "not_found" if status == 404 else "unavailable", reason)
 
 
 def _serve_any_copy(request: HttpRequest, backup: BackupJob) -> HttpResponseBase:

@@ -8,6 +8,8 @@ from django.views.decorators.http import require_GET
 
 from dashboard.events import hub
 from dashboard.events.sse import EventStream
+from dashboard.events.token_filter import TokenFilter
+from jobs.roles import token_of
 
 RETRY_AFTER = "60"
 HEADERS = {
@@ -20,7 +22,7 @@ HEADERS = {
 def event_stream(request: HttpRequest) -> HttpResponseBase:
     """Return a stream of Server-Sent Events.
 
-    Returns 401 if the user is not logged in. Returns 503 if no stream is available, and the page then falls
+    Returns 401 without a login or a token. Returns 503 if no stream is available, and the page then falls
     back to polling.
     """
     if not isinstance(request.user, User) or not request.user.is_active:
@@ -34,7 +36,8 @@ def event_stream(request: HttpRequest) -> HttpResponseBase:
         box = running.subscribe(request.user.pk, seen, sock)
     except hub.HubFull:
         return error_response("Too many live update connections. The limit is SSE_MAX_CLIENTS.", 503)
-    stream = EventStream(running, box, sock)
+    token = token_of(request.user)
+    stream = EventStream(running, box, sock, TokenFilter(request.user, token) if token else None)
     return StreamingHttpResponse(stream, content_type="text/event-stream", headers=HEADERS)
 
 

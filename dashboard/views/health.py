@@ -20,6 +20,7 @@ from dashboard.home.schedules import unhealthy_schedules
 from jobs.catalog.storages import default_storage
 from jobs.health.problems import is_usable, roles_without_worker, worker_states
 from jobs.models import Storage
+from jobs.roles import is_database_limited, sees_all_users, token_of
 from jobs.services import visible_to
 from pgbr.invocation import command
 from schedules.models import Schedule
@@ -111,14 +112,18 @@ def ready(_: HttpRequest) -> HttpResponse:
 @never_cache
 @require_safe
 def metrics(request: HttpRequest) -> HttpResponse:
-    """Return Prometheus metrics to a superuser or a client with METRICS_TOKEN as a bearer token."""
+    """Return Prometheus metrics to a superuser, to their API token, or for METRICS_TOKEN."""
     # Imported late, so only scraped processes load prometheus_client.
     from prometheus_client import CONTENT_TYPE_LATEST
 
     from dashboard.metrics import render_metrics
 
-    if has_metrics_token(request) or (request.user.is_active and request.user.is_superuser):
+    user = request.user
+    if has_metrics_token(request) or (isinstance(user, User) and _sees_everything(user)):
         return HttpResponse(render_metrics(), content_type=CONTENT_TYPE_LATEST)
+    if token_of(user) is not None:
+        message = "Metrics cover all users, so they require a superuser's token without a database limit."
+        return JsonResponse({"error": message}, status=403)
     return _unauthorized()
 
 
@@ -127,17 +132,21 @@ def metrics(request: HttpRequest) -> HttpResponse:
 def status(request: HttpRequest) -> HttpResponse:
     """Return the status of workers, storages and schedules.
 
-    Requires a login or METRICS_TOKEN as a bearer token. Returns 503 if a queue has no worker or the default
+    Requires a login, an API token or METRICS_TOKEN. Returns 503 if a queue has no worker or the default
     storage failed its test. Monitors and superusers also get the number of event streams open in this
     process.
     """
     if has_metrics_token(request):
         found = instance_status(None) | _stream_stats()
     elif isinstance(request.user, User) and request.user.is_active:
-        found = instance_status(request.user) | (_stream_stats() if request.user.is_superuser else {})
+        found = instance_status(request.user) | (_stream_stats() if _sees_everything(request.user) else {})
     else:
         return _unauthorized()
     return JsonResponse(found, status=503 if found["problems"] else 200)
+
+
+def _sees_everything(user: User) -> bool:
+    return user.is_active and sees_all_users(user) and not is_database_limited(user)
 
 
 def _unauthorized() -> HttpResponse:

@@ -15,6 +15,7 @@ from jobs.audit import display_name, kind_of
 from jobs.models import BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.history import HISTORY
 from jobs.processors.summaries import format_problems, subject_of_payload, warnings_of
+from jobs.roles import visible_to
 
 MAX_REASON_CHARS = 200
 QUEUE_STATUS_NAMES = {"active": "running"}
@@ -39,7 +40,7 @@ def job_summary(request: HttpRequest, queue: str, job_id: UUID) -> JsonResponse:
 def _from_history(user: User, queue: str, job_id: UUID) -> dict[str, str] | None:
     if queue not in HISTORY:
         return None
-    rows = HISTORY[queue]._default_manager.filter(pk=job_id, user=user)
+    rows = visible_to(user, HISTORY[queue]._default_manager.filter(pk=job_id, user=user))
     row: HistoryRow | None = rows.defer("log").first()
     if row is None:
         return None
@@ -53,7 +54,7 @@ def _from_history(user: User, queue: str, job_id: UUID) -> dict[str, str] | None
 
 
 def _from_queue(user: User, queue: str, job_id: UUID) -> dict[str, str] | None:
-    row = QueuedJob.objects.filter(pk=job_id, queue=queue, user=user).first()
+    row = visible_to(user, QueuedJob.objects.filter(pk=job_id, queue=queue, user=user)).first()
     if row is None:
         return None
     status, name = QUEUE_STATUS_NAMES.get(row.status, row.status), _job_name(row)

@@ -31,7 +31,7 @@ from jobs.catalog.uploads.validation import (
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.models import Upload
 from jobs.processors.request_limits import ConcurrencyLimit
-from jobs.services import NotFound, ServiceError
+from jobs.services import Forbidden, NotFound, ServiceError, visible_to
 from jobs.storage.base import StoreError
 
 CHUNK_BYTES = 256 * 1024
@@ -43,6 +43,7 @@ ERROR_STATUSES: tuple[tuple[type[Exception], int], ...] = (
     (UploadTooLarge, 413),
     (NotADump, 422),
     (UploadRefused, 400),
+    (Forbidden, 403),
     (NotFound, 404),
     (UploadInUse, 409),
     (ServiceError, 503),
@@ -63,7 +64,7 @@ class RequestRejected(Exception):
 
 
 def _api_view(view: View) -> View:
-    """Decorate an upload view to require a login and a CSRF header, and to return errors as JSON.
+    """Decorate an upload view to require a token, or a login and a CSRF header. Errors are JSON.
 
     Django looks for the CSRF token in the form fields first. It would read and store a body of any size that
     looks like a form before calling the view, so `request.POST` is set to empty.
@@ -74,7 +75,7 @@ def _api_view(view: View) -> View:
     @never_cache
     def entry(request: HttpRequest, *arguments: Any, **named: Any) -> HttpResponse:
         if not can_access_admin(request):
-            return _error_response(401, "Log in first, and send the session cookie with the request.")
+            return _error_response(401, "Log in first and send the session cookie, or send an API token.")
         request.POST = QueryDict()
         try:
             return checked(request, *arguments, **named)
@@ -98,7 +99,7 @@ def upload_collection(request: HttpRequest) -> HttpResponse:
     user = current_user(request)
     if request.method == "POST":
         return JsonResponse(_summary_json(_receive_upload(request, user)), status=201)
-    rows = Upload.objects.filter(user=user).order_by("-created_at")
+    rows = visible_to(user, Upload.objects.filter(user=user)).order_by("-created_at")
     return JsonResponse({"uploads": [_detail_json(row) for row in rows]})
 
 

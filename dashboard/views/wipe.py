@@ -81,6 +81,7 @@ def _describe_losses(found: WipePreview) -> list[str]:
         (own, f" that you own: {', '.join(found.storages)}"),
         (format_count(found.samples, "daily storage usage record"), ""),
         (format_count(found.targets, "notification channel"), ""),
+        (format_count(found.tokens, "API token"), ""),
     ]
     return [f"{count}{more}." for count, more in lines if count]
 

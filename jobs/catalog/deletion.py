@@ -41,7 +41,7 @@ from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
 from jobs.models.scope_queries import covers
 from jobs.models.storage import CopyState
-from jobs.roles import Role, require_role
+from jobs.roles import Role, require_all_databases, require_role
 from jobs.storage.base import FOREVER, ObjectInfo, Store, StoreError
 from jobs.storage.object_names import globals_key, manifest_key
 from jobs.util.backoff import backoff_delay
@@ -391,6 +391,7 @@ def abandon_deletions(storage: Storage, *, by: User) -> AbandonedDeletions:
     Raise `Forbidden`, or `ServiceError` if no deletion has failed there.
     """
     require_role(by, Role.ADMIN)
+    require_all_databases(by, "manage storages")
     if not (by.is_superuser or storage.user_id == by.pk):
         raise Forbidden(
             f"{storage.name!r} is an instance-wide storage. Only a superuser can abandon its pending "

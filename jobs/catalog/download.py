@@ -14,7 +14,7 @@ from jobs.catalog.storages import store_for, usable_storages
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.errors import NotFound
 from jobs.models import BackupCopy, BackupJob, Storage
-from jobs.roles import Role, require_role
+from jobs.roles import Role, require_all_databases, require_role
 from jobs.storage.base import Store, StoreError
 
 # Keep retries of an unreachable storage short: a user is waiting, and occupies a web server thread.
@@ -42,6 +42,7 @@ def probe_storage(storage: Storage, *, by: User) -> dict[str, Any]:
     storage.
     """
     require_role(by, Role.OPERATOR)
+    require_all_databases(by, "test storages")
     if not (by.is_superuser or usable_storages(by).filter(id=storage.id).exists()):
         raise NotFound(f"There is no storage named {storage.name!r}.")
     notes = {}

@@ -13,7 +13,7 @@ from jobs.catalog.storages import stored_keys_for, stored_private_keys
 from jobs.crypto import age
 from jobs.errors import NotFound, ServiceError
 from jobs.models import BackupJob, Storage, Upload
-from jobs.roles import Role, require_role
+from jobs.roles import Role, require_all_databases, require_role
 from jobs.secrets import encrypt
 
 NO_STORED_KEY = (
@@ -57,6 +57,7 @@ def missing_key_warning(storage: Storage) -> str:
 def _lock_storage(storage: Storage, by: User) -> Storage:
     """Lock and return a storage that `by` may configure. Instance-wide ones require a superuser."""
     require_role(by, Role.ADMIN)
+    require_all_databases(by, "manage storages")
     rows = Storage.objects.select_for_update().filter(pk=storage.pk)
     row = (rows if by.is_superuser else rows.filter(user_id=by.pk)).first()
     if row is None:

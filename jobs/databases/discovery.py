@@ -23,7 +23,7 @@ from jobs.pgtools.errors import InvalidConninfo
 from jobs.pgtools.introspect.databases import ListedDatabase, list_databases
 from jobs.pgtools.introspect.server import system_identifier
 from jobs.processors.request_limits import inspection_limit
-from jobs.roles import Role, require_role, visible_to
+from jobs.roles import Role, require_all_databases, require_role, visible_to
 from jobs.secrets import encrypt
 
 LOCK_KEY = 0x70676272_00000000  # "pgbr" in ASCII. The user id is added to it.
@@ -228,6 +228,7 @@ def _restore_databases(names: list[str]) -> dict[str, str]:
 
 def _require_access(database: Database, by: User) -> None:
     require_role(by, Role.ADMIN)
+    require_all_databases(by, "discover databases")
     if not visible_to(by, Database.objects.filter(id=database.id)).exists():
         raise NotFound(f"There is no database named {database.name!r}.")
 

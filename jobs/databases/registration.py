@@ -25,7 +25,7 @@ from jobs.pgtools.dump.privileges import missing_privileges
 from jobs.pgtools.errors import ConnectionFailed, PgToolsError
 from jobs.pgtools.introspect import server
 from jobs.processors.request_limits import CONNECT_SECONDS, inspection_limit
-from jobs.roles import Role, require_role, visible_to
+from jobs.roles import Role, require_all_databases, require_role, visible_to
 from jobs.secrets import encrypt
 
 MAX_SESSION_SECONDS = 60.0
@@ -59,6 +59,7 @@ def register(owner: User, name: str, url: str, *, by: User, **tls: str) -> Datab
     invalid or taken, or if `by` may not act for `owner`.
     """
     require_role(by, Role.ADMIN)
+    require_all_databases(by, "add databases")
     if by.pk != owner.pk and not by.is_superuser:
         raise ServiceError("Only a superuser can add a database for another user.")
     if not name.strip() or len(name) > 100 or not name.isprintable():

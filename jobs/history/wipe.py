@@ -27,6 +27,7 @@ from jobs.db.sql import delete_in_batches
 from jobs.errors import ServiceError
 from jobs.history.cancel import cancel_job
 from jobs.models import ActivityEvent, Database, NotificationTarget, QueuedJob, TimelineLine
+from jobs.models.api import ApiToken, IdempotencyKey
 from jobs.models.history import BackupJob, MigrationJob, RestoreJob
 from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import BackupCopy, CopyState, Origin, Storage, Upload, UsageSample
@@ -78,6 +79,7 @@ class WipePreview:
     activity: int = 0
     samples: int = 0
     targets: int = 0
+    tokens: int = 0
     unfinished: int = 0
     leftovers: list[LeftoverDatabase] = field(default_factory=list)
 
@@ -154,6 +156,8 @@ def _wipe_rows(user: User) -> WipePreview:
     delete_in_batches(QueuedJob.objects.filter(user=user).exclude(status__in=IN_QUEUE))
     delete_in_batches(UsageSample.objects.filter(user=user))
     NotificationTarget.objects.filter(user=user).delete()
+    ApiToken.objects.filter(user=user).delete()
+    delete_in_batches(IdempotencyKey.objects.filter(user=user))
     Upload.objects.filter(user=user).update(state=CopyState.DELETING, keep_until=Now(), name="wiped")
     _wipe_storages(user)
     detail = found.as_detail() | _leftovers_detail(user, found)
@@ -250,6 +254,7 @@ def preview_wipe(user: User) -> WipePreview:
         kept_storages=sorted(shared),
         activity=ActivityEvent.objects.filter(owner=user).count(),
         targets=NotificationTarget.objects.filter(user=user).count(),
+        tokens=ApiToken.objects.filter(user=user, revoked_at=None).count(),
         samples=UsageSample.objects.filter(user=user).count(),
         unfinished=QueuedJob.objects.filter(user=user, status__in=IN_QUEUE).count(),
         leftovers=_leftover_databases(restores) + _leftover_databases(migrations),

@@ -23,6 +23,7 @@ from jobs.processors.request_limits import CONNECT_SECONDS, interactive_call, sc
 from jobs.restore.check import APPLICATION_NAME, CheckResult, add_queue_warning, check_target, open_sessions
 from jobs.restore.inventories import migration_inventory
 from jobs.restore.preflight.finding import Finding
+from jobs.restore.token_limits import require_allowed_target, require_own_target
 from jobs.roles import Role, require_role
 
 
@@ -33,6 +34,7 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
     """
     require_role(by, Role.OPERATOR)
     endpoints = resolve_endpoints(order, by)
+    require_allowed_target(by, endpoints[1], order.target_name, order.mode or "new")
     dump_flags = migration_dump_flags(order.dump_flags, staged=order.staged)
     restore_flags = RestoreFlags.from_dict(order.restore_flags)
     source_conninfo, target = (endpoint.with_connect_timeout(CONNECT_SECONDS) for endpoint in endpoints)
@@ -64,4 +66,6 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
         spec = replace(spec, source_findings=tuple(missing))
         inventory = partial(migration_inventory, source, dump_flags, spec.contents, folder, name)
         result = check_target(target, order.target_name, spec, inventory, stack)
+    if result.facts.exists:
+        require_own_target(by, target, order.target_name)
     return add_queue_warning(result, order.target, order.target_name)

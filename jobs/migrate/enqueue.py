@@ -23,7 +23,8 @@ from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
 from jobs.restore.enqueue import refuse_protected, require_visible, validate_target
-from jobs.roles import Role, require_role
+from jobs.restore.token_limits import require_allowed_target
+from jobs.roles import Role, require_all_databases, require_role
 from jobs.secrets import decrypt, encrypt
 
 
@@ -63,6 +64,7 @@ def enqueue_migration(order: MigrationOrder, *, by: User, owner: User | None = N
     source, target = resolve_endpoints(order, by, owner)
     validate_target(order.mode, order.target_name)
     flags = _validate_flags(order)
+    require_allowed_target(by, target, order.target_name, order.mode)
     refuse_protected(target, order.target_name)
     payload = {"mode": order.mode, "target_name": order.target_name, "flags": flags}
     payload |= _endpoint_payload("source", order.source, source)
@@ -119,6 +121,7 @@ def _resolve_endpoint(endpoint: Database | str, by: User, owner: User) -> Connin
     if isinstance(endpoint, Database):
         require_visible(endpoint, by)
         return conninfo_for(endpoint)
+    require_all_databases(by, "migrate from or to a URL")
     return parse_connection(endpoint, owner=owner)
 
 

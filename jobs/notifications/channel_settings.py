@@ -22,7 +22,7 @@ from jobs.models.notification import Channel
 from jobs.notifications.channel_senders import deliver, send_with_apprise, unavailable_reason
 from jobs.notifications.message import Message, new_secret, signing_key
 from jobs.notifications.outbox import catch_up
-from jobs.roles import Role, require_role
+from jobs.roles import Role, require_all_databases, require_role
 from jobs.secrets import encrypt
 from jobs.util.http import RequestFailed, parse_http_url
 
@@ -109,6 +109,7 @@ def save(target: NotificationTarget, changed: Collection[str], *, by: User) -> N
     `changed` names the edited fields.
     """
     require_role(by, Role.ADMIN)
+    require_all_databases(by, "manage notification channels")
     if target._state.adding or SUBSCRIPTION_FIELDS & set(changed):
         catch_up()
         target.since = Now()
@@ -123,6 +124,7 @@ def send_test(target: NotificationTarget, *, by: User) -> None:
     Raise `Forbidden` if the user may not do so, and `RequestFailed` with the recipient's error.
     """
     require_role(by, Role.OPERATOR)
+    require_all_databases(by, "test notification channels")
     facts, now = asdict(TEST_MESSAGE), timezone.now()
     deliver(Notification(target=target, event=uuid4(), thread=uuid4(), kind="test", at=now, facts=facts))
     NotificationTarget.objects.filter(pk=target.pk).update(proven_at=Now())

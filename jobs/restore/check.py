@@ -60,6 +60,7 @@ from jobs.restore.processor import restore_spec
 from jobs.restore.target import sessions
 from jobs.restore.target.names import MAX_NAME_BYTES
 from jobs.restore.target.sessions import Session
+from jobs.restore.token_limits import require_allowed_target, require_own_target
 from jobs.roles import Role, require_role
 from jobs.storage.base import StopCheck, never_stop
 
@@ -181,13 +182,18 @@ def check_restore(order: RestoreOrder, *, by: User) -> CheckResult:
     source = order.backup or order.upload
     if source is None:
         raise ServiceError("Select a backup or an uploaded file to restore.")
+    require_visible(source, by)
+    conninfo = conninfo_for(order.database)
+    require_allowed_target(by, conninfo, order.target_name, order.mode or "new")
     require_key(source, order.keys)
     flags = RestoreFlags.from_dict(order.flags)
     with interactive_call(by, "The pre-flight check") as control, ExitStack() as stack:
         stored, contents = _open_source(source, by, control.stopped, order.keys, flags.source_database)
         spec = restore_spec(stored, contents, flags, order.mode)
         inventory = partial(artifact_inventory, stored, contents, control.stopped)
-        found = check_target(conninfo_for(order.database), order.target_name, spec, inventory, stack)
+        found = check_target(conninfo, order.target_name, spec, inventory, stack)
+    if found.facts.exists:
+        require_own_target(by, conninfo, order.target_name)
     return add_queue_warning(found, order.database, order.target_name)
 
 

@@ -28,6 +28,7 @@ from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
 from jobs.restore.target import names
 from jobs.restore.target.protection import protected_by_address
+from jobs.restore.token_limits import require_allowed_target
 from jobs.roles import Role, require_role, visible_to
 from jobs.secrets import encrypt
 
@@ -62,6 +63,7 @@ def enqueue_restore(order: RestoreOrder, *, by: User) -> UUID:
     if problems := mode_problems(flags, order.mode, plain=True):
         raise InvalidFlags(problems)
     conninfo = conninfo_for(order.database)
+    require_allowed_target(by, conninfo, order.target_name, order.mode)
     refuse_protected(conninfo, order.target_name)
     payload = {
         "database_id": str(order.database.id),

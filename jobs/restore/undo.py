@@ -36,6 +36,7 @@ from jobs.restore.target.lock import TargetLock, find_database_oid, lock_target
 from jobs.restore.target.protection import protection_reason
 from jobs.restore.target.sessions import Session
 from jobs.restore.target.swap import Rename, swap_databases
+from jobs.restore.token_limits import require_own_target
 from jobs.restore.undo_state import (
     REPLACED_LABELS,
     TargetJob,
@@ -47,7 +48,7 @@ from jobs.restore.undo_state import (
     record_swap,
     set_swap_flag,
 )
-from jobs.roles import Role, require_role, visible_to
+from jobs.roles import Role, is_database_limited, require_all_databases, require_role, visible_to
 from jobs.secrets import decrypt
 from pgbr.invocation import command
 
@@ -98,6 +99,7 @@ def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, *, unlimited: bo
     require_visible(row, by)
     if row.kept_name is None:
         raise ServiceError(f"Job {row.pk} has no previous database or rows, so there is nothing to undo.")
+    _require_within_token_limit(row, by)
     _refuse_unfinished(row)
     refuse_protected(_target_conninfo(row), row.target_name)
     doing = "The undo" if action == "undo" else "The redo"
@@ -115,6 +117,16 @@ def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, *, unlimited: bo
         alternative = command(f"undo_restore {row.pk}{' --redo' if action == 'redo' else ''}")
         raise TimeLimitExceeded(f"{doing} took too long for a web request. Run `{alternative}`.") from error
     record_action(by, action, row, target=row.target_name)
+
+
+def _require_within_token_limit(row: TargetJob, by: User) -> None:
+    """Refuse a token with a database limit unless it could have started the job itself."""
+    if not is_database_limited(by):
+        return
+    require_own_target(by, _target_conninfo(row), row.target_name)
+    source = row.backup or row.upload if isinstance(row, RestoreJob) else None
+    if source and not visible_to(by, type(source)._default_manager.filter(pk=source.pk)).exists():
+        require_all_databases(by, "change a restore of other data")
 
 
 def undo_message(row: TargetJob) -> str:
@@ -138,6 +150,7 @@ def drop_previous(row: TargetJob, *, by: User) -> None:
     """
     require_role(by, Role.ADMIN)
     require_visible(row, by)
+    _require_within_token_limit(row, by)
     _refuse_unfinished(row)
     with interactive_call(by, "Dropping the previous data") as control:
         _drop_previous(row, control)

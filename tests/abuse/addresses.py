@@ -13,7 +13,7 @@ from uuid import UUID
 
 from django.urls import URLPattern, URLResolver, get_resolver, reverse
 
-from jobs.models import ActivityEvent, WorkerProcess
+from jobs.models import ActivityEvent, ApiToken, WorkerProcess
 from tests.abuse.acting import House
 
 NOBODY = UUID("00000000-0000-4000-8000-000000000000")
@@ -106,6 +106,7 @@ def ids_of(house: House) -> dict[str, tuple[list[Any], Any]]:
         "queuedjob": ([ada.waiting.pk], NOBODY),
         "upload": upload,
         "upload_id": upload,
+        "token_id": ([_token(house).pk], NOBODY),
         "storage": ([ada.storage.pk], NOBODY),
         "notificationtarget": ([house.target.pk], NOBODY),
         "schedule": ([house.schedule.pk], NOBODY),
@@ -119,6 +120,11 @@ def _worker() -> WorkerProcess:
     return WorkerProcess.objects.get_or_create(
         name="host:1:abc", defaults={"host": "host", "pid": 1, "role": "backup", "concurrency": 1}
     )[0]
+
+
+def _token(house: House) -> ApiToken:
+    user = house.ada.user
+    return ApiToken.objects.get_or_create(user=user, name="deploy", role="viewer", sha256=f"{user.pk:064}")[0]
 
 
 def _event(house: House) -> ActivityEvent:

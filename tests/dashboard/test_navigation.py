@@ -85,7 +85,11 @@ def test_account_pages_mark_the_username_instead_of_a_section(root: Client, path
     [
         ("jobs/backupjob", ["All backups", "Uploads"], "All backups"),
         ("jobs/migrationjob", ["All jobs", "Restores", "Migrations"], "Migrations"),
-        ("auth/user", ["All settings", "Storages", "Notifications", "Users", "Workers", "Queue"], "Users"),
+        (
+            "auth/user",
+            ["All settings", "Storages", "Notifications", "Users", "API tokens", "Workers", "Queue"],
+            "Users",
+        ),
     ],
 )
 def test_lists_link_to_their_section(root: Client, path: str, shown: list[str], current: str) -> None:
@@ -99,6 +103,6 @@ def test_settings_offers_only_pages_that_the_role_may_open(ada: Belongings, role
     set_role(ada.user, role)
     response = ada.client.get("/admin/settings/")
     offered = response.context["navigation"].subpages
-    assert [page.label for page in offered] == ["Storages", "Notifications", "Workers", "Queue"]
+    assert [page.label for page in offered] == ["Storages", "Notifications", "API tokens", "Workers", "Queue"]
     assert "/admin/auth/user/" not in response.content.decode()
     assert {ada.client.get(page.url).status_code for page in offered} == {200}

@@ -30,6 +30,7 @@ VERBS = {
     "enable": "enabled",
     "disable": "disabled",
     "test": "tested",
+    "revoke": "revoked",
     "backup": "requested a backup of",
     "restore": "requested a restore into",
     "migrate": "requested a migration into",
@@ -78,6 +79,7 @@ FIELD_LABELS = {
     "cron_expression": "cron expression",
     "timezone": "time zone",
     "flags": "options",
+    "expires_days": "days until expiry",
     "is_active": "active",
     "is_superuser": "superuser",
     "secret": "secret access key",
@@ -162,7 +164,9 @@ class FeedRow:
         """Return short texts to show with an activity feed entry, such as a job's size and duration."""
         if self.is_job:
             return _job_details(self.entry)
-        return [f"{name}: {value}" for name, value in event_details(self.entry.facts.get("detail"))][:4]
+        token = _text_fact(self.entry.facts, "token")
+        details = event_details(self.entry.facts.get("detail"))[:4]
+        return ([f"API token: {token}"] if token else []) + [f"{name}: {value}" for name, value in details]
 
     @property
     def error(self) -> str:

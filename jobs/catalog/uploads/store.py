@@ -43,7 +43,7 @@ from jobs.errors import NotFound, ServiceError
 from jobs.models import QueuedJob, Storage, Upload
 from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import CopyState
-from jobs.roles import Role, require_role, visible_to
+from jobs.roles import Role, require_all_databases, require_role, visible_to
 from jobs.secrets import encrypt
 from jobs.storage.base import Store, StoreError, is_caused_by_store
 from jobs.storage.object_names import upload_key
@@ -67,6 +67,7 @@ def receive_upload(owner: User, name: str, chunks: Iterator[bytes], expected: in
     """
     with release_connection():
         require_role(owner, Role.OPERATOR)
+    require_all_databases(owner, "upload files")
     name = clean_name(name)
     if expected is not None:
         check_size_limit(expected)

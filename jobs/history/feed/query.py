@@ -96,7 +96,7 @@ CHANGE_COLUMNS = """
     'change' AS kind, line.id::text AS id, lpad(line.id::text, 20, '0') AS sorted, line.at AS at,
     '' AS status, line.owner_id AS user_id, line.object_name AS name,
     jsonb_build_object('action', line.action, 'type', line.object_type, 'object', line.object_id,
-        'by', line.username, 'detail', line.detail) AS facts
+        'by', line.username, 'token', line.token_name, 'detail', line.detail) AS facts
 """
 
 # Avoid NOT EXISTS: with 10,000 queued jobs, the planner would scan an entire history table of a million rows.

@@ -1,0 +1,51 @@
+"""The `revoke_token` command, which revokes an API token."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.core.management.base import CommandParser
+
+from jobs import tokens
+from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
+from jobs.management.text import printable
+from jobs.management.token_listing import as_json
+from jobs.models import ApiToken
+from pgbr.invocation import command
+
+MIN_PREFIX_LENGTH = 8  # A mistyped short name, such as "db", must not match an ID.
+
+
+class Command(PgbrCommand):
+    help = "Revoke an API token. It stops working immediately."
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        parser.add_argument(
+            "token", metavar="TOKEN", help="the token's name, or at least 8 leading characters of its ID"
+        )
+        add_user_option(parser)
+        add_json_option(parser)
+
+    def handle(self, **options: Any) -> None:
+        user = acting_user(options["user"])
+        token = _find_token(user, options["token"])
+        tokens.revoke(token, by=user)
+        if options["json"]:
+            self.print_json(as_json(tokens.describe([token])[0]))
+        else:
+            self.print_line(printable(f"Revoked the token {token.name} of {token.user.get_username()}."))
+
+
+def _find_token(user: User, reference: str) -> ApiToken:
+    """Return the token with this name, preferring the user's own, or else with this ID prefix."""
+    visible = list(tokens.visible_tokens(user))
+    named = [token for token in visible if token.name == reference]
+    found = [token for token in named if token.user_id == user.pk] or named
+    if not found and len(reference) >= MIN_PREFIX_LENGTH:
+        found = [token for token in visible if str(token.pk).startswith(reference.lower())]
+    if len(found) == 1:
+        return found[0]
+    # The reference is not repeated, because it may be the secret itself.
+    problem = "Several tokens match. Use the ID" if found else "No token has this name or ID. Use one"
+    raise Refused(f"{problem} from `{command('list_tokens')}`.")
