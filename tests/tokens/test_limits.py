@@ -1,0 +1,131 @@
+"""The role and the databases of a token, as the services enforce them."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from django.contrib.auth.models import User
+
+from jobs import services, tokens
+from jobs.catalog.download import probe_storage
+from jobs.errors import Forbidden, NotFound
+from jobs.models import BackupJob, Database, MigrationJob, NotificationTarget, QueuedJob, RestoreJob, Upload
+from jobs.notifications import channel_settings
+from jobs.roles import Role, set_role, visible_to
+from jobs.secrets import encrypt
+from jobs.services import MigrationOrder, RestoreOrder
+from schedules import services as schedule_services
+from schedules.models import Schedule
+from tests import servers
+from tests.abuse.acting import house
+from tests.admin.conftest import Belongings, stored_backup
+from tests.tokens.conftest import acting, secret_of
+
+URL = "postgresql://app@127.0.0.1:1/crm"  # Never connected to.
+MODELS: list[Any] = [Database, BackupJob, QueuedJob, RestoreJob, MigrationJob, Schedule, Upload]
+
+
+@pytest.fixture
+def crm(ada: Belongings) -> Database:
+    return Database.objects.create(user=ada.user, name="crm", sealed_url=encrypt(URL))
+
+
+def counts(user: User) -> list[int]:
+    return [visible_to(user, model.objects.all()).count() for model in [*MODELS, NotificationTarget]]
+
+
+def test_what_each_token_sees(ada: Belongings, eve: Belongings, crm: Database, superuser: User) -> None:
+    house(ada)
+    services.enqueue_migration(MigrationOrder(crm, ada.database, "new", "copy"), by=ada.user)
+    assert counts(acting(ada.user, "viewer")) == counts(ada.user) == [2, 1, 2, 1, 2, 1, 1, 1]
+    assert counts(acting(superuser, "viewer")) == counts(superuser)
+    for owner in (ada.user, superuser):
+        assert counts(acting(owner, "admin", ada.database)) == [1, 1, 1, 1, 1, 1, 0, 0]
+    assert counts(acting(ada.user, "admin", ada.database, crm)) == [2, 1, 2, 1, 2, 1, 0, 0]
+    assert counts(acting(ada.user, "backup")) == [2, 1, 1, 0, 0, 0, 0, 0]
+    limited = acting(ada.user, "admin", crm)
+    assert counts(limited) == [1, 0, 0, 0, 0, 0, 0, 0]
+    for find in (services.find_database, schedule_services.find):
+        for name in ("shop-ada", "nightly"):
+            with pytest.raises(NotFound) as caught:
+                find(limited, name)
+            assert not {"shop-ada", "nightly"} & set(str(caught.value).replace(".", "").split())
+    assert services.find_database(acting(superuser, "backup"), "shop-eve") == eve.database
+
+
+def test_only_an_unlimited_admin_token_is_a_superuser(ada: Belongings, superuser: User) -> None:
+    users = [acting(superuser), acting(superuser, "operator"), acting(superuser, "admin", ada.database)]
+    assert [user.is_superuser for user in users] == [True, False, False]
+    with pytest.raises(TypeError):
+        users[1].save()
+    assert User.objects.get(pk=superuser.pk).is_superuser
+    assert not acting(ada.user).is_superuser
+
+
+def test_the_backup_role_only_starts_backups(ada: Belongings) -> None:
+    secret = secret_of(ada.user, "backup")
+    by = tokens.authenticate(secret)
+    job = services.enqueue_backup(ada.database, {}, by=by)
+    with pytest.raises(Forbidden, match="has the backup role"):
+        services.cancel_job(job, by=by)
+    with pytest.raises(Forbidden):
+        services.enqueue_restore(RestoreOrder(ada.database, "new", "copy", backup=ada.backup), by=by)
+    with pytest.raises(Forbidden):
+        services.enqueue_backup(ada.database, {}, by=acting(ada.user, "viewer"))
+    set_role(ada.user, Role.VIEWER)
+    with pytest.raises(Forbidden, match="ada has the Viewer role"):
+        services.enqueue_backup(ada.database, {}, by=tokens.authenticate(secret))
+
+
+def test_a_limited_token_reaches_no_other_data(ada: Belongings, crm: Database) -> None:
+    own, shop, theirs = house(ada), ada.database, stored_backup(crm, ada.storage)
+    by = acting(ada.user, "admin", shop)
+    restore, migration = RestoreOrder(shop, "replace", "shop", backup=ada.backup), MigrationOrder
+    refused: list[tuple[Callable[..., Any], Any]] = [(services.enqueue_drill, theirs)]
+    for order in (
+        replace(restore, backup=theirs),
+        replace(restore, backup=None, upload=own.upload),
+        replace(restore, database=crm, target_name="crm"),
+        *(replace(restore, mode=mode, target_name="crm") for mode in ("replace", "existing", "empty")),
+    ):
+        refused += [(services.enqueue_restore, order), (services.check_restore, order)]
+    for source, target in ((crm, shop), (shop, crm), (URL, shop), (shop, URL)):
+        moving = migration(source, target, "new", "copy")
+        refused += [(services.enqueue_migration, moving), (services.check_migration, moving)]
+    refused.append((services.enqueue_migration, migration(shop, shop, "replace", "crm")))
+    for changes in ({"backup": theirs}, {"upload": own.upload}, {"backup": ada.backup, "target_name": "crm"}):
+        columns = {"mode": "replace", "target_name": "shop", "status": "completed", "kept_name": "old"}
+        row = RestoreJob.objects.create(user=ada.user, database=shop, **columns | changes)
+        refused += [(services.undo, row), (services.drop_previous, row)]
+        refused.append((lambda pk, by: services.rerun_job(pk, by=by, confirmed=True), row.pk))
+    refused += [
+        (services.rerun_job, theirs.pk),
+        (probe_storage, ada.storage),
+        (channel_settings.send_test, own.target),
+        (lambda url, by: services.register(by, "more", url, by=by), URL),
+    ]
+    for service, subject in refused:
+        with pytest.raises((Forbidden, NotFound)):
+            service(subject, by=by)
+    assert QueuedJob.objects.get() == ada.waiting
+    for order in (restore, replace(restore, mode="new", target_name="copy")):
+        job = services.enqueue_restore(order, by=by)
+        assert services.cancel_job(job, by=by) == "cancelled"
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_check_reveals_nothing_about_another_database(make_database: Callable[..., Database]) -> None:
+    server, (own, other) = servers.get(17), (f"token_{uuid.uuid4().hex[:8]}" for _ in range(2))
+    try:
+        database = make_database(server.create_database(own))
+        server.create_database(other)
+        by = acting(database.user, "operator", database)
+        with pytest.raises(Forbidden, match="another database on the server"):
+            services.check_migration(MigrationOrder(database, database, "new", other), by=by)
+    finally:
+        for name in (own, other):
+            server.drop_database(name)
