@@ -220,7 +220,8 @@ class Databases(Resource[Database]):
         changes = {name: value for name, value in _normalize(given).items() if value != before[name]}
         if not given.get("client_certificate", before["client_certificate"]) and given.get("client_key"):
             changes["client_key"] = given["client_key"]  # Refuse it instead of removing it.
-        if FAR_REACHING & changes.keys():
+        # An unchanged secret counts too, because accepting it would confirm a guess.
+        if FAR_REACHING & changes.keys() or any(given.get(name) for name in self.secrets):
             require_all_databases(by, "change a database's connection, storage or auto-discovery")
         if changes:
             form = _validate(row, before, changes)

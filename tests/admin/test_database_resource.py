@@ -144,7 +144,8 @@ def test_roles_owners_and_token_limits_apply(ada: Belongings, other_user: User) 
     for act in (DATABASES.delete, DATABASES.test, lambda row, by: DATABASES.update(row, {}, by=by)):
         with pytest.raises(NotFound):
             act(row, by=other_user)
-    for changes in ({"url": URL}, {"storage": ada.storage.name}, {"discovery": {"enabled": True}}):
+    urls = [{"url": url} for url in (URL, DATABASES.read(row)["url"])]
+    for changes in (*urls, {"storage": ada.storage.name}, {"discovery": {"enabled": True}}):
         with pytest.raises(Forbidden):
             DATABASES.update(row, changes, by=limited)
     with pytest.raises(Forbidden):
