@@ -11,7 +11,7 @@ from django.db import IntegrityError, transaction
 from django.db.models import QuerySet
 from pydantic import BaseModel, Field
 
-from dashboard.resources.base import Resource, Settings, parse_settings
+from dashboard.resources.base import Resource, Settings, parse_settings, storable_name
 from jobs.audit import describe_changes, record_action
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.errors import Conflict, InvalidValue, NotFound
@@ -85,7 +85,7 @@ class Channels(Resource[NotificationTarget]):
         return visible_to(user, NotificationTarget.objects.select_related("user"))
 
     def find(self, user: User, name: str) -> NotificationTarget:
-        named = self.visible(user).filter(name=name)
+        named = self.visible(user).filter(name=storable_name(self.kind, name))
         found = list(named.filter(user_id=user.pk)) or list(named[:2])
         if len(found) > 1:
             raise NotFound(f"Several users have a channel named {name!r}. Act as its owner.")

@@ -14,7 +14,7 @@ from django.db import transaction
 from django.db.models import QuerySet
 from pydantic import BaseModel, BeforeValidator, Field
 
-from dashboard.resources.base import SETTING_NAME, Resource, Settings, parse_settings
+from dashboard.resources.base import SETTING_NAME, Resource, Settings, parse_settings, storable_name
 from jobs.crypto.age import InvalidAgeKey
 from jobs.errors import Conflict, InvalidValue, NotFound
 from jobs.models import Database
@@ -29,6 +29,7 @@ from schedules.cron.user_input import read_timing, read_zone
 from schedules.health import ScheduleHealth
 from schedules.management import listing
 from schedules.models import PingKind, Schedule
+from schedules.prune.preview import expired_copies
 from schedules.retention import Policy
 from schedules.spec import MAX_BYTES, MAX_COUNT, MAX_NAME_CHARS, MAX_STORAGES, MAX_URL_CHARS, Plan, Target
 
@@ -171,7 +172,7 @@ class Schedules(Resource[Schedule]):
         return visible_to(user, Schedule.objects.select_related("database", "user"))
 
     def find(self, user: User, name: str) -> Schedule:
-        return services.find(user, name)
+        return services.find(user, storable_name(self.kind, name))
 
     def read(self, row: Schedule) -> dict[str, Any]:
         plan = spec.plan_of(row)
@@ -229,6 +230,16 @@ class Schedules(Resource[Schedule]):
             if current == plan.storages and all(getattr(row, key) == new for key, new in columns.items()):
                 return row
             return services.update(row, plan, by=by)
+
+    @transaction.atomic
+    def update_counting_expired(
+        self, row: Schedule, changes: Mapping[str, Any], *, by: User
+    ) -> tuple[Schedule, int]:
+        """Update like `update`, and also return how many backups lose a copy only because of the change."""
+        require_role(by, Role.ADMIN)
+        before = _expired(services.get_locked(row, by))
+        saved = self.update(row, changes, by=by)
+        return saved, len({backup_id for backup_id, _ in _expired(saved) - before})
 
     def delete(self, row: Schedule, *, by: User) -> None:
         services.delete(row, by=by)
@@ -314,11 +325,21 @@ def _blaming(field: str, kind: type[Exception]) -> Iterator[None]:
 def _public_names() -> Iterator[None]:
     """Report the errors of `schedules.services` under the names of the settings."""
     try:
-        with _blaming("cron", cron.CronError), _blaming("encrypt_to", InvalidAgeKey):
+        with _blaming("cron", cron.CronError):
             yield
+    except InvalidAgeKey:  # Its message quotes the text, which may be a misplaced secret.
+        message = "Each item must be a public age key, which starts with age1 and has 62 characters."
+        raise InvalidValue("encrypt_to", message) from None
     except InvalidValue as error:
         error.field = SETTING_OF_COLUMN.get(error.field, error.field)
         raise
+
+
+def _expired(row: Schedule) -> set[tuple[UUID, UUID]]:
+    try:
+        return expired_copies(row)
+    except cron.CronError:  # Retention does not run with an unknown time zone.
+        return set()
 
 
 def _stored_options(row: Schedule) -> dict[str, Any]:

@@ -112,6 +112,19 @@ def decide_for_storage(
     return apply_policy(candidates, policies.for_storage(storage_id), timezone.now(), policies.zone)
 
 
+def expired_copies(schedule: Schedule) -> set[tuple[UUID, UUID]]:
+    """Return (backup id, storage id) for the good copies that the schedule's saved rules do not keep.
+
+    This includes copies whose deletion is postponed. Raises `CronError` if the time zone is unknown.
+    """
+    policies, copies = StoragePolicies.of(schedule), good_schedule_copies(schedule.id)
+    return {
+        (backup_id, storage_id)
+        for storage_id in storage_ids_with_copies(schedule.id)
+        for backup_id in decide_for_storage(schedule.id, storage_id, policies, copies).delete
+    }
+
+
 def needed_as_source(backup_ids: Collection[UUID]) -> set[UUID]:
     """Return the ids of backups whose only good copy is still needed to make another copy.
 
