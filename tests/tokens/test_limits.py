@@ -5,14 +5,19 @@ from __future__ import annotations
 import uuid
 from collections.abc import Callable
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
 from django.contrib.auth.models import User
 
+from dashboard.resources.channels import CHANNELS
+from dashboard.resources.databases import DATABASES
+from dashboard.resources.schedules import SCHEDULES
+from dashboard.resources.storages import STORAGES
 from jobs import services, tokens
 from jobs.catalog.download import probe_storage
-from jobs.errors import Forbidden, NotFound
+from jobs.errors import Forbidden, InvalidValue, NotFound
 from jobs.models import BackupJob, Database, MigrationJob, NotificationTarget, QueuedJob, RestoreJob, Upload
 from jobs.notifications import channel_settings
 from jobs.roles import Role, set_role, visible_to
@@ -129,3 +134,27 @@ def test_a_check_reveals_nothing_about_another_database(make_database: Callable[
     finally:
         for name in (own, other):
             server.drop_database(name)
+
+
+def test_a_limited_token_cannot_redirect_its_objects(ada: Belongings, crm: Database) -> None:
+    own, by = house(ada), acting(ada.user, "admin", ada.database)
+    for changes in ({"url": URL}, {"discovery": {"enabled": True}}, {"storage": "store-ada"}):
+        with pytest.raises(Forbidden):
+            DATABASES.update(ada.database, changes, by=by)
+    with pytest.raises(InvalidValue):
+        SCHEDULES.update(own.schedule, {"database": crm.name}, by=by)
+    rows: dict[Any, Any] = {DATABASES: crm, STORAGES: ada.storage, CHANNELS: own.target}
+    for resource, row in rows.items():
+        assert row not in resource.visible(by)
+        with pytest.raises(Forbidden):
+            resource.create({"name": "more"}, by=by)
+        with pytest.raises((Forbidden, NotFound)):
+            resource.delete(row, by=by)
+    assert DATABASES.update(ada.database, {"protected": True}, by=by).protected
+
+
+def test_a_directory_storage_needs_a_superusers_admin_token(superuser: User, tmp_path: Path) -> None:
+    values = {"name": "disk", "type": "local", "directory": str(tmp_path)}
+    with pytest.raises(Forbidden):
+        STORAGES.create(values, by=acting(superuser, "operator"))
+    assert STORAGES.create(values, by=acting(superuser)).user == superuser
