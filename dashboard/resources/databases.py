@@ -59,9 +59,11 @@ FAR_REACHING = {"url", "sslmode", *CERTIFICATES, "client_key", "storage", "disco
 class DiscoverySettings(Settings):
     """Auto-discovery of the other databases on the same server."""
 
-    enabled: bool = Field(False, description="Add new databases on this server within an hour.")
-    include: list[str] = Field([], description="Add only databases that match a pattern, such as shop_*.")
-    exclude: list[str] = Field([], description="Skip databases that match one of these patterns.")
+    enabled: bool = Field(default=False, description="Add new databases on this server within an hour.")
+    include: list[str] = Field(
+        default=[], description="Add only databases that match a pattern, such as shop_*."
+    )
+    exclude: list[str] = Field(default=[], description="Skip databases that match one of these patterns.")
     schedule: str = Field(
         "", max_length=100, description="The schedule that is copied for each discovered database."
     )
