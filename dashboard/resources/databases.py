@@ -65,7 +65,7 @@ class DiscoverySettings(Settings):
     )
     exclude: list[str] = Field(default=[], description="Skip databases that match one of these patterns.")
     schedule: str = Field(
-        "", max_length=100, description="The schedule that is copied for each discovered database."
+        default="", max_length=100, description="The schedule that is copied for each discovered database."
     )
 
 
