@@ -1,12 +1,23 @@
 from django.contrib import admin
-from django.urls import URLPattern, path
+from django.urls import URLPattern, URLResolver, path
+from django.urls.resolvers import RoutePattern
 
 from dashboard.accounts import login_link, token_pages, views
 from dashboard.views import downloads, events, health, home, job_list, job_summary, settings, uploads, wipe
 
 guarded = admin.site.admin_view
 
-urlpatterns: list[URLPattern] = [
+
+class LazyResolver(URLResolver):
+    """A namespace whose module is imported only when one of its own URLs is requested or reversed."""
+
+    def _populate(self) -> None:
+        """Do nothing. Every `reverse` calls this, but builds a separate index for a namespace."""
+
+
+urlpatterns: list[URLPattern | URLResolver] = [
+    # Importing django-ninja and Pydantic would slow down every start, and cost memory without API clients.
+    LazyResolver(RoutePattern("api/v1/"), "dashboard.api.urls", app_name="api", namespace="api"),
     path("api/health", health.health, name="health"),
     path("api/ready", health.ready, name="ready"),
     path("api/status", health.status, name="status"),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from importlib.util import find_spec
+from pathlib import Path
 from typing import Any
 
 from pgbr import env, keys, paths, web_sizing
@@ -157,6 +159,9 @@ TEMPLATES = [
 STATIC_URL = "static/"
 # Serve static files directly from the packages, so that no collectstatic step is needed.
 WHITENOISE_USE_FINDERS = True
+# The API's documentation page uses django-ninja's files. As an installed app, every process would import it.
+_ninja = find_spec("ninja")
+STATICFILES_DIRS = [Path(_ninja.origin).parent / "static"] if _ninja and _ninja.origin else []
 WHITENOISE_AUTOREFRESH = DEBUG
 LOGIN_URL, LOGIN_REDIRECT_URL = "admin:login", "admin:index"
 
@@ -240,6 +245,7 @@ UPKEEP_DUTIES = [
     ("jobs.worker.registry.report_host_facts", "slow", 30.0),
     ("jobs.worker.registry.purge_dead", "slow", 600.0),
     ("dashboard.accounts.sessions.purge_expired", "slow", 3600.0),
+    ("dashboard.api.idempotency.purge_expired", "slow", 3600.0),
     ("schedules.pings.purge_old_pings", "slow", 3600.0),
     ("schedules.tick.purge_old_skips", "slow", 3600.0),
     ("schedules.tick.repair_next_runs", "slow", 600.0),

@@ -4,6 +4,8 @@ from django.views.generic import RedirectView
 
 admin.autodiscover()
 
+handler400 = "dashboard.views.errors.handle_bad_request"
+handler404 = "dashboard.views.errors.handle_not_found"
 handler500 = "dashboard.views.errors.handle_server_error"
 urlpatterns = [
     path("", RedirectView.as_view(url="/admin/")),

@@ -12,6 +12,8 @@ from pgbr import env
 # The limit on concurrent ordinary requests, and therefore on metadata database connections. Checks of other
 # servers use up to 6 of them, and uploads up to 4.
 REQUEST_THREADS = 16
+# The limit on API requests that wait for a job. Each has a connection and a thread outside the pool.
+MAX_WAITERS = 200
 # Extra client connections, for those that are kept alive or have not sent their request yet.
 SPARE_CONNECTIONS = 250
 # Descriptors other than client connections: listening sockets, logs, the metadata database, storages and
@@ -33,7 +35,7 @@ def threads() -> int:
 
 
 def connections() -> int:
-    return threads() + SPARE_CONNECTIONS
+    return threads() + MAX_WAITERS + SPARE_CONNECTIONS
 
 
 def required_open_files() -> int:
@@ -51,7 +53,7 @@ def sizing_errors(given_threads: int, given_connections: int) -> list[str]:
     if given_connections <= given_threads:
         errors.append(
             f"{given_connections} worker_connections are too few for {given_threads} threads "
-            f"(recommended: {given_threads + SPARE_CONNECTIONS})."
+            f"(recommended: {given_threads + MAX_WAITERS + SPARE_CONNECTIONS})."
         )
     return errors
 

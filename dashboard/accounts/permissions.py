@@ -127,6 +127,8 @@ URL_RULES: dict[str, AccessRule] = {
     # Live updates
     **dict.fromkeys(("events", "job"), WATCH),
     # The HTTP API: one `_api_rules` entry for each operation
+    **_api_rules("GET", "watch", "list-jobs", "get-job"),
+    **_api_rules("POST", "back up", "start-backup"),
 }
 
 # Roles for changelist actions, keyed by (model, action). Unlisted actions require the admin role.

@@ -13,6 +13,8 @@ import socket
 import threading
 import time
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from weakref import WeakMethod, WeakSet
 
 from django.conf import settings
@@ -54,6 +56,7 @@ class Hub:
         # Keyed by account id. References are weak because a response that middleware replaces is never
         # closed.
         self._boxes: dict[int, WeakSet[Mailbox]] = {}
+        self._watchers: dict[Mailbox, str] = {}  # The id of the job that each API request waits for.
         self._peak_streams = 0  # Peak number of streams since memory was last released.
         self._last_end = 0.0
         self._closing = False
@@ -107,11 +110,31 @@ class Hub:
         if sock is not None:
             self._sockets.unwatch(sock)
 
+    @contextmanager
+    def watch_job(self, job_id: str, box: Mailbox, sock: socket.socket | None = None) -> Iterator[None]:
+        """Deliver a job's final event to `box`, whoever owns the job. This does not count as a stream.
+
+        The mailbox ends when the peer of `sock` disconnects or the process stops.
+        """
+        with self._lock:
+            self._watchers[box] = job_id
+            if self._closing:
+                box.end()
+        if sock is not None:
+            self._sockets.watch(sock, WeakMethod(box.abort))
+        try:
+            yield
+        finally:
+            with self._lock:
+                del self._watchers[box]
+            if sock is not None:
+                self._sockets.unwatch(sock)
+
     def end_streams(self) -> None:
         """End all streams and reject new ones, because the process is stopping."""
         with self._lock:
             self._closing = True
-            for box in self._all_mailboxes():
+            for box in (*self._all_mailboxes(), *self._watchers):
                 box.end()
 
     def stop(self) -> None:
@@ -159,7 +182,7 @@ class Hub:
     def _start_new_epoch(self) -> None:
         with self._lock:
             self._epoch = secrets.token_hex(4)
-            for box in self._all_mailboxes():
+            for box in (*self._all_mailboxes(), *self._watchers):
                 box.put_refresh(self._token(box.user_id))
 
     def _publish(self, user_id: int, event: JobEvent) -> None:
@@ -168,6 +191,10 @@ class Hub:
             token = self._token(user_id)
             for box in self._boxes.get(user_id, ()):
                 box.put(event, token)
+            if event.event != "progress":
+                for box, job_id in self._watchers.items():
+                    if job_id == event.id:
+                        box.put(event, token)
 
     def _end_streams_of(self, user_id: int) -> None:
         with self._lock:

@@ -132,8 +132,13 @@ class Worker(ThreadWorker):  # type: ignore[misc]
 
     def handle_request(self, request: Any, connection: Any) -> bool:
         connection.expect_body()
+        # Announce that the connection will close, or a client would send its next request on it.
+        should_close = request.should_close
+        request.should_close = lambda: has_left_pool() or should_close()
         try:
             return bool(super().handle_request(request, connection)) and not has_left_pool()
         except TimeoutError as error:
             # Treat it as a disconnected client, which Gunicorn does not log as an error.
             raise BrokenPipeError(errno.EPIPE, "Timed out writing to the client.") from error
+        finally:
+            del request.should_close  # Breaks the reference cycle.

@@ -1,21 +1,37 @@
-"""The response to a request that raised an unhandled exception."""
+"""The responses to requests that match no URL or raise an unhandled exception."""
 
 from __future__ import annotations
 
 import logging
 import sys
 
+from django.core.exceptions import DisallowedHost
 from django.db.utils import Error
 from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.template.loader import render_to_string
-from django.views.defaults import server_error
+from django.views.defaults import bad_request, page_not_found, server_error
 
+from dashboard.api_errors import API_PREFIX, error_response
 from jobs.db.connections import is_outage
 
 RETRY_AFTER = "5"
 OUTAGE_MESSAGE = "The metadata database is unavailable. See /api/ready for the reason."
 
 log = logging.getLogger(__name__)
+
+
+def handle_bad_request(request: HttpRequest, exception: Exception) -> HttpResponse:
+    if not request.path.startswith(API_PREFIX):
+        return bad_request(request, exception)
+    if isinstance(exception, DisallowedHost):
+        return error_response(400, "bad_request", "The request's host name is not in ALLOWED_HOSTS.")
+    return error_response(400, "bad_request", "The request is malformed or has too many parameters.")
+
+
+def handle_not_found(request: HttpRequest, exception: Exception) -> HttpResponse:
+    if not request.path.startswith(API_PREFIX):
+        return page_not_found(request, exception)
+    return error_response(404, "unknown_route", f"There is no such path. See {API_PREFIX}docs.")
 
 
 def handle_server_error(request: HttpRequest) -> HttpResponse:
@@ -25,11 +41,15 @@ def handle_server_error(request: HttpRequest) -> HttpResponse:
     """
     error = sys.exc_info()[1]
     if not (isinstance(error, Error) and is_outage(error)):
+        if request.path.startswith(API_PREFIX):
+            return error_response(500, "internal_error", "The request failed. See the web server's log.")
         return server_error(request)
     reason = " ".join(str(error).split())
     log.warning("cannot serve %s because the metadata database is unreachable: %s", request.path, reason)
-    if request.path.startswith("/api/"):
-        answer: HttpResponse = JsonResponse({"error": OUTAGE_MESSAGE}, status=503)
+    if request.path.startswith(API_PREFIX):
+        answer: HttpResponse = error_response(503, "unavailable", OUTAGE_MESSAGE)
+    elif request.path.startswith("/api/"):
+        answer = JsonResponse({"error": OUTAGE_MESSAGE}, status=503)
     else:
         answer = HttpResponse(render_to_string("away.html"), status=503)
     answer.headers["Retry-After"] = RETRY_AFTER

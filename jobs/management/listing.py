@@ -9,12 +9,13 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib.auth.models import User
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 
 from jobs.catalog import trash
 from jobs.catalog.expiry import KeepOptions
 from jobs.management.text import format_elapsed, format_size, format_time, printable
 from jobs.models import BackupJob, HistoryRow, QueuedJob
+from jobs.models.base import Queue
 from jobs.models.history import HISTORY, Proof, Status
 from jobs.models.queue import QueueStatus
 from jobs.models.storage import CopyState
@@ -150,13 +151,33 @@ def find_job(user: User, job_id: UUID) -> JobView:
     return _from_queue(queued)
 
 
-def newest_jobs(user: User, queue: str | None, status: str | None, limit: int) -> list[JobView]:
-    """Return at most `limit` jobs that the user may see, newest first."""
+def newest_jobs(
+    user: User,
+    queue: str | None,
+    status: str | None,
+    limit: int,
+    *,
+    database: str | None = None,
+    before: tuple[datetime, UUID] | None = None,
+) -> list[JobView]:
+    """Return at most `limit` jobs that the user may see, newest first.
+
+    `database` is compared with `JobView.database`. `before` is the creation time and id of the last job of
+    the previous page.
+    """
     queues = [queue] if queue else list(HISTORY)
-    queued = _queued_views(user, queues, status, limit)
-    started = [view for name in queues for view in _history_views(user, name, status, limit)]
+    older = Q(created_at__lte=before[0]) & ~Q(created_at=before[0], id__gte=before[1]) if before else Q()
+    waiting = Q()
+    for name in queues:
+        waiting |= Q(queue=name) & _for_database(name, database, "payload__")
+    queued = _queued_views(user, queues, status, limit, older & waiting)
+    started = [
+        view
+        for name in queues
+        for view in _history_views(user, name, status, limit, older & _for_database(name, database))
+    ]
     found = {view.id: view for view in [*queued, *started]}
-    views = sorted(found.values(), key=lambda view: view.created_at, reverse=True)[:limit]
+    views = sorted(found.values(), key=lambda view: (view.created_at, view.id), reverse=True)[:limit]
     pending_ids = [view.id for view in views if view.is_pending]
     reasons = dict(QueuedJob.objects.filter(id__in=pending_ids).values_list("id", "last_error"))
     return [replace(view, error=reasons[view.id]) if view.id in reasons else view for view in views]
@@ -186,20 +207,25 @@ def no_worker_message(queue: str) -> str:
     )
 
 
-def _history_views(user: User, queue: str, status: str | None, limit: int) -> list[JobView]:
-    rows = visible_to(user, HISTORY[queue].objects.order_by("-created_at"))
+def _for_database(queue: str, name: str | None, prefix: str = "") -> Q:
+    column = "target_database_name" if queue == Queue.MIGRATION else "database_name"
+    return Q() if name is None else Q(**{prefix + column: name})
+
+
+def _history_views(user: User, queue: str, status: str | None, limit: int, only: Q) -> list[JobView]:
+    rows = visible_to(user, HISTORY[queue].objects.filter(only).order_by("-created_at", "-id"))
     if status:
         rows = rows.filter(status=status)
     return [_from_history(queue, row) for row in rows[:limit]]
 
 
-def _queued_views(user: User, queues: list[str], status: str | None, limit: int) -> list[JobView]:
+def _queued_views(user: User, queues: list[str], status: str | None, limit: int, only: Q) -> list[JobView]:
     statuses = [name for name, shown in UNFINISHED_STATUSES.items() if status in (None, shown)]
     rows = visible_to(user, QueuedJob.objects.filter(queue__in=queues, status__in=statuses))
     for name in queues:
         recorded: QuerySet[Any, Any] = HISTORY[name].objects.values("id")
         rows = rows.exclude(id__in=recorded)
-    return [_from_queue(job) for job in rows.order_by("-created_at")[:limit]]
+    return [_from_queue(job) for job in rows.filter(only).order_by("-created_at", "-id")[:limit]]
 
 
 def _from_history(queue: str, row: HistoryRow) -> JobView:

@@ -38,10 +38,15 @@ class Address:
 
 
 def patterns() -> Iterator[tuple[str, URLPattern]]:
-    """Yield (name, pattern) for every named URL, which excludes the admin's redirects."""
+    """Yield (name, pattern) for every named URL, which excludes the admin's redirects.
+
+    The HTTP API is also excluded. It ignores sessions, and tests/api requests its URLs with tokens.
+    """
 
     def walk(found: list[URLPattern | URLResolver], namespace: str) -> Iterator[tuple[str, URLPattern]]:
         for each in found:
+            if isinstance(each, URLResolver) and each.namespace == "api":
+                continue
             if isinstance(each, URLResolver):
                 yield from walk(each.url_patterns, f"{each.namespace}:" if each.namespace else namespace)
             elif each.name:

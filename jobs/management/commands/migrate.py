@@ -7,11 +7,13 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from django.core.checks import Tags
 from django.core.management.commands import migrate
 from django.db import connections
 from django.db.migrations.exceptions import MigrationSchemaMissing
 from django.db.utils import InternalError, OperationalError
 
+from jobs.checks import CONFIGURATION
 from jobs.management.base import Refused
 from jobs.util.backoff import backoff_delay
 from pgbr.invocation import command
@@ -40,6 +42,8 @@ class Command(migrate.Command):
     """
 
     help = "Create or update the tables of the metadata database. It is safe to run while pgbr is running."
+    # The URL checks would import the whole dashboard and the API at every start. `doctor` runs them.
+    requires_system_checks = (CONFIGURATION, Tags.database, Tags.models)
 
     def handle(self, *args: Any, **options: Any) -> None:
         deadline, failures = time.monotonic() + RETRY_SECONDS, 0

@@ -1,0 +1,81 @@
+"""The schemas that several operations share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Annotated, Any, Literal
+
+from pydantic import BaseModel, ConfigDict, Field, WithJsonSchema, create_model
+
+from dashboard.api.errors import in_api_terms
+from jobs.pgtools import options
+from jobs.pgtools.dump.options import FIELDS as DUMP_FIELDS
+
+# These are strings, so that a response has exactly the text that commands print.
+Id = Annotated[str, WithJsonSchema({"type": "string", "format": "uuid"})]
+Time = Annotated[str, WithJsonSchema({"type": "string", "format": "date-time"})]
+JobQueue = Literal["backup", "restore", "migration"]
+JobStatus = Literal["pending", "running", "completed", "failed", "cancelled"]
+
+
+class RequestBody(BaseModel):
+    """The base class of request bodies, which refuses unknown fields and converts no types."""
+
+    model_config = ConfigDict(extra="forbid", strict=True)
+
+
+class Job(BaseModel):
+    """A job, as commands print it with `--json`."""
+
+    id: Id
+    queue: JobQueue
+    kind: Literal["backup", "restore", "drill", "migration"]
+    status: JobStatus
+    database: str = Field(description="The database's name in pgbr. For a migration, this is the target.")
+    target_database: str | None = Field(description="The database that a restore or migration writes to.")
+    size: int | None = Field(description="The backup's size in bytes.")
+    sha256: str | None
+    storage_key: str | None
+    error: str | None = Field(description="Why the job failed or, if it is pending, why it is waiting.")
+    created_at: Time
+    started_at: Time | None
+    completed_at: Time | None
+    failed_statements: int
+    proof: str | None = Field(description="The result of a drill: proven, partly or failed.")
+    scope: str | None = Field(description="For a backup: full, schema_only, data_only or selected.")
+    selection: list[str]
+    omissions: list[str]
+    warnings: list[str]
+    label: str
+    pinned: bool
+    expires_at: Time | None = Field(description="When a completed backup moves to the trash, unless pinned.")
+
+
+def options_schema(name: str, fields: Iterable[options.Field]) -> type[RequestBody]:
+    """Return the schema of dump or restore options. It checks only names: the service validates the values.
+
+    `model_dump(exclude_unset=True)` gives the flags.
+    """
+    declared: dict[str, Any] = {
+        field.name: (Annotated[Any, WithJsonSchema(_json_schema(field))], Field(default_factory=lambda: None))
+        for field in fields
+    }
+    return create_model(name, __base__=RequestBody, **declared)
+
+
+def _json_schema(field: options.Field) -> dict[str, Any]:
+    number = {"type": "integer", "minimum": field.low, "maximum": field.high}
+    choice = {"type": "string", "enum": list(field.choices)}
+    kinds: dict[str, dict[str, Any]] = {
+        "switch": {"type": "boolean"},
+        "either": {"type": ["boolean", "null"]},
+        "number": {"anyOf": [number, {"const": options.AUTO}]} if field.auto else number,
+        "choice": choice,
+        "sections": {"type": "array", "items": choice},
+        "patterns": {"type": "array", "items": {"type": "string"}, "maxItems": options.MAX_LIST_ITEMS},
+    }
+    schema = kinds.get(field.kind, {"type": "string", "maxLength": options.MAX_TEXT_CHARS})
+    return schema | {"description": in_api_terms(field.help or field.label)}
+
+
+DumpOptions = options_schema("DumpOptions", DUMP_FIELDS)
