@@ -23,6 +23,7 @@ from jobs.roles import ROLE_DESCRIPTIONS, Role, has_role, may_back_up, refusal_m
 # A token with the backup role has only the levels "watch" (otherwise viewer) and "back up" (operator).
 AccessLevel = Role | Literal["superuser", "watch", "back up"]
 API_NAMESPACE = "api"
+RESOURCE_KINDS = ("database", "storage", "schedule", "channel")
 
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 CHANGELIST_SUFFIX = "_changelist"
@@ -129,6 +130,12 @@ URL_RULES: dict[str, AccessRule] = {
     # The HTTP API: one `_api_rules` entry for each operation
     **_api_rules("GET", "watch", "list-jobs", "get-job"),
     **_api_rules("POST", "back up", "start-backup"),
+    **_api_rules("GET", Role.VIEWER, *(f"list-{kind}s" for kind in RESOURCE_KINDS)),
+    **_api_rules("GET", Role.VIEWER, *(f"get-{kind}" for kind in RESOURCE_KINDS)),
+    **_api_rules("POST", Role.ADMIN, *(f"create-{kind}" for kind in RESOURCE_KINDS)),
+    **_api_rules("PATCH", Role.ADMIN, *(f"update-{kind}" for kind in RESOURCE_KINDS)),
+    **_api_rules("DELETE", Role.ADMIN, *(f"delete-{kind}" for kind in RESOURCE_KINDS)),
+    **_api_rules("POST", Role.OPERATOR, "test-database", "test-storage", "test-channel", "run-schedule"),
 }
 
 # Roles for changelist actions, keyed by (model, action). Unlisted actions require the admin role.

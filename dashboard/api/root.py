@@ -17,6 +17,7 @@ from dashboard.api_errors import API_PREFIX
 # Each module has a `router`. All operations on one path must be in the same router.
 ROUTERS = [
     "dashboard.api.jobs.router",
+    "dashboard.api.resources.router",
 ]
 DESCRIPTION = (
     "Start and watch backups, restores and migrations, and manage pgbr's configuration. "
