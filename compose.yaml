@@ -61,6 +61,11 @@ services:
     <<: *pgbr
     restart: "no"
     command: [migrate]
+    # To configure pgbr from a file, set PGBR_CONFIG=/etc/pgbr/pgbr.toml in .env and enable these lines.
+    # See docs/config-file.md.
+    # volumes:
+    #   - state:/var/lib/pgbr
+    #   - ./pgbr.toml:/etc/pgbr/pgbr.toml:ro
     healthcheck: {disable: true}
     depends_on:
       db: {condition: service_healthy}

@@ -54,7 +54,7 @@ def parse(content: bytes) -> tuple[list[Setting], list[int]]:
 
     Raise `EncodingError` for undecodable bytes outside comments.
     """
-    encoding = _detect_encoding(content)
+    encoding = detect_encoding(content)
     try:
         text = content.decode(encoding, "surrogateescape")
     except UnicodeDecodeError:
@@ -77,7 +77,8 @@ def parse(content: bytes) -> tuple[list[Setting], list[int]]:
     return settings, unreadable
 
 
-def _detect_encoding(content: bytes) -> str:
+def detect_encoding(content: bytes) -> str:
+    """Return the name of the Unicode encoding that a text file appears to use."""
     if content.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
         return "utf-32"
     if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):

@@ -33,6 +33,10 @@ GROUPS = {
         "run_schedule": "Run a schedule now",
         "prune": "Apply the retention policies now",
     },
+    "Configuration files": {
+        "export_config": "Print databases, storages, schedules and channels as TOML",
+        "apply_config": "Apply a configuration file and show the changes",
+    },
     "Jobs": {
         "list_jobs": "List the most recent jobs",
         "cancel_job": "Cancel a queued or running job",

@@ -12,6 +12,7 @@ from pgbr.logs import LOGGING as LOGGING
 
 BASE_DIR = paths.ROOT
 PGBR_HOME = env.home()
+PGBR_CONFIG = env.text("PGBR_CONFIG")
 DEBUG = env.boolean("DEBUG")
 
 
@@ -272,5 +273,7 @@ NOTIFIED_TROUBLES = [
 ]
 # The dotted path of a function that returns (id, name) pairs for a user's schedules.
 SCHEDULE_CHOICES = "schedules.auto_discovery.template_choices"
+# The dotted path of the function with which `migrate` applies PGBR_CONFIG.
+APPLY_CONFIG = "dashboard.config.startup.apply_at_startup"
 # Dotted paths of additional `doctor` checks from outside the jobs app. Each returns findings.
 DOCTOR_CHECKS = ["schedules.doctor.check_schedules", "schedules.doctor.check_self_backup"]

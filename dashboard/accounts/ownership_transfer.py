@@ -230,9 +230,10 @@ def _reassign(rows: list[Any], old: User, new: User) -> None:
     renamed = {row.pk: name for row, name in _required_renames(rows, old, new)}
     if rows:
         manager = type(rows[0])._default_manager
-        manager.filter(pk__in=[row.pk for row in rows if row.pk not in renamed]).update(user=new)
+        changes = {"user": new, "managed_by": ""}  # A configuration file covers only one account.
+        manager.filter(pk__in=[row.pk for row in rows if row.pk not in renamed]).update(**changes)
         for pk, name in renamed.items():
-            manager.filter(pk=pk).update(user=new, name=name)
+            manager.filter(pk=pk).update(**changes, name=name)
 
 
 def _split_discoveries(scope: HandoverScope) -> list[Database]:

@@ -11,6 +11,7 @@ from django.contrib.auth.models import User
 from django.core.paginator import Paginator
 
 from dashboard import queries
+from dashboard.config.status import startup_errors, startup_name
 from dashboard.home import databases, problems, schedules
 from dashboard.home.checklist import build_checklist
 from dashboard.home.daily_history import DailyHistory, daily_histories
@@ -60,6 +61,7 @@ def overview_context(user: User, params: Mapping[str, str], *, show_checklist: b
         "sentence": databases.summarize(rows),
         "all_good": bool(rows) and all(row.state is DatabaseState.GOOD for row in rows),
         "checklist": build_checklist(user, rows) if show_checklist else None,
+        "config_errors": startup_errors(startup_name()) if user.is_superuser else [],
         "total": len(rows),
         "groups": group_by_kind(problems.find_problems(user, rows, unhealthy, processes)),
         "choices": _state_filters(rows, filters),

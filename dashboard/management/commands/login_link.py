@@ -9,12 +9,11 @@ from django.conf import settings
 from django.contrib.auth.models import User
 from django.core.management.base import CommandError, CommandParser
 
+from dashboard.accounts.initial_user import INITIAL_USERNAME, create_initial_superuser
 from dashboard.accounts.login_link import create_login_link, format_link_lifetime
 from jobs.audit import record_event
 from jobs.management.base import PgbrCommand
 from pgbr.invocation import command
-
-INITIAL_USERNAME = "admin"
 
 
 class Command(PgbrCommand):
@@ -66,11 +65,11 @@ def _get_active_user(name: str) -> User:
 
 
 def _create_superuser() -> User:
-    """Create the initial superuser without a password, so that only the link can log in."""
+    """Create the initial superuser, unless its name is taken."""
     if User.objects.filter(username=INITIAL_USERNAME).exists():
         raise CommandError(
             f"There is no active superuser, and {INITIAL_USERNAME!r} is a regular or inactive user. "
             f"Create a superuser with: {command('createsuperuser')}",
             returncode=2,
         )
-    return User.objects.create_superuser(INITIAL_USERNAME, password=None)
+    return create_initial_superuser()

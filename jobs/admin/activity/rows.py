@@ -58,6 +58,8 @@ VERBS = {
     "forget keys": "removed the private keys of",
     "give up": "abandoned pending deletions in",
     "hand over": "transferred ownership of",
+    "apply": "applied",
+    "fail to apply": "could not apply",
     "wipe": "deleted all data of",
     "prune": "applied the retention policy of",
     "set password": "set the password of",

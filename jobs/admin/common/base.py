@@ -26,6 +26,7 @@ from jobs.admin.common.paging import CappedPaginator, StableChangeList
 from jobs.audit import record_action
 from jobs.history.feed.filters import MAX_SEARCHED_ROWS, id_prefix_range
 from jobs.history.feed.selection import search_cutoff
+from jobs.models.base import Configurable
 from jobs.roles import Role
 from jobs.services import cancel_job, visible_to
 
@@ -83,6 +84,17 @@ def _filter_parameter(entry: Any) -> str:
 def _delete_row(row: Model, *, by: User) -> None:
     record_action(by, "delete", row)
     row.delete()
+
+
+@admin.display(description="name", ordering="name")
+def _marked_name(row: Any) -> SafeString | str:
+    """Return a list row's name, followed by the configuration file that manages the row."""
+    if not row.managed_by:
+        return str(row.name)
+    return format_html('{} <span class="cell-note managed">Managed by {}</span>', row.name, row.managed_by)
+
+
+_marked_name.__name__ = "name"  # Django derives the column's CSS classes from this.
 
 
 class OwnerFilter(admin.RelatedFieldListFilter):
@@ -251,6 +263,8 @@ class OwnedAdmin(IdLookupAdmin[Row]):
         Superusers also get an owner column if other users exist.
         """
         columns: list[Any] = list(super().get_list_display(request))
+        if issubclass(self.model, Configurable):
+            columns = [_marked_name if name == "name" else name for name in columns]
         if not has_role(request, Role.OPERATOR):
             columns = [name for name in columns if name not in BUTTON_COLUMNS]
         if self._shows_owner(request) and User.objects.exclude(pk=current_user(request).pk).exists():

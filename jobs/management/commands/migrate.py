@@ -7,11 +7,13 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from django.conf import settings
 from django.core.checks import Tags
 from django.core.management.commands import migrate
 from django.db import connections
 from django.db.migrations.exceptions import MigrationSchemaMissing
 from django.db.utils import InternalError, OperationalError
+from django.utils.module_loading import import_string
 
 from jobs.checks import CONFIGURATION
 from jobs.management.base import Refused
@@ -41,7 +43,10 @@ class Command(migrate.Command):
     does not know them can still insert rows. Errors are reported in one line.
     """
 
-    help = "Create or update the tables of the metadata database. It is safe to run while pgbr is running."
+    help = (
+        "Create or update the tables of the metadata database, then apply the file in PGBR_CONFIG. It is "
+        "safe to run while pgbr is running."
+    )
     # The URL checks would import the whole dashboard and the API at every start. `doctor` runs them.
     requires_system_checks = (CONFIGURATION, Tags.database, Tags.models)
 
@@ -50,6 +55,9 @@ class Command(migrate.Command):
         while not self._try_migrate(args, options, last_attempt=time.monotonic() > deadline):
             failures += 1
             time.sleep(backoff_delay(failures, first=0.5))
+        is_partial = any(options[name] for name in ("app_label", "plan", "check_unapplied", "fake", "prune"))
+        if settings.PGBR_CONFIG and not is_partial:
+            import_string(settings.APPLY_CONFIG)(self.stdout.write, self.stderr.write)
 
     def _try_migrate(self, args: Any, options: Any, *, last_attempt: bool) -> bool:
         """Run the migrations once, and return False if a lock conflict requires another attempt.

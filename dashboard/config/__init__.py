@@ -1,0 +1,1 @@
+"""Configuration files: exporting an account's objects as TOML, and applying such a file."""

@@ -1,0 +1,169 @@
+"""Application of a configuration file to one account, in one transaction.
+
+A dry run makes the same changes and rolls them back. That is safe because resources write only to the
+metadata database.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from difflib import get_close_matches
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.db import transaction
+
+from dashboard.accounts.initial_user import create_initial_superuser
+from dashboard.config import prune as pruning
+from dashboard.config.document import Document, InvalidConfig, format_key
+from dashboard.config.entries import Contents, Entry, locate_error, read_entries
+from dashboard.config.references import Key, own_rows, references, template_of
+from dashboard.config.report import Change, Report, find_differences
+from dashboard.config.retention import effective_policies, expiring_copies
+from dashboard.config.status import APPLIED, OBJECT_TYPE, startup_errors
+from dashboard.config.toml_text import without_defaults
+from dashboard.resources.schedules import SCHEDULES
+from jobs.audit import record_event
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.db.sql import fetch_rows
+from jobs.errors import Conflict, InvalidValue, ServiceError
+from jobs.management.base import acting_user
+from jobs.roles import Role, require_role
+from schedules.models import Schedule
+
+LOCK_KEY = 0x70676272_636F6E66  # "pgbrconf" in ASCII.
+
+
+@transaction.atomic
+def apply_document(
+    document: Document, *, name: str, username: str | None = None, dry_run: bool = False, prune: bool = False
+) -> Report:
+    """Make an account's objects match a file, and mark them as managed by the file called `name`.
+
+    An instance without users gets the superuser that the first login link is for. Raise `InvalidConfig` with
+    every error found, or another `ServiceError` or `Refused` if the user cannot act.
+    """
+    contents = read_entries(document)
+    if prune and not (contents.entries or contents.problems):
+        message = "The file defines nothing, so --prune would delete everything that it manages."
+        raise InvalidConfig(
+            [document.problem((), f"{message} Delete those objects in the dashboard instead.")]
+        )
+    fetch_rows("SELECT pg_advisory_xact_lock(%(key)s)", {"key": LOCK_KEY})
+    user = acting_user(username) if username or User.objects.exists() else create_initial_superuser()
+    require_role(user, Role.ADMIN)
+    report = Report(name, user.get_username(), dry_run)
+    former_files = _Application(document, contents, user, report).run()
+    pruning.handle_unlisted(user, contents.entries, report, delete=prune)
+    report.warnings += pruning.left_behind(user, former_files)
+    if dry_run:
+        transaction.set_rollback(True)
+    elif report.changes or startup_errors(name):  # The event also clears those errors.
+        record_event(APPLIED, OBJECT_TYPE, name, by=user, objects=len(report.changes))
+    return report
+
+
+class _Application:
+    """The creation and update of a file's objects. It continues after an error, to report more of them."""
+
+    def __init__(self, document: Document, contents: Contents, user: User, report: Report) -> None:
+        self._document, self._entries, self._user, self._report = document, contents.entries, user, report
+        self._problems, self._failed = list(contents.problems), set(contents.invalid)
+        self._before: dict[Key, dict[str, Any]] = {}
+        self._rows: dict[Key, Any] = {}
+
+    def run(self) -> set[str]:
+        """Apply the objects, and return the names of the other files that managed some of them."""
+        postponed = []
+        listed = {entry.key for entry in self._entries} | self._failed
+        for entry in self._entries:
+            values = entry.values
+            # A database and its template schedule can refer to each other. The schedule comes in between.
+            if (template := template_of(entry.key, values)) in listed and not self._exists(template):
+                values = _without(values, "discovery")
+                postponed.append(entry)
+            self._save(entry, values)
+        for entry in postponed:
+            self._save(entry, entry.values)
+        if self._problems:
+            raise InvalidConfig(self._problems)
+        return {self._finish(entry) for entry in self._entries} - {"", self._report.file}
+
+    def _exists(self, key: Key) -> bool:
+        return own_rows(key[0], self._user).filter(name=key[1]).exists()
+
+    def _save(self, entry: Entry, values: dict[str, Any]) -> None:
+        if entry.key in self._failed or references(entry.key, values) & self._failed:
+            self._failed.add(entry.key)  # Its errors would only repeat the cause.
+            return
+        resource = entry.resource
+        with self._collect_errors(entry.key):
+            if "database" in values and not self._exists(("databases", values["database"])):
+                raise InvalidValue("database", self._unknown_database(values["database"]))
+            row = own_rows(resource.plural, self._user).filter(name=entry.name).first()
+            if entry.key not in self._rows and row is not None:
+                self._before[entry.key] = _read_if_possible(entry, row)
+            if row is None:
+                row = resource.create(values, by=self._user)
+            elif isinstance(row, Schedule):
+                policies = effective_policies(row)
+                row = resource.update(row, values, by=self._user)
+                if effective_policies(row) not in (policies, None):
+                    self._report.expiring += expiring_copies(row)
+            else:
+                row = resource.update(row, values, by=self._user)
+            if row.name != entry.name:  # The next run would not find it.
+                raise InvalidValue("name", "Remove the spaces at the start and end of the name.")
+            self._rows[entry.key] = row
+
+    def _unknown_database(self, name: str) -> str:
+        names = own_rows("databases", self._user).values_list("name", flat=True)
+        hint = "".join(f" Did you mean {each!r}?" for each in get_close_matches(name, list(names), n=1))
+        return f"Neither the file nor the user {self._report.user} has a database with this name.{hint}"
+
+    @contextmanager
+    def _collect_errors(self, key: Key) -> Iterator[None]:
+        try:
+            with transaction.atomic():
+                yield
+        except (ServiceError, CannotDecrypt) as error:
+            self._problems.append(locate_error(self._document, key, error))
+            self._failed.add(key)
+
+    def _finish(self, entry: Entry) -> str:
+        """Mark an object as managed and report its changes. Return the file that managed it before."""
+        resource, row, before = entry.resource, self._rows[entry.key], self._before.get(entry.key)
+        former: str = row.managed_by
+        if adopted := former != self._report.file:
+            own_rows(resource.plural, self._user).filter(pk=row.pk).update(managed_by=self._report.file)
+        after = _without(resource.read(row), "name")
+        if before is None:
+            settings = find_differences({}, without_defaults(resource.settings, after), resource.secrets)
+            self._report.changes.append(Change("add", *entry.key, settings=settings))
+            self._report.warnings += _warn_about_new(entry)
+        elif (settings := find_differences(_without(before, "name"), after, resource.secrets)) or adopted:
+            self._report.changes.append(
+                Change("change" if settings else "adopt", *entry.key, adopted, settings)
+            )
+        if settings and isinstance(row, Schedule):
+            self._report.warnings += [f"{format_key(entry.key)}: {each}" for each in SCHEDULES.warnings(row)]
+        return former
+
+
+def _read_if_possible(entry: Entry, row: Any) -> dict[str, Any]:
+    """Return an object's settings, or none if its secrets cannot be decrypted. The file may replace them."""
+    try:
+        return entry.resource.read(row)
+    except (Conflict, CannotDecrypt):
+        return {}
+
+
+def _warn_about_new(entry: Entry) -> Iterator[str]:
+    key, values = format_key(entry.key), entry.values
+    if values.get("type") == "webhook" and not values["secret"]:
+        yield f"{key} gets a random signing secret, which is not shown. To verify signatures, set secret."
+
+
+def _without(values: dict[str, Any], name: str) -> dict[str, Any]:
+    return {key: value for key, value in values.items() if key != name}

@@ -1,0 +1,47 @@
+"""The kinds of object in a configuration file, and how they refer to each other."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.db.models import QuerySet
+
+from dashboard.resources.base import Resource
+from dashboard.resources.channels import CHANNELS
+from dashboard.resources.databases import DATABASES
+from dashboard.resources.schedules import SCHEDULES
+from dashboard.resources.storages import STORAGES
+
+Key = tuple[str, str]  # An object's section and name, such as ("databases", "shop").
+
+# Each kind refers only to those before it, except that a database can name a template schedule.
+ORDER: tuple[Resource[Any], ...] = (STORAGES, DATABASES, SCHEDULES, CHANNELS)
+
+
+def own_rows(section: str, user: User) -> QuerySet[Any]:
+    """Return the objects of one kind that the user owns. A superuser can see others, but a file cannot."""
+    resource = next(each for each in ORDER if each.plural == section)
+    rows = resource.visible(user).filter(user_id=user.pk)
+    return rows.filter(wiped_at=None) if resource is STORAGES else rows
+
+
+def references(key: Key, values: Mapping[str, Any]) -> set[Key]:
+    """Return the objects that an object's valid settings name."""
+    match key[0]:
+        case "databases":
+            found = {("storages", values["storage"]), template_of(key, values)}
+        case "schedules":
+            names = (each if isinstance(each, str) else each["name"] for each in values["storages"])
+            found = {("databases", values["database"]), *(("storages", name) for name in names)}
+        case "channels":
+            found = {(section, name) for section in ("databases", "schedules") for name in values[section]}
+        case _:
+            found = set()
+    return {each for each in found if each[1]}
+
+
+def template_of(key: Key, values: Mapping[str, Any]) -> Key:
+    """Return the schedule that a database's auto-discovery copies. Its name is "" if there is none."""
+    return "schedules", values.get("discovery", {}).get("schedule", "") if key[0] == "databases" else ""

@@ -1,0 +1,119 @@
+"""Reading a file: encodings, line numbers and error messages."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from django.contrib.auth.models import User
+
+from dashboard.config.lines import locate_keys
+from jobs.models import ActivityEvent, Database
+from jobs.roles import Role, set_role
+from tests.config.conftest import NIGHTLY, PASSWORD, SHOP, Apply
+from tests.management.conftest import Call
+
+
+def test_keys_are_located_in_every_spelling() -> None:
+    text = '''# [a]
+[a."b.c"]  # x = 1
+text = """
+[fake]
+x = "1" \\""" """
+'quoted key'.d = 1.5
+list = [
+  "]", # ]
+  { e = 1979-05-27 07:32:00, "\\u0066" = [] },
+]
+[[t]]
+[[t]]
+[t.u]
+v = true'''
+
+    lines = locate_keys(text)
+
+    table = ("a", "b.c")
+    assert ("fake",) not in lines
+    assert [lines[table], lines[*table, "quoted key", "d"], lines[*table, "list", 0]] == [2, 6, 8]
+    assert [lines[*table, "list", 1, "f"], lines["t", 1], lines["t", 1, "u", "v"]] == [9, 12, 14]
+
+
+def test_encodings_and_line_endings_give_the_same_result(apply: Apply, example: str) -> None:
+    text = example.replace("shop nightly", "nächtlich")
+    assert apply(text).code == 0
+
+    for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"):
+        assert apply(text.replace("\n", "\r\n").encode(encoding)).out.startswith("No changes"), encoding
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (
+            f'[databases.shop]\nurl = "postgresql://a:{PASSWORD}@h/d"',
+            "line 2: databases.shop.url: This is a sec",
+        ),
+        (f"[databases.shop]\nurl = postgresql://a:{PASSWORD}@h/d", "line 2: url: This is not valid TOML"),
+        (f'[databases.shop]\nurl.env = "postgresql://a:{PASSWORD}@h/d"', "name of an environment variable"),
+        (f'[databases.shop]\nurl.file = "postgresql://a:{PASSWORD}@h/d"', "cannot be read"),
+        ('[databases.shop]\nurl = { env = "UNSET_URL" }', "UNSET_URL is not set"),
+        ('[databases.shop]\nurl = { file = "\\u0000" }', "cannot be read"),
+        ("\n[databases.shop]", "line 2: databases.shop.url: This setting is required"),
+        ("[database.shop]", "line 1: database: Unknown key. Did you mean databases?"),
+        ('[[databases]]\nname = "shop"', "such as [databases.NAME]"),
+        (SHOP + 'name = "x"', "line 3: databases.shop.name: Remove this key"),
+        (SHOP + 'storage = { env = "X" }', "Only secrets are references"),
+        (SHOP + 'storage = "\\u0000"', "line 3: databases.shop.storage: The text contains a NUL"),
+        (SHOP + "storage = \u201cdisk\u201d", "typographic quotes"),
+        (SHOP + "concurrency_limit = " + "9" * 30, "line 3: databases.shop.concurrency_limit"),
+        (SHOP + "concurrency_limit = " + "9" * 5000, "too many digits"),
+        (SHOP + 'discovery.schedule = "none"', "line 3: databases.shop.discovery.schedule: There is no"),
+        (SHOP.replace("shop", '" shop"'), "Remove the spaces"),
+        (
+            SHOP + NIGHTLY + "keep.dayly = 1",
+            "line 6: schedules.nightly.keep.dayly: Unknown key. Did you mean daily",
+        ),
+        (SHOP + NIGHTLY + "options.exclude_table = []", "Did you mean exclude_tables?"),
+        (SHOP + NIGHTLY.replace('"shop"', '"shpo"'), "Did you mean 'shop'?"),
+        (SHOP + NIGHTLY.replace("30 2", "61 2"), "line 5: schedules.nightly.cron"),
+        ("a = " + "[" * 5000, "nested too deeply"),
+        ("a." * 100_000 + "a = 1", "line 1: This is not valid TOML"),
+        ("#" * 3_000_000, "larger than the limit"),
+        (b"\n# caf\xe9", "not valid UTF-8 in line 2"),
+    ],
+    ids=lambda value: repr(value[-30:]),
+)
+def test_an_error_names_its_cause_and_changes_nothing(apply: Apply, text: str | bytes, message: str) -> None:
+    said = apply(text)
+
+    assert (said.code, said.out) == (2, "")
+    assert message in said.err
+    assert not any(model.objects.exists() for model in (User, Database, ActivityEvent))
+
+
+def test_several_errors_are_reported_without_their_consequences(apply: Apply) -> None:
+    other = NIGHTLY.replace("nightly", "other").replace("shop", "wiki") + 'timezone = "Mars"'
+    text = SHOP + 'protectd = true\nsslmode = "yes"\n' + NIGHTLY + SHOP.replace("shop", "wiki") + other
+
+    (printed,) = apply(text, "--json").objects
+
+    assert [(error["line"], error["key"]) for error in printed["errors"]] == [
+        (3, "databases.shop.protectd"), (4, "databases.shop.sslmode"), (13, "schedules.other.timezone"),
+    ]  # fmt: skip
+
+
+def test_a_missing_file_is_refused(db: None, call: Call, tmp_path: Path) -> None:
+    said = call("apply_config", str(tmp_path / "none.toml"))
+
+    assert said.code == 2
+    assert "none.toml: The file cannot be read: No such file" in said.err
+
+
+def test_a_file_covers_one_account_of_an_admin(apply: Apply, user: User, superuser: User) -> None:
+    assert apply(SHOP, "--user", "ada").code == 0
+
+    assert "nor the user root has a database" in apply(NIGHTLY).err
+    assert apply(SHOP.replace("shop", "wiki"), "--prune").code == 0
+    assert set(Database.objects.values_list("name", "user")) == {("shop", user.pk), ("wiki", superuser.pk)}
+    set_role(user, Role.OPERATOR)
+    assert "requires the Admin role" in apply(SHOP, "--user", "ada").err
