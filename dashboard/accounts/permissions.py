@@ -130,7 +130,8 @@ URL_RULES: dict[str, AccessRule] = {
     # The HTTP API: one `_api_rules` entry for each operation
     **_api_rules("GET", "watch", "list-jobs", "get-job"),
     **_api_rules("POST", "back up", "start-backup"),
-    **_api_rules("GET", Role.VIEWER, *(f"list-{kind}s" for kind in RESOURCE_KINDS)),
+    **_api_rules("GET", "watch", "list-databases"),
+    **_api_rules("GET", Role.VIEWER, "list-storages", "list-schedules", "list-channels"),
     **_api_rules("GET", Role.VIEWER, *(f"get-{kind}" for kind in RESOURCE_KINDS)),
     **_api_rules("POST", Role.ADMIN, *(f"create-{kind}" for kind in RESOURCE_KINDS)),
     **_api_rules("PATCH", Role.ADMIN, *(f"update-{kind}" for kind in RESOURCE_KINDS)),

@@ -27,6 +27,7 @@ from dashboard.resources.databases import DATABASES
 from dashboard.resources.schedules import SCHEDULES, ScheduleDetails
 from dashboard.resources.storages import STORAGES
 from jobs.models import NotificationTarget
+from jobs.roles import is_backup_only
 from jobs.util.http import RequestFailed
 from schedules.models import Schedule
 
@@ -35,6 +36,14 @@ router = Router()
 
 class ConfirmQuery(Schema):
     confirm: str = Field("", description="The object's name. Without it, the request is refused.")
+
+
+class DatabaseName(BaseModel):
+    """A database as a token with the backup role sees it."""
+
+    model_config = {"extra": "forbid"}
+
+    name: str
 
 
 class SavedSchedule(ScheduleDetails):
@@ -109,11 +118,15 @@ class Operations:
     def _register_reading(self) -> None:
         resource = self.resource
         details: Any = resource.details
+        item: Any = details | DatabaseName if resource is DATABASES else details
 
-        @self.route("GET", f"/{resource.plural}", f"list-{resource.plural}", Page[details])
+        @self.route("GET", f"/{resource.plural}", f"list-{resource.plural}", Page[item])
         def list_all(request: HttpRequest, query: Query[PageQuery]) -> JsonResponse:
             """The list is sorted by name."""
-            page = paginate(resource.visible(caller(request)), query, lambda row: row)
+            user = caller(request)
+            if is_backup_only(user):
+                return JsonResponse(paginate(resource.visible(user), query, lambda row: {"name": row.name}))
+            page = paginate(resource.visible(user), query, lambda row: row)
             return JsonResponse(page | {"items": self.describe_all(page["items"])})
 
         @self.route("GET", self.path, f"get-{resource.kind}", details)

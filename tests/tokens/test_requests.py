@@ -142,3 +142,12 @@ def test_a_stream_is_filtered_and_ends_with_its_token(ada: Belongings, hub: Hub)
     ApiToken.objects.update(expires_at=timezone.now() + timedelta(seconds=2))
     assert b"data" not in b"".join(open_stream(secret))
     assert timezone.now() - started < timedelta(seconds=20), "a stream ended only at its keep-alive"
+
+
+def test_the_backup_role_reads_only_the_names_of_databases(ada: Belongings, eve: Belongings) -> None:
+    client = bearer(secret_of(ada.user, "backup"))
+    assert client.get("/api/v1/databases").json() == {"items": [{"name": "shop-ada"}], "next": None}
+    for path in ("databases/shop-ada", "storages", "schedules", "channels"):
+        assert client.get(f"/api/v1/{path}").json()["error"]["code"] == "forbidden"
+    started = client.post("/api/v1/databases/shop-ada/backups", {}, content_type="application/json")
+    assert client.get(started.headers["Location"]).status_code == 200
