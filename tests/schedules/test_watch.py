@@ -92,6 +92,8 @@ def test_new_ones_are_registered_with_a_copy_of_the_schedule(
     watched: Database, nightly: Schedule, server: Server
 ) -> None:
     crm = server.make("crm")
+    for model in (Database, Schedule):
+        model.objects.update(managed_by="pgbr.toml")
 
     seen = look(watched)
 
@@ -110,6 +112,9 @@ def test_new_ones_are_registered_with_a_copy_of_the_schedule(
     assert (seen["new"], seen["problems"], seen["vanished"]) == ([row.name], [], [])
     assert look(watched)["new"] == []
     assert Schedule.objects.count() == 2
+    # The file does not define the copies, so `apply_config --prune` must not delete them.
+    clone = services.clone(nightly, "clone", by=watched.user)
+    assert [each.managed_by for each in (row, copy, clone)] == ["", "", ""]
 
 
 def test_patterns_choose(watched: Database, server: Server) -> None:
