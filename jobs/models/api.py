@@ -52,9 +52,7 @@ class IdempotencyKey(UuidModel):
 
     user = models.ForeignKey(settings.AUTH_USER_MODEL, on_delete=models.CASCADE, db_index=False)
     key = models.CharField(max_length=255)
-    request_sha256 = models.CharField(
-        max_length=64, help_text="Detects reuse for another request."
-    )
+    request_sha256 = models.CharField(max_length=64, help_text="Detects reuse for another request.")
     job_id = models.UUIDField(null=True)
     created_at = models.DateTimeField(db_default=Now(), editable=False, db_index=True)
 

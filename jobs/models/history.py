@@ -155,9 +155,7 @@ class BackupJob(HistoryRow):
     late = models.BooleanField(default=False, help_text="A catch-up run for a missed scheduled time.")
     pinned = models.BooleanField(default=False)
     label = models.CharField(max_length=100, default="", db_default="", blank=True)
-    expires_at = models.DateTimeField(
-        null=True, help_text="When it moves to the trash, unless pinned."
-    )
+    expires_at = models.DateTimeField(null=True, help_text="When it moves to the trash, unless pinned.")
     trashed_at = models.DateTimeField(null=True, help_text="When the backup was moved to the trash.")
     trash_reason = models.TextField(default="", blank=True)
     alarm = ArrayField(

@@ -76,12 +76,16 @@ class Command(PgbrCommand):
             self.print_json({"id": str(database.id), "name": database.name, "facts": facts})
             return
         self.print_line(printable(f"{database.name}: {conninfo_for(database).masked()}"))
-        for line in _format_facts(facts) if facts else ["  The connection was not tested."]:
-            indent = line[: len(line) - len(line.lstrip())]
-            self.print_line(indent + printable(line))
+        for line in format_facts(facts) if facts else ["  The connection was not tested."]:
+            self.print_line(line)
 
 
-def _format_facts(facts: Mapping[str, Any]) -> list[str]:
+def format_facts(facts: Mapping[str, Any]) -> list[str]:
+    """Return the result of a connection test as indented lines that are safe to print."""
+    return [line[: len(line) - len(line.lstrip())] + printable(line) for line in _describe_facts(facts)]
+
+
+def _describe_facts(facts: Mapping[str, Any]) -> list[str]:
     role = "a replica" if facts["in_recovery"] else "a primary"
     lines = [f"  PostgreSQL {facts['version']}, {role}, {format_size(facts['size_bytes'])}"]
     if note := old_version_note(facts["version_num"] // 10000):
@@ -99,6 +103,6 @@ def _format_facts(facts: Mapping[str, Any]) -> list[str]:
 
 def _read_file(path: str) -> str:
     try:
-        return Path(path).read_text(encoding="utf-8")
+        return Path(path).read_text(encoding="utf-8-sig")
     except (OSError, UnicodeDecodeError) as error:
         raise Refused(f"{path} cannot be read: {error}") from error

@@ -1,0 +1,26 @@
+"""The `delete_database` command, which removes a database from pgbr."""
+
+from __future__ import annotations
+
+from dashboard.management.base import (
+    DeleteCommand,
+)
+from dashboard.resources.databases import DATABASES
+from jobs.models import BackupJob, Database
+from jobs.models.history import Status
+from jobs.util.text import format_names, pluralize
+from schedules.models import Schedule
+
+
+class Command(DeleteCommand):
+    help = "Remove a database and its schedules from pgbr. Its backups and the database itself are kept."
+    resource = DATABASES
+
+    def consequences(self, row: Database) -> tuple[str, str]:
+        removed = "the saved connection, certificates and limits"
+        if names := list(
+            Schedule.objects.filter(database=row).order_by("name").values_list("name", flat=True)
+        ):
+            removed += f", and {pluralize(len(names), 'schedule')} ({format_names(names)})"
+        backups = BackupJob.objects.filter(database=row, status=Status.COMPLETED, trashed_at=None).count()
+        return removed, f"its {pluralize(backups, 'backup')} and the database on the PostgreSQL server"

@@ -1,0 +1,158 @@
+"""The `edit_database` command, which changes a database's connection and settings."""
+
+from __future__ import annotations
+
+import sys
+from argparse import BooleanOptionalAction
+from collections.abc import Mapping
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.core.management.base import CommandParser
+from django.db import transaction
+
+from dashboard.management.base import (
+    EditCommand,
+    add_setting,
+)
+from dashboard.resources.databases import DATABASES
+from jobs.databases import registration
+from jobs.management.arguments import read_url, to_url
+from jobs.management.base import Refused
+from jobs.management.commands.add_database import TLS_FILE_OPTIONS, format_facts
+from jobs.management.secret_input import STDIN, read_secret, read_text
+from jobs.models import Database
+from jobs.models.database import SslMode
+from jobs.pgtools.errors import InvalidConninfo, PgToolsError
+
+TLS_FILES = [setting for setting, _ in TLS_FILE_OPTIONS.values()]
+CONNECTION_SETTINGS = {"url", "sslmode", *TLS_FILES}
+
+
+class Command(EditCommand):
+    help = "Change a database. A new connection is tested, and nothing is changed if the test fails."
+    resource = DATABASES
+    required = ("url", "url_file")
+    unset_example = "time-limit"
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        super().add_arguments(parser)
+        _add_connection_options(parser)
+        add_setting(parser, "--storage", "storage", metavar="NAME", help="the storage for its backups")
+        add_setting(
+            parser,
+            "--protected",
+            "protected",
+            action=BooleanOptionalAction,
+            help="block all restores and migrations into it",
+        )
+        add_setting(
+            parser,
+            "--time-limit",
+            "time_limit_minutes",
+            type=int,
+            metavar="MINUTES",
+            help="fail a backup that runs longer",
+        )
+        add_setting(
+            parser,
+            "--bandwidth-limit",
+            "bandwidth_limit_mb",
+            type=float,
+            metavar="MB",
+            help="maximum backup rate, in MB per second",
+        )
+        add_setting(
+            parser,
+            "--concurrency-limit",
+            "concurrency_limit",
+            type=int,
+            metavar="N",
+            help="maximum concurrent dumps on its server",
+        )
+        _add_discovery_options(parser)
+
+    def run(self, user: User, given: dict[str, Any], options: Mapping[str, Any]) -> None:
+        row = DATABASES.find(user, options["name"])
+        changes = self.changes(row, self._values(given), options)
+        if changes.get("client_key") == "":
+            changes.setdefault("client_certificate", "")  # They can only be removed together.
+        facts = None
+        with transaction.atomic():
+            row = DATABASES.update(row, changes, by=user)
+            if changes.keys() & CONNECTION_SETTINGS and not options["no_check"]:
+                facts = _check_connection(row)
+                row.refresh_from_db()
+        self.report(row, f"Saved the database {row.name}.", options)
+        for line in format_facts(facts) if facts and not options["json"] else []:
+            self.print_line(line)
+
+    def _values(self, given: Mapping[str, Any]) -> dict[str, Any]:
+        values = dict(given) | {
+            name: read_text(given[name], self.flags[name]) for name in TLS_FILES if name in given
+        }
+        if "url_file" in given:
+            if "url" in given:
+                raise Refused("Pass either --url or --url-file, not both.")
+            self.flags["url"] = "--url-file"
+        try:
+            if "url_file" in given:
+                values["url"] = to_url(self, read_text(values.pop("url_file"), "--url-file"))
+            elif given.get("url") == STDIN and sys.stdin.isatty():
+                values["url"] = to_url(self, read_secret(STDIN, "--url", "URL"))
+            elif "url" in given:
+                values["url"] = read_url(self, given["url"], "--url")
+        except InvalidConninfo as error:
+            raise Refused(f"{self.flags['url']}: {error}") from error
+        if values.get("url") == "":  # Probably an unset shell variable.
+            raise Refused(f"{self.flags['url']}: The URL is empty.")
+        return values
+
+
+def _check_connection(row: Database) -> dict[str, Any]:
+    try:
+        return registration.check_connection(row)
+    except PgToolsError as error:
+        advice = "Nothing was saved. Fix the cause, or pass --no-check to skip the test."
+        raise Refused(f"{str(error).rstrip('.')}. {advice}") from error
+
+
+def _add_connection_options(parser: CommandParser) -> None:
+    group = parser.add_argument_group("connection")
+    add_setting(
+        group, "--url", "url", metavar="URL|-", help="the new connection URL, or - for stdin or a prompt"
+    )
+    add_setting(group, "--url-file", "url_file", metavar="PATH", help="file that contains the URL")
+    add_setting(
+        group, "--sslmode", "sslmode", choices=[mode for mode in SslMode.values if mode], help="TLS mode"
+    )
+    for option, (setting, text) in TLS_FILE_OPTIONS.items():
+        add_setting(group, f"--{option.replace('_', '-')}", setting, metavar="PATH", help=text)
+    group.add_argument("--no-check", action="store_true", help="skip the connection test")
+
+
+def _add_discovery_options(parser: CommandParser) -> None:
+    group = parser.add_argument_group("auto-discovery")
+    add_setting(
+        group,
+        "--discovery",
+        "discovery.enabled",
+        action=BooleanOptionalAction,
+        help="add new databases on its server automatically",
+    )
+    for name, text in (("include", "add only databases"), ("exclude", "skip databases")):
+        add_setting(
+            group,
+            f"--discovery-{name}",
+            f"discovery.{name}",
+            action="append",
+            metavar="PATTERN",
+            help=f"{text} that match this pattern; repeatable",
+        )
+    add_setting(
+        group,
+        "--discovery-schedule",
+        "discovery.schedule",
+        metavar="NAME",
+        help="copy this schedule for each discovered database",
+    )

@@ -1,0 +1,127 @@
+"""The `edit_schedule` command, which changes a schedule's settings."""
+
+from __future__ import annotations
+
+from argparse import SUPPRESS
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from django.conf import settings
+from django.contrib.auth.models import User
+from django.core.management.base import CommandParser
+from django.db import transaction
+
+from dashboard.config.retention import ExpiringCopy, expiring_copies
+from dashboard.management.base import (
+    SETTING_PREFIX,
+    EditCommand,
+    add_enabled_options,
+)
+from dashboard.resources.schedules import SCHEDULES
+from jobs.management.base import add_yes_option
+from jobs.management.text import format_table, format_time, printable
+from jobs.pgtools.dump.options import FIELDS
+from jobs.util.text import pluralize
+from schedules.cron import CronError
+from schedules.cron.user_input import read_timing
+from schedules.management import listing
+from schedules.management.options import PING_KINDS, RETENTION_HELP, add_schedule_options
+from schedules.models import Schedule
+
+# The setting for each `dest` of the options that `add_schedule` also has.
+SETTINGS = {
+    **{name: name for name in ("cron", "timezone", "skip_missed", "skip_overlap")},
+    **{name: name for name in ("keep_failed", "drill_every", "drill_days")},
+    "storage": "storages",
+    "seal_to": "encrypt_to",
+    "keep_proven": "keep_tested",
+    **{f"keep_{rule}": f"keep.{rule}" for rule in RETENTION_HELP},
+    **{f"ping_{kind}": f"health_check_{kind}" for kind in PING_KINDS},
+    **{field.name: f"options.{field.name}" for field in FIELDS},
+}
+
+
+class Command(EditCommand):
+    help = (
+        "Change the given settings of a schedule. A repeatable option replaces the whole list. A change that "
+        "makes retention delete backups needs confirmation."
+    )
+    resource = SCHEDULES
+    required = ("cron",)
+    unset_example = "keep-daily"
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        super().add_arguments(parser)
+        add_enabled_options(parser, "schedule")
+        add_yes_option(parser)
+        add_schedule_options(parser, cron_required=False)
+        for action in parser._actions:
+            if action.dest in SETTINGS:
+                action.dest, action.default = SETTING_PREFIX + SETTINGS[action.dest], SUPPRESS
+
+    def run(self, user: User, given: dict[str, Any], options: Mapping[str, Any]) -> None:
+        row = SCHEDULES.find(user, options["name"])
+        changes = self.changes(row, given, options)
+        if "storages" in given:
+            changes["storages"] = _with_own_retention(row, given["storages"])
+        if "cron" in given and "timezone" not in changes:
+            with suppress(CronError):  # `update` reports it.
+                if (zone := read_timing(given["cron"], None)[1]) != "UTC":  # It has a CRON_TZ= prefix.
+                    changes["timezone"] = zone
+        row = self._save(row, changes, user, options)
+        for warning in SCHEDULES.warnings(row):
+            self.print_notice(printable(f"warning: {warning}"))
+        if "keep" in changes and (own := list(_own_retention(row))):
+            notice = f"These storages have their own retention rules, which still apply: {', '.join(own)}."
+            self.print_notice(printable(notice))
+        state = f"Next run: {format_time(row.next_run_at)}." if row.enabled else "It is disabled."
+        self.report(row, f"Saved the schedule {row.name}: {listing.describe_timing(row)}. {state}", options)
+
+    def as_dict(self, row: Schedule) -> dict[str, Any]:
+        """Return the same JSON as `add_schedule` and `list_schedules`."""
+        ((current, health),) = listing.load_with_health(Schedule.objects.filter(id=row.id))
+        return listing.as_dict(current, health)
+
+    def _save(
+        self, row: Schedule, changes: Mapping[str, Any], user: User, options: Mapping[str, Any]
+    ) -> Schedule:
+        """Save the changes, after confirmation if they make backups expire.
+
+        They are tried first and rolled back, so that no lock is held while the user decides.
+        """
+        with transaction.atomic():
+            before = {(copy.backup, copy.storage) for copy in _expiring(row)}
+            saved = SCHEDULES.update(row, changes, by=user)
+            copies = [copy for copy in _expiring(saved) if (copy.backup, copy.storage) not in before]
+            if not copies:
+                return saved
+            transaction.set_rollback(True)
+        lines = [[str(copy.backup), format_time(copy.taken_at), printable(copy.storage)] for copy in copies]
+        for line in format_table(("BACKUP", "TIME", "STORAGE"), lines):
+            self.print_notice(line)
+        backups = pluralize(len({copy.backup for copy in copies}), "backup")
+        when = f"after {pluralize(settings.TRASH_DAYS, 'day')}" if settings.TRASH_DAYS else "permanently"
+        consequence = f"With this change, retention deletes {backups} from the listed storages {when}"
+        if options["yes"]:
+            self.print_notice(f"{consequence}.")
+        self.confirm(options, consequence, row.name)
+        return SCHEDULES.update(row, changes, by=user)
+
+
+def _expiring(row: Schedule) -> list[ExpiringCopy]:
+    try:
+        return expiring_copies(row)
+    except CronError:  # With an unknown time zone, retention deletes nothing.
+        return []
+
+
+def _own_retention(row: Schedule) -> dict[str, Any]:
+    """Return the entries of the storages that have their own retention rules, by name."""
+    entries = SCHEDULES.read(row)["storages"]
+    return {entry["name"]: entry for entry in entries if isinstance(entry, dict) and entry.get("keep")}
+
+
+def _with_own_retention(row: Schedule, names: Sequence[str]) -> list[Any]:
+    own = _own_retention(row)
+    return [own.get(name, name) for name in names]

@@ -1,0 +1,44 @@
+"""The `edit_storage` command, which changes a storage's settings."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.core.management.base import CommandParser
+from django.db import transaction
+
+from dashboard.management.base import (
+    EditCommand,
+)
+from dashboard.management.storage_options import (
+    add_storage_options,
+    check_storage,
+    storage_values,
+)
+from dashboard.resources.storages import STORAGES
+
+UNTESTED_SETTINGS = {"name", "encrypt_to"}  # These do not affect access to the storage.
+
+
+class Command(EditCommand):
+    help = "Change a storage. New access settings are tested, and nothing is changed if the test fails."
+    resource = STORAGES
+    required = ("directory", "bucket", "access_key_id", "secret_access_key")
+    unset_example = "prefix"
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        super().add_arguments(parser)
+        add_storage_options(parser)
+
+    def run(self, user: User, given: dict[str, Any], options: Mapping[str, Any]) -> None:
+        row = STORAGES.find(user, options["name"])
+        changes = self.changes(row, storage_values(self, given, options["provider"]), options)
+        with transaction.atomic():
+            row = STORAGES.update(row, changes, by=user)
+            if tested := not options["no_check"] and bool(changes.keys() - UNTESTED_SETTINGS):
+                check_storage(self, row, user)
+        self.report(
+            row, f"Saved the storage {row.name}." + (" It can store backups." if tested else ""), options
+        )

@@ -1,0 +1,34 @@
+"""The `list_storages` command, which lists storages."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from dashboard.management.base import (
+    ListCommand,
+)
+from dashboard.resources.storages import STORAGES
+from jobs.management.text import format_size
+from jobs.models import Storage
+
+
+class Command(ListCommand):
+    help = "List storages with their location, the size of their backups and their last test."
+    resource = STORAGES
+    headers = ("NAME", "TYPE", "LOCATION", "SIZE", "ENCRYPTED", "DEFAULT", "LAST TEST")
+    example = "add_storage NAME"
+
+    def cells(self, row: Storage, details: Mapping[str, Any]) -> Sequence[str]:
+        base = details["directory"] if row.is_local else details["bucket"]  # None if the user may not see it.
+        test = details["last_test"]
+        failed = [name for name, works in test["operations"].items() if not works] if test else []
+        return (
+            row.name,
+            details["type"],
+            "/".join(filter(None, [base, details["prefix"]])),
+            format_size(details["stored_bytes"]),
+            "yes" if details["encrypt_to"] else "no",
+            "yes" if details["default"] else "no",
+            f"cannot {' or '.join(failed)}" if failed else "ok" if test else "not tested",
+        )
