@@ -33,6 +33,15 @@ GROUPS = {
         "drill": "Test a backup by restoring it into a temporary instance",
         "verify": "Check stored backups against their checksums",
     },
+    "Stored backups": {
+        "list_backups": "List the most recent backups",
+        "download_backup": "Download a backup and verify its checksum",
+        "pin_backup": "Protect a backup from deletion and expiry",
+        "unpin_backup": "Remove a backup's pin",
+        "edit_backup": "Change a backup's label or expiry date",
+        "delete_backup": "Move a backup to the trash, or delete it permanently",
+        "undelete_backup": "Restore a backup from the trash",
+    },
     "Schedules": {
         "add_schedule": "Add a backup schedule",
         "add_self_backup": "Schedule backups of pgbr's metadata database",
@@ -54,6 +63,7 @@ GROUPS = {
     },
     "Jobs": {
         "list_jobs": "List the most recent jobs",
+        "wait_job": "Wait for a job and print its result",
         "cancel_job": "Cancel a queued or running job",
         "rerun_job": "Run a job again",
     },

@@ -25,14 +25,13 @@ from dashboard.events.sse import close_db_connections
 from dashboard.server.pool import leave_pool
 from jobs.admin.common.base import current_user
 from jobs.audit import record_action
-from jobs.catalog.download import open_store, require_good_copies
+from jobs.catalog.download import download_filename, open_store, require_good_copies
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.models import BackupCopy, BackupJob
 from jobs.processors.request_limits import ConcurrencyLimit, TooManyRequests
 from jobs.roles import token_of
 from jobs.services import NotFound, visible_to
 from jobs.storage.base import ObjectMissing, StoreError
-from jobs.storage.object_names import safe_name
 
 SINGLE_RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 # Each download occupies a thread for as long as its client reads.
@@ -174,11 +173,3 @@ class DownloadBody:
         for chunk in chain([self._first], self._chunks):
             for at in range(0, len(chunk), CHUNK_BYTES):
                 yield chunk[at : at + CHUNK_BYTES]
-
-
-def download_filename(backup: BackupJob, copy: BackupCopy) -> str:
-    """Return a file name such as "shop_20260102T030405Z.dump": database, UTC start time and format."""
-    moment = backup.started_at or backup.created_at
-    stored = copy.storage_key.rsplit("/", 1)[-1]
-    extension = stored.rsplit("_", 1)[-1].partition(".")[2] or "dump"
-    return f"{safe_name(backup.database_name)}_{moment:%Y%m%dT%H%M%SZ}.{extension}"

@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
+from jobs.catalog.expiry import KeepOptions
 from jobs.catalog.manifest import FORMAT_VERSION
 from jobs.databases.source import SourceDatabase
 from jobs.pgtools.dump.flags import DumpFlags
@@ -47,6 +48,7 @@ def build_manifest(
     """
     facts = source.facts
     head = {"head_sha256": head_sha256} if sealed else {}
+    label = KeepOptions.from_payload(job.payload).label
     return {
         "format_version": FORMAT_VERSION,
         "pgbr_version": __version__,
@@ -54,6 +56,7 @@ def build_manifest(
         "instance": str(instance),
         "schedule_id": str(job.schedule_id) if job.schedule_id else None,
         "name": name,
+        **({"label": label} if label else {}),
         "database": {
             "dbname": facts.dbname,
             "encoding": facts.encoding,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import asdict
 from typing import Any
 
@@ -10,12 +11,15 @@ from django.db.models.functions import Now
 
 from jobs.audit import record_action
 from jobs.catalog import copies
-from jobs.catalog.storages import store_for, usable_storages
+from jobs.catalog.artifact import Artifact, copy_artifact
+from jobs.catalog.storages import is_reachable_here, store_for, usable_storages
 from jobs.crypto.fernet import CannotDecrypt
+from jobs.db.connections import close_unless_in_transaction
 from jobs.errors import NotFound
 from jobs.models import BackupCopy, BackupJob, Storage
-from jobs.roles import Role, require_all_databases, require_role
+from jobs.roles import Role, require_all_databases, require_role, visible_to
 from jobs.storage.base import Store, StoreError
+from jobs.storage.object_names import safe_name
 
 # Keep retries of an unreachable storage short: a user is waiting, and occupies a web server thread.
 RETRY_SECONDS = 5.0
@@ -32,6 +36,46 @@ def require_good_copies(backup: BackupJob) -> list[BackupCopy]:
 def open_store(copy: BackupCopy) -> Store:
     """Return the `Store` that holds a copy. Raise `CannotDecrypt` if its secret is unreadable."""
     return store_for(copy.storage, retry_seconds=RETRY_SECONDS).including_hidden()
+
+
+def download_any_copy(
+    backup: BackupJob,
+    read: Callable[[Artifact], object],
+    on_skip: Callable[[BackupCopy, Exception], None],
+    *,
+    by: User,
+) -> BackupCopy:
+    """Call `read` on a backup's copies until one succeeds, record the download, and return that copy.
+
+    `read` raises `StoreError` for a corrupt copy, and `on_skip` is told about each copy that fails. Raise
+    `NotFound`, or `StoreError` if all of them fail.
+    """
+    require_role(by, Role.OPERATOR)
+    if not visible_to(by, BackupJob.objects.filter(id=backup.id)).exists():
+        raise NotFound(f"There is no backup {backup.id}.")
+    for copy in require_good_copies(backup):
+        if not is_reachable_here(copy.storage):
+            on_skip(copy, StoreError("It is in a directory on another host."))
+            continue
+        try:
+            stored = copy_artifact(copy)
+            close_unless_in_transaction()  # A download can take hours and must not hold a connection.
+            stored.require_size()
+            read(stored)
+        except (StoreError, CannotDecrypt) as error:
+            on_skip(copy, error)
+        else:
+            record_action(by, "download", backup, storage=copy.storage.name, bytes=copy.size)
+            return copy
+    raise StoreError(f"No copy of backup {backup.id} is readable and intact.")
+
+
+def download_filename(backup: BackupJob, copy: BackupCopy) -> str:
+    """Return a file name such as "shop_20260102T030405Z.dump": database, UTC start time and format."""
+    moment = backup.started_at or backup.created_at
+    stored = copy.storage_key.rsplit("/", 1)[-1]
+    extension = stored.rsplit("_", 1)[-1].partition(".")[2] or "dump"
+    return f"{safe_name(backup.database_name)}_{moment:%Y%m%dT%H%M%SZ}.{extension}"
 
 
 def probe_storage(storage: Storage, *, by: User) -> dict[str, Any]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import unicodedata
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, timedelta
 from typing import Any
 from uuid import UUID
@@ -20,7 +20,7 @@ from django.db.models.functions import Now
 
 from jobs.catalog import deletion
 from jobs.errors import InvalidValue
-from jobs.models import BackupCopy, BackupJob
+from jobs.models import BackupCopy, BackupJob, QueuedJob
 from jobs.models.history import Proof, Status
 from jobs.models.scope_queries import is_full
 from jobs.models.storage import CopyState
@@ -76,6 +76,17 @@ class KeepOptions:
         except InvalidValue:
             days = None
         return cls(label[:MAX_LABEL_LENGTH] if isinstance(label, str) else "", given.get("pin") is True, days)
+
+    @classmethod
+    def for_rerun(cls, backup: BackupJob) -> KeepOptions:
+        """Return the options that repeat a backup: its current label, and the pin and expiry of its job.
+
+        Once the queue row is purged, they come from the backup. Its pin may be an alert's, so it is left out.
+        """
+        payload = QueuedJob.objects.filter(id=backup.id).values_list("payload", flat=True).first()
+        if payload is None and backup.expires_at and backup.completed_at:
+            payload = {"expire_days": round((backup.expires_at - backup.completed_at) / timedelta(days=1))}
+        return replace(cls.from_payload(payload), label=backup.label)
 
     def to_payload(self) -> dict[str, Any]:
         """Return the payload's entries for the options that are set. Raise `InvalidValue`."""

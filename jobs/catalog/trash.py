@@ -8,7 +8,9 @@ individually (`delete_after`, see `schedules.prune.task`).
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
 from datetime import datetime, timedelta
+from typing import Any
 from uuid import UUID
 
 from django.conf import settings
@@ -17,9 +19,10 @@ from django.db import transaction
 from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
 
-from jobs.audit import record_action, record_event
+from jobs.audit import diff_fields, record_action, record_event
 from jobs.catalog import deletion
-from jobs.errors import NotFound, ServiceError
+from jobs.catalog.expiry import clean_expire_days, clean_label
+from jobs.errors import Conflict, NotFound, ServiceError
 from jobs.models import BackupCopy, BackupJob, QueuedJob
 from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
@@ -130,6 +133,29 @@ def set_pinned(backup: BackupJob, pinned: bool, *, by: User) -> None:
             deletion.cancel_deletion(row.copies.all())
         BackupJob.objects.filter(id=row.id).update(pinned=pinned)
         _audit(by, "pin" if pinned else "unpin", row)
+
+
+def edit_backup(backup: BackupJob, changes: Mapping[str, Any], *, by: User) -> None:
+    """Change a backup's `label`, its `expire_days` (counted from completion; None for never), or both.
+
+    Setting an expiry date deletes the backup later, so it needs the same role as deleting. Raise `NotFound`,
+    `InvalidValue`, or `Conflict` for the expiry of a backup that is not completed or is in the trash.
+    """
+    days = clean_expire_days(changes.get("expire_days"))
+    require_role(by, Role.ADMIN if days else Role.OPERATOR)
+    new: dict[str, Any] = {"label": clean_label(changes["label"])} if "label" in changes else {}
+    with transaction.atomic():
+        row = _lock_backup(backup, by)
+        if "expire_days" in changes:
+            if row.status != Status.COMPLETED or row.completed_at is None:
+                raise Conflict(f"{_describe_backup(row)} has not completed, so it has no expiry date.")
+            if row.trashed_at is not None:
+                raise Conflict(f"{_describe_backup(row)} is in the trash. Restore it from the trash first.")
+            new["expires_at"] = row.completed_at + timedelta(days=days) if days else None
+        detail = diff_fields(vars(row), new, shown=new)
+        if detail["changed"]:
+            BackupJob.objects.filter(id=row.id).update(**new)
+            record_action(by, "change", row, **detail)
 
 
 def deletion_time(backup: BackupJob) -> datetime | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -9,6 +10,7 @@ from django.db import transaction
 
 from jobs.audit import record_action
 from jobs.backup.enqueue import enqueue_backup
+from jobs.catalog.expiry import KeepOptions
 from jobs.catalog.storages import usable_storages
 from jobs.drill.enqueue import rerun_drill
 from jobs.errors import NotFound, ServiceError
@@ -68,7 +70,8 @@ def _enqueue_again(row: HistoryRow, by: User) -> UUID:
                 f"The storage selected for job {row.id} no longer exists. Start a new backup of "
                 f"{database.name!r} and select another storage."
             )
-    return enqueue_backup(database, row.flags, by=by, storage=storage, seal_to=_original_recipients(row))
+    seal_to, keep = _original_recipients(row), asdict(KeepOptions.for_rerun(row))
+    return enqueue_backup(database, row.flags, by=by, storage=storage, seal_to=seal_to, **keep)
 
 
 def _original_recipients(row: BackupJob) -> list[str]:

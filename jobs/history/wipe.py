@@ -202,7 +202,7 @@ def _wipe_backups(user: User) -> None:
     ids: list[UUID] = list(deletion.in_lock_order(owned).values_list("id", flat=True))
     # Backdate them past the trash period, so that locked objects are deleted as soon as their lock expires.
     since = Now() - timedelta(days=settings.TRASH_DAYS)
-    emptied: dict[str, Any] = {"flags": {}, "log": "", "warnings": [], "pinned": False}
+    emptied: dict[str, Any] = {"flags": {}, "log": "", "warnings": [], "pinned": False, "label": ""}
     emptied |= dict.fromkeys(["error", "manifest", "progress", "alarm", "alarm_holds", "schedule_id", "slot"])
     for batch in deletion.id_batches(ids):
         BackupJob.objects.filter(id__in=batch).update(trashed_at=since, trash_reason=WIPE_REASON, **emptied)

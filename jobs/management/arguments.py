@@ -11,13 +11,14 @@ import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
-from uuid import UUID
 
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 from django.db.models import Q, QuerySet
 
 from jobs.management.base import PgbrCommand, Refused
+from jobs.management.ids import resolve_id
+from jobs.management.listing import unstarted_jobs
 from jobs.models import BackupJob, Storage
 from jobs.models.history import Status
 from jobs.models.scope_queries import explain_choice, preferred
@@ -28,6 +29,8 @@ from jobs.services import NotFound, visible_to
 from pgbr.invocation import command
 
 LATEST_PREFIX = "latest:"
+ANY_BACKUP_HELP = f"backup ID or prefix, or {LATEST_PREFIX}NAME for a database's newest backup of any scope"
+FULL_BACKUP_HELP = f"backup ID or prefix, or {LATEST_PREFIX}NAME for a database's newest full backup"
 
 MAX_KEY_FILE_CHARS = 100_000
 
@@ -51,27 +54,34 @@ def backup_to_restore(user: User, reference: str) -> tuple[BackupJob, str]:
 
 
 def find_backup(user: User, reference: str) -> BackupJob:
-    """Return the backup with the given id, or for `latest:NAME` the newest one of any scope.
+    """Return the backup with the given id or prefix, or for `latest:NAME` the newest one of any scope.
 
     Raise `Refused` or `NotFound`.
     """
     if reference.startswith(LATEST_PREFIX):
-        name = reference.removeprefix(LATEST_PREFIX)
+        name = require_text(reference.removeprefix(LATEST_PREFIX), "The database name")
         if newest := _valid_backups(user, name).first():
             return newest
         raise NotFound(f"There is no valid backup of a database named {name!r}.")
-    try:
-        found = visible_to(user, BackupJob.objects.filter(id=UUID(reference))).first()
-    except ValueError:
+    advice = (
+        f"Find the ID with `{command('list_backups')}`, or use {LATEST_PREFIX}NAME for the newest backup of "
+        "a database."
+    )
+    backup_id = resolve_id(user, reference, queues=[BackupJob.queue], noun="backup", advice=advice)
+    if found := visible_to(user, BackupJob.objects.filter(id=backup_id)).first():
+        return found
+    if visible_to(user, unstarted_jobs([BackupJob.queue], None).filter(id=backup_id)).exists():
         raise Refused(
-            f"{reference!r} is not a backup ID. Find the ID with `{command('list_jobs')}`, or use "
-            f"{LATEST_PREFIX}NAME for the newest backup of a database."
-        ) from None
-    if found is None:
-        raise NotFound(
-            f"Backup {reference} was not found. `{command('list_jobs --queue backup')}` lists recent backups."
+            f"Backup {backup_id} is still queued. Wait for it with `{command('wait_job')} {backup_id}`."
         )
-    return found
+    raise NotFound(f"Backup {reference} was not found. `{command('list_backups')}` lists recent backups.")
+
+
+def require_text(value: str, what: str) -> str:
+    """Return an argument that is used in a query. Raise `Refused` if PostgreSQL cannot accept it as text."""
+    if any(character == "\0" or "\ud800" <= character <= "\udfff" for character in value):
+        raise Refused(f"{what} must be valid UTF-8 text without NUL characters.")
+    return value
 
 
 def _valid_backups(user: User, name: str) -> QuerySet[BackupJob]:

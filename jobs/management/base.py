@@ -1,12 +1,16 @@
 """Base classes for management commands: the acting user, output and exit codes.
 
-The exit code is 0 for success, 1 if a job failed or was cancelled, and 2 for a usage error, an unknown name
-or a refused request. With --json, stdout contains only JSON, one object per line.
+The exit code is 0 for success, 1 if a job failed or was cancelled, 2 for a usage error, an unknown name or
+a refused request, and 124 if --timeout ended the wait. With --json, stdout contains only JSON, one object per
+line.
 """
 
 from __future__ import annotations
 
+import argparse
+import math
 import os
+import shlex
 import sys
 from collections.abc import Mapping
 from typing import Any
@@ -19,17 +23,22 @@ from django.db.utils import InternalError, OperationalError, ProgrammingError
 from jobs.checks import CONFIGURATION
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import NOT_MIGRATED
+from jobs.drill.summary import describe_comparison
 from jobs.health.problems import live_workers
 from jobs.management import listing
 from jobs.management.listing import JobView
-from jobs.management.progress_display import follow_job
+from jobs.management.progress_display import WaitTimedOut, follow_job
 from jobs.management.text import format_json, printable
+from jobs.migrate.transfer import recorded_method
+from jobs.models import MigrationJob, RestoreJob
+from jobs.models.history import DRILL
 from jobs.pgtools.errors import PgToolsError
 from jobs.services import NotFound, ServiceError
 from jobs.storage.base import StoreError
 from pgbr.invocation import command
 
 EXIT_REFUSED = 2
+EXIT_TIMED_OUT = 124  # The same as timeout(1).
 EXIT_INTERRUPTED, EXIT_PIPE_CLOSED = 130, 141  # What a shell reports for SIGINT and SIGPIPE.
 
 
@@ -93,6 +102,12 @@ class JobCommand(PgbrCommand):
         add_user_option(parser)
         add_json_option(parser)
         parser.add_argument("--wait", action="store_true", help="wait for the job and print its result")
+        add_timeout_option(parser)
+
+    def execute(self, *arguments: Any, **options: Any) -> str | None:
+        if options.get("timeout") is not None:
+            options["wait"] = True
+        return super().execute(*arguments, **options)
 
     def announce(self, job_id: UUID, user: User, options: Mapping[str, Any], message: str) -> None:
         """Report that a job is queued or, with --wait, wait for it and exit according to its result."""
@@ -103,7 +118,17 @@ class JobCommand(PgbrCommand):
 
     def wait_for(self, job_id: UUID, user: User, options: Mapping[str, Any]) -> JobView:
         try:
-            return follow_job(job_id, user, self.stderr, quiet=options["verbosity"] == 0)
+            quiet = options["verbosity"] == 0
+            return follow_job(job_id, user, self.stderr, quiet=quiet, timeout=options["timeout"])
+        except WaitTimedOut as late:
+            if options["json"] and late.view is not None:
+                self.print_json(late.view.as_dict())
+            as_user = f" --user {shlex.quote(options['user'])}" if options["user"] else ""
+            self.print_notice(
+                f"Stopped waiting after {options['timeout']:g}s. The job continues. To wait again, run "
+                f"`{command('wait_job')} {job_id}{as_user}`."
+            )
+            raise SystemExit(EXIT_TIMED_OUT) from None
         except KeyboardInterrupt:
             self.print_notice(
                 f"Stopped waiting. The job continues. To cancel it, run `{command('cancel_job')} {job_id}`."
@@ -111,7 +136,7 @@ class JobCommand(PgbrCommand):
             raise SystemExit(EXIT_INTERRUPTED) from None
 
     def format_result(self, view: JobView) -> str:
-        return view.format_result()
+        return view.format_result() + format_details(view)
 
     def report(self, view: JobView, options: Mapping[str, Any]) -> None:
         """Print the job as JSON (--json), or its result (--wait), or a warning if its queue has no worker.
@@ -128,8 +153,42 @@ class JobCommand(PgbrCommand):
             raise SystemExit(1)
 
 
+def format_details(view: JobView) -> str:
+    """Return the further result line of a migration or a drill, starting with a newline, or ""."""
+    if view.queue == MigrationJob.queue:
+        migration = MigrationJob.objects.filter(id=view.id).first()
+        if migration and (method := recorded_method(migration)):
+            return f"\n  method  {printable(method)}"
+    elif view.subject.kind == DRILL:
+        drill = RestoreJob.objects.filter(id=view.id).first()
+        if drill and (compared := describe_comparison(drill)):
+            return f"\n  compared: {compared}"
+    return ""
+
+
+def add_timeout_option(parser: CommandParser) -> None:
+    parser.add_argument(
+        "--timeout",
+        type=_seconds,
+        metavar="SECONDS",
+        help=f"wait at most this long, then exit with status {EXIT_TIMED_OUT} while the job continues",
+    )
+
+
+def _seconds(text: str) -> float:
+    try:
+        seconds = float(text)
+    except ValueError:
+        seconds = math.nan
+    if not 0 <= seconds < math.inf:
+        raise argparse.ArgumentTypeError(f"{text[:40]!r} is not a number of seconds, such as 600")
+    return seconds
+
+
 def add_user_option(parser: CommandParser) -> None:
-    parser.add_argument("--user", metavar="USER", help="act as this user (default: the only superuser)")
+    parser.add_argument(
+        "--user", metavar="USER", help="act as this user (default: the first active superuser)"
+    )
 
 
 def add_json_option(parser: CommandParser) -> None:
@@ -141,8 +200,9 @@ def add_yes_option(parser: CommandParser) -> None:
 
 
 def acting_user(name: str | None) -> User:
-    """Return the user on whose behalf a command runs: the one called `name`, or the only superuser.
+    """Return the user on whose behalf a command runs: the one called `name`, or the first superuser.
 
+    That is the oldest active one, so that adding another does not change what scripts do.
     Raise `NotFound` or `Refused`.
     """
     if name:
@@ -150,12 +210,8 @@ def acting_user(name: str | None) -> User:
         if found is None:
             raise NotFound(f"There is no user named {name!r}.")
         return found
-    superusers = User.objects.filter(is_superuser=True, is_active=True).order_by("username")[:10]
-    if len(superusers) == 1:
-        return superusers[0]
-    if superusers:
-        names = ", ".join(user.username for user in superusers)
-        raise Refused(f"There are several superusers ({names}). Specify one with --user NAME.")
+    if first := User.objects.filter(is_superuser=True, is_active=True).order_by("pk").first():
+        return first
     raise Refused(f"There is no superuser yet. Create one with `{command('login_link')}`, or pass --user.")
 
 

@@ -200,6 +200,33 @@ def backup_as_dict(backup: BackupJob) -> dict[str, Any]:
     }
 
 
+def unstarted_jobs(queues: Sequence[str], status: str | None) -> QuerySet[QueuedJob]:
+    """Return the unfinished jobs that have no history row yet, optionally only those with one `Status`."""
+    statuses = [name for name, shown in UNFINISHED_STATUSES.items() if status in (None, shown)]
+    rows = QueuedJob.objects.filter(queue__in=queues, status__in=statuses)
+    for name in queues:
+        recorded: QuerySet[Any, Any] = HISTORY[name].objects.values("id")
+        rows = rows.exclude(id__in=recorded)
+    return rows
+
+
+def unstarted_backup(job: QueuedJob) -> BackupJob:
+    """Return an unsaved history row for a queued backup, so that it can be listed with the others."""
+    view = _from_queue(job)
+    return BackupJob(
+        id=job.id,
+        user_id=job.user_id,
+        created_at=job.created_at,
+        schedule_id=job.schedule_id,
+        flags=job.payload.get("flags") if isinstance(job.payload, dict) else {},
+        status=view.status,
+        error=view.error,
+        database_name=view.database,
+        label=view.label,
+        pinned=view.pinned,
+    )
+
+
 def no_worker_message(queue: str) -> str:
     return (
         f"No worker is running for the {queue} queue, so the job stays queued. Start one with "
@@ -220,11 +247,7 @@ def _history_views(user: User, queue: str, status: str | None, limit: int, only:
 
 
 def _queued_views(user: User, queues: list[str], status: str | None, limit: int, only: Q) -> list[JobView]:
-    statuses = [name for name, shown in UNFINISHED_STATUSES.items() if status in (None, shown)]
-    rows = visible_to(user, QueuedJob.objects.filter(queue__in=queues, status__in=statuses))
-    for name in queues:
-        recorded: QuerySet[Any, Any] = HISTORY[name].objects.values("id")
-        rows = rows.exclude(id__in=recorded)
+    rows = visible_to(user, unstarted_jobs(queues, status))
     return [_from_queue(job) for job in rows.filter(only).order_by("-created_at", "-id")[:limit]]
 
 

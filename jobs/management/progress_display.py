@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shutil
 import time
 from collections.abc import Mapping
@@ -25,14 +26,26 @@ BAR_CELLS = 24
 CLEAR_LINE = "\r\x1b[K"
 
 
-def follow_job(job_id: UUID, user: User, stream: OutputWrapper, *, quiet: bool) -> JobView:
+class WaitTimedOut(Exception):
+    """The job has not finished in time. `view` is its last known state, if it could be read at all."""
+
+    def __init__(self, view: JobView | None) -> None:
+        super().__init__()
+        self.view = view
+
+
+def follow_job(
+    job_id: UUID, user: User, stream: OutputWrapper, *, quiet: bool, timeout: float | None = None
+) -> JobView:
     """Wait for a job to finish and return it, writing its progress to `stream` unless `quiet`.
 
     Warn once if its queue has no worker, and when a lock blocks it. Keep waiting through an outage of the
-    metadata database. Raise `jobs.services.NotFound` if the job is deleted.
+    metadata database. Raise `jobs.services.NotFound` if the job is deleted, and `WaitTimedOut` after
+    `timeout` seconds.
     """
     display = _SilentDisplay() if quiet else _BarDisplay(stream) if stream.isatty() else _LineDisplay(stream)
-    had_worker, blocker = True, None
+    had_worker, blocker, last_seen = True, None, None
+    deadline = time.monotonic() + (math.inf if timeout is None else timeout)
     try:
         while True:
             view, has_worker = _poll(user, job_id)
@@ -46,6 +59,9 @@ def follow_job(job_id: UUID, user: User, stream: OutputWrapper, *, quiet: bool) 
                 had_worker = has_worker
                 blocker = _report_lock_wait(display, view, blocker)
                 display.progress(view)
+            last_seen = view or last_seen
+            if time.monotonic() >= deadline:
+                raise WaitTimedOut(last_seen)
             time.sleep(POLL_SECONDS)
     finally:
         display.close()

@@ -10,7 +10,7 @@ from django.core.management.base import CommandParser
 
 from jobs.management import text
 from jobs.management.arguments import add_options, given_options
-from jobs.management.base import JobCommand, Refused, add_yes_option
+from jobs.management.base import JobCommand, Refused, add_yes_option, format_details
 from jobs.management.listing import JobView
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.pgtools.options import Field
@@ -98,7 +98,8 @@ class TargetCommand(JobCommand):
         The worker repeats the checks and stores their warnings with the job, with its own full stops.
         """
         printed = {warning.replace(".", "") for warning in self._printed_warnings}
-        return view.format_result([one for one in view.warnings if one.replace(".", "") not in printed])
+        warnings = [one for one in view.warnings if one.replace(".", "") not in printed]
+        return view.format_result(warnings) + format_details(view)
 
     def _show(self, order: RestoreOrder | MigrationOrder, check: CheckResult, *, as_json: bool) -> None:
         if as_json:

@@ -11,6 +11,7 @@ from typing import Any
 from django.contrib.postgres.fields import ArrayField
 from django.db import models
 from django.db.models import F, Q
+from django.utils import timezone
 
 from jobs.models.base import Owned, Queue, one_of
 from jobs.models.database import Database
@@ -236,6 +237,11 @@ class BackupJob(HistoryRow):
     def manifest_dict(self) -> dict[str, Any]:
         """The backup's manifest, or {} if it is missing or is not a JSON object."""
         return self.manifest if isinstance(self.manifest, dict) else {}
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the backup's expiry date has passed."""
+        return self.expires_at is not None and self.expires_at <= timezone.now()
 
     @property
     def scope(self) -> Scope:

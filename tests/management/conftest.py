@@ -87,7 +87,7 @@ def url(db: None) -> str:
 
 @pytest.fixture
 def shop(superuser: User, url: str) -> str:
-    """Register a database for the only superuser and return its name."""
+    """Register a database for the first superuser and return its name."""
     from jobs.databases import registration
 
     return registration.register(superuser, "shop", url, by=superuser).name

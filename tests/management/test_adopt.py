@@ -1,10 +1,13 @@
 from __future__ import annotations
 
+from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from jobs.models import BackupJob, Storage
+from jobs.services import enqueue_backup
 from tests import servers
 from tests.backup.conftest import Backups, Source
 from tests.backup.conftest import backups as backups
@@ -63,3 +66,26 @@ def test_the_newest_is_found_by_its_name(call: Call, backups: Backups, lost: lis
         "enqueue_restore", "latest:shop", "--into", "new-server", "--as", "shop_again", "--check", "--json"
     )
     assert said.code == 0, said.err
+
+
+def test_a_backup_gets_its_label_pin_and_expiry_and_an_import_keeps_the_label(
+    call: Call, backups: Backups, shop: Source, nas: Storage, disaster: Lose
+) -> None:
+    database = backups.register(shop.url, "shop")
+    keep: dict[str, Any] = {"by": backups.user, "storage": nas, "label": "v1", "pin": True, "expire_days": 7}
+    done = backups.finish(enqueue_backup(database, {"schema_only": True}, **keep))
+    failed = backups.finish(enqueue_backup(database, {"tables": ["nosuch"]}, **keep))
+    assert done.completed_at is not None
+    assert (done.label, done.pinned, done.expires_at is not None) == ("v1", True, True)
+    assert abs((done.expires_at or done.completed_at) - done.completed_at - timedelta(7)) < timedelta(
+        minutes=1
+    )
+    assert (failed.status, failed.label, failed.pinned, failed.expires_at) == ("failed", "v1", False, None)
+    assert (
+        "  label   v1\n  expires never (pinned)"
+        in call("wait_job", str(done.id), "--user", backups.user.username).out
+    )
+
+    disaster()
+    (imported,) = call("import_storage", "nas", "--json").objects
+    assert (imported["label"], imported["pinned"], imported["expires_at"]) == ("v1", False, None)

@@ -5,7 +5,8 @@ from django.contrib.auth.models import User
 
 from jobs.catalog.storages import default_storage
 from jobs.databases import registration
-from jobs.models import QueuedJob, Storage
+from jobs.management.base import acting_user
+from jobs.models import ActivityEvent, QueuedJob, Storage
 from jobs.pgtools.dump.options import FIELDS
 from jobs.pgtools.options import Field
 from tests.management.conftest import Call
@@ -128,14 +129,14 @@ def test_anothers_storage_is_unknown(call: Call, user: User, other_user: User, u
     assert "There is no storage named 'theirs'" in said.err
 
 
-def test_several_superusers_must_be_told_apart(call: Call, shop: str) -> None:
-    User.objects.create_superuser("second", password=None)
+def test_a_second_superuser_changes_nothing_for_scripts(call: Call, shop: str, superuser: User) -> None:
+    second = User.objects.create_superuser("a-second", password=None)
 
-    said = call("enqueue_backup", shop)
+    assert call("enqueue_backup", shop).code == 0
+    assert ActivityEvent.objects.get(action="backup").user == superuser
 
-    assert said.code == 2
-    assert "--user" in said.err
-    assert "second" in said.err
+    User.objects.filter(pk=superuser.pk).update(is_active=False)
+    assert acting_user(None) == second
 
 
 def test_no_superuser_is_an_error_with_the_way_out(call: Call, db: None) -> None:

@@ -181,7 +181,7 @@ def test_an_id_that_is_none_is_a_usage_error(manage: Call, superuser: User) -> N
     said = manage("cancel_job", "42")
 
     assert (said.code, said.out) == (2, "")
-    assert "invalid UUID value: '42'" in said.err
+    assert "'42' is not a job ID" in said.err
 
 
 def test_a_reader_that_leaves_early_is_no_defect(transactional_db: None, user: User) -> None:

@@ -7,7 +7,7 @@ from django.contrib.auth.models import User
 from django.utils import timezone
 
 from jobs.management import listing
-from jobs.management.commands import enqueue_migration
+from jobs.management.commands import enqueue_migration, rerun_job
 from jobs.models import BackupJob, MigrationJob, RestoreJob
 
 pytestmark = pytest.mark.django_db
@@ -34,6 +34,7 @@ def test_a_migration_names_its_method(user: User, log: str, last: str) -> None:
     row = MigrationJob.objects.create(user=user, status="completed", completed_at=timezone.now(), log=log)
     result = enqueue_migration.Command().format_result(listing.find_job(user, row.id))
     assert result.splitlines()[-1].startswith(last)
+    assert rerun_job.Command().format_result(listing.find_job(user, row.id)) == result
     assert "\x1b" not in result
 
 

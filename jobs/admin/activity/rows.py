@@ -74,6 +74,7 @@ FIELD_LABELS = {
     "ca_certificate": "CA certificate",
     "client_certificate": "client certificate",
     "client_key": "client key",
+    "expires_at": "expiry date",
     "max_minutes": "time limit",
     "max_parts": "maximum parts per upload",
     "max_rate": "rate limit",
@@ -210,6 +211,8 @@ def _job_details(entry: FeedEntry) -> list[str]:
     facts = entry.facts
     started, ended = _datetime_fact(facts, "started"), _datetime_fact(facts, "ended")
     found = []
+    if label := _text_fact(facts, "label"):
+        found.append(label)
     if entry.kind is EntryKind.BACKUP:
         found.append(scope_of(facts.get("flags")).description)
     if facts.get("size"):

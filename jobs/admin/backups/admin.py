@@ -52,7 +52,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         ScheduleFilter,
     ]
     search_fields = SEARCH_COLUMNS[EntryKind.BACKUP]
-    search_help_text = f"Search by ID prefix, or by name, file path or error text {SEARCH_SCOPE_HELP}."
+    search_help_text = f"Search by ID prefix, or by name, label, file path or error text {SEARCH_SCOPE_HELP}."
     actions = ["cancel", "rerun", "pin", "unpin", "take_back", "delete_with_artifact", "delete_for_good"]
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[BackupJob]:
@@ -63,7 +63,9 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
 
     @admin.display(description="database", ordering="database_name")
     def about(self, row: BackupJob) -> str:
-        return row.database_name
+        if not row.label:
+            return row.database_name
+        return format_html('{} <span class="quiet-text cell-note">{}</span>', row.database_name, row.label)
 
     @admin.display(description="scope")
     def scope(self, backup: BackupJob) -> SafeString | str:
@@ -83,7 +85,9 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         pinned = ["pinned"] if backup.pinned else []
         deletion_time = trash.deletion_time(backup)
         trashed = [f"in the trash until {timezone.localdate(deletion_time)}"] if deletion_time else []
-        text = ", ".join(names + pinned + trashed) or formats.EMPTY_VALUE
+        expires_at = None if pinned or trashed else backup.expires_at
+        expiry = [f"expires {timezone.localdate(expires_at)}"] if expires_at else []
+        text = ", ".join(names + pinned + expiry + trashed) or formats.EMPTY_VALUE
         if names and detail.has_encrypted_file(backup):
             return format_html('{} <span class="quiet-text cell-note">Encrypted</span>', text)
         return text
@@ -149,7 +153,8 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         ]
 
     def detail_context(self, request: HttpRequest, row: BackupJob) -> dict[str, Any]:
-        return super().detail_context(request, row) | detail.backup_context(row)
+        title = {"title": f"Backup of {row.database_name}"}  # `about` may contain markup.
+        return super().detail_context(request, row) | detail.backup_context(row) | title
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
         return confirm_move_to_trash(self, request, self.get_or_404(request, object_id))
@@ -182,7 +187,8 @@ def _acknowledge_alarm(request: HttpRequest, backup: BackupJob) -> str:
 def _undelete(request: HttpRequest, backup: BackupJob) -> str:
     pinned = trash.undelete(backup, by=current_user(request))
     note = " The backup is now pinned, so that retention does not delete it again." if pinned else ""
-    return f"Restored from trash.{note}"
+    expiry = " It no longer expires." if backup.is_overdue else ""
+    return f"Restored from trash.{note}{expiry}"
 
 
 def _retry_copy(request: HttpRequest, backup: BackupJob) -> str:

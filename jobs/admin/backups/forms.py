@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar
 
 from django import forms
 
 from jobs.admin.common.option_form import Flags, OptionForm
+from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
+from jobs.catalog.expiry import MAX_LABEL_LENGTH, clean_expire_days, clean_label
 from jobs.catalog.storages import usable_storages
+from jobs.errors import InvalidValue
 from jobs.models import Database, Storage
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.options import FIELDS, MANUAL, PRESETS
@@ -41,13 +44,27 @@ class DumpForm(OptionForm):
 
 
 class BackupForm(DumpForm):
-    """The pg_dump options and the storage for a one-off backup."""
+    """The pg_dump options and the storage, label, expiry and pin of a one-off backup."""
 
     storage = forms.ModelChoiceField(
         Storage.objects.none(),
         required=False,
         empty_label="Default (the database's storage)",
         label="Storage",
+    )
+    label = forms.CharField(
+        required=False,
+        widget=forms.TextInput(NO_AUTOFILL_ATTRS | {"maxlength": MAX_LABEL_LENGTH}),
+        help_text="A note to find the backup by, such as a release number.",
+    )
+    expire_days = forms.IntegerField(
+        required=False,
+        label="Expire after (days)",
+        help_text="Moves the backup to the trash this long after it completes. Leave empty to keep it.",
+    )
+    pin = forms.BooleanField(
+        required=False,
+        help_text="A pinned backup cannot be deleted and does not expire until it is unpinned.",
     )
 
     def __init__(self, databases: Sequence[Database], *args: Any, **kwargs: Any) -> None:
@@ -59,3 +76,15 @@ class BackupForm(DumpForm):
             usable = usable.filter(pk__in=usable_storages(owner))
         storage.queryset = usable
         storage.help_text = "Applies to this backup only."
+
+    def clean_label(self) -> Any:
+        return self._cleaned_by(clean_label, "label")
+
+    def clean_expire_days(self) -> Any:
+        return self._cleaned_by(clean_expire_days, "expire_days")
+
+    def _cleaned_by(self, clean: Callable[[object], Any], name: str) -> Any:
+        try:
+            return clean(self.cleaned_data[name])
+        except InvalidValue as error:
+            raise forms.ValidationError(str(error)) from error

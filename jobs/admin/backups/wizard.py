@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any
 from uuid import UUID
 
@@ -20,6 +20,7 @@ from jobs.admin.backups.forms import BackupForm
 from jobs.admin.common.base import OwnedAdmin, current_user, requested_row
 from jobs.admin.common.option_form import initial_values, submitted_values
 from jobs.admin.common.views import render_page
+from jobs.catalog.expiry import KeepOptions
 from jobs.models import BackupJob, Database
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.options import FIELDS, PRESET_LABELS
@@ -51,6 +52,7 @@ def backup_wizard(
     if request.method != "POST":
         earlier = requested_row(request, "like", BackupJob)
         initial = initial_values(FIELDS, earlier.flags) if earlier else {}
+        initial |= asdict(KeepOptions.for_rerun(earlier)) if earlier else {}
         return _render_form(owner, request, databases, BackupForm(databases, initial=initial))
     step, _, what = request.POST.get("step", "go").partition(":")
     form = BackupForm(databases, request.POST)
@@ -87,7 +89,8 @@ def _render_form(
 @transaction.atomic
 def _enqueue(request: HttpRequest, databases: list[Database], chosen: dict[str, Any]) -> HttpResponseBase:
     by = current_user(request)
-    jobs = [enqueue_backup(each, chosen["given"], by=by, storage=chosen["storage"]) for each in databases]
+    options = {name: chosen[name] for name in ("storage", "label", "pin", "expire_days")}
+    jobs = [enqueue_backup(each, chosen["given"], by=by, **options) for each in databases]
     if len(jobs) == 1:  # The job's page shows its live status, which a message could contradict.
         return redirect("admin:jobs_backupjob_change", jobs[0])
     for database, job in zip(databases, jobs, strict=True):

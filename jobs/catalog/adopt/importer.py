@@ -216,6 +216,7 @@ def _create_backup(storage: Storage, owner: User, record: ManifestRecord, result
         database=database,
         database_name=record.name,
         flags=record.flags,
+        label=record.label,
     )
     _save_completed(storage, row, record)
     return row

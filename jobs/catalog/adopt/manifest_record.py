@@ -9,7 +9,9 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
+from jobs.catalog.expiry import clean_label
 from jobs.catalog.manifest import FORMAT_VERSION
+from jobs.errors import InvalidValue
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.errors import InvalidFlags
 
@@ -39,6 +41,7 @@ class ManifestRecord:
     ended_at: datetime
     manifest: dict[str, Any]
     hidden: bool = False  # The backup file is behind a delete marker.
+    label: str = ""
 
 
 def parse_manifest(manifest: Mapping[str, Any], key: str, size: int, *, has_globals: bool) -> ManifestRecord:
@@ -74,6 +77,7 @@ def parse_manifest(manifest: Mapping[str, Any], key: str, size: int, *, has_glob
         started_at=_parse_time(manifest.get("started_at")),
         ended_at=_parse_time(manifest.get("ended_at")),
         manifest=dict(manifest),
+        label=_parse_label(manifest.get("label")),
     )
 
 
@@ -89,6 +93,14 @@ def _parse_name(value: object) -> str:
     if not name or len(name) > MAX_NAME_LENGTH or not name.isprintable():
         raise InvalidManifest("its manifest has no valid database name")
     return name
+
+
+def _parse_label(value: object) -> str:
+    """Return the label, or "" if it is missing or invalid, which is no reason to skip a backup."""
+    try:
+        return clean_label(value)
+    except InvalidValue:
+        return ""
 
 
 def _parse_flags(value: object) -> dict[str, Any]:

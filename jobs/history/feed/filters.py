@@ -23,7 +23,7 @@ class EntryKind(StrEnum):
 JOB_KINDS = (EntryKind.BACKUP, EntryKind.RESTORE, EntryKind.MIGRATION)
 # The columns that a text search covers.
 SEARCH_COLUMNS = {
-    EntryKind.BACKUP: ("database_name", "storage_key", "error"),
+    EntryKind.BACKUP: ("database_name", "label", "storage_key", "error"),
     EntryKind.RESTORE: ("database_name", "target_name", "source_name", "error"),
     EntryKind.MIGRATION: ("source_database_name", "target_database_name", "target_name", "error"),
     EntryKind.CHANGE: ("object_name", "username", "action", "object_id", "detail"),
@@ -80,10 +80,10 @@ class FeedCursor:
         return cursor if cursor.at.tzinfo is not None else None
 
 
-def id_prefix_range(word: str) -> tuple[UUID, UUID] | None:
+def id_prefix_range(word: str, min_digits: int = MIN_ID_PREFIX) -> tuple[UUID, UUID] | None:
     """Return the lowest and highest UUID that start with `word`, or None if it is not an id prefix."""
     digits = word.strip().replace("-", "").lower()
-    if not MIN_ID_PREFIX <= len(digits) <= 32 or not set(digits) <= set("0123456789abcdef"):
+    if not min_digits <= len(digits) <= 32 or not set(digits) <= set("0123456789abcdef"):
         return None
     return UUID(digits.ljust(32, "0")), UUID(digits.ljust(32, "f"))
 

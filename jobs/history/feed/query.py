@@ -52,7 +52,7 @@ BACKUP_COLUMNS = """
     'backup' AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at, line.status,
     line.user_id, line.database_name::text AS name,
     jsonb_build_object('size', line.size, 'started', line.started_at, 'ended', line.completed_at,
-        'flags', line.flags, 'warnings', line.warnings,
+        'flags', line.flags, 'warnings', line.warnings, 'label', line.label,
         'error', left(line.error, 300), 'share', line.progress -> 'share',
         'blocked', line.progress -> 'blocked' -> 'message') AS facts
 """
@@ -87,7 +87,7 @@ QUEUED_COLUMNS = """
     'pending' AS status, line.user_id,
     coalesce(line.payload ->> 'database_name', line.payload ->> 'source_database_name', '') AS name,
     jsonb_build_object('error', left(line.last_error, 300), 'mode', line.payload -> 'mode',
-        'scheduled', line.payload -> 'scheduled',
+        'scheduled', line.payload -> 'scheduled', 'label', line.payload -> 'label',
         'flags', line.payload -> 'flags', 'target_name', line.payload -> 'target_name', 'target',
         coalesce(line.payload ->> 'target_database_name', line.payload ->> 'target_name')) AS facts
 """

@@ -3,24 +3,25 @@
 from __future__ import annotations
 
 from typing import Any
-from uuid import UUID
 
 from django.core.management.base import CommandParser
 
 from jobs import services
 from jobs.management import listing
 from jobs.management.base import JobCommand, acting_user
+from jobs.management.ids import JOB_ID_HELP, resolve_id
 
 
 class Command(JobCommand):
     help = "Cancel a queued or running job. With --wait, wait until its processes have exited."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("id", type=UUID, help="job ID")
+        parser.add_argument("id", help=JOB_ID_HELP)
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user, job_id = acting_user(options["user"]), options["id"]
+        user = acting_user(options["user"])
+        job_id = resolve_id(user, options["id"])
         outcome = services.cancel_job(job_id, by=user)
         view = self.wait_for(job_id, user, options) if options["wait"] else listing.find_job(user, job_id)
         if options["json"]:

@@ -8,11 +8,8 @@ from django.core.management.base import CommandParser
 
 from jobs import services
 from jobs.drill.enqueue import enqueue_drill
-from jobs.drill.summary import describe_comparison
-from jobs.management.arguments import LATEST_PREFIX, find_backup
+from jobs.management.arguments import ANY_BACKUP_HELP, find_backup
 from jobs.management.base import JobCommand, acting_user
-from jobs.management.listing import JobView
-from jobs.models import RestoreJob
 
 
 class Command(JobCommand):
@@ -22,7 +19,7 @@ class Command(JobCommand):
         parser.add_argument(
             "backup",
             metavar="BACKUP_ID",
-            help=f"backup ID, or {LATEST_PREFIX}NAME for a database's newest backup of any scope",
+            help=ANY_BACKUP_HELP,
         )
         parser.add_argument(
             "--at", metavar="NAME", help="use a temporary database on this database's server instead"
@@ -36,8 +33,3 @@ class Command(JobCommand):
         job_id = enqueue_drill(backup, by=user, at=at)
         scope = "" if backup.scope.is_full else f" ({backup.scope.label})"
         self.announce(job_id, user, options, f"Drill of backup {backup.id}{scope} queued: {job_id}")
-
-    def format_result(self, view: JobView) -> str:
-        drill = RestoreJob.objects.filter(id=view.id).first()
-        compared = describe_comparison(drill) if drill else ""
-        return super().format_result(view) + (f"\n  compared: {compared}" if compared else "")

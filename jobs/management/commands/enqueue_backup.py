@@ -28,6 +28,15 @@ class Command(JobCommand):
         parser.add_argument(
             "--storage", metavar="NAME", help="target storage (default: the database's storage)"
         )
+        parser.add_argument("--label", default="", metavar="TEXT", help="a note to find the backup by")
+        parser.add_argument("--pin", action="store_true", help="protect the backup from deletion and expiry")
+        parser.add_argument(
+            "--expire-days",
+            type=int,
+            metavar="N",
+            help="move the backup to the trash N days after it completes. With --pin, this applies only once "
+            "it is unpinned",
+        )
         super().add_arguments(parser)
         add_options(parser, FIELDS, DumpFlags, GROUP_TITLES)
 
@@ -36,5 +45,8 @@ class Command(JobCommand):
         database = services.find_database(user, options["name"])
         storage = services.find_storage(database, options["storage"]) if options["storage"] else None
         flags = given_options(FIELDS, options)
-        job_id = services.enqueue_backup(database, flags, by=user, storage=storage)
+        keep = {name: options[name] for name in ("label", "pin", "expire_days")}
+        job_id = services.enqueue_backup(database, flags, by=user, storage=storage, **keep)
+        if options["pin"] and options["expire_days"]:
+            self.print_notice("The backup is pinned, so --expire-days applies only once it is unpinned.")
         self.announce(job_id, user, options, f"Backup of {database.name} queued: {job_id}")

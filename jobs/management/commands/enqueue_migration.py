@@ -11,14 +11,11 @@ from django.core.management.base import CommandParser
 from jobs import services
 from jobs.management.arguments import add_options, given_options, read_url
 from jobs.management.base import acting_user
-from jobs.management.listing import JobView
 from jobs.management.target_command import TargetCommand
-from jobs.management.text import printable
 from jobs.migrate.check import check_migration
 from jobs.migrate.dump_options import DUMP_OPTIONS, DUMP_PREFIX
 from jobs.migrate.enqueue import MigrationOrder, endpoint_dbname, enqueue_migration
-from jobs.migrate.transfer import recorded_method
-from jobs.models import Database, MigrationJob
+from jobs.models import Database
 from jobs.pgtools.connection.user_input import is_connection_string
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.restore.options import MIGRATION_FIELDS
@@ -64,11 +61,6 @@ class Command(TargetCommand):
         job_id = enqueue_migration(order, by=user)
         message = f"Migration into {order.target_name} ({order.mode}) queued: {job_id}"
         self.announce(job_id, user, options, message)
-
-    def format_result(self, view: JobView) -> str:
-        row = MigrationJob.objects.filter(id=view.id).first()
-        method = recorded_method(row) if row else ""
-        return super().format_result(view) + (f"\n  method  {printable(method)}" if method else "")
 
     def _side(self, user: User, reference: str, option: str) -> Database | str:
         if reference == "-" or is_connection_string(reference):

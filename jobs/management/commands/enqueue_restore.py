@@ -16,7 +16,7 @@ from jobs import services
 from jobs.catalog.uploads.store import delete_upload, receive_upload
 from jobs.crypto.age import parse_private_keys
 from jobs.databases.conninfo import conninfo_for
-from jobs.management.arguments import LATEST_PREFIX, backup_to_restore, read_keys
+from jobs.management.arguments import FULL_BACKUP_HELP, backup_to_restore, read_keys
 from jobs.management.base import Refused, acting_user
 from jobs.management.target_command import TargetCommand
 from jobs.management.text import format_size, printable
@@ -36,7 +36,7 @@ class Command(TargetCommand):
             "source",
             nargs="?",
             metavar="BACKUP_ID",
-            help=f"backup ID, or {LATEST_PREFIX}NAME for a database's newest full backup",
+            help=FULL_BACKUP_HELP,
         )
         source.add_argument(
             "--file",

@@ -93,4 +93,5 @@ def _as_dict(record: ManifestRecord) -> dict[str, Any]:
         created_at=record.started_at,
         started_at=record.started_at,
         completed_at=record.ended_at,
+        label=record.label,
     ).as_dict()

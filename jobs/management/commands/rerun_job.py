@@ -3,27 +3,28 @@
 from __future__ import annotations
 
 from typing import Any
-from uuid import UUID
 
 from django.core.management.base import CommandParser
 
 from jobs.history.rerun import Unconfirmed, rerun_job
 from jobs.management.base import JobCommand, acting_user, add_yes_option
+from jobs.management.ids import JOB_ID_HELP, resolve_id
 
 
 class Command(JobCommand):
     help = "Queue a new job with the same settings as an earlier one."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("id", type=UUID, help="job ID")
+        parser.add_argument("id", help=JOB_ID_HELP)
         add_yes_option(parser)
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
+        original = resolve_id(user, options["id"])
         try:
-            job_id = rerun_job(options["id"], by=user)
+            job_id = rerun_job(original, by=user)
         except Unconfirmed as error:
             self.confirm(options, error.what, error.name)
-            job_id = rerun_job(options["id"], by=user, confirmed=True)
-        self.announce(job_id, user, options, f"Re-run of job {options['id']} queued: {job_id}")
+            job_id = rerun_job(original, by=user, confirmed=True)
+        self.announce(job_id, user, options, f"Re-run of job {original} queued: {job_id}")

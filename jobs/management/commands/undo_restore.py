@@ -11,6 +11,7 @@ from django.core.management.base import CommandParser
 from jobs import services
 from jobs.management import listing, text
 from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option, add_yes_option
+from jobs.management.ids import JOB_ID_HELP, resolve_id
 from jobs.models import MigrationJob, RestoreJob
 from jobs.restore import undo
 
@@ -24,7 +25,7 @@ class Command(PgbrCommand):
     )
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("id", type=UUID, nargs="?", help="job ID")
+        parser.add_argument("id", nargs="?", help=JOB_ID_HELP)
         other = parser.add_mutually_exclusive_group()
         other.add_argument("--redo", action="store_true", help="reverse an undo")
         other.add_argument(
@@ -39,7 +40,8 @@ class Command(PgbrCommand):
         if options["id"] is None:
             self._list(user, as_json=options["json"])
             return
-        row = _find_job(user, options["id"])
+        queues = [RestoreJob.queue, MigrationJob.queue]
+        row = _find_job(user, resolve_id(user, options["id"], queues=queues, noun="restore or migration"))
         if row.kept_name is None:
             raise services.ServiceError(f"Job {row.id} has no previous database.")
         kept = text.printable(row.kept_name)

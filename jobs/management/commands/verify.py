@@ -9,7 +9,7 @@ from django.core.management.base import CommandParser
 
 from jobs.catalog.storages import is_reachable_here
 from jobs.catalog.verify import VerifyResult, verify_copy
-from jobs.management.arguments import LATEST_PREFIX, find_backup
+from jobs.management.arguments import ANY_BACKUP_HELP, find_backup
 from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
 from jobs.management.text import format_size, printable
 from jobs.models import BackupCopy, BackupJob
@@ -32,7 +32,7 @@ class Command(PgbrCommand):
             "backups",
             nargs="*",
             metavar="BACKUP_ID",
-            help=f"backup ID, or {LATEST_PREFIX}NAME for a database's newest backup of any scope",
+            help=ANY_BACKUP_HELP,
         )
         parser.add_argument("--all", action="store_true", help="verify all backups, newest first")
         add_user_option(parser)

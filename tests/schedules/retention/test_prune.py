@@ -256,6 +256,7 @@ def test_it_is_a_duty_of_every_worker(settings: Any) -> None:
     duties = {path: pace for path, pace, _ in settings.UPKEEP_DUTIES}
     for path in (
         "jobs.catalog.deletion.delete_due",
+        "jobs.catalog.expiry.trash_expired",
         "jobs.catalog.trash.delete_expired",
         "schedules.prune.task.prune_due",
     ):

@@ -1,0 +1,25 @@
+"""The `wait_job` command, which waits for a job that is already queued."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.core.management.base import CommandParser
+
+from jobs.management.base import JobCommand, acting_user, add_json_option, add_timeout_option, add_user_option
+from jobs.management.ids import JOB_ID_HELP, resolve_id
+
+
+class Command(JobCommand):
+    help = "Wait for a job and print its result. Exit with status 1 if it failed or was cancelled."
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        parser.add_argument("id", help=JOB_ID_HELP)
+        add_user_option(parser)
+        add_json_option(parser)
+        add_timeout_option(parser)
+
+    def handle(self, **options: Any) -> None:
+        user = acting_user(options["user"])
+        view = self.wait_for(resolve_id(user, options["id"]), user, options)
+        self.report(view, options | {"wait": True})
