@@ -12,9 +12,11 @@ from ninja import NinjaAPI
 from ninja.errors import ValidationError
 
 from dashboard.api_errors import ApiError, error_response
+from jobs.crypto.age import InvalidAgeKey
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound, ServiceError
 from jobs.history.rerun import Unconfirmed
+from jobs.migrate.dump_options import DUMP_PREFIX
 from jobs.pgtools.dump.options import FIELDS as DUMP_FIELDS
 from jobs.pgtools.errors import InvalidConninfo, InvalidFlags, PgToolsError
 from jobs.pgtools.restore.options import RESTORE_FIELDS
@@ -53,7 +55,10 @@ RETRY_AFTER = "5"
 MAX_FIELD_CHARS = 100
 
 FIELD_OF_FLAG = {field.option: field.name for field in (*RESTORE_FIELDS, *DUMP_FIELDS)}
+FIELD_OF_FLAG |= {"as": "target_name", "key-file": "private_key"}
 FLAG = re.compile(r"(?<=`)--([a-z][a-z-]*)")
+FLAGS = re.compile(r"`--([^`\n]{1,200})`")
+TOP_LEVEL_FIELDS = {"mode", "preset", "staged", "target_name", "private_key"}
 QUOTED_ENTRY = re.compile(r"""(?<=`): (?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*") """)
 OWNER_HINT = re.compile(r"\w+ the owner with --user\.")
 # Pydantic puts the members of a union into an error's location.
@@ -74,10 +79,10 @@ def install_handlers(api: NinjaAPI) -> None:
     api.add_exception_handler(Http404, _not_found)
 
 
-def require_confirmation(given: str | None, name: str) -> None:
+def require_confirmation(given: str | None, name: str, effect: str = "This request is destructive.") -> None:
     """Refuse a destructive request unless its `confirm` value repeats the target's name."""
     if given != name:
-        message = f"This request is destructive. To proceed, set `confirm` to {name!r}."
+        message = f"{effect} To proceed, set `confirm` to {name!r}."
         raise ApiError(422, "confirmation_required", message, "confirm")
 
 
@@ -94,17 +99,43 @@ def options_in(field: str) -> Iterator[None]:
         yield
     except InvalidFlags as error:
         flag = FLAG.search(str(error))
-        raise InvalidValue(f"{field}.{_field_name(flag)}" if flag else field, str(error)) from error
+        name = _field_name(flag[1]) if flag else ""
+        if name not in TOP_LEVEL_FIELDS and "." not in name:
+            name = f"{field}.{name}" if name else field
+        raise InvalidValue(name, str(error)) from error
+
+
+@contextmanager
+def value_of(field: str, *others: type[Exception]) -> Iterator[None]:
+    """Attribute an unknown name, a bad URL or key, or one of `others` in the block to a body field."""
+    try:
+        yield
+    except (NotFound, InvalidConninfo, InvalidAgeKey, *others) as error:
+        raise InvalidValue(field, str(error)) from error
 
 
 def in_api_terms(message: str) -> str:
     """Return a service's message with command-line flags replaced by field names, and no quoted entries."""
-    message = QUOTED_ENTRY.sub(": an entry ", FLAG.sub(_field_name, message))
+    message = QUOTED_ENTRY.sub(": an entry ", FLAGS.sub(_as_fields, message))
     return OWNER_HINT.sub("Use a token of its owner.", message)
 
 
-def _field_name(flag: re.Match[str]) -> str:
-    return FIELD_OF_FLAG.get(flag[1], flag[1].replace("-", "_"))
+def _as_fields(span: re.Match[str]) -> str:
+    """Rewrite flags such as `--mode new --as NAME` as "`mode: new` and `target_name`"."""
+    fields = []
+    for part in span[1].split(" --"):
+        flag, _, value = part.replace("=", " ", 1).partition(" ")
+        if flag.startswith("no-") and flag not in FIELD_OF_FLAG:
+            flag, value = flag.removeprefix("no-"), "false"
+        name = _field_name(flag)
+        fields.append(f"`{name}: {value}`" if value and not value.isupper() else f"`{name}`")
+    return " and ".join(fields)
+
+
+def _field_name(flag: str) -> str:
+    if flag.startswith(DUMP_PREFIX):
+        return f"dump_options.{_field_name(flag.removeprefix(DUMP_PREFIX))}"
+    return FIELD_OF_FLAG.get(flag, flag.replace("-", "_"))
 
 
 def _refusal(_request: HttpRequest, error: Any) -> HttpResponse:

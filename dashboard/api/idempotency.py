@@ -53,6 +53,13 @@ def create_once(request: HttpRequest, user: User, create: Callable[[], UUID]) ->
         return row.job_id, new
 
 
+def is_used(request: HttpRequest, user: User) -> bool:
+    """Return whether an earlier request has created a job with this request's key."""
+    key = request.headers.get(HEADER, "")
+    rows = IdempotencyKey.objects.filter(user_id=user.pk, key=key, created_at__gte=Now() - LIFETIME)
+    return re.fullmatch(KEY_PATTERN, key) is not None and rows.exists()
+
+
 def purge_expired() -> None:
     _expired().delete()
 

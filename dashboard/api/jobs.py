@@ -1,6 +1,6 @@
 """The operations that start a backup, and that list, get and wait for jobs."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -44,18 +44,20 @@ class WaitQuery(Schema):
     wait: int = Field(0, ge=0, le=MAX_WAIT_SECONDS, description="Seconds to wait for the job to end.")
 
 
-def start_job(request: HttpRequest, create: Callable[[], UUID]) -> JsonResponse:
+def start_job(request: HttpRequest, create: Callable[[], UUID], warnings: Sequence[str] = ()) -> JsonResponse:
     """Return 202 with the job that `create` enqueues, or with the earlier one for this `Idempotency-Key`.
 
     Declare `response={202: Job}`, which also documents the headers. Do all look-ups and checks in `create`,
-    so that a retry succeeds even if the first request has changed their result.
+    so that a retry succeeds even if the first request has changed their result. `warnings` join the job's.
     """
     user = caller(request)
     job_id, new = idempotency.create_once(request, user, create)
     headers = {"Location": reverse("api:get-job", args=[job_id])}
     if not new:
         headers["Idempotent-Replayed"] = "true"
-    return JsonResponse(find_job(user, job_id).as_dict(), status=202, headers=headers)
+    job = find_job(user, job_id).as_dict()
+    job["warnings"] = list(dict.fromkeys([*warnings, *job["warnings"]]))
+    return JsonResponse(job, status=202, headers=headers)
 
 
 @router.post("/databases/{path:name}/backups", response={202: Job}, url_name="start-backup", tags=["Backups"])

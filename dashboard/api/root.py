@@ -17,6 +17,9 @@ from dashboard.api_errors import API_PREFIX
 # Each module has a `router`. All operations on one path must be in the same router.
 ROUTERS = [
     "dashboard.api.jobs.router",
+    "dashboard.api.job_actions.router",
+    "dashboard.api.backups.router",
+    "dashboard.api.restores.router",
     "dashboard.api.resources.router",
 ]
 DESCRIPTION = (

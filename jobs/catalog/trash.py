@@ -22,7 +22,7 @@ from django.db.models.functions import Now
 from jobs.audit import diff_fields, record_action, record_event
 from jobs.catalog import deletion
 from jobs.catalog.expiry import clean_expire_days, clean_label
-from jobs.errors import Conflict, NotFound, ServiceError
+from jobs.errors import Conflict, NotFound
 from jobs.models import BackupCopy, BackupJob, QueuedJob
 from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
@@ -35,7 +35,7 @@ REQUEST_SECONDS = 5.0  # Time spent deleting during a request. Upkeep does the r
 def move_to_trash(backup: BackupJob, *, by: User, reason: str = "") -> None:
     """Move a backup to the trash, or delete it permanently if TRASH_DAYS is 0.
 
-    A backup that is already in the trash is left unchanged. Raise `NotFound`, or `ServiceError` if the backup
+    A backup that is already in the trash is left unchanged. Raise `NotFound`, or `Conflict` if the backup
     is pinned, is unfinished or (with TRASH_DAYS 0) is needed by a restore.
     """
     require_role(by, Role.ADMIN)
@@ -54,7 +54,7 @@ def undelete(backup: BackupJob, *, by: User) -> bool:
     """Restore a backup from the trash, and return whether it is now pinned.
 
     A scheduled backup is pinned, because retention would otherwise expire it again. An expiry date that has
-    passed is removed. Raise `NotFound`, or `ServiceError` if the backup is being deleted or is not in the
+    passed is removed. Raise `NotFound`, or `Conflict` if the backup is being deleted or is not in the
     trash.
     """
     require_role(by, Role.ADMIN)
@@ -62,7 +62,7 @@ def undelete(backup: BackupJob, *, by: User) -> bool:
         row = _lock_backup(backup, by)
         expired = row.copies.filter(delete_after__isnull=False)
         if row.trashed_at is None and not expired.exists():
-            raise ServiceError(f"{_describe_backup(row)} is not in the trash.")
+            raise Conflict(f"{_describe_backup(row)} is not in the trash.")
         _require_recoverable(row)
         pinned = _undelete_rows(BackupJob.objects.filter(id=row.id)) > 0 or row.pinned
         _audit(by, "take back", row)
@@ -98,13 +98,13 @@ def delete_permanently(
     Spend at most `seconds`, and skip the storages whose ids are in `away`. A copy that cannot be deleted
     records the error and is retried. A backup under an object lock stays in the trash until the lock expires.
 
-    Raise `NotFound`, or `ServiceError` if the backup is pinned, unfinished or needed by a restore.
+    Raise `NotFound`, or `Conflict` if the backup is pinned, unfinished or needed by a restore.
     """
     require_role(by, Role.ADMIN)
     with transaction.atomic():
         row = _lock_deletable(backup, by)
         if deletion.needed_by_restores([row.id]):
-            raise ServiceError(
+            raise Conflict(
                 f"{_describe_backup(row)} is needed by a queued or running restore. Cancel the restore first."
             )
         BackupJob.objects.filter(id=row.id, trashed_at=None).update(trashed_at=Now())
@@ -119,16 +119,14 @@ def set_pinned(backup: BackupJob, pinned: bool, *, by: User) -> None:
     """Pin or unpin a backup.
 
     Retention keeps pinned backups, including copies that a tightened policy had already expired. Raise
-    `NotFound`, or `ServiceError` when pinning a backup that is in the trash or being deleted.
+    `NotFound`, or `Conflict` when pinning a backup that is in the trash or being deleted.
     """
     require_role(by, Role.OPERATOR)
     with transaction.atomic():
         row = _lock_backup(backup, by)
         if pinned:
             if row.trashed_at is not None:
-                raise ServiceError(
-                    f"{_describe_backup(row)} is in the trash. Restore it from the trash instead."
-                )
+                raise Conflict(f"{_describe_backup(row)} is in the trash. Restore it from the trash instead.")
             _require_recoverable(row)
             deletion.cancel_deletion(row.copies.all())
         BackupJob.objects.filter(id=row.id).update(pinned=pinned)
@@ -225,21 +223,21 @@ def _lock_backup(backup: BackupJob, by: User) -> BackupJob:
 def _lock_deletable(backup: BackupJob, by: User) -> BackupJob:
     row = _lock_backup(backup, by)
     if _is_unfinished(row.id):
-        raise ServiceError(f"Backup {row.id} has not finished. Cancel it first.")
+        raise Conflict(f"Backup {row.id} has not finished. Cancel it first.")
     if row.pinned:
-        raise ServiceError(f"{_describe_backup(row)} is pinned. Unpin it first.")
+        raise Conflict(f"{_describe_backup(row)} is pinned. Unpin it first.")
     return row
 
 
 def _require_recoverable(row: BackupJob) -> None:
     wiped, being_deleted = BackupJob.objects.values_list(_is_wiped(), _is_being_deleted()).get(id=row.id)
     if wiped:
-        raise ServiceError(
+        raise Conflict(
             f"{_describe_backup(row)} cannot be recovered: its storage was removed when all of its owner's "
             "data was deleted."
         )
     if being_deleted:
-        raise ServiceError(f"{_describe_backup(row)} is already being deleted and cannot be recovered.")
+        raise Conflict(f"{_describe_backup(row)} is already being deleted and cannot be recovered.")
 
 
 def _is_wiped() -> Exists:

@@ -8,7 +8,7 @@ from django.contrib.auth.models import User
 from django.db import transaction
 
 from jobs.audit import record_action
-from jobs.errors import NotFound, ServiceError
+from jobs.errors import Conflict, NotFound
 from jobs.models import QueuedJob
 from jobs.queue import cancel
 from jobs.roles import Role, require_role, visible_to
@@ -18,7 +18,7 @@ from jobs.roles import Role, require_role, visible_to
 def cancel_job(job_id: UUID, *, by: User) -> str:
     """Cancel a job. Return "cancelled" if it was queued, or "requested" if it is running.
 
-    The worker stops a running job within seconds. Raise `NotFound`, or `ServiceError` if the job has already
+    The worker stops a running job within seconds. Raise `NotFound`, or `Conflict` if the job has already
     ended.
     """
     require_role(by, Role.OPERATOR)
@@ -28,6 +28,6 @@ def cancel_job(job_id: UUID, *, by: User) -> str:
     outcome = cancel.cancel(job_id, f"Cancelled by {by.get_username()}.")
     if not outcome:
         job.refresh_from_db()
-        raise ServiceError(f"Job {job_id} has already finished with status {job.status}.")
+        raise Conflict(f"Job {job_id} has already finished with status {job.status}.")
     record_action(by, "cancel", job)
     return outcome

@@ -13,7 +13,7 @@ from jobs.backup.enqueue import enqueue_backup
 from jobs.catalog.expiry import KeepOptions
 from jobs.catalog.storages import usable_storages
 from jobs.drill.enqueue import rerun_drill
-from jobs.errors import NotFound, ServiceError
+from jobs.errors import Conflict, NotFound, ServiceError
 from jobs.migrate.enqueue import rerun_migration
 from jobs.models import BackupCopy, BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob, WritingRow
 from jobs.models.history import HISTORY
@@ -45,7 +45,7 @@ def rerun_job(job_id: UUID, *, by: User, confirmed: bool = False) -> UUID:
     require_role(by, Role.OPERATOR)
     row = _find_history_row(job_id, by)
     if row.status in {"pending", "running"}:
-        raise ServiceError(f"Job {job_id} has not finished. Cancel it or wait for it to finish.")
+        raise Conflict(f"Job {job_id} has not finished. Cancel it or wait for it to finish.")
     if isinstance(row, WritingRow) and row.mode in DESTRUCTIVE_MODES and not confirmed:
         raise Unconfirmed(row)
     new = _enqueue_again(row, by)

@@ -93,9 +93,9 @@ def _valid_backups(user: User, name: str) -> QuerySet[BackupJob]:
     good = BackupJob.objects.filter(
         status=Status.COMPLETED, trashed_at=None, copies__state=CopyState.GOOD
     ).order_by("-completed_at")
-    named = good.filter(Q(database__name=name) | Q(database=None, database_name=name))
+    named = visible_to(user, good).filter(Q(database__name=name) | Q(database=None, database_name=name))
     own = named.filter(user=user)
-    return own if own.exists() else visible_to(user, named)
+    return own if own.exists() else named
 
 
 def find_named_storage(user: User, name: str) -> Storage:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from typing import Any
+from uuid import UUID
 
 import psycopg
 from django.contrib.auth.models import User
@@ -20,7 +21,7 @@ from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.databases.metadata_database import run_directly
-from jobs.errors import ServiceError
+from jobs.errors import Conflict, NotFound, ServiceError
 from jobs.models import MigrationJob, QueuedJob, RestoreJob
 from jobs.models.queue import IN_QUEUE
 from jobs.pgtools.connection.conninfo import Conninfo
@@ -70,6 +71,15 @@ def list_previous_databases(user: User) -> list[TargetJob]:
     return sorted(rows, key=lambda row: row.created_at, reverse=True)
 
 
+def find_target_job(user: User, job_id: UUID) -> TargetJob:
+    """Return a restore or migration that the user may see. Raises `NotFound`."""
+    if restore := visible_to(user, RestoreJob.objects.filter(id=job_id)).first():
+        return restore
+    if migration := visible_to(user, MigrationJob.objects.filter(id=job_id)).first():
+        return migration
+    raise NotFound(f"Restore or migration {job_id} was not found.")
+
+
 def undo(row: TargetJob, *, by: User, unlimited: bool = False) -> None:
     """Bring back the database or the rows that the job replaced, and keep what was restored.
 
@@ -78,7 +88,7 @@ def undo(row: TargetJob, *, by: User, unlimited: bool = False) -> None:
     error, either nothing has changed or the next attempt detects the change.
     """
     if row.kept_name is not None and row.undone_at is not None:
-        raise ServiceError(
+        raise Conflict(
             f"Job {row.pk} has already been undone. The restored data is kept, so you can redo it."
         )
     _undo_or_redo(row, by, "undo", unlimited=unlimited)
@@ -90,7 +100,7 @@ def redo(row: TargetJob, *, by: User, unlimited: bool = False) -> None:
     Raises the same errors as `undo`.
     """
     if row.kept_name is not None and row.undone_at is None:
-        raise ServiceError(f"Job {row.pk} was not undone, so there is nothing to redo.")
+        raise Conflict(f"Job {row.pk} was not undone, so there is nothing to redo.")
     _undo_or_redo(row, by, "redo", unlimited=unlimited)
 
 
@@ -282,7 +292,7 @@ def _refuse_changed_previous(row: TargetJob) -> None:
 
 def _refuse_unfinished(row: TargetJob) -> None:
     if QueuedJob.objects.filter(id=row.pk, status__in=IN_QUEUE).exists():
-        raise ServiceError(f"Job {row.pk} has not finished. Wait for it or cancel it.")
+        raise Conflict(f"Job {row.pk} has not finished. Wait for it or cancel it.")
 
 
 def _refuse_protected(lock: TargetLock, name: str, inside: Session | None) -> None:

@@ -11,6 +11,7 @@ from django.db.models import Q
 from jobs import services
 from jobs.catalog import trash
 from jobs.catalog.expiry import clean_label
+from jobs.catalog.search import matching_backups
 from jobs.management import listing, text
 from jobs.management.arguments import require_text
 from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
@@ -52,32 +53,28 @@ class Command(PgbrCommand):
 
 def _newest_backups(user: User, options: dict[str, Any]) -> list[BackupJob]:
     """Return the matching backups, newest first. Those that have not started are unsaved rows."""
-    rows = services.visible_to(user, BackupJob.objects.defer("log", "manifest"))
+    name = None if options["database"] is None else require_text(options["database"], "--database")
+    status = Status.PENDING.value if options["status"] == QUEUED else options["status"]
+    filters = {"label": options["label"], "pinned": options["pinned"] or None, "in_trash": options["trash"]}
+    rows = matching_backups(user, database=name, status=status, **filters)
     queued = services.visible_to(user, listing.unstarted_jobs([BackupJob.queue], Status.PENDING))
-    if options["database"] is not None:
-        name = require_text(options["database"], "--database")
+    if name is not None:
         databases = services.visible_to(user, Database.objects.filter(name=name))
         ids = list(databases.values_list("id", flat=True))
-        rows = rows.filter(Q(database_id__in=ids) | Q(database=None, database_name=name))
         queued = queued.filter(payload__database_id__in=[str(each) for each in ids])
-        if not ids and not rows.exists():
+        if not ids and not services.visible_to(user, BackupJob.objects.filter(database_name=name)).exists():
             services.find_database(user, name)  # Raises the usual error, which lists the known names.
-    rows = rows.filter(trash.in_trash() if options["trash"] else Q(trashed_at=None))
     if options["label"] is not None:
         label = clean_label(options["label"])
-        rows = rows.filter(label=label)
         queued = queued.filter(Q(payload__label=label) if label else ~Q(payload__has_key="label"))
     if options["pinned"]:
-        rows, queued = rows.filter(pinned=True), queued.filter(payload__pin=True)
-    status = Status.PENDING.value if options["status"] == QUEUED else options["status"]
-    if status:
-        rows = rows.filter(status=status)
+        queued = queued.filter(payload__pin=True)
     if options["trash"] or status not in (None, Status.PENDING):
         queued = QueuedJob.objects.none()
     limit = options["limit"]
     # Read the queue first, so that a job that starts in between is found in the history.
     found = {job.id: listing.unstarted_backup(job) for job in queued.order_by("-created_at")[:limit]}
-    found |= {row.id: row for row in rows.prefetch_related("copies__storage").order_by("-created_at")[:limit]}
+    found |= {row.id: row for row in rows.order_by("-created_at")[:limit]}
     return sorted(found.values(), key=lambda backup: backup.created_at, reverse=True)[:limit]
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from typing import Any
-from uuid import UUID
 
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
@@ -41,7 +40,9 @@ class Command(PgbrCommand):
             self._list(user, as_json=options["json"])
             return
         queues = [RestoreJob.queue, MigrationJob.queue]
-        row = _find_job(user, resolve_id(user, options["id"], queues=queues, noun="restore or migration"))
+        row = undo.find_target_job(
+            user, resolve_id(user, options["id"], queues=queues, noun="restore or migration")
+        )
         if row.kept_name is None:
             raise services.ServiceError(f"Job {row.id} has no previous database.")
         kept = text.printable(row.kept_name)
@@ -74,14 +75,6 @@ class Command(PgbrCommand):
             self.print_line("\n".join(text.format_table(HEADERS, [_cells(row) for row in rows])))
         else:
             self.print_line("There are no jobs that can be undone.")
-
-
-def _find_job(user: User, job_id: UUID) -> RestoreJob | MigrationJob:
-    if restore := services.visible_to(user, RestoreJob.objects.filter(id=job_id)).first():
-        return restore
-    if migration := services.visible_to(user, MigrationJob.objects.filter(id=job_id)).first():
-        return migration
-    raise services.NotFound(f"Restore or migration {job_id} was not found.")
 
 
 def _cells(row: RestoreJob | MigrationJob) -> list[str]:

@@ -1,0 +1,102 @@
+"""The operations on existing jobs: cancel, re-run, undo, redo and drop the previous data."""
+
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.http import HttpRequest, JsonResponse
+from ninja import Router
+from pydantic import Field
+
+from dashboard.api.errors import require_confirmation
+from dashboard.api.jobs import start_job
+from dashboard.api.requests import caller
+from dashboard.api.schemas import Job, RequestBody, Time
+from jobs import services
+from jobs.errors import Conflict
+from jobs.history.rerun import Unconfirmed
+from jobs.management.listing import find_job
+from jobs.restore import undo
+from jobs.restore.undo_state import TargetJob
+
+router = Router(tags=["Jobs"])
+
+
+class Confirmation(RequestBody):
+    confirm: str | None = Field(None, description="The job's `target_database`.")
+
+
+class DropConfirmation(RequestBody):
+    confirm: str | None = Field(None, description="The name of the previous database or of the saved rows.")
+
+
+class UndoableJob(Job):
+    """A restore or migration, with the data that it keeps for undo or redo."""
+
+    kept_name: str | None
+    kept_until: Time | None
+    undone_at: Time | None
+
+
+@router.post("/jobs/{id}/cancel", response=Job, url_name="cancel-job")
+def cancel_job(request: HttpRequest, id: UUID) -> JsonResponse:
+    """Cancel a job. A running job stops within seconds, so wait for it to learn how it ended."""
+    user = caller(request)
+    services.cancel_job(id, by=user)
+    return JsonResponse(find_job(user, id).as_dict())
+
+
+@router.post("/jobs/{id}/rerun", response={202: Job}, url_name="rerun-job")
+def rerun_job(request: HttpRequest, id: UUID, body: Confirmation) -> JsonResponse:
+    """Queue a new job with the settings of a finished one. The modes replace and existing need `confirm`."""
+
+    def create() -> UUID:
+        try:
+            return services.rerun_job(id, by=caller(request))
+        except Unconfirmed as error:
+            require_confirmation(body.confirm, error.name, f"{error.what}.")
+            return services.rerun_job(id, by=caller(request), confirmed=True)
+
+    return start_job(request, create)
+
+
+@router.post("/jobs/{id}/undo", response=UndoableJob, url_name="undo-job")
+def undo_job(request: HttpRequest, id: UUID, body: Confirmation) -> JsonResponse:
+    """Bring back what a restore or migration replaced, and keep the restored data. Answers when done."""
+    user = caller(request)
+    row = _find_undoable(user, id)
+    require_confirmation(body.confirm, row.target_name)
+    undo.undo(row, by=user)
+    return _describe(user, row)
+
+
+@router.post("/jobs/{id}/redo", response=UndoableJob, url_name="redo-job")
+def redo_job(request: HttpRequest, id: UUID, body: Confirmation) -> JsonResponse:
+    """Reverse an undo. Answers when done."""
+    user = caller(request)
+    row = _find_undoable(user, id)
+    require_confirmation(body.confirm, row.target_name)
+    undo.redo(row, by=user)
+    return _describe(user, row)
+
+
+@router.post("/jobs/{id}/drop-previous", response=UndoableJob, url_name="drop-previous")
+def drop_previous(request: HttpRequest, id: UUID, body: DropConfirmation) -> JsonResponse:
+    """Permanently drop the database or rows that a job keeps for undo or redo."""
+    user = caller(request)
+    row = _find_undoable(user, id)
+    require_confirmation(body.confirm, row.kept_name or "")
+    undo.drop_previous(row, by=user)
+    return _describe(user, row)
+
+
+def _find_undoable(user: User, job_id: UUID) -> TargetJob:
+    row = undo.find_target_job(user, job_id)
+    if row.kept_name is None:
+        raise Conflict(f"Job {job_id} keeps no previous database or rows.")
+    return row
+
+
+def _describe(user: User, row: TargetJob) -> JsonResponse:
+    times = {"kept_until": row.kept_until, "undone_at": row.undone_at}
+    kept = {name: moment.isoformat() if moment else None for name, moment in times.items()}
+    return JsonResponse(find_job(user, row.id).as_dict() | {"kept_name": row.kept_name} | kept)
