@@ -54,6 +54,10 @@ def apply_document(
     user = acting_user(username) if username or User.objects.exists() else create_initial_superuser()
     require_role(user, Role.ADMIN)
     report = Report(name, user.get_username(), dry_run)
+    if not contents.entries:
+        report.warnings.append(
+            f"{name} defines nothing. If it was exported, check that the export succeeded."
+        )
     former_files = _Application(document, contents, user, report).run()
     pruning.handle_unlisted(user, contents.entries, report, delete=prune)
     report.warnings += pruning.left_behind(user, former_files)

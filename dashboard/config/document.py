@@ -160,7 +160,9 @@ def _syntax_problem(label: str, text: str, error: str) -> Problem:
     number = min(int(found[1]), len(lines)) if found else len(lines)
     line = lines[number - 1]
     hints = [hint for pattern, hint in LOOKALIKES.items() if re.search(pattern, line)]
-    if reason == "Invalid value":
+    if line.startswith("```"):
+        hints.append("Remove the Markdown code fence.")
+    elif reason == "Invalid value":
         hints.append("Put text in quotes, and write true and false in lower case.")
     elif reason == "Cannot overwrite a value":
         hints.append("The key is set twice.")

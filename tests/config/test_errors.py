@@ -76,6 +76,7 @@ def test_encodings_and_line_endings_give_the_same_result(apply: Apply, example: 
         (SHOP + NIGHTLY + "options.exclude_table = []", "Did you mean exclude_tables?"),
         (SHOP + NIGHTLY.replace('"shop"', '"shpo"'), "Did you mean 'shop'?"),
         (SHOP + NIGHTLY.replace("30 2", "61 2"), "line 5: schedules.nightly.cron"),
+        (f"```toml\n{SHOP}```", "Markdown code fence"),
         ("a = " + "[" * 5000, "nested too deeply"),
         ("a." * 100_000 + "a = 1", "line 1: This is not valid TOML"),
         ("#" * 3_000_000, "larger than the limit"),
@@ -100,6 +101,10 @@ def test_several_errors_are_reported_without_their_consequences(apply: Apply) ->
     assert [(error["line"], error["key"]) for error in printed["errors"]] == [
         (3, "databases.shop.protectd"), (4, "databases.shop.sslmode"), (13, "schedules.other.timezone"),
     ]  # fmt: skip
+
+
+def test_an_empty_file_gets_a_warning(apply: Apply) -> None:
+    assert "pgbr.toml defines nothing" in apply("").err
 
 
 def test_a_missing_file_is_refused(db: None, call: Call, tmp_path: Path) -> None:
