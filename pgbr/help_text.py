@@ -58,7 +58,7 @@ GROUPS = {
         "delete_channel": "Delete a channel",
     },
     "Configuration files": {
-        "export_config": "Print databases, storages, schedules and channels as TOML",
+        "export_config": "Print the configured objects as a TOML file",
         "apply_config": "Apply a configuration file and show the changes",
     },
     "Jobs": {
