@@ -139,9 +139,12 @@ def _is_last_resort(backup: BackupJob) -> bool:
     """
     if not backup.scope.is_full or not backup.copies.filter(state=CopyState.GOOD).exists():
         return False
-    rows = BackupJob.objects.filter(database_id=backup.database_id)
     if backup.database_id is None:  # The backups of a removed database are known by its name.
-        rows = rows.filter(user_id=backup.user_id, database_name=backup.database_name)
+        rows = BackupJob.objects.filter(
+            database=None, user=backup.user_id, database_name=backup.database_name
+        )
+    else:
+        rows = BackupJob.objects.filter(database_id=backup.database_id)
     kept = BackupCopy.objects.filter(
         backup=OuterRef("pk"), state=CopyState.GOOD, delete_after=None, hidden=False
     )

@@ -44,7 +44,7 @@ class BackupCommand(PgbrCommand):
             self.print_json(backup_as_dict(backup))
         else:
             self.print_line(f"{describe_backup(backup)} {done}.{_describe_expiry(backup)}")
-        if backup.is_overdue and not backup.pinned:
+        if backup.is_overdue and not backup.pinned and backup.trashed_at is None:
             self.print_notice(
                 "Its expiry date has passed, so it will move to the trash within minutes unless it is "
                 f"protected. To keep it, run `{command(f'edit_backup {backup.id} --no-expiry')}`."

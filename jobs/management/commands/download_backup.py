@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, cast
 
 from django.contrib.auth.models import User
 from django.core.management.base import CommandError, CommandParser
@@ -77,7 +77,7 @@ class Command(PgbrCommand):
         copy = download_any_copy(
             backup, lambda stored: VerifyingReader(stored, never_stop).read_all(), self._skipped, by=user
         )
-        _write_verified(self.stdout.buffer, copy_artifact(copy))
+        _write_verified(cast(BinaryIO, self.stdout.buffer), copy_artifact(copy))
 
     def _save(self, backup: BackupJob, user: User, name: str, options: dict[str, Any]) -> Path:
         path = _destination(options["output"], name)
