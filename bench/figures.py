@@ -7,6 +7,7 @@ Performance targets and diagnostic columns stay in the JSON.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from statistics import median
 from typing import Any
 
 from bench.report import markdown
@@ -187,6 +188,19 @@ def live(result: Result) -> list[str]:
     ]
 
 
+def api(result: Result) -> list[str]:
+    rows, facts = _rows(result, "waiting clients"), result["facts"]
+    idle, waiting, ratio, answered = (
+        median(row[column] for row in rows) for column in ("idle", "waiting", "ratio", "answered")
+    )
+    return [
+        f"While {facts['clients']} API clients waited for a job, the Overview of {facts['databases']} "
+        f"databases took {ratio:.2f} times as long as without them ({waiting:.0f} ms and {idle:.0f} ms). "
+        f"All clients had their answer {answered:.0f} ms after the job ended. These are the medians of "
+        f"{len(rows)} rounds."
+    ]
+
+
 def archives(result: Result) -> list[str]:
     costs = _rows(result, "Tables of contents")
     rows = [
@@ -217,4 +231,5 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "archive": ("Large archives", archives),
     "tick": ("Scheduler", schedules),
     "live": ("Live updates", live),
+    "api": ("Waiting API clients", api),
 }

@@ -117,7 +117,7 @@ def value_of(field: str, *others: type[Exception]) -> Iterator[None]:
 def in_api_terms(message: str) -> str:
     """Return a service's message with command-line flags replaced by field names, and no quoted entries."""
     message = QUOTED_ENTRY.sub(": an entry ", FLAGS.sub(_as_fields, message))
-    return OWNER_HINT.sub("Use a token of its owner.", message)
+    return OWNER_HINT.sub("Use a token of its owner.", message).replace(" (see add_database)", "")
 
 
 def _as_fields(span: re.Match[str]) -> str:
