@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Literal
+from typing import Any, Literal, cast
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -44,7 +44,9 @@ class ChannelSettings(Settings):
         description="Signs a webhook's requests. Default: pgbr generates one, shows it once and keeps it.",
     )
     enabled: bool = True
-    events: list[Event] = Field(usual_kinds(), max_length=100, description="Default: all except success.")
+    events: list[Event] = Field(
+        cast(Any, usual_kinds()), max_length=100, description="Default: all except success."
+    )
     databases: list[str] = Field(
         [], max_length=MAX_SUBJECTS, description="Notify only about these databases and `schedules`."
     )
@@ -209,7 +211,7 @@ def _new_credentials(row: NotificationTarget, given: ChannelSettings) -> tuple[s
     if not is_new and _equals_stored(address, row.sealed_address):
         address = ""
     channel_settings.validate_address(given.type, address, is_new=is_new)
-    if secret and given.type != Channel.WEBHOOK:
+    if secret and given.type != "webhook":
         raise InvalidValue("secret", 'Only a webhook has a secret. Remove it, or set `type` to "webhook".')
     channel_settings.validate_secret(given.type, secret)
     return address, "" if _equals_stored(secret, row.sealed_secret) else secret

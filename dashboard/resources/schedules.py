@@ -63,14 +63,16 @@ Url = Annotated[str, Field(max_length=MAX_URL_CHARS)]
 class Retention(Settings):
     """Retention rules. A backup is kept if any rule keeps it. Without rules, all backups are kept."""
 
-    last: Count | None = Field(None, description="Keep the newest N backups.")
-    days: Count | None = Field(None, description="Keep all backups from the last N days.")
-    hourly: Count | None = Field(None, description="Keep the newest backup of each of N hours.")
-    daily: Count | None = Field(None, description="Keep the newest backup of each of N days.")
-    weekly: Count | None = Field(None, description="Keep the newest backup of each of N weeks.")
-    monthly: Count | None = Field(None, description="Keep the newest backup of each of N months.")
-    yearly: Count | None = Field(None, description="Keep the newest backup of each of N years.")
-    bytes: Size | None = Field(None, description='The size limit, in bytes or as a string such as "50GB".')
+    last: Count | None = Field(default=None, description="Keep the newest N backups.")
+    days: Count | None = Field(default=None, description="Keep all backups from the last N days.")
+    hourly: Count | None = Field(default=None, description="Keep the newest backup of each of N hours.")
+    daily: Count | None = Field(default=None, description="Keep the newest backup of each of N days.")
+    weekly: Count | None = Field(default=None, description="Keep the newest backup of each of N weeks.")
+    monthly: Count | None = Field(default=None, description="Keep the newest backup of each of N months.")
+    yearly: Count | None = Field(default=None, description="Keep the newest backup of each of N years.")
+    bytes: Size | None = Field(
+        default=None, description='The size limit, in bytes or as a string such as "50GB".'
+    )
 
     def policy(self) -> Policy:
         return Policy(**{f"keep_{rule}": value for rule, value in self})
