@@ -138,9 +138,10 @@ soak: SECONDS = 1800
 soak: setup-dev
 	$(PY) -m bench.soak --seconds $(SECONDS)
 
-# The property tests of make test, which share SECONDS. To select some: make fuzz PYTEST_ARGS="-k urls".
+# The property tests of make test, which share SECONDS, and about five minutes of generated API requests.
+# To select some: make fuzz PYTEST_ARGS="-k urls".
 fuzz: setup-dev
-	FUZZ_SECONDS=$(or $(SECONDS),600) $(PY) -m pytest tests/fuzz -s $(PYTEST_ARGS)
+	FUZZ_SECONDS=$(or $(SECONDS),600) $(PY) -m pytest tests/fuzz tests/api/test_schemathesis.py -s $(PYTEST_ARGS)
 
 drills: setup-dev
 	DRILLS=100 $(PY) -m pytest tests/drill/test_many.py -n $(TEST_PROCESSES) --dist load $(PYTEST_ARGS)

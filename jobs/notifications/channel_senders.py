@@ -125,10 +125,10 @@ def send_with_apprise(url: str, title: str, text: str) -> None:
     """Send a message through Apprise in a subprocess. With empty `text`, only validate the URL."""
     if reason := unavailable_reason(Channel.APPRISE):
         raise RequestFailed(reason)
-    command = [*die_with_parent_prefix("KILL"), sys.executable, "-m", "jobs.notifications.apprise_child"]
     request = json.dumps({"url": url, "title": title, "text": text})
     trust = {name: str(Path(os.environ[name]).absolute()) for name in TRUST_VARIABLES if os.environ.get(name)}
     try:
+        command = [*die_with_parent_prefix("KILL"), sys.executable, "-m", "jobs.notifications.apprise_child"]
         result = subprocess.run(
             command, input=request, text=True, encoding="utf-8", capture_output=True,
             timeout=APPRISE_SECONDS, cwd=settings.BASE_DIR, check=False,
