@@ -108,9 +108,10 @@ def options_in(field: str) -> Iterator[None]:
 @contextmanager
 def value_of(field: str, *others: type[Exception]) -> Iterator[None]:
     """Attribute an unknown name, a bad URL or key, or one of `others` in the block to a body field."""
+    kinds: tuple[type[Exception], ...] = (NotFound, InvalidConninfo, InvalidAgeKey, *others)
     try:
         yield
-    except (NotFound, InvalidConninfo, InvalidAgeKey, *others) as error:
+    except kinds as error:
         raise InvalidValue(field, str(error)) from error
 
 

@@ -23,9 +23,11 @@ from django.test import Client
 from django.utils import timezone
 
 from dashboard.api.root import openapi_schema
+from dashboard.api.urls import urlpatterns
 from jobs.models import ApiToken, BackupJob, Database
 from jobs.secrets import encrypt
 from tests.abuse.acting import House, house
+from tests.abuse.test_web_answers import check as check_headers
 from tests.admin.conftest import PASSWORD, MakeBelongings, stored_backup
 from tests.admin.conftest import belongings_of as belongings_of
 from tests.api.conftest import client_for
@@ -159,6 +161,7 @@ def send(client: Client, name: str, case: Case, names: Names) -> tuple[int, str]
     url, body = (PLACEHOLDER.sub(lambda kind: names[kind[1]], text) for text in (url, json.dumps(case.body)))
     response = client.generic(method, url, body, content_type="application/json")
     assert PASSWORD not in response.content.decode(), name
+    check_headers(response, name)
     return response.status_code, response.content.decode()
 
 
@@ -224,6 +227,7 @@ def world(user: User, other_user: User, belongings_of: MakeBelongings, tmp_path:
 
 def test_every_operation_has_a_case() -> None:
     assert set(OPERATIONS) == set(CASES)
+    assert {str(url.name).replace("-", "_") for url in urlpatterns} == {*CASES, "openapi", "docs"}
 
 
 @pytest.mark.parametrize("kind", ["no token", "session", "revoked", "expired"])
