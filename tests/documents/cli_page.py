@@ -10,6 +10,7 @@ from functools import cache
 from django.core.management import get_commands, load_command_class
 from django.core.management.base import BaseCommand, CommandParser
 
+from dashboard.management.base import SETTING_PREFIX
 from jobs.management import base
 from jobs.management.commands.enqueue_migration import DUMP_PREFIX
 from jobs.management.target_command import TargetCommand
@@ -83,8 +84,13 @@ def _restore() -> list[Action]:
 
 
 def _without(actions: Sequence[Action], others: Sequence[Action]) -> list[Action]:
-    known = {(action.dest, action.help) for action in others}
-    return [action for action in actions if (action.dest, action.help) not in known]
+    known = set(map(_identity, others))
+    return [action for action in actions if _identity(action) not in known]
+
+
+def _identity(action: Action) -> tuple[str, str | None]:
+    """Identify an option across commands. `edit_schedule` stores the dump options as settings."""
+    return action.dest.removeprefix(f"{SETTING_PREFIX}options."), action.help
 
 
 def _command(name: str, summary: str) -> str:
