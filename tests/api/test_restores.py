@@ -12,6 +12,8 @@ from django.contrib.auth.models import User
 from django.db import connection
 
 from dashboard.api.errors import in_api_terms
+from dashboard.api.job_actions import UndoableJob
+from dashboard.api.restores import Check
 from jobs import services
 from jobs.catalog.uploads.store import receive_upload
 from jobs.crypto import age
@@ -79,6 +81,7 @@ def test_a_database_is_replaced_and_the_restore_is_undone(
     assert shop.number(COUNT) == 7
     assert refusal(root.post(f"{path}/undo", confirm)) == (409, "conflict", None)
     redone = root.post(f"{path}/redo", confirm).json()
+    assert UndoableJob.model_validate(redone, strict=True).model_dump() == redone
     assert (redone["undone_at"], shop.number(COUNT)) == (None, 50)
     assert root.post(f"{path}/drop-previous", {"confirm": redone["kept_name"]}).json()["kept_name"] is None
     assert shop.databases() == [shop.name]
@@ -101,6 +104,7 @@ def test_a_check_reports_findings_and_changes_nothing(
         "tables_removed": ["public.notes"],
     }
     assert expected.items() <= found.json().items()
+    assert Check.model_validate(found.json(), strict=True).model_dump() == found.json()
     assert not QueuedJob.objects.exists()
 
 

@@ -1,7 +1,8 @@
 """Generated requests, valid and invalid, cause no server error and get the responses that OpenAPI declares.
 
 Each request is rolled back, so all of them meet the same objects. None can reach the network, start a program
-or create a directory outside the test's own.
+or create a directory outside the test's own. Restores, migrations, undo and redo are therefore always
+refused here, and test_restores.py covers their successes.
 """
 
 from __future__ import annotations
@@ -104,7 +105,7 @@ def isolate(patch: pytest.MonkeyPatch, storage: str) -> None:
 
 
 def real_targets(objects: House) -> dict[str, list[Any]]:
-    """Return the names or ids of existing objects, by the last or the first part of an operation's path."""
+    """Return the names or ids of existing objects, by the start of a path or by its start and end."""
     ada = objects.ada
     return {
         "databases": [ada.database.name],
@@ -112,8 +113,11 @@ def real_targets(objects: House) -> dict[str, list[Any]]:
         "schedules": [objects.schedule.name],
         "channels": [objects.target.name],
         "backups": [ada.backup.pk],
-        "cancel": [ada.waiting.pk],
-        **{step: [objects.restore.pk, objects.migration.pk] for step in ("undo", "redo", "drop-previous")},
+        "jobs/cancel": [ada.waiting.pk],
+        **{
+            f"jobs/{step}": [objects.restore.pk, objects.migration.pk]
+            for step in ("undo", "redo", "drop-previous")
+        },
         "jobs": [objects.restore.pk, ada.waiting.pk, ada.backup.pk, objects.migration.pk],
     }
 
@@ -161,7 +165,7 @@ def test_operation(schema: Any, objects: House, method: str, path: str) -> None:
     operation, statuses = schema[path][method], set()
     headers = client_for(objects.ada.user).headers
     known, parts = real_targets(objects), path.split("/")
-    targets = known.get(parts[-1]) or known.get(parts[3], [None])
+    targets = known.get(f"{parts[3]}/{parts[-1]}") or known.get(parts[3], [None])
     base = valid_body(objects, path)
     valid, invalid = (operation.as_strategy(generation_mode=mode) for mode in MODES)
 
@@ -187,6 +191,8 @@ def test_operation(schema: Any, objects: House, method: str, path: str) -> None:
 
     run()
     assert statuses - {404}
+    if method == "get" or path.endswith(("/backups", "/test", "/run")):
+        assert min(statuses) < 300
     assert not statuses & {401, 429}
 
 
