@@ -23,6 +23,7 @@ from dashboard.events.hub import Hub
 from dashboard.events.mailbox import JobEvent, Mailbox
 from jobs import services
 from jobs.models import BackupJob, Database
+from jobs.pgtools.dump.missing_rows import MissingRows
 from jobs.processors.request_limits import ConcurrencyLimit
 from pgbr.web_sizing import REQUEST_THREADS
 from tests.api.conftest import ApiClient, client_for, refusal
@@ -177,3 +178,21 @@ def test_the_documented_script_passes_only_if_the_backup_completes(
     ]:  # fmt: skip
         assert (failed.returncode, failed.stdout) == (1, "")
         assert reason in failed.stderr
+
+
+@pytest.mark.parametrize(
+    ("warnings", "status"),
+    [(MissingRows(unlogged=["public.carts"]).warnings(), 1), (["Progress was not estimated."], 0)],
+)
+def test_the_documented_script_fails_if_rows_are_missing(warnings: list[str], status: int) -> None:
+    script = re.findall(r"```sh\n(#!/bin/sh\n.*?)```", (CHECKOUT / "docs/api.md").read_text(), re.DOTALL)[0]
+    job = json.dumps({"id": "1", "status": "completed", "warnings": warnings})
+    done = subprocess.run(
+        ["sh", "-c", f'curl() {{ cat >/dev/null; printf %s "$JOB"; }}\n{script}', "backup.sh", "shop"],
+        env={"PGBR_URL": "", "PGBR_TOKEN": "", "JOB": job, "PATH": os.environ["PATH"]},
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
+    assert done.returncode == status, done.stderr
+    assert ("public.carts" in done.stderr) == bool(status)
