@@ -22,7 +22,7 @@ from jobs.queue.enqueue import enqueue, enqueue_many
 from jobs.restore.check import check_restore
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.restore.undo import drop_previous, redo, undo
-from jobs.roles import sees_all_users, visible_to
+from jobs.roles import is_backup_only, is_database_limited, sees_all_users, visible_to
 
 __all__ = [
     "Forbidden",
@@ -73,14 +73,17 @@ def find_database(user: User, name: str) -> Database:
     return found
 
 
-def find_storage(database: Database, name: str) -> Storage:
+def find_storage(database: Database, name: str, *, by: User | None = None) -> Storage:
     """Return the storage called `name` that can hold this database's backups.
 
-    Prefer a storage that belongs to the database's owner. Raise `NotFound` if there is none.
+    Prefer a storage that belongs to the database's owner. Raise `NotFound` if there is none. Its message
+    lists the storages, unless `by` acts through a token that cannot see them.
     """
     usable = usable_storages(database.user).order_by("user_id")
     found = usable.filter(name=name).first()
     if found is None:
+        if by is not None and (is_backup_only(by) or is_database_limited(by)):
+            raise NotFound(f"There is no storage named {name!r}.")
         known = ", ".join(usable.values_list("name", flat=True)[:10]) or "none"
         raise NotFound(f"There is no storage named {name!r}. Available: {known}.")
     return found

@@ -20,7 +20,7 @@ from jobs.audit import describe_changes, record_action
 from jobs.db.sql import fetch_rows
 from jobs.errors import InvalidValue
 from jobs.models import Database
-from jobs.roles import Role, require_role, sees_all_users
+from jobs.roles import Role, is_database_limited, require_all_databases, require_role, sees_all_users
 from jobs.services import NotFound, ServiceError, enqueue_backup, visible_to
 from schedules import cron, pings, spec, tick
 from schedules.models import Schedule, ScheduleStorage
@@ -100,6 +100,7 @@ def update(schedule: Schedule, plan: Plan, *, by: User) -> Schedule:
     """
     require_role(by, Role.ADMIN)
     row = get_locked(schedule, by)
+    _protect_discovery(row, by)
     if schedule.database_id != row.database_id:
         raise ServiceError(
             f"Schedule {row.name!r} belongs to database {row.database.name!r}, which cannot be changed. "
@@ -150,6 +151,7 @@ def delete(schedule: Schedule, *, by: User) -> None:
     """Delete a schedule. Its backups are kept and no longer pruned. Raises `NotFound`."""
     require_role(by, Role.ADMIN)
     row = get_locked(schedule, by)
+    _protect_discovery(row, by)
     record_action(by, "delete", row, database=row.database.name)
     row.delete()
 
@@ -173,6 +175,12 @@ def run_now(schedule: Schedule, *, by: User) -> UUID:
     )
     record_action(by, "run", row, job=str(job_id))
     return job_id
+
+
+def _protect_discovery(row: Schedule, by: User) -> None:
+    """Refuse a token with a database limit if auto-discovery copies the schedule to other databases."""
+    if is_database_limited(by) and Database.objects.filter(watch=True, watch_schedule_id=row.id).exists():
+        require_all_databases(by, "change or delete a schedule that auto-discovery copies")
 
 
 def _get_visible(schedule: Schedule, by: User) -> Schedule:

@@ -5,6 +5,7 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
+from django.contrib.auth.models import User
 from django.http import HttpRequest, JsonResponse
 from django.urls import reverse
 from ninja import Query, Router, Schema
@@ -71,15 +72,15 @@ def start_backup(request: HttpRequest, name: str, body: BackupRequest) -> JsonRe
         flags = given.pop("options", {})
         with options_in("options"):
             return services.enqueue_backup(
-                database, flags, by=user, storage=_find_storage(database, body.storage), **given
+                database, flags, by=user, storage=_find_storage(database, body.storage, user), **given
             )
 
     return start_job(request, create)
 
 
-def _find_storage(database: Database, name: str | None) -> Storage | None:
+def _find_storage(database: Database, name: str | None, by: User) -> Storage | None:
     try:
-        return None if name is None else services.find_storage(database, name)
+        return None if name is None else services.find_storage(database, name, by=by)
     except NotFound as error:
         raise InvalidValue("storage", str(error)) from error
 

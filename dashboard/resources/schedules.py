@@ -214,7 +214,7 @@ class Schedules(Resource[Schedule]):
         given = parse_settings(ScheduleSettings, values)
         with _blaming("database", NotFound):
             database = find_database(by, given.database)
-        plan = _plan(given, database, zone_given="timezone" in values)
+        plan = _plan(given, database, by, zone_given="timezone" in values)
         with _public_names():
             return services.create(database, plan, by=by)
 
@@ -226,7 +226,7 @@ class Schedules(Resource[Schedule]):
         if given.database != row.database.name:
             raise InvalidValue("database", spec.DATABASE_CHANGED_ERROR)
         current = spec.targets_of(row)
-        plan = _plan(given, row.database, zone_given=True, current=current)
+        plan = _plan(given, row.database, by, zone_given=True, current=current)
         with _public_names():
             columns = spec.validate_plan(plan, row.database)
             if current == plan.storages and all(getattr(row, key) == new for key, new in columns.items()):
@@ -263,7 +263,7 @@ SCHEDULES = Schedules()
 
 
 def _plan(
-    given: ScheduleSettings, database: Database, *, zone_given: bool, current: Sequence[Target] = ()
+    given: ScheduleSettings, database: Database, by: User, *, zone_given: bool, current: Sequence[Target] = ()
 ) -> Plan:
     """Convert settings to a `Plan`. A storage in `current` is preferred to another one with its name."""
     with _blaming("timezone", cron.CronError):
@@ -274,7 +274,9 @@ def _plan(
     stored = [target.storage for target in current]
     if [entry.name for entry in given.storages] != [storage.name for storage in stored]:
         with _blaming("storages", NotFound):
-            stored = [known.get(entry.name) or find_storage(database, entry.name) for entry in given.storages]
+            stored = [
+                known.get(entry.name) or find_storage(database, entry.name, by=by) for entry in given.storages
+            ]
     return Plan(
         name=given.name,
         cron_expression=expression,

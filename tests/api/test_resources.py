@@ -162,3 +162,25 @@ def test_a_limited_token_stays_within_its_databases(user: User, make_schedule: M
     )
     assert limited.post("/schedules", new | {"database": "crm"}).status_code == 201
     assert refusal(limited.post("/channels", {"name": "x", **EXAMPLES["channels"][0]}))[0] == 403
+
+
+def test_errors_list_storages_only_for_a_token_that_sees_them(user: User, database: Database) -> None:
+    name = default_storage().name
+    limited = client_for(user, databases=[database])
+    backup = "/databases/shop/backups", {"storage": "typo"}
+    schedule = "/schedules", {"name": "x", "database": "shop", "cron": "@daily", "storages": ["typo"]}
+    for client, request in ((limited, backup), (limited, schedule), (client_for(user, "backup"), backup)):
+        assert client.post(*request).json()["error"]["message"] == "There is no storage named 'typo'."
+        assert name in client_for(user).post(*request).json()["error"]["message"]
+
+
+def test_a_limited_token_cannot_change_the_schedule_that_discovery_copies(
+    user: User, database: Database, make_schedule: MakeSchedule
+) -> None:
+    schedule, limited = make_schedule(), client_for(user, databases=[database])
+    assert limited.patch("/schedules/nightly", {"drill_days": 7}).status_code == 200
+    Database.objects.create(user=user, name="crm", watch=True, watch_schedule_id=schedule.pk)
+    change = {"options": {"schema_only": True}}
+    assert refusal(limited.patch("/schedules/nightly", change))[0] == 403
+    assert refusal(limited.delete("/schedules/nightly?confirm=nightly"))[0] == 403
+    assert client_for(user).patch("/schedules/nightly", change).status_code == 200
