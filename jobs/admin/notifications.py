@@ -51,6 +51,7 @@ ADDRESS_HELP = (
     "ntfys://ntfy.sh/topic. It is stored encrypted."
 )
 SECRET_HELP = "Signs webhook requests. Default: pgbr generates one and shows it once."  # noqa: S105
+DELETED_SUBJECTS = "Databases or schedules that no longer exist. Clear this to remove the limit."
 KEEP_STORED_HELP = "A secret is stored. Leave blank to keep it."
 
 
@@ -138,7 +139,7 @@ class NotificationForm(TargetModelForm):
     def _set_subject_choices(self) -> None:
         """Offer the owner's databases and schedules as the subjects to notify about.
 
-        Deleted ones drop out of the selection.
+        Deleted ones drop out of the selection. If none is left, one stays, because an empty one means all.
         """
         databases = Database.objects.filter(user=self.owner).order_by("name").values_list("pk", "name")
         groups = (
@@ -147,8 +148,12 @@ class NotificationForm(TargetModelForm):
         )
         field = self.fields["chosen"]
         assert isinstance(field, forms.MultipleChoiceField)  # noqa: S101
-        field.choices = [group for group in groups if group[1]]
-        self.initial["chosen"] = [str(one) for one in self.instance.chosen]
+        choices = [group for group in groups if group[1]]
+        selected = [str(one) for one in self.instance.chosen]
+        if selected and {value for _, group in choices for value, _ in group}.isdisjoint(selected):
+            selected = selected[:1]
+            choices.append(("Deleted", [(selected[0], DELETED_SUBJECTS)]))
+        field.choices, self.initial["chosen"] = choices, selected
 
     def _check(self, validate: Callable[[], object]) -> None:
         try:

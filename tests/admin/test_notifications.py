@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import uuid
 from collections.abc import Iterator
 
 import pytest
@@ -114,6 +115,18 @@ def test_only_ones_own_can_be_chosen(ada: Belongings, eve: Belongings, sink: Mon
 
     ada.client.post(ADD, form(sink, chosen=[str(ada.database.pk)]))
     assert NotificationTarget.objects.get().chosen == [ada.database.pk]
+
+
+def test_saving_keeps_a_limit_to_deleted_subjects(ada: Belongings, sink: Monitor) -> None:
+    ada.client.post(ADD, form(sink))
+    NotificationTarget.objects.update(chosen=[uuid.uuid4(), uuid.uuid4()])
+    page = page_of(NotificationTarget.objects.get())
+    ticked = re.findall(r'name="chosen" value="([\w-]+)"[^>]* checked', ada.client.get(page).text)
+
+    assert ada.client.post(page, form(sink, chosen=ticked)).status_code == 302
+    assert NotificationTarget.objects.get().chosen
+    ada.client.post(page, form(sink))
+    assert NotificationTarget.objects.get().chosen == []
 
 
 def test_new_target_is_not_told_what_was_before(ada: Belongings, sink: Monitor) -> None:
