@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Literal
@@ -52,6 +53,7 @@ SETTING_NAMES = {
     "schedule": "discovery.schedule",
 }
 CERTIFICATES = ("ca_certificate", "client_certificate")
+PRIVATE_KEY = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*-----|\Z)", re.DOTALL)
 # A token that is limited to some databases must not reach other databases or storages through these.
 FAR_REACHING = {"url", "sslmode", *CERTIFICATES, "client_key", "storage", "discovery"}
 
@@ -259,8 +261,8 @@ def _public_settings(row: Database, schedule: str) -> dict[str, Any]:
     return {
         "name": row.name,
         "sslmode": row.sslmode,
-        "ca_certificate": _normal_pem(row.ca_certificate),
-        "client_certificate": _normal_pem(row.client_certificate),
+        "ca_certificate": _public_pem(row.ca_certificate),
+        "client_certificate": _public_pem(row.client_certificate),
         "storage": row.storage.name if row.storage else "",
         "protected": row.protected,
         "time_limit_minutes": in_units(row.max_duration, 60),
@@ -289,6 +291,11 @@ def _normal_pem(text: str) -> str:
     return text.replace("\r\n", "\n").strip()  # Browsers submit CRLF.
 
 
+def _public_pem(text: str) -> str:
+    """Return certificates without the private key that a combined PEM file also contains."""
+    return _normal_pem(PRIVATE_KEY.sub("", text)) or _normal_pem(text)  # The form refuses a key by itself.
+
+
 def _normal_url(text: str) -> str:
     try:
         return read_connection(text).url
@@ -299,7 +306,8 @@ def _normal_url(text: str) -> str:
 def _normalize(given: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings with the connection in its normal form. An empty secret keeps the stored one."""
     found = dict(given) | {"url": _normal_url(given.get("url", ""))}
-    found |= {name: _normal_pem(given[name]) for name in (*CERTIFICATES, "client_key") if name in given}
+    found |= {name: _public_pem(given[name]) for name in CERTIFICATES if name in given}
+    found["client_key"] = _normal_pem(given.get("client_key", ""))
     return {name: value for name, value in found.items() if value or name not in Databases.secrets}
 
 

@@ -79,6 +79,18 @@ def test_every_setting_round_trips_and_repeating_it_writes_nothing(ada: Belongin
     assert row.sealed_client_key == ""
 
 
+def test_a_private_key_in_a_combined_pem_file_is_never_shown(ada: Belongings) -> None:
+    certificate, key = Authority().issue("app")
+    values = {"name": "orders", "url": URL, "client_certificate": certificate + key, "client_key": key}
+    row = DATABASES.create(values, by=ada.user)
+    Database.objects.filter(pk=row.pk).update(client_certificate=key + certificate)  # As the form stores it.
+    row = DATABASES.find(ada.user, "orders")
+
+    assert DATABASES.describe(row)["client_certificate"] == certificate.strip()
+    assert DATABASES.read(row)["client_certificate"] == certificate.strip()
+    assert_writes_nothing(DATABASES, row, values, ada.user)
+
+
 def test_bad_settings_name_the_field_and_never_the_value(ada: Belongings) -> None:
     certificate, _ = Authority().issue("app")
     cases: list[tuple[dict[str, Any], str]] = [
