@@ -15,7 +15,7 @@ from django.db.models import QuerySet
 from pydantic import BaseModel, BeforeValidator, Field
 
 from dashboard.resources.base import SETTING_NAME, Resource, Settings, parse_settings, storable_name
-from jobs.crypto.age import InvalidAgeKey
+from jobs.crypto.age import InvalidAgeKey, parse_public_keys
 from jobs.errors import Conflict, InvalidValue, NotFound
 from jobs.models import Database
 from jobs.pgtools.dump import options
@@ -270,6 +270,9 @@ def _plan(
         zone = read_zone(given.timezone) if zone_given else None
     with _blaming("cron", cron.CronError):
         expression, zone = read_timing(given.cron, zone)
+    with _public_names():
+        if not all(map(parse_public_keys, given.encrypt_to)):  # A blank item must not disable encryption.
+            raise InvalidAgeKey("An item contains no key.")
     known = {target.storage.name: target.storage for target in current}
     stored = [target.storage for target in current]
     if [entry.name for entry in given.storages] != [storage.name for storage in stored]:

@@ -96,6 +96,7 @@ def test_invalid_settings_are_named(schedule: Schedule, bucket: Storage, user: U
         ({"storages": ["bucket", "bucket"]}, "storages", "listed twice"),
         ({"storages": [{"name": "bucket", "keep": {"last": -1}}]}, "storages.keep.last", "1"),
         ({"encrypt_to": ["hunter2"]}, "encrypt_to", "public age key"),
+        ({"encrypt_to": [""]}, "encrypt_to", "public age key"),
         ({"health_check_start": "ftp://example.com/hunter2"}, "health_check_start", "must look like"),
     ]
     for values, field, message in cases:
