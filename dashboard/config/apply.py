@@ -108,6 +108,7 @@ class _Application:
             row = own_rows(resource.plural, self._user).filter(name=entry.name).first()
             if entry.key not in self._rows and row is not None:
                 self._before[entry.key] = _read_if_possible(entry, row)
+                values = self._keep_encryption(entry, row, values)
             if row is None:
                 row = resource.create(values, by=self._user)
             elif isinstance(row, Schedule):
@@ -120,6 +121,17 @@ class _Application:
             if row.name != entry.name:  # The next run would not find it.
                 raise InvalidValue("name", "Remove the spaces at the start and end of the name.")
             self._rows[entry.key] = row
+
+    def _keep_encryption(self, entry: Entry, row: Any, values: dict[str, Any]) -> dict[str, Any]:
+        """Leave out an `encrypt_to` that the file omits, so that a restart cannot turn encryption off."""
+        table = self._document.tables[entry.resource.plural][entry.name]
+        if "encrypt_to" in table or "encrypt_to" not in values or not row.seal_to:
+            return values
+        self._report.warnings.append(
+            f"{format_key(entry.key)} stays encrypted, although the file omits encrypt_to. Add its public "
+            "keys to the file, or write encrypt_to = [] to turn encryption off."
+        )
+        return _without(values, "encrypt_to")
 
     def _unknown_database(self, name: str) -> str:
         names = own_rows("databases", self._user).values_list("name", flat=True)

@@ -15,7 +15,7 @@ from dashboard.config.references import ORDER, own_rows, references
 from dashboard.config.report import Change, KeptObject, Report
 from dashboard.resources.base import Resource
 from jobs.errors import ServiceError
-from jobs.models import Database
+from jobs.models import Database, Storage
 from schedules.models import Schedule
 
 MAX_NAMED = 10
@@ -65,6 +65,11 @@ def _dependents(row: Any, doomed: Collection[Any]) -> str:
     """Return why deleting the row would damage an object that stays, or ""."""
     if isinstance(row, Database) and (names := list(row.schedules.values_list("name", flat=True))):
         return f"It was kept, because these schedules would be deleted with it: {_join(names)}."
+    if isinstance(row, Storage) and row.sealed_keys:
+        return (
+            "It was kept, because pgbr stores private keys for it, which backups in other storages may need. "
+            "If none does, delete it in the dashboard."
+        )
     if isinstance(row, Schedule):
         has_other_schedules = Q(pk__in=Schedule.objects.exclude(pk__in=doomed).values("database_id"))
         watching = Database.objects.filter(~Q(pk__in=doomed) | has_other_schedules, watch_schedule_id=row.pk)

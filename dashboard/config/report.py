@@ -82,7 +82,8 @@ class Report:
         if self.expiring:
             yield f"The changed retention rules {'would' if self.dry_run else 'will'} delete these backups:"
         for copy in self.expiring:
-            when = f"after {format_time(copy.delete_after)}" if copy.delete_after else "within minutes"
+            soon = "within minutes, or once it is no longer locked or in use"
+            when = f"after {format_time(copy.delete_after)}" if copy.delete_after else soon
             backup = f"{copy.backup} of {format_time(copy.taken_at)} ({copy.schedule})"
             yield f"    {backup} from {copy.storage}, {when}"
         yield self._summary()

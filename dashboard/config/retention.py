@@ -10,8 +10,7 @@ from jobs.catalog import deletion
 from schedules.cron import CronError
 from schedules.models import Schedule
 from schedules.prune.policies import StoragePolicies
-from schedules.prune.preview import good_schedule_copies, preview_pruning
-from schedules.retention import Policy
+from schedules.prune.preview import decide_for_storage, good_schedule_copies, storage_ids_with_copies
 
 
 @dataclass(frozen=True)
@@ -34,15 +33,23 @@ def effective_policies(schedule: Schedule) -> StoragePolicies | None:
 
 
 def expiring_copies(schedule: Schedule) -> list[ExpiringCopy]:
-    """Return the copies that the schedule's saved policy deletes, now or after a grace period."""
-    found = [
-        ExpiringCopy(schedule.name, each.backup.id, each.storage.name, each.taken_at, None)
-        for each in preview_pruning(schedule, Policy.of(schedule))
-        if each.delete
-    ]
-    postponed = good_schedule_copies(schedule.id).filter(delete_after__isnull=False, backup__pinned=False)
-    columns = postponed.annotate(moment=deletion.retention_time("backup__")).values_list(
-        "backup_id", "storage__name", "moment", "delete_after"
+    """Return the copies that the schedule's saved policy deletes, now or later.
+
+    That includes those in a grace period, and those that an object lock or a restore only holds for now.
+    """
+    policies = StoragePolicies.of(schedule)
+    expired = {
+        (backup_id, storage_id)
+        for storage_id in storage_ids_with_copies(schedule.id)
+        for backup_id in decide_for_storage(schedule.id, storage_id, policies).delete
+    }
+    copies = good_schedule_copies(schedule.id).filter(backup__pinned=False)
+    columns = copies.annotate(moment=deletion.retention_time("backup__")).values_list(
+        "backup_id", "storage_id", "storage__name", "moment", "delete_after"
     )
-    found += [ExpiringCopy(schedule.name, *row) for row in columns]
+    found = [
+        ExpiringCopy(schedule.name, backup_id, storage, taken_at, delete_after)
+        for backup_id, storage_id, storage, taken_at, delete_after in columns
+        if delete_after or (backup_id, storage_id) in expired
+    ]
     return sorted(found, key=lambda copy: (copy.storage, copy.taken_at, copy.backup))

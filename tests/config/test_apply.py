@@ -24,6 +24,8 @@ from dashboard.config.apply import apply_document
 from dashboard.config.document import read_document
 from dashboard.resources.databases import DATABASES
 from dashboard.resources.schedules import SCHEDULES
+from jobs.catalog.encryption import delete_private_keys, set_encryption
+from jobs.crypto import age
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, NotificationTarget, Storage
 from jobs.secrets import decrypt
 from schedules.models import Schedule
@@ -43,14 +45,14 @@ def disk(path: Path) -> str:
 def add_backups(count: int) -> list[uuid.UUID]:
     """Record daily backups of the only schedule in the storage `disk`, and return their ids, newest first."""
     schedule, storage, ids = Schedule.objects.get(), Storage.objects.get(name="disk"), []
-    for age in range(count):
-        moment = timezone.now() - timedelta(days=age)
+    for days in range(count):
+        moment = timezone.now() - timedelta(days=days)
         backup = BackupJob.objects.create(
             user=schedule.user, database=schedule.database, database_name="shop", status="completed",
             schedule_id=schedule.id, slot=moment, completed_at=moment, size=1, sha256="x",
-            storage_key=str(age),
+            storage_key=str(days),
         )  # fmt: skip
-        BackupCopy.objects.create(backup=backup, storage=storage, storage_key=str(age), state="good", size=1)
+        BackupCopy.objects.create(backup=backup, storage=storage, storage_key=str(days), state="good", size=1)
         ids.append(backup.id)
     return ids
 
@@ -90,6 +92,23 @@ def test_omitted_settings_return_to_their_defaults(apply: Apply, monkeypatch: py
         "~ schedules.nightly", "    keep.daily: 7 -> 3", "    keep.last: 2 -> (not set)",
     ]  # fmt: skip
     assert Schedule.objects.get().next_run_at == due
+
+
+def test_omitting_encrypt_to_does_not_turn_encryption_off(
+    apply: Apply, superuser: User, tmp_path: Path
+) -> None:
+    key, text = age.public_key(age.generate_key()), disk(tmp_path) + SHOP + NIGHTLY
+    apply(f'{text}encrypt_to = ["{key}"]')
+    set_encryption(Storage.objects.get(name="disk"), [key], by=superuser)
+
+    said = apply(text)
+
+    assert Storage.objects.get(name="disk").seal_to == Schedule.objects.get().seal_to == key
+    assert said.out.startswith("No changes")
+    assert "storages.disk stays encrypted" in said.err
+    assert "schedules.nightly stays encrypted" in said.err
+    apply(f"{disk(tmp_path)}encrypt_to = []\n{SHOP}{NIGHTLY}encrypt_to = []")
+    assert Storage.objects.get(name="disk").seal_to == Schedule.objects.get().seal_to == ""
 
 
 def test_an_existing_object_is_adopted_from_stdin(
@@ -132,6 +151,16 @@ def test_pruning_keeps_backups_and_their_storage(apply: Apply, tmp_path: Path) -
     ]  # fmt: skip
     assert [each["name"] for each in printed["kept"]] == ["disk"]
     assert BackupCopy.objects.filter(state="good", delete_after=None, backup__trashed_at=None).count() == 3
+
+
+def test_pruning_keeps_stored_private_keys(apply: Apply, superuser: User, tmp_path: Path) -> None:
+    apply(disk(tmp_path) + SHOP)
+    storage, key = Storage.objects.get(name="disk"), age.generate_key()
+    set_encryption(storage, [age.public_key(key)], [key], by=superuser)
+
+    assert "pgbr stores private keys for it" in apply(SHOP, "--prune").out
+    delete_private_keys(storage, by=superuser)
+    assert "- storages.disk" in apply(SHOP, "--prune").out
 
 
 def test_pruning_keeps_what_other_objects_need(apply: Apply, superuser: User) -> None:
@@ -179,6 +208,20 @@ def test_backups_that_changed_retention_deletes_are_listed(
     assert [each["backup"] for each in planned["expiring"]] == [str(ids[3]), str(ids[2])]
     assert all(bool(each["delete_after"]) == bool(trash_days) for each in planned["expiring"])
     assert [each for each in ids if str(each) in said.out] == ids[2:4]
+
+
+def test_a_backup_whose_deletion_a_lock_only_delays_is_listed(
+    apply: Apply, tmp_path: Path, settings: Any
+) -> None:
+    settings.TRASH_DAYS = 0
+    text = disk(tmp_path) + SHOP + NIGHTLY
+    apply(text)
+    ids = add_backups(2)
+    BackupCopy.objects.update(locked_until=timezone.now() + timedelta(hours=1))
+
+    (planned,) = apply(text + "keep.last = 1", "--dry-run", "--json").objects
+
+    assert [each["backup"] for each in planned["expiring"]] == [str(ids[1])]
 
 
 def test_concurrent_runs_apply_once(transactional_db: None, apply: Apply, tmp_path: Path) -> None:
