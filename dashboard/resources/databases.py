@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Literal
@@ -34,7 +33,7 @@ from jobs.databases.conninfo import conninfo_for
 from jobs.databases.registration import check_connection, delete_database
 from jobs.errors import InvalidValue, NotFound
 from jobs.models import Database
-from jobs.pgtools.connection.tls import validate_pem
+from jobs.pgtools.connection.tls import validate_pem, without_private_keys
 from jobs.pgtools.connection.user_input import read_connection
 from jobs.pgtools.errors import InvalidConninfo, PgToolsError
 from jobs.roles import Role, require_all_databases, require_role, visible_to
@@ -53,7 +52,6 @@ SETTING_NAMES = {
     "schedule": "discovery.schedule",
 }
 CERTIFICATES = ("ca_certificate", "client_certificate")
-PRIVATE_KEY = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*-----|\Z)", re.DOTALL)
 # A token that is limited to some databases must not reach other databases or storages through these.
 FAR_REACHING = {"url", "sslmode", *CERTIFICATES, "client_key", "storage", "discovery"}
 
@@ -293,7 +291,7 @@ def _normal_pem(text: str) -> str:
 
 def _public_pem(text: str) -> str:
     """Return certificates without the private key that a combined PEM file also contains."""
-    return _normal_pem(PRIVATE_KEY.sub("", text)) or _normal_pem(text)  # The form refuses a key by itself.
+    return _normal_pem(without_private_keys(text)) or _normal_pem(text)  # The form refuses a lone key.
 
 
 def _normal_url(text: str) -> str:

@@ -20,6 +20,7 @@ from jobs.host import scratch
 from jobs.models import Database
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.connection.session import Session
+from jobs.pgtools.connection.tls import without_private_keys
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.privileges import missing_privileges
 from jobs.pgtools.errors import ConnectionFailed, PgToolsError
@@ -96,12 +97,12 @@ def set_connection(database: Database, url: str, **tls: str) -> None:
     """Set the URL and TLS material on `database`, without saving it.
 
     Validate them with `jobs.databases.conninfo.parse_connection` first. As in libpq, the port defaults to
-    5432.
+    5432. Certificates are stored unencrypted, so a private key among them is removed.
     """
     database.sealed_url = encrypt(url.strip())
     database.sslmode = tls.get("sslmode", "")
-    database.ca_certificate = tls.get("ca_certificate", "").strip()
-    database.client_certificate = tls.get("client_certificate", "").strip()
+    database.ca_certificate = without_private_keys(tls.get("ca_certificate", ""))
+    database.client_certificate = without_private_keys(tls.get("client_certificate", ""))
     database.sealed_client_key = encrypt(tls.get("client_key", "").strip())
 
 

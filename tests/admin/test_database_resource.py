@@ -83,7 +83,7 @@ def test_a_private_key_in_a_combined_pem_file_is_never_shown(ada: Belongings) ->
     certificate, key = Authority().issue("app")
     values = {"name": "orders", "url": URL, "client_certificate": certificate + key, "client_key": key}
     row = DATABASES.create(values, by=ada.user)
-    Database.objects.filter(pk=row.pk).update(client_certificate=key + certificate)  # As the form stores it.
+    Database.objects.filter(pk=row.pk).update(client_certificate=key + certificate)  # From an older version.
     row = DATABASES.find(ada.user, "orders")
 
     assert DATABASES.describe(row)["client_certificate"] == certificate.strip()

@@ -8,9 +8,11 @@ from django.contrib.auth.models import User
 
 from jobs.databases.conninfo import conninfo_for
 from jobs.models import Database
+from jobs.secrets import decrypt
 from pgbr.postgres.free_port import free_port
 from tests import servers
 from tests.management.conftest import Call
+from tests.pgtools.connection.test_tls import Authority
 
 SECRET = "s3cret-passw0rd"
 
@@ -130,3 +132,18 @@ def test_a_failed_login_explains_percent_signs(call: Call, superuser: User, url:
     wrong = url.replace(f":{urlsplit(url).password}@", ":p%41ss@")
 
     assert "write % as %25" in call("add_database", "shop", "--url", "-", stdin=wrong).err
+
+
+def test_the_key_in_a_combined_pem_file_is_stored_only_encrypted(
+    call: Call, superuser: User, tmp_path: Path
+) -> None:
+    certificate, key = Authority().issue("app")
+    (path := tmp_path / "combined.pem").write_text(key + certificate)
+    files = [f"--{name}-file={path}" for name in ("ca", "cert", "key")]
+
+    said = call("add_database", "shop", "--url", "-", "--no-check", *files, stdin="postgresql://a@db.test/d")
+
+    assert said.code == 0, said.err
+    row = Database.objects.get()
+    assert row.client_certificate == row.ca_certificate == certificate.strip()
+    assert key.strip() in decrypt(row.sealed_client_key, "")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import ssl
 from pathlib import Path
 
@@ -15,6 +16,8 @@ from jobs.pgtools.errors import InvalidConninfo
 # of CPU time.
 MAX_CERTIFICATE_CHARS = 1_000_000
 MAX_KEY_CHARS = 20_000
+
+PRIVATE_KEY = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*-----|\Z)", re.DOTALL)
 
 COMMON_CA_BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",
@@ -42,6 +45,11 @@ def validate_pem(ca_pem: str, cert_pem: str, key_pem: str) -> None:
         raise InvalidConninfo("Provide both the client certificate and its private key. Only one was given.")
     if cert_pem:
         _check_pair(cert_pem, key_pem)
+
+
+def without_private_keys(pem: str) -> str:
+    """Return certificates without the private key that a combined PEM file also contains."""
+    return PRIVATE_KEY.sub("", pem).strip()
 
 
 def _load_certificates(pem: str, label: str) -> list[x509.Certificate]:
