@@ -32,9 +32,7 @@ class DropConfirmation(RequestBody):
 class UndoableJob(Job):
     """A restore or migration, with the data that it keeps for undo or redo."""
 
-    kept_name: str | None
     kept_until: Time | None
-    undone_at: Time | None
 
 
 @router.post("/jobs/{id}/cancel", response=Job, url_name="cancel-job")
@@ -97,6 +95,5 @@ def _find_undoable(user: User, job_id: UUID) -> TargetJob:
 
 
 def _describe(user: User, row: TargetJob) -> JsonResponse:
-    times = {"kept_until": row.kept_until, "undone_at": row.undone_at}
-    kept = {name: moment.isoformat() if moment else None for name, moment in times.items()}
-    return JsonResponse(find_job(user, row.id).as_dict() | {"kept_name": row.kept_name} | kept)
+    kept_until = row.kept_until.isoformat() if row.kept_until else None
+    return JsonResponse(find_job(user, row.id).as_dict() | {"kept_until": kept_until})

@@ -49,6 +49,8 @@ class Job(BaseModel):
     label: str
     pinned: bool
     expires_at: Time | None = Field(description="When a completed backup moves to the trash, unless pinned.")
+    kept_name: str | None = Field(description="The database or saved rows that are kept for undo or redo.")
+    undone_at: Time | None = Field(description="When a restore or migration was undone. Redo clears it.")
 
 
 def options_schema(name: str, fields: Iterable[options.Field]) -> type[RequestBody]:

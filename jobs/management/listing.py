@@ -40,6 +40,7 @@ DRILL_LABELS = {Proof.PROVEN.value: "passed", Proof.PARTLY.value: "passed with g
 JSON_FIELDS = (
     "id", "queue", "status", "database", "size", "sha256", "storage_key", "error",
     "created_at", "started_at", "completed_at", "failed_statements", "proof", "label", "pinned", "expires_at",
+    "kept_name", "undone_at",
 )  # fmt: skip
 
 
@@ -67,6 +68,7 @@ class JobView:
     progress: Mapping[str, Any] = field(default_factory=dict)
     warnings: Sequence[str] = ()
     kept_name: str | None = None  # The previous database, while it still exists.
+    undone_at: datetime | None = None
     proof: str | None = None
     alarm: Sequence[str] = ()
     failed_statements: int = 0
@@ -268,6 +270,7 @@ def _from_history(queue: str, row: HistoryRow) -> JobView:
         warnings=warnings_of(row),
         failed_statements=getattr(row, "failed_statements", 0),
         kept_name=getattr(row, "kept_name", None),
+        undone_at=getattr(row, "undone_at", None),
         proof=getattr(row, "proof", None),
         alarm=getattr(row, "alarm", None) or (),
         label=getattr(row, "label", ""),

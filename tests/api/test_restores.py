@@ -78,6 +78,9 @@ def test_a_database_is_replaced_and_the_restore_is_undone(
     for action in ("undo", "redo", "rerun", "drop-previous"):
         assert refusal(root.post(f"{path}/{action}", {"confirm": "shop"})) == UNCONFIRMED
     assert root.post(f"{path}/undo", confirm).json()["undone_at"]
+    undone = root.get(path).json()
+    assert undone["undone_at"]
+    assert undone["kept_name"] in shop.databases()
     assert shop.number(COUNT) == 7
     assert refusal(root.post(f"{path}/undo", confirm)) == (409, "conflict", None)
     redone = root.post(f"{path}/redo", confirm).json()
