@@ -158,8 +158,8 @@ def test_the_documented_script_passes_only_if_the_backup_completes(
     secret = client_for(user, "backup").secret
     start_worker("--queue", "backup")
 
-    def run(name: str, token: str = secret) -> subprocess.CompletedProcess[str]:
-        variables = {"PGBR_URL": f"http://127.0.0.1:{website.port}", "PGBR_TOKEN": token}
+    def run(name: str, token: str = secret, end: str = "") -> subprocess.CompletedProcess[str]:
+        variables = {"PGBR_URL": f"http://127.0.0.1:{website.port}{end}", "PGBR_TOKEN": token}
         return subprocess.run(
             ["sh", "-c", script, "backup.sh", name],
             env=variables | {"PATH": os.environ["PATH"]},
@@ -168,7 +168,7 @@ def test_the_documented_script_passes_only_if_the_backup_completes(
             timeout=120,
         )
 
-    done = run("shop")
+    done = run("shop", end="/")
     assert done.returncode == 0, done.stderr
     backup = BackupJob.objects.get(status="completed")
     assert done.stdout == f"Backup {backup.id} completed.\n"
