@@ -166,7 +166,7 @@ def read_keys(path: str) -> str:
 
 
 def add_flag(parser: argparse._ActionsContainer, flag: str, *, alias: str = "", **kwargs: Any) -> None:
-    """Add `flag` to a parser or argument group. `alias` is a former name, which the help does not show."""
+    """Add `flag` to a parser or argument group. `alias` is another name, which the help does not show."""
     action = parser.add_argument(flag, **kwargs)
     if alias:
         parser.add_argument(alias, **kwargs | {"dest": action.dest, "help": argparse.SUPPRESS})

@@ -17,13 +17,16 @@ COMMANDS = {
     "adopt_storage": "import_storage",
     "give_up_deletions": "abandon_deletions",
 }
-# Each entry is a command line with {} for the flag, the former flag, and the current flag.
+# Each entry is a command line with {} for the flag, the former or alternative flag, and the current flag.
 FLAGS = [
     ("encrypt_storage nas {}", "--stop", "--disable"),
     ("encrypt_storage nas {}", "--forget-keys", "--delete-keys"),
     ("discover main {} crm shop", "--register", "--add"),
     ("enqueue_restore latest:shop --into shop {}", "--accept-errors", "--continue-on-error"),
     ("enqueue_migration --from a --to b {}", "--accept-errors", "--continue-on-error"),
+    ("create_token ci {} 7", "--expire-days", "--expires-days"),
+    ("enqueue_backup shop {} 7", "--expires-days", "--expire-days"),
+    ("edit_backup latest:shop {} 7", "--expires-days", "--expire-days"),
 ]
 
 

@@ -7,6 +7,7 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from jobs import tokens
+from jobs.management.arguments import add_flag
 from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option
 from jobs.management.token_listing import as_json
 from jobs.models.api import TokenRole
@@ -31,8 +32,13 @@ class Command(PgbrCommand):
             metavar="DB",
             help="limit the token to these databases; repeatable (default: all)",
         )
-        parser.add_argument(
-            "--expires-days", type=int, metavar="N", help="expire after this many days (default: never)"
+        add_flag(
+            parser,
+            "--expires-days",
+            alias="--expire-days",
+            type=int,
+            metavar="N",
+            help="expire after this many days (default: never)",
         )
         add_user_option(parser)
         add_json_option(parser)

@@ -7,6 +7,7 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from jobs.catalog import trash
+from jobs.management.arguments import add_flag
 from jobs.management.backup_command import BackupCommand
 from jobs.management.base import Refused
 
@@ -18,8 +19,10 @@ class Command(BackupCommand):
         super().add_arguments(parser)
         parser.add_argument("--label", metavar="TEXT", help="the new label (an empty one removes it)")
         expiry = parser.add_mutually_exclusive_group()
-        expiry.add_argument(
+        add_flag(
+            expiry,
             "--expire-days",
+            alias="--expires-days",
             type=int,
             metavar="N",
             help="move the backup to the trash N days after it completed (not N days from now)",

@@ -7,7 +7,7 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from jobs import services
-from jobs.management.arguments import add_options, given_options
+from jobs.management.arguments import add_flag, add_options, given_options
 from jobs.management.base import JobCommand, acting_user
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.options import FIELDS
@@ -30,8 +30,10 @@ class Command(JobCommand):
         )
         parser.add_argument("--label", default="", metavar="TEXT", help="a note to find the backup by")
         parser.add_argument("--pin", action="store_true", help="protect the backup from deletion and expiry")
-        parser.add_argument(
+        add_flag(
+            parser,
             "--expire-days",
+            alias="--expires-days",
             type=int,
             metavar="N",
             help="move the backup to the trash N days after it completes. With --pin, this applies only once "
