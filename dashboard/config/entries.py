@@ -19,6 +19,13 @@ from jobs.pgtools.dump.options import BY_NAME as DUMP_OPTIONS
 MAX_UNKNOWN_KEYS = 20  # Per table. Finding a suggestion for each of thousands would be slow.
 # The URLs that are no secret: those of a database imported from a storage, and of the metadata database.
 PUBLIC_URLS = ("", PLACEHOLDER_URL)
+KEEP_STORED = "To keep the stored value, remove this line."
+# Advice for an unreadable secret, if omitting it keeps the stored one.
+OMISSION_HINTS = {
+    "client_key": KEEP_STORED,
+    "secret_access_key": KEEP_STORED,
+    "secret": f"{KEEP_STORED} A new webhook then gets a generated secret.",
+}
 
 
 @dataclass(frozen=True)
@@ -97,7 +104,8 @@ def _read_settings(
             if table[secret] not in PUBLIC_URLS:
                 values[secret] = document.read_secret(table[secret])
         except ValueError as error:
-            errors[secret,] = str(error)
+            hint = OMISSION_HINTS.get(secret, "") if isinstance(table[secret], dict) else ""
+            errors[secret,] = f"{error} {hint}".rstrip()
     for setting, value in table.items():
         if setting not in resource.secrets and isinstance(value, dict) and set(value) in ({"env"}, {"file"}):
             secrets = ", ".join(sorted(resource.secrets))

@@ -8,7 +8,8 @@ import pytest
 from django.contrib.auth.models import User
 
 from dashboard.config.lines import locate_keys
-from jobs.models import ActivityEvent, Database
+from dashboard.resources.channels import CHANNELS
+from jobs.models import ActivityEvent, Database, NotificationTarget
 from jobs.roles import Role, set_role
 from tests.config.conftest import NIGHTLY, PASSWORD, SHOP, Apply
 from tests.management.conftest import Call
@@ -122,3 +123,15 @@ def test_a_file_covers_one_account_of_an_admin(apply: Apply, user: User, superus
     assert set(Database.objects.values_list("name", "user")) == {("shop", user.pk), ("wiki", superuser.pk)}
     set_role(user, Role.OPERATOR)
     assert "requires the Admin role" in apply(SHOP, "--user", "ada").err
+
+
+def test_an_unset_secret_that_may_be_omitted_says_so(apply: Apply, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOOK", "https://hooks.test/ops")
+    channel = '[channels.ops]\ntype = "webhook"\naddress.env = "HOOK"\n'
+
+    said = apply(channel + 'secret.env = "UNSET"')
+
+    assert "is empty. To keep the stored value, remove this line. A new webhook" in said.err
+    assert "remove this line" not in apply(channel.replace("HOOK", "UNSET")).err
+    assert apply(channel).code == 0
+    assert CHANNELS.read(NotificationTarget.objects.get())["secret"]
