@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from jobs.catalog.storages import usable_storages
-from jobs.crypto.age import parse_public_keys
+from jobs.crypto.age import InvalidAgeKey, parse_public_keys
 from jobs.errors import InvalidValue
 from jobs.models import Database, Storage
 from jobs.pgtools.dump.flags import DumpFlags
@@ -84,6 +84,16 @@ def targets_of(schedule: Schedule) -> list[Target]:
     """Return the schedule's storages with their policies, in order."""
     found = schedule.schedulestorage_set.select_related("storage").order_by("position")
     return [Target(row.storage, Policy.of(row)) for row in found]
+
+
+def join_recipients(items: Sequence[str]) -> str:
+    """Return a list of public keys as `Plan.seal_to`. Raise `InvalidAgeKey`.
+
+    A blank item, such as an unset shell variable, is refused because it would disable encryption.
+    """
+    if not all(map(parse_public_keys, items)):
+        raise InvalidAgeKey("An encryption recipient is empty. Give a public age key (age1…).")
+    return "\n".join(items)
 
 
 def encryption_recipients(schedule: Schedule, storages: Iterable[Storage]) -> list[str]:

@@ -15,7 +15,7 @@ from django.db.models import QuerySet
 from pydantic import BaseModel, BeforeValidator, Field
 
 from dashboard.resources.base import SETTING_NAME, Resource, Settings, parse_settings, storable_name
-from jobs.crypto.age import InvalidAgeKey, parse_public_keys
+from jobs.crypto.age import InvalidAgeKey
 from jobs.errors import Conflict, InvalidValue, NotFound
 from jobs.models import Database
 from jobs.pgtools.dump import options
@@ -31,7 +31,16 @@ from schedules.management import listing
 from schedules.models import PingKind, Schedule
 from schedules.prune.preview import expired_copies
 from schedules.retention import Policy
-from schedules.spec import MAX_BYTES, MAX_COUNT, MAX_NAME_CHARS, MAX_STORAGES, MAX_URL_CHARS, Plan, Target
+from schedules.spec import (
+    MAX_BYTES,
+    MAX_COUNT,
+    MAX_NAME_CHARS,
+    MAX_STORAGES,
+    MAX_URL_CHARS,
+    Plan,
+    Target,
+    join_recipients,
+)
 
 PING_COLUMNS = {f"health_check_{kind}": f"ping_{kind}_url" for kind in PingKind.values}
 SETTING_OF_COLUMN = {column: name for name, column in PING_COLUMNS.items()}
@@ -271,8 +280,7 @@ def _plan(
     with _blaming("cron", cron.CronError):
         expression, zone = read_timing(given.cron, zone)
     with _public_names():
-        if not all(map(parse_public_keys, given.encrypt_to)):  # A blank item must not disable encryption.
-            raise InvalidAgeKey("An item contains no key.")
+        recipients = join_recipients(given.encrypt_to)
     known = {target.storage.name: target.storage for target in current}
     stored = [target.storage for target in current]
     if [entry.name for entry in given.storages] != [storage.name for storage in stored]:
@@ -296,7 +304,7 @@ def _plan(
         storages=[
             Target(one, entry.keep.policy()) for one, entry in zip(stored, given.storages, strict=True)
         ],
-        seal_to="\n".join(given.encrypt_to),
+        seal_to=recipients,
         **{column: getattr(given, name) for name, column in PING_COLUMNS.items()},
     )
 

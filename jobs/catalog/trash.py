@@ -225,6 +225,12 @@ def _lock_deletable(backup: BackupJob, by: User) -> BackupJob:
     if _is_unfinished(row.id):
         raise Conflict(f"Backup {row.id} has not finished. Cancel it first.")
     if row.pinned:
+        alerts = BackupJob.objects.filter(alarm_holds=row.id, alarm_seen_at=None)
+        if alerted := alerts.values_list("id", flat=True).first():
+            raise Conflict(
+                f"{_describe_backup(row)} is pinned because backup {alerted} raised an anomaly alert. "
+                "Acknowledge the alert on that backup's page, or unpin this backup."
+            )
         raise Conflict(f"{_describe_backup(row)} is pinned. Unpin it first.")
     return row
 

@@ -203,3 +203,26 @@ def test_the_dashboard_takes_shows_and_finds_labels(
     page = client.get(f"{listing}{backup.id}/change/").content.decode()
     assert ("<dd>&lt;i&gt;release" in page, "<dt>Expires" in page, "<i>" in page) == (True, True, False)
     assert "<dd>&lt;b&gt;next" in client.get(f"{listing}{job.id}/change/", follow=True).content.decode()
+
+
+def test_the_list_tells_a_trashed_copy_from_a_trashed_backup(call: Call, backup: BackupJob) -> None:
+    backup.copies.update(delete_after=timezone.now() + timedelta(days=1))
+    for arguments in ([], ["--trash"]):
+        assert "a copy is in trash until" in call("list_backups", *arguments).out
+
+    call("delete_backup", str(backup.id))
+
+    assert "  in trash until" in call("list_backups", "--trash").out
+
+
+def test_deleting_names_the_alert_that_pinned_a_backup(
+    call: Call, backup: BackupJob, finished_backup: FinishedBackup
+) -> None:
+    alerted = finished_backup(alarm=["It shrank."], alarm_holds=backup.id)
+    call("pin_backup", str(backup.id))
+    assert f"backup {alerted.id} raised an anomaly alert" in call("delete_backup", str(backup.id)).err
+
+    BackupJob.objects.update(alarm_seen_at=timezone.now())
+
+    assert "is pinned. Unpin it first" in call("delete_backup", str(backup.id)).err
+    assert "is now unpinned." in call("unpin_backup", str(backup.id)).out

@@ -23,6 +23,7 @@ from jobs.catalog.storages import default_storage
 from jobs.management import secret_input
 from jobs.management.base import Refused
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, NotificationTarget, Storage
+from jobs.models.api import ApiToken
 from jobs.secrets import decrypt
 from pgbr.postgres.free_port import free_port
 from schedules.models import Schedule, ScheduleStorage
@@ -385,3 +386,30 @@ def test_a_storage_in_use_is_refused_before_confirmation(call: Call, objects: No
     said = call("delete_storage", "nas")
 
     assert (said.code, "1 database" in said.err, "--yes" in said.err) == (2, True, False)
+
+
+@pytest.mark.parametrize("blank", ["", " ", "# no key"])
+def test_a_blank_key_never_means_no_encryption(call: Call, objects: None, blank: str) -> None:
+    options = ("--database", "shop", "--cron", "@daily", "--encrypt-to", blank)
+
+    said = call("add_schedule", "new", *options)
+
+    assert (said.code, "recipient is empty" in said.err, Schedule.objects.count()) == (2, True, 1)
+    assert call("edit_schedule", "nightly", "--encrypt-to", blank).code == 2
+    assert call("encrypt_storage", "nas", "--key-file", blank).code == 2
+    assert call("add_self_backup", "--storage", blank).code == 2
+
+
+def test_deleting_a_database_names_the_tokens_that_lose_access(call: Call, objects: None) -> None:
+    for arguments in (["unlimited"], ["revoked", "--database", "shop"]):
+        assert call("create_token", *arguments).code == 0
+    ApiToken.objects.filter(name="revoked").update(revoked_at=timezone.now())
+    assert "token" not in call("delete_database", "shop").err
+
+    call("create_token", "deploy", "--database", "shop")
+
+    assert "access for 1 API token limited to it (deploy)" in call("delete_database", "shop").err
+
+
+def test_deleting_the_last_channel_says_so(call: Call, objects: None) -> None:
+    assert "their history (no other channel is enabled)" in call("delete_channel", "ops").err

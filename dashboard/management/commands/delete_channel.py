@@ -19,7 +19,8 @@ class Command(DeleteCommand):
             NotificationTarget.objects.filter(user_id=row.user_id, enabled=True).exclude(pk=row.pk).count()
         )
         kept = "all jobs and their history"
-        kept += (
-            f", and {pluralize(others, 'other enabled channel')}" if others else ", but no enabled channel"
-        )
+        if others:
+            kept += f", and {pluralize(others, 'other enabled channel')}"
+        else:
+            kept += " (no other channel is enabled)"
         return "its settings, secret, notification history and unsent messages", kept

@@ -7,6 +7,7 @@ from dashboard.management.base import (
 )
 from dashboard.resources.databases import DATABASES
 from jobs.models import BackupJob, Database
+from jobs.models.api import ApiToken
 from jobs.models.history import Status
 from jobs.util.text import format_names, pluralize
 from schedules.models import Schedule
@@ -22,5 +23,9 @@ class Command(DeleteCommand):
             Schedule.objects.filter(database=row).order_by("name").values_list("name", flat=True)
         ):
             removed += f", and {pluralize(len(names), 'schedule')} ({format_names(names)})"
+        tokens = ApiToken.objects.filter(database_ids__contains=[row.pk], revoked_at=None)
+        if names := list(tokens.values_list("name", flat=True)):
+            count = pluralize(len(names), "API token")
+            removed += f", and access for {count} limited to it ({format_names(names)})"
         backups = BackupJob.objects.filter(database=row, status=Status.COMPLETED, trashed_at=None).count()
         return removed, f"its {pluralize(backups, 'backup')} and the database on the PostgreSQL server"

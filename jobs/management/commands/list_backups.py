@@ -93,7 +93,9 @@ def _cells(backup: BackupJob) -> list[str]:
 
 def _kept(backup: BackupJob) -> str:
     if deleted := trash.deletion_time(backup):
-        return f"in trash until {text.format_time(deleted)}"
+        # Retention trashes single copies. Such a backup is listed both with and without --trash.
+        what = "in trash" if backup.trashed_at else "a copy is in trash"
+        return f"{what} until {text.format_time(deleted)}"
     if backup.pinned:
         return "pinned"
     return f"until {text.format_time(backup.expires_at)}" if backup.expires_at else "-"

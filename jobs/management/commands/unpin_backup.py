@@ -14,4 +14,4 @@ class Command(BackupCommand):
     def handle(self, **options: Any) -> None:
         user, backup = self.find(options)
         trash.set_pinned(backup, False, by=user)
-        self.report(backup, options, "is not pinned")
+        self.report(backup, options, "is now unpinned")

@@ -20,7 +20,7 @@ from schedules.management import listing
 from schedules.management.options import PING_KINDS, add_schedule_options
 from schedules.models import Schedule
 from schedules.retention import Policy
-from schedules.spec import Plan, Target
+from schedules.spec import Plan, Target, join_recipients
 
 
 class Command(PgbrCommand):
@@ -67,7 +67,7 @@ def _plan_from_options(database: Database, options: Mapping[str, Any]) -> Plan:
         policy=Policy(**{rule.name: options[rule.name] for rule in fields(Policy)}),
         keep_failed=options["keep_failed"],
         **{name: options[name] for name in ("drill_every", "drill_days", "keep_proven")},
-        seal_to="\n".join(options["seal_to"]),
+        seal_to=join_recipients(options["seal_to"]),
         storages=[Target(find_storage(database, name)) for name in options["storage"]],
         **{f"ping_{outcome}_url": options[f"ping_{outcome}"] for outcome in PING_KINDS},
     )
