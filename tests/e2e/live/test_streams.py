@@ -30,11 +30,14 @@ PROBED = READ_ONLY  # and from time to time afterwards, as workers do
 
 
 def sessions(*queries: str) -> set[int]:
-    """Of others in this database, by what they said last."""
+    """Return the other sessions that have been idle for half a second after one of the queries.
+
+    A page's connection is probed too, but runs its next query immediately.
+    """
     with connection.cursor() as cursor:
         cursor.execute(
             "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND query = ANY(%s) "
-            "AND pid <> pg_backend_pid()",
+            "AND state = 'idle' AND state_change < clock_timestamp() - interval '0.5 s'",
             [list(queries)],
         )
         return {pid for (pid,) in cursor.fetchall()}
