@@ -9,7 +9,7 @@ guarded = admin.site.admin_view
 
 
 class LazyResolver(URLResolver):
-    """A namespace whose module is imported only when one of its own URLs is requested or reversed."""
+    """A namespace whose module is imported only when one of its URLs is requested or reversed."""
 
     def _populate(self) -> None:
         """Do nothing. Every `reverse` calls this, but builds a separate index for a namespace."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from abc import ABC, abstractmethod
 from argparse import SUPPRESS, _ActionsContainer
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
@@ -40,7 +41,7 @@ def add_enabled_options(parser: CommandParser, kind: str) -> None:
     add_setting(group, "--disable", "enabled", action="store_false", help=f"disable the {kind}")
 
 
-class ResourceCommand(PgbrCommand):
+class ResourceCommand(PgbrCommand, ABC):
     resource: ClassVar[Resource[Any]]
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -60,9 +61,9 @@ class ListCommand(ResourceCommand):
     headers: ClassVar[Sequence[str]]
     example: ClassVar[str]  # The command line that adds the first object.
 
+    @abstractmethod
     def cells(self, row: Any, details: Mapping[str, Any]) -> Sequence[str]:
         """Return an object's line of the table. `details` is its JSON."""
-        raise NotImplementedError
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
@@ -107,9 +108,9 @@ class SettingsCommand(ResourceCommand):
         }
         return parser
 
+    @abstractmethod
     def run(self, user: User, given: dict[str, Any], options: Mapping[str, Any]) -> None:
         """Do the work. `given` has the values of the options that were given, by setting."""
-        raise NotImplementedError
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
@@ -204,9 +205,9 @@ class DeleteCommand(ResourceCommand):
         add_yes_option(parser)
         super().add_arguments(parser)
 
+    @abstractmethod
     def consequences(self, row: Any) -> tuple[str, str]:
         """Return two noun phrases: what deleting the object removes, and what stays."""
-        raise NotImplementedError
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])

@@ -88,7 +88,7 @@ class Retention(Settings):
 
 
 class ScheduleStorage(Settings):
-    """A storage that receives the backups. Without rules of its own, it uses the schedule's."""
+    """A storage that receives the backups. If `keep` is empty, the schedule's retention applies."""
 
     name: Name
     keep: Retention = Retention()

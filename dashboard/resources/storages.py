@@ -104,7 +104,7 @@ class StorageDetails(PublicStorageSettings):
     owner: str | None = Field(description="Null for an instance-wide storage.")
     managed_by: str = Field(description="The configuration file that defines the storage, if any.")
     created_at: str
-    default: bool = Field(description="Databases without a storage of their own use this one.")
+    default: bool = Field(description="Databases use this storage unless they specify another.")
     read_only: bool = Field(description="The server's configuration defines it. Only encryption can change.")
     stored_bytes: int = Field(description="The size of the backups in it that you can see.")
     last_test: StorageTest | None

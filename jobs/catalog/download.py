@@ -47,7 +47,7 @@ def download_any_copy(
 ) -> BackupCopy:
     """Call `read` on a backup's copies until one succeeds, record the download, and return that copy.
 
-    `read` raises `StoreError` for a corrupt copy, and `on_skip` is told about each copy that fails. Raise
+    `read` raises `StoreError` for a corrupt copy, and `on_skip` is called for each copy that fails. Raise
     `NotFound`, or `StoreError` if all of them fail.
     """
     require_role(by, Role.OPERATOR)

@@ -1,4 +1,4 @@
-"""What all operations share: errors, request checks, the schema and its page."""
+"""Tests for the API's errors, request checks, schema and docs page."""
 
 from __future__ import annotations
 
