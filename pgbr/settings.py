@@ -223,6 +223,10 @@ PROCESSORS = {
     "restore": "jobs.drill.processor.RestoresProcessor",
     "migration": "jobs.migrate.processor.MigrationProcessor",
 }
+PITR_PROCESSORS = {
+    "backup": "jobs.pitr.base_backup.processor.BaseBackupProcessor",
+    "restore": "jobs.pitr.recovery.processor.RecoveryProcessor",
+}
 # Maintenance tasks, as (dotted path of a function without arguments, thread name, interval in seconds). Tasks
 # with the same thread name share one thread.
 UPKEEP_DUTIES = [

@@ -13,6 +13,7 @@ including those of `schedules.models`, are:
 - `notifications`, `backup_schedule_pings`: the outboxes.
 - `uploads`, `worker_processes`, `activity_events`: uploaded dumps; live worker processes; the audit log.
 - `api_tokens`, `api_idempotency_keys`: hashed API tokens; the jobs that recent API requests created.
+- `pitr_*`: servers with point-in-time recovery, their base backups, WAL files and recovery points.
 """
 
 from jobs.models.activity import ActivityEvent, TimelineLine
@@ -21,6 +22,7 @@ from jobs.models.database import Database
 from jobs.models.history import BackupJob, HistoryRow, MigrationJob, RestoreJob, WritingRow
 from jobs.models.instance import Instance, Origin
 from jobs.models.notification import LastingTrouble, Notification, NotificationTarget
+from jobs.models.pitr import BaseBackup, CatalogNames, PitrServer, RecoveryPoint, WalFile, WalGap, WalTimeline
 from jobs.models.queue import QueuedJob
 from jobs.models.storage import BackupCopy, Storage, Upload, UsageSample
 from jobs.models.worker import WorkerProcess
@@ -30,6 +32,8 @@ __all__ = [
     "ApiToken",
     "BackupCopy",
     "BackupJob",
+    "BaseBackup",
+    "CatalogNames",
     "Database",
     "HistoryRow",
     "IdempotencyKey",
@@ -39,12 +43,17 @@ __all__ = [
     "Notification",
     "NotificationTarget",
     "Origin",
+    "PitrServer",
     "QueuedJob",
+    "RecoveryPoint",
     "RestoreJob",
     "Storage",
     "TimelineLine",
     "Upload",
     "UsageSample",
+    "WalFile",
+    "WalGap",
+    "WalTimeline",
     "WorkerProcess",
     "WritingRow",
 ]

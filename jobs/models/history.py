@@ -27,6 +27,8 @@ class Status(models.TextChoices):
 
 
 DRILL = "drill"  # the mode of a restore that only tests a backup
+PHYSICAL = "physical"  # the flag of a base backup, which copies a whole server's files
+BASE_BACKUPS = Q(flags__has_key=PHYSICAL)
 
 
 class Proof(models.TextChoices):
@@ -239,6 +241,10 @@ class BackupJob(HistoryRow):
         return self.manifest if isinstance(self.manifest, dict) else {}
 
     @property
+    def is_base_backup(self) -> bool:
+        return isinstance(self.flags, dict) and PHYSICAL in self.flags
+
+    @property
     def is_overdue(self) -> bool:
         """Whether the backup's expiry date has passed."""
         return self.expires_at is not None and self.expires_at <= timezone.now()
@@ -257,6 +263,9 @@ class RestoreJob(WritingRow):
     backup = models.ForeignKey(BackupJob, null=True, on_delete=models.SET_NULL)
     upload = models.ForeignKey("jobs.Upload", null=True, on_delete=models.SET_NULL)
     source_name = models.TextField(default="")
+    recovery = models.JSONField(
+        null=True, help_text="For a point-in-time recovery, what was requested and what was recovered."
+    )
     proof = models.CharField(
         "drill result",
         max_length=20,

@@ -75,9 +75,14 @@ def _load(path: str) -> Processor:
     return import_string(path)()  # type: ignore[no-any-return]
 
 
-def processor_for(queue: str) -> Processor:
-    """Return the processor that PROCESSORS sets for `queue`. Raise `JobFailed` if there is none."""
-    path = settings.PROCESSORS.get(queue)
+def is_pitr(payload: object) -> bool:
+    """Return whether a payload describes a base backup, a point-in-time recovery or a drill of one."""
+    return isinstance(payload, dict) and "pitr_server_id" in payload
+
+
+def processor_for(queue: str, payload: object = None) -> Processor:
+    """Return the processor that the settings name for a job. Raise `JobFailed` if there is none."""
+    path = (settings.PITR_PROCESSORS if is_pitr(payload) else settings.PROCESSORS).get(queue)
     if path is None:
         raise JobFailed(f"This version of pgbr cannot run {queue} jobs.")
     return _load(path)

@@ -10,6 +10,8 @@ from uuid import UUID
 NAME_MAX = 80  # characters of the database name, so that the file name stays under 255 bytes
 ENCRYPTED_SUFFIX = ".age"  # the extension of encrypted objects
 GLOBALS_SUFFIX = ".globals.sql"
+PITR_FOLDER = "pitr"  # holds a directory for each server with point-in-time recovery
+_PITR_KEY = re.compile(rf"(?:^|/){PITR_FOLDER}/[^/]+-[0-9a-f]{{8}}/(?:server\.json|(?:base|wal)/[^/]+)$")
 _TRANSLITERATIONS = str.maketrans(
     {"ß": "ss", "ẞ": "SS", "æ": "ae", "Æ": "AE", "œ": "oe", "Œ": "OE", "ø": "o", "Ø": "O", "đ": "d", "Đ": "D",
      "ð": "d", "Ð": "D", "þ": "th", "Þ": "Th", "ł": "l", "Ł": "L"}
@@ -50,6 +52,11 @@ def normalize_prefix(prefix: str) -> str:
     """Return the string that every key in a storage with this prefix starts with."""
     parts = (safe_name(part, fallback="") for part in prefix.split("/"))
     return "".join(part + "/" for part in parts if part)
+
+
+def is_pitr_key(key: str) -> bool:
+    """Return whether the key belongs to point-in-time recovery (see `jobs.pitr.layout`)."""
+    return _PITR_KEY.search(key) is not None
 
 
 def manifest_key(key: str) -> str:

@@ -78,7 +78,7 @@ class JobRun:
     def _work(self) -> None:
         if not self.job.begun:
             self._write(partial(finish.start, self.job))
-        processor = processor_for(self.job.queue)
+        processor = processor_for(self.job.queue, self.job.payload)
         with processor.work(self.job, self.control) as outcome:
             self._write(partial(finish.complete, self.job, outcome.also, **outcome.columns))
 

@@ -101,7 +101,7 @@ def test_a_workers_log_has_one_line_for_what_a_job_died_of(
     caplog: pytest.LogCaptureFixture,
     transactional_db: None,
 ) -> None:
-    def fails(_: str) -> None:
+    def fails(*_: object) -> None:
         raise JobFailed(NASTY)
 
     monkeypatch.setattr("jobs.worker.runner.processor_for", fails)

@@ -1,0 +1,242 @@
+"""Servers with point-in-time recovery (PITR), and the base backups and WAL that are stored for them.
+
+LSNs are stored as byte positions (see `jobs.pgtools.wal.lsn`). A range includes its start but not its end.
+Commit times come from the source's clock.
+"""
+
+from __future__ import annotations
+
+from django.db import models
+from django.db.models.functions import Now
+
+from jobs.models.base import Configurable, Owned, one_of
+from jobs.models.history import BackupJob, Proof, database_link
+from jobs.models.storage import Storage
+
+DEFAULT_KEEP_DAYS = 7
+DEFAULT_BASE_BACKUP_CRON = "0 2 * * 0"
+DEFAULT_DRILL_CRON = "0 4 * * 0"
+DEFAULT_MAX_RETAINED_BYTES = 10 * 1024**3
+
+
+class PitrServer(Owned, Configurable):
+    """A PostgreSQL server whose WAL is or was streamed. The owner is the superuser who enabled it.
+
+    The row outlives `enabled` and `database`, because what was stored can still be recovered.
+    """
+
+    name = models.CharField(max_length=100, unique=True)
+    database = database_link()  # The registered database whose connection settings reach the server.
+    storage = models.ForeignKey(Storage, on_delete=models.PROTECT)
+    folder = models.TextField(help_text="The start of all its keys in the storage, ending in a slash.")
+
+    enabled = models.BooleanField(default=True)
+    keep_days = models.PositiveIntegerField(default=DEFAULT_KEEP_DAYS)
+    base_backup_cron = models.CharField(max_length=200, default=DEFAULT_BASE_BACKUP_CRON)
+    drill_cron = models.CharField(max_length=200, default=DEFAULT_DRILL_CRON, blank=True)
+    timezone = models.CharField(max_length=100, default="UTC")
+    allow_unlimited_wal = models.BooleanField(default=False)
+    max_retained_bytes = models.BigIntegerField(
+        default=DEFAULT_MAX_RETAINED_BYTES, help_text="The slot is dropped if it retains more WAL than this."
+    )
+    next_base_backup_at = models.DateTimeField(null=True)
+    next_drill_at = models.DateTimeField(null=True)
+
+    # Facts about the server. They are empty until the pre-flight check has passed.
+    system_identifier = models.CharField(max_length=20, default="")
+    address = models.TextField(default="", help_text="The server's host and port.")
+    major = models.IntegerField(null=True)
+    segment_bytes = models.IntegerField(null=True)
+    slot_name = models.CharField(max_length=63)
+    slot_exists = models.BooleanField(default=False, help_text="The slot may exist on the server.")
+
+    # The lease and state of the WAL receiver.
+    claim_id = models.UUIDField(null=True)
+    leased_until = models.DateTimeField(null=True)
+    worker = models.CharField(max_length=200, default="")
+    error = models.TextField(default="", help_text="Why WAL is not being stored, and what to do.")
+    error_since = models.DateTimeField(null=True)
+    caught_up_at = models.DateTimeField(
+        null=True, help_text="By the metadata server's clock, the latest time up to which all WAL is stored."
+    )
+    lag_bytes = models.BigIntegerField(null=True, help_text="WAL that is written but not yet stored.")
+    retained_bytes = models.BigIntegerField(null=True, help_text="WAL that the slot keeps on the server.")
+
+    pruned_at = models.DateTimeField(null=True)
+
+    # The last drill that ended.
+    drill_id = models.UUIDField(null=True)
+    drill_result = models.CharField(max_length=20, choices=Proof.choices, null=True)
+    drill_at = models.DateTimeField(null=True)
+    drill_seconds = models.FloatField(null=True)
+
+    class Meta:
+        db_table = "pitr_servers"
+        ordering = ["name"]
+        verbose_name = "point-in-time recovery"
+
+    def __str__(self) -> str:
+        return self.name
+
+
+class ServerRow(models.Model):
+    """The abstract base model for rows that belong to a `PitrServer`."""
+
+    server = models.ForeignKey(PitrServer, on_delete=models.CASCADE, related_name="+", db_index=False)
+
+    class Meta:
+        abstract = True
+
+
+class BaseBackup(ServerRow):
+    """The WAL position of a completed base backup. Its file is described by `backup` and its copy."""
+
+    backup = models.OneToOneField(BackupJob, on_delete=models.CASCADE, related_name="base")
+    timeline = models.IntegerField()
+    start_lsn = models.BigIntegerField()
+    end_lsn = models.BigIntegerField()
+    consistent_at = models.DateTimeField(help_text="The earliest time that it can be recovered to.")
+    data_bytes = models.BigIntegerField(help_text="The size of the unpacked data directory.")
+
+    class Meta:
+        db_table = "pitr_base_backups"
+        indexes = [models.Index(fields=["server", "consistent_at"], name="pitr_base_backups_server")]
+
+    def __str__(self) -> str:
+        return str(self.backup_id)
+
+
+class WalFile(ServerRow):
+    """A stored range of WAL: a whole segment, or a part of one. Ranges may overlap.
+
+    The commit columns describe the records that end inside the range.
+    """
+
+    timeline = models.IntegerField()
+    start_lsn = models.BigIntegerField()
+    end_lsn = models.BigIntegerField()
+    records_end_lsn = models.BigIntegerField(help_text="The end of the last whole record up to `end_lsn`.")
+    storage_key = models.TextField()
+    size = models.BigIntegerField(help_text="The stored size in bytes.")
+    sha256 = models.CharField(max_length=64)
+    recipients = models.JSONField(default=list, help_text="The public keys that it is encrypted to.")
+    commits = models.IntegerField(default=0)
+    first_commit_at = models.DateTimeField(null=True)
+    last_commit_at = models.DateTimeField(null=True)
+    complete_until = models.DateTimeField(
+        null=True, help_text="Every commit up to this time is before `records_end_lsn`."
+    )
+    created_at = models.DateTimeField(db_default=Now())
+    delete_after = models.DateTimeField(
+        null=True, help_text="Set once it is superseded, expired, missing or corrupt. No window uses it then."
+    )
+
+    class Meta:
+        db_table = "pitr_wal_files"
+        constraints = [models.UniqueConstraint(fields=["server", "storage_key"], name="pitr_wal_files_key")]
+        indexes = [
+            models.Index(fields=["server", "timeline", "start_lsn"], name="pitr_wal_files_position"),
+            models.Index(
+                fields=["delete_after"],
+                condition=models.Q(delete_after__isnull=False),
+                name="pitr_wal_files_delete",
+            ),
+        ]
+
+    def __str__(self) -> str:
+        return self.storage_key
+
+
+class WalTimeline(ServerRow):
+    """A timeline's history file. Timeline 1 has none."""
+
+    timeline = models.IntegerField()
+    history = models.TextField()
+
+    class Meta:
+        db_table = "pitr_timelines"
+        constraints = [models.UniqueConstraint(fields=["server", "timeline"], name="pitr_timelines_number")]
+
+    def __str__(self) -> str:
+        return str(self.timeline)
+
+
+class WalGap(ServerRow):
+    """A loss of WAL, kept for the alert. Windows are computed from the stored files, not from these rows."""
+
+    detected_at = models.DateTimeField(db_default=Now())
+    reason = models.TextField()
+
+    class Meta:
+        db_table = "pitr_gaps"
+        indexes = [models.Index(fields=["server", "detected_at"], name="pitr_gaps_server")]
+
+    def __str__(self) -> str:
+        return self.reason
+
+
+class PointKind(models.TextChoices):
+    DROP_TABLE = "drop_table", "DROP TABLE"
+    TRUNCATE = "truncate", "TRUNCATE"
+    DROP_DATABASE = "drop_database", "DROP DATABASE"
+
+
+class RecoveryPoint(ServerRow):
+    """A destructive statement found in the WAL, with one row for each object that it affected."""
+
+    kind = models.CharField(max_length=20, choices=PointKind.choices)
+    time = models.DateTimeField()
+    timeline = models.IntegerField()
+    stop_lsn = models.BigIntegerField(help_text="Recovery must stop before the record at this position.")
+    database_oid = models.BigIntegerField()
+    relation_oid = models.BigIntegerField(default=0)
+    # The names are empty if pgbr never saw the object.
+    database_name = models.TextField(default="")
+    schema_name = models.TextField(default="")
+    table_name = models.TextField(default="")
+
+    class Meta:
+        db_table = "pitr_recovery_points"
+        constraints = [
+            one_of("kind", PointKind, "pitr_recovery_points_kind"),
+            models.UniqueConstraint(
+                fields=["server", "timeline", "stop_lsn", "database_oid", "relation_oid"],
+                name="pitr_recovery_points_once",
+            ),
+        ]
+        indexes = [models.Index(fields=["server", "-time"], name="pitr_recovery_points_time")]
+
+    def __str__(self) -> str:
+        return f"{self.get_kind_display()} {self.object_name}"
+
+    @property
+    def public_id(self) -> str:
+        """The ID that users see. It is derived from the WAL, so importing the storage keeps it."""
+        return f"{self.timeline}-{self.stop_lsn:X}-{self.relation_oid or self.database_oid}"
+
+    @property
+    def object_name(self) -> str:
+        if not self.relation_oid:
+            return self.database_name or f"database with OID {self.database_oid}"
+        if not self.table_name:
+            return f"table with OID {self.relation_oid}"
+        return f"{self.schema_name}.{self.table_name}"
+
+
+class CatalogNames(ServerRow):
+    """The names in one database, which WAL records identify only by OID."""
+
+    database_oid = models.BigIntegerField()
+    database_name = models.TextField()
+    relations = models.JSONField(default=dict)
+    read_at = models.DateTimeField(null=True, help_text="When the relations were last read.")
+
+    class Meta:
+        db_table = "pitr_catalog_names"
+        verbose_name_plural = "catalog names"
+        constraints = [
+            models.UniqueConstraint(fields=["server", "database_oid"], name="pitr_catalog_names_database")
+        ]
+
+    def __str__(self) -> str:
+        return self.database_name

@@ -1,0 +1,1 @@
+"""Point-in-time recovery: base backups, WAL streaming, recovery windows and recoveries."""
