@@ -1,0 +1,101 @@
+"""Lookup of the servers with point-in-time recovery, and of the registered databases on them.
+
+Nothing here uses the network. A database is on a server if it has one of the server's addresses. The system
+identifier alone would not do, because clones share it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from django.contrib.auth.models import User
+
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for
+from jobs.db.sql import sanitize_text
+from jobs.errors import Forbidden, NotFound
+from jobs.models import Database
+from jobs.models.pitr import PitrServer
+from jobs.pgtools.errors import InvalidConninfo
+from jobs.roles import refusal_message
+from pgbr.invocation import command
+
+MAX_LISTED_NAMES = 10
+
+
+def require_superuser(by: User) -> None:
+    """Raise `Forbidden` unless the user is an active superuser. The WAL exposes the whole server."""
+    if not by.is_active:
+        raise Forbidden(f"The user {by.get_username()} is not active.")
+    if not by.is_superuser:
+        raise Forbidden(refusal_message(by, None))
+
+
+def find_server(name: str, by: User) -> PitrServer:
+    """Return the server that has this name, or that a registered database with this name is on.
+
+    It may be disabled. Raise `Forbidden` or `NotFound`.
+    """
+    require_superuser(by)
+    if len(name) > 100 or sanitize_text(name) != name:
+        raise NotFound("There is no server or database with this name.")
+    if server := PitrServer.objects.filter(name=name).first():
+        return server
+    databases = list(Database.objects.filter(name=name).select_related("user"))
+    own = [each for each in databases if each.user_id == by.pk]
+    found = {server for each in own or databases if (server := server_for(each))}
+    if len(found) == 1:
+        return found.pop()
+    names = ", ".join(PitrServer.objects.values_list("name", flat=True)[:MAX_LISTED_NAMES])
+    if found:
+        raise NotFound(f"Several users have a database named {name!r}. Give the server's name: {names}.")
+    if databases:
+        raise NotFound(
+            f"Point-in-time recovery is not enabled for {name!r}. Enable it with `{command('enable_pitr')}`."
+        )
+    raise NotFound(
+        f"There is no server or database named {name!r}. Servers with point-in-time recovery: "
+        f"{names or 'none yet (see enable_pitr)'}."
+    )
+
+
+def server_for(database: Database) -> PitrServer | None:
+    """Return the server that a database is on: the enabled one, or else the newest disabled one."""
+    servers = list(PitrServer.objects.order_by("-enabled", "-created_at"))
+    addresses = addresses_of(database) if servers else set()
+    return next((each for each in servers if _is_on(each, database, addresses)), None)
+
+
+def databases_on(server: PitrServer) -> list[Database]:
+    """Return all users' registered databases on a server, ordered by name."""
+    rows = Database.objects.select_related("user")
+    return [each for each in rows if _is_on(server, each, addresses_of(each))]
+
+
+def addresses_of(database: Database) -> set[str]:
+    """Return a database's normalized addresses as "host:port", or none if its URL is unusable."""
+    try:
+        pairs = conninfo_for(database).server
+    except (CannotDecrypt, InvalidConninfo):
+        return set()
+    return {f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in pairs}
+
+
+def known_addresses(server: PitrServer) -> set[str]:
+    """Return the addresses that are known to lead to a server. `PitrServer.address` lists them."""
+    return set(filter(None, server.address.split(",")))
+
+
+def join_addresses(addresses: Iterable[str]) -> str:
+    """Return the value of `PitrServer.address` for some addresses."""
+    return ",".join(sorted(addresses))
+
+
+def _is_on(server: PitrServer, database: Database, addresses: set[str]) -> bool:
+    if server.database_id == database.pk:
+        return True
+    if addresses.isdisjoint(known_addresses(server)):
+        return False
+    # Another cluster may have taken over the address of a server that is no longer streamed.
+    seen = database.facts.get("system_identifier") if isinstance(database.facts, dict) else None
+    return server.enabled or not seen or server.system_identifier in ("", seen)
