@@ -66,6 +66,13 @@ def test_every_page(page: Page, tmp_path: Path) -> None:
     assert_none([f"{kind} {finding}" for kind in kinds for finding in grave(page)])
 
 
+def test_api_reference_with_an_operation_open(page: Page) -> None:
+    page.goto("/api/v1/docs")
+    page.locator(".opblock-post .opblock-summary-control").first.click()
+    page.locator(".opblock-body .responses-table").wait_for()
+    assert_none(list(grave(page)))
+
+
 def test_nothing_is_there_yet(page: Page, site: Site) -> None:
     found = []
     for step in ("login link", "first page"):
@@ -133,7 +140,11 @@ def test_what_takes_a_worker(page: Page, start_worker: Any) -> None:
         log_in(page, "root", PASSWORD)
         page.goto(f"/admin/jobs/backupjob/{backup.pk}/restore/?check=1")
         found = [f"checked: {finding}" for finding in grave(page)]
-        page.goto("/admin/password_change/")
+        page.goto("about:blank")  # so that the stream below is not the previous page's
+        with page.expect_response(
+            "**/api/events?**"
+        ):  # A job that ends before the stream opens has no toast.
+            page.goto("/admin/password_change/")
         enqueue_backup(away, {}, by=database.user)
         expect(page.get_by_role("alert").filter(has_text="away failed")).to_be_visible(timeout=90_000)
         assert_none(found + [f"with a toast: {finding}" for finding in grave(page)])

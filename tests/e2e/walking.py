@@ -38,6 +38,7 @@ def walk(page: Page, urls: Iterable[str], *, filters: bool = True) -> Iterator[s
         seen.add(this)
         assert len(seen) <= MOST, sorted(seen)
         page.goto(url)
+        page.locator("main[aria-busy]").wait_for(state="detached")  # A script may still be drawing the page.
         most = 1 if filters else 0
         waiting += [link for link in page.evaluate(LINKS) if _is_way(link, page.url, most)]
         yield this

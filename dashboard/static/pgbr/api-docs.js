@@ -2,6 +2,17 @@
 "use strict";
 {
   const domNode = document.getElementById("api-docs");
-  // Without `validatorUrl: null`, Swagger UI can send the schema's address to swagger.io.
-  window.SwaggerUIBundle({ domNode, url: domNode.dataset.schema, deepLinking: true, validatorUrl: null });
+  // Swagger UI puts a link inside each operation's button, where screen readers cannot reach it.
+  const withoutNestedLinks = ({ React }) => ({
+    components: { DeepLink: ({ text }) => React.createElement("span", null, text) },
+  });
+  window.SwaggerUIBundle({
+    domNode,
+    url: domNode.dataset.schema,
+    deepLinking: true,
+    plugins: [withoutNestedLinks],
+    syntaxHighlight: false, // Its colours have too little contrast.
+    validatorUrl: null, // Otherwise Swagger UI can send the schema's address to swagger.io.
+    onComplete: () => domNode.removeAttribute("aria-busy"),
+  });
 }
