@@ -1,0 +1,186 @@
+"""Detection of current problems with point-in-time recovery, from the metadata database alone.
+
+The pages, the Overview, `pitr_status`, doctor, the metrics and notifications all present these results.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from enum import StrEnum
+from typing import Any
+
+from django.db.models import QuerySet
+from django.utils import timezone
+
+from jobs.models import BackupJob, BaseBackup, PitrServer, QueuedJob, RestoreJob, WalGap
+from jobs.models.base import Queue
+from jobs.models.history import BASE_BACKUPS, Proof, Status
+from jobs.models.queue import IN_QUEUE
+from jobs.util.text import format_bytes
+from pgbr.invocation import command
+
+MAX_LAG = timedelta(minutes=1)  # This allows for a takeover by another worker.
+GAP_LIFETIME = timedelta(days=1)  # A gap never closes, so it is reported for a fixed time.
+RETAINED_WARNING_SHARE = 0.5  # of the limit at which the slot is dropped
+
+
+class Kind(StrEnum):
+    NOT_STREAMING = "not_streaming"
+    GAP = "gap"
+    NO_WINDOW = "no_window"
+    BASE_BACKUP_FAILED = "base_backup_failed"
+    DRILL_FAILED = "drill_failed"
+    WAL_RETAINED = "wal_retained"
+    SLOT_LEFT = "slot_left"
+
+
+# Each follows a server's name.
+PREDICATES = {
+    Kind.NOT_STREAMING: "is not streaming WAL",
+    Kind.GAP: "has a gap in its WAL",
+    Kind.NO_WINDOW: "has no current recovery window",
+    Kind.BASE_BACKUP_FAILED: "has a failed base backup",
+    Kind.DRILL_FAILED: "did not pass its last recovery drill",
+    Kind.WAL_RETAINED: "is retaining a lot of WAL",
+    Kind.SLOT_LEFT: "may still have a replication slot",
+}
+WARNINGS = frozenset({Kind.WAL_RETAINED, Kind.SLOT_LEFT})
+
+
+@dataclass(frozen=True)
+class PitrProblem:
+    """A problem of one server. `detail` and `remedy` are sentences, and `since` is its start, if known."""
+
+    server_name: str
+    kind: Kind
+    detail: str
+    remedy: str
+    since: datetime | None = None
+
+    @property
+    def title(self) -> str:
+        return f"The server {self.server_name} {PREDICATES[self.kind]}"
+
+    @property
+    def is_warning(self) -> bool:
+        return self.kind in WARNINGS
+
+    def as_dict(self) -> dict[str, Any]:
+        return {
+            "kind": self.kind.value,
+            "level": "warning" if self.is_warning else "failed",
+            "title": self.title,
+            "detail": self.detail,
+            "remedy": self.remedy,
+            "since": self.since.isoformat() if self.since else None,
+        }
+
+
+def problems_of(server: PitrServer) -> list[PitrProblem]:
+    """Return a server's current problems, likely root causes first. The caller checks who may see them."""
+    if not server.enabled:
+        return list(_leftover_slot(server))
+    checks = (_streaming, _gap, _base_backups, _drill, _retained_wal)
+    return [problem for check in checks for problem in check(server)]
+
+
+def recent_gaps(server: PitrServer) -> QuerySet[WalGap]:
+    """Return the gaps that are still reported, newest first."""
+    found = WalGap.objects.filter(server=server, detected_at__gt=timezone.now() - GAP_LIFETIME)
+    return found.order_by("-detected_at")
+
+
+def gap_problem(server: PitrServer, gap: WalGap, earlier: int = 0) -> PitrProblem:
+    """Describe a gap. `earlier` is the number of other recent ones."""
+    others = f" There were {earlier + 1} gaps in the last day." if earlier else ""
+    remedy = (
+        "Times in the gap cannot be recovered, and the next base backup starts a new window. Fix the cause "
+        "so that it does not recur. This alert ends after a day."
+    )
+    return PitrProblem(server.name, Kind.GAP, gap.reason + others, remedy, gap.detected_at)
+
+
+def _streaming(server: PitrServer) -> Iterator[PitrProblem]:
+    if server.error:
+        remedy = "Fix the cause. Streaming is retried automatically."
+        yield PitrProblem(server.name, Kind.NOT_STREAMING, server.error, remedy, server.error_since)
+        return
+    now, since = timezone.now(), server.caught_up_at or server.created_at
+    if now - since <= MAX_LAG:
+        return
+    if server.caught_up_at:
+        detail = f"Changes after {since.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC may not be stored yet."
+    else:
+        detail = "No WAL has been stored yet."
+    if server.leased_until and server.leased_until > now:
+        remedy = f"The worker {server.worker} is behind. Check its log, its load and the storage's speed."
+    else:
+        remedy = f"Start a worker that can reach the storage, with `{command('runworker')}`."
+    yield PitrProblem(server.name, Kind.NOT_STREAMING, detail, remedy, since)
+
+
+def _gap(server: PitrServer) -> Iterator[PitrProblem]:
+    if newest := recent_gaps(server).first():
+        yield gap_problem(server, newest, recent_gaps(server).count() - 1)
+
+
+def _base_backups(server: PitrServer) -> Iterator[PitrProblem]:
+    start_one = f"`{_command('enqueue_base_backup', server)}`"
+    ended = BackupJob.objects.filter(
+        BASE_BACKUPS,
+        database_name=server.name,
+        created_at__gte=server.created_at,
+        status__in=[Status.COMPLETED, Status.FAILED],
+    )
+    last = ended.only("status", "error", "completed_at").order_by("-created_at").first()
+    if last and last.status == Status.FAILED:
+        remedy = f"Fix the cause, then run {start_one}."
+        yield PitrProblem(server.name, Kind.BASE_BACKUP_FAILED, last.error or "", remedy, last.completed_at)
+    if server.caught_up_at and not _has_current_window(server) and not _awaits_base_backup(server):
+        detail = "No stored base backup leads to the newest WAL, so new changes cannot be recovered."
+        yield PitrProblem(server.name, Kind.NO_WINDOW, detail, f"Take a base backup with {start_one}.")
+
+
+def _has_current_window(server: PitrServer) -> bool:
+    return BaseBackup.objects.filter(server=server).exists()
+
+
+def _awaits_base_backup(server: PitrServer) -> bool:
+    jobs = QueuedJob.objects.filter(queue=Queue.BACKUP, status__in=IN_QUEUE)
+    return jobs.filter(payload__pitr_server_id=str(server.id)).exists()
+
+
+def _drill(server: PitrServer) -> Iterator[PitrProblem]:
+    if server.drill_result == Proof.FAILED:
+        error = RestoreJob.objects.filter(id=server.drill_id).values_list("error", flat=True).first()
+        remedy = f"Fix the cause, then run `{_command('drill_pitr', server)}`."
+        detail = error or "The drill's details are no longer available."
+        yield PitrProblem(server.name, Kind.DRILL_FAILED, detail, remedy, server.drill_at)
+
+
+def _retained_wal(server: PitrServer) -> Iterator[PitrProblem]:
+    retained = server.retained_bytes or 0
+    if retained > server.max_retained_bytes * RETAINED_WARNING_SHARE:
+        detail = (
+            f"The slot keeps {format_bytes(retained)} on the server's disk. Above "
+            f"{format_bytes(server.max_retained_bytes)}, pgbr drops the slot, which ends the recovery window."
+        )
+        remedy = "Check that the storage is reachable and fast enough, or raise the limit."
+        yield PitrProblem(server.name, Kind.WAL_RETAINED, detail, remedy)
+
+
+def _leftover_slot(server: PitrServer) -> Iterator[PitrProblem]:
+    if server.slot_exists:
+        detail = (
+            f"Point-in-time recovery is disabled, but pgbr could not drop the slot {server.slot_name}. An "
+            "unused slot can fill the server's disk."
+        )
+        remedy = f"Run `{_command('disable_pitr', server)}`, which drops it or prints the SQL to do so."
+        yield PitrProblem(server.name, Kind.SLOT_LEFT, detail, remedy)
+
+
+def _command(name: str, server: PitrServer) -> str:
+    return f"{command(name)} {shlex.quote(server.name)}"
