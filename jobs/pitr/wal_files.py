@@ -1,0 +1,338 @@
+"""Storing ranges of WAL and timeline history files, and assembling segments from them again.
+
+A range is written in the order object, manifest, row, so every row describes a complete object.
+`jobs.pitr.retention` removes what a receiver leaves behind if it dies in between.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import asdict, dataclass
+from datetime import datetime, timedelta
+from functools import partial
+from pathlib import Path
+from typing import IO
+
+import zstandard
+from django.db import transaction
+from django.db.models import Max, Q, QuerySet
+from django.db.models.functions import Now
+
+from jobs.catalog.artifact import ArtifactCorrupt
+from jobs.catalog.digest import Digest
+from jobs.catalog.manifest import encode_manifest
+from jobs.catalog.storages import store_for, stored_keys_for
+from jobs.crypto import age
+from jobs.errors import Conflict
+from jobs.models import Storage
+from jobs.models.pitr import PitrServer, RecoveryPoint, WalFile, WalGap, WalTimeline
+from jobs.pgtools.archive.decompression import decompress_chunks
+from jobs.pgtools.errors import DamagedArchive
+from jobs.pgtools.wal.lsn import history_name, parse_history, segment_name, segment_start
+from jobs.pitr.layout import history_key, new_wal_key
+from jobs.pitr.wal_manifest import build_wal_manifest
+from jobs.storage.base import (
+    CHUNK_BYTES,
+    FOREVER,
+    ObjectMissing,
+    StopCheck,
+    Store,
+    StoreInterrupted,
+    Writer,
+    limit_chunks,
+    never_stop,
+)
+from jobs.storage.object_names import manifest_key
+
+COMPRESSION_LEVEL = 1  # One receiver thread must keep up with a busy server.
+DELETE_DELAY = timedelta(minutes=10)  # for readers that selected a file just before it was superseded
+# The `delete_after` of a missing file. It may only be on an unmounted disk, so it is kept until it expires.
+MISSING = FOREVER
+CONCURRENT_READS = 4
+MAX_MANIFEST_POINTS = 5000  # keeps a manifest below the size that an import reads
+
+
+@dataclass(frozen=True, kw_only=True)
+class WalRange:
+    """A range of WAL within one segment. The fields mean the same as those of `WalFile`."""
+
+    timeline: int
+    start_lsn: int
+    end_lsn: int
+    records_end_lsn: int
+    commits: int = 0
+    first_commit_at: datetime | None = None
+    last_commit_at: datetime | None = None
+    complete_until: datetime | None = None
+
+
+def live_files(server: PitrServer) -> QuerySet[WalFile]:
+    """Return the server's WAL files that windows may use."""
+    return WalFile.objects.filter(server=server, delete_after=None)
+
+
+def segment_bytes_of(server: PitrServer) -> int:
+    if server.segment_bytes is None:
+        raise Conflict(f"No WAL is stored for {server.name!r} yet. Wait for its pre-flight check to pass.")
+    return server.segment_bytes
+
+
+def store_range(
+    server: PitrServer,
+    store: Store,
+    segment: IO[bytes],
+    wal: WalRange,
+    points: Iterable[RecoveryPoint] = (),
+    *,
+    stop: StopCheck = never_stop,
+) -> WalFile:
+    """Store a range of the open file `segment`, save its row, and supersede the files that it contains.
+
+    `points` are the unsaved recovery points that were found in it. Known ones may be repeated or left out.
+    Raise `StoreError`, or `OSError` if the segment cannot be read.
+    """
+    segment_bytes = segment_bytes_of(server)
+    offset, length = wal.start_lsn % segment_bytes, wal.end_lsn - wal.start_lsn
+    if not 0 < length <= segment_bytes - offset:
+        raise ValueError("a range of WAL must lie within one segment")
+    recipients = Storage.objects.values_list("seal_to", flat=True).get(pk=server.storage_id).splitlines()
+    key = new_wal_key(
+        server.folder, wal.timeline, wal.start_lsn, wal.end_lsn, segment_bytes, encrypted=bool(recipients)
+    )
+    with store.writer(key, size_hint=length + CHUNK_BYTES, stop=stop) as writer:
+        sink, chunks = _Sink(writer), _compress(segment, offset, length)
+        if recipients:
+            age.encrypt_stream(chunks, sink, recipients)
+        else:
+            for chunk in chunks:
+                sink.write(chunk)
+        writer.commit()
+
+    file = WalFile(
+        server=server,
+        storage_key=key,
+        size=sink.size,
+        sha256=sink.sha256,
+        recipients=recipients,
+        **asdict(wal),
+    )
+    contained = live_files(server).filter(
+        timeline=wal.timeline, start_lsn__range=(wal.start_lsn, wal.end_lsn), end_lsn__lte=wal.end_lsn
+    )
+    earlier = contained.aggregate(until=Max("complete_until"))["until"]
+    file.complete_until = max(filter(None, (earlier, wal.complete_until)), default=None)
+    found = _points_in(server, wal, points)
+    manifest = build_wal_manifest(server, file, found[:MAX_MANIFEST_POINTS])
+    store.put_bytes(manifest_key(key), encode_manifest(manifest), stop=stop)
+    with transaction.atomic():
+        file.save()
+        contained.filter(pk__lt=file.pk).update(delete_after=Now() + DELETE_DELAY)
+        RecoveryPoint.objects.bulk_create([point for point in found if not point.pk], ignore_conflicts=True)
+    return file
+
+
+class _Sink(Digest):
+    """A file-like object that hashes the bytes it passes to a storage writer."""
+
+    def __init__(self, writer: Writer) -> None:
+        super().__init__()
+        self._writer = writer
+
+    def write(self, data: bytes) -> int:
+        self.update(data)
+        self._writer.write(data)
+        return len(data)
+
+
+def _compress(segment: IO[bytes], offset: int, length: int) -> Iterator[bytes]:
+    compressor = zstandard.ZstdCompressor(COMPRESSION_LEVEL, write_checksum=True).compressobj(length)
+    end = offset + length
+    while offset < end:
+        chunk = os.pread(segment.fileno(), min(CHUNK_BYTES, end - offset), offset)
+        if not chunk:
+            raise OSError(f"The received WAL segment ends after {offset} bytes instead of {end}.")
+        offset += len(chunk)
+        yield compressor.compress(chunk)
+    yield compressor.flush()
+
+
+def _points_in(server: PitrServer, wal: WalRange, new: Iterable[RecoveryPoint]) -> list[RecoveryPoint]:
+    """Return the new and the saved recovery points of a range, whose manifest replaces those of its parts."""
+    inside = Q(stop_lsn__gte=wal.start_lsn, stop_lsn__lt=wal.end_lsn)
+    if wal.first_commit_at and wal.last_commit_at:  # A statement may stop in the previous segment.
+        inside |= Q(time__range=(wal.first_commit_at, wal.last_commit_at))
+    saved = RecoveryPoint.objects.filter(inside, server=server, timeline=wal.timeline)
+    found = {}
+    for point in (*new, *saved):
+        point.server = server
+        found[point.timeline, point.stop_lsn, point.database_oid, point.relation_oid] = point
+    return [found[position] for position in sorted(found)]
+
+
+def store_history(
+    server: PitrServer, store: Store, timeline: int, content: str, *, stop: StopCheck = never_stop
+) -> WalTimeline:
+    """Store a timeline's history file, unless it is already stored. It is never encrypted.
+
+    Raise `StoreError`, or `Conflict` if another timeline with this number is stored.
+    """
+    ancestors = parse_history(content)
+    known = WalTimeline.objects.filter(server=server, timeline=timeline).first()
+    if known is None:
+        store.put_bytes(history_key(server.folder, timeline), content.encode(), overwrite=True, stop=stop)
+        known, _ = WalTimeline.objects.get_or_create(
+            server=server, timeline=timeline, defaults={"history": content}
+        )
+    if parse_history(known.history) != ancestors:
+        raise Conflict(
+            f"The server is on timeline {timeline}, but a different timeline {timeline} is already stored "
+            f"for {server.name!r}. Disable point-in-time recovery, delete its data and enable it again."
+        )
+    return known
+
+
+def private_keys_for(server: PitrServer) -> list[str]:
+    """Return the private keys that pgbr stores and may try on the server's files."""
+    return stored_keys_for(server.user, [server.storage_id])
+
+
+def unreadable_recipients(files: Iterable[WalFile], keys: Iterable[str]) -> list[str]:
+    """Return the recipients of the first file that none of the private `keys` decrypts, or []."""
+    public = set(map(age.public_key, keys))
+    return next(
+        (file.recipients for file in files if file.recipients and public.isdisjoint(file.recipients)), []
+    )
+
+
+def fetch_wal(
+    server: PitrServer,
+    files: Iterable[WalFile],
+    folder: Path,
+    keys: Sequence[str] = (),
+    *,
+    stop: StopCheck = never_stop,
+    on_progress: Callable[[int], None] = lambda _: None,
+) -> None:
+    """Verify `files` and assemble them into full-size segments in `folder`, with the history files.
+
+    `keys` are private keys to try besides the stored ones. `on_progress` receives the stored size of each
+    finished file. A file that is missing or corrupt is removed from the windows. Raise `StoreError`,
+    `NoMatchingKey`, `CannotDecrypt` or `OSError`.
+    """
+    ordered = sorted(files, key=lambda file: (file.timeline, file.start_lsn))
+    keys = [*keys, *private_keys_for(server)] if any(file.recipients for file in ordered) else []
+    if recipients := unreadable_recipients(ordered, keys):
+        raise age.NoMatchingKey(
+            f"The WAL of {server.name!r} is encrypted to {' or '.join(recipients)}, and no available private "
+            "key matches. Provide the key with `--key-file`, or store it (`encrypt_storage --keep`)."
+        )
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    newest = ordered[-1].timeline if ordered else 0
+    for row in WalTimeline.objects.filter(server=server, timeline__lte=newest):
+        (folder / history_name(row.timeline)).write_text(row.history, encoding="utf-8")
+    download = partial(_download, store_for(server.storage).including_hidden(), folder, stop)
+    with ThreadPoolExecutor(CONCURRENT_READS, thread_name_prefix="wal") as pool:
+        for first in range(0, len(ordered), CONCURRENT_READS):
+            batch = ordered[first : first + CONCURRENT_READS]
+            with ExitStack() as downloads:
+                futures = [pool.submit(download, file) for file in batch]
+                for future in futures:
+                    downloads.callback(_close_download, future)
+                for file, future in zip(batch, futures, strict=True):
+                    _assemble(server, file, future, download, folder, keys)
+                    on_progress(file.size)
+
+
+def _download(store: Store, folder: Path, stop: StopCheck, file: WalFile) -> IO[bytes]:
+    """Return a temporary file with the verified object, so that nothing unverified is ever decoded."""
+    with ExitStack() as on_error:
+        spool, digest = on_error.enter_context(tempfile.TemporaryFile(dir=folder)), Digest()
+        for chunk in limit_chunks(file.size, store.read(file.storage_key, stop=stop)):
+            if stop():
+                raise StoreInterrupted("Reading was interrupted.", transient=True)
+            digest.update(chunk)
+            spool.write(chunk)
+        if (digest.size, digest.sha256) != (file.size, file.sha256):
+            raise ArtifactCorrupt(
+                f"{store.name}, {file.storage_key}: checksum mismatch. The file was modified or truncated."
+            )
+        spool.seek(0)
+        on_error.pop_all()
+    return spool
+
+
+def _close_download(future: Future[IO[bytes]]) -> None:
+    if future.exception() is None:
+        future.result().close()
+
+
+def _assemble(
+    server: PitrServer,
+    file: WalFile,
+    future: Future[IO[bytes]],
+    download: Callable[[WalFile], IO[bytes]],
+    folder: Path,
+    keys: Sequence[str],
+) -> None:
+    try:
+        try:
+            spool = future.result()
+        except (ObjectMissing, ArtifactCorrupt):
+            # It may have been merged into a larger file since it was selected, or damaged in transit.
+            file = _replacement(server, file) or file
+            spool = download(file)
+        with spool:
+            _write_range(file, _decode(file, spool, keys), folder, segment_bytes_of(server))
+    except (ObjectMissing, ArtifactCorrupt) as error:
+        mark_lost(server, [file.pk], str(error), missing=isinstance(error, ObjectMissing))
+        raise type(error)(f"{error} The recovery window now ends before this WAL file.") from error
+
+
+def _replacement(server: PitrServer, file: WalFile) -> WalFile | None:
+    others = live_files(server).filter(timeline=file.timeline).exclude(pk=file.pk)
+    first = segment_start(file.start_lsn, segment_bytes_of(server))
+    return others.filter(start_lsn__range=(first, file.start_lsn), end_lsn__gte=file.end_lsn).first()
+
+
+def _decode(file: WalFile, spool: IO[bytes], keys: Sequence[str]) -> Iterator[bytes]:
+    chunks: Iterator[bytes] = iter(partial(spool.read, CHUNK_BYTES), b"")
+    try:
+        yield from decompress_chunks(age.decrypt_stream(chunks, keys) if file.recipients else chunks, "zstd")
+    except (age.CorruptCiphertext, DamagedArchive) as error:
+        raise ArtifactCorrupt(f"{file.storage_key} cannot be decrypted or decompressed.") from error
+
+
+def _write_range(file: WalFile, chunks: Iterator[bytes], folder: Path, segment_bytes: int) -> None:
+    path = folder / segment_name(file.timeline, file.start_lsn, segment_bytes)
+    offset, length = file.start_lsn % segment_bytes, file.end_lsn - file.start_lsn
+    is_new = not path.exists()
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as segment:
+        if is_new and offset:
+            _copy_from_ancestor(path, segment, offset)
+        segment.truncate(segment_bytes)
+        segment.seek(offset)
+        if sum(map(segment.write, limit_chunks(length, chunks))) != length:
+            raise ArtifactCorrupt(f"{file.storage_key} does not contain {length} bytes of WAL.")
+
+
+def _copy_from_ancestor(path: Path, segment: IO[bytes], length: int) -> None:
+    """Start a timeline's first segment with the bytes that it shares with the previous timeline."""
+    ancestors = sorted(other for other in path.parent.glob(f"*{path.name[8:]}") if other < path)
+    if ancestors:
+        with open(ancestors[-1], "rb") as source:
+            for offset in range(0, length, CHUNK_BYTES):
+                segment.write(source.read(min(CHUNK_BYTES, length - offset)))
+
+
+@transaction.atomic
+def mark_lost(server: PitrServer, file_ids: Collection[int], reason: str, *, missing: bool) -> int:
+    """Remove missing or corrupt files from the windows, and report a gap. Return how many were in use."""
+    until = MISSING if missing else Now() + timedelta(days=server.keep_days)
+    lost = live_files(server).filter(pk__in=file_ids).update(delete_after=until)
+    if lost:
+        WalGap.objects.create(server=server, reason=f"Stored WAL was lost. {reason}")
+    return lost

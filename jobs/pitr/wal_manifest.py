@@ -1,0 +1,52 @@
+"""The manifest that is stored next to each WAL file, from which an import recreates its rows.
+
+Like a dump's manifest, it stays readable in an encrypted storage and includes table names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Any
+
+from jobs.models.pitr import PitrServer, RecoveryPoint, WalFile
+from jobs.pgtools.wal.lsn import format_lsn
+from jobs.pitr.layout import FORMAT_VERSION
+
+
+def build_wal_manifest(server: PitrServer, file: WalFile, points: Iterable[RecoveryPoint]) -> dict[str, Any]:
+    """Return a WAL file's manifest as a JSON-compatible dictionary, with times in ISO 8601."""
+    return {
+        "format_version": FORMAT_VERSION,
+        "system_identifier": server.system_identifier,
+        "segment_bytes": server.segment_bytes,
+        "timeline": file.timeline,
+        "start_lsn": format_lsn(file.start_lsn),
+        "end_lsn": format_lsn(file.end_lsn),
+        "records_end_lsn": format_lsn(file.records_end_lsn),
+        "artifact": {"key": file.storage_key, "size": file.size, "sha256": file.sha256},
+        "sealed": file.recipients or None,
+        "commits": file.commits,
+        "first_commit_at": _format_time(file.first_commit_at),
+        "last_commit_at": _format_time(file.last_commit_at),
+        "complete_until": _format_time(file.complete_until),
+        "points": [_point_as_dict(point) for point in points],
+    }
+
+
+def _point_as_dict(point: RecoveryPoint) -> dict[str, Any]:
+    return {
+        "kind": point.kind,
+        "time": point.time.isoformat(),
+        "timeline": point.timeline,
+        "stop_lsn": format_lsn(point.stop_lsn),
+        "database_oid": point.database_oid,
+        "relation_oid": point.relation_oid,
+        "database": point.database_name,
+        "schema": point.schema_name,
+        "table": point.table_name,
+    }
+
+
+def _format_time(moment: datetime | None) -> str | None:
+    return moment.isoformat() if moment else None

@@ -1,0 +1,255 @@
+"""Recovery windows and recovery plans, computed from the rows of the stored base backups and WAL.
+
+A window starts at a base backup and lasts as long as the WAL from that backup's first segment is continuous,
+across timeline switches. If timelines overlap in time, a time belongs to the oldest one that had reached it,
+because that is the state that the server had then, even if the branch was abandoned later.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from django.db.models import Exists, OuterRef, Q, QuerySet
+
+from jobs.db.sql import fetch_rows
+from jobs.errors import ServiceError
+from jobs.models import BackupCopy
+from jobs.models.history import Status
+from jobs.models.pitr import BaseBackup, PitrServer, RecoveryPoint, WalFile, WalTimeline
+from jobs.models.storage import CopyState
+from jobs.pgtools.wal.lsn import parse_history, segment_start
+from jobs.pitr.wal_files import live_files, segment_bytes_of
+
+MAX_LISTED_WINDOWS = 5
+
+# A file starts a new run if no earlier file of its timeline reaches its start.
+RUNS_SQL = """
+WITH files AS (
+    SELECT timeline, start_lsn, end_lsn, records_end_lsn, greatest(complete_until, last_commit_at) AS until,
+        max(end_lsn) OVER (
+            PARTITION BY timeline ORDER BY start_lsn ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING
+        ) AS reached
+    FROM pitr_wal_files WHERE server_id = %(server)s AND delete_after IS NULL
+), numbered AS (
+    SELECT *,
+        count(*) FILTER (WHERE reached < start_lsn) OVER (PARTITION BY timeline ORDER BY start_lsn) AS run
+    FROM files
+)
+SELECT timeline, min(start_lsn) AS start_lsn, max(end_lsn) AS end_lsn,
+    max(records_end_lsn) AS records_end_lsn, max(until) AS until
+FROM numbered GROUP BY timeline, run ORDER BY timeline, run
+"""
+
+
+@dataclass(frozen=True)
+class Window:
+    """A period in which every time can be recovered, including `start` and `end`."""
+
+    start: datetime
+    end: datetime
+
+    def __contains__(self, moment: datetime) -> bool:
+        return self.start <= moment <= self.end
+
+    def as_dict(self) -> dict[str, str]:
+        return {"start": self.start.isoformat(), "end": self.end.isoformat()}
+
+
+@dataclass(frozen=True)
+class RecoveryPlan:
+    """A base backup and the WAL that leads from its first segment to the target, on `timeline`.
+
+    `files` are in replay order and usually reach a little past the target. An ancestor's last file may also
+    reach past the position at which the next timeline branched off.
+    """
+
+    base: BaseBackup
+    timeline: int
+    files: list[WalFile]
+
+    @property
+    def records_end_lsn(self) -> int:
+        """The end of the last whole record in the files."""
+        return max(file.records_end_lsn for file in self.files if file.timeline == self.timeline)
+
+
+@dataclass(frozen=True)
+class Run:
+    """Continuous WAL on one timeline. It holds every commit up to `until`."""
+
+    timeline: int
+    start_lsn: int
+    end_lsn: int
+    records_end_lsn: int
+    until: datetime | None
+
+
+@dataclass(frozen=True)
+class Chain:
+    """A run, the WAL of its ancestors that leads to it without a gap, and the base backups on that way.
+
+    `ancestors` are (timeline, LSN at which the next one branched off). `bases` are sorted oldest first. Times
+    before `not_before` belong to an abandoned branch.
+    """
+
+    run: Run
+    start_lsn: int
+    ancestors: list[tuple[int, int]]
+    bases: list[BaseBackup]
+    not_before: datetime | None
+
+    @property
+    def window(self) -> Window | None:
+        if not self.bases or self.run.until is None:
+            return None
+        start = max(self.bases[0].consistent_at, self.not_before or self.bases[0].consistent_at)
+        return Window(start, self.run.until) if start <= self.run.until else None
+
+
+def usable_bases(server: PitrServer) -> QuerySet[BaseBackup]:
+    """Return the server's base backups that have an intact file, oldest first."""
+    stored = BackupCopy.objects.filter(backup_id=OuterRef("backup_id"), state=CopyState.GOOD)
+    rows = BaseBackup.objects.filter(server=server, backup__status=Status.COMPLETED, backup__trashed_at=None)
+    return rows.filter(Exists(stored)).order_by("consistent_at", "pk")
+
+
+def chains_of(server: PitrServer) -> list[Chain]:
+    """Return a chain for each run of the server's WAL, ordered by timeline and position."""
+    runs = [Run(**row) for row in fetch_rows(RUNS_SQL, {"server": server.pk})]
+    if not runs:
+        return []
+    rows = WalTimeline.objects.filter(server=server) if runs[-1].timeline > 1 else ()
+    histories = defaultdict(list, {row.timeline: parse_history(row.history) for row in rows})
+    bases, segment_bytes = list(usable_bases(server)), segment_bytes_of(server)
+    return [_chain(run, runs, histories[run.timeline], bases, segment_bytes) for run in runs]
+
+
+def _chain(
+    run: Run, runs: list[Run], history: list[tuple[int, int]], bases: list[BaseBackup], segment_bytes: int
+) -> Chain:
+    start = run.start_lsn
+    ancestors: list[tuple[int, int]] = []
+    # A timeline's first segment starts with a copy of its parent's WAL, which proves nothing about it.
+    has_branched = not history or run.records_end_lsn >= history[-1][1]
+    for timeline, switch in reversed(history if has_branched else []):
+        if start > switch:
+            break
+        ancestors.insert(0, (timeline, switch))
+        leading = (other for other in runs if other.timeline == timeline and other.start_lsn < start)
+        start = next((other.start_lsn for other in leading if start <= other.end_lsn), start)
+    ends = {**dict(ancestors), run.timeline: run.records_end_lsn}
+    on_the_way = [
+        base
+        for base in bases
+        if start <= segment_start(base.start_lsn, segment_bytes)
+        and base.end_lsn <= ends.get(base.timeline, -1)
+    ]
+    switches = dict(history)
+    abandoned = [
+        other.until
+        for other in runs
+        if other.until and other.timeline < run.timeline
+        if other.records_end_lsn > switches.get(other.timeline, -1)
+    ]
+    return Chain(run, start, ancestors, on_the_way, max(abandoned, default=None))
+
+
+def windows_of(server: PitrServer) -> list[Window]:
+    """Return the periods that can be recovered, oldest first. They do not overlap."""
+    return merged_windows(chains_of(server))
+
+
+def merged_windows(chains: list[Chain]) -> list[Window]:
+    merged: list[Window] = []
+    for window in sorted(filter(None, (chain.window for chain in chains)), key=lambda window: window.start):
+        if merged and window.start <= merged[-1].end:
+            merged[-1] = Window(merged[-1].start, max(merged[-1].end, window.end))
+        else:
+            merged.append(window)
+    return merged
+
+
+def plan_recovery(
+    server: PitrServer, *, at: datetime | None = None, point: RecoveryPoint | None = None
+) -> RecoveryPlan:
+    """Return what a recovery to the time `at`, or to just before `point`, must read. Give one of the two.
+
+    Raise `ServiceError` if the target is in no window.
+    """
+    chains = chains_of(server)
+    if point is not None and at is None:
+        for chain in chains:
+            if base := _base_before(chain, point):
+                return _plan(server, chain, base, Q(records_end_lsn__gt=point.stop_lsn))
+        target = f"The moment before {point} at {_format_time(point.time)}"
+    elif at is not None and point is None:
+        for chain in chains:
+            if (window := chain.window) and at in window:
+                base = [base for base in chain.bases if base.consistent_at <= at][-1]
+                return _plan(server, chain, base, Q(last_commit_at__gt=at) | Q(complete_until__gte=at))
+        target = _format_time(at)
+    else:
+        raise ValueError("give either a time or a recovery point")
+    raise ServiceError(_refusal(server, target, merged_windows(chains)))
+
+
+def is_recoverable(chains: list[Chain], point: RecoveryPoint) -> bool:
+    """Return whether `plan_recovery` would accept the point, given the result of `chains_of`."""
+    return any(_base_before(chain, point) for chain in chains)
+
+
+def _base_before(chain: Chain, point: RecoveryPoint) -> BaseBackup | None:
+    """Return the chain's newest base backup from which replay reaches the point, or None."""
+    ends = {**dict(chain.ancestors), chain.run.timeline: chain.run.records_end_lsn}
+    if point.stop_lsn >= ends.get(point.timeline, -1):
+        return None
+    return next((base for base in reversed(chain.bases) if base.end_lsn <= point.stop_lsn), None)
+
+
+def _plan(server: PitrServer, chain: Chain, base: BaseBackup, passes_target: Q) -> RecoveryPlan:
+    run, start = chain.run, segment_start(base.start_lsn, segment_bytes_of(server))
+    # Lower bounds on the start let the index skip the files before the base backup.
+    files = live_files(server).filter(start_lsn__gte=start)
+    own = Q(timeline=run.timeline, start_lsn__gte=run.start_lsn, start_lsn__lt=run.end_lsn)
+    branched_at = chain.ancestors[-1][1] if chain.ancestors else 0
+    enough = files.filter(own, passes_target, records_end_lsn__gte=max(base.end_lsn, branched_at))
+    end = enough.order_by("start_lsn").values_list("end_lsn", flat=True).first() or run.end_lsn
+    wanted = own & Q(start_lsn__lt=end)
+    for timeline, switch in chain.ancestors:
+        wanted |= Q(timeline=timeline, start_lsn__lt=switch)
+    found = list(files.filter(wanted).order_by("timeline", "start_lsn", "end_lsn"))
+    _require_continuous(server, found, start, max(base.end_lsn, min(end, run.end_lsn)), dict(chain.ancestors))
+    return RecoveryPlan(base, run.timeline, found)
+
+
+def _require_continuous(
+    server: PitrServer, files: list[WalFile], start: int, end: int, switches: dict[int, int]
+) -> None:
+    """Check the selected files themselves, because one may have been lost since the runs were read."""
+    for file in sorted(files, key=lambda file: file.start_lsn):
+        if file.start_lsn <= start:
+            start = max(start, min(file.end_lsn, switches.get(file.timeline, file.end_lsn)))
+    if start < end:
+        raise ServiceError(f"The recovery window of {server.name!r} has just changed. Try again.")
+
+
+def _refusal(server: PitrServer, target: str, windows: list[Window]) -> str:
+    if not windows:
+        return (
+            f"{server.name!r} has no recovery window. A window starts once a base backup has completed and "
+            "the WAL written during it is stored."
+        )
+    periods = [
+        f"from {_format_time(window.start)} to {_format_time(window.end)}"
+        for window in windows[-MAX_LISTED_WINDOWS:]
+    ]
+    return (
+        f"{target} is outside the recovery window of {server.name!r}. Choose a time {' or '.join(periods)}."
+    )
+
+
+def _format_time(moment: datetime) -> str:
+    """Format a time without rounding, so that a window's bounds are accepted when they are typed back."""
+    return f"{moment.astimezone(UTC).replace(tzinfo=None)} UTC"
