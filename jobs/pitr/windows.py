@@ -171,6 +171,21 @@ def merged_windows(chains: list[Chain]) -> list[Window]:
     return merged
 
 
+def lacks_base_backup(server: PitrServer, chains: list[Chain] | None = None) -> bool:
+    """Return whether the newest WAL cannot be recovered until another base backup is taken.
+
+    A base backup whose last WAL has yet to be stored counts. `chains` is the result of `chains_of`, if known.
+    """
+    chains = chains_of(server) if chains is None else chains
+    if not chains:
+        return not usable_bases(server).exists()
+    newest = chains[-1]
+    # A base backup needs its first segment from the start.
+    first = segment_start(newest.start_lsn - 1, segment_bytes_of(server)) + segment_bytes_of(server)
+    ahead = usable_bases(server).filter(timeline__gte=newest.run.timeline, start_lsn__gte=first)
+    return not newest.bases and not ahead.exists()
+
+
 def plan_recovery(
     server: PitrServer, *, at: datetime | None = None, point: RecoveryPoint | None = None
 ) -> RecoveryPlan:

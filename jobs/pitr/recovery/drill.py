@@ -6,7 +6,6 @@ from uuid import UUID
 
 from django.contrib.auth.models import User
 from django.db import transaction
-from jobs.pitr.servers import require_superuser
 
 from jobs.audit import record_action
 from jobs.errors import NotFound
@@ -14,6 +13,7 @@ from jobs.models import PitrServer, QueuedJob
 from jobs.models.base import Queue
 from jobs.models.history import DRILL
 from jobs.models.queue import IN_QUEUE
+from jobs.pitr.servers import require_superuser
 from jobs.queue.enqueue import enqueue
 
 

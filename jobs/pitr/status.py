@@ -1,0 +1,151 @@
+"""The state of a server's point-in-time recovery for pages, commands and the API. Callers check the role."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from django.db.models import Count, Sum
+from django.utils import timezone
+
+from jobs.db.sql import fetch_rows
+from jobs.models.pitr import BaseBackup, PitrServer, WalFile, WalGap
+from jobs.pitr.windows import Window, usable_bases, windows_of
+
+MAX_GAPS = 20
+
+# A file's commits are spread evenly between its first and its last. `share` leaves out what an overlapping
+# file has already counted.
+ACTIVITY_SQL = """
+WITH files AS (
+    SELECT commits, start_lsn, end_lsn,
+        date_part('epoch', first_commit_at - %(start)s) / %(step)s AS low,
+        date_part('epoch', last_commit_at - %(start)s) / %(step)s AS high,
+        max(end_lsn) OVER (
+            PARTITION BY timeline ORDER BY start_lsn, end_lsn DESC
+            ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING
+        ) AS reached
+    FROM pitr_wal_files
+    WHERE server_id = %(server)s AND delete_after IS NULL
+        AND last_commit_at >= %(start)s AND first_commit_at <= %(end)s
+)
+SELECT bucket, sum(
+    commits * share
+    * CASE WHEN high > low THEN (least(high, bucket + 1) - greatest(low, bucket)) / (high - low) ELSE 1 END
+) AS commits
+FROM files,
+    LATERAL (SELECT (end_lsn - greatest(start_lsn, reached))::float8 / (end_lsn - start_lsn) AS share) AS new,
+    generate_series(
+        least(greatest(floor(low), 0), %(last)s)::int, least(floor(high), %(last)s)::int
+    ) AS bucket
+WHERE share > 0
+GROUP BY bucket
+"""
+
+
+@dataclass(frozen=True)
+class PitrStatus:
+    """A server's windows and stored data. `gaps` are the latest ones, newest first, and sizes are in bytes.
+
+    `lag_seconds` is the time since all WAL was last known to be stored, or None if it is not streamed.
+    """
+
+    server: PitrServer
+    windows: list[Window]
+    base_backups: list[BaseBackup]
+    gaps: list[WalGap]
+    wal_files: int
+    wal_bytes: int
+    lag_seconds: float | None
+
+    @property
+    def base_backup_bytes(self) -> int:
+        return sum(base.backup.size or 0 for base in self.base_backups)
+
+    @property
+    def stored_bytes(self) -> int:
+        return self.base_backup_bytes + self.wal_bytes
+
+    @property
+    def state(self) -> str:
+        """One of "disabled", "failing", "stopped" (no worker has it), "starting" and "streaming"."""
+        server = self.server
+        if not server.enabled:
+            return "disabled"
+        if server.error:
+            return "failing"
+        if server.caught_up_at is None:
+            return "starting"
+        return "streaming" if server.leased_until and server.leased_until > timezone.now() else "stopped"
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return the status as a JSON-compatible dictionary, with times in ISO 8601."""
+        server, is_enabled = self.server, self.server.enabled
+        drill = {
+            "id": str(server.drill_id) if server.drill_id else None,
+            "result": server.drill_result,
+            "time": _iso(server.drill_at),
+            "seconds": server.drill_seconds,
+        }
+        return {
+            "id": str(server.id),
+            "name": server.name,
+            "enabled": is_enabled,
+            "state": self.state,
+            "error": (server.error or None) if is_enabled else None,
+            "database": server.database.name if server.database else None,
+            "storage": server.storage.name,
+            "address": server.address or None,
+            "major": server.major,
+            "slot": server.slot_name if server.slot_exists else None,
+            "keep_days": server.keep_days,
+            "windows": [window.as_dict() for window in self.windows],
+            "gaps": [{"detected_at": _iso(gap.detected_at), "reason": gap.reason} for gap in self.gaps],
+            "caught_up_at": _iso(server.caught_up_at),
+            "lag_seconds": self.lag_seconds,
+            "lag_bytes": server.lag_bytes if is_enabled else None,
+            "retained_bytes": server.retained_bytes if is_enabled else None,
+            "base_backups": [
+                {"id": str(base.backup_id), "time": _iso(base.consistent_at), "size": base.backup.size}
+                for base in self.base_backups
+            ],
+            "wal_files": self.wal_files,
+            "wal_bytes": self.wal_bytes,
+            "stored_bytes": self.stored_bytes,
+            "next_base_backup_at": _iso(server.next_base_backup_at) if is_enabled else None,
+            "next_drill_at": _iso(server.next_drill_at) if is_enabled else None,
+            "drill": drill if server.drill_result else None,
+        }
+
+
+def _iso(moment: datetime | None) -> str | None:
+    return moment.isoformat() if moment else None
+
+
+def status_of(server: PitrServer) -> PitrStatus:
+    wal = WalFile.objects.filter(server=server).aggregate(files=Count("*"), size=Sum("size", default=0))
+    lag = None
+    if server.enabled and server.caught_up_at:
+        lag = round(max((timezone.now() - server.caught_up_at).total_seconds(), 0), 3)
+    bases = usable_bases(server).select_related("backup").defer("backup__log", "backup__manifest")
+    return PitrStatus(
+        server=server,
+        windows=windows_of(server),
+        base_backups=list(bases),
+        gaps=list(WalGap.objects.filter(server=server).order_by("-detected_at")[:MAX_GAPS]),
+        wal_files=wal["files"],
+        wal_bytes=wal["size"],
+        lag_seconds=lag,
+    )
+
+
+def activity(server: PitrServer, start: datetime, end: datetime, buckets: int) -> list[int]:
+    """Return the estimated number of commits in each of `buckets` equal periods from `start` to `end`."""
+    counts = [0] * buckets
+    if counts and start < end:
+        step = (end - start).total_seconds() / buckets
+        values = {"server": server.pk, "start": start, "end": end, "step": step, "last": buckets - 1}
+        for row in fetch_rows(ACTIVITY_SQL, values):
+            counts[row["bucket"]] = round(row["commits"])
+    return counts
