@@ -20,6 +20,7 @@ from django.db import connection
 from django.db.models import Case, Count, F, Min, OuterRef, Q, QuerySet, Subquery, Sum, When
 from django.db.models.expressions import Combinable
 from django.db.models.functions import Now
+from django.utils import timezone
 from prometheus_client import generate_latest
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -27,13 +28,24 @@ from prometheus_client.registry import Collector
 from dashboard import queries
 from jobs.admin.common.summary import drilled_backups, finished_backups, good_backups
 from jobs.health.problems import is_usable, worker_states
-from jobs.models import BackupJob, Database, NotificationTarget, QueuedJob, Storage, TimelineLine, UsageSample
+from jobs.models import (
+    BackupJob,
+    Database,
+    NotificationTarget,
+    PitrServer,
+    QueuedJob,
+    Storage,
+    TimelineLine,
+    UsageSample,
+)
 from jobs.models.activity import REQUEUE_EVENTS
 from jobs.models.history import HISTORY, Proof, Status
 from jobs.models.queue import IN_QUEUE, UNCHECKED, QueueStatus
 from jobs.models.scope_queries import has_data, is_full, preferred_value
 from jobs.models.worker import UPKEEP
 from jobs.notifications.channel_settings import with_last_error
+from jobs.pitr.problems import Kind, problems_of
+from jobs.pitr.windows import usable_bases, windows_of
 from pgbr.version import fingerprint
 from schedules.health import health_by_schedule, lagging_copies
 from schedules.models import Schedule
@@ -306,6 +318,48 @@ def _worker_metrics() -> Iterable[Metric]:
     return [*alive, *slots]
 
 
+def _pitr_metrics() -> Iterable[Metric]:
+    """Return the metrics of point-in-time recovery, using one query if no server has it."""
+    gauges = Gauges(
+        ["server"],
+        pitr_enabled="1 if point-in-time recovery is enabled, otherwise 0.",
+        pitr_windows="Number of recovery windows.",
+        pitr_window_start_timestamp_seconds="Start of the newest recovery window.",
+        pitr_window_end_timestamp_seconds="End of the newest recovery window.",
+        pitr_lag_seconds="Time since all of the server's WAL was last known to be stored.",
+        pitr_lag_bytes="WAL that is written but not yet stored.",
+        pitr_retained_bytes="WAL that pgbr's slot keeps on the server.",
+        pitr_base_backup_timestamp_seconds="Completion time of the newest base backup.",
+        pitr_drill_timestamp_seconds="Completion time of the last recovery drill.",
+        pitr_drill_duration_seconds="Recovery time in the last drill, unless it failed.",
+    )
+    problems = Gauges(["server", "kind"], pitr_problem="1 if the server has this problem, otherwise 0.")
+    for server in PitrServer.objects.all():
+        windows, base = windows_of(server), usable_bases(server).last()
+        gauges.add(
+            [server.name],
+            pitr_enabled=server.enabled,
+            pitr_windows=len(windows),
+            pitr_window_start_timestamp_seconds=windows[-1].start if windows else None,
+            pitr_window_end_timestamp_seconds=windows[-1].end if windows else None,
+            pitr_base_backup_timestamp_seconds=base.consistent_at if base else None,
+            pitr_drill_timestamp_seconds=server.drill_at,
+            pitr_drill_duration_seconds=server.drill_seconds,
+        )
+        if server.enabled:
+            lag = timezone.now() - (server.caught_up_at or server.created_at)
+            gauges.add(
+                [server.name],
+                pitr_lag_seconds=max(lag.total_seconds(), 0),
+                pitr_lag_bytes=server.lag_bytes,
+                pitr_retained_bytes=server.retained_bytes,
+            )
+        found = {problem.kind for problem in problems_of(server)}
+        for kind in Kind:
+            problems.add([server.name, kind.value], pitr_problem=kind in found)
+    return [*gauges, *problems]
+
+
 def collect_metrics() -> Iterator[Metric]:
     """Yield every metric with its current values."""
     build = Gauges(["code"], build_info="Always 1. The label identifies the running build.")
@@ -319,6 +373,7 @@ def collect_metrics() -> Iterator[Metric]:
     yield from _worker_metrics()
     yield from _storage_metrics()
     yield from _notification_metrics()
+    yield from _pitr_metrics()
 
 
 def render_metrics() -> bytes:

@@ -273,6 +273,7 @@ NOTIFIED_TROUBLES = [
     "jobs.health.problems.storage_problems",
     "jobs.health.problems.alarm_problems",
     "jobs.health.problems.detect_corrupt_copies",
+    "jobs.health.pitr.pitr_problems",
     "schedules.problems.detect_problems",
 ]
 # The dotted path of a function that returns (id, name) pairs for a user's schedules.

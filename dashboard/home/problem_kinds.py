@@ -8,6 +8,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import TYPE_CHECKING, TypeAlias
 
+from jobs.pitr.problems import PREDICATES, WARNINGS, Kind
 from pgbr.invocation import command
 
 if TYPE_CHECKING:
@@ -150,6 +151,25 @@ NO_SELF_BACKUP = ProblemKind(
     "This is pgbr's own database, with your schedules, users and credentials. "
     f"Use the button below, or run `{command('add_self_backup')}`.",
 )  # fmt: skip
+
+PITR_PLURALS = {
+    Kind.NOT_STREAMING: "servers are not streaming WAL",
+    Kind.GAP: "servers have gaps in their WAL",
+    Kind.NO_WINDOW: "servers have no current recovery window",
+    Kind.BASE_BACKUP_FAILED: "servers have failed base backups",
+    Kind.DRILL_FAILED: "servers did not pass their last recovery drill",
+    Kind.WAL_RETAINED: "servers are retaining a lot of WAL",
+    Kind.SLOT_LEFT: "servers may still have a replication slot",
+}
+PITR_KINDS = {
+    kind: ProblemKind(
+        Severity.WARN if kind in WARNINGS else Severity.BAD,
+        PREDICATES[kind],
+        PITR_PLURALS[kind],
+        "Each server's page gives the cause and the fix.",
+    )
+    for kind in Kind
+}
 
 
 @dataclass(frozen=True)

@@ -23,6 +23,7 @@ from dashboard.home.schedules import ScheduleWithHealth
 from jobs.backup.anomalies import open_alarms
 from jobs.catalog.copier.offsite import backups_without_offsite_copy
 from jobs.catalog.sweep.task import last_sweep_error, last_sweep_time
+from jobs.health.pitr import server_path
 from jobs.health.problems import (
     ALL_OPERATIONS,
     WorkerState,
@@ -31,11 +32,12 @@ from jobs.health.problems import (
     roles_without_worker,
 )
 from jobs.host.identity import host_of
-from jobs.models import BackupJob, Database, NotificationTarget, Storage
+from jobs.models import BackupJob, Database, NotificationTarget, PitrServer, Storage
 from jobs.models.worker import UPKEEP
 from jobs.notifications.channel_settings import with_last_error
 from jobs.pgtools.dump.scope import Coverage
 from jobs.pgtools.programs.binaries import INSTALLABLE, install_advice
+from jobs.pitr.problems import problems_of
 from jobs.services import visible_to
 from pgbr.invocation import command
 from schedules import self_backup
@@ -61,6 +63,7 @@ def find_problems(
     yield from storage_problems(user)
     yield from client_tool_problems(rows, processes)
     yield from schedule_problems(rows, unhealthy)
+    yield from pitr_problems(user)
     yield from database_problems(rows)
     yield from alarm_problems(user)
     yield from damage_problems(rows)
@@ -191,6 +194,16 @@ def _problems_of_schedule(
         )
     if schedule.retention_error:
         yield kinds.RETENTION_FAILED, schedule.retention_error, None
+
+
+def pitr_problems(user: User) -> Iterator[AttentionItem]:
+    """Yield the problems of point-in-time recovery, which only superusers may know about."""
+    for server in PitrServer.objects.all() if user.is_superuser else ():
+        name, url = f"The server {server.name}", server_path(server)
+        for one in problems_of(server):
+            yield AttentionItem(
+                kinds.PITR_KINDS[one.kind], name, url, one.detail, one.since, remedy=one.remedy
+            )
 
 
 def database_problems(rows: Iterable[DatabaseRow]) -> Iterator[AttentionItem]:

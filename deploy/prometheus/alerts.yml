@@ -117,3 +117,41 @@ groups:
         annotations:
           summary: "Notification channel {{ $labels.target }} of {{ $labels.owner }} has been failing for an hour"
           description: The channel's page shows the error. Fix the cause, then send a test notification.
+
+      - alert: PgbrWalNotStreaming
+        expr: pgbr_pitr_problem{kind="not_streaming"} == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The server {{ $labels.server }} is not streaming WAL
+          description: New changes cannot be recovered. Run `pgbr pitr_status` for the cause.
+
+      - alert: PgbrWalGap
+        expr: pgbr_pitr_problem{kind="gap"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: The server {{ $labels.server }} has a gap in its WAL
+          description: Times in the gap cannot be recovered. This alert fires for a day. Run `pgbr pitr_status` for the cause.
+
+      - alert: PgbrNoRecoveryWindow
+        expr: pgbr_pitr_problem{kind="no_window"} == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The server {{ $labels.server }} has no current recovery window
+          description: New changes cannot be recovered. Take a base backup with `pgbr enqueue_base_backup`.
+
+      - alert: PgbrPitrJobFailed
+        expr: pgbr_pitr_problem{kind=~"base_backup_failed|drill_failed"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: The last base backup or recovery drill of {{ $labels.server }} failed
+          description: The job's page shows the error. This alert fires until such a job succeeds.
+
+      - alert: PgbrSlotRetainsWal
+        expr: pgbr_pitr_problem{kind=~"wal_retained|slot_left"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: pgbr's replication slot is using disk space on {{ $labels.server }}
+          description: Streaming is far behind, or the slot outlived it. Run `pgbr pitr_status` for the fix.

@@ -35,6 +35,16 @@ tests:
       - {series: 'pgbr_job_put_back_last_day{event="handed_back"}', values: "40x2000"}
       - {series: 'pgbr_notification_target_failing{target="ops", owner="ada"}', values: "1x2000"}
       - {series: 'pgbr_notification_target_failing{target="chat", owner="ada"}', values: "0x2000"}
+      - {series: 'pgbr_pitr_problem{server="shop", kind="not_streaming"}', values: "1x2000"}
+      - {series: 'pgbr_pitr_problem{server="wiki", kind="not_streaming"}', values: "0x2000"}
+      - {series: 'pgbr_pitr_problem{server="shop", kind="gap"}', values: "1x2000"}
+      - {series: 'pgbr_pitr_problem{server="wiki", kind="gap"}', values: "0x2000"}
+      - {series: 'pgbr_pitr_problem{server="shop", kind="no_window"}', values: "1x2000"}
+      - {series: 'pgbr_pitr_problem{server="wiki", kind="no_window"}', values: "0x2000"}
+      - {series: 'pgbr_pitr_problem{server="shop", kind="drill_failed"}', values: "1x2000"}
+      - {series: 'pgbr_pitr_problem{server="wiki", kind="drill_failed"}', values: "0x2000"}
+      - {series: 'pgbr_pitr_problem{server="shop", kind="slot_left"}', values: "1x2000"}
+      - {series: 'pgbr_pitr_problem{server="wiki", kind="slot_left"}', values: "0x2000"}
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 2000m
@@ -53,3 +63,8 @@ tests:
           - {labels: 'ALERTS{alertname="PgbrQueueStuck", alertstate="firing", queue="backup", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="PgbrWorkersVanish", alertstate="firing", event="stalled", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="PgbrNotificationsFail", alertstate="firing", owner="ada", severity="warning", target="ops"}', value: 1}
+          - {labels: 'ALERTS{alertname="PgbrWalNotStreaming", alertstate="firing", kind="not_streaming", server="shop", severity="critical"}', value: 1}
+          - {labels: 'ALERTS{alertname="PgbrWalGap", alertstate="firing", kind="gap", server="shop", severity="critical"}', value: 1}
+          - {labels: 'ALERTS{alertname="PgbrNoRecoveryWindow", alertstate="firing", kind="no_window", server="shop", severity="critical"}', value: 1}
+          - {labels: 'ALERTS{alertname="PgbrPitrJobFailed", alertstate="firing", kind="drill_failed", server="shop", severity="critical"}', value: 1}
+          - {labels: 'ALERTS{alertname="PgbrSlotRetainsWal", alertstate="firing", kind="slot_left", server="shop", severity="warning"}', value: 1}

@@ -25,6 +25,7 @@ from jobs.models.queue import QueueStatus
 from jobs.notifications.event_routing import Event, enqueue_events
 from jobs.notifications.message import Message
 from jobs.notifications.watermark import Watermark
+from jobs.processors.base import is_pitr
 from jobs.processors.summaries import format_problems, subject_of_payload, warnings_of
 
 MAX_NAME_LENGTH = 250
@@ -54,9 +55,9 @@ def _finished_jobs(since: datetime, targets: Sequence[NotificationTarget]) -> Qu
     successful = runs.filter(completed_at__lt=OuterRef("completed_at"))
     before = successful.exclude(id=OuterRef("id")).order_by("-completed_at").values("id")[:1]
     found = QueuedJob.objects.filter(
+        Q(user__in={target.user_id for target in targets}) | Q(payload__has_key="pitr_server_id"),
         completed_at__gt=since,
         status__in=[QueueStatus.COMPLETED, QueueStatus.FAILED],
-        user__in={target.user_id for target in targets},
     )
     if not any(EventKind.SUCCESS in target.kinds for target in targets):
         found = found.filter(Q(status=QueueStatus.FAILED) | Q(schedule_id__isnull=False))
@@ -89,10 +90,11 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
     thread = uuid5(job.schedule_id, str(job.last_success)) if job.schedule_id else job.id
     facts = _message_fields(job, row, schedule)
     about = _related_ids(job)
+    owner = None if is_pitr(job.payload) else job.user_id  # Only superusers may know about PITR.
 
     def event(kind: EventKind, thread: UUID, title: str) -> Event:
         message = Message(**(facts | {"title": title}))
-        return Event(job.id, thread, kind, job.completed_at, job.user_id, message, about)
+        return Event(job.id, thread, kind, job.completed_at, owner, message, about)
 
     description = _describe_job(job)
     if job.status == QueueStatus.FAILED:

@@ -10,7 +10,7 @@ from django.db import connection
 from django.db.utils import Error
 from django.utils.module_loading import import_string
 
-from jobs.health.doctor import connectivity, host, instance, keys, leftovers, workers
+from jobs.health.doctor import connectivity, host, instance, keys, leftovers, pitr, workers
 from jobs.health.doctor.finding import Finding, Level, failed, ok
 from pgbr import __version__
 
@@ -36,6 +36,7 @@ def run_checks() -> Iterator[Finding]:
     yield from _run_check("deletions", leftovers.check_leftovers)
     yield from _run_check("storages", connectivity.check_storages)
     yield from _run_check("databases", lambda: connectivity.check_servers(tools))
+    yield from _run_check("point-in-time recovery", pitr.check_pitr)
     for path in settings.DOCTOR_CHECKS:
         yield from _run_check(path, import_string(path))
 

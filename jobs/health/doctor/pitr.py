@@ -1,0 +1,38 @@
+"""The doctor check for point-in-time recovery: one finding per server, listing all its problems."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC
+
+from jobs.health.doctor.finding import Finding, failed, merge_findings, warning
+from jobs.models import PitrServer
+from jobs.pitr.problems import problems_of
+from jobs.pitr.windows import windows_of
+from jobs.util.text import format_bytes, pluralize
+
+
+def check_pitr() -> Iterator[Finding]:
+    for server in PitrServer.objects.all():
+        subject = f"point-in-time recovery of {server.name!r}"
+        found = [
+            (warning if one.is_warning else failed)(subject, f"{one.title}. {one.detail}", one.remedy)
+            for one in problems_of(server)
+        ]
+        yield merge_findings(subject, found, "" if found else _describe(server))
+
+
+def _describe(server: PitrServer) -> str:
+    parts = [] if server.enabled else ["disabled"]
+    if windows := windows_of(server):
+        start, end = (
+            f"{at.astimezone(UTC):%Y-%m-%d %H:%M:%S}" for at in (windows[-1].start, windows[-1].end)
+        )
+        parts.append(f"recoverable from {start} to {end} UTC")
+        if len(windows) > 1:
+            parts.append(pluralize(len(windows) - 1, "earlier window"))
+    else:
+        parts.append("waiting for the first base backup and WAL" if server.enabled else "no recovery window")
+    if server.enabled and server.lag_bytes is not None:
+        parts.append(f"lag {format_bytes(server.lag_bytes)}")
+    return ", ".join(parts)
