@@ -1,0 +1,106 @@
+"""Reading the names and files of databases and tables, which most WAL records identify only by number.
+
+DROP DATABASE and CREATE DATABASE wait five seconds for other sessions to leave the database or template. The
+sessions here are shorter than that, and the server ends them if this process freezes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import psycopg
+
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.deadline import SessionDeadline
+from jobs.pgtools.connection.session import Session, decode_name, name_bytes
+from jobs.pgtools.errors import QueryFailed
+from jobs.pgtools.wal.lsn import parse_lsn
+
+APPLICATION_NAME = "pgbr names"
+CONNECT_SECONDS = 2
+SESSION_SECONDS = 3.0
+SETUP = """
+SET statement_timeout = '2s'; SET idle_session_timeout = '1s'; SET search_path = ''; SET jit = off
+"""
+POSITION = """
+SELECT (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
+    ELSE pg_current_wal_insert_lsn() END)::text
+"""
+DATABASES = f"""
+SELECT oid, {name_bytes("datname")},
+    datallowconn AND NOT datistemplate AND datconnlimit <> -2 AND has_database_privilege(oid, 'CONNECT')
+FROM pg_database
+"""  # noqa: S608
+SCHEMAS = f"""
+SELECT oid, {name_bytes("nspname")} FROM pg_namespace WHERE nspname !~ '^pg_(toast_)?temp_'
+"""  # noqa: S608
+# This locks no user table. OIDs below 16384 belong to PostgreSQL itself.
+TABLES = f"""
+SELECT c.oid, c.relnamespace, {name_bytes("c.relname")},
+    CASE c.relpersistence WHEN 'u' THEN 'u' ELSE c.relkind::text END, c.relfilenode, coalesce(i.inhparent, 0)
+FROM pg_class c LEFT JOIN pg_inherits i ON c.relispartition AND i.inhrelid = c.oid
+WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND c.oid >= 16384
+    AND (%(all)s OR c.oid = ANY (%(oids)s::oid[]))
+"""  # noqa: S608
+
+
+class DatabaseRow(NamedTuple):
+    name: str
+    is_readable: bool
+
+
+class TableRow(NamedTuple):
+    """`kind` is "r" (ordinary), "p" (partitioned) or "u" (unlogged). Only partitions have parents."""
+
+    schema_oid: int
+    name: str
+    kind: str
+    file: int
+    parent_oid: int
+
+
+@dataclass(frozen=True)
+class Catalog:
+    """What a session saw, by OID. Whatever is missing was dropped before `lsn`."""
+
+    databases: dict[int, DatabaseRow]
+    schemas: dict[int, str]
+    tables: dict[int, TableRow]
+    lsn: int
+
+
+def read_catalog(conninfo: Conninfo, folder: Path, oids: Collection[int] | None) -> Catalog:
+    """Read the server's databases, and this database's schemas and tables with these OIDs, or all of them.
+
+    Raise `PgToolsError`.
+    """
+    with SessionDeadline(SESSION_SECONDS + CONNECT_SECONDS) as limit:
+        try:
+            with conninfo.with_connect_timeout(CONNECT_SECONDS).connect(folder, APPLICATION_NAME) as conn:
+                limit.watch(conn)
+                rows = _fetch(conn, oids)
+        except psycopg.Error as error:
+            raise QueryFailed(
+                f'Cannot read the names in "{conninfo.dbname}": {limit.reason or error}'
+            ) from None
+    databases, schemas, tables, ((lsn,),) = rows
+    return Catalog(
+        {oid: DatabaseRow(decode_name(name), bool(readable)) for oid, name, readable in databases},
+        {oid: decode_name(name) for oid, name in schemas},
+        {oid: TableRow(schema, decode_name(name), *rest) for oid, schema, name, *rest in tables},
+        parse_lsn(lsn),
+    )
+
+
+def _fetch(conn: Session, oids: Collection[int] | None) -> list[psycopg.Cursor[Any]]:
+    """Return cursors that hold their results, so that the session can end before the rows are converted."""
+    conn.execute(SETUP)
+    return [
+        conn.execute(DATABASES),
+        conn.execute(SCHEMAS),
+        conn.execute(TABLES, {"all": oids is None, "oids": list(oids or ())}),
+        conn.execute(POSITION),
+    ]

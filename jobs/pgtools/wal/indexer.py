@@ -1,0 +1,122 @@
+"""Indexing WAL range by range as it arrives: its commits, its last whole record, and its schema changes."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import Path
+
+from jobs.pgtools.wal.lsn import format_lsn, parse_segment_name, segment_start
+from jobs.pgtools.wal.records import PAGE_BYTES, Segments
+from jobs.pgtools.wal.transactions import Event, TransactionTracker
+from jobs.pgtools.wal.waldump import Scan, UnreadableWal, commit_time
+from pgbr.postgres.server_tools import ServerTools
+
+COPY_BYTES = 1 << 20
+
+
+@dataclass
+class RangeIndex:
+    """The records that end inside a range of WAL.
+
+    `records_end_lsn` is before `start_lsn` if the range is in the middle of a long record. Commit times are
+    not quite in LSN order, so `first_commit_at` is the earliest and `last_commit_at` the latest.
+    """
+
+    timeline: int
+    start_lsn: int
+    end_lsn: int
+    records_end_lsn: int
+    commits: int = 0
+    first_commit_at: datetime | None = None
+    last_commit_at: datetime | None = None
+    events: list[Event] = field(default_factory=list)
+
+
+class WalIndexer:
+    """Indexes consecutive ranges, and remembers the records and transactions that span them.
+
+    `folder` is a private directory, in which it keeps a copy of the segments that it still needs.
+    """
+
+    def __init__(self, tools: ServerTools, folder: Path, segment_bytes: int) -> None:
+        folder.mkdir(mode=0o700, exist_ok=True)
+        self._tools = tools
+        self._major = tools.version[0] if tools.version else 0
+        self._segments = Segments(folder, segment_bytes)
+        # The next record and the open transactions, by the timeline and LSN at which a range may start.
+        self._states: dict[tuple[int, int], tuple[int, TransactionTracker]] = {}
+
+    def index(self, segment: Path, timeline: int, start_lsn: int, end_lsn: int | None = None) -> RangeIndex:
+        """Index a range of the file `segment`, which may have any name and may still be written to.
+
+        Without `end_lsn`, the range ends after the last whole record that has arrived, and is empty if there
+        is no new one. With it, all bytes up to it must have arrived, or `UnreadableWal` is raised.
+
+        A range normally starts where the previous one ended, or where it started in order to repeat it.
+        Otherwise reading starts afresh at the start of the segment, and misses a record that began before it.
+        To avoid that, index the previous segment first.
+        """
+        first_lsn = segment_start(start_lsn, self._segments.segment_bytes)
+        state = self._states.get((timeline, start_lsn))
+        self._discard_segments(before=state[0] if state else None)
+        copied_lsn = self._copy(segment, first_lsn, start_lsn if state else first_lsn, end_lsn)
+        state = state or (first_lsn, TransactionTracker(self._segments, self._major))
+        self._states = {(timeline, start_lsn): state}
+
+        scan, tracker = Scan(self._tools, self._segments, state[0], copied_lsn), state[1].copy()
+        index = RangeIndex(timeline, start_lsn, copied_lsn, start_lsn)
+        self._read(scan, tracker, index)
+        if scan.damage and end_lsn is not None:
+            raise UnreadableWal(f"The WAL after {format_lsn(scan.next_lsn)} is damaged: {scan.damage}")
+        index.records_end_lsn = min(scan.next_lsn, copied_lsn)
+        if end_lsn is None:
+            index.end_lsn = max(index.records_end_lsn, start_lsn)
+        self._states[timeline, index.end_lsn] = (scan.next_lsn, tracker)
+        return index
+
+    def _read(self, scan: Scan, tracker: TransactionTracker, index: RangeIndex) -> None:
+        for record in scan.records():
+            if (time := commit_time(record)) is None:
+                tracker.add(record)
+                continue
+            events = tracker.commit(record, time)
+            if (
+                record.lsn >= index.start_lsn
+                or self._segments.record_end(record.lsn, record.length) > index.start_lsn
+            ):
+                index.commits += 1
+                index.first_commit_at = min(index.first_commit_at or time, time)
+                index.last_commit_at = max(index.last_commit_at or time, time)
+                index.events += events
+
+    def _copy(self, segment: Path, first_lsn: int, start_lsn: int, end_lsn: int | None) -> int:
+        """Copy a range, by default up to the first unwritten page, and return where the copy ends."""
+        size = self._segments.segment_bytes
+        position = (start_lsn - first_lsn) // PAGE_BYTES * PAGE_BYTES
+        end = size if end_lsn is None else end_lsn - first_lsn
+        path = self._segments.path(first_lsn)
+        path.touch(mode=0o600)
+        with segment.open("rb") as source, path.open("r+b") as copy:
+            copy.truncate(size)
+            source.seek(position)
+            copy.seek(position)
+            step = PAGE_BYTES if end_lsn is None else COPY_BYTES
+            while position < end and (piece := source.read(min(step, end - position))):
+                if end_lsn is None and piece.startswith(b"\0\0"):  # A page starts with a magic number.
+                    break
+                position += copy.write(piece)
+        if end_lsn is not None and position < end:
+            raise UnreadableWal(f"The WAL segment {segment.name} ends before {format_lsn(end_lsn)}.")
+        if (
+            not position
+        ):  # pg_waldump reads the segment size from an arbitrary file, and rejects an empty one.
+            path.unlink()
+        return max(first_lsn + position, start_lsn)
+
+    def _discard_segments(self, before: int | None) -> None:
+        """Delete the copies that end by `before`, or all of them."""
+        size = self._segments.segment_bytes
+        for path in self._segments.folder.iterdir():
+            if before is None or parse_segment_name(path.name, size)[1] + size <= before:
+                path.unlink()
