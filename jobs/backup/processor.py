@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
@@ -10,10 +9,9 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
-from django.db.utils import Error
-
 from jobs.backup import concurrency_limit
 from jobs.backup.anomalies import detect_anomalies, pin_previous_backup
+from jobs.backup.cleanup import discard_copy, new_copy
 from jobs.backup.dump import Dump
 from jobs.backup.fingerprinter import Fingerprinter, fingerprint_level
 from jobs.backup.globals import current_globals
@@ -39,20 +37,18 @@ from jobs.models.instance import instance_key
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.errors import PgToolsError
-from jobs.processors.base import HandBack, JobFailed, Outcome, VerdictUnknown
+from jobs.processors.base import HandBack, JobFailed, Outcome
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
 from jobs.processors.lock_watch import WatchedServer, watch_locks
 from jobs.processors.payload import missing_database_message, parse_uuid
 from jobs.processors.progress_writer import ByteMeter, report_progress
 from jobs.queue.job import Job, current_owner
-from jobs.storage.base import Store, StoreError, is_caused_by_store
+from jobs.storage.base import Store, StoreError
 from jobs.storage.object_names import ENCRYPTED_SUFFIX, globals_key, manifest_key, object_key
 
 UNKNOWN_DUMP_BYTES = 160 * 10**9  # about the most that equal parts cover within MAX_BUFFERED_BYTES
 MAX_TEXT_EXPANSION = 4  # an uncompressed dump's maximum size, as a multiple of the database's size
-
-log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -74,7 +70,7 @@ class BackupProcessor:
     def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
         request = control.retry_on_outage(partial(_load_request, job))
         for copy in request.leftovers:
-            _discard_copy(copy, settled=False)
+            discard_copy(copy, settled=False)
         with (
             as_job_failure(control, request.conninfo.secrets),
             scratch.temporary_folder(f"{job.queue}-{job.id.hex[:8]}") as folder,
@@ -193,28 +189,8 @@ def _store_with_cleanup(
     name = request.database.name
     extension = request.flags.extension() + (ENCRYPTED_SUFFIX if request.seal_to else "")
     key = object_key(request.storage.prefix, name, request.started_at, job.id, job.claim_id, extension)
-    copy = control.retry_on_outage(lambda: copies.start_copy(job, request.storage, key))
-    try:
+    with new_copy(job, request.storage, key, control) as copy:
         yield _write_backup(job, request, source, connection, control, copy)
-    except VerdictUnknown:
-        raise
-    except BaseException as cause:
-        # A write to a directory is over when the call returns, but a failed S3 request may still take effect.
-        unanswered = not request.storage.is_local and is_caused_by_store(cause)
-        _discard_copy(copy, settled=not unanswered)
-        raise
-
-
-def _discard_copy(copy: BackupCopy, *, settled: bool) -> None:
-    """Delete the files of an unfinished backup copy.
-
-    If the metadata database is unreachable, they are left to the periodic cleanup. That error is only logged,
-    so that it does not hide the reason why the job ended.
-    """
-    try:
-        copies.discard_unfinished(copy, settled=settled)
-    except Error as error:
-        log.warning("%s will be cleaned up later: %s", copy.storage_key, error, extra={"job": copy.backup_id})
 
 
 def _write_backup(

@@ -1,0 +1,103 @@
+"""The manifest that is stored next to each base backup, from which an import recreates its rows.
+
+It has the keys of a dump's manifest that describe the job and the file, and the backup's position in the WAL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import Any
+from uuid import UUID
+
+from jobs.catalog.adopt.manifest_record import InvalidManifest, ManifestRecord, parse_manifest
+from jobs.catalog.digest import Digest
+from jobs.models.history import PHYSICAL
+from jobs.models.pitr import PitrServer
+from jobs.pgtools.wal.lsn import format_lsn, parse_lsn
+from jobs.pitr.layout import FORMAT_VERSION
+from pgbr import __version__
+
+KIND = "base_backup"
+MAX_INTEGER, MAX_BIGINT = 2**31 - 1, 2**63 - 1
+
+
+@dataclass(frozen=True)
+class BasePosition:
+    """The columns of a `BaseBackup` row, apart from its links."""
+
+    timeline: int
+    start_lsn: int
+    end_lsn: int
+    consistent_at: datetime
+    data_bytes: int
+
+
+@dataclass(frozen=True)
+class BaseManifest:
+    """A validated manifest. `record` has the columns of the `BackupJob` and its copy."""
+
+    record: ManifestRecord
+    position: BasePosition
+    system_identifier: str
+
+
+def build_base_manifest(
+    job_id: UUID,
+    server: PitrServer,
+    position: BasePosition,
+    *,
+    key: str,
+    stored: Digest,
+    sealed: Sequence[str],
+    server_version: str,
+    instance: UUID,
+    started_at: datetime,
+) -> dict[str, Any]:
+    """Return the manifest of a base backup that has just ended. `sealed` lists its encryption recipients."""
+    head = {"head_sha256": stored.head.sha256} if sealed else {}
+    return {
+        "format_version": FORMAT_VERSION,
+        "kind": KIND,
+        "pgbr_version": __version__,
+        "job_id": str(job_id),
+        "instance": str(instance),
+        "name": server.name,
+        "flags": {PHYSICAL: True},
+        "compression": "zstd",
+        "server_version": server_version,
+        "system_identifier": server.system_identifier,
+        "timeline": position.timeline,
+        "start_lsn": format_lsn(position.start_lsn),
+        "end_lsn": format_lsn(position.end_lsn),
+        "consistent_at": position.consistent_at.astimezone(UTC).isoformat(),
+        "data_bytes": position.data_bytes,
+        "artifact": {"key": key, "size": stored.size, "sha256": stored.sha256, **head},
+        "sealed": list(sealed) or None,
+        "started_at": started_at.isoformat(),
+        "ended_at": datetime.now(UTC).isoformat(),
+    }
+
+
+def parse_base_manifest(manifest: Mapping[str, Any], key: str, size: int) -> BaseManifest:
+    """Validate an untrusted manifest against the `key` and `size` of its file. Raise `InvalidManifest`."""
+    record = parse_manifest({**manifest, "flags": {}}, key, size, has_globals=False)
+    if manifest.get("kind") != KIND:
+        raise InvalidManifest("its manifest does not describe a base backup")
+    try:
+        position = _parse_position(manifest)
+    except (ValueError, KeyError, OverflowError):
+        raise InvalidManifest("its manifest has no valid WAL position") from None
+    record = replace(record, flags={PHYSICAL: True}, manifest=dict(manifest))
+    return BaseManifest(record, position, str(manifest.get("system_identifier")))
+
+
+def _parse_position(manifest: Mapping[str, Any]) -> BasePosition:
+    timeline, data_bytes = int(str(manifest["timeline"])), int(str(manifest["data_bytes"]))
+    start, end = parse_lsn(str(manifest["start_lsn"])), parse_lsn(str(manifest["end_lsn"]))
+    moment = datetime.fromisoformat(str(manifest["consistent_at"]))
+    in_range = 0 < timeline <= MAX_INTEGER and 0 < start <= end <= MAX_BIGINT and 0 < data_bytes <= MAX_BIGINT
+    if not in_range or moment.tzinfo is None:
+        raise ValueError("out of range")
+    return BasePosition(timeline, start, end, moment.astimezone(UTC), data_bytes)
