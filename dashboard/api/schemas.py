@@ -24,6 +24,20 @@ class RequestBody(BaseModel):
     model_config = ConfigDict(extra="forbid", strict=True)
 
 
+class JobRecovery(BaseModel):
+    """What a point-in-time recovery was asked for and, once it has replayed the WAL, what it reached."""
+
+    server_id: Id
+    server: str
+    source_database: str
+    at: Time | None
+    before: str | None = Field(description="The ID of the recovery point.")
+    base_backup_id: Id | None
+    timeline: int | None
+    stop_lsn: str | None
+    last_commit_at: Time | None = Field(description="The time of the last commit that was recovered.")
+
+
 class Job(BaseModel):
     """A job, as commands print it with `--json`."""
 
@@ -51,6 +65,7 @@ class Job(BaseModel):
     expires_at: Time | None = Field(description="When a completed backup moves to the trash, unless pinned.")
     kept_name: str | None = Field(description="The database or saved rows that are kept for undo or redo.")
     undone_at: Time | None = Field(description="When a restore or migration was undone. Redo clears it.")
+    recovery: JobRecovery | None
 
 
 def options_schema(name: str, fields: Iterable[options.Field]) -> type[RequestBody]:

@@ -65,6 +65,11 @@ class Artifact:
     keys: Sequence[str] = field(default=(), repr=False)
     head_sha256: str | None = None
     source_database: str | None = None  # the database to restore from a pg_dumpall file; "" for its only one
+    recovered: bool = False  # a dump that a point-in-time recovery has just made, which has no `copy` either
+
+    @property
+    def is_upload(self) -> bool:
+        return self.copy is None and not self.recovered
 
     @property
     def location(self) -> str:
@@ -136,7 +141,7 @@ class Artifact:
         A streamed dump does not record the sizes of its entries, so table sizes come from the manifest. May
         raise `StoreError` or `PgToolsError`.
         """
-        upload = self.copy is None
+        upload = self.is_upload
         with limits.lifted(not upload):
             if self.sealed:
                 decrypted = self.decrypt_if_needed(self.read(stop=stop), stop=stop)

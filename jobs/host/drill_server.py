@@ -55,7 +55,7 @@ def run_server(folder: Path, major: int) -> Iterator[Conninfo]:
     """
     account = server_account()
     # This comes first, because it also lets the account reach the programs in PGBR_HOME.
-    server_folder = _create_server_folder(folder, account)
+    server_folder = create_server_folder(folder, account)
     programs = ensure_server_programs(max(major, MIN_MAJOR))
     tools = ensure_readable(programs, account, settings.PGTOOLS_FOLDER / "readable")
     data, run = server_folder / "data", server_folder / "run"
@@ -84,7 +84,7 @@ def stop_server(folder: Path) -> None:
         shutil.rmtree(run, ignore_errors=True)
 
 
-def _create_server_folder(folder: Path, account: Account | None) -> Path:
+def create_server_folder(folder: Path, account: Account | None) -> Path:
     """Create the server's directory, and let its OS account traverse the parent directories."""
     server_folder = folder / SERVER_FOLDER
     server_folder.mkdir(mode=0o700)

@@ -19,6 +19,7 @@ from jobs.models.base import Queue
 from jobs.models.history import HISTORY, Proof, Status
 from jobs.models.queue import QueueStatus
 from jobs.models.storage import CopyState
+from jobs.pitr.recovery.times import format_time as format_exact_time
 from jobs.processors.summaries import (
     JobSubject,
     format_problems,
@@ -40,7 +41,7 @@ DRILL_LABELS = {Proof.PROVEN.value: "passed", Proof.PARTLY.value: "passed with g
 JSON_FIELDS = (
     "id", "queue", "status", "database", "size", "sha256", "storage_key", "error",
     "created_at", "started_at", "completed_at", "failed_statements", "proof", "label", "pinned", "expires_at",
-    "kept_name", "undone_at",
+    "kept_name", "undone_at", "recovery",
 )  # fmt: skip
 
 
@@ -75,6 +76,7 @@ class JobView:
     label: str = ""
     pinned: bool = False
     expires_at: datetime | None = None
+    recovery: Mapping[str, Any] | None = None  # See `jobs.pitr.recovery.record`.
 
     @property
     def database(self) -> str:
@@ -124,6 +126,10 @@ class JobView:
             lines += [f"  label   {printable(self.label)}"]
         if self.pinned or self.expires_at:
             lines += [f"  expires {'never (pinned)' if self.pinned else format_time(self.expires_at)}"]
+        if self.recovery and self.recovery.get("stop_lsn"):
+            last = self.recovery.get("last_commit_at")
+            moment = format_exact_time(datetime.fromisoformat(last)) if last else "before the base backup"
+            lines += [f"  last commit recovered: {moment}"]
         if self.kept_name:
             undo = command(f"undo_restore {self.id}")
             lines += [f"  undo    `{undo}` (previous data: {printable(self.kept_name)})"]
@@ -276,6 +282,7 @@ def _from_history(queue: str, row: HistoryRow) -> JobView:
         label=getattr(row, "label", ""),
         pinned=getattr(row, "pinned", False),
         expires_at=getattr(row, "expires_at", None),
+        recovery=getattr(row, "recovery", None),
     )
 
 

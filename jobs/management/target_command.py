@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from django.core.management.base import CommandParser
 
@@ -20,7 +20,10 @@ from jobs.restore.check import CheckResult
 from jobs.restore.enqueue import RestoreOrder, implied_mode, preset_flags
 from jobs.util.text import pluralize
 
-Order = TypeVar("Order", RestoreOrder, MigrationOrder)
+if TYPE_CHECKING:
+    from jobs.pitr.recovery.enqueue import RecoveryOrder
+
+Order = TypeVar("Order", RestoreOrder, MigrationOrder, "RecoveryOrder")
 
 GROUP_TITLES = {
     "common": "common restore options",
@@ -101,7 +104,7 @@ class TargetCommand(JobCommand):
         warnings = [one for one in view.warnings if one.replace(".", "") not in printed]
         return view.format_result(warnings) + format_details(view)
 
-    def _show(self, order: RestoreOrder | MigrationOrder, check: CheckResult, *, as_json: bool) -> None:
+    def _show(self, order: Order, check: CheckResult, *, as_json: bool) -> None:
         if as_json:
             self.print_json(check.as_dict(order.mode, order.target_name))
             return
@@ -110,12 +113,12 @@ class TargetCommand(JobCommand):
             self.print_line(f"  {finding.level:<5} {text.printable(finding.text)}")
 
 
-def describe_consequence(order: RestoreOrder | MigrationOrder, check: CheckResult) -> str:
+def describe_consequence(order: Order, check: CheckResult) -> str:
     """Return a clause that says what a destructive mode will do to the target."""
     return f"{_format_target(order, check)} will be {DESTRUCTIVE_MODES[order.mode]}"
 
 
-def _format_target(order: RestoreOrder | MigrationOrder, check: CheckResult) -> str:
+def _format_target(order: Order, check: CheckResult) -> str:
     target, facts = f"{order.target_name} at {check.host}", check.facts
     if facts is None or not facts.exists:
         return target

@@ -155,7 +155,9 @@ def find_point(server: PitrServer, public_id: str) -> RecoveryPoint:
     )
 
 
-def unfinished_drop_lsn(server: PitrServer, database_name: str, at: datetime) -> int | None:
+def unfinished_drop_lsn(
+    server: PitrServer, database_name: str, at: datetime, timeline: int = 1
+) -> int | None:
     """Return the `before_lsn` that keeps a database intact if a DROP DATABASE committed soon after `at`.
 
     The drop may have taken effect by `at`. Stopping before it loses nothing in that database, because nobody
@@ -165,6 +167,7 @@ def unfinished_drop_lsn(server: PitrServer, database_name: str, at: datetime) ->
         server=server,
         kind=PointKind.DROP_DATABASE,
         database_name=database_name,
+        timeline=timeline,
         time__gt=at,
         time__lt=at + LONGEST_DROP,
     )

@@ -154,7 +154,7 @@ def prepare_restore(
 def run_restore(job: Job, prepared: PreparedRestore, folder: Path) -> Iterator[Outcome]:
     """Run a prepared restore, reporting its progress, and yield the outcome."""
     loader, control = prepared.loader, prepared.loader.control
-    with report_progress(job, control, loader), limits.lifted(prepared.found[0].copy is not None):
+    with report_progress(job, control, loader), limits.lifted(not prepared.found[0].is_upload):
         if prepared.tables is not None:
             with note_target_unchanged(prepared.row, control):
                 archive = _stage_intact_copy(list(prepared.found), loader, folder, control)
@@ -246,7 +246,7 @@ def _load_stream(stored: Artifact, loader: ArchiveLoader, destination: Destinati
     opened = stored.decrypt_if_needed(loader.count_bytes(verifier), stop=control.stopped)
     chunks = loader.contents.normalize(opened)
     with mark_damaged_on_error(stored, control):
-        loader.load_stream(destination.conninfo, chunks, verifier.require_intact, foreign=stored.copy is None)
+        loader.load_stream(destination.conninfo, chunks, verifier.require_intact, foreign=stored.is_upload)
 
 
 def _load_linked(stored: Artifact, loader: ArchiveLoader, path: Path, destination: Destination) -> None:

@@ -8,7 +8,7 @@ import re
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
@@ -65,6 +65,7 @@ class ServerTools:
         account: Account | None,
         stdin: str = "",
         timeout: float = RUN_SECONDS,
+        environment: Mapping[str, str] | None = None,
     ) -> subprocess.CompletedProcess[str]:
         """Run a program as the account, with a clean environment and no inherited file descriptors.
 
@@ -78,7 +79,7 @@ class ServerTools:
                 user=uid,
                 group=gid,
                 extra_groups=groups,
-                env=self.environment(),
+                env=environment or self.environment(),
                 cwd="/",
                 umask=0o077,
                 input=stdin,

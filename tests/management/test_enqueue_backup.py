@@ -23,7 +23,7 @@ def test_job_is_queued_and_shown_as_json(call: Call, shop: str, superuser: User)
     assert list(printed) == [
         "id", "queue", "status", "database", "size", "sha256", "storage_key", "error", "created_at",
         "started_at", "completed_at", "failed_statements", "proof", "label", "pinned", "expires_at",
-        "kept_name", "undone_at", "kind", "target_database", "scope",
+        "kept_name", "undone_at", "recovery", "kind", "target_database", "scope",
         "selection", "omissions", "warnings",
     ]  # fmt: skip
     assert job.payload["flags"] == {"format": "directory", "jobs": 2}

@@ -51,13 +51,15 @@ def find_stop(
     end_lsn: int,
     at: datetime | None = None,
     before_lsn: int | None = None,
+    skip_to: int = 0,
     check: Callable[[], object] = lambda: None,
 ) -> Stop:
     """Return where to stop so that no commit after `at`, and no record from `before_lsn` on, is replayed.
 
     `folders` hold the segments of one line of timelines. Of two files with the same name, the one in the
     earlier folder is used. `start_lsn` and `consistent_lsn` are the start and end of the base backup, and
-    whole records must reach `end_lsn`. `check` is called often, and may raise to cancel.
+    whole records must reach `end_lsn`. `check` is called often, and may raise to cancel. The WAL between
+    the base backup and the record boundary `skip_to` is not needed, if a commit to replay is known to follow.
 
     Like PostgreSQL, this stops at the first commit after `at`. A commit with an earlier time may follow it,
     but its client had not been answered by `at`. Raise `TargetTooEarly`, `UnreadableWal` or `ToolFailed`.
@@ -77,7 +79,9 @@ def find_stop(
         if backup.last is None or backup.next_lsn < consistent_lsn:
             raise _incomplete(backup, consistent_lsn)
         stop = Stop(backup.last.lsn, backup.next_lsn, last.last_commit_at if last else None)
-        rest = Scan(tools, segments, backup.next_lsn, min(end_lsn, available_lsn))
+        if skip_to > backup.next_lsn:
+            available_lsn = _link_segments(folders, segments, max(skip_to, available_lsn))
+        rest = Scan(tools, segments, max(skip_to, backup.next_lsn), min(end_lsn, available_lsn))
         last, passed = _last_commit(rest, segments, at, stop.last_commit_at, check)
         # A record at the start of a page is separated from the previous one by the page header.
         if not passed and rest.next_lsn < end_lsn and segments.record_end(rest.next_lsn, 1) <= end_lsn:

@@ -1,0 +1,1 @@
+"""Point-in-time recoveries and their drills."""

@@ -1,0 +1,103 @@
+"""The checks of a recovery's target that need no dump, which exists only after the replay."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+
+import psycopg
+
+from jobs.databases.metadata_database import is_own_database, run_directly
+from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.session import Session
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.missing_rows import find_missing_rows
+from jobs.pgtools.errors import QueryFailed
+from jobs.pgtools.introspect.target import TargetFacts, inspect_target
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.option_checks import mode_problems
+from jobs.processors.errors import masked_reason
+from jobs.processors.request_limits import CONNECT_SECONDS, scratch_folder
+from jobs.restore.check import CheckResult, open_sessions
+from jobs.restore.default_mode import NEW_DATABASE, TABLES_IN_PLACE
+from jobs.restore.preflight.compatibility import check_version
+from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.target_state import check_database, check_server
+from jobs.restore.target.protection import protection_reason
+from jobs.util.text import format_names
+
+FUTURE_DUMP = Contents("custom", "none", None)
+
+
+def default_mode(facts: TargetFacts, flags: RestoreFlags) -> str:
+    """Return the restore mode to use if none was given, or "" if every mode could lose data for good."""
+    if not facts.exists:
+        return "new"
+    if flags.restores_tables_in_place:
+        return "existing"
+    if facts.empty:
+        return "empty"
+    return "replace" if flags.restores_everything and not flags.clean else ""
+
+
+def check_target(
+    conninfo: Conninfo, name: str, mode: str, flags: RestoreFlags, major: int | None, stack: ExitStack
+) -> CheckResult:
+    """Check that the database `name` can receive a dump from PostgreSQL `major`. Raise `PgToolsError`."""
+    folder = stack.enter_context(scratch_folder("check"))
+    conninfo = conninfo.with_connect_timeout(CONNECT_SECONDS)
+    session, inside = open_sessions(conninfo, name, folder, stack)
+    try:
+        facts = inspect_target(session, inside, name)
+        protected = protection_reason(conninfo, name, facts.system_identifier, inside, folder, run_directly)
+        own = inside is not None and is_own_database(inside, run_directly)
+    except psycopg.Error as error:
+        reason = masked_reason(error, conninfo.secrets)
+        raise QueryFailed(f'Asking {conninfo.host_label} about "{name}" failed: {reason}') from None
+    default = default_mode(facts, flags)
+    mode = mode or default
+    in_place = mode == "existing" and flags.restores_tables_in_place
+    found = [
+        *check_server(facts, mode, protected=protected is not None, own=own),
+        *_check_mode(facts, flags, mode, in_place=in_place),
+        *map(_for_recovery, check_version(major, FUTURE_DUMP, facts, flags)),
+    ]
+    if inside is not None and (mode == "replace" or (flags.clean and not in_place)):
+        found += _check_unlogged(inside, name)
+    return CheckResult(found, FUTURE_DUMP, facts, default, conninfo.host_label, in_place=in_place)
+
+
+def _check_mode(facts: TargetFacts, flags: RestoreFlags, mode: str, *, in_place: bool) -> Iterator[Finding]:
+    if not mode:
+        yield Finding(
+            "stop",
+            f'The options recover only a part of the database or drop objects, and "{facts.name}" has data',
+            "No restore mode was selected, and a default could lose or duplicate data.",
+            f"{TABLES_IN_PLACE} {NEW_DATABASE.format(name=facts.name)} Otherwise set `--mode`.",
+        )
+        return
+    yield from (Finding("stop", problem.rstrip(".")) for problem in mode_problems(flags, mode))
+    full = flags.restores_everything
+    yield from check_database(facts, flags.for_mode(mode), mode, plain=False, full=full, in_place=in_place)
+    if in_place and facts.exists and not flags.as_table:
+        yield Finding(
+            "ok",
+            f"The tables that match {format_names(flags.tables)} will get their recovered rows",
+            "Missing tables are created. The current rows are kept for Undo. Other tables are not changed.",
+        )
+
+
+def _for_recovery(finding: Finding) -> Finding:
+    return replace(finding, title=finding.title.replace("The dump is", "The recovered data is"))
+
+
+def _check_unlogged(inside: Session, name: str) -> Iterator[Finding]:
+    if tables := find_missing_rows(inside, DumpFlags(), in_recovery=True).unlogged:
+        yield Finding(
+            "warn",
+            f'The unlogged tables of "{name}" lose their rows: {format_names(tables)}',
+            "The WAL does not contain the rows of unlogged tables, so they are recovered empty.",
+            "To keep these rows, recover only the tables that you need (`--table`).",
+        )

@@ -1,0 +1,149 @@
+"""Dumping one database of a recovered server into the job's scratch directory."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import asdict, replace
+from pathlib import Path
+
+from psycopg import sql
+
+from jobs.backup.dump import Dump
+from jobs.backup.globals import dump_globals
+from jobs.backup.sink import Sink
+from jobs.catalog.artifact import Artifact
+from jobs.databases.source import SourceDatabase, inspect_source
+from jobs.host import scratch
+from jobs.pgtools.archive.toc import Toc
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.missing_rows import find_missing_rows
+from jobs.pgtools.errors import PgToolsError, ToolFailed
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.scope import restore_scope
+from jobs.pitr.recovery.replay import Recovered
+from jobs.pitr.recovery.temporary_server import explain_failure
+from jobs.processors.base import JobFailed
+from jobs.processors.control import JobControl, Stop
+from jobs.processors.progress_writer import ByteMeter, report_progress
+from jobs.queue.job import Job
+from jobs.restore.processor import RestoreSource
+from jobs.storage.local.store import LocalStore
+from jobs.storage.object_names import globals_key
+from jobs.util.text import format_names, quote_identifier
+
+APPLICATION_NAME = "pgbr recovery"
+# Unlogged tables are empty. Without data entries, an in-place restore leaves the live rows alone.
+DUMP_FLAGS = DumpFlags(no_unlogged_table_data=True)
+MAX_SKIPPED_TABLES = 2000  # Each is an argument of pg_dump, and a query.
+PREPARED = "SELECT gid FROM pg_catalog.pg_prepared_xacts WHERE database = pg_catalog.current_database()"
+
+
+def dump_database(
+    job: Job, recovered: Recovered, name: str, flags: RestoreFlags, folder: Path, control: JobControl
+) -> RestoreSource:
+    """Dump what a restore with `flags` needs of the database `name` into `folder`, and return it.
+
+    Raises `JobFailed`, `Stopped`, `StoreError` or `OSError`.
+    """
+    folder.mkdir()
+    login = recovered.login.replace_database(name)
+    with _explained(recovered, name, control):
+        unlogged = _prepare(login, folder)
+        source = inspect_source(login, DUMP_FLAGS, folder, APPLICATION_NAME, control)
+        dumper = _Dumper(job, source, folder, control)
+        dump_flags = DUMP_FLAGS
+        if flags.selects:
+            outline = dumper.run("outline.dump", replace(DUMP_FLAGS, schema_only=True)).contents().toc
+            assert outline is not None  # noqa: S101  # The custom format has a table of contents.
+            skipped = _unselected_tables(outline, flags, source)
+            dump_flags = replace(DUMP_FLAGS, exclude_table_data=tuple(skipped.values()))
+            unlogged = [table for table in unlogged if table not in skipped]
+            weights = {table: size for table, size in source.weights.items() if table not in skipped}
+            dumper.source = replace(source, weights=weights)
+        stored = dumper.add_roles(dumper.run("recovered.dump", dump_flags))
+    warnings = list(dumper.warnings)
+    if unlogged:
+        warnings.append(
+            f"The WAL does not contain the rows of unlogged tables, so none were recovered for "
+            f"{format_names(unlogged)}."
+        )
+    return RestoreSource([stored], stored.contents(stop=control.stopped), warnings)
+
+
+@contextmanager
+def _explained(recovered: Recovered, name: str, control: JobControl) -> Iterator[None]:
+    try:
+        yield
+    except PgToolsError as error:
+        control.check()
+        message = f'The recovered database "{name}" could not be dumped. {error}'
+        raise JobFailed(explain_failure(recovered.server, message), log=getattr(error, "log", "")) from error
+
+
+def _prepare(login: Conninfo, folder: Path) -> list[str]:
+    """Roll back prepared transactions, whose locks would block the dump. Return the unlogged tables."""
+    with login.connect(folder, APPLICATION_NAME) as session:
+        for (gid,) in session.execute(PREPARED).fetchall():
+            text = gid.decode() if isinstance(gid, bytes) else gid
+            session.execute(sql.SQL("ROLLBACK PREPARED {}").format(sql.Literal(text)))
+        return list(find_missing_rows(session, DumpFlags(), in_recovery=True).unlogged)
+
+
+def _unselected_tables(toc: Toc, flags: RestoreFlags, source: SourceDatabase) -> dict[str, str]:
+    """Return a pg_dump pattern by "schema.table" for the largest tables that the restore will not load."""
+    selected = restore_scope(toc, replace(flags, data_only=False, section=()), "existing").toc.by_id
+    # A name in another encoding would have to be converted for pg_dump's command line.
+    any_name = source.facts.encoding == "UTF8"
+    patterns = {
+        name: f"{quote_identifier(entry.schema)}.{quote_identifier(entry.name)}"
+        for entry in toc.entries
+        if entry.kind == "TABLE" and entry.dump_id not in selected
+        if (name := f"{entry.schema}.{entry.name}").isascii() or any_name
+    }
+    largest = sorted(patterns, key=lambda name: -source.weights.get(name, 0))[:MAX_SKIPPED_TABLES]
+    return {name: patterns[name] for name in largest}
+
+
+class _Dumper:
+    def __init__(self, job: Job, source: SourceDatabase, folder: Path, control: JobControl) -> None:
+        self.job, self.source, self.folder, self.control = job, source, folder, control
+        self.store = LocalStore(folder, name="the worker's temporary directory")
+        self.environment = (
+            source.conninfo.environment(folder, APPLICATION_NAME) | source.toolset.environment()
+        )
+        self.warnings: list[str] = []
+
+    def run(self, key: str, flags: DumpFlags) -> Artifact:
+        # The dump has a control of its own, so that a full disk can stop it without stopping the job.
+        own = JobControl()
+        dump = Dump(self.source, flags, self.folder, self.environment, own, None)
+        try:
+            with (
+                self.control.kill_on_stop(lambda: own.stop(self.control.why or Stop.CANCEL)),
+                scratch.guard_free_space(self.folder, lambda: own.stop(Stop.CANCEL)),
+                self.store.writer(key) as writer,
+            ):
+                sink = Sink(writer, own, ByteMeter(None, own.wait))
+                with report_progress(self.job, self.control, dump):
+                    dump.run(sink)
+                writer.commit()
+        except ToolFailed as error:
+            self.control.check_tool(error)
+            raise
+        facts = self.source.facts
+        database = asdict(facts) | {"settings": facts.database_settings, "table_bytes": self.source.weights}
+        manifest = {"server_version": facts.version, "database": database}
+        return Artifact(self.store, key, sink.size, sink.sha256, manifest, recovered=True)
+
+    def add_roles(self, stored: Artifact) -> Artifact:
+        """Save the server's roles next to the dump, so that the restore can create missing ones."""
+        content, warning = dump_globals(self.source, self.folder, self.environment, self.control)
+        if warning:
+            self.warnings.append(warning)
+            return stored
+        self.store.put_bytes(globals_key(stored.key), content)
+        manifest = stored.manifest | {"globals_sha256": hashlib.sha256(content).hexdigest()}
+        return replace(stored, manifest=manifest, has_globals=True)

@@ -1,0 +1,212 @@
+"""Validate, check and enqueue point-in-time recoveries."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
+from typing import Any
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db import transaction
+
+from jobs.audit import record_action
+from jobs.catalog.encryption import require_key
+from jobs.databases.conninfo import conninfo_for
+from jobs.databases.needs import target_need
+from jobs.errors import ServiceError
+from jobs.models import Database, PitrServer, RecoveryPoint, RestoreJob
+from jobs.models.base import Queue
+from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.option_checks import mode_problems
+from jobs.pitr import wal_files
+from jobs.pitr.recovery.check import check_target
+from jobs.pitr.recovery.record import describe_request, recorded_target
+from jobs.pitr.recovery.times import format_time
+from jobs.pitr.servers import require_superuser
+from jobs.pitr.windows import RecoveryPlan, plan_recovery, windows_of
+from jobs.processors.request_limits import interactive_call
+from jobs.queue.admission import need_columns
+from jobs.queue.enqueue import enqueue
+from jobs.restore.check import CheckResult, add_queue_warning
+from jobs.restore.enqueue import refuse_protected, require_visible, validate_target
+from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.run import sort_by_severity
+from jobs.restore.target import names
+from jobs.secrets import encrypt
+
+# WAL is stored a few seconds after it is written, so a target this recent is waited for instead of refused.
+WAL_WAIT_SECONDS = 20.0
+POLL_SECONDS = 0.25
+CLOCK_SKEW = timedelta(seconds=5)
+
+
+@dataclass(frozen=True)
+class RecoveryOrder:
+    """A request to recover a database of `server` to the time `at`, or to just before `point`.
+
+    `source_database` is its name on the server at that moment, or "" for the point's database. The other
+    fields are those of `RestoreOrder`.
+    """
+
+    server: PitrServer
+    source_database: str
+    at: datetime | None
+    point: RecoveryPoint | None
+    database: Database
+    mode: str
+    target_name: str
+    flags: Mapping[str, Any] = field(default_factory=dict)
+    keys: Sequence[str] = field(default=(), repr=False)
+
+    @property
+    def source_name(self) -> str:
+        """The name of the database to recover. It is "" for a point in a database that pgbr never saw."""
+        named = self.source_database or str(self.flags.get("source_database") or "")
+        return named or (self.point.database_name if self.point else "")
+
+    @property
+    def description(self) -> str:
+        """What is recovered, such as "shop, 2025-03-01 14:30:05 UTC"."""
+        name = self.source_name or self.server.name
+        if self.point is not None:
+            return f"{name}, just before {self.point} at {format_time(self.point.time)}"
+        return f"{name}, {format_time(self.at)}" if self.at else name
+
+
+def enqueue_recovery(order: RecoveryOrder, *, by: User) -> UUID:
+    """Enqueue a recovery, create its history row and return the job's id.
+
+    The job belongs to a superuser: the target's owner, or else `by`. For a very recent target, this waits up
+    to `WAL_WAIT_SECONDS` for its WAL. Raises `InvalidFlags` or `ServiceError`.
+    """
+    require_superuser(by)
+    validate_target(order.mode, order.target_name)
+    flags, _ = _validate(order, by)
+    conninfo = conninfo_for(order.database)
+    refuse_protected(conninfo, order.target_name)
+    owner = order.database.user if order.database.user.is_superuser else by
+    columns = {
+        "database_name": order.database.name,
+        "target_name": order.target_name,
+        "mode": order.mode,
+        "flags": flags.to_dict(),
+        "source_name": order.description,
+    }
+    payload = columns | {"pitr_server_id": str(order.server.id), "database_id": str(order.database.id)}
+    needs = need_columns([target_need(order.database.user_id, conninfo, order.target_name)])
+    recovery = describe_request(order.server, order.source_name, order.at, order.point)
+    with transaction.atomic():
+        # The keys are erased when the job ends, whatever its final status (see `jobs.queue.sql`).
+        job_id = enqueue(Queue.RESTORE, owner.pk, payload, sealed_key=encrypt("\n".join(order.keys)), **needs)
+        RestoreJob.objects.create(
+            id=job_id, user=owner, database=order.database, recovery=recovery, **columns
+        )
+        record_action(by, "restore", order.server, job=str(job_id), mode=order.mode, target=order.target_name)
+    return job_id
+
+
+def check_recovery(order: RecoveryOrder, *, by: User) -> CheckResult:
+    """Check a recovery as far as possible without replaying it, and change nothing.
+
+    If the mode is "", the default mode is checked. The worker runs a restore's full checks once it has the
+    dump. Raises `InvalidFlags`, `ServiceError` or `PgToolsError`.
+    """
+    require_superuser(by)
+    validate_target(order.mode or "new", order.target_name)
+    flags, plan = _validate(order, by)
+    conninfo = conninfo_for(order.database)
+    with interactive_call(by, "The pre-flight check"), ExitStack() as stack:
+        found = check_target(conninfo, order.target_name, order.mode, flags, order.server.major, stack)
+    findings = [*_source_findings(order, plan, found), *found.findings]
+    found = replace(found, findings=sort_by_severity(findings))
+    return add_queue_warning(found, order.database, order.target_name)
+
+
+def rerun_recovery(row: RestoreJob, *, by: User) -> UUID:
+    """Enqueue a recovery like an earlier one. Raises `ServiceError` if its source or target is gone."""
+    require_superuser(by)
+    if row.database is None:
+        raise ServiceError(f"The database {row.database_name!r} has been removed from pgbr.")
+    server, source, at, point = recorded_target(row.recovery)
+    order = RecoveryOrder(server, source, at, point, row.database, row.mode, row.target_name, row.flags)
+    return enqueue_recovery(order, by=by)
+
+
+def plan_when_stored(
+    server: PitrServer, *, at: datetime | None = None, point: RecoveryPoint | None = None
+) -> RecoveryPlan:
+    """Call `plan_recovery`, first waiting for the WAL of a target that is only seconds old."""
+    moment = point.time if point else at
+    deadline = time.monotonic() + WAL_WAIT_SECONDS
+    while True:
+        try:
+            return plan_recovery(server, at=at, point=point)
+        except ServiceError:
+            if time.monotonic() >= deadline or moment is None or not _is_on_its_way(server, moment):
+                raise
+        time.sleep(POLL_SECONDS)
+
+
+def require_keys(server: PitrServer, plan: RecoveryPlan, keys: Sequence[str]) -> None:
+    """Raise `ServiceError` unless `keys` and the stored keys decrypt the base backup and the WAL."""
+    require_key(plan.base.backup, keys)
+    if recipients := wal_files.unreadable_recipients(
+        plan.files, [*keys, *wal_files.private_keys_for(server)]
+    ):
+        raise ServiceError(
+            f"The WAL is encrypted to {' or '.join(recipients)}, and no available key decrypts it. Provide "
+            "the private key with `--key-file`."
+        )
+
+
+def _is_on_its_way(server: PitrServer, moment: datetime) -> bool:
+    age = datetime.now(UTC) - moment
+    if not server.enabled or not -CLOCK_SKEW <= age <= timedelta(seconds=WAL_WAIT_SECONDS):
+        return False
+    windows = windows_of(server)
+    return bool(windows) and windows[-1].start <= moment
+
+
+def _validate(order: RecoveryOrder, by: User) -> tuple[RestoreFlags, RecoveryPlan]:
+    require_visible(order.database, by)
+    if (order.at is None) == (order.point is None):
+        raise ServiceError("Select either a time or a recovery point.")
+    if order.point is not None and order.point.server_id != order.server.pk:
+        raise ServiceError(f"The recovery point is not on the server {order.server.name!r}.")
+    flags = replace(RestoreFlags.from_dict(order.flags), source_database="")
+    if order.mode and (problems := mode_problems(flags, order.mode)):
+        raise InvalidFlags(problems)
+    source = order.source_name
+    if not source and order.point is None:
+        raise ServiceError("Name the database to recover with `--source-database`.")
+    if source and (not source.isprintable() or len(source.encode()) > names.MAX_NAME_BYTES):
+        raise ServiceError(f"{source[:100]!r} is not the name of a PostgreSQL database.")
+    plan = plan_when_stored(order.server, at=order.at, point=order.point)
+    require_keys(order.server, plan, order.keys)
+    return flags, plan
+
+
+def _source_findings(order: RecoveryOrder, plan: RecoveryPlan, found: CheckResult) -> list[Finding]:
+    started = format_time(plan.base.consistent_at.replace(microsecond=0))
+    findings = [
+        Finding(
+            "ok",
+            f"The recovery window covers {order.description}",
+            f"The WAL is replayed in a temporary server, starting from the base backup of {started}.",
+        )
+    ]
+    if found.facts.exists and not found.facts.empty and order.source_name != order.target_name:
+        source = f'"{order.source_name}"' if order.source_name else "the recovery point's database"
+        findings.append(
+            Finding(
+                "warn",
+                f'The data comes from {source}, but is written to "{order.target_name}"',
+                remedy="If this is not intended, correct `--into`, `--as` or `--source-database`.",
+            )
+        )
+    return findings

@@ -1,0 +1,67 @@
+"""Downloading WAL while a server replays it, so that only a few segments are on disk at a time."""
+
+from __future__ import annotations
+
+import shlex
+from collections import deque
+
+from jobs.pgtools.wal.lsn import segment_name
+from jobs.pgtools.wal.target import Stop
+from jobs.pitr.recovery.target import Route
+from jobs.pitr.recovery.temporary_server import TemporaryServer
+from jobs.processors.control import JobControl
+
+BATCH_BYTES = 64 * 2**20  # At most two batches wait on disk.
+PENDING = ".pending"
+
+
+class WalFeed:
+    """The segments that a server replays after those of its base backup.
+
+    Each has a marker file until it is downloaded. The server waits while the marker exists, and then moves
+    the segment into its own directory. Any other file that it asks for does not exist, or is already there.
+    """
+
+    def __init__(self, route: Route, stop: Stop, server: TemporaryServer, control: JobControl) -> None:
+        self._route, self._server, self._control = route, server, control
+        self._folder, self._staging = server.folder / "wal", server.folder / "downloads"
+        self._batch = max(1, BATCH_BYTES // route.segment_bytes)
+        segments = route.segments(route.plan.base.end_lsn - 1, stop.end_lsn - 1)
+        # Of two timelines in one segment, the server reads only the newer, which starts with the older.
+        self._left = deque(
+            (segment_name(max(file.timeline for file in files), start, route.segment_bytes), files)
+            for start, files in segments.items()
+        )
+        self._ready: deque[str] = deque()
+        self.total, self.taken = len(self._left), 0
+
+    @property
+    def restore_command(self) -> str:
+        path = shlex.quote(f"{self._folder}/").replace("%", "%%") + "%f"
+        return f"while [ -e {path}{PENDING} ]; do sleep 0.05; done; [ -e {path} ] && mv {path} %p"
+
+    def prepare(self) -> None:
+        """Create the markers, and provide the timeline history files, which the server reads first."""
+        self._folder.mkdir(mode=0o700)
+        for name, _ in self._left:
+            (self._folder / f"{name}{PENDING}").touch()
+        self._route.write_histories(self._server.data / "pg_wal")
+        self._server.hand_over(self._folder)
+
+    def step(self) -> bool:
+        """Download the next segments if the server will soon need them, and return whether it did."""
+        while self._ready and not (self._folder / self._ready[0]).exists():
+            self._ready.popleft()
+            self.taken += 1
+        if not self._left or len(self._ready) > self._batch:
+            return False
+        batch = [self._left.popleft() for _ in range(min(self._batch, len(self._left)))]
+        self._route.fetch((file for _, files in batch for file in files), self._staging, self._control)
+        for name, _ in batch:
+            self._server.hand_over(self._staging / name)
+            (self._staging / name).rename(self._folder / name)
+            (self._folder / f"{name}{PENDING}").unlink()
+            self._ready.append(name)
+        for leftover in self._staging.iterdir():
+            leftover.unlink()
+        return True

@@ -1,0 +1,110 @@
+"""The recovery processor: replay in a temporary server, dump one database, and restore the dump."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for
+from jobs.errors import ServiceError
+from jobs.host import scratch
+from jobs.models import QueuedJob, RestoreJob
+from jobs.pgtools.errors import PgToolsError
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pitr.recovery.dump import dump_database
+from jobs.pitr.recovery.record import recorded_target
+from jobs.pitr.recovery.replay import Recovered, recover
+from jobs.pitr.recovery.target import RecoveryTarget
+from jobs.processors.base import JobFailed, Outcome
+from jobs.processors.control import JobControl
+from jobs.processors.errors import as_job_failure
+from jobs.processors.lock_watch import watch_locks
+from jobs.processors.payload import missing_database_message
+from jobs.queue.job import Job
+from jobs.restore.apply import note_target_unchanged, resume_after_swap
+from jobs.restore.processor import RestoreSource, prepare_restore, run_restore
+from jobs.restore.request import RestoreRequest, parse_target
+from jobs.restore.tables.in_place_restore import COMMITTED_BEFORE, committed_columns
+from jobs.restore.target.destination import save_history
+from jobs.restore.target.lock import lock_target
+from jobs.secrets import decrypt
+from jobs.util.text import format_names
+
+
+class RecoveryProcessor:
+    @contextmanager
+    def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
+        request = control.retry_on_outage(partial(_load_request, job))
+        row, name = request.row, request.target_name
+        with (
+            as_job_failure(control, request.conninfo.secrets),
+            scratch.temporary_folder(f"recovery-{job.id.hex[:8]}") as folder,
+            lock_target(request.conninfo, name, folder, job.id, job.created_at, control) as lock,
+            watch_locks(job, control, lock.application_name, lock.watched_server),
+        ):
+            scratch.sweep_orphans()
+            if outcome := resume_after_swap(lock, row, request.mode):
+                yield outcome
+                return
+            if columns := committed_columns(lock, row):
+                yield Outcome(columns | {"warnings": [COMMITTED_BEFORE]})
+                return
+            with note_target_unchanged(row, control):
+                source = _recover_and_dump(job, request, folder, control)
+                lock.check()
+            prepared = prepare_restore(request, source, lock, folder, control)
+            if isinstance(prepared, Outcome):
+                yield prepared
+                return
+            with run_restore(job, prepared, folder) as outcome:
+                yield outcome
+
+
+def _load_request(job: Job) -> RestoreRequest:
+    mode, name = parse_target(job.payload)
+    row = RestoreJob.objects.select_related("user", "database__user").get(id=job.id)
+    if not row.user.is_superuser:
+        raise JobFailed("Only a superuser can run a recovery, and the job's owner is not one.")
+    if row.database is None:
+        raise JobFailed(f"{missing_database_message(job.payload)} Add it again to recover into it.")
+    try:
+        flags, conninfo = RestoreFlags.from_dict(row.flags), conninfo_for(row.database)
+        encrypted = QueuedJob.objects.values_list("sealed_key", flat=True).get(id=job.id)
+        keys = decrypt(encrypted, "The private key for this recovery").splitlines()
+    except (PgToolsError, CannotDecrypt) as error:
+        raise JobFailed(str(error)) from error
+    return RestoreRequest(conninfo, name, mode, flags, None, None, row, keys)
+
+
+def _load_target(request: RestoreRequest) -> RecoveryTarget:
+    try:
+        server, source, at, point = recorded_target(request.row.recovery)
+    except ServiceError as error:
+        raise JobFailed(str(error)) from error
+    return RecoveryTarget(server, at, point, request.keys, source)
+
+
+def _recover_and_dump(job: Job, request: RestoreRequest, folder: Path, control: JobControl) -> RestoreSource:
+    """Return the dump to restore. The temporary server is gone by then, which frees its disk space."""
+    target = control.retry_on_outage(partial(_load_target, request))
+    with recover(job, target, folder, control) as recovered:
+        name = _source_name(target, recovered)
+        recovery = (request.row.recovery or {}) | recovered.as_dict() | {"source_database": name}
+        save_history(job, control, recovery=recovery)
+        return dump_database(job, recovered, name, request.flags, folder / "recovered", control)
+
+
+def _source_name(target: RecoveryTarget, recovered: Recovered) -> str:
+    """Return the name that the database to dump had at the target. A point knows its database by OID."""
+    point, name = target.point, target.database
+    if point is not None and name in ("", point.database_name) and point.database_oid in recovered.databases:
+        return recovered.databases[point.database_oid]
+    if name not in recovered.databases.values():
+        raise JobFailed(
+            f'The server had no database "{name}" at that moment. Set `--source-database` to one of: '
+            f"{format_names(recovered.databases.values())}."
+        )
+    return name

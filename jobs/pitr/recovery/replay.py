@@ -1,0 +1,192 @@
+"""Recovery into a temporary server: unpack, verify, replay, and prove that the target was reached."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.session import decode_name, name_bytes
+from jobs.pgtools.errors import ToolFailed
+from jobs.pgtools.programs.process import ToolProcess, spawn
+from jobs.pgtools.wal.lsn import format_lsn
+from jobs.pgtools.wal.target import Stop
+from jobs.pitr.recovery.feed import BATCH_BYTES, WalFeed
+from jobs.pitr.recovery.target import RecoveryTarget, Route, locate_stop, plan_route
+from jobs.pitr.recovery.temporary_server import TemporaryServer, explain_failure, remove_server
+from jobs.pitr.recovery.unpack import require_space, unpack_base_backup
+from jobs.processors.base import JobFailed
+from jobs.processors.control import JobControl
+from jobs.processors.errors import as_job_failure
+from jobs.processors.progress_writer import LogTail, report_progress
+from jobs.queue.job import Job
+from pgbr.postgres.os_user import LocalServerError
+from pgbr.postgres.server_tools import ServerTools
+
+# A database that is being dropped has the connection limit -2.
+DATABASES = f"""
+    SELECT oid::bigint, {name_bytes("datname")} FROM pg_catalog.pg_database
+    WHERE datname NOT IN ('template0', 'template1') AND datconnlimit <> -2 ORDER BY datname
+"""  # noqa: S608
+SERVER_ERROR = re.compile(
+    r"^(?:FATAL|PANIC): +(?!the database system)(.*(?:\n(?:DETAIL|CONTEXT): .*)*)", re.M
+)
+
+
+@dataclass(frozen=True)
+class Recovered:
+    """A running server at the target. `databases` maps OIDs to names, without the built-in templates.
+
+    If `server.stand_in_locales` is true, index lookups are unreliable, so read only whole tables.
+    """
+
+    server: TemporaryServer
+    route: Route
+    stop: Stop
+    databases: dict[int, str]
+
+    @property
+    def login(self) -> Conninfo:
+        """A superuser's connection settings. Choose the database with `replace_database`."""
+        return self.server.login
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return the `RESULT_KEYS` of the job's `recovery` column."""
+        last = self.stop.last_commit_at
+        return {
+            "base_backup_id": str(self.route.plan.base.backup_id),
+            "timeline": self.route.plan.timeline,
+            "stop_lsn": format_lsn(self.stop.end_lsn),
+            "last_commit_at": last.isoformat() if last else None,
+        }
+
+
+@dataclass
+class _Progress:
+    phase: str = "unpacking"
+    done: int = 0
+    total: int = 0
+    log_tail: LogTail = field(default_factory=LogTail)
+
+    def begin(self, phase: str, total: int = 0) -> None:
+        self.phase, self.done, self.total = phase, 0, total
+
+    def advance(self, done: int) -> None:
+        self.done = done
+
+    def snapshot(self) -> dict[str, Any]:
+        share = round(min(1.0, self.done / self.total), 4) if self.total else None
+        return {"phase": self.phase, "bytes": self.done, "share": share}
+
+
+@contextmanager
+def recover(job: Job, target: RecoveryTarget, folder: Path, control: JobControl) -> Iterator[Recovered]:
+    """Yield a temporary server in the job's scratch directory `folder`, recovered exactly to `target`.
+
+    Progress is saved to the job's history until then. On exit the server is stopped and its files are
+    removed. Raises `JobFailed`, `HandBack` or `Stopped`.
+    """
+    route, progress = control.retry_on_outage(partial(plan_route, target)), _Progress()
+    with ExitStack() as stack:
+        with _as_failure(control, progress), report_progress(job, control, progress):
+            require_space(folder, route.plan.base.data_bytes + 2 * BATCH_BYTES)
+            stack.callback(remove_server, folder)
+            server = TemporaryServer(folder, target.server.major or 0, control, progress.log_tail.add)
+            progress.begin("unpacking", route.base.size)
+            unpack_base_backup(route.base, server.data, stop=control.stopped, on_progress=progress.advance)
+            progress.begin("verifying")
+            verify_base_backup(server.tools, server.data, control)
+            stop = locate_stop(route, server.tools, server.data, folder, control)
+            _replay(server, route, stop, progress, control)
+            server.open_up()
+            child = stack.enter_context(server.running())
+            if not server.wait_until_ready(child):
+                raise _exited(server, child, "The recovered server did not start")
+            with server.login.connect(server.folder, "pgbr recovery") as session:
+                rows: list[Any] = session.execute(DATABASES).fetchall()
+        yield Recovered(server, route, stop, {oid: decode_name(name) for oid, name in rows})
+
+
+def verify_base_backup(tools: ServerTools, data: Path, control: JobControl) -> None:
+    """Compare an unpacked base backup with its manifest. Raise `JobFailed` or `Stopped`."""
+    argv = [str(tools.bin / "pg_verifybackup"), "--exit-on-error", str(data)]
+    try:
+        with (
+            spawn(argv, tools.environment(), cwd=data, stdout=False) as child,
+            control.kill_on_stop(child.kill),
+        ):
+            child.check()
+    except ToolFailed as error:
+        control.check_tool(error)
+        raise JobFailed(f"The base backup is corrupt. {error} Take a new base backup.") from error
+
+
+def recovery_settings(route: Route, stop: Stop) -> dict[str, str]:
+    """Return the settings that end a recovery at `stop`. PostgreSQL fails if the WAL ends before it."""
+    return {
+        "recovery_target_lsn": format_lsn(stop.lsn),
+        "recovery_target_inclusive": "on",
+        "recovery_target_timeline": str(route.plan.timeline),
+        # A paused server would keep the locks of the transactions that were running.
+        "recovery_target_action": "promote",
+    }
+
+
+@contextmanager
+def _as_failure(control: JobControl, progress: _Progress) -> Iterator[None]:
+    try:
+        with as_job_failure(control):
+            yield
+    except LocalServerError as error:
+        control.check()
+        raise JobFailed(f"The temporary server could not be started. {error}") from error
+    except JobFailed as failure:
+        failure.values.setdefault("log", progress.log_tail.text())
+        raise
+
+
+def _replay(
+    server: TemporaryServer, route: Route, stop: Stop, progress: _Progress, control: JobControl
+) -> None:
+    feed = WalFeed(route, stop, server, control)
+    feed.prepare()
+    known = set(server.data.glob("pg_wal/*.history"))
+    server.hand_over(server.data)
+    control_data = server.control_data()
+    if control_data.get("Database system identifier") != route.target.server.system_identifier:
+        raise JobFailed(f"The base backup is from another server than {route.target.server.name!r}.")
+    server.configure(control_data, recovery_settings(route, stop) | {"restore_command": feed.restore_command})
+    progress.begin("replaying", feed.total * route.segment_bytes)
+
+    def step() -> bool:
+        require_space(server.folder)
+        progress.advance(feed.taken * route.segment_bytes)
+        return feed.step()
+
+    with server.running() as child:
+        if not server.wait_until_ready(child, step):
+            raise _exited(server, child, "The WAL could not be replayed up to the target")
+        server.shut_down(child)
+    _require_stopped_at(stop, set(server.data.glob("pg_wal/*.history")) - known)
+
+
+def _require_stopped_at(stop: Stop, new_histories: set[Path]) -> None:
+    """Check the reason for the promotion, which the server has written into its new timeline's history."""
+    lines = [path.read_text(errors="replace").strip().rpartition("\n")[2] for path in new_histories]
+    reason = lines[0].rpartition("\t")[2] if len(lines) == 1 else "unknown"
+    if reason != f"after LSN {format_lsn(stop.lsn)}":
+        raise JobFailed(
+            f"The replay did not stop at the target, {format_lsn(stop.lsn)} (its end: {reason}), so the "
+            "result was discarded. Select another target."
+        )
+
+
+def _exited(server: TemporaryServer, child: ToolProcess, what: str) -> JobFailed:
+    found = SERVER_ERROR.search(child.log)
+    reason = " ".join(found[1].split()) if found else "the server exited. Check whether memory ran out"
+    return JobFailed(explain_failure(server, f"{what}: {reason.rstrip('.')}."), log=child.log)

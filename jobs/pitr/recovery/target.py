@@ -1,0 +1,160 @@
+"""The target of a recovery, the stored files that lead to it, and the last WAL record to replay."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from itertools import takewhile
+from pathlib import Path
+
+from django.db import connection
+from django.db.utils import Error
+
+from jobs.catalog.artifact import Artifact, backup_artifacts
+from jobs.catalog.storages import require_reachable
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.db.connections import is_outage
+from jobs.errors import ServiceError
+from jobs.models.pitr import PitrServer, RecoveryPoint, WalFile, WalTimeline
+from jobs.pgtools.wal.lsn import format_lsn, history_name, segment_start
+from jobs.pgtools.wal.target import Stop, find_stop
+from jobs.pitr.points import unfinished_drop_lsn
+from jobs.pitr.recovery.unpack import require_space
+from jobs.pitr.wal_files import fetch_wal, segment_bytes_of
+from jobs.pitr.windows import RecoveryPlan, plan_recovery
+from jobs.processors.base import JobFailed
+from jobs.processors.control import JobControl
+from pgbr.postgres.server_tools import ServerTools
+
+OUTAGE_SECONDS = 2.0  # between attempts while the metadata database is unreachable
+
+
+@dataclass(frozen=True)
+class RecoveryTarget:
+    """The time `at` on a server, or the moment just before `point`.
+
+    `keys` are private keys to try besides the stored ones. `database` is the one that must be intact, if any.
+    """
+
+    server: PitrServer
+    at: datetime | None = None
+    point: RecoveryPoint | None = None
+    keys: Sequence[str] = field(default=(), repr=False)
+    database: str = ""
+
+
+@dataclass(frozen=True)
+class Route:
+    """What a recovery reads. `base` is the base backup's file, and `before_lsn` limits the replay."""
+
+    target: RecoveryTarget
+    plan: RecoveryPlan
+    base: Artifact
+    before_lsn: int | None
+    histories: dict[int, str]  # by timeline
+
+    @property
+    def segment_bytes(self) -> int:
+        return segment_bytes_of(self.target.server)
+
+    def segments(self, first_lsn: int, last_lsn: int | None = None) -> dict[int, list[WalFile]]:
+        """Return the files of each segment from `first_lsn` to `last_lsn`, by its start and in order."""
+        size = self.segment_bytes
+        found: dict[int, list[WalFile]] = {}
+        for file in self.plan.files:
+            start = segment_start(file.start_lsn, size)
+            if first_lsn < start + size and (last_lsn is None or start <= last_lsn):
+                found.setdefault(start, []).append(file)
+        return dict(sorted(found.items()))
+
+    def write_histories(self, folder: Path) -> None:
+        for timeline, content in self.histories.items():
+            (folder / history_name(timeline)).write_text(content, encoding="utf-8")
+
+    def fetch(self, files: Iterable[WalFile], folder: Path, control: JobControl) -> None:
+        """Assemble the segments of `files` in `folder`, waiting out an outage of the metadata database."""
+        files, size = list(files), self.segment_bytes
+        require_space(folder.parent, size * len({file.start_lsn // size for file in files}))
+        while True:
+            try:
+                # The jobs' shared connection is not used, because it would be held during the download.
+                return fetch_wal(self.target.server, files, folder, self.target.keys, stop=control.stopped)
+            except CannotDecrypt as error:
+                raise JobFailed(str(error)) from error
+            except Error as error:
+                if not is_outage(error):
+                    raise
+            connection.close()
+            control.wait(OUTAGE_SECONDS)
+            control.check()
+
+
+def plan_route(target: RecoveryTarget) -> Route:
+    """Look up what a recovery must read. Raise `JobFailed`, or `HandBack` if another host has the storage."""
+    require_reachable([target.server.storage])
+    try:
+        plan = plan_recovery(target.server, at=target.at, point=target.point)
+    except ServiceError as error:
+        raise JobFailed(str(error)) from error
+    base = backup_artifacts(plan.base.backup, keys=target.keys)[0]
+    before_lsn = target.point.stop_lsn if target.point else None
+    if target.at and target.database:
+        before_lsn = unfinished_drop_lsn(target.server, target.database, target.at, plan.timeline)
+    histories = WalTimeline.objects.filter(server=target.server, timeline__lte=plan.timeline)
+    return Route(target, plan, base, before_lsn, dict(histories.values_list("timeline", "history")))
+
+
+def locate_stop(route: Route, tools: ServerTools, data: Path, scratch: Path, control: JobControl) -> Stop:
+    """Return the last record to replay. `data` is the unpacked base backup.
+
+    Only the WAL around the target is downloaded, into `scratch`. Raise `JobFailed`, `PgToolsError` or
+    `StoreError`.
+    """
+    base, folder = route.plan.base, scratch / "wal-at-target"
+    skip_to = _scan_start(route)
+    try:
+        segments = route.segments(max(skip_to, base.end_lsn - 1))
+        route.fetch((file for files in segments.values() for file in files), folder, control)
+        stop = find_stop(
+            tools,
+            [folder, data / "pg_wal"],
+            scratch=scratch,
+            segment_bytes=route.segment_bytes,
+            start_lsn=base.start_lsn,
+            consistent_lsn=base.end_lsn,
+            end_lsn=route.plan.records_end_lsn,
+            at=route.target.at,
+            before_lsn=route.before_lsn,
+            skip_to=skip_to,
+            check=control.check,
+        )
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)
+    if stop.lsn < skip_to:
+        raise JobFailed(
+            f"The stored WAL after {format_lsn(skip_to)} lacks the commits that were recorded for it, so the "
+            "target cannot be located. Select another target."
+        )
+    return stop
+
+
+def _scan_start(route: Route) -> int:
+    """Return a record boundary shortly before the last commit to replay, or 0 for the base backup's end."""
+    at, before_lsn, files = route.target.at, route.before_lsn, route.plan.files
+    # An ancestor's last file may have records that the next timeline lacks, so those are never relied on.
+    firsts = {file.timeline: file.start_lsn for file in reversed(files)}
+
+    def is_shared(file: WalFile) -> bool:
+        return all(file.end_lsn <= start for timeline, start in firsts.items() if timeline > file.timeline)
+
+    def precedes_target(file: WalFile) -> bool:
+        in_time = at is None or file.last_commit_at is None or file.last_commit_at <= at
+        return in_time and (before_lsn is None or file.records_end_lsn <= before_lsn)
+
+    earlier = list(takewhile(precedes_target, filter(is_shared, files)))
+    last = next((file for file in reversed(earlier) if file.commits), None)
+    boundaries = (file.records_end_lsn for file in earlier if last and file.end_lsn <= last.start_lsn)
+    start = max(boundaries, default=0)
+    return start if start > route.plan.base.end_lsn else 0

@@ -1,0 +1,295 @@
+"""The temporary PostgreSQL server that runs on an unpacked base backup.
+
+It has the layout of a drill's server, so the sweep of scratch directories handles both. It reads none of the
+source's configuration, listens only on a private socket, and exits with the thread that started it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import shutil
+import signal
+import subprocess
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+from django.conf import settings
+
+from jobs.host import drill_server
+from jobs.host.programs import ensure_server_programs
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.errors import ToolFailed
+from jobs.pgtools.programs.process import ToolProcess, die_with_parent_prefix
+from jobs.pitr.recovery import locales
+from jobs.processors.base import JobFailed
+from jobs.processors.control import JobControl
+from pgbr.postgres.cluster import Cluster, accepts_connections
+from pgbr.postgres.os_user import chown_tree, server_account
+from pgbr.postgres.server_tools import ensure_readable, error_output
+
+PORT = 5432  # It only names the socket.
+POLL_SECONDS = 0.05
+SETTINGS = {
+    "listen_addresses": "",
+    "unix_socket_permissions": "0700",
+    "fsync": "off",
+    "synchronous_commit": "off",
+    "full_page_writes": "off",
+    # Connections are refused until the promotion, and no replayed lock or changed setting pauses the replay.
+    "hot_standby": "off",
+    "autovacuum": "off",
+    "max_logical_replication_workers": "0",
+    "max_wal_senders": "0",
+    "max_wal_size": "256MB",
+    "dynamic_shared_memory_type": "mmap",
+    "jit": "off",
+    "log_checkpoints": "off",
+    "log_line_prefix": "",
+    "log_min_error_statement": "panic",
+    "timezone": "UTC",
+    "log_timezone": "UTC",
+}
+# The settings that must be as high as on the source, with pg_controldata's name for each and a minimum. The
+# minimum leaves room for a source that raised one after the base backup.
+CAPACITIES = {
+    "max_connections": ("max_connections setting", 20),
+    "max_prepared_transactions": ("max_prepared_xacts setting", 200),
+    "max_locks_per_transaction": ("max_locks_per_xact setting", 256),
+}
+# These override the settings of the source's databases and roles, which the base backup contains.
+SESSION_SETTINGS = {
+    "session_preload_libraries": "",
+    "local_preload_libraries": "",
+    "role": "none",
+    "lc_messages": "C",
+    "default_transaction_read_only": "off",
+    "statement_timeout": "0",
+    "idle_session_timeout": "0",
+    "idle_in_transaction_session_timeout": "0",
+}
+SESSION_SETTINGS_17 = {"event_triggers": "off", "transaction_timeout": "0"}
+# Files that would bring in the source's configuration or make the server a standby.
+SOURCE_FILES = (
+    "postgresql.auto.conf",
+    "standby.signal",
+    "recovery.signal",
+    "recovery.conf",
+    "postmaster.pid",
+)
+MAINTENANCE_DATABASES = ("template0", "template1", "postgres")
+MISSING_LOCALE = re.compile(r'initialized with LC_\w+ "([^"]+)",\s+which is not recognized')
+LISTED_LOCALE = re.compile(r'pgbr_locale = "([^"]+)"')
+OPEN_UP = """\
+CREATE ROLE {role} SUPERUSER LOGIN
+UPDATE pg_catalog.pg_database SET datallowconn = true WHERE NOT datallowconn
+SELECT DISTINCT pg_catalog.unnest(ARRAY[datcollate::text, datctype::text]) AS pgbr_locale FROM pg_database
+"""
+
+
+class TemporaryServer:
+    """A server in `folder`, a job's scratch directory. Call `remove_server` when done.
+
+    The constructor installs the programs of `major` if necessary, and may raise `LocalServerError`.
+    """
+
+    def __init__(
+        self, folder: Path, major: int, control: JobControl, on_line: Callable[[str], object]
+    ) -> None:
+        self.major, self._control, self._on_line = major, control, on_line
+        self.account = server_account()
+        self.folder = drill_server.create_server_folder(folder, self.account).resolve()
+        programs = ensure_server_programs(major)
+        self.tools = ensure_readable(programs, self.account, settings.PGTOOLS_FOLDER / "readable")
+        self.data = self.folder / "data"
+        self.run = Cluster(self.tools.bin, self.data, self.folder / "run", account=self.account).run
+        self.role = f"pgbr_recovery_{secrets.token_hex(4)}"
+        self.stand_in_locales = False
+        self._maintenance_database = MAINTENANCE_DATABASES[0]
+        self._options = ["-D", str(self.data), "-c", f"config_file={self.folder / 'postgresql.conf'}"]
+        for path in (self.data, self.run):
+            path.mkdir(mode=0o700)
+            self.hand_over(path)
+
+    def hand_over(self, path: Path) -> None:
+        """Give a file or a directory tree to the server's account."""
+        if self.account is not None and path.is_dir():
+            chown_tree(path, self.account)
+        elif self.account is not None:
+            os.chown(path, self.account.uid, self.account.gid)
+
+    def control_data(self) -> dict[str, str]:
+        """Return the output of pg_controldata by label."""
+        result = self.tools.run("pg_controldata", str(self.data), account=self.account)
+        if result.returncode != 0:
+            raise JobFailed(f"The base backup has no valid control file: {error_output(result)}")
+        rows = (line.partition(":") for line in result.stdout.splitlines())
+        return {label: value.strip() for label, _, value in rows}
+
+    def configure(self, control_data: Mapping[str, str], recovery: Mapping[str, str]) -> None:
+        """Write the server's configuration, with which it starts in recovery under the given settings."""
+        values = SETTINGS | {
+            name: str(max(minimum, int(control_data.get(label, 0))))
+            for name, (label, minimum) in CAPACITIES.items()
+        }
+        values |= {
+            "port": str(PORT),
+            "unix_socket_directories": '"' + str(self.run).replace('"', '""') + '"',
+            "hba_file": str(self.folder / "pg_hba.conf"),
+            "ident_file": str(self.folder / "pg_ident.conf"),
+            **recovery,
+        }
+        for name in SOURCE_FILES:
+            (self.data / name).unlink(missing_ok=True)
+        files = {
+            self.folder / "postgresql.conf": format_settings(values),
+            self.folder / "pg_hba.conf": f"local all {self.role} trust\n",
+            self.folder / "pg_ident.conf": "",
+            self.data / "recovery.signal": "",
+        }
+        for path, text in files.items():
+            path.write_text(text, encoding="utf-8")
+            self.hand_over(path)
+        # Replaying CREATE TABLESPACE must fail: on the source's host, it would write to the live tablespace.
+        (self.data / "pg_tblspc").chmod(0o500)
+
+    @contextmanager
+    def running(self) -> Iterator[ToolProcess]:
+        """Run the server for the block, at whose start it is not ready yet. A stop request ends it."""
+        account = self.account
+        popen = subprocess.Popen(
+            [*die_with_parent_prefix("QUIT"), str(self.tools.bin / "postgres"), *self._options],
+            user=account.uid if account else None,
+            group=account.gid if account else None,
+            extra_groups=[account.gid] if account else None,
+            env=self._environment(),
+            cwd="/",
+            umask=0o077,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+            bufsize=0,
+            process_group=0,
+        )
+        # Unlike other signals, this ends the server at once and with all its processes.
+        quit_now = partial(popen.send_signal, signal.SIGQUIT)
+        with ToolProcess("postgres", popen, self._on_line, ()) as child, self._control.kill_on_stop(quit_now):
+            try:
+                yield child
+            finally:
+                quit_now()
+
+    def wait_until_ready(self, child: ToolProcess, step: Callable[[], bool] = lambda: False) -> bool:
+        """Wait until the server accepts connections, and return False if it exits instead.
+
+        `step` is called meanwhile, and returns whether it had something to do.
+        """
+        while child.returncode is None:
+            self._control.check()
+            if self._reports_ready() and accepts_connections(self.run, PORT):
+                return True
+            if not step():
+                self._control.wait(POLL_SECONDS)
+        child.wait()
+        # A service manager that stops the worker may signal the server first, which then exits normally.
+        self._control.check_tool(ToolFailed("postgres", -signal.SIGTERM, child.log, ""))
+        return False
+
+    def shut_down(self, child: ToolProcess) -> None:
+        """Stop the server cleanly. Raise `ToolFailed` or `Stopped`."""
+        with suppress(ProcessLookupError):
+            os.kill(child.pid, signal.SIGINT)
+        child.wait()
+        self._control.check()
+        child.check()
+
+    def open_up(self) -> None:
+        """Let `login` connect to every database. The server must be stopped.
+
+        Single-user mode needs no login, so neither the names nor the passwords of the source's roles matter.
+        """
+        for self._maintenance_database in MAINTENANCE_DATABASES:
+            result, tried = self._run_single(), set()
+            while (missing := MISSING_LOCALE.search(result.stderr)) and missing[1] not in tried:
+                tried.add(missing[1])
+                self._use_stand_ins(tried)
+                result = self._run_single()
+            if "does not exist" not in result.stderr:
+                break
+        if result.returncode != 0:
+            raise JobFailed(
+                explain_failure(self, f"The recovered server cannot be opened: {error_output(result)}")
+            )
+        names = set(LISTED_LOCALE.findall(result.stdout))
+        if self.stand_in_locales or not all(map(locales.is_available, names)):
+            self._use_stand_ins(names)  # All of them, because LOCPATH hides the host's locale archive.
+
+    @property
+    def login(self) -> Conninfo:
+        """The connection settings of a superuser, for a database that always exists."""
+        values = SESSION_SETTINGS | (SESSION_SETTINGS_17 if self.major >= 17 else {})
+        options = {"options": " ".join(f"-c {name}={value}" for name, value in values.items())}
+        return Conninfo(
+            str(self.run), str(PORT), self.role, self._maintenance_database, "", options, trusted=True
+        )
+
+    def _reports_ready(self) -> bool:
+        """Read the state in postmaster.pid, which unlike a refused connection adds nothing to the log."""
+        with suppress(OSError):
+            return (self.data / "postmaster.pid").read_bytes().rstrip().endswith(b"\nready")
+        return False
+
+    def _use_stand_ins(self, names: set[str]) -> None:
+        locales.create_stand_ins(names, self.folder / "locales")
+        self.stand_in_locales = True
+
+    def _environment(self) -> dict[str, str]:
+        found = self.tools.environment()
+        return found | {"LOCPATH": str(self.folder / "locales")} if self.stand_in_locales else found
+
+    def _run_single(self) -> subprocess.CompletedProcess[str]:
+        options = [*self._options, "-c", "exit_on_error=on", self._maintenance_database]
+        return self.tools.run(
+            "postgres",
+            "--single",
+            *options,
+            account=self.account,
+            stdin=OPEN_UP.format(role=self.role),
+            environment=self._environment(),
+        )
+
+
+def remove_server(folder: Path) -> None:
+    """End any processes that are left of the server in a job's scratch directory, and remove its files."""
+    drill_server.stop_server(folder)
+    shutil.rmtree(folder / drill_server.SERVER_FOLDER, ignore_errors=True)
+
+
+def format_settings(values: Mapping[str, str]) -> str:
+    """Return settings as the lines of a PostgreSQL configuration file."""
+    escapes = str.maketrans({"\\": "\\\\", "'": "''", "\n": "\\n"})
+    return "".join(f"{name} = '{value.translate(escapes)}'\n" for name, value in values.items())
+
+
+def explain_failure(server: TemporaryServer, message: str) -> str:
+    """Add advice to an error if its cause is something that the source has and this worker lacks."""
+    programs = f"the PostgreSQL {server.major} in {server.tools.bin}"
+    system = f"Install the system package of PostgreSQL {server.major}"
+    if library := re.search(r'could not (?:access file|load library) "([^"]+)"', message):
+        name = library[1].rpartition("/")[2]
+        advice = (
+            f"The database needs the extension library {name}, which {programs} lacks. {system} and of the "
+            "extension on the worker, or recover only tables that do not need it (`--table`)."
+        )
+    elif re.search("not supported (?:in|by) this build|method lz4 not supported", message):
+        advice = f"The source uses a feature that {programs} was built without. {system} on the worker."
+    elif "incompatible with operating system" in message:
+        advice = "Install the source's locale on the worker (on Debian, the package locales-all)."
+    elif "Tablespace/CREATE" in message:
+        advice = "A tablespace was created on the source, which pgbr cannot recover. Select an earlier time."
+    else:
+        return message
+    return f"{message.rstrip('.')}. {advice}"

@@ -1,0 +1,78 @@
+"""Parsing and formatting of the time to recover to."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta, tzinfo
+from zoneinfo import ZoneInfo
+
+from jobs.errors import ServiceError
+
+MAX_LENGTH = 100
+EXAMPLES = '"2025-03-01 14:30:05", "2025-03-01T14:30:05.250+01:00" or "10 minutes ago"'
+ABSOLUTE = re.compile(
+    r"(?P<date>\d{4}-\d\d-\d\d)[T _](?P<hour>\d\d?)(?P<rest>:\d\d(?::\d\d(?:[.,]\d+)?)?) ?(?P<zone>.*)",
+    re.ASCII | re.IGNORECASE,
+)
+OFFSET = re.compile(r"(?:UTC|GMT)?([+-])(\d\d?)(?::?([0-5]\d))?(?: UTC)?", re.ASCII | re.IGNORECASE)
+RELATIVE = re.compile(
+    r"(\d{1,5}) ?(s|secs?|seconds?|m|mins?|minutes?|h|hours?|d|days?) ago", re.ASCII | re.IGNORECASE
+)
+UNIT_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+FIRST_YEAR, LAST_YEAR = 1970, 9998
+
+
+def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
+    """Return a typed time in UTC, or raise `ServiceError`. `zone` applies if the text names none.
+
+    ISO 8601, PostgreSQL's output, zone names such as Europe/Berlin, "now" and "5 minutes ago" are accepted.
+    """
+    text = " ".join(text.split())
+    if text.lower() == "now":
+        return datetime.now(UTC)
+    if ago := RELATIVE.fullmatch(text):
+        return datetime.now(UTC) - timedelta(seconds=int(ago[1]) * UNIT_SECONDS[ago[2][0].lower()])
+    invalid = ServiceError(f"{text[:MAX_LENGTH]!r} is not a date with a time. Examples: {EXAMPLES}.")
+    found = ABSOLUTE.fullmatch(text) if len(text) <= MAX_LENGTH else None
+    if found is None:
+        raise invalid
+    given = found["zone"]
+    try:
+        naive = datetime.fromisoformat(f"{found['date']}T{found['hour']:0>2}{found['rest']}")
+        if not FIRST_YEAR <= naive.year <= LAST_YEAR:
+            raise invalid
+        if offset := OFFSET.fullmatch(given):
+            suffix = f"{offset[1]}{offset[2]:0>2}:{offset[3] or '00'}"
+            return datetime.fromisoformat(naive.isoformat() + suffix).astimezone(UTC)
+    except ValueError:
+        raise invalid from None
+    return _localize(naive, _find_zone(given) if given else zone)
+
+
+def format_time(moment: datetime, zone: tzinfo = UTC) -> str:
+    """Return a time with its zone and any microseconds, such as "2025-03-01 14:30:05.250000 UTC"."""
+    local = moment.astimezone(zone)
+    return f"{local.replace(tzinfo=None).isoformat(' ')} {local:%Z}"
+
+
+def _find_zone(name: str) -> tzinfo:
+    if name.upper() in ("Z", "UTC", "GMT"):
+        return UTC
+    if "/" in name:  # An abbreviation such as CST or IST stands for several zones.
+        with suppress(LookupError, ValueError, OSError):
+            return ZoneInfo(name)
+    raise ServiceError(
+        f"{name!r} is not a known time zone. Use UTC, an offset such as +01:00, or a name such as "
+        "Europe/Berlin."
+    )
+
+
+def _localize(naive: datetime, zone: tzinfo) -> datetime:
+    first, second = (naive.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
+    if first.utcoffset() != second.utcoffset():
+        raise ServiceError(
+            f"{naive} is skipped or repeated in {zone}, because the clocks change. Add the offset: "
+            f"{first:%z} or {second:%z}."
+        )
+    return first.astimezone(UTC)

@@ -1,0 +1,85 @@
+"""Tables and databases are recovered as users ask for them, on the oldest and the newest version."""
+
+import json
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+import pytest
+
+from jobs.restore.undo import undo
+from tests.management.conftest import call as call
+from tests.pitr.indexing import MAJORS
+from tests.pitr.recovering import Protected, complete_queued, shared_source
+from tests.servers import TestServer
+
+pytestmark = pytest.mark.slow
+TABLES = """
+CREATE TABLE orders (id serial PRIMARY KEY, note text);
+CREATE TABLE visits (id int);
+CREATE UNLOGGED TABLE cache (id int);
+INSERT INTO orders (note) VALUES ('first'); INSERT INTO cache VALUES (1)
+"""
+NOTES = "SELECT note FROM orders ORDER BY id"
+
+
+@pytest.fixture(scope="module", params=MAJORS)
+def source(request: pytest.FixtureRequest) -> Iterator[TestServer]:
+    with shared_source(request.param) as server:
+        yield server
+
+
+@pytest.fixture
+def shop(transactional_db, source, superuser, tmp_path) -> Protected:
+    protected = Protected(source, superuser, tmp_path)
+    protected.run(TABLES)
+    protected.back_up()
+    protected.run("INSERT INTO orders (note) VALUES ('second')")
+    return protected
+
+
+def test_table_returns_despite_the_lock_of_its_drop_and_others_keep_later_rows(shop, call):
+    # The statements differ only in the recovery point and in whether the table must be created.
+    statement, kind = ("DROP TABLE", "drop_table") if shop.source.major % 4 else ("TRUNCATE", "truncate")
+    before = datetime.now(UTC)
+    shop.run(f"{statement} orders")
+    shop.run("INSERT INTO visits VALUES (1)")
+    shop.store()
+    point = shop.point(kind).public_id
+
+    call("enqueue_recovery", "shop", "--before", point, "--into", "shop", "--table", "orders", "--yes")
+    row = complete_queued()
+
+    assert (row.mode, row.warnings) == ("existing", [])
+    assert shop.run(NOTES) == ["first", "second"]
+    assert shop.run("SELECT id FROM visits UNION ALL SELECT id FROM cache") == [1, 1]
+    # A sequence's WAL record covers the next 32 values.
+    assert 2 < shop.run("SELECT nextval('orders_id_seq')")[0] <= 2 + 33
+    reported = json.loads(call("wait_job", str(row.id), "--json").out)["recovery"]
+    assert (reported["before"], reported["source_database"]) == (point, "shop")
+    assert datetime.fromisoformat(reported["last_commit_at"]) < before
+    assert "last commit recovered: 20" in call("wait_job", str(row.id)).out
+
+    undo(row, by=shop.user)
+    assert shop.run("SELECT to_regclass('orders') IS NULL" if kind == "drop_table" else NOTES) in ([True], [])
+
+
+def test_dropped_database_returns_although_the_drop_precedes_its_commit(shop, call):
+    shop.source.drop_database("shop")
+    shop.store()
+
+    call(
+        "enqueue_recovery",
+        "shop",
+        "--before",
+        shop.point("drop_database").public_id,
+        "--into",
+        "shop",
+        "--yes",
+    )
+    row = complete_queued()
+
+    assert row.mode == "new"
+    assert shop.run(NOTES) == ["first", "second"]
+    assert shop.run("SELECT tableowner FROM pg_tables WHERE tablename = 'orders'") == ["app"]
+    assert shop.run("SELECT id FROM cache") == []
+    assert any("unlogged" in warning and "public.cache" in warning for warning in row.warnings)
