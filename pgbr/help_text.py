@@ -28,6 +28,7 @@ GROUPS = {
     "Backup and restore": {
         "enqueue_backup": "Back up a database",
         "enqueue_restore": "Restore a backup or a dump file",
+        "enqueue_base_backup": "Take a base backup for point-in-time recovery",
         "enqueue_recovery": "Recover a database or table to a point in time",
         "enqueue_migration": "Copy a database to another server or major version",
         "undo_restore": "Undo a restore or a migration",

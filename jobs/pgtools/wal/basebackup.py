@@ -1,10 +1,9 @@
-"""Running pg_basebackup: its arguments, its progress, and its output as a compressed stream."""
+"""Running pg_basebackup: its arguments, and its output as a compressed stream."""
 
 from __future__ import annotations
 
 import json
 import re
-import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,7 +19,6 @@ ZSTD_LEVEL, ZSTD_THREADS = 3, 2
 # The tar ends with backup_manifest, which ends with the WAL ranges. The rest of it grows with the file count.
 TAIL_BYTES = 64 * 1024
 WAL_RANGES = re.compile(rb'.*\n"WAL-Ranges": (\[.*?\]),\n"Manifest-Checksum"', re.DOTALL)
-PROGRESS_LINE = re.compile(r"\s*\d+/(\d+) kB \(|waiting for checkpoint$")
 
 
 @dataclass(frozen=True)
@@ -44,36 +42,17 @@ def basebackup_argv(bin_folder: Path, label: str) -> list[str]:
         "--format=tar",
         "--wal-method=fetch",
         "--checkpoint=fast",
-        "--progress",
         "--no-password",
         f"--label={label}",
     ]
 
 
-def without_progress(log: str) -> str:
-    return "\n".join(line for line in log.splitlines() if not PROGRESS_LINE.match(line))
-
-
 class TarStream:
-    """The output of one pg_basebackup. Its counters may be read from any thread.
-
-    `bytes` is the size of the tar so far. `estimate` is the server's estimate of the total without the WAL,
-    and `estimated` is set once it is known.
-    """
+    """The output of one pg_basebackup. `bytes` is its size so far, and may be read from any thread."""
 
     def __init__(self) -> None:
         self.bytes = 0
-        self.estimate = 0
-        self.estimated = threading.Event()
         self._tail = b""
-
-    def feed(self, line: str) -> bool:
-        """Process a line of stderr, and return whether it only reports progress."""
-        match = PROGRESS_LINE.match(line)
-        if match and match[1]:
-            self.estimate = int(match[1]) * 1024
-            self.estimated.set()
-        return match is not None
 
     def compress(self, first: bytes, rest: IO[bytes]) -> Iterator[bytes]:
         """Yield the tar as one zstd frame. `first` holds the bytes that were already read from `rest`."""

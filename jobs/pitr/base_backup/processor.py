@@ -27,7 +27,7 @@ from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.progress import MAX_SHARE, bytes_per_second, seconds_left
 from jobs.pgtools.errors import PgToolsError, ToolFailed
 from jobs.pgtools.programs.process import ToolProcess, spawn
-from jobs.pgtools.wal.basebackup import TarStream, basebackup_argv, without_progress
+from jobs.pgtools.wal.basebackup import TarStream, basebackup_argv
 from jobs.pitr.base_backup.enqueue import why_not_ready
 from jobs.pitr.base_backup.manifest import BasePosition, build_base_manifest
 from jobs.pitr.base_backup.source import SourceSession, hold_wal
@@ -41,8 +41,6 @@ from jobs.queue.job import Job
 from jobs.storage.base import Store
 from jobs.storage.object_names import manifest_key
 from pgbr.postgres.server_tools import ClusterError, ServerTools
-
-ESTIMATE_SECONDS = 2.0  # how much later than its first data pg_basebackup may report the total
 
 
 @dataclass(frozen=True)
@@ -123,6 +121,7 @@ class BaseBackupRun:
         self._copy = copy
         self._control = control
         self._tar = TarStream()
+        self._estimate = 0
         self._meter = ByteMeter(None, control.wait)
         self._seen: tuple[int, float] = (0, 0.0)
         self.log_tail = LogTail()
@@ -146,15 +145,13 @@ class BaseBackupRun:
         request.store.put_bytes(manifest_key(key), encode_manifest(content), stop=control.stopped)
         control.check()
         columns = {"storage_key": key, "size": stored.size, "sha256": stored.sha256, "manifest": content}
-        return Outcome(
-            columns | {"log": without_progress(child.log)}, partial(self._record, stored, position)
-        )
+        return Outcome(columns | {"log": child.log}, partial(self._record, stored, position))
 
     def snapshot(self) -> dict[str, Any]:
         """Return the progress, with the same keys as a dump's. `bytes` and `rate` count what is stored."""
         if not self._tar.bytes:
             return {"phase": "checkpoint"}
-        share = min(self._tar.bytes / self._tar.estimate, MAX_SHARE) if self._tar.estimate else 0.0
+        share = min(self._tar.bytes / self._estimate, MAX_SHARE) if self._estimate else 0.0
         count, elapsed = self._meter.bytes, self._meter.seconds
         (before, at), self._seen = self._seen, (count, elapsed)
         left = seconds_left(share, elapsed)
@@ -170,23 +167,18 @@ class BaseBackupRun:
         name, conninfo = f"pgbr/{self._job.id}", self._request.conninfo
         environment = tools.environment() | conninfo.environment(folder, name) | source.address()
         argv = basebackup_argv(tools.bin, name)
-        return spawn(argv, environment, cwd=folder, on_line=self._on_log_line, secrets=conninfo.secrets)
-
-    def _on_log_line(self, line: str) -> None:
-        if not self._tar.feed(line):
-            self.log_tail.add(line)
+        return spawn(argv, environment, cwd=folder, on_line=self.log_tail.add, secrets=conninfo.secrets)
 
     def _store(self, child: ToolProcess, source: SourceSession) -> tuple[Sink, BasePosition]:
         request, control = self._request, self._control
         first = child.stdout.read(READ_BYTES)
-        if first:
-            self._tar.estimated.wait(ESTIMATE_SECONDS)
-        else:
+        if not first:
             self._check(child, source)
+        self._estimate = source.estimated_bytes(f"pgbr/{self._job.id}")
         self._meter = ByteMeter(request.bandwidth_limit, control.wait)
         with request.store.writer(
             self._copy.storage_key,
-            size_hint=self._tar.estimate or None,
+            size_hint=self._estimate or None,
             on_token=partial(copies.save_upload_token, self._copy, control),
             stop=control.stopped,
         ) as writer:
@@ -221,7 +213,7 @@ class BaseBackupRun:
             child.check()
         except ToolFailed as error:
             self._control.check_tool(error)
-            raise JobFailed(source.failure or _explain(error), log=without_progress(error.log)) from error
+            raise JobFailed(source.failure or _explain(error), log=error.log) from error
         self._control.check()
 
     def _record(self, stored: Sink, position: BasePosition) -> None:

@@ -47,6 +47,10 @@ RETAINED_BYTES = """
 SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END - restart_lsn
 FROM pg_replication_slots WHERE slot_name = %s
 """
+ESTIMATE = """
+SELECT max(backup_total) FROM pg_stat_progress_basebackup JOIN pg_stat_activity USING (pid)
+WHERE application_name = %s
+"""
 DROP_SLOT = "SELECT pg_drop_replication_slot(%s)"
 # A standby's commits carry the time of its primary, whose clock may be ahead.
 CLOCK = """
@@ -61,6 +65,7 @@ class SourceSession:
         self._conn = conn
         self._server = server
         self._slot_name = slot_name
+        self._lock = threading.Lock()
         self.version = ""
         self.failure = ""
 
@@ -106,6 +111,10 @@ class SourceSession:
         """Free the slot now, because the server does that only some time after the session is closed."""
         with suppress(psycopg.Error, OSError):
             self._query(DROP_SLOT, self._slot_name, seconds=DROP_SECONDS)
+
+    def estimated_bytes(self, application_name: str) -> int:
+        """Return the size without WAL of the backup that is being sent to that client, or 0 if unknown."""
+        return int(self._query(ESTIMATE, application_name)[0][0] or 0)
 
     def clock(self) -> datetime:
         """Return a time by the source's clock that no commit in the WAL written so far is later than."""
@@ -154,7 +163,7 @@ class SourceSession:
         return ""
 
     def _query(self, statement: str, *parameters: str, seconds: float = QUERY_SECONDS) -> list[Any]:
-        with SessionDeadline(seconds) as deadline:
+        with self._lock, SessionDeadline(seconds) as deadline:
             deadline.watch(self._conn)
             return self._conn.execute(statement, parameters or None).fetchall()
 
