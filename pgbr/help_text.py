@@ -28,6 +28,8 @@ GROUPS = {
     "Backup and restore": {
         "enqueue_backup": "Back up a database",
         "enqueue_restore": "Restore a backup or a dump file",
+        "enable_pitr": "Enable point-in-time recovery for a database's server",
+        "disable_pitr": "Disable point-in-time recovery and drop its slot",
         "enqueue_base_backup": "Take a base backup for point-in-time recovery",
         "enqueue_recovery": "Recover a database or table to a point in time",
         "enqueue_migration": "Copy a database to another server or major version",

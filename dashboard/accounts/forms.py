@@ -10,6 +10,7 @@ from django.contrib.auth.hashers import UNUSABLE_PASSWORD_PREFIX
 from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
 
+from jobs.pitr.servers import servers_depending_on
 from jobs.roles import ROLE_DESCRIPTIONS, Role
 
 LAST_SUPERUSER_ERROR = (
@@ -63,6 +64,13 @@ class AccountForm(BaseForm):
         if self.instance.pk and not remains_superuser and is_last_superuser(self.instance):
             field = "is_active" if found.get("is_superuser") else "is_superuser"
             self.add_error(field, LAST_SUPERUSER_ERROR)
+        is_demoted = self.instance.pk and self.instance.is_superuser and not found.get("is_superuser")
+        if is_demoted and (names := servers_depending_on(self.instance)):
+            self.add_error(
+                "is_superuser",
+                f"This user owns the point-in-time recovery of {names}, or its storage. Transfer the user's "
+                "objects to another superuser first.",
+            )
         return found
 
 

@@ -28,6 +28,7 @@ from jobs.models import BackupCopy, Database, QueuedJob, Storage, UsageSample
 from jobs.models.api import ApiToken, IdempotencyKey
 from jobs.models.queue import IN_QUEUE
 from jobs.pgtools.errors import InvalidConninfo
+from jobs.pitr.servers import servers_depending_on
 from jobs.queue import notify
 from jobs.queue.admission import forget_needs
 from schedules.models import ScheduleStorage
@@ -82,7 +83,7 @@ def owns_anything(user: User) -> bool:
     scope = HandoverScope(user)
     rows = (
         scope.databases(), scope.schedules(), scope.backups(), scope.restores(), scope.migrations(),
-        scope.uploads(), scope.jobs(),
+        scope.uploads(), scope.jobs(), scope.pitr_servers(),
     )  # fmt: skip
     return any(each.exists() for each in rows) or bool(scope.exclusive_storages())
 
@@ -94,6 +95,11 @@ def handover_blockers(scope: HandoverScope, new: User) -> list[str]:
         found.append(f"{new.get_username()} is already the owner.")
     if not new.is_active:
         found.append(f"The user {new.get_username()} is not active.")
+    if scope.is_everything and not new.is_superuser and (names := servers_depending_on(scope.old)):
+        found.append(
+            f"{scope.old.get_username()} owns the point-in-time recovery of {names}, or its storage. Choose "
+            "a superuser as the new owner."
+        )
     found += [
         f"A queued or running {job.queue} ({job.id}) uses both objects that would be transferred and objects "
         "that would not. Cancel it or wait for it to finish."
@@ -147,6 +153,8 @@ def plan_changes(scope: HandoverScope, new: User) -> HandoverChanges:
         scope.uploads(),
     ]  # fmt: skip
     found = HandoverChanges(counts={str(each.model._meta.verbose_name_plural): each.count() for each in rows})
+    if servers := scope.pitr_servers().count():
+        found.counts["PITR servers"] = servers
     moving = scope.exclusive_storages()
     found.counts[str(Storage._meta.verbose_name_plural)] = len(moving)
     for kind in (scope.databases(), scope.schedules(), moving):
@@ -176,6 +184,7 @@ def apply_changes(scope: HandoverScope, new: User) -> HandoverChanges:
     forget_needs(scope.jobs())  # Otherwise one account would see exactly when the other's job ends.
     for rows in (scope.jobs(), scope.backups(), scope.restores(), scope.migrations(), scope.uploads()):
         rows.update(user=new)
+    scope.pitr_servers().update(user=new, managed_by="")
     _limit_api_access(scope.old, databases, jobs)
     _reassign(schedules, scope.old, new)
     _reassign(databases, scope.old, new)

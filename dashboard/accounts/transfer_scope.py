@@ -23,6 +23,7 @@ from jobs.models import (
     Upload,
     UsageSample,
 )
+from jobs.models.pitr import PitrServer
 from jobs.models.queue import IN_QUEUE
 from schedules.models import Schedule, ScheduleStorage
 
@@ -68,6 +69,10 @@ class HandoverScope:
     def uploads(self) -> QuerySet[Upload]:
         return self._in_scope(Upload, Q(pk__in=()))
 
+    def pitr_servers(self) -> QuerySet[PitrServer]:
+        """Return the servers to transfer. Each covers many databases, so it moves only with all else."""
+        return self._in_scope(PitrServer, Q(pk__in=()))
+
     def samples(self) -> QuerySet[UsageSample]:
         names = self.databases().values("name")
         return self._in_scope(UsageSample, Q(database_name__in=names))
@@ -104,7 +109,8 @@ class HandoverScope:
         databases = Database.objects.filter(user=self.old).exclude(id__in=self.database_ids or ())
         uploads = Upload.objects.filter(user=self.old)
         jobs = QueuedJob.objects.filter(user=self.old).exclude(id__in=self.jobs().values("id"))
-        return _storage_ids(copies, targets, databases, uploads) | _job_storage_ids(jobs)
+        servers = PitrServer.objects.all()
+        return _storage_ids(copies, targets, databases, uploads, servers) | _job_storage_ids(jobs)
 
     # Blockers
 

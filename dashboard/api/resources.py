@@ -27,6 +27,7 @@ from dashboard.resources.databases import DATABASES
 from dashboard.resources.schedules import SCHEDULES, ScheduleDetails
 from dashboard.resources.storages import STORAGES
 from jobs.models import NotificationTarget
+from jobs.pitr.connection_changes import collect_notes, needs_action
 from jobs.roles import is_backup_only
 from jobs.util.http import RequestFailed
 from schedules.models import Schedule
@@ -61,6 +62,12 @@ class ChannelTest(BaseModel):
 
     ok: bool
     error: str | None
+
+
+class DeletionWarnings(BaseModel):
+    """The database was deleted, but its server's point-in-time recovery needs your attention."""
+
+    warnings: list[str] = Field(description="What happened, and the SQL to run on the server.")
 
 
 class Operations:
@@ -149,20 +156,25 @@ class Operations:
         def update(request: HttpRequest, name: str, body: changes) -> JsonResponse:  # type: ignore[valid-type]  # noqa: ARG001
             """Change only the given settings. A nested object or a list is replaced as a whole."""
             user = caller(request)
-            row = self.update(resource.find(user, name), json.loads(request.body), user)
-            return JsonResponse(self.describe_saved(row))
+            with collect_notes() as notes:
+                row = self.update(resource.find(user, name), json.loads(request.body), user)
+            return JsonResponse(self.describe_saved(row) | ({"warnings": notes} if notes else {}))
 
         def delete(request: HttpRequest, name: str, query: Query[ConfirmQuery]) -> HttpResponse:
             user = caller(request)
             row = resource.find(user, name)
             require_confirmation(query.confirm, row.name)
-            resource.delete(row, by=user)
+            with collect_notes() as notes:
+                resource.delete(row, by=user)
+            if any(map(needs_action, notes)):
+                return JsonResponse({"warnings": notes})
             response = HttpResponse(status=204)
             del response.headers["Content-Type"]
             return response
 
         delete.__doc__ = self.deletion
-        self.route("DELETE", self.path, f"delete-{resource.kind}", {204: None})(delete)
+        responses: dict[int, Any] = {204: None} | ({200: DeletionWarnings} if resource is DATABASES else {})
+        self.route("DELETE", self.path, f"delete-{resource.kind}", responses)(delete)
 
 
 class ScheduleOperations(Operations):

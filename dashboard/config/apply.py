@@ -1,7 +1,7 @@
 """Application of a configuration file to one account, in one transaction.
 
 A dry run makes the same changes and rolls them back. That is safe because resources write only to the
-metadata database.
+metadata database, and contact servers only after a commit.
 """
 
 from __future__ import annotations
@@ -23,13 +23,16 @@ from dashboard.config.report import Change, Report, find_differences
 from dashboard.config.retention import effective_policies, expiring_copies
 from dashboard.config.status import APPLIED, OBJECT_TYPE, startup_errors
 from dashboard.config.toml_text import without_defaults
+from dashboard.resources.pitr import PITR
 from dashboard.resources.schedules import SCHEDULES
 from jobs.audit import record_event
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.sql import fetch_rows
 from jobs.errors import Conflict, InvalidValue, ServiceError
 from jobs.management.base import acting_user
+from jobs.pitr.connection_changes import collect_notes
 from jobs.roles import Role, require_role
+from pgbr.invocation import command
 from schedules.models import Schedule
 
 LOCK_KEY = 0x70676272_636F6E66  # "pgbrconf" in ASCII.
@@ -58,8 +61,10 @@ def apply_document(
         report.warnings.append(
             f"{name} defines nothing. If it was exported, check that the export succeeded."
         )
-    former_files = _Application(document, contents, user, report).run()
-    pruning.handle_unlisted(user, contents.entries, report, delete=prune)
+    with collect_notes() as notes:
+        former_files = _Application(document, contents, user, report).run()
+        pruning.handle_unlisted(user, contents.entries, report, delete=prune)
+    transaction.on_commit(lambda: report.warnings.extend(notes))
     report.warnings += pruning.left_behind(user, former_files)
     if dry_run:
         transaction.set_rollback(True)
@@ -103,8 +108,9 @@ class _Application:
             return
         resource = entry.resource
         with self._collect_errors(entry.key):
-            if "database" in values and not self._exists(("databases", values["database"])):
-                raise InvalidValue("database", self._unknown_database(values["database"]))
+            database = values.get("database") or entry.name
+            if "database" in values and not self._exists(("databases", database)):
+                raise InvalidValue("database", self._unknown_database(database))
             row = own_rows(resource.plural, self._user).filter(name=entry.name).first()
             if entry.key not in self._rows and row is not None:
                 self._before[entry.key] = _read_if_possible(entry, row)
@@ -177,6 +183,8 @@ def _read_if_possible(entry: Entry, row: Any) -> dict[str, Any]:
 
 def _warn_about_new(entry: Entry) -> Iterator[str]:
     key, values = format_key(entry.key), entry.values
+    if entry.resource is PITR:
+        yield f"{key} starts once a worker has checked the server. See `{command('pitr_status')}`."
     if values.get("type") == "webhook" and not values["secret"]:
         yield f"{key} gets a random signing secret, which is not shown. To verify signatures, set secret."
 

@@ -108,7 +108,7 @@ def _read_settings(
             errors[secret,] = f"{error} {hint}".rstrip()
     for setting, value in table.items():
         if setting not in resource.secrets and isinstance(value, dict) and set(value) in ({"env"}, {"file"}):
-            secrets = ", ".join(sorted(resource.secrets))
+            secrets = ", ".join(sorted(resource.secrets)) or "this table has none"
             errors.setdefault((setting,), f"Write the value itself. Only secrets are references: {secrets}.")
             errors.pop((setting, *value), None)
     has_unknown_key = not table.keys() <= resource.settings.model_fields.keys()

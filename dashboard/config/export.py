@@ -16,6 +16,7 @@ from dashboard.config.document import format_key
 from dashboard.config.entries import PUBLIC_URLS
 from dashboard.config.references import ORDER, own_rows
 from dashboard.config.toml_text import format_table, without_defaults
+from dashboard.resources.pitr import PITR
 from jobs.catalog.storages import usable_storages
 from pgbr.invocation import command
 
@@ -77,6 +78,8 @@ def _short_hash(secret: Secret) -> str:
 
 
 def _omissions(user: User) -> Iterator[str]:
+    for server in PITR.visible(user).filter(user=user).exclude(database__user=user):
+        yield f"The file omits point-in-time recovery for {server.name}, which uses another user's database."
     for storage in usable_storages(user).order_by("name"):
         if storage.user_id is None and not user.is_superuser:
             continue

@@ -11,19 +11,22 @@ from django.db.models import QuerySet
 from dashboard.resources.base import Resource
 from dashboard.resources.channels import CHANNELS
 from dashboard.resources.databases import DATABASES
+from dashboard.resources.pitr import PITR
 from dashboard.resources.schedules import SCHEDULES
 from dashboard.resources.storages import STORAGES
 
 Key = tuple[str, str]  # An object's section and name, such as ("databases", "shop").
 
 # Each kind refers only to those before it, except that a database can name a template schedule.
-ORDER: tuple[Resource[Any], ...] = (STORAGES, DATABASES, SCHEDULES, CHANNELS)
+ORDER: tuple[Resource[Any], ...] = (STORAGES, DATABASES, SCHEDULES, CHANNELS, PITR)
 
 
 def own_rows(section: str, user: User) -> QuerySet[Any]:
     """Return the objects of one kind that the user owns. A superuser can see others, but a file cannot."""
     resource = next(each for each in ORDER if each.plural == section)
     rows = resource.visible(user).filter(user_id=user.pk)
+    if resource is PITR:  # A file cannot name another user's database.
+        return rows.filter(database__user_id=user.pk)
     return rows.filter(wiped_at=None) if resource is STORAGES else rows
 
 
@@ -37,6 +40,8 @@ def references(key: Key, values: Mapping[str, Any]) -> set[Key]:
             found = {("databases", values["database"]), *(("storages", name) for name in names)}
         case "channels":
             found = {(section, name) for section in ("databases", "schedules") for name in values[section]}
+        case "pitr":
+            found = {("databases", values["database"] or key[1]), ("storages", values["storage"])}
         case _:
             found = set()
     return {each for each in found if each[1]}

@@ -24,6 +24,7 @@ from jobs.management.base import (
 )
 from jobs.management.secret_input import STDIN
 from jobs.management.text import format_table, printable
+from jobs.pitr.connection_changes import collect_notes
 from jobs.roles import Role, require_role
 from pgbr.invocation import command
 
@@ -47,6 +48,13 @@ class ResourceCommand(PgbrCommand, ABC):
     def add_arguments(self, parser: CommandParser) -> None:
         add_user_option(parser)
         add_json_option(parser)
+
+    def execute(self, *arguments: Any, **options: Any) -> str | None:
+        with collect_notes() as notes:
+            result = super().execute(*arguments, **options)
+        for note in notes:
+            self.print_notice(printable(note))
+        return result
 
     def warn_if_managed(self, row: Any, effect: str) -> None:
         if row.managed_by:

@@ -30,12 +30,13 @@ from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases import metadata_database
 from jobs.databases.conninfo import conninfo_for
-from jobs.databases.registration import check_connection, delete_database
+from jobs.databases.registration import check_connection
 from jobs.errors import InvalidValue, NotFound
 from jobs.models import Database
 from jobs.pgtools.connection.tls import validate_pem, without_private_keys
 from jobs.pgtools.connection.user_input import read_connection
 from jobs.pgtools.errors import InvalidConninfo, PgToolsError
+from jobs.pitr.connection_changes import delete_database
 from jobs.roles import Role, require_all_databases, require_role, visible_to
 from jobs.secrets import decrypt
 from jobs.services import find_database, find_storage

@@ -25,6 +25,7 @@ from jobs.history.wipe import (
     wipe_user,
 )
 from jobs.models import ActivityEvent, Upload
+from jobs.pitr.connection_changes import collect_notes, needs_action
 from jobs.services import ServiceError
 
 URL_NAME = "wipe-my-data"
@@ -74,6 +75,8 @@ def _describe_losses(found: WipePreview) -> list[str]:
     lines = [
         (format_count(found.backups, "backup"), with_artifacts),
         (format_count(found.databases, "database connection"), ""),
+        (format_count(found.pitr_servers, "server"), " with point-in-time recovery, and all stored WAL"),
+        (format_count(found.ended_pitr, "connection"), " that point-in-time recovery uses, which may end it"),
         (format_count(found.schedules, "schedule"), ""),
         (format_count(found.restores, "restore"), " (history only)"),
         (format_count(found.migrations, "migration"), " (history only)"),
@@ -105,10 +108,13 @@ def _confirmation_error(request: HttpRequest, user: User) -> str:
 
 def _try_wipe(request: HttpRequest, user: User) -> bool:
     try:
-        wipe_user(user)
+        with collect_notes() as notes:
+            wipe_user(user)
     except ServiceError as error:
         messages.error(request, str(error))
         return False
+    for note in filter(needs_action, notes):
+        messages.warning(request, note)
     left = remaining_copies(user).count()
     if left:
         remaining = format_count(left, "backup file")

@@ -38,6 +38,7 @@ from jobs.errors import Forbidden, ServiceError
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage, Upload
 from jobs.models.base import Queue
 from jobs.models.history import Status
+from jobs.models.pitr import PitrServer
 from jobs.models.queue import IN_QUEUE
 from jobs.models.scope_queries import covers
 from jobs.models.storage import CopyState
@@ -388,6 +389,8 @@ def failing_uploads(storage: Storage | None = None) -> QuerySet[Upload]:
 def abandon_deletions(storage: Storage, *, by: User) -> AbandonedDeletions:
     """Delete the rows of the copies and uploads that could not be deleted from `storage`.
 
+    The same goes for servers whose point-in-time recovery data could not be deleted.
+
     Raise `Forbidden`, or `ServiceError` if no deletion has failed there.
     """
     require_role(by, Role.ADMIN)
@@ -406,9 +409,13 @@ def abandon_deletions(storage: Storage, *, by: User) -> AbandonedDeletions:
     overdue = failing_uploads(storage)
     keys += overdue.values_list("storage_key", flat=True)
     uploads = overdue.delete()[0]
+    copies = len(keys) - uploads
+    stuck = PitrServer.objects.filter(storage=storage, keep_days=0, slot_exists=False).exclude(error="")
+    keys += stuck.values_list("folder", flat=True)
+    stuck.delete()
     if not keys:
         raise ServiceError(f"No deletions are failing in {storage.name!r}, so there is nothing to abandon.")
-    found = AbandonedDeletions(len(keys) - uploads, uploads, backups)
+    found = AbandonedDeletions(copies, uploads, backups)
     record_action(by, "give up", storage, **asdict(found), keys=keys[:MAX_LOGGED_KEYS])
     return found
 

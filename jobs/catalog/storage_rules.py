@@ -9,6 +9,7 @@ from django.db.models import BooleanField, ExpressionWrapper, Q, QuerySet, Value
 from jobs.audit import record_action
 from jobs.errors import Conflict, Forbidden, NotFound
 from jobs.models import BackupCopy, Database, Storage, Upload
+from jobs.models.pitr import PitrServer
 from jobs.models.storage import Origin
 from jobs.roles import (
     Role,
@@ -67,6 +68,11 @@ def deletion_blockers(storage: Storage) -> list[str]:
         (uploads, "upload", "It contains {}. Delete its uploads first."),
         (databases, "database", "It is used by {}. Select a different storage there first."),
         (count_schedules(storage), "schedule", "It is used by {}. Remove it from every schedule first."),
+        (
+            PitrServer.objects.filter(storage=storage).count(),
+            "server",
+            "It is used for the point-in-time recovery of {}. Disable that and delete its data first.",
+        ),
     )
     return [reason.format(pluralize(count, noun)) for count, noun, reason in counts if count]
 

@@ -29,9 +29,12 @@ from jobs.history.cancel import cancel_job
 from jobs.models import ActivityEvent, Database, NotificationTarget, QueuedJob, TimelineLine
 from jobs.models.api import ApiToken, IdempotencyKey
 from jobs.models.history import BackupJob, MigrationJob, RestoreJob
+from jobs.models.pitr import PitrServer
 from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import BackupCopy, CopyState, Origin, Storage, Upload, UsageSample
 from jobs.pgtools.errors import InvalidConninfo
+from jobs.pitr.connection_changes import forget_owned, release
+from jobs.pitr.teardown import delete_stored
 from jobs.roles import Role, require_role
 
 WIPE_REASON = "All data of the account was wiped."  # Stored and matched in queries, so it must not change.
@@ -80,6 +83,8 @@ class WipePreview:
     samples: int = 0
     targets: int = 0
     tokens: int = 0
+    pitr_servers: int = 0
+    ended_pitr: int = 0  # Other users' servers that connect through one of the databases.
     unfinished: int = 0
     leftovers: list[LeftoverDatabase] = field(default_factory=list)
 
@@ -118,6 +123,8 @@ def wipe_user(user: User) -> WipePreview:
         found = _wipe_rows(user)
     copies = BackupCopy.objects.filter(backup__user=user, backup__trash_reason=WIPE_REASON)
     deletion.delete_marked(copies, seconds=REQUEST_SECONDS)
+    for server in PitrServer.objects.filter(user=user):
+        delete_stored(server, REQUEST_SECONDS)
     delete_wiped_storages()
     return found
 
@@ -145,8 +152,12 @@ def remaining_copies(user: User | None) -> QuerySet[BackupCopy]:
 def _wipe_rows(user: User) -> WipePreview:
     list(User.objects.select_for_update(no_key=True).filter(pk=user.pk).values_list("pk"))
     found = preview_wipe(user)
-    # This deletes their schedules too, so nothing more can be enqueued once these rows are locked.
-    Database.objects.filter(user=user).delete()
+    databases = Database.objects.filter(user=user)
+    locked = list(databases.select_for_update())
+    _require_no_jobs(user)
+    forget_owned(user)
+    release(locked, user)
+    databases.delete()  # This deletes their schedules too, so nothing more can be enqueued.
     _require_no_jobs(user)
     for model in (RestoreJob, MigrationJob):
         jobs: QuerySet[Any] = model.objects.filter(user=user)
@@ -212,9 +223,10 @@ def _wipe_backups(user: User) -> None:
 
 
 def _has_objects() -> Q:
-    """Return a filter for storages that contain a backup copy or an upload."""
+    """Return a filter for storages that contain a backup copy, an upload or a server's WAL."""
     copies = BackupCopy.objects.filter(storage=OuterRef("pk"))
-    return Q(Exists(copies)) | Q(Exists(Upload.objects.filter(storage=OuterRef("pk"))))
+    servers = PitrServer.objects.filter(storage=OuterRef("pk"))
+    return Q(Exists(copies)) | Q(Exists(Upload.objects.filter(storage=OuterRef("pk")))) | Q(Exists(servers))
 
 
 def _wipe_storages(user: User) -> None:
@@ -255,6 +267,8 @@ def preview_wipe(user: User) -> WipePreview:
         activity=ActivityEvent.objects.filter(owner=user).count(),
         targets=NotificationTarget.objects.filter(user=user).count(),
         tokens=ApiToken.objects.filter(user=user, revoked_at=None).count(),
+        pitr_servers=PitrServer.objects.filter(user=user, keep_days__gt=0).count(),
+        ended_pitr=PitrServer.objects.filter(database__user=user, enabled=True).exclude(user=user).count(),
         samples=UsageSample.objects.filter(user=user).count(),
         unfinished=QueuedJob.objects.filter(user=user, status__in=IN_QUEUE).count(),
         leftovers=_leftover_databases(restores) + _leftover_databases(migrations),
@@ -267,6 +281,7 @@ def is_used_by_others(storage: Storage, user: User) -> bool:
         BackupCopy.objects.filter(storage=storage).exclude(backup__user=user).exists()
         or Upload.objects.filter(storage=storage).exclude(user=user).exists()
         or Database.objects.filter(storage=storage).exclude(user=user).exists()
+        or PitrServer.objects.filter(storage=storage).exclude(user=user).exists()
         or _related(Storage, "schedulestorage").filter(storage=storage).exclude(schedule__user=user).exists()
     )
 

@@ -78,6 +78,11 @@ class PitrServer(Owned, Configurable):
     def __str__(self) -> str:
         return self.name
 
+    @property
+    def is_being_deleted(self) -> bool:
+        """Whether its stored data is being deleted, which is recorded as keeping nothing."""
+        return self.keep_days == 0
+
 
 class ServerRow(models.Model):
     """The abstract base model for rows that belong to a `PitrServer`."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from django.contrib.auth.models import User
+from django.db.models import Q
 
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
@@ -18,6 +19,7 @@ from jobs.models import Database
 from jobs.models.pitr import PitrServer
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.roles import refusal_message
+from jobs.util.text import format_names
 from pgbr.invocation import command
 
 MAX_LISTED_NAMES = 10
@@ -70,6 +72,12 @@ def databases_on(server: PitrServer) -> list[Database]:
     """Return all users' registered databases on a server, ordered by name."""
     rows = Database.objects.select_related("user")
     return [each for each in rows if _is_on(server, each, addresses_of(each))]
+
+
+def servers_depending_on(user: User) -> str:
+    """Return the names of the servers that a user owns, or whose storage they own, as a phrase."""
+    servers = PitrServer.objects.filter(Q(user=user) | Q(storage__user=user))
+    return format_names(servers.values_list("name", flat=True))
 
 
 def addresses_of(database: Database) -> set[str]:

@@ -5,6 +5,7 @@ The functions take an ordinary connection whose role has the REPLICATION attribu
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -66,6 +67,11 @@ class SlotState:
 def name_for(server_id: UUID) -> str:
     """Return a server's slot name, which no other pgbr instance on the same source uses."""
     return f"{NAME_PREFIX}{instance_key().hex[:8]}_{server_id.hex[:8]}"
+
+
+def is_permanent_name(name: str) -> bool:
+    """Return whether `name_for` made this name, in any pgbr instance."""
+    return re.fullmatch(rf"{NAME_PREFIX}[0-9a-f]{{8}}_[0-9a-f]{{8}}", name) is not None
 
 
 def connect(conninfo: Conninfo, folder: Path, application_name: str) -> Session:

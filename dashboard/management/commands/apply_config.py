@@ -18,8 +18,8 @@ MAX_NAME_CHARS = 255
 
 class Command(PgbrCommand):
     help = (
-        "Create and update databases, storages, schedules and notification channels from a TOML file, in one "
-        "transaction, and print the changes."
+        "Create and update databases, storages, schedules, notification channels and point-in-time recovery "
+        "from a TOML file, in one transaction, and print the changes."
     )
 
     def add_arguments(self, parser: CommandParser) -> None:

@@ -9,6 +9,7 @@ from dashboard.resources.databases import DATABASES
 from jobs.models import BackupJob, Database
 from jobs.models.api import ApiToken
 from jobs.models.history import Status
+from jobs.pitr.connection_changes import removal_effect
 from jobs.util.text import format_names, pluralize
 from schedules.models import Schedule
 
@@ -27,5 +28,7 @@ class Command(DeleteCommand):
         if names := list(tokens.values_list("name", flat=True)):
             count = pluralize(len(names), "API token")
             removed += f", and access for {count} limited to it ({format_names(names)})"
+        if pitr := removal_effect(row):
+            removed += f", and {pitr}"
         backups = BackupJob.objects.filter(database=row, status=Status.COMPLETED, trashed_at=None).count()
         return removed, f"its {pluralize(backups, 'backup')} and the database on the PostgreSQL server"

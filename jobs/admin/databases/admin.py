@@ -7,7 +7,8 @@ from datetime import datetime
 from functools import partial
 from typing import Any
 
-from django.contrib import admin
+from django.contrib import admin, messages
+from django.db import transaction
 from django.db.models import QuerySet, Sum
 from django.forms import ModelForm
 from django.http import HttpRequest, HttpResponseBase
@@ -28,12 +29,12 @@ from jobs.admin.databases import actions, forms
 from jobs.admin.databases.forms import DatabaseForm
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import FAILURE_KEY, conninfo_for
-from jobs.databases.registration import delete_database
 from jobs.history.bulk_delete import Selection
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.models.base import Queue
 from jobs.pgtools.dump.scope import scope_of
 from jobs.pgtools.errors import InvalidConninfo
+from jobs.pitr.connection_changes import collect_notes, delete_database, needs_action, removal_effect
 
 MAX_RECENT = 5
 CERTIFICATE_FIELDS: list[Any] = ["ca_certificate", "client_certificate", "client_key"]
@@ -155,7 +156,9 @@ class DatabaseAdmin(EditableAdmin[Database]):
     ) -> None:
         assert isinstance(form, DatabaseForm)  # noqa: S101
         form.apply(obj)
-        form.store(obj, by=current_user(request))
+        with collect_notes() as notes:
+            form.store(obj, by=current_user(request))
+        transaction.on_commit(partial(_show_notes, request, notes))
         for note in form.connection_notes:
             self.message_user(request, note)
         if RETEST_FIELDS & set(form.changed_data):
@@ -248,7 +251,16 @@ class DatabaseAdmin(EditableAdmin[Database]):
         database = self.get_or_404(request, object_id)
 
         done = f"{database.name} was removed from pgbr. Its backups are kept."
-        return self.confirm_delete(request, database, _delete_confirmation(database), done, delete_database)
+        with collect_notes() as notes:
+            plan = _delete_confirmation(database)
+            response = self.confirm_delete(request, database, plan, done, delete_database)
+        _show_notes(request, notes)
+        return response
+
+
+def _show_notes(request: HttpRequest, notes: list[str]) -> None:
+    for note in notes:
+        messages.add_message(request, messages.WARNING if needs_action(note) else messages.INFO, note)
 
 
 def _restore_button(database: Any) -> SafeString | str:
@@ -274,6 +286,7 @@ def _delete_confirmation(database: Database) -> Confirmation:
         lost=[
             "The saved connection URL, certificates and limits.",
             "Its schedules. No more automatic backups will run.",
+            *([f"The {pitr}."] if (pitr := removal_effect(database)) else []),
         ],
         kept=[
             f"Its backups ({backups.count()} successful, {total}) and their history.",

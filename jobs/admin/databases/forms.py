@@ -32,6 +32,7 @@ from jobs.pgtools.connection import url
 from jobs.pgtools.connection.tls import validate_pem
 from jobs.pgtools.connection.user_input import PARTS, build_url, is_connection_string, read_connection
 from jobs.pgtools.errors import InvalidConninfo
+from jobs.pitr.connection_changes import watch_address
 from jobs.secrets import decrypt
 
 if TYPE_CHECKING:
@@ -303,7 +304,8 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
             database.save(force_insert=True)
             record_action(by, "add", database)
             return
-        database.save(update_fields=self._updated_columns())
+        with watch_address(database, by):
+            database.save(update_fields=self._updated_columns())
         if self.has_connection_input() or "max_parallel" in self.changed_data:
             update_queued_dumps(database)
         record_action(by, "change", database, **form_changes(self, AUDITED_FIELDS))

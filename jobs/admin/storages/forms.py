@@ -22,6 +22,7 @@ from jobs.admin.storages.providers import (
 )
 from jobs.audit import record_action
 from jobs.models import BackupCopy, Storage, Upload
+from jobs.models.pitr import PitrServer, WalFile
 from jobs.models.storage import StorageKind
 from jobs.pgtools.connection.tls import validate_pem
 from jobs.pgtools.errors import InvalidConninfo
@@ -252,6 +253,8 @@ class StorageForm(StorageModelForm):
             return
         stored = BackupCopy.objects.filter(storage=self.instance).count()
         stored += Upload.objects.filter(storage=self.instance).count()
+        stored += WalFile.objects.filter(server__storage=self.instance).count()
+        stored += PitrServer.objects.filter(storage=self.instance).exclude(system_identifier="").count()
         if stored:
             message = (
                 f"The location cannot be changed, because this storage contains {pluralize(stored, 'file')} "

@@ -1,0 +1,67 @@
+"""The `disable_pitr` command."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.core.management.base import CommandParser
+
+from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option, add_yes_option
+from jobs.management.text import printable
+from jobs.models.pitr import PitrServer
+from jobs.pitr.servers import find_server
+from jobs.pitr.teardown import disable, forget
+
+
+class Command(PgbrCommand):
+    help = (
+        "Stop point-in-time recovery for a server, and drop its replication slot or print the SQL to do so. "
+        "What is stored stays recoverable."
+    )
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        parser.add_argument("name", help="the name of the server, or of a database on it")
+        parser.add_argument("--delete-data", action="store_true", help="also delete its base backups and WAL")
+        parser.add_argument(
+            "--slot-dropped",
+            action="store_true",
+            help="confirm that you dropped the slot yourself, or that the server no longer exists",
+        )
+        add_yes_option(parser)
+        add_user_option(parser)
+        add_json_option(parser)
+
+    def handle(self, **options: Any) -> None:
+        user = acting_user(options["user"])
+        server = find_server(options["name"], user)
+        if options["delete_data"]:
+            self.confirm(options, f"This deletes all base backups and WAL of {server.name}", server.name)
+        sql = disable(server, by=user, slot_dropped=options["slot_dropped"])
+        if not options["json"]:
+            self._report(server, sql)
+        if options["delete_data"]:
+            forget(server, by=user)
+        if options["json"]:
+            identity = {"id": str(server.pk), "name": server.name, "enabled": False}
+            self.print_json(identity | {"drop_slot_sql": sql or None, "deleted": options["delete_data"]})
+        elif not options["delete_data"]:
+            self.print_line("Its base backups and WAL are kept. Use --delete-data to delete them.")
+        elif PitrServer.objects.filter(pk=server.pk).exists():
+            self.print_line("A worker will finish deleting its base backups and WAL.")
+        else:
+            self.print_line("Its base backups and WAL were deleted.")
+
+    def _report(self, server: PitrServer, sql: str) -> None:
+        self.print_line(printable(f"Point-in-time recovery is disabled for {server.name}."))
+        if sql:
+            warning = (
+                f"The replication slot on {server.address} could not be dropped, and can fill that server's "
+                "disk. Run this there, then repeat this command with --slot-dropped:"
+            )
+            self.print_line(printable(warning))
+            self.print_line(f"  {printable(sql)}")
+        else:
+            self.print_line("Its replication slot is gone.")
+        if server.managed_by:
+            notice = f"Applying {server.managed_by} will enable it again, so remove it from that file."
+            self.print_notice(printable(notice))

@@ -1,0 +1,249 @@
+"""What happens to point-in-time recovery when the database that it connects through is removed or moved.
+
+PITR continues through another database on the server if there is one. Otherwise it is disabled. Rows change
+in the caller's transaction, and servers are contacted only after it has committed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from functools import partial
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.db.models import Max
+
+from jobs.audit import object_type_of, record_action, record_event
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases import registration
+from jobs.databases.conninfo import conninfo_for
+from jobs.errors import InvalidValue, NotFound
+from jobs.models import Database
+from jobs.models.pitr import PitrServer, WalFile
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.errors import InvalidConninfo, PgToolsError
+from jobs.pitr import slot, teardown
+from jobs.pitr.servers import addresses_of, join_addresses, known_addresses, require_superuser, server_for
+from jobs.pitr.source_facts import SourceFacts, read_facts
+from jobs.roles import Role, require_role, visible_to
+
+_notes: ContextVar[list[str] | None] = ContextVar("pitr_notes", default=None)
+
+
+@contextmanager
+def collect_notes() -> Iterator[list[str]]:
+    """Yield a list that receives what the user must be told about the changes made in the block.
+
+    It is complete once their transaction has committed, which may be after the block.
+    """
+    notes: list[str] = []
+    token = _notes.set(notes)
+    try:
+        yield notes
+    finally:
+        _notes.reset(token)
+
+
+@transaction.atomic
+def delete_database(database: Database, *, by: User) -> None:
+    """Remove a database like `jobs.databases.registration.delete_database`, without abandoning a slot."""
+    require_role(by, Role.ADMIN)
+    row = visible_to(by, Database.objects.select_for_update().filter(pk=database.pk)).first()
+    if row is None:
+        raise NotFound(f"There is no database named {database.name!r}.")
+    release([row], by)
+    registration.delete_database(row, by=by)
+
+
+def release(databases: Collection[Database], by: User) -> None:
+    """Stop connecting through databases that the caller has locked and is about to delete."""
+    leaving = {each.pk: each for each in databases}
+    for server in PitrServer.objects.select_for_update(no_key=True).filter(database__in=leaving):
+        old = leaving[server.database_id]  # type: ignore[index]
+        _leave(server, old, set(leaving), by, f"The database {old.name} was removed.", _current_notes())
+
+
+@transaction.atomic
+def disable_on_commit(server: PitrServer, *, by: User) -> None:
+    """Disable a server in the caller's transaction, and drop its slot once that has committed."""
+    require_superuser(by)
+    for row in PitrServer.objects.select_for_update(no_key=True).filter(pk=server.pk):
+        teardown.mark_disabled(row, by)
+        if row.slot_exists:
+            transaction.on_commit(partial(_drop_slot, row, _conninfo(row.database), _current_notes()))
+
+
+def connect_through(server: PitrServer, database: Database, *, by: User) -> None:
+    """Use another database's connection for a server. Raise `InvalidValue` unless it is on that server."""
+    require_superuser(by)
+    if server_for(database) != server:
+        raise InvalidValue(
+            "database",
+            f"{database.name} is not on the server {server.name} ({server.address}). Give another server "
+            "another name.",
+        )
+    PitrServer.objects.filter(pk=server.pk).update(database=database)
+    record_action(by, "change", server, database=database.name)
+
+
+def forget_owned(user: User) -> list[PitrServer]:
+    """Disable a user's servers, mark their data for deletion and return them. Raise `Conflict`."""
+    servers = list(PitrServer.objects.select_for_update(no_key=True).filter(user=user))
+    for server in servers:
+        teardown.mark_disabled(server, user)
+        teardown.mark_forgotten(server)
+        if server.slot_exists:
+            transaction.on_commit(partial(_drop_slot, server, _conninfo(server.database), _current_notes()))
+    PitrServer.objects.filter(user=user).update(database=None)
+    return servers
+
+
+def removal_effect(database: Database) -> str:
+    """Return a noun phrase for the PITR that removing a database would end, or ""."""
+    server = PitrServer.objects.filter(database=database, enabled=True).first()
+    if server is None or _successor(server, database, {database.pk}):
+        return ""
+    return "point-in-time recovery for its server and its replication slot (stored WAL stays recoverable)"
+
+
+@contextmanager
+def watch_address(database: Database, by: User) -> Iterator[None]:
+    """Handle a change of a database's address that the block saves. Use it in a transaction.
+
+    PITR follows a superuser's change if it leads to the same server or its promoted standby. It never follows
+    another user's, because a hostile server could then feed WAL to the workers.
+    """
+    servers = list(PitrServer.objects.filter(database=database.pk).select_related("database__user"))
+    yield
+    new = addresses_of(database) if servers else set()
+    for seen in servers:
+        server, old = PitrServer.objects.select_for_update(no_key=True).get(pk=seen.pk), seen.database
+        if old is None or new <= known_addresses(server):
+            continue
+        if not (server.enabled and by.is_superuser):
+            _leave(server, old, {old.pk}, by, f"The address of {old.name} was changed.", _current_notes())
+        elif server.system_identifier:
+            transaction.on_commit(partial(_follow, server, old, database, by, _current_notes()))
+        else:
+            PitrServer.objects.filter(pk=server.pk).update(address=join_addresses(new))
+
+
+def reconnect_orphans() -> int:
+    """Handle enabled servers whose database was deleted by other means, and count them (upkeep task)."""
+    orphans = PitrServer.objects.filter(enabled=True, database=None)
+    if not orphans.exists():
+        return 0
+    with transaction.atomic():
+        servers = list(orphans.select_for_update(no_key=True, skip_locked=True))
+        for server in servers:
+            _leave(server, None, set(), None, "Its database was removed.", [])
+    return len(servers)
+
+
+def _current_notes() -> list[str]:
+    notes = _notes.get()
+    return [] if notes is None else notes
+
+
+def _leave(
+    server: PitrServer, old: Database | None, gone: set[UUID], by: User | None, reason: str, notes: list[str]
+) -> None:
+    """Connect a locked server through a database that is not in `gone`, or else disable it."""
+    successor = _successor(server, old, gone)
+    PitrServer.objects.filter(pk=server.pk).update(database=successor)
+    if server.enabled and successor is not None:
+        subject = (object_type_of(server), server.name)
+        detail = {"database": successor.name, "reason": reason}
+        record_event("change", *subject, by=by, object_id=str(server.pk), owner_id=server.user_id, **detail)
+        if by is not None and (by.is_superuser or successor.user_id == by.pk):
+            transaction.on_commit(partial(_check_successor, successor, notes))
+        return
+    if server.enabled:
+        note = "Point-in-time recovery was disabled, because no database on its server remains."
+        transaction.on_commit(partial(notes.append, note))
+    teardown.mark_disabled(server, by, reason)
+    if server.slot_exists and old is not None:
+        transaction.on_commit(partial(_drop_slot, server, _conninfo(old), notes))
+
+
+def _successor(server: PitrServer, old: Database | None, gone: set[UUID]) -> Database | None:
+    """Return the best remaining database on a server. One with the same role is known to work."""
+    before = _conninfo(old)
+    candidates = teardown.trusted_databases(server, old.user_id if old else None)
+    usable = [(each, found) for each in candidates if each.pk not in gone and (found := _conninfo(each))]
+    usable.sort(key=lambda pair: (not before or pair[1].user != before.user, not pair[0].user.is_superuser))
+    return usable[0][0] if usable else None
+
+
+def _check_successor(database: Database, notes: list[str]) -> None:
+    note = f"Point-in-time recovery now connects through {database.name}."
+    if (facts := _facts(database)) and not facts.may_replicate:
+        note += f" No WAL is stored until you run: ALTER ROLE {facts.role} REPLICATION;"
+    notes.append(note)
+
+
+def _drop_slot(server: PitrServer, conninfo: Conninfo | None, notes: list[str]) -> None:
+    if teardown.drop_slot(server, [conninfo] if conninfo else []):
+        notes.append(f"The replication slot {server.slot_name} was dropped.")
+    else:
+        notes.append(
+            f"The replication slot on {conninfo.host_label if conninfo else server.address} could not be "
+            f"dropped, and can fill that server's disk. Run this there: {slot.drop_sql(server.slot_name)}"
+        )
+
+
+def needs_action(note: str) -> bool:
+    """Return whether a note has SQL for the user to run."""
+    return note.endswith(";")
+
+
+def _follow(server: PitrServer, old: Database, new: Database, by: User, notes: list[str]) -> None:
+    """Move a server to its database's new address, unless that leads to another cluster or a clone."""
+    before, after = _facts(old), _facts(new)
+    addresses = addresses_of(new)
+    if before and after and before.is_same_server(after):
+        addresses |= known_addresses(server)
+    elif after and not _continues(server, before, after):
+        with transaction.atomic():
+            for row in PitrServer.objects.select_for_update(no_key=True).filter(pk=server.pk):
+                _leave(row, old, {old.pk}, by, f"{new.name} now points to another server.", notes)
+        return
+    elif not (after and _drop_at(old, server.slot_name)):
+        # The address may be mistyped, so the slot is not dropped before the new server has answered.
+        notes.append(
+            "Point-in-time recovery follows the new address. If the previous server is another one and still "
+            f"exists, run this there, or its disk can fill: {slot.drop_sql(server.slot_name)}"
+        )
+        addresses |= set() if after else known_addresses(server)
+    PitrServer.objects.filter(pk=server.pk).update(address=join_addresses(addresses))
+
+
+def _continues(server: PitrServer, before: SourceFacts | None, after: SourceFacts) -> bool:
+    """Return whether another running server continues the stored WAL. A clone would contradict it."""
+    if after.system_identifier != server.system_identifier:
+        return False
+    stored = WalFile.objects.filter(server=server).aggregate(newest=Max("timeline"))["newest"] or 1
+    was_moved = server.slot_name in after.slots and not (before and server.slot_name in before.slots)
+    return after.in_recovery or after.timeline > (before.timeline if before else stored) or was_moved
+
+
+def _drop_at(database: Database, name: str) -> bool:
+    with suppress(PgToolsError, CannotDecrypt), slot.session(conninfo_for(database)) as conn:
+        slot.drop(conn, name)
+        return True
+    return False
+
+
+def _facts(database: Database) -> SourceFacts | None:
+    with suppress(PgToolsError, CannotDecrypt), slot.session(conninfo_for(database)) as conn:
+        return read_facts(conn)
+    return None
+
+
+def _conninfo(database: Database | None) -> Conninfo | None:
+    with suppress(CannotDecrypt, InvalidConninfo):
+        return conninfo_for(database) if database else None
+    return None

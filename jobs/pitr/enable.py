@@ -1,0 +1,294 @@
+"""Enabling and disabling of point-in-time recovery. `schedules.pitr.enable_pitr` is the entry point.
+
+`PitrServer.slot_exists` is set before the slot is created and cleared after it is dropped, so that no crash
+leaves a slot that pgbr does not know about.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from datetime import timedelta
+from functools import partial
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.db.models import Q
+from django.db.models.functions import Now
+from django.utils import timezone
+
+from jobs.audit import diff_fields, record_action
+from jobs.catalog.manifest import encode_manifest
+from jobs.catalog.storages import store_for
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for
+from jobs.db.sql import fetch_rows
+from jobs.errors import Conflict, InvalidValue, NotFound, ServiceError
+from jobs.models import Database
+from jobs.models.history import BASE_BACKUPS, BackupJob
+from jobs.models.instance import instance_key
+from jobs.models.pitr import PitrServer, WalFile
+from jobs.pgtools.errors import PgToolsError
+from jobs.pitr import layout, preflight, slot
+from jobs.pitr.base_backup.enqueue import request_base_backup
+from jobs.pitr.options import PitrSettings, default_storage_for
+from jobs.pitr.servers import addresses_of, join_addresses, known_addresses, require_superuser, server_for
+from jobs.pitr.source_facts import SourceFacts, read_facts
+from jobs.pitr.teardown import disable, forget
+from jobs.processors.request_limits import inspection_limit
+from jobs.storage.base import StoreError
+
+__all__ = ["PitrSettings", "activate", "change_settings", "disable", "enable", "forget"]
+
+LOCK_KEY = 0x70676272_70697472  # "pgbrpitr" in ASCII.
+SETUP_TIME = timedelta(seconds=60)  # Receivers leave a new server alone for this long, or until it is set up.
+RETRY_SECONDS = 5.0  # for an unreachable storage
+FIRST_BACKUP = "Point-in-time recovery was enabled."
+
+log = logging.getLogger(__name__)
+
+
+def enable(
+    database: Database, settings: PitrSettings, *, by: User, connect: bool = True, name: str = ""
+) -> PitrServer:
+    """Enable PITR for a database's server, or change its settings if it is enabled.
+
+    With `connect`, do not call this in a transaction that may be rolled back, because it creates the slot.
+    Without it, the WAL receiver calls `activate` later. `name` defaults to the database's.
+
+    Raise `ServiceError`, `PgToolsError`, `StoreError` or `CannotDecrypt`.
+    """
+    require_superuser(by)
+    settings.validate()
+    known = server_for(database)
+    if known is not None and known.enabled:
+        return change_settings(known, settings, by=by, connect=connect)
+    if known is not None and known.is_being_deleted:
+        known = None
+    storage = settings.storage or (known.storage if known else default_storage_for(database))
+    settings = replace(settings, storage=storage)
+    settings.validate()
+    if not connect:
+        conninfo_for(database)  # Refuse a database without a URL.
+        return _insert(_prepare(database, settings, by, name, None), by)[0]
+    with inspection_limit.acquire(by):
+        inspection = preflight.inspect(database, settings, known)
+        if inspection.twin is not None:
+            return _add_addresses(inspection.twin, database)
+        facts = inspection.require_passed()
+        resumed = known if known and _can_resume(known, settings, facts) else None
+        return _start(_prepare(database, settings, by, name, resumed), database, facts, by)
+
+
+def activate(server: PitrServer) -> None:
+    """Check an enabled server that has no facts yet, create its slot and request its first base backup.
+
+    This updates `server`, and may be repeated after a failure. Raise like `enable`.
+    """
+    if server.database is None:
+        raise Conflict(f"The database through which pgbr reached {server.name} was removed.")
+    inspection = preflight.inspect(server.database, PitrSettings.of(server), server)
+    if inspection.twin is not None:
+        _add_addresses(inspection.twin, server.database)
+        raise Conflict(
+            f"{server.name} is the same server as {inspection.twin.name}, which already has point-in-time "
+            f"recovery. Disable it for {server.name}."
+        )
+    columns = _fact_columns(inspection.require_passed())
+    described = PitrServer.objects.get(pk=server.pk)
+    _assign(described, columns)
+    write_description(described)
+    still_enabled = PitrServer.objects.filter(pk=server.pk, enabled=True)
+    if not still_enabled.update(slot_exists=True):
+        raise Conflict(f"Point-in-time recovery was disabled for {server.name}.")
+    _create_slot(server, server.database, columns)
+
+
+def change_settings(
+    server: PitrServer, settings: PitrSettings, *, by: User, connect: bool = True
+) -> PitrServer:
+    """Change an enabled server's settings, and return its current row. Raise like `enable`."""
+    require_superuser(by)
+    settings.validate()
+    if connect and server.allow_unlimited_wal and not settings.allow_unlimited_wal and server.database:
+        with inspection_limit.acquire(by), slot.session(conninfo_for(server.database)) as conn:
+            finding = preflight.wal_limit(read_facts(conn), settings)
+        if finding.level == "stop":
+            raise InvalidValue("allow_unlimited_wal", finding.text)
+    with transaction.atomic():
+        row = PitrServer.objects.select_for_update(no_key=True).filter(pk=server.pk, enabled=True).first()
+        if row is None:
+            raise NotFound(f"Point-in-time recovery is not enabled for {server.name}.")
+        old = PitrSettings.of(row).columns()
+        changes = {name: value for name, value in settings.columns().items() if value != old[name]}
+        if changes:
+            _save_changes(row, changes)
+            record_action(by, "change", row, **diff_fields(old, changes, shown=old))
+    return row
+
+
+def write_description(server: PitrServer) -> None:
+    """Store `server.json`, from which a storage import recreates the server's row."""
+    columns = ("name", "address", "system_identifier", "major", "segment_bytes", "keep_days", "slot_name")
+    content = {name: getattr(server, name) for name in columns}
+    content |= {
+        "format": layout.FORMAT_VERSION,
+        "id": str(server.pk),
+        "instance": str(instance_key()),
+    }
+    store = store_for(server.storage, retry_seconds=RETRY_SECONDS, to_write=True)
+    store.prepare()
+    store.put_bytes(layout.server_key(server.folder), encode_manifest(content), overwrite=True)
+
+
+def _save_changes(row: PitrServer, changes: Mapping[str, Any]) -> None:
+    columns = dict(changes)
+    if "storage" in changes:
+        if row.system_identifier or row.slot_exists:
+            raise InvalidValue(
+                "storage",
+                f"The storage cannot be changed, because the WAL of {row.name} is in {row.storage.name!r}. "
+                "Disable point-in-time recovery, then enable it with the new storage. What is stored stays "
+                "recoverable.",
+            )
+        columns["folder"] = layout.server_folder(changes["storage"].prefix, row.name, row.pk)
+    # `schedules.pitr` computes the missing times.
+    if changes.keys() & {"base_backup_cron", "timezone"}:
+        columns["next_base_backup_at"] = None
+    if changes.keys() & {"drill_cron", "timezone"}:
+        columns["next_drill_at"] = None
+    _assign(row, columns)
+    row.save(update_fields=list(columns))
+    if "keep_days" in changes and row.system_identifier:
+        transaction.on_commit(partial(_update_description, row))
+
+
+def _update_description(server: PitrServer) -> None:
+    try:
+        write_description(server)
+    except (StoreError, CannotDecrypt) as error:
+        log.warning("could not update server.json of %s: %s", server.name, error)
+
+
+def _can_resume(server: PitrServer, settings: PitrSettings, facts: SourceFacts) -> bool:
+    """Return whether new WAL can go into a disabled server's folder.
+
+    It cannot if another instance wrote the folder and may still use it, or if the source was reset to an
+    earlier state, so that it would write different WAL at positions that are already stored.
+    """
+    later = Q(timeline__gt=facts.timeline) | Q(end_lsn__gt=facts.lsn)
+    return (
+        (server.system_identifier, server.major) == (facts.system_identifier, facts.major)
+        and server.storage == settings.storage
+        and server.slot_name == slot.name_for(server.pk)
+        and not WalFile.objects.filter(later, server=server).exists()
+    )
+
+
+def _prepare(
+    database: Database, settings: PitrSettings, by: User, name: str, resumed: PitrServer | None
+) -> PitrServer:
+    """Return the unsaved row of a server that is being enabled."""
+    server = resumed or PitrServer(name=name or database.name, user=by)
+    _assign(server, settings.columns() | {"enabled": True, "database": database})
+    _assign(server, dict.fromkeys(["next_base_backup_at", "next_drill_at", "claim_id", "error_since"]))
+    server.error = ""
+    server.address = join_addresses(known_addresses(server) | addresses_of(database))
+    if resumed is None:
+        server.folder = layout.server_folder(server.storage.prefix, server.name, server.pk)
+        server.slot_name = slot.name_for(server.pk)
+    return server
+
+
+def _start(server: PitrServer, database: Database, facts: SourceFacts, by: User) -> PitrServer:
+    """Save a checked server and create its slot. After a failure, it is not enabled."""
+    is_new = server._state.adding
+    _assign(server, _fact_columns(facts) | {"slot_exists": True, "leased_until": Now() + SETUP_TIME})
+    write_description(server)
+    row, inserted = _insert(server, by)
+    try:
+        if inserted:
+            _create_slot(row, database, {"leased_until": None})
+    except (PgToolsError, ServiceError):
+        if not disable(row, by=by) and is_new:
+            forget(row, by=by)
+        raise
+    if is_new and not inserted:
+        with suppress(StoreError):
+            store_for(server.storage, retry_seconds=0).delete(layout.server_key(server.folder))
+    return row
+
+
+@transaction.atomic
+def _insert(server: PitrServer, by: User) -> tuple[PitrServer, bool]:
+    """Save the row and return it with True, or return the row that a concurrent request has enabled."""
+    fetch_rows("SELECT pg_advisory_xact_lock(%(key)s)", {"key": LOCK_KEY})
+    database = Database.objects.select_for_update(no_key=True).filter(pk=server.database_id).first()
+    if database is None:
+        raise NotFound("The database was removed meanwhile.")
+    if (other := server_for(database)) and other.enabled:
+        return other, False
+    if server._state.adding:
+        _take_name(server)
+    elif not PitrServer.objects.select_for_update().filter(pk=server.pk, keep_days__gt=0).exists():
+        raise Conflict(f"The stored data of {server.name} was deleted meanwhile. Try again.")
+    server.save()
+    server.refresh_from_db()
+    record_action(by, "enable", server, database=database.name, storage=server.storage.name)
+    return server, True
+
+
+def _take_name(server: PitrServer) -> None:
+    """Make a new server's name unique. A disabled server gives up the name, because users type it."""
+    holder = PitrServer.objects.filter(name=server.name).first()
+    if holder is None:
+        return
+    if holder.enabled:
+        server.name = _free_name(server.name)
+    else:
+        name = _free_name(f"{holder.name[:70]}-until-{holder.caught_up_at or timezone.now():%Y-%m-%d}")
+        PitrServer.objects.filter(pk=holder.pk).update(name=name)
+        BackupJob.objects.filter(BASE_BACKUPS, database_name=holder.name).update(database_name=name)
+
+
+def _free_name(preferred: str) -> str:
+    taken = set(PitrServer.objects.values_list("name", flat=True))
+    candidates = [preferred, *(f"{preferred[:90]}-{number}" for number in range(2, len(taken) + 3))]
+    return next(name for name in candidates if name not in taken)
+
+
+def _create_slot(server: PitrServer, database: Database, columns: Mapping[str, Any]) -> None:
+    """Create the slot, then save `columns` and request a base backup, unless the server was disabled."""
+    with slot.session(conninfo_for(database)) as conn:
+        left = slot.state(conn, server.slot_name)
+        if left is not None and left.is_lost:
+            slot.drop(conn, server.slot_name)
+        slot.create(conn, server.slot_name)
+    with transaction.atomic():
+        rows = PitrServer.objects.filter(pk=server.pk)
+        if rows.filter(enabled=True).update(**columns, slot_exists=True):
+            server.refresh_from_db()
+            request_base_backup(server, FIRST_BACKUP)
+            return
+        rows.update(slot_exists=True)  # Upkeep drops it.
+    raise Conflict(f"Point-in-time recovery was disabled for {server.name} meanwhile.")
+
+
+@transaction.atomic
+def _add_addresses(server: PitrServer, database: Database) -> PitrServer:
+    row = PitrServer.objects.select_for_update(no_key=True).get(pk=server.pk)
+    row.address = join_addresses(known_addresses(row) | addresses_of(database))
+    row.save(update_fields=["address"])
+    return row
+
+
+def _fact_columns(facts: SourceFacts) -> dict[str, Any]:
+    return {name: getattr(facts, name) for name in ("system_identifier", "major", "segment_bytes")}
+
+
+def _assign(server: PitrServer, columns: Mapping[str, Any]) -> None:
+    for name, value in columns.items():
+        setattr(server, name, value)

@@ -1,0 +1,88 @@
+"""The settings of point-in-time recovery for one server, and their validation."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.db.models import Q, QuerySet
+
+from jobs.catalog.storages import default_storage
+from jobs.errors import InvalidValue
+from jobs.models import Database, Storage
+from jobs.models.pitr import (
+    DEFAULT_BASE_BACKUP_CRON,
+    DEFAULT_DRILL_CRON,
+    DEFAULT_KEEP_DAYS,
+    DEFAULT_MAX_RETAINED_BYTES,
+    PitrServer,
+)
+
+MAX_KEEP_DAYS = 3650
+# An idle server's slot retains up to a few segments, so a lower limit would drop it again and again.
+MIN_RETAINED_BYTES, MAX_RETAINED_BYTES = 64 * 10**6, 10**15
+
+
+@dataclass(frozen=True)
+class PitrSettings:
+    """What a user chooses. The fields are those of `PitrServer`.
+
+    Without a `storage`, a server keeps the one it has, and a new server gets `default_storage_for` its
+    database. An empty `drill_cron` turns scheduled drills off.
+    """
+
+    keep_days: int = DEFAULT_KEEP_DAYS
+    storage: Storage | None = None
+    base_backup_cron: str = DEFAULT_BASE_BACKUP_CRON
+    drill_cron: str = DEFAULT_DRILL_CRON
+    timezone: str = "UTC"
+    allow_unlimited_wal: bool = False
+    max_retained_bytes: int = DEFAULT_MAX_RETAINED_BYTES
+
+    @classmethod
+    def of(cls, server: PitrServer) -> PitrSettings:
+        return cls(**{field.name: getattr(server, field.name) for field in fields(cls)})
+
+    def columns(self) -> dict[str, Any]:
+        """Return the values by field name, without a storage that is None."""
+        values = {field.name: getattr(self, field.name) for field in fields(self)}
+        return {name: value for name, value in values.items() if value is not None}
+
+    def validate(self) -> None:
+        """Raise `InvalidValue`. The cron expressions are checked by `schedules.pitr`."""
+        if not 1 <= self.keep_days <= MAX_KEEP_DAYS:
+            raise InvalidValue("keep_days", f"Keep between 1 and {MAX_KEEP_DAYS:,} days.")
+        if not MIN_RETAINED_BYTES <= self.max_retained_bytes <= MAX_RETAINED_BYTES:
+            raise InvalidValue(
+                "max_retained_bytes", "The limit on retained WAL must be between 64 MB and 1 PB."
+            )
+        if self.storage is not None and not allowed_storages().filter(pk=self.storage.pk).exists():
+            raise InvalidValue(
+                "storage",
+                f"The storage {self.storage.name!r} cannot be used, because its owner could read every "
+                "database on the server. Choose an instance-wide storage or a superuser's.",
+            )
+
+
+def allowed_storages() -> QuerySet[Storage]:
+    """Return the storages that only superusers control."""
+    return Storage.objects.filter(Q(user=None) | Q(user__is_superuser=True), wiped_at=None)
+
+
+def default_storage_for(database: Database) -> Storage:
+    """Return the storage of the database's backups if it is allowed, or else the default storage."""
+    own = allowed_storages().filter(pk=database.storage_id).first() if database.storage_id else None
+    return own or default_storage()
+
+
+def find_allowed_storage(name: str, by: User) -> Storage:
+    """Return the allowed storage with this name, preferring the user's own. Raise `InvalidValue`."""
+    rows = list(allowed_storages().order_by("name"))
+    named = [each for each in rows if each.name == name]
+    for owners in ({by.pk}, {None}, {each.user_id for each in named}):
+        if len(found := [each for each in named if each.user_id in owners]) == 1:
+            return found[0]
+    known = ", ".join(each.name for each in rows[:10]) or "none"
+    reason = "Several superusers have a" if named else "There is no instance-wide or superuser's"
+    raise InvalidValue("storage", f"{reason} storage named {name[:100]!r}. Available: {known}.")

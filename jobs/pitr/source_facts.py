@@ -1,0 +1,92 @@
+"""What point-in-time recovery needs to know about a source server."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass
+
+from psycopg.rows import dict_row
+
+from jobs.pgtools.connection.session import Session, read_only_transaction
+from jobs.pgtools.errors import QueryFailed
+from jobs.pgtools.introspect.server import check_storable, system_identifier
+
+# Roles that only a managed service creates.
+MANAGED_SERVICES = {
+    "rds_superuser": "Amazon RDS or Aurora",
+    "alloydbsuperuser": "Google AlloyDB",
+    "cloudsqlsuperuser": "Google Cloud SQL",
+    "azure_pg_admin": "Azure Database for PostgreSQL",
+    "neon_superuser": "Neon",
+    "supabase_admin": "Supabase",
+    "doadmin": "DigitalOcean",
+    "avnadmin": "Aiven",
+    "heroku_admin": "Heroku Postgres",
+}
+QUERY = """
+SELECT current_setting('server_version_num')::int / 10000 AS major,
+    extract(epoch FROM pg_postmaster_start_time())::text AS started,
+    pg_is_in_recovery() AS in_recovery,
+    CASE WHEN NOT pg_is_in_recovery()
+        THEN ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int ELSE 0 END AS timeline,
+    CASE WHEN NOT pg_is_in_recovery() THEN (pg_current_wal_lsn() - '0/0')::bigint ELSE 0 END AS lsn,
+    (SELECT setting::int FROM pg_settings WHERE name = 'wal_segment_size') AS segment_bytes,
+    (SELECT json_object_agg(name, setting) FROM pg_settings WHERE name IN ('wal_level', 'max_wal_senders',
+        'max_replication_slots', 'max_slot_wal_keep_size', 'idle_replication_slot_timeout',
+        'password_encryption')) AS settings,
+    quote_ident(session_user) AS role,
+    (SELECT rolsuper OR rolreplication FROM pg_roles WHERE rolname = current_user) AS may_replicate,
+    coalesce(host(inet_client_addr()), '') AS client_address,
+    pg_backend_pid() <> %(pid)s AS is_proxied,
+    (SELECT count(*) FROM pg_stat_replication) AS senders,
+    ARRAY(SELECT slot_name::text FROM pg_replication_slots ORDER BY 1) AS slots,
+    ARRAY(SELECT spcname::text FROM pg_tablespace
+        WHERE spcname NOT IN ('pg_default', 'pg_global') ORDER BY 1) AS tablespaces,
+    ARRAY(SELECT rolname::text FROM pg_roles WHERE rolname = ANY (%(roles)s)) AS service_roles
+"""
+
+
+@dataclass(frozen=True)
+class SourceFacts:
+    """A server's state and settings, as the connected role sees them.
+
+    `timeline` and `lsn` are 0 on a standby. `role` is quoted for SQL. `client_address` is pgbr's address as
+    the server sees it, or "" on a Unix socket.
+    """
+
+    system_identifier: str
+    major: int
+    started: str
+    in_recovery: bool
+    timeline: int
+    lsn: int
+    segment_bytes: int
+    settings: dict[str, str]
+    role: str
+    may_replicate: bool
+    client_address: str
+    uses_tls: bool
+    is_proxied: bool
+    senders: int
+    slots: list[str]
+    tablespaces: list[str]
+    service_roles: list[str]
+
+    @property
+    def managed_service(self) -> str:
+        return next((name for role, name in MANAGED_SERVICES.items() if role in self.service_roles), "")
+
+    def is_same_server(self, other: SourceFacts) -> bool:
+        """Return whether both describe one running server, and not a server and its clone or standby."""
+        return (self.system_identifier, self.started) == (other.system_identifier, other.started)
+
+
+def read_facts(conn: Session) -> SourceFacts:
+    """Return the facts about a connection's server, or raise `QueryFailed`."""
+    parameters = {"pid": conn.info.backend_pid, "roles": list(MANAGED_SERVICES)}
+    with read_only_transaction(conn), conn.cursor(row_factory=dict_row) as cursor:
+        row = cursor.execute(QUERY, parameters).fetchone()
+    if row is None:
+        raise QueryFailed("The server's response is not valid for PostgreSQL. Check the address.")
+    facts = SourceFacts(system_identifier=system_identifier(conn), uses_tls=conn.pgconn.ssl_in_use, **row)
+    check_storable(asdict(facts))
+    return facts

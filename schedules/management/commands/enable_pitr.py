@@ -1,0 +1,164 @@
+"""The `enable_pitr` command."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.core.management.base import CommandParser
+
+from jobs.errors import InvalidValue
+from jobs.health.problems import live_workers
+from jobs.management.arguments import require_text
+from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
+from jobs.management.listing import no_worker_message
+from jobs.management.text import format_size, format_time, printable
+from jobs.models import Database
+from jobs.models.base import Queue
+from jobs.models.pitr import DEFAULT_BASE_BACKUP_CRON, DEFAULT_DRILL_CRON, DEFAULT_KEEP_DAYS, PitrServer
+from jobs.pitr import preflight
+from jobs.pitr.base_backup.enqueue import unfinished_base_backup
+from jobs.pitr.options import PitrSettings, find_allowed_storage
+from jobs.pitr.servers import require_superuser, server_for
+from jobs.restore.preflight.finding import Finding
+from jobs.services import find_database
+from jobs.util.text import parse_bytes, pluralize
+from pgbr.invocation import command
+from schedules.pitr import enable_pitr, normalize
+
+PLAIN_OPTIONS = ("keep_days", "base_backup_cron", "drill_cron", "timezone", "allow_unlimited_wal")
+
+
+class Command(PgbrCommand):
+    help = (
+        "Enable point-in-time recovery for the whole server that a database is on. If it is enabled, change "
+        "the given settings. Only a superuser can do this."
+    )
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        add = parser.add_argument
+        add("name", help="the name of a database on the server")
+        add("--keep-days", type=int, metavar="N", help=f"days to keep (default: {DEFAULT_KEEP_DAYS})")
+        add(
+            "--storage",
+            metavar="NAME",
+            help="instance-wide or a superuser's (default: as for dumps)",
+        )
+        add(
+            "--base-backup-cron",
+            metavar="CRON",
+            help=f'when to take base backups (default: "{DEFAULT_BASE_BACKUP_CRON}")',
+        )
+        drills = parser.add_mutually_exclusive_group().add_argument
+        drills("--drill-cron", metavar="CRON", help=f'when to run drills (default: "{DEFAULT_DRILL_CRON}")')
+        drills("--no-drills", dest="drill_cron", action="store_const", const="", help="schedule no drills")
+        add("--timezone", metavar="ZONE", help="the time zone of both schedules (default: UTC)")
+        add(
+            "--max-retained-wal",
+            metavar="SIZE",
+            help="give up the slot when it keeps more WAL than this on the server (default: 10GiB)",
+        )
+        add(
+            "--allow-unlimited-wal",
+            action="store_true",
+            default=None,
+            help="accept an unlimited max_slot_wal_keep_size, which can fill the server's disk",
+        )
+        add("--check", action="store_true", help="only run the pre-flight check")
+        add_user_option(parser)
+        add_json_option(parser)
+
+    def handle(self, **options: Any) -> None:
+        user = acting_user(options["user"])
+        require_superuser(user)
+        database = _find_database(user, require_text(options["name"], "The name"))
+        try:
+            self._run(database, user, options)
+        except InvalidValue as error:
+            flag = error.field.replace("_bytes", "_wal").replace("_", "-")
+            raise Refused(f"--{flag}: {error}") from error
+
+    def _run(self, database: Database, user: User, options: Mapping[str, Any]) -> None:
+        given, known = _given_settings(user, options), server_for(database)
+        settings = normalize(replace(_current_settings(known), **given))
+        settings.validate()
+        was_enabled = known is not None and known.enabled
+        if options["check"] or not was_enabled:
+            self._check(preflight.check(database, settings), options)
+        if options["check"]:
+            return
+        server = enable_pitr(database, settings, by=user)
+        if given and not was_enabled:  # The server may have been enabled already, under another address.
+            server = enable_pitr(database, replace(PitrSettings.of(server), **given), by=user)
+        self._report(server, options)
+
+    def _check(self, findings: list[Finding], options: Mapping[str, Any]) -> None:
+        stops = [each for each in findings if each.level == "stop"]
+        for finding in findings:
+            if options["check"] and options["json"]:
+                self.print_json(vars(finding))
+            elif options["check"]:
+                self.print_line(f"{finding.level:<4}  {printable(finding.text)}")
+            elif finding.level == "warn":
+                self.print_notice(printable(finding.text))
+        if stops and options["check"]:
+            raise Refused(f"The pre-flight check found {pluralize(len(stops), 'problem')}.")
+        if stops:
+            raise preflight.PreflightFailed(stops)
+
+    def _report(self, server: PitrServer, options: Mapping[str, Any]) -> None:
+        job_id = unfinished_base_backup(server)
+        if options["json"]:
+            values = PitrSettings.of(server).columns() | {"storage": server.storage.name}
+            identity = {"id": str(server.pk), "name": server.name, "address": server.address}
+            state = {"enabled": True, "slot": server.slot_name, "base_backup_id": job_id and str(job_id)}
+            self.print_json(identity | state | values)
+            return
+        self.print_line(printable(f"Point-in-time recovery is enabled for {server.name} ({server.address})."))
+        for label, value in (
+            ("storage", f"{server.storage.name}, for {pluralize(server.keep_days, 'day')}"),
+            ("slot", f"{server.slot_name}, given up above {format_size(server.max_retained_bytes)} of WAL"),
+            (
+                "next base backup",
+                f"now, job {job_id}" if job_id else format_time(server.next_base_backup_at),
+            ),
+            ("next drill", format_time(server.next_drill_at)),
+        ):
+            self.print_line(f"  {label}: {printable(value)}")
+        if job_id:
+            self.print_line(f"The recovery window opens after that backup. See `{command('pitr_status')}`.")
+            if not live_workers(Queue.BACKUP).exists():
+                self.print_notice(no_worker_message(Queue.BACKUP))
+        if server.managed_by:
+            notice = f"Applying {server.managed_by} will overwrite changes, so make the same ones there."
+            self.print_notice(printable(notice))
+
+
+def _find_database(user: User, name: str) -> Database:
+    """Return the database with this name or, if there is none, the one of the server with this name."""
+    server = PitrServer.objects.filter(name=name).first()
+    if server and server.database and not Database.objects.filter(name=name).exists():
+        return server.database
+    return find_database(user, name)
+
+
+def _current_settings(server: PitrServer | None) -> PitrSettings:
+    """Return the settings for omitted options. A shorter default retention must not delete stored WAL."""
+    if server is None or server.is_being_deleted:
+        return PitrSettings()
+    settings = PitrSettings.of(server)
+    return settings if server.enabled else replace(settings, allow_unlimited_wal=False)
+
+
+def _given_settings(user: User, options: Mapping[str, Any]) -> dict[str, Any]:
+    given = {name: options[name] for name in PLAIN_OPTIONS if options[name] is not None}
+    if options["storage"] is not None:
+        given["storage"] = find_allowed_storage(options["storage"], user)
+    if options["max_retained_wal"] is not None:
+        try:
+            given["max_retained_bytes"] = parse_bytes(options["max_retained_wal"])
+        except ValueError as error:
+            raise InvalidValue("max_retained_bytes", str(error)) from None
+    return given

@@ -1,0 +1,128 @@
+"""Enabling point-in-time recovery, and the schedules of its base backups and drills."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from datetime import datetime
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.db.models import Q, QuerySet
+from django.db.models.functions import Now
+
+from jobs.catalog.encryption import missing_key_warning
+from jobs.errors import InvalidValue
+from jobs.models import Database
+from jobs.models.pitr import PitrServer
+from jobs.pitr import enable
+from jobs.pitr.base_backup.enqueue import request_base_backup
+from jobs.pitr.options import PitrSettings
+from jobs.pitr.recovery.drill import request_pitr_drill
+from jobs.pitr.servers import require_superuser
+from jobs.pitr.windows import usable_bases
+from schedules import cron
+from schedules.cron.user_input import read_timing, read_zone
+
+MAX_CRON_CHARS = 200
+
+log = logging.getLogger(__name__)
+
+
+def enable_pitr(
+    database: Database, settings: PitrSettings, *, by: User, connect: bool = True, name: str = ""
+) -> PitrServer:
+    """Enable point-in-time recovery for a database's whole server, or change its settings if it is enabled.
+
+    See `jobs.pitr.enable.enable` for the arguments and exceptions.
+    """
+    require_superuser(by)
+    server = enable.enable(database, normalize(settings), by=by, connect=connect, name=name)
+    unset = {
+        column: _next_run(server, expression)
+        for column, expression in _timings(server).items()
+        if expression and getattr(server, column) is None
+    }
+    if unset:
+        PitrServer.objects.filter(pk=server.pk, enabled=True).update(**unset)
+        server.refresh_from_db()
+    return server
+
+
+def normalize(settings: PitrSettings) -> PitrSettings:
+    """Return the settings with their timings in the form that is stored. Raise `InvalidValue`."""
+    field = "timezone"
+    try:
+        zone = read_zone(settings.timezone)
+        field = "base_backup_cron"
+        base_backups = _read_cron(settings.base_backup_cron, zone)
+        field = "drill_cron"
+        drills = _read_cron(settings.drill_cron, zone) if settings.drill_cron.strip() else ""
+    except cron.CronError as error:
+        raise InvalidValue(field, str(error)) from None
+    return replace(settings, timezone=zone, base_backup_cron=base_backups, drill_cron=drills)
+
+
+def fire_due() -> int:
+    """Enqueue the base backups and drills that are due, and return how many (upkeep task).
+
+    After downtime, each makes one catch-up run. A missing next time is computed but does not fire.
+    """
+    return sum(_fire(server_id) for server_id in list(_due().values_list("pk", flat=True)))
+
+
+def _due() -> QuerySet[PitrServer]:
+    base_backup = Q(next_base_backup_at=None) | Q(next_base_backup_at__lte=Now())
+    drill = (Q(next_drill_at=None) | Q(next_drill_at__lte=Now())) & ~Q(drill_cron="")
+    return PitrServer.objects.filter(base_backup | drill, enabled=True)
+
+
+@transaction.atomic
+def _fire(server_id: UUID) -> int:
+    locked = _due().select_for_update(no_key=True, skip_locked=True).filter(pk=server_id)
+    server = locked.annotate(now=Now()).first()
+    if server is None:
+        return 0
+    fired, times = 0, {}
+    for column, expression in _timings(server).items():
+        due_at = getattr(server, column)
+        if not expression or (due_at is not None and due_at > server.now):
+            continue
+        times[column] = _next_run(server, expression, server.now)
+        if due_at is not None:
+            fired += _request_drill(server) if column == "next_drill_at" else _request_base_backup(server)
+    PitrServer.objects.filter(pk=server_id).update(**times)
+    return fired
+
+
+def _request_base_backup(server: PitrServer) -> bool:
+    return request_base_backup(server, "The base backup schedule is due.") is not None
+
+
+def _request_drill(server: PitrServer) -> bool:
+    """Enqueue a drill, unless it is bound to fail for a reason that the user already knows."""
+    if missing_key_warning(server.storage) or not usable_bases(server).exists():
+        return False
+    request_pitr_drill(server)
+    return True
+
+
+def _timings(server: PitrServer) -> dict[str, str]:
+    return {"next_base_backup_at": server.base_backup_cron, "next_drill_at": server.drill_cron}
+
+
+def _next_run(server: PitrServer, expression: str, after: datetime | None = None) -> datetime | None:
+    after = after or PitrServer.objects.annotate(now=Now()).values_list("now", flat=True).get(pk=server.pk)
+    try:
+        return cron.next_run(expression, server.timezone, after)
+    except cron.CronError as error:  # This host may lack the time zone. Another worker then computes it.
+        log.warning("cannot schedule point-in-time recovery of %s: %s", server.name, error)
+        return None
+
+
+def _read_cron(expression: str, zone: str) -> str:
+    text, _ = read_timing(expression, zone)
+    if len(text) > MAX_CRON_CHARS:
+        raise cron.CronError(f"the expression is longer than {MAX_CRON_CHARS} characters.")
+    return text

@@ -1,0 +1,157 @@
+"""The pre-flight check. Each fix that it prints is applied, and must make the finding go away."""
+
+import re
+from dataclasses import replace
+
+import pytest
+
+from jobs.crypto import age
+from jobs.databases.conninfo import conninfo_for
+from jobs.models import Storage
+from jobs.models.pitr import PitrServer
+from jobs.pitr import preflight, slot
+from jobs.pitr.enable import PitrSettings
+from jobs.pitr.source_facts import read_facts
+from schedules.pitr import enable_pitr
+from tests import servers
+from tests.deploy.pooler import run_pgbouncer
+from tests.pitr import sources
+from tests.pitr.enabling import add, run, shared_source, slots, source, storage, unreachable_url
+from tests.servers import APP
+from tests.waiting import until
+
+__all__ = ["shared_source", "source", "storage"]
+
+pytestmark = pytest.mark.slow
+
+
+def found(database, level="stop", **settings):
+    return [each for each in preflight.check(database, PitrSettings(**settings)) if each.level == level]
+
+
+def apply_fixes(source, findings):
+    run(source, *(sql for each in findings for sql in re.findall(r"(?:ALTER|SELECT) [^;]*;", each.remedy)))
+
+
+@pytest.mark.majors
+@pytest.mark.parametrize("major", [14, 18])
+def test_an_unprepared_server_gets_every_fix_at_once(make_source, superuser, storage, major):
+    source = make_source(major)
+    shop = add(superuser, "shop", source.url(sources.SHOP))
+    run(source, "ALTER ROLE app NOREPLICATION")
+    sources.configure(
+        source,
+        wal_level="minimal",
+        max_wal_senders="0",
+        max_replication_slots="1",
+        max_slot_wal_keep_size="-1",
+    )
+
+    stops = found(shop)
+
+    assert [each.title for each in stops] == [
+        "wal_level is minimal",
+        "The server has 1 free replication slot",
+        "The server has 0 free WAL senders",
+        "The role app lacks the REPLICATION privilege",
+        "max_slot_wal_keep_size is unlimited",
+    ]
+    apply_fixes(source, stops)
+    sources.configure(source)
+    server = enable_pitr(shop, PitrSettings(storage=storage), by=superuser)
+    assert (server.major, server.segment_bytes, slots(source)) == (major, 2**24, [server.slot_name])
+
+
+def test_a_slot_that_could_fill_the_disk_is_refused_unless_allowed(source, shop, storage, superuser):
+    run(source, "ALTER SYSTEM RESET max_slot_wal_keep_size", "SELECT pg_reload_conf()")
+    (stop,) = until(lambda: found(shop), "the reload")
+    settings = PitrSettings(storage=storage)
+
+    with pytest.raises(preflight.PreflightFailed, match="ALTER SYSTEM SET max_slot_wal_keep_size"):
+        enable_pitr(shop, settings, by=superuser)
+    assert not PitrServer.objects.exists()
+    assert slots(source) == []
+
+    enable_pitr(shop, replace(settings, allow_unlimited_wal=True), by=superuser)
+    assert [each.title for each in found(shop, "warn", allow_unlimited_wal=True)] == [stop.title]
+    with pytest.raises(Exception, match="is unlimited"):
+        enable_pitr(shop, settings, by=superuser)
+    apply_fixes(source, [stop])
+    until(lambda: not found(shop), "the reload")
+    assert not enable_pitr(shop, settings, by=superuser).allow_unlimited_wal
+
+
+def test_the_hba_line_names_the_address_that_the_server_sees(source, shop):
+    path = source.cluster.data / "pg_hba.conf"
+    kept = [line for line in path.read_text().splitlines() if "replication" not in line]
+    path.write_text("\n".join([*kept, ""]))
+    run(source, "ALTER ROLE app NOREPLICATION", "SELECT pg_reload_conf()")
+    until(lambda: len(found(shop)) == 2, "the reload")
+    stops = found(shop)
+
+    (line,) = re.findall("`(.*)`", stops[1].remedy)
+
+    assert line == "host replication app 127.0.0.1/32 scram-sha-256"
+    path.write_text("\n".join([*kept, line, ""]))
+    apply_fixes(source, stops)
+    until(lambda: not found(shop), "the reload")
+    conninfo = conninfo_for(shop)
+    with slot.session(conninfo) as conn:
+        facts = replace(read_facts(conn), role='"My App"', client_address="2001:db8::5", uses_tls=True)
+    assert preflight.hba_line(conninfo, facts) == 'hostssl replication "My App" 2001:db8::5/128 scram-sha-256'
+
+
+def test_a_managed_service_is_named_only_if_replication_fails(source, shop):
+    run(source, "CREATE ROLE rds_superuser")
+    assert not found(shop)
+    run(source, "ALTER ROLE app NOREPLICATION")
+    stops = found(shop)
+    run(source, "DROP ROLE rds_superuser")
+    assert "Amazon RDS" in stops[0].title
+    assert "rules out" in stops[0].detail
+
+
+def test_extra_tablespaces_rule_it_out(source, shop):
+    run(source, "SET allow_in_place_tablespaces = on", "CREATE TABLESPACE fast LOCATION ''")
+    stops = found(shop)
+    run(source, "DROP TABLESPACE fast")
+    assert [each.title for each in stops] == ["The server has additional tablespaces: fast"]
+
+
+def test_a_standby_is_refused(source, shop):
+    source.stop("fast")
+    (source.cluster.data / "standby.signal").touch(0o644)
+    source.start()
+    stops = found(shop)
+    run(source, "SELECT pg_promote()")
+    assert [each.title for each in stops] == ["The server is a standby"]
+    assert not found(shop)
+
+
+@pytest.mark.parametrize("mode", ["transaction", "session"])
+def test_a_pooler_is_refused(source, superuser, mode):
+    entry = (
+        f"shop = host={source.host} port={source.port} dbname=shop user=app password={servers.PASSWORDS[APP]}"
+    )
+    with run_pgbouncer(entry, mode) as pooler_port:
+        stops = found(add(superuser, "shop", f"postgresql://app:any@127.0.0.1:{pooler_port}/shop"))
+    assert stops == [preflight.POOLER]
+
+
+def test_an_old_or_unreachable_server_is_a_finding(superuser):
+    (old,) = found(add(superuser, "old", servers.get(13).url("postgres", APP)))
+    assert old.title == "PostgreSQL 13 is not supported"
+    (down,) = found(add(superuser, "down", unreachable_url()))
+    assert "Connection refused" in down.detail
+    assert "secret" not in down.text
+
+
+def test_another_instances_slot_and_a_missing_key_are_warnings(source, shop, storage):
+    run(source, "SELECT pg_create_physical_replication_slot('pgbr_0123abcd_0123abcd')")
+    Storage.objects.filter(pk=storage.pk).update(seal_to=age.public_key(age.generate_key()))
+
+    other_slot, key = found(shop, "warn", storage=storage)
+
+    assert "pg_drop_replication_slot('pgbr_0123abcd_0123abcd')" in other_slot.remedy
+    assert "drills are skipped" in key.detail
+    assert not found(shop)
