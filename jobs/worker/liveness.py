@@ -59,6 +59,20 @@ class Liveness:
         return float(self._shared[0])
 
 
+class Demand:
+    """A flag in shared memory with which one child process asks the supervisor to run another."""
+
+    def __init__(self) -> None:
+        self._shared = mmap.mmap(-1, 1)
+
+    def set(self, is_needed: bool) -> None:
+        self._shared[0] = is_needed
+
+    @property
+    def is_set(self) -> bool:
+        return bool(self._shared[0])
+
+
 class LivenessFile:
     """The file `worker-<host>-<pid>.alive`, whose mtime is when the worker was last healthy."""
 

@@ -1,4 +1,4 @@
-"""The worker's parent process, which forks and restarts the queue and upkeep processes.
+"""The worker's parent process, which forks and restarts the queue, upkeep and WAL processes.
 
 It has one thread and no database connection, so forking is safe and database outages do not affect it. It may
 be PID 1 of a container, so it also reaps child processes that it did not start.
@@ -14,22 +14,26 @@ import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 
 from django.conf import settings
 from gunicorn.systemd import sd_notify
 
 from jobs.host.programs import toolsets
+from jobs.models.base import Queue
+from jobs.models.pitr import PitrServer
 from jobs.models.worker import UPKEEP
 from jobs.storage.s3 import client
 from jobs.util.backoff import backoff_delay
-from jobs.worker.liveness import Liveness, LivenessFile
+from jobs.worker.liveness import Demand, Liveness, LivenessFile
 from jobs.worker.queue_process import CLEANUP_SECONDS, QueueProcess
 from jobs.worker.registry import ProcessIdentity, new_process_name
 from jobs.worker.signals import WakePipe, unless_ignored
-from jobs.worker.upkeep import UpkeepProcess
+from jobs.worker.upkeep import UpkeepProcess, UpkeepTask
 from pgbr.allocator import limit_malloc_arenas
 from pgbr.version import fingerprint
 
+WAL = "wal"
 READY_SECONDS = 60.0
 BACKOFF_RESET_SECONDS = 60.0  # After a child has run this long, its exit resets the restart backoff.
 MAX_BACKOFF_SECONDS = 30.0
@@ -43,7 +47,10 @@ ChildMain = Callable[[ProcessIdentity, str | None, Callable[[], None]], None]
 
 @dataclass
 class Child:
-    """A child process that the supervisor keeps running. `pid` is 0 while it is not running."""
+    """A child process that the supervisor keeps running. `pid` is 0 while it is not running.
+
+    A child with a `demand` is started only while that is set, and may exit when it has nothing to do.
+    """
 
     role: str
     run: ChildMain
@@ -55,6 +62,12 @@ class Child:
     failures: int = 0
     start_at: float = 0.0
     done: bool = False
+    demand: Demand | None = None
+
+    @property
+    def is_expected(self) -> bool:
+        """Whether the process is running or should be."""
+        return bool(self.pid) or (not self.done and (self.demand is None or self.demand.is_set))
 
 
 class Supervisor:
@@ -120,23 +133,23 @@ class Supervisor:
     def _sleep_seconds(self) -> float:
         if self._stop_by is not None:
             return 0.5
-        waiting = [c.start_at - time.monotonic() for c in self._children if not c.pid and not c.done]
+        waiting = [c.start_at - time.monotonic() for c in self._children if not c.pid and c.is_expected]
         return max(0.0, min([5.0 if self._is_ready() else 0.1, *waiting]))
 
     def _is_ready(self) -> bool:
         """Return whether every child process has run its loop once, even if the database was down."""
-        return all(child.done or child.liveness.is_ready for child in self._children)
+        return all(child.liveness.is_ready for child in self._children if child.is_expected)
 
     def _is_healthy(self) -> bool:
         """Return whether every child has run its loop within STALE_SECONDS, the heartbeat timeout."""
         oldest = time.monotonic() - settings.STALE_SECONDS
-        return all(child.done or child.liveness.last_beat > oldest for child in self._children)
+        return all(child.liveness.last_beat > oldest for child in self._children if child.is_expected)
 
     # Children ------------------------------------------------------------------------------------
 
     def _start_children(self) -> None:
         for child in self._children:
-            if not child.pid and not child.done and time.monotonic() >= child.start_at:
+            if not child.pid and child.is_expected and time.monotonic() >= child.start_at:
                 self._fork(child)
 
     def _fork(self, child: Child) -> None:
@@ -185,6 +198,10 @@ class Supervisor:
         child.done = self._drain and code == 0 and child.role != UPKEEP
         if self._stop_by is not None or child.done:
             return
+        if child.demand is not None and code == 0:
+            child.demand.set(False)
+            log.info("the %s process has exited", child.role)
+            return
         child.failures = 0 if uptime > BACKOFF_RESET_SECONDS else child.failures + 1
         pause = backoff_delay(child.failures, first=0.5, longest=MAX_BACKOFF_SECONDS) if child.failures else 0
         child.start_at = time.monotonic() + pause
@@ -212,9 +229,15 @@ class Supervisor:
 
 
 def create_supervisor(queues: list[str], concurrency: int, *, drain: bool = False) -> Supervisor:
-    """Return the supervisor for `manage.py runworker`, with a process per queue and one for upkeep."""
+    """Return the supervisor for `manage.py runworker`, with a process per queue and one for upkeep.
+
+    A worker that serves the backup queue and is not draining also streams WAL, once a server needs that.
+    """
     children = [_queue_child(queue, concurrency, drain=drain) for queue in queues]
-    return Supervisor([*children, Child(UPKEEP, _run_upkeep)], drain=drain)
+    if drain or Queue.BACKUP not in queues:
+        return Supervisor([*children, Child(UPKEEP, partial(_run_upkeep, None))], drain=drain)
+    wal = Child(WAL, _run_wal, demand=Demand())
+    return Supervisor([*children, Child(UPKEEP, partial(_run_upkeep, wal.demand)), wal])
 
 
 def _queue_child(queue: str, concurrency: int, *, drain: bool) -> Child:
@@ -229,5 +252,26 @@ def _queue_child(queue: str, concurrency: int, *, drain: bool) -> Child:
     return Child(queue, run, concurrency, liveness=liveness)
 
 
-def _run_upkeep(identity: ProcessIdentity, _: str | None, beat: Callable[[], None]) -> None:
-    UpkeepProcess(identity).run(beat)
+def _run_upkeep(
+    wal: Demand | None, identity: ProcessIdentity, _: str | None, beat: Callable[[], None]
+) -> None:
+    tasks = (
+        [UpkeepTask("WAL process", partial(_request_wal, wal, identity), settings.POLL_SECONDS)]
+        if wal
+        else []
+    )
+    UpkeepProcess(identity, *tasks).run(beat)
+
+
+def _request_wal(demand: Demand, identity: ProcessIdentity) -> None:
+    """Ask for the WAL process if a server needs it. The supervisor has no connection to find that out."""
+    if not demand.is_set and PitrServer.objects.filter(enabled=True).exists():
+        demand.set(True)
+        if os.getppid() == identity.supervisor:
+            os.kill(identity.supervisor, signal.SIGCHLD)  # This wakes its loop.
+
+
+def _run_wal(identity: ProcessIdentity, predecessor: str | None, beat: Callable[[], None]) -> None:
+    from jobs.worker.wal_process import WalProcess  # Most workers never need it.
+
+    WalProcess(identity, predecessor).run(beat)

@@ -165,14 +165,17 @@ class TaskLoop:
 
 
 class UpkeepProcess:
-    """The process that runs each group of maintenance tasks in its own thread."""
+    """The process that runs each group of maintenance tasks in its own thread.
 
-    def __init__(self, identity: ProcessIdentity) -> None:
+    `fast_tasks` are added to the fast group.
+    """
+
+    def __init__(self, identity: ProcessIdentity, *fast_tasks: UpkeepTask) -> None:
         self.identity = identity
         record_heartbeat = partial(registry.record_heartbeat, identity)
         heartbeat = UpkeepTask("heartbeat", record_heartbeat, settings.HEARTBEAT_SECONDS)
         exits = UpkeepTask("exited processes", registry.remove_exited, EXIT_CHECK_SECONDS)
-        groups = {"fast": [heartbeat, exits]}
+        groups = {"fast": [heartbeat, exits, *fast_tasks]}
         for path, group, interval in settings.UPKEEP_DUTIES:
             groups.setdefault(group, []).append(UpkeepTask(path, import_string(path), float(interval)))
         slots = threading.BoundedSemaphore(CONNECTION_SLOTS)

@@ -1,0 +1,70 @@
+"""The state that a server's receiver and monitor share, and the time up to which its WAL is complete."""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+MAX_SAMPLES = 1000
+# A transaction reads the clock just before it writes its commit record.
+COMMIT_MARGIN = timedelta(seconds=0.5)
+
+
+@dataclass(frozen=True)
+class Sample:
+    """The position of a server's WAL at one moment.
+
+    Every commit up to `time`, by the server's clock, is before `written_lsn`. A standby cannot tell such a
+    time. `taken_at` is this host's monotonic time.
+    """
+
+    timeline: int
+    written_lsn: int
+    flush_lsn: int
+    time: datetime | None
+    taken_at: float
+
+
+@dataclass(frozen=True)
+class Position:
+    """The end of the stored WAL. `records_end_lsn` is the end of the last whole record."""
+
+    timeline: int
+    end_lsn: int
+    records_end_lsn: int
+
+
+class Progress:
+    """A thread-safe record of how far the server has written and how far the receiver has stored.
+
+    `stored` is None until the receiver has found that the server continues the stored WAL. `failure` says why
+    WAL is not being stored. It is empty if it is, and None until that is known.
+    """
+
+    def __init__(self) -> None:
+        self.stored: Position | None = None
+        self.failure: str | None = None
+        self.latest: Sample | None = None
+        self._samples: list[Sample] = []
+        self._lock = threading.Lock()
+
+    def add(self, sample: Sample, stored_before: Position | None) -> None:
+        """Add a sample. `stored_before` is the value that `stored` had before it was taken."""
+        self.latest = sample
+        # A server that is behind the stored WAL is not the one that wrote it.
+        if stored_before is None or sample.written_lsn < stored_before.records_end_lsn:
+            return
+        with self._lock:
+            if len(self._samples) >= MAX_SAMPLES:
+                del self._samples[1::2]
+            self._samples.append(sample)
+
+    def newest_covered(self, timeline: int, end_lsn: int) -> Sample | None:
+        """Return the newest sample whose WAL ends by `end_lsn`, and forget the older ones."""
+        with self._lock:
+            for index, sample in reversed(list(enumerate(self._samples))):
+                if sample.timeline == timeline and sample.written_lsn <= end_lsn:
+                    del self._samples[:index]
+                    return sample
+        return None

@@ -1,0 +1,92 @@
+"""Deciding where streaming continues, and recording the WAL that it has to skip.
+
+Continuity is judged from the stored files. The slot cannot tell, because a server without it just goes on.
+"""
+
+from __future__ import annotations
+
+from django.db.models import QuerySet
+
+from jobs.errors import Conflict
+from jobs.models.pitr import BaseBackup, PitrServer, WalGap
+from jobs.pgtools.wal.lsn import format_lsn
+from jobs.pgtools.wal.receive import SourceIdentity
+from jobs.pitr.base_backup.enqueue import request_base_backup
+from jobs.pitr.streaming.progress import Position
+from jobs.pitr.wal_files import live_files
+
+START_OVER = "disable point-in-time recovery, delete its data and enable it again"
+WENT_BACK = (
+    "The server has less WAL than pgbr has stored from it, so it was reset to an earlier state, for example "
+    f"from a snapshot. Recover what you need, then {START_OVER}."
+)
+REMOVED = (
+    "The server removed WAL before pgbr had stored it, because the replication slot was lost, given up or "
+    "missing after a failover."
+)
+
+
+def stored_position(server: PitrServer, source: SourceIdentity) -> Position | None:
+    """Return the end of the stored WAL that is part of the source's history, or None if nothing is stored.
+
+    Raise `Conflict` if the source does not descend from the stored WAL.
+    """
+    files = live_files(server).order_by("-timeline", "-start_lsn", "-end_lsn")
+    last = files.first()
+    if last is None:
+        return None
+    if last.timeline == source.timeline:
+        return Position(last.timeline, last.end_lsn, last.records_end_lsn)
+    switch_lsn = source.ancestors.get(last.timeline)
+    if switch_lsn is None:
+        raise Conflict(
+            f"The server is on timeline {source.timeline}, which does not descend from the stored timeline "
+            f"{last.timeline}. Point the database's URL to the current primary, or {START_OVER}."
+        )
+    # A standby may have been promoted before it had received everything that pgbr had.
+    return Position(last.timeline, min(last.end_lsn, switch_lsn), min(last.records_end_lsn, switch_lsn))
+
+
+def check_not_reset(
+    server: PitrServer, source: SourceIdentity, stored: Position, *, is_standby: bool
+) -> None:
+    """Raise `Conflict` if the source is or was behind the stored WAL on the same timeline.
+
+    A primary then writes other WAL at the same positions, so the refusal lasts after it has passed them.
+    """
+    if stored.timeline != source.timeline:
+        return
+    if source.flush_lsn < stored.records_end_lsn:
+        if is_standby:
+            raise Conflict("The server is a standby that is behind the stored WAL. Wait until it catches up.")
+        _record_once(server, WENT_BACK)
+    if _gaps_since_last_file(server).filter(reason=WENT_BACK).exists():
+        raise Conflict(WENT_BACK)
+
+
+def record_gap(server: PitrServer, stored: Position | None, next_lsn: int) -> None:
+    """Record that the WAL between `stored` and `next_lsn` is lost, if there is any."""
+    if stored is not None and next_lsn <= stored.end_lsn:
+        return
+    since = f"from {format_lsn(stored.end_lsn)} " if stored else ""
+    _record_once(server, REMOVED, f" The WAL {since}up to {format_lsn(next_lsn)} is missing.")
+
+
+def request_base_backup_after_gap(server: PitrServer) -> None:
+    """Request a base backup, unless there is one that started after the last gap."""
+    gaps = WalGap.objects.filter(server=server).order_by("-detected_at")
+    detected_at = gaps.values_list("detected_at", flat=True).first()
+    backups = BaseBackup.objects.filter(server=server)
+    if detected_at and not backups.filter(backup__started_at__gte=detected_at).exists():
+        request_base_backup(server, "A gap in the WAL ended the recovery window.")
+
+
+def _record_once(server: PitrServer, cause: str, detail: str = "") -> None:
+    if not _gaps_since_last_file(server).filter(reason__startswith=cause).exists():
+        WalGap.objects.create(server=server, reason=cause + detail)
+
+
+def _gaps_since_last_file(server: PitrServer) -> QuerySet[WalGap]:
+    gaps = WalGap.objects.filter(server=server)
+    last = live_files(server).order_by("-timeline", "-start_lsn").first()
+    return gaps.filter(detected_at__gte=last.created_at) if last else gaps

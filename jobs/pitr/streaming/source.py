@@ -1,0 +1,40 @@
+"""Access to a streamed server, and the errors that interrupt streaming."""
+
+from __future__ import annotations
+
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for
+from jobs.errors import ServiceError
+from jobs.host import scratch
+from jobs.models.pitr import PitrServer
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.errors import PgToolsError
+from jobs.storage.base import StoreError
+from pgbr.invocation import command
+from pgbr.postgres.server_tools import ClusterError
+
+# Their messages are meant for users and contain no secrets.
+EXPECTED_ERRORS = (ServiceError, PgToolsError, StoreError, CannotDecrypt, ClusterError, OSError)
+
+
+def describe(error: Exception) -> str:
+    """Return the message for one of `EXPECTED_ERRORS`."""
+    return scratch.error_message(error) if isinstance(error, OSError) else str(error)
+
+
+def source_conninfo(server: PitrServer) -> Conninfo:
+    if server.database is None:
+        raise ServiceError(
+            f"No registered database leads to this server. Add one and run `{command('enable_pitr')}`."
+        )
+    return conninfo_for(server.database)
+
+
+def check_identifier(server: PitrServer, found: str) -> None:
+    """Raise `ServiceError` unless `found` is the system identifier of the server's cluster."""
+    if found != server.system_identifier:
+        raise ServiceError(
+            f"Another PostgreSQL cluster answers at this address: its system identifier is {found}, not "
+            f"{server.system_identifier}. Correct the database's URL. If the server was upgraded or rebuilt, "
+            f"run `{command('disable_pitr')}` and then `{command('enable_pitr')}`."
+        )

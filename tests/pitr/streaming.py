@@ -1,0 +1,92 @@
+"""Enables point-in-time recovery and streams WAL in the test's own thread, without a worker.
+
+    with streaming(protect(shop, superuser)) as streamer:
+        ...  # write to the source
+        end = streamer.catch_up()  # Everything committed so far is stored, and the window reaches `end`.
+
+Base backups run in a thread, so `protect` and `run_base_backups` need `transactional_db`.
+"""
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from typing import Any
+
+from django.contrib.auth.models import User
+from jobs.pitr.enable import PitrSettings, enable
+
+from jobs.models import BackupJob, Database
+from jobs.models.pitr import PitrServer
+from jobs.pitr.streaming import lease
+from jobs.pitr.streaming.monitor import Monitor
+from jobs.pitr.streaming.progress import Progress
+from jobs.pitr.streaming.receiver import Receiver
+from jobs.pitr.wal_files import live_files
+from jobs.queue.claim import claim
+from jobs.worker.runner import JobRun
+from tests.waiting import until
+
+
+def protect(database: Database, by: User, **settings: Any) -> PitrServer:
+    """Enable PITR with these `PitrSettings`, and take the first base backup."""
+    server = enable(database, PitrSettings(**settings), by=by)
+    run_base_backups()
+    return server
+
+
+def run_base_backups() -> None:
+    """Run the jobs that are due on the backup queue, and check that they succeed."""
+    for job in claim("backup", 10, "tests"):
+        thread = threading.Thread(target=JobRun(job).run)
+        thread.start()
+        thread.join()
+        backup = BackupJob.objects.get(id=job.id)
+        assert backup.status == "completed", backup.error
+
+
+def is_stored_until(server: PitrServer, moment: datetime) -> bool:
+    return live_files(server).filter(complete_until__gte=moment).exists()
+
+
+def wait_until_stored(server: PitrServer) -> datetime:
+    """Wait until a worker has stored everything committed so far, and return the time of the call."""
+    now = datetime.now(UTC)
+    until(lambda: is_stored_until(server, now), "the WAL is stored")
+    return now
+
+
+class Streamer:
+    """A server's receiver and monitor. WAL is stored only while one of the methods runs."""
+
+    def __init__(self, server: PitrServer) -> None:
+        taken = lease.take(lease.unleased().filter(id=server.id), "tests")
+        assert taken, "another receiver holds the lease"
+        self.server, self.claim, self.progress = server, taken, Progress()
+        self.receiver = Receiver(taken, self.progress)
+        self.monitor = Monitor(taken, taken.load_server(), self.progress)
+
+    def step(self) -> PitrServer:
+        """Store what has arrived and check the source, then return the refreshed server."""
+        while self.receiver.step(partial=True) == 0:
+            pass
+        self.monitor.step()
+        self.server.refresh_from_db()
+        return self.server
+
+    def catch_up(self) -> datetime:
+        """Store everything committed so far, and return the time of the call."""
+        now = datetime.now(UTC)
+        try:
+            until(lambda: not self.step().error and is_stored_until(self.server, now), "the WAL is stored")
+        except AssertionError as error:
+            raise AssertionError(f"{error}; the receiver's error: {self.server.error!r}") from None
+        return now
+
+
+@contextmanager
+def streaming(server: PitrServer) -> Iterator[Streamer]:
+    streamer = Streamer(server)
+    with streamer.receiver:
+        yield streamer
+    streamer.claim.release()

@@ -1,0 +1,127 @@
+"""WAL streaming when the source's address leads to another server."""
+
+import shutil
+from datetime import timedelta
+
+import pytest
+from jobs.pitr.enable import PitrSettings, enable
+
+from jobs.databases.registration import register
+from jobs.models.pitr import WalGap, WalTimeline
+from jobs.pgtools.wal.lsn import parse_lsn
+from jobs.pitr.streaming import monitor, resume
+from jobs.pitr.windows import windows_of
+from pgbr.postgres.cluster import Cluster
+from pgbr.postgres.free_port import free_port
+from pgbr.postgres.os_user import chown_tree
+from tests.pitr import sources
+from tests.pitr.streamed import assert_same_as_source, commit, fill_segments, run, slot_state, stored
+from tests.pitr.streaming import protect, streaming
+from tests.proxy import Proxy
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def short_margin(monkeypatch):
+    monkeypatch.setattr(monitor, "COMMIT_MARGIN", timedelta(0))
+
+
+@pytest.fixture
+def proxy(source):
+    with Proxy(("127.0.0.1", source.port)) as proxy:
+        yield proxy
+
+
+@pytest.fixture
+def proxied(source, proxy, superuser):
+    url = source.url(sources.SHOP).replace(f":{source.port}/", f":{proxy.port}/")
+    return register(superuser, "shop", url, by=superuser)
+
+
+def copy_of(source, name):
+    """Return a stopped cluster with a copy of the source's files, without its slots."""
+    source.stop("fast")
+    original = source.cluster
+    data = original.data.parent / name / "data"
+    shutil.copytree(original.data, data, ignore=shutil.ignore_patterns("pgbr_*"))
+    if original.account:
+        chown_tree(data.parent, original.account)
+    source.start()
+    return Cluster(original.tools.bin, data, data.parent / "run", account=original.account)
+
+
+@pytest.fixture
+def clone(source):
+    cluster = copy_of(source, "clone")
+    yield cluster
+    cluster.stop("immediate")
+
+
+def test_a_promotion_is_followed_and_the_slot_is_created_again(
+    transactional_db, source, clone, proxy, proxied, superuser, tmp_path
+):
+    (clone.data / "standby.signal").touch()
+    with (clone.data / "postgresql.auto.conf").open("a") as conf:
+        conf.write(f"primary_conninfo = '{source.superuser_url()}'\nwal_keep_size = '1GB'\n")
+    clone.start(free_port())
+    standby = type(source)(source.major, clone, source.version)
+    server = protect(proxied, superuser)
+    with streaming(server) as streamer:
+        lsn = commit(source)
+        before = streamer.catch_up()
+        until(
+            lambda: parse_lsn(run(standby, "SELECT pg_last_wal_replay_lsn()::text")[0][0]) > lsn, "replayed"
+        )
+        run(standby, "SELECT pg_promote()")
+        commit(source)  # The old primary goes on, and its connection stays open.
+        streamer.catch_up()
+        proxy.redirect(("127.0.0.1", standby.port))
+        commit(standby)
+        after = streamer.catch_up()
+        assert WalTimeline.objects.get().timeline == stored(server)[-1].timeline == 2
+        assert slot_state(standby, server).restart_lsn
+        assert_same_as_source(server, clone.data, tmp_path)
+        windows = windows_of(server)
+        assert before in windows[0]
+        assert after in windows[-1]
+
+        proxy.redirect(("127.0.0.1", source.port))
+        until(lambda: "does not descend" in streamer.step().error, "the old primary is refused")
+    assert not WalGap.objects.exists()
+
+
+def test_a_source_that_was_reset_is_refused_even_after_it_has_caught_up(
+    source, clone, proxy, proxied, superuser
+):
+    server = enable(proxied, PitrSettings(), by=superuser)
+    clone.start(free_port())
+    reset = type(source)(source.major, clone, source.version)
+    with streaming(server) as streamer:
+        fill_segments(source, 1)
+        streamer.catch_up()
+        files = [(file.id, file.complete_until) for file in stored(server)]
+        proxy.redirect(("127.0.0.1", reset.port))
+        proxy.cut()
+        until(lambda: streamer.step().error.startswith(resume.WENT_BACK), "the reset is noticed")
+        fill_segments(reset, 3)
+        assert streamer.step().error.startswith(resume.WENT_BACK)
+    assert [(file.id, file.complete_until) for file in stored(server)] == files
+    assert WalGap.objects.count() == 1
+
+
+def test_another_cluster_at_the_same_address_is_refused_and_gets_no_slot(
+    make_source, proxy, proxied, superuser
+):
+    server = enable(proxied, PitrSettings(), by=superuser)
+    other = make_source(16)
+    with streaming(server) as streamer:
+        streamer.catch_up()
+        proxy.redirect(("127.0.0.1", other.port))
+        streamer.receiver.close()
+        files = [(file.id, file.complete_until) for file in stored(server)]
+        assert "Another PostgreSQL cluster" in streamer.step().error
+        assert "Another PostgreSQL cluster" in streamer.progress.failure
+    assert [(file.id, file.complete_until) for file in stored(server)] == files
+    assert run(other, "TABLE pg_replication_slots") == []
