@@ -19,6 +19,7 @@ from django.db.models import Q
 from jobs.errors import Forbidden
 from jobs.models.api import ApiToken, TokenRole
 from jobs.models.base import Queue
+from jobs.models.history import BASE_BACKUPS
 
 Row = TypeVar("Row", bound=models.Model)
 
@@ -64,6 +65,11 @@ DATABASE_COLUMNS = {
 }
 # By model label: the only rows that a token with the backup role can see.
 BACKUP_ROLE_ROWS = {"jobs.Database": Q(), "jobs.BackupJob": Q(), "jobs.QueuedJob": Q(queue=Queue.BACKUP)}
+# By model label: the base backups, which expose a whole server. Owning one is not enough to see it.
+SUPERUSER_ROWS = {
+    "jobs.BackupJob": BASE_BACKUPS,
+    "jobs.QueuedJob": Q(queue=Queue.BACKUP, payload__has_key="pitr_server_id"),
+}
 
 
 def acting_as(token: ApiToken) -> User:
@@ -197,6 +203,8 @@ def visible_to(user: User, rows: models.QuerySet[Row]) -> models.QuerySet[Row]:
     if not sees_all_users(user):
         rows = rows.filter(user_id=user.pk)
     token, label = token_of(user), rows.model._meta.label
+    if not user.is_superuser and label in SUPERUSER_ROWS:
+        rows = rows.exclude(SUPERUSER_ROWS[label])
     if is_backup_only(user):
         rows = rows.filter(BACKUP_ROLE_ROWS[label]) if label in BACKUP_ROLE_ROWS else rows.none()
     if token is None or token.database_ids is None:

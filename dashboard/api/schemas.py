@@ -56,7 +56,9 @@ class Job(BaseModel):
     completed_at: Time | None
     failed_statements: int
     proof: str | None = Field(description="The result of a drill: proven, partly or failed.")
-    scope: str | None = Field(description="For a backup: full, schema_only, data_only or selected.")
+    scope: str | None = Field(
+        description="For a backup: full, schema_only, data_only, selected or base_backup."
+    )
     selection: list[str]
     omissions: list[str]
     warnings: list[str]

@@ -13,7 +13,7 @@ from django.utils import timezone
 from dashboard.events.mailbox import StreamMessage
 from jobs import tokens
 from jobs.models import ApiToken, QueuedJob
-from jobs.roles import is_backup_only, is_database_limited, visible_to
+from jobs.roles import is_backup_only, is_database_limited, sees_all_users, visible_to
 
 
 class TokenFilter:
@@ -39,7 +39,8 @@ class TokenFilter:
         try:
             if not tokens.is_valid(self._token):
                 return None
-            if not (is_database_limited(self._user) or is_backup_only(self._user)):
+            hides_base_backups = sees_all_users(self._user) and not self._user.is_superuser
+            if not (is_database_limited(self._user) or is_backup_only(self._user) or hides_base_backups):
                 return messages
             jobs = visible_to(self._user, QueuedJob.objects.filter(id__in=_job_ids(messages)))
             visible = {str(each) for each in jobs.values_list("id", flat=True)}

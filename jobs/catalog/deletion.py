@@ -38,7 +38,7 @@ from jobs.errors import Forbidden, ServiceError
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage, Upload
 from jobs.models.base import Queue
 from jobs.models.history import Status
-from jobs.models.pitr import PitrServer
+from jobs.models.pitr import BaseBackup, PitrServer
 from jobs.models.queue import IN_QUEUE
 from jobs.models.scope_queries import covers
 from jobs.models.storage import CopyState
@@ -105,6 +105,24 @@ def backups_in_use() -> set[UUID]:
     unfinished = QueuedJob.objects.filter(queue=Queue.RESTORE, status__in=IN_QUEUE)
     found = unfinished.values_list("payload__backup_id", flat=True)
     return {each for each in map(_parse_id, found) if each is not None}
+
+
+def kept_for_recovery() -> Q:
+    """Return a filter for the intact base backups, which only their server's retention may delete."""
+    stored = BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD)
+    recorded = BaseBackup.objects.filter(backup=OuterRef("pk"))
+    return Q(Exists(recorded), Exists(stored), trashed_at=None)
+
+
+def recovery_blocker(backup: BackupJob) -> str:
+    """Return why a user cannot delete a base backup, or "" for any other backup."""
+    if not (backup.is_base_backup and BackupJob.objects.filter(kept_for_recovery(), id=backup.id).exists()):
+        return ""
+    return (
+        f"Backup {backup.id} is a base backup that point-in-time recovery of {backup.database_name!r} "
+        "depends on. It is deleted once no recovery window needs it. To free its space sooner, keep fewer "
+        "days, or disable point-in-time recovery and delete its data."
+    )
 
 
 def _parse_id(given: object) -> UUID | None:

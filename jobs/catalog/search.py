@@ -8,6 +8,7 @@ from django.db.models import Q, QuerySet
 from jobs.catalog import trash
 from jobs.catalog.expiry import clean_label
 from jobs.models import BackupJob, Database
+from jobs.models.history import BASE_BACKUPS
 from jobs.roles import visible_to
 
 
@@ -22,12 +23,12 @@ def matching_backups(
 ) -> QuerySet[BackupJob]:
     """Return the visible backups that match all filters that are not None. Raise `InvalidValue`.
 
-    The backups of a removed database are found under its former name.
+    The backups of a removed database are found under its former name. A base backup belongs to no database.
     """
     rows = visible_to(user, BackupJob.objects.defer("log", "manifest").prefetch_related("copies__storage"))
     if database is not None:
         ids = list(visible_to(user, Database.objects.filter(name=database)).values_list("id", flat=True))
-        rows = rows.filter(Q(database_id__in=ids) | Q(database=None, database_name=database))
+        rows = rows.filter(Q(database_id__in=ids) | Q(~BASE_BACKUPS, database=None, database_name=database))
     exact = {"status": status, "label": None if label is None else clean_label(label), "pinned": pinned}
     rows = rows.filter(**{column: value for column, value in exact.items() if value is not None})
     return rows.filter(trash.in_trash() if in_trash else Q(trashed_at=None))

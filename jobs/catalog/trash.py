@@ -36,7 +36,7 @@ def move_to_trash(backup: BackupJob, *, by: User, reason: str = "") -> None:
     """Move a backup to the trash, or delete it permanently if TRASH_DAYS is 0.
 
     A backup that is already in the trash is left unchanged. Raise `NotFound`, or `Conflict` if the backup
-    is pinned, is unfinished or (with TRASH_DAYS 0) is needed by a restore.
+    is pinned, unfinished, an intact base backup, or (with TRASH_DAYS 0) needed by a restore.
     """
     require_role(by, Role.ADMIN)
     if settings.TRASH_DAYS == 0:
@@ -125,6 +125,7 @@ def set_pinned(backup: BackupJob, pinned: bool, *, by: User) -> None:
     with transaction.atomic():
         row = _lock_backup(backup, by)
         if pinned:
+            _require_own_retention(row)
             if row.trashed_at is not None:
                 raise Conflict(f"{_describe_backup(row)} is in the trash. Restore it from the trash instead.")
             _require_recoverable(row)
@@ -145,6 +146,7 @@ def edit_backup(backup: BackupJob, changes: Mapping[str, Any], *, by: User) -> N
     with transaction.atomic():
         row = _lock_backup(backup, by)
         if "expire_days" in changes:
+            _require_own_retention(row)
             if row.status != Status.COMPLETED or row.completed_at is None:
                 raise Conflict(f"{_describe_backup(row)} has not completed, so it has no expiry date.")
             if row.trashed_at is not None:
@@ -224,6 +226,8 @@ def _lock_deletable(backup: BackupJob, by: User) -> BackupJob:
     row = _lock_backup(backup, by)
     if _is_unfinished(row.id):
         raise Conflict(f"Backup {row.id} has not finished. Cancel it first.")
+    if blocker := deletion.recovery_blocker(row):
+        raise Conflict(blocker)
     if row.pinned:
         alerts = BackupJob.objects.filter(alarm_holds=row.id, alarm_seen_at=None)
         if alerted := alerts.values_list("id", flat=True).first():
@@ -233,6 +237,14 @@ def _lock_deletable(backup: BackupJob, by: User) -> BackupJob:
             )
         raise Conflict(f"{_describe_backup(row)} is pinned. Unpin it first.")
     return row
+
+
+def _require_own_retention(row: BackupJob) -> None:
+    if row.is_base_backup:
+        raise Conflict(
+            f"{_describe_backup(row)} is a base backup, which is kept as long as a recovery window needs it. "
+            "Change the number of days to keep in the settings of point-in-time recovery instead."
+        )
 
 
 def _require_recoverable(row: BackupJob) -> None:

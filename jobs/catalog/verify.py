@@ -143,6 +143,7 @@ def verify_copy(
 def _read_copy(copy: BackupCopy, stop: StopCheck, read: Callable[[int], None]) -> VerifyResult:
     with release_connection():
         stored = copy_artifact(copy, keys=private_keys_for(copy.backup), retry_seconds=RETRY_SECONDS)
+        is_base_backup = copy.backup.is_base_backup
     if (hidden := stored.require_size().hidden) != copy.hidden:
         copy.hidden = hidden
         _update_copy(copy, hidden=hidden)
@@ -160,7 +161,7 @@ def _read_copy(copy: BackupCopy, stop: StopCheck, read: Callable[[int], None]) -
             "The dump is intact, but its globals file (roles and tablespaces) does not match its checksum. "
             "Run a new backup."
         )
-    return VerifyResult("", _count_tables(stored, stop))
+    return VerifyResult("", None if is_base_backup else _count_tables(stored, stop))
 
 
 def _count_tables(stored: Artifact, stop: StopCheck) -> int | None:

@@ -15,7 +15,7 @@ from jobs.models.base import Queue
 from jobs.models.history import DRILL
 from jobs.models.queue import IN_QUEUE
 from jobs.queue.enqueue import enqueue
-from jobs.restore.enqueue import backup_payload, require_same_owner, require_visible
+from jobs.restore.enqueue import backup_payload, require_dump, require_same_owner, require_visible
 from jobs.roles import Role, require_role
 
 
@@ -28,6 +28,7 @@ def enqueue_drill(backup: BackupJob, *, by: User, at: Database | None = None) ->
     """
     require_role(by, Role.OPERATOR)
     require_visible(backup, by)
+    require_dump(backup)
     if reason := drill_blocker(backup):
         raise ServiceError(f"Cannot run a drill of backup {backup.id}. {reason}")
     job_id = request_drill(backup, by=by, at=at)

@@ -24,7 +24,7 @@ from jobs.catalog import deletion
 from jobs.db.sql import delete_in_batches
 from jobs.errors import Forbidden
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, QueuedJob, TimelineLine
-from jobs.models.history import MigrationJob, RestoreJob, Status
+from jobs.models.history import BASE_BACKUPS, MigrationJob, RestoreJob, Status
 from jobs.models.queue import IN_QUEUE
 from jobs.models.scope_queries import is_full
 from jobs.models.storage import CopyState
@@ -95,7 +95,8 @@ def preview_deletion(selection: Selection, *, by: User, for_good: bool = False) 
     names = deletable.order_by().values_list("database_name", flat=True).distinct()
     found.databases = list(names[: MAX_NAMES + 1])
     if found.copies:
-        found.last_good = _losing_last_good(deletable, list(names[: deletion.BATCH_SIZE]))
+        dumped = names.exclude(BASE_BACKUPS)
+        found.last_good = _losing_last_good(deletable, list(dumped[: deletion.BATCH_SIZE]))
         found.last_full = _losing_last_full(deletable, but=found.last_good)
     found.restores = _exclude_blocked(selection.restores, _restore_blockers(), found).count()
     found.migrations = _exclude_blocked(selection.migrations, _restore_blockers(), found).count()
@@ -145,6 +146,7 @@ def _backup_blockers(for_good: bool) -> list[tuple[str, Q]]:
         ("still queued or running; cancel the job first", _unfinished()),
         ("pinned; unpin the backup first", Q(pinned=True)),
         ("in use by a queued or running restore", Q(pk__in=deletion.backups_in_use())),
+        ("a base backup; it is deleted once no recovery window needs it", deletion.kept_for_recovery()),
     ]
     if not is_permanent(for_good):
         found.append(("already in the trash", Q(trashed_at__isnull=False)))
@@ -241,7 +243,9 @@ def _losing_last_full(deletable: QuerySet[BackupJob], *, but: Sequence[str]) -> 
 def _losing_last_good(deletable: QuerySet[BackupJob], names: Sequence[str], *only: Q) -> list[str]:
     """Return the databases among `names` that a bulk deletion would leave without a valid backup."""
     stored = BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD)
-    good = BackupJob.objects.filter(Exists(stored), *only, status=Status.COMPLETED, trashed_at=None)
+    good = BackupJob.objects.filter(
+        Exists(stored), ~BASE_BACKUPS, *only, status=Status.COMPLETED, trashed_at=None
+    )
     owners = deletable.order_by().values("user_id").distinct()
     others = good.exclude(pk__in=deletable.order_by().values("pk"))
     remaining = others.filter(database_name__in=names, user__in=owners)

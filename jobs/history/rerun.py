@@ -18,6 +18,7 @@ from jobs.migrate.enqueue import rerun_migration
 from jobs.models import BackupCopy, BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob, WritingRow
 from jobs.models.history import HISTORY
 from jobs.pgtools.restore.options import DESTRUCTIVE_MODES
+from jobs.pitr.base_backup.enqueue import rerun_base_backup
 from jobs.pitr.recovery.enqueue import rerun_recovery
 from jobs.restore.enqueue import rerun_restore
 from jobs.roles import Role, require_role, visible_to
@@ -62,6 +63,8 @@ def _enqueue_again(row: HistoryRow, by: User) -> UUID:
     if isinstance(row, MigrationJob):
         return rerun_migration(row, by=by)
     assert isinstance(row, BackupJob)  # noqa: S101  # The third kind of history row.
+    if row.is_base_backup:
+        return rerun_base_backup(row, by=by)
     database = row.database
     if database is None:
         raise ServiceError(f"The database {row.database_name!r} of job {row.id} has been removed from pgbr.")

@@ -20,7 +20,7 @@ from jobs.management.base import PgbrCommand, Refused
 from jobs.management.ids import resolve_id
 from jobs.management.listing import unstarted_jobs
 from jobs.models import BackupJob, Storage
-from jobs.models.history import Status
+from jobs.models.history import BASE_BACKUPS, Status
 from jobs.models.scope_queries import explain_choice, preferred
 from jobs.models.storage import CopyState
 from jobs.pgtools.connection.user_input import read_connection
@@ -91,7 +91,7 @@ def _valid_backups(user: User, name: str) -> QuerySet[BackupJob]:
     database are still found under its former name.
     """
     good = BackupJob.objects.filter(
-        status=Status.COMPLETED, trashed_at=None, copies__state=CopyState.GOOD
+        ~BASE_BACKUPS, status=Status.COMPLETED, trashed_at=None, copies__state=CopyState.GOOD
     ).order_by("-completed_at")
     named = visible_to(user, good).filter(Q(database__name=name) | Q(database=None, database_name=name))
     own = named.filter(user=user)

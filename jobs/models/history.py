@@ -15,7 +15,7 @@ from django.utils import timezone
 
 from jobs.models.base import Owned, Queue, one_of
 from jobs.models.database import Database
-from jobs.pgtools.dump.scope import Scope, scope_of
+from jobs.pgtools.dump.scope import PHYSICAL, Scope, scope_of
 
 
 class Status(models.TextChoices):
@@ -27,7 +27,6 @@ class Status(models.TextChoices):
 
 
 DRILL = "drill"  # the mode of a restore that only tests a backup
-PHYSICAL = "physical"  # the flag of a base backup, which copies a whole server's files
 BASE_BACKUPS = Q(flags__has_key=PHYSICAL)
 
 

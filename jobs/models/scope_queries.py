@@ -13,7 +13,7 @@ from django.db.models.functions import Coalesce
 from django.utils import timezone
 
 from jobs.models.history import BackupJob
-from jobs.pgtools.dump.scope import EXCLUDING_ROWS, MATCH_ALL, SELECTING, Coverage
+from jobs.pgtools.dump.scope import EXCLUDING_ROWS, MATCH_ALL, PHYSICAL, SELECTING, Coverage
 from jobs.pgtools.options import SECTIONS
 from jobs.util.text import format_duration
 
@@ -28,6 +28,7 @@ def _lacks_section(name: str) -> str:
 
 # JSON path predicates over the flags. Any one of them makes a backup schema only, or partial.
 NO_DATA = (
+    f"@.{PHYSICAL} == true",
     "@.schema_only == true",
     _lacks_section("data"),
     *(_contains(name, MATCH_ALL) for name in EXCLUDING_ROWS),

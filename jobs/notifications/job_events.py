@@ -25,6 +25,7 @@ from jobs.models.queue import QueueStatus
 from jobs.notifications.event_routing import Event, enqueue_events
 from jobs.notifications.message import Message
 from jobs.notifications.watermark import Watermark
+from jobs.pgtools.dump.scope import BASE_BACKUP
 from jobs.processors.base import is_pitr
 from jobs.processors.summaries import format_problems, subject_of_payload, warnings_of
 
@@ -120,6 +121,8 @@ def _describe_job(job: Any) -> str:
     name = subject.name[:MAX_NAME_LENGTH] or "a database"
     if subject.kind == Queue.RESTORE:
         return f"The restore into {name}"
+    if subject.scope and subject.scope.kind == BASE_BACKUP:
+        return f"The base backup of {name}"
     scope = f" ({subject.scope.label})" if subject.scope and not subject.scope.is_full else ""
     return f"The {subject.kind} of {name}{scope}"
 

@@ -49,7 +49,7 @@ from jobs.restore.default_mode import (
     restores_in_place,
     source_kind,
 )
-from jobs.restore.enqueue import RestoreOrder, require_visible
+from jobs.restore.enqueue import RestoreOrder, require_dump, require_visible
 from jobs.restore.inventories import artifact_inventory, restored_part
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.losses import Losses, loss_findings, predict_losses
@@ -285,6 +285,7 @@ def _open_source(
 ) -> tuple[Artifact, Contents]:
     """Return the first readable copy of a backup or upload, and its contents."""
     require_visible(source, by)
+    require_dump(source)
     try:
         if isinstance(source, BackupJob):
             found = artifact.backup_artifacts(source, keys=keys, retry_seconds=STORAGE_RETRY_SECONDS)

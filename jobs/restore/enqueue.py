@@ -31,6 +31,7 @@ from jobs.restore.target.protection import protected_by_address
 from jobs.restore.token_limits import require_allowed_target
 from jobs.roles import Role, require_role, visible_to
 from jobs.secrets import encrypt
+from pgbr.invocation import command
 
 
 @dataclass(frozen=True)
@@ -148,6 +149,7 @@ def backup_payload(backup: BackupJob, by: User) -> dict[str, Any]:
     backup cannot be restored.
     """
     require_visible(backup, by)
+    require_dump(backup)
     _lock_backup(backup)
     if backup.status != Status.COMPLETED:
         raise ServiceError(
@@ -160,6 +162,15 @@ def backup_payload(backup: BackupJob, by: User) -> dict[str, Any]:
         "backup_id": str(backup.id),
         "source_name": f"{backup.database_name}, {moment:%Y-%m-%d %H:%M} UTC{scope}",
     }
+
+
+def require_dump(source: BackupJob | Upload) -> None:
+    """Raise `ServiceError` for a base backup, which only a point-in-time recovery can use."""
+    if isinstance(source, BackupJob) and source.is_base_backup:
+        raise ServiceError(
+            f"Backup {source.id} is a base backup of the server {source.database_name!r}, not a dump. "
+            f"Recover with `{command('enqueue_recovery')}`, or test it with `{command('drill_pitr')}`."
+        )
 
 
 def _lock_backup(backup: BackupJob) -> None:

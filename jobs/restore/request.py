@@ -99,6 +99,8 @@ def load_backup(job: Job, payload: dict[str, Any]) -> BackupJob:
     found = BackupJob.objects.filter(id=backup_id, user_id__in=current_owner(job), status="completed").first()
     if found is None:
         raise JobFailed(f"The backup {backup_id} no longer exists or is not complete.")
+    if found.is_base_backup:
+        raise JobFailed(f"The backup {backup_id} is a base backup, which cannot be restored as a dump.")
     return found
 
 

@@ -96,11 +96,16 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
     def buttons(self, backup: BackupJob) -> SafeString | str:
         if not can_download(backup):
             return ""
+        download = reverse("download-backup", args=[backup.pk])
+        if backup.is_base_backup:
+            return format_html(
+                '<span class="row-buttons"><a class="button quiet" href="{}">Download</a></span>', download
+            )
         return format_html(
             '<span class="row-buttons"><a class="button quiet" href="{}">Restore …</a>'
             '<a class="button quiet" href="{}">Download</a></span>',
             reverse("admin:jobs_backupjob_restore", args=[backup.pk]),
-            reverse("download-backup", args=[backup.pk]),
+            download,
         )
 
     # List actions

@@ -17,21 +17,23 @@ from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.summary import can_download, display_toolset, good_backups, server_facts
 from jobs.admin.restores.source import SourceDisplay
 from jobs.backup.parallelism import would_benefit
-from jobs.catalog import trash
+from jobs.catalog import deletion, trash
 from jobs.catalog.copier.offsite import backups_without_offsite_copy
 from jobs.catalog.encryption import needs_private_key, source_recipients
 from jobs.drill.enqueue import drill_blocker, unfinished_drill
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, RestoreJob
-from jobs.models.history import DRILL, Proof
+from jobs.models.history import BASE_BACKUPS, DRILL, Proof
 from jobs.models.queue import IN_QUEUE
 from jobs.models.scope_queries import covers, preferred
 from jobs.models.storage import CopyState
 from jobs.pgtools.dump.flags import AUTO_JOBS, DumpFlags
 from jobs.pgtools.dump.scope import Coverage
 from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.wal.basebackup import basebackup_argv
 from jobs.storage.object_names import ENCRYPTED_SUFFIX
 
 TRANSIENT_STATES = ("pending", "writing", "deleting")  # Copy states that change without user action.
+BASE_BACKUP_WORDS = "A copy of all the server's files, as a tar archive compressed with zstd"
 
 
 def backup_context(backup: BackupJob) -> dict[str, Any]:
@@ -46,7 +48,7 @@ def backup_context(backup: BackupJob) -> dict[str, Any]:
         "command": command,
         "suggests_parallel": would_benefit(backup.manifest),
         "copies": shown,
-        "offsite_warning": warnings.get(backup.pk),
+        "offsite_warning": None if backup.is_base_backup else warnings.get(backup.pk),
         "recipients": source_recipients(backup),
         "encrypted": has_encrypted_file(backup),
         "needs_key": needs_private_key(backup),
@@ -88,9 +90,11 @@ def drill_result_badge(backup: BackupJob) -> SafeString | str:
 
 
 def deletion_blockers(backup: BackupJob) -> list[str]:
-    """Return a message if the backup cannot be deleted because it is unfinished or pinned."""
+    """Return a message if the backup cannot be deleted because it is unfinished, pinned or still needed."""
     if QueuedJob.objects.filter(pk=backup.pk, status__in=IN_QUEUE).exists():
         return [f"{backup_label(backup)} has not finished. Cancel it first."]
+    if blocker := deletion.recovery_blocker(backup):
+        return [blocker]
     return [f"{backup_label(backup)} is pinned. Unpin it first."] if backup.pinned else []
 
 
@@ -118,7 +122,7 @@ def is_last_good(backup: BackupJob, coverage: Coverage = Coverage.NO_DATA) -> bo
     Coverage is how much of the database a backup holds: no data, some data or everything.
     """
     mine = BackupJob.objects.filter(user_id=backup.user_id, database_name=backup.database_name)
-    good = good_backups(mine).filter(covers(coverage))
+    good = good_backups(mine).filter(covers(coverage), ~BASE_BACKUPS)
     return good.filter(pk=backup.pk).exists() and not good.exclude(pk=backup.pk).exists()
 
 
@@ -138,6 +142,8 @@ def backup_label(backup: BackupJob) -> str:
 
 def describe_backup_options(backup: BackupJob) -> tuple[str, str]:
     """Return the backup's options as a description and as a pg_dump command line."""
+    if backup.is_base_backup:
+        return BASE_BACKUP_WORDS, shlex.join(basebackup_argv(Path(), f"pgbr/{backup.pk}"))
     try:
         flags = DumpFlags.from_dict(backup.flags)
     except InvalidFlags as error:

@@ -14,7 +14,7 @@ from django.utils import timezone
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
-from jobs.pgtools.dump.scope import Scope
+from jobs.pgtools.dump.scope import BASE_BACKUP, Scope
 from jobs.processors.progress_state import blocked_message
 from jobs.processors.summaries import format_problems
 from jobs.storage.base import FOREVER
@@ -198,7 +198,7 @@ def warning_count(row: Any) -> SafeString | str:
 
 def scope(value: Scope) -> SafeString | str:
     """Return a backup's scope: a warning badge if it is partial, otherwise plain text with its omissions."""
-    if value.is_full:
+    if value.is_full or value.kind == BASE_BACKUP:
         return value.description
     return format_html('<span title="{}">{}</span>', value.description, status("warning", value.label))
 

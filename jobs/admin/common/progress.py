@@ -14,6 +14,8 @@ from jobs.processors.progress_state import blocked_message
 PHASE_LABELS = {
     "dumping": "dumping",
     "storing": "storing",
+    "checkpoint": "waiting for a checkpoint",
+    "copying": "copying",
     "reading": "reading the archive",
     "restoring": "restoring",
     "analyzing": "analyzing",
@@ -113,6 +115,8 @@ def _phase_states(row: HistoryRow, now: str) -> list[Phase]:
 
 def _expected_phases(row: HistoryRow) -> list[str]:
     flags = row.flags if isinstance(row.flags, dict) else {}
+    if isinstance(row, BackupJob) and row.is_base_backup:
+        return ["checkpoint", "copying"]
     if isinstance(row, BackupJob):
         return ["dumping", "storing"] if flags.get("format") == "directory" else ["dumping"]
     first = (["dumping"] if flags.get("staged") else []) if isinstance(row, MigrationJob) else ["reading"]

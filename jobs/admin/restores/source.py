@@ -19,7 +19,7 @@ from jobs.catalog.encryption import needs_private_key, source_recipients
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.models import BackupJob, Database, Upload
-from jobs.models.history import Proof
+from jobs.models.history import BASE_BACKUPS, Proof
 from jobs.models.scope_queries import explain_choice, preferred
 from jobs.pgtools.dump.scope import Scope
 from jobs.pgtools.errors import InvalidConninfo
@@ -237,7 +237,7 @@ class Alternatives:
         if not isinstance(this, BackupJob):
             return BackupJob.objects.none()
         of_it = BackupJob.objects.filter(user_id=this.user_id, database_name=this.database_name)
-        return good_backups(of_it).defer("log")
+        return good_backups(of_it).exclude(BASE_BACKUPS).defer("log")
 
     def _alternative(self, backup: BackupJob) -> Alternative:
         other, query = SourceDisplay(backup), self._selection_query()

@@ -20,10 +20,11 @@ from jobs.admin.restores.selection import SelectedObjects
 from jobs.admin.restores.source import Alternatives, SourceDisplay, SourceRow
 from jobs.catalog.encryption import needs_private_key
 from jobs.databases.conninfo import conninfo_for
+from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database, RestoreJob, Upload
 from jobs.pgtools.restore.options import PLAIN_SQL_OPTIONS, RESTORE_FIELDS, SELECTION_OPTIONS
 from jobs.restore.check import CheckResult, check_restore, dated_name, list_database_names, unused_name
-from jobs.restore.enqueue import RestoreOrder, enqueue_restore
+from jobs.restore.enqueue import RestoreOrder, enqueue_restore, require_dump
 
 ALL_OPTIONS = frozenset(field.name for field in RESTORE_FIELDS)
 
@@ -200,6 +201,11 @@ class RestoreWizard(BaseWizard):
 def restore_view(owner: OwnedAdmin[Any], request: HttpRequest, row: SourceRow) -> HttpResponseBase:
     """Show the restore wizard for a backup or upload."""
     source = SourceDisplay(row)
+    try:
+        require_dump(row)
+    except ServiceError as error:
+        messages.error(request, str(error))
+        return redirect(source.page)
     if not source.usable:
         messages.error(request, f"The {source.label} cannot be restored because it has no stored file.")
         return redirect(source.page)

@@ -13,7 +13,15 @@ FULL = "full"
 SCHEMA_ONLY = "schema_only"
 DATA_ONLY = "data_only"
 SELECTED = "selected"
-LABELS = {FULL: "full", SCHEMA_ONLY: "schema only", DATA_ONLY: "data only", SELECTED: "selected objects"}
+BASE_BACKUP = "base_backup"  # A copy of a server's files. It never takes the place of a dump.
+LABELS = {
+    FULL: "full",
+    SCHEMA_ONLY: "schema only",
+    DATA_ONLY: "data only",
+    SELECTED: "selected objects",
+    BASE_BACKUP: "base backup",
+}
+PHYSICAL = "physical"  # the flag of a base backup
 
 # Flags that hold patterns, with the noun that introduces the patterns in a message.
 SELECTING = {"schemas": "schemas", "tables": "tables", "extensions": "extensions"}
@@ -74,7 +82,7 @@ class Scope:
 
     @property
     def has_data(self) -> bool:
-        return self.kind != SCHEMA_ONLY
+        return self.kind not in (SCHEMA_ONLY, BASE_BACKUP)
 
     @property
     def coverage(self) -> Coverage:
@@ -103,6 +111,8 @@ def scope_of(flags: object) -> Scope:
     Unknown keys and values of the wrong type are ignored, so that every stored backup has a scope.
     """
     given: Mapping[str, Any] = flags if isinstance(flags, Mapping) else {}
+    if given.get(PHYSICAL) is True:
+        return Scope(BASE_BACKUP)
     sections = [name for name in SECTIONS if name in _items(given, "section")] or list(SECTIONS)
     selection = _pattern_phrases(given, SELECTING)
     if len(sections) < len(SECTIONS):

@@ -16,9 +16,9 @@ from jobs.errors import Conflict, NotFound, ServiceError
 from jobs.models import BackupJob, QueuedJob
 from jobs.models.activity import TimelineEvent
 from jobs.models.base import Queue
-from jobs.models.history import PHYSICAL
 from jobs.models.pitr import PitrServer
 from jobs.models.queue import IN_QUEUE, QueueStatus
+from jobs.pgtools.dump.scope import PHYSICAL
 from jobs.pitr.servers import require_superuser
 from jobs.queue import notify
 from jobs.queue.history import record_event

@@ -13,8 +13,8 @@ from uuid import UUID
 
 from jobs.catalog.adopt.manifest_record import InvalidManifest, ManifestRecord, parse_manifest
 from jobs.catalog.digest import Digest
-from jobs.models.history import PHYSICAL
 from jobs.models.pitr import PitrServer
+from jobs.pgtools.dump.scope import PHYSICAL
 from jobs.pgtools.wal.lsn import format_lsn, parse_lsn
 from jobs.pitr.layout import FORMAT_VERSION
 from pgbr import __version__

@@ -1,0 +1,237 @@
+"""Enqueueing base backups, and what the code for dumps does with them."""
+
+import hashlib
+import io
+import json
+from datetime import timedelta
+from uuid import uuid4
+
+import pytest
+from django.core.management import call_command
+from django.db.models.functions import Now
+from django.urls import reverse
+from django.utils import timezone
+
+from jobs.admin.backups.detail import is_last_good
+from jobs.admin.common.progress import job_progress
+from jobs.catalog import trash
+from jobs.catalog.search import matching_backups
+from jobs.catalog.storages import store_for
+from jobs.catalog.verify import VerifyResult, verify_copy
+from jobs.drill.enqueue import enqueue_drill
+from jobs.errors import Conflict, Forbidden, NotFound, ServiceError
+from jobs.history.bulk_delete import Selection, delete_selection
+from jobs.history.cancel import cancel_job
+from jobs.history.feed.filters import FeedFilter
+from jobs.history.feed.query import read_page
+from jobs.history.rerun import rerun_job
+from jobs.management.arguments import find_backup
+from jobs.management.base import Refused
+from jobs.models import ApiToken, BackupCopy, BackupJob, Database, QueuedJob, TimelineLine
+from jobs.models.pitr import BaseBackup, PitrServer
+from jobs.models.scope_queries import has_data, is_full
+from jobs.notifications.job_events import _describe_job
+from jobs.pitr.base_backup.enqueue import RETRY_PAUSES, enqueue_base_backup, request_base_backup
+from jobs.queue import finish
+from jobs.queue.claim import claim
+from jobs.restore.check import read_contents
+from jobs.restore.enqueue import RestoreOrder, enqueue_restore
+from jobs.roles import acting_as, visible_to
+from jobs.secrets import encrypt
+from tests.at_once import at_once
+from tests.pitr.base_backups import server_row
+
+CONTENT = b"stands for a compressed tar"
+
+
+@pytest.fixture
+def server(superuser, settings, tmp_path):
+    """Return a server with the same name as its database, as is usual."""
+    settings.BACKUP_FOLDER = tmp_path
+    url = encrypt("postgresql://app@127.0.0.1:1/shop")
+    return server_row(
+        superuser, Database.objects.create(user=superuser, name="shop", sealed_url=url), name="shop"
+    )
+
+
+def stored_backup(server, **columns):
+    key, digest = f"{server.folder}base/{uuid4().hex}.tar.zst", hashlib.sha256(CONTENT).hexdigest()
+    store = store_for(server.storage)
+    store.prepare()
+    store.put_bytes(key, CONTENT)
+    file = {"storage_key": key, "size": len(CONTENT), "sha256": digest}
+    done = {"status": "completed", "started_at": timezone.now(), "completed_at": timezone.now()}
+    backup = BackupJob.objects.create(user=server.user, database_name="shop", **file, **done, **columns)
+    BackupCopy.objects.create(backup=backup, storage=server.storage, state="good", **file)
+    return backup
+
+
+@pytest.fixture
+def base(server):
+    backup = stored_backup(server, flags={"physical": True})
+    position = {"timeline": 1, "start_lsn": 40, "end_lsn": 80, "data_bytes": 1024}
+    BaseBackup.objects.create(server=server, backup=backup, consistent_at=timezone.now(), **position)
+    return backup
+
+
+def run_command(*arguments):
+    out = io.StringIO()
+    call_command(*arguments, stdout=out, stderr=io.StringIO())
+    return out.getvalue()
+
+
+def end_next_job(status):
+    QueuedJob.objects.filter(status="pending").update(status=status, completed_at=Now())
+    return QueuedJob.objects.latest("completed_at").completed_at
+
+
+def test_concurrent_requests_share_one_job(transactional_db, server):
+    assert len(set(at_once(4, lambda: request_base_backup(server, "A gap.")))) == 1
+    assert TimelineLine.objects.get().detail == "A gap."
+    (running,) = claim("backup", 5, "tests")
+    assert enqueue_base_backup(server, by=server.user) == running.id
+
+
+def test_failures_are_retried_after_a_growing_pause(server):
+    request_base_backup(server, "first")
+    for pause in (*RETRY_PAUSES, RETRY_PAUSES[-1]):
+        failed_at = end_next_job("failed")
+        assert request_base_backup(server, "again") == request_base_backup(server, "and again")
+        assert QueuedJob.objects.get(status="pending").run_at == failed_at + pause
+    assert claim("backup", 5, "tests") == []
+    end_next_job("completed")
+    request_base_backup(server, "a gap")
+    assert QueuedJob.objects.filter(status="pending", run_at__lte=Now(), last_error=None).exists()
+
+
+def test_user_skips_the_pause_after_a_cancellation(server):
+    cancel_job(request_base_backup(server, "first"), by=server.user)
+    retry = request_base_backup(server, "again")
+    due = QueuedJob.objects.filter(id=retry, run_at__lte=Now())
+    assert not due.exists()
+    assert enqueue_base_backup(server, by=server.user) == retry
+    assert due.exists()
+
+
+@pytest.mark.parametrize("state", [{"enabled": False}, {"database": None}, {"system_identifier": ""}])
+def test_server_that_is_not_ready_takes_none(server, state):
+    PitrServer.objects.update(**state)
+    assert request_base_backup(server, "due") is None
+    with pytest.raises(Conflict, match=r"is disabled|has not passed"):
+        enqueue_base_backup(server, by=server.user)
+
+
+def test_command_needs_a_superuser(server, user):
+    with pytest.raises(Refused, match="requires a superuser"):
+        run_command("enqueue_base_backup", "shop", "--user", "ada")
+    with pytest.raises(Forbidden):
+        enqueue_base_backup(server, by=user)
+    job = json.loads(run_command("enqueue_base_backup", "shop", "--json"))
+    assert (job["queue"], job["scope"], job["database"]) == ("backup", "base_backup", "shop")
+    assert f"already queued or running: {job['id']}" in run_command("enqueue_base_backup", "shop")
+    assert _describe_job(QueuedJob.objects.get()) == "The base backup of shop"
+    assert job["id"] not in run_command("list_backups", "--database", "shop", "--json")
+
+
+def test_rerun_takes_another_base_backup(server, base):
+    job = QueuedJob.objects.get(id=rerun_job(base.id, by=server.user))
+    assert job.payload["pitr_server_id"] == str(server.id)
+    server.delete()
+    with pytest.raises(ServiceError, match="was removed from pgbr"):
+        rerun_job(base.id, by=server.user)
+
+
+def test_it_is_never_restored_as_a_dump(server, base):
+    order = RestoreOrder(server.database, "new", "copy", backup=base)
+    for attempt in (
+        lambda: enqueue_restore(order, by=server.user),
+        lambda: enqueue_drill(base, by=server.user),
+        lambda: read_contents(base, by=server.user),
+        lambda: run_command("enqueue_restore", str(base.id), "--into", "shop", "--as", "copy"),
+    ):
+        with pytest.raises((ServiceError, Refused), match="is a base backup of the server 'shop'"):
+            attempt()
+
+
+def test_it_never_counts_as_a_backup_of_a_database(server, base):
+    with pytest.raises(NotFound):
+        find_backup(server.user, "latest:shop")
+    assert not matching_backups(server.user, database="shop").exists()
+    assert list(matching_backups(server.user)) == [base]
+    assert not BackupJob.objects.filter(is_full() | has_data()).exists()
+    dump = stored_backup(server)
+    assert is_last_good(dump)
+    chosen = Selection(backups=BackupJob.objects.filter(id=dump.id))
+    assert delete_selection(chosen, by=server.user).last_good == ["shop"]
+
+
+def test_only_an_unlimited_superuser_sees_it(server, base):
+    owner = server.user
+    enqueue_base_backup(server, by=owner)
+
+    def seen(user):
+        return [visible_to(user, model.objects.all()).count() for model in (BackupJob, QueuedJob)]
+
+    assert seen(owner) == seen(acting_as(ApiToken(user=owner, role="admin"))) == [1, 1]
+    for role in ("viewer", "backup", "operator"):
+        assert seen(acting_as(ApiToken(user=owner, role=role))) == [0, 0]
+    assert len(read_page(owner, FeedFilter(), size=10).entries) == 2
+    owner.is_superuser = False
+    assert seen(owner) == [0, 0]
+    assert read_page(owner, FeedFilter(), size=10).entries == []
+
+
+def test_it_cannot_be_deleted_pinned_or_expired_while_intact(server, base):
+    by = server.user
+    for attempt in (
+        lambda: trash.move_to_trash(base, by=by),
+        lambda: trash.delete_permanently(base, by=by),
+        lambda: trash.set_pinned(base, True, by=by),
+        lambda: trash.edit_backup(base, {"expire_days": 1}, by=by),
+    ):
+        with pytest.raises(Conflict, match="is a base backup"):
+            attempt()
+    done = delete_selection(Selection(backups=BackupJob.objects.all()), by=by, for_good=True)
+    assert (done.backups, done.skipped[0].count) == (0, 1)
+    base.copies.update(state="failed")
+    trash.move_to_trash(base, by=by)
+
+
+def test_verification_checks_only_its_checksum(server, base, tmp_path):
+    assert verify_copy(base.copies.get()) == VerifyResult("")
+    (tmp_path / base.storage_key).chmod(0o600)
+    (tmp_path / base.storage_key).write_bytes(CONTENT.upper())
+    assert verify_copy(base.copies.get()).problem
+    assert base.copies.get().state == "failed"
+
+
+def test_pages_offer_only_what_applies(server, base, client):
+    client.force_login(server.user)
+
+    def url(action):
+        return reverse(f"admin:jobs_backupjob_{action}", args=[base.id])
+
+    page = client.get(url("change")).text
+    listed = client.get(reverse("admin:jobs_backupjob_changelist")).text
+    assert all(
+        text in page for text in ("Base backup of shop", "pg_basebackup", "Consistent at", url("rerun"))
+    )
+    assert not any(text in page for text in ("Invalid options", "removed from pgbr", "pg_dump"))
+    assert "base backup" in listed
+    for action in ("restore", "contents", "drill", "pin", "delete"):
+        assert url(action) not in page + listed
+    for action in ("restore", "contents", "delete"):
+        assert "is a base backup" in client.get(url(action), follow=True).text
+
+
+def test_progress_names_its_phases(server):
+    enqueue_base_backup(server, by=server.user)
+    QueuedJob.objects.update(run_at=Now() - timedelta(minutes=1))
+    (job,) = claim("backup", 1, "tests")
+    finish.start(job)
+    finish.save_progress(job, progress={"phase": "copying", "share": 0.5})
+    phases = job_progress(BackupJob.objects.get()).phases
+    assert [(each.label, each.state) for each in phases] == [
+        ("waiting for a checkpoint", "past"),
+        ("copying", "now"),
+    ]
