@@ -225,7 +225,7 @@ class RecoveryPoint(ServerRow):
             return self.database_name or f"database with OID {self.database_oid}"
         if not self.table_name:
             return f"table with OID {self.relation_oid}"
-        return f"{self.schema_name}.{self.table_name}"
+        return f"{self.schema_name}.{self.table_name}" if self.schema_name else self.table_name
 
 
 class CatalogNames(ServerRow):

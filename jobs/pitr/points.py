@@ -61,7 +61,13 @@ class PointFinder:
         for event in index.events:
             if isinstance(event, SchemaChange):
                 changes.setdefault(event.database_oid, []).append(event)
-        is_reachable = self._list_databases(now=True)
+        # Work with temporary tables alone opens no session.
+        changes_files = any(
+            not isinstance(e, SchemaChange) or e.created_files or e.removed_files for e in index.events
+        )
+        is_reachable = (
+            self._list_databases(now=changes_files or not self._reader.databases) or not changes_files
+        )
         points = [self._database_point(each) for each in index.events if isinstance(each, DatabaseDrop)]
         for database_oid, each in changes.items():
             points += self._table_points(database_oid, each, is_reachable and time.monotonic() < deadline)

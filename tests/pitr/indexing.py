@@ -10,7 +10,6 @@ from jobs.pgtools.wal.lsn import parse_lsn, segment_name, segment_start
 from pgbr.postgres.server_tools import ServerTools
 from tests.servers import TestServer
 
-SEGMENT = 2**24
 # pg_waldump's text differs between versions. Set the variable to "15 16 17" after changing a pattern.
 MAJORS = [int(major) for major in os.environ.get("PITR_TEST_MAJORS", "14 18").split()]
 
@@ -27,19 +26,19 @@ def flushed_lsn(source: TestServer) -> int:
 class Follower:
     """Indexes the WAL that is written after its creation."""
 
-    def __init__(self, source: TestServer, folder: Path, timeline: int = 1) -> None:
+    def __init__(self, source: TestServer, folder: Path, size: int = 2**24) -> None:
         self.source = source
-        self.timeline = timeline
-        self.indexer = WalIndexer(tools_of(source), folder / "index", SEGMENT)
+        self.size = size
+        self.indexer = WalIndexer(tools_of(source), folder / "index", self.size)
         self.lsn = flushed_lsn(source)
 
     def segment(self, lsn: int) -> Path:
-        return self.source.cluster.data / "pg_wal" / segment_name(self.timeline, lsn, SEGMENT)
+        return self.source.cluster.data / "pg_wal" / segment_name(1, lsn, self.size)
 
-    def catch_up(self, step: int = SEGMENT) -> list[RangeIndex]:
+    def catch_up(self, step: int = 2**30) -> list[RangeIndex]:
         ranges, end = [], flushed_lsn(self.source)
         while self.lsn < end:
-            until = min(end, self.lsn + step, segment_start(self.lsn, SEGMENT) + SEGMENT)
-            ranges.append(self.indexer.index(self.segment(self.lsn), self.timeline, self.lsn, until))
+            until = min(end, self.lsn + step, segment_start(self.lsn, self.size) + self.size)
+            ranges.append(self.indexer.index(self.segment(self.lsn), 1, self.lsn, until))
             self.lsn = until
         return ranges

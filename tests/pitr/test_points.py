@@ -6,14 +6,17 @@ from itertools import count
 
 import psycopg
 import pytest
+from psycopg import sql
 
-from jobs.models import Storage
-from jobs.models.pitr import PitrServer, RecoveryPoint
+from jobs.errors import NotFound
+from jobs.models.pitr import CatalogNames, PitrServer, RecoveryPoint
 from jobs.pgtools.connection.conninfo import Conninfo
-from jobs.pitr import points
-from tests.pitr import sources
+from jobs.pgtools.wal import catalog
+from jobs.pitr import names, points
+from tests.pitr import sources, stored
 from tests.pitr.indexing import MAJORS, Follower
 from tests.servers import TestServer
+from tests.waiting import until
 
 pytestmark = pytest.mark.django_db
 NUMBERS = count()
@@ -69,8 +72,10 @@ class Watched:
 @pytest.fixture
 def watched(source, superuser, tmp_path, monkeypatch) -> Iterator[Watched]:
     monkeypatch.setattr(points, "READ_SECONDS", 600)  # The result must not depend on the machine's load.
-    storage = Storage.objects.first() or Storage.objects.create(name="wal")
-    server = PitrServer.objects.create(user=superuser, name="shop", storage=storage, folder="pitr/shop/")
+    monkeypatch.setattr(catalog, "CONNECT_SECONDS", 60)
+    monkeypatch.setattr(catalog, "STATEMENT_SECONDS", 60)
+    monkeypatch.setattr(catalog, "IDLE_SECONDS", 60)
+    server = stored.make_server(superuser, stored.folder_storage(tmp_path / "storage"))
     watched = Watched(source, server, tmp_path)
     with watched.conn:
         yield watched
@@ -82,3 +87,196 @@ def test_drop_and_truncate_are_named(watched):
     (point,) = watched.points("DROP TABLE orders")
     assert (point.kind, point.database_name, point.table_name) == ("drop_table", "shop", "orders")
     assert abs(watched.conn.execute("SELECT now()").fetchone()[0] - point.time) < timedelta(minutes=5)
+
+
+def test_changes_that_keep_the_rows_raise_no_alarm(watched):
+    watched.found(
+        ORDERS,
+        "CREATE INDEX by_note ON orders (note); CREATE INDEX again ON orders (note)",
+        "CREATE VIEW notes AS SELECT 1; CREATE MATERIALIZED VIEW totals AS SELECT 1; CREATE SEQUENCE numbers",
+        "CREATE UNLOGGED TABLE cache (n int)",
+    )
+    harmless = [
+        "VACUUM FULL orders",
+        "CLUSTER orders USING orders_pkey",
+        "ALTER TABLE orders ALTER id TYPE bigint",
+        "REINDEX TABLE orders",
+        "DROP INDEX by_note",
+        "DROP INDEX CONCURRENTLY again",
+        "ALTER TABLE orders DROP CONSTRAINT orders_pkey",
+        "ALTER TABLE orders SET UNLOGGED",
+        "ALTER TABLE orders SET LOGGED",
+        "REFRESH MATERIALIZED VIEW totals",
+        "ALTER SEQUENCE numbers RESTART",
+        "DROP VIEW notes; DROP MATERIALIZED VIEW totals; DROP SEQUENCE numbers",
+        "CREATE TEMP TABLE work (n int PRIMARY KEY)",
+        "TRUNCATE work",
+        "DROP TABLE work",
+        "CREATE TABLE brief (n int); INSERT INTO brief VALUES (1); TRUNCATE brief; DROP TABLE brief",
+        "BEGIN; DROP TABLE orders; ROLLBACK",
+        "BEGIN; SAVEPOINT a; TRUNCATE orders; ROLLBACK TO a; COMMIT",
+        "TRUNCATE cache",  # Recovery would bring it back empty.
+        "DROP TABLE cache",
+    ]
+    for statement in harmless:
+        assert watched.found(statement) == [], statement
+    assert watched.found("DROP TABLE orders") == ["DROP TABLE orders"]
+
+
+def test_backlog_is_classified_although_the_table_is_long_gone(watched):
+    assert watched.found(
+        ORDERS,
+        "CREATE INDEX by_note ON orders (note)",
+        "TRUNCATE orders RESTART IDENTITY",
+        "DROP INDEX by_note",
+        "VACUUM FULL orders",
+        "TRUNCATE orders",
+        "ALTER TABLE orders ALTER id TYPE bigint",
+        "DROP TABLE orders",
+    ) == ["TRUNCATE orders", "TRUNCATE orders", "DROP TABLE orders"]
+
+
+def test_table_that_lived_for_an_instant_is_named_from_the_wal(watched):
+    watched.source.execute(sql.SQL("CHECKPOINT"))  # The next rows are logged as page images.
+    create = 'CREATE SCHEMA "Ünï"; CREATE TABLE "Ünï"."a b" (n int); CREATE TABLE "Ünï".c (n int)'
+    assert watched.found(create, 'DROP SCHEMA "Ünï" CASCADE') == ["DROP TABLE Ünï.a b", "DROP TABLE Ünï.c"]
+
+
+def test_table_in_a_compressed_page_image_is_reported_by_oid(watched):
+    with psycopg.connect(watched.source.superuser_url(sources.SHOP), autocommit=True) as conn:
+        for statement in ("SET wal_compression = on", "CHECKPOINT", "CREATE TABLE packed (n int)"):
+            conn.execute(statement)
+        (oid,) = conn.execute("SELECT 'packed'::regclass::oid").fetchone()
+        conn.execute("DROP TABLE packed")
+    # A row that starts a new page needs no image.
+    assert watched.found() in ([f"DROP TABLE table with OID {oid}"], ["DROP TABLE public.packed"])
+
+
+def test_renamed_and_recreated_tables(watched):
+    watched.found(ORDERS, "CREATE TABLE items (id int REFERENCES orders); CREATE TABLE kept (n int)")
+    assert watched.found("ALTER TABLE items RENAME TO lines") == []
+    assert watched.found("DROP TABLE lines") == ["DROP TABLE lines"]  # It also locks orders.
+    mixed = "TRUNCATE kept; DROP TABLE orders; CREATE TABLE orders (id int PRIMARY KEY)"
+    assert watched.found(mixed) == ["DROP TABLE orders", "TRUNCATE kept"]
+
+
+def test_savepoints_and_prepared_transactions(watched):
+    watched.found(ORDERS)
+    nested = "BEGIN; SAVEPOINT a; SAVEPOINT b; TRUNCATE orders; RELEASE b; TRUNCATE orders; COMMIT"
+    assert watched.found(nested) == ["TRUNCATE orders"]
+    prepare = "BEGIN; DROP TABLE orders; PREPARE TRANSACTION 'x'"
+    assert watched.found(prepare, "ROLLBACK PREPARED 'x'", prepare) == []
+    assert watched.found("COMMIT PREPARED 'x'") == ["DROP TABLE orders"]
+
+
+def test_partitions_and_their_parents(watched):
+    watched.found(PARTITIONED, "CREATE TABLE log_3 PARTITION OF log FOR VALUES FROM (20) TO (30)")
+    assert watched.found("DROP TABLE log_3") == ["DROP TABLE log_3"]
+    assert watched.found("TRUNCATE log_1") == ["TRUNCATE log_1"]
+    tables = ["log", "log_1", "log_2", "log_2a"]
+    assert sorted(watched.found("TRUNCATE log")) == [f"TRUNCATE {name}" for name in tables]
+    assert sorted(watched.found("DROP TABLE log")) == [f"DROP TABLE {name}" for name in tables]
+
+
+def test_schema_with_many_tables_costs_few_queries(watched, django_assert_max_num_queries):
+    watched.found(";".join(f"CREATE TABLE t{number} ()" for number in range(1000)))
+    with django_assert_max_num_queries(12):
+        found = watched.found(f"DROP SCHEMA {watched.schema} CASCADE")
+    assert sorted(found) == sorted(f"DROP TABLE t{number}" for number in range(1000))
+    watched.found("CREATE TABLE public.passing (); DROP TABLE public.passing")
+    watched.found("CREATE TABLE public.later ()", "DROP TABLE public.later")
+    assert "t999" not in str(CatalogNames.objects.get(database_name="shop").relations)
+
+
+def test_transaction_that_spans_segments_or_a_takeover(watched):
+    watched.found(ORDERS)
+    watched.run("BEGIN", "TRUNCATE orders")
+    watched.source.execute(sql.SQL("SELECT pg_switch_wal()"))
+    assert watched.found() == []
+    assert watched.found("COMMIT") == ["TRUNCATE orders"]
+    cases = {
+        "ALTER TABLE orders ALTER id TYPE bigint": [],
+        "TRUNCATE orders": ["TRUNCATE orders"],
+        "DROP TABLE orders": ["DROP TABLE orders"],
+    }
+    for statement, expected in cases.items():
+        watched.run("BEGIN", statement)
+        watched.source.execute(sql.SQL("SELECT pg_switch_wal()"))
+        watched.take_over()
+        assert watched.found("COMMIT") == expected
+
+
+def test_database_that_the_role_cannot_connect_to(watched):
+    source = watched.source
+    source.create_database("closed", "postgres")
+    source.execute(sql.SQL("REVOKE CONNECT ON DATABASE closed FROM PUBLIC"))
+    source.execute(sql.SQL("CREATE TABLE old (n int PRIMARY KEY); CREATE INDEX i ON old (n)"), "closed")
+    watched.take_over()
+    for statement in ("DROP INDEX i", "CREATE TABLE new ()", "DROP TABLE old", "DROP TABLE new"):
+        source.execute(sql.SQL(statement), "closed")
+    old, new = watched.points()
+    assert (old.database_name, old.object_name) == ("closed", f"table with OID {old.relation_oid}")
+    assert (new.database_name, new.object_name) == ("closed", "new")
+    source.drop_database("closed")
+
+
+def test_dropped_databases_are_named_and_not_blocked(watched):
+    watched.run("CREATE DATABASE model")
+    watched.source.execute(sql.SQL("CREATE TABLE copied ()"), "model")
+    watched.found()
+    watched.refresh()
+    sessions = "SELECT FROM pg_stat_activity WHERE application_name = %s"
+    until(lambda: not watched.conn.execute(sessions, [catalog.APPLICATION_NAME]).rowcount, "sessions end")
+    watched.found("CREATE DATABASE copy TEMPLATE model")
+    watched.refresh()
+    watched.source.execute(sql.SQL("DROP TABLE copied"), "copy")
+    assert watched.found("DROP DATABASE copy", "DROP DATABASE model") == [
+        "DROP DATABASE copy",
+        "DROP DATABASE model",
+        "DROP TABLE public.copied",
+    ]
+    assert watched.found("CREATE DATABASE brief", "DROP DATABASE brief") == ["DROP DATABASE brief"]
+    watched.found("CREATE TABLE public.passing (); DROP TABLE public.passing")
+    watched.found("CREATE TABLE later ()")
+    assert not CatalogNames.objects.filter(database_name__in=["copy", "model"]).exists()
+
+
+def test_server_ends_the_session_of_a_frozen_reader(source):
+    with psycopg.connect(source.url(sources.SHOP), autocommit=True) as frozen:
+        frozen.execute("CREATE DATABASE busy")
+    with psycopg.connect(source.url("busy"), autocommit=True) as frozen:
+        frozen.execute(catalog.SETUP.format(catalog.STATEMENT_SECONDS, catalog.IDLE_SECONDS))
+        source.execute(sql.SQL("DROP DATABASE busy"))
+
+
+def test_stored_names_serve_while_the_source_is_unreachable(watched, monkeypatch):
+    watched.found(ORDERS)
+    conninfo = Conninfo.parse(watched.source.url(sources.SHOP, password="changed"))
+    watched.finder = points.PointFinder(watched.server, conninfo, watched.folder)
+    watched.refresh()
+    assert watched.found("TRUNCATE orders", "DROP TABLE orders") == ["TRUNCATE orders", "DROP TABLE orders"]
+
+
+def test_idle_server_and_temporary_tables_open_no_session(watched, monkeypatch, django_assert_num_queries):
+    monkeypatch.setattr(names, "read_catalog", lambda *_: pytest.fail("a session was opened"))
+    with django_assert_num_queries(0):
+        watched.refresh()
+    assert watched.found("CREATE TEMP TABLE work (n int PRIMARY KEY)", "DROP TABLE work") == []
+
+
+def test_points_are_listed_and_found_once(watched):
+    watched.run(ORDERS, "TRUNCATE orders", "DROP TABLE orders")
+    ranges = watched.follower.catch_up()
+    first, second = RecoveryPoint.objects.bulk_create(p for r in ranges for p in watched.finder.points_in(r))
+    for index in ranges:
+        index.timeline = 2  # A new timeline's first segment repeats them.
+        assert watched.finder.points_in(index) == []
+    server = watched.server
+    assert points.list_points(server) == [second, first]
+    assert points.list_points(server, since=second.time) == points.list_points(server, limit=1) == [second]
+    listed = points.point_as_dict(second)
+    assert (listed["kind"], listed["object"]) == ("drop_table", f"{watched.schema}.orders")
+    assert points.find_point(server, listed["id"]) == second
+    for unknown in ("", "1-0-0", "\0", "1-" + "F" * 40 + "-1", f"{listed['id']}0"):
+        with pytest.raises(NotFound, match="no recovery point"):
+            points.find_point(server, unknown)

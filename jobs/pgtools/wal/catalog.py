@@ -21,10 +21,9 @@ from jobs.pgtools.wal.lsn import parse_lsn
 
 APPLICATION_NAME = "pgbr names"
 CONNECT_SECONDS = 2
-SESSION_SECONDS = 3.0
-SETUP = """
-SET statement_timeout = '2s'; SET idle_session_timeout = '1s'; SET search_path = ''; SET jit = off
-"""
+STATEMENT_SECONDS = 2
+IDLE_SECONDS = 1
+SETUP = "SET statement_timeout = '{}s'; SET idle_session_timeout = '{}s'; SET search_path = ''; SET jit = off"
 POSITION = """
 SELECT (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
     ELSE pg_current_wal_insert_lsn() END)::text
@@ -77,7 +76,7 @@ def read_catalog(conninfo: Conninfo, folder: Path, oids: Collection[int] | None)
 
     Raise `PgToolsError`.
     """
-    with SessionDeadline(SESSION_SECONDS + CONNECT_SECONDS) as limit:
+    with SessionDeadline(CONNECT_SECONDS + STATEMENT_SECONDS) as limit:
         try:
             with conninfo.with_connect_timeout(CONNECT_SECONDS).connect(folder, APPLICATION_NAME) as conn:
                 limit.watch(conn)
@@ -97,7 +96,7 @@ def read_catalog(conninfo: Conninfo, folder: Path, oids: Collection[int] | None)
 
 def _fetch(conn: Session, oids: Collection[int] | None) -> list[psycopg.Cursor[Any]]:
     """Return cursors that hold their results, so that the session can end before the rows are converted."""
-    conn.execute(SETUP)
+    conn.execute(SETUP.format(STATEMENT_SECONDS, IDLE_SECONDS))
     return [
         conn.execute(DATABASES),
         conn.execute(SCHEMAS),

@@ -1,6 +1,6 @@
 """The binary layout of WAL, for the little that pg_waldump does not print: record ends and catalog rows.
 
-The structures are those of xlogrecord.h and bufpage.h, which are the same in PostgreSQL 14 to 18.
+The structures are those of xlogrecord.h and bufpage.h, in PostgreSQL 14 to 18.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ ALIGNMENT = 8
 # Segments of all timelines are presented to pg_waldump as this one, because it cannot follow a switch.
 TIMELINE = 1
 
-HAS_IMAGE, HAS_DATA = 0x10, 0x20
-# The sizes of the headers that may follow a block reference: transaction, origin, long and short data.
+HAS_IMAGE, SAME_RELATION = 0x10, 0x80
+HAS_HOLE = 0x01
+# The sizes of the headers that follow the block references: transaction, origin, long and short data.
 TRAILING_HEADERS = {252: 5, 253: 3, 254: 5, 255: 2}
-HEAP_PAGE_VERSION = PAGE_BYTES | 4
 ROW_HEADER_BYTES = 23
 
 
@@ -65,34 +65,42 @@ class Segments:
         return pieces
 
 
-def written_row(record: bytes, offset: int, *, in_place: bool) -> bytes | None:
+def written_row(record: bytes, offset: int, major: int, *, in_place: bool) -> bytes | None:
     """Return the column data of the row that a Heap INSERT or INPLACE record wrote at `offset` of its page.
 
     Return None if the row is inside a page image that `wal_compression` has compressed.
     """
     try:
-        flags, data_bytes = struct.unpack_from("=xBH", record, RECORD_HEADER_BYTES)
-        image_bytes, hole = struct.unpack_from("=HH", record, 28) if flags & HAS_IMAGE else (0, 0)
-        position = 28 + (5 if flags & HAS_IMAGE else 0) + 16  # 16 bytes identify the page
-        while record[position] in (252, 253):
-            position += TRAILING_HEADERS[record[position]]
-        position += TRAILING_HEADERS[record[position]]
-        if flags & HAS_DATA and not flags & HAS_IMAGE:
-            data = record[position : position + data_bytes]
+        image, data = _first_block(record, major)
+        if data:
             return data if in_place else data[5 + data[4] - ROW_HEADER_BYTES :]
-        return _row_in_image(record[position : position + image_bytes], hole, offset)
+        (lower,) = struct.unpack_from("=H", image, 12)
+        page = image[:lower] + bytes(PAGE_BYTES - len(image)) + image[lower:]  # The free space was left out.
+        (pointer,) = struct.unpack_from("=I", page, 20 + 4 * offset)
+        row = page[pointer & 0x7FFF :][: pointer >> 17]
+        return row[row[ROW_HEADER_BYTES - 1] :]
     except (struct.error, LookupError):
         return None
 
 
-def _row_in_image(image: bytes, hole: int, offset: int) -> bytes | None:
-    lower, upper, _, version = struct.unpack_from("=4H", image, 12)
-    if version != HEAP_PAGE_VERSION or len(image) != PAGE_BYTES - (upper - lower):
-        return None
-    page = image[:hole] + bytes(upper - lower) + image[hole:]
-    (pointer,) = struct.unpack_from("=I", page, 20 + 4 * offset)
-    row = page[pointer & 0x7FFF :][: pointer >> 17]
-    return row[row[ROW_HEADER_BYTES - 1] :]
+def _first_block(record: bytes, major: int) -> tuple[bytes, bytes]:
+    """Return the uncompressed page image and the data of a record's first block. Either may be empty."""
+    position, blocks = RECORD_HEADER_BYTES, []
+    while record[position] not in TRAILING_HEADERS:
+        flags, data_bytes = struct.unpack_from("=xBH", record, position)
+        position += 4
+        image_bytes = is_compressed = 0
+        if flags & HAS_IMAGE:
+            image_bytes, info = struct.unpack_from("=HxxB", record, position)
+            is_compressed = info & (0x02 if major == 14 else 0x1C)
+            position += 7 if is_compressed and info & HAS_HOLE else 5
+        position += 4 if flags & SAME_RELATION else 16
+        blocks.append((image_bytes, is_compressed, data_bytes))
+    while record[position] in (252, 253):
+        position += TRAILING_HEADERS[record[position]]
+    payload = record[position + TRAILING_HEADERS[record[position]] :]
+    image_bytes, is_compressed, data_bytes = blocks[0]
+    return b"" if is_compressed else payload[:image_bytes], payload[image_bytes:][:data_bytes]
 
 
 def oid_and_name(row: bytes) -> tuple[int, str]:

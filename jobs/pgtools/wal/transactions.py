@@ -168,12 +168,13 @@ class TransactionTracker:
                 self._note(record, step)
         elif not database and action == "INPLACE":
             row = self._row(record, offset, in_place=True)
-            if row is None or INVALID_DATABASE in row[68:100]:
+            if row is None or row.startswith(INVALID_DATABASE, 208 if self._major == 14 else 80):
                 name = oid_and_name(row)[1] if row else ""
                 self._invalidated_databases[file, page, offset] = _Step(record.lsn, "invalidate", 0, 0, name)
         elif database and action == "INSERT" and (row := self._row(record, offset, in_place=False)):
             oid, name = oid_and_name(row)
             if file == PG_CLASS:
+                # relpersistence and relkind follow relallfrozen, which version 18 added.
                 codes = row[118 if self._major >= 18 else 114 :].decode("latin-1")
                 relation = NewRelation(name, struct.unpack_from("=I", row, 68)[0], codes[1:2], codes[:1])
                 self._note(record, _Step(record.lsn, "relation", database, oid, name, relation))
@@ -181,7 +182,9 @@ class TransactionTracker:
                 self._note(record, _Step(record.lsn, "schema", database, oid, name))
 
     def _row(self, record: Record, offset: int, *, in_place: bool) -> bytes | None:
-        row = written_row(self._segments.read(record.lsn, record.length), offset, in_place=in_place)
+        row = written_row(
+            self._segments.read(record.lsn, record.length), offset, self._major, in_place=in_place
+        )
         return row if row and len(row) >= 72 else None
 
 

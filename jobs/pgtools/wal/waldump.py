@@ -29,6 +29,7 @@ WANTED_RECORD = re.compile(
 COMMIT = re.compile(r"COMMIT(?:_PREPARED (\d+):)? (\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6}) ")
 # These records print text that any user can choose, including line breaks.
 WITH_USER_TEXT = ("MESSAGE", "PREPARE ", "RESTORE_POINT")
+MESSAGE_BYTES = 1024
 NO_RECORD = "could not find a valid record after"
 END_OF_WAL = "error in WAL record at"
 
@@ -125,3 +126,5 @@ def _whole_lines(output: IO[bytes]) -> Iterator[str]:
             end = pending.rfind(b"\n")
             yield pending[:end].decode("latin-1")
             del pending[:end]
+        elif pending.startswith(b"\nrmgr: LogicalMessage"):  # Its content, up to 1 GB, is printed in hex.
+            del pending[MESSAGE_BYTES:]
