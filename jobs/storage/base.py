@@ -237,6 +237,13 @@ class Store(ABC):
         """
 
     @abstractmethod
+    def discard_stale(self, folder: str, before: datetime) -> None:
+        """Remove the data of the unfinished writes in `folder` that are older than `before`.
+
+        `folder` ends in a slash. Use this only where all writes are short and no row records their keys.
+        """
+
+    @abstractmethod
     def prepare(self) -> None:
         """Create the directory or bucket if it is missing and that is permitted. Otherwise fail early."""
 

@@ -154,6 +154,23 @@ def test_discard_removes_an_unfinished_write_and_never_a_finished_object(store: 
     assert sha(fetch(store, KEY)) == sha(content(PART + 1))
 
 
+def test_discard_stale_removes_only_old_unfinished_writes_in_the_folder(store: Store) -> None:
+    now = datetime.now(UTC)
+    store.discard_stale("absent/", now)
+    save(store, "wal/finished", b"kept")
+    young, old, elsewhere = (store.writer(key) for key in ("wal/young", "wal/old", "wall/other"))
+    for writer in (young, old, elsewhere):
+        writer.write(content(2 * PART + 1))
+    store.discard_stale("wal/", now - timedelta(hours=1))
+    young.commit()
+    store.discard_stale("wal/", now + timedelta(hours=1))
+    elsewhere.commit()
+    with pytest.raises(StoreError):
+        old.commit()
+    old.abort()
+    assert {info.key for info in store.list()} == {"wal/finished", "wal/young", "wall/other"}
+
+
 def test_writer_refuses_use_after_its_end(store: Store) -> None:
     with store.writer(KEY) as writer:
         writer.commit()

@@ -139,6 +139,17 @@ class LocalStore(Store):
                             os.unlink(name, dir_fd=parent)
             self._folder.prune(key)
 
+    def discard_stale(self, folder: str, before: datetime) -> None:
+        with (
+            suppress(ObjectMissing),
+            self._folder.parent_fd(f"{folder}any") as parent,
+            self._folder.errors(folder, "delete its partial files"),
+        ):
+            for name in filter(is_part, os.listdir(parent)):
+                with suppress(FileNotFoundError):
+                    if os.stat(name, dir_fd=parent, follow_symlinks=False).st_mtime < before.timestamp():
+                        os.unlink(name, dir_fd=parent)
+
     def prepare(self) -> None:
         self._folder.require_local()
         if self._holds_backups:

@@ -154,6 +154,30 @@ class S3Store(Store):
     def discard_all(self, key: str) -> None:
         self._bucket.retry_briefly(lambda: self._bucket.abort_uploads(key))
 
+    def discard_stale(self, folder: str, before: datetime) -> None:
+        bucket = self._bucket
+        found = bucket.call_with_retries(
+            "list its unfinished uploads",
+            folder,
+            lambda s3: s3.list_multipart_uploads(Bucket=bucket.bucket, Prefix=folder),
+        )
+        for upload in found.get("Uploads", []):
+            key, token = upload.get("Key", ""), upload.get("UploadId", "")
+            if key.startswith(folder):
+                started = upload.get("Initiated") or self._first_part_time(key, token)
+                if started and started < before:
+                    self.discard(key, token)
+
+    def _first_part_time(self, key: str, token: str) -> datetime | None:
+        """Return when an upload's first part was stored, for storages that do not list its start."""
+        bucket = self._bucket
+        found = bucket.call_with_retries(
+            "list the parts of its unfinished upload",
+            key,
+            lambda s3: s3.list_parts(Bucket=bucket.bucket, Key=key, UploadId=token, MaxParts=1),
+        )
+        return next((part.get("LastModified") for part in found.get("Parts", [])), None)
+
     def prepare(self) -> None:
         """Check that the bucket exists, and create it if it does not.
 
