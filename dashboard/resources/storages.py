@@ -7,7 +7,9 @@ from typing import Any, Literal
 
 from django.contrib.auth.models import User
 from django.db import transaction
-from django.db.models import OuterRef, QuerySet, Subquery, Sum, Value
+from django.db.models import BigIntegerField, OuterRef, QuerySet, Subquery, Sum, Value
+from django.db.models.expressions import Combinable
+from django.db.models.functions import Coalesce
 from django.forms import modelform_factory
 from pydantic import BaseModel, Field
 
@@ -26,12 +28,13 @@ from jobs.admin.storages.forms import StorageForm, editable_fields
 from jobs.admin.storages.providers import DEFAULT_REGION
 from jobs.catalog.download import probe_storage
 from jobs.catalog.encryption import missing_key_warning, set_encryption
+from jobs.catalog.lost_wal import MISSING
 from jobs.catalog.storage_rules import READ_ONLY, can_edit, delete_storage, lock_visible, visible_storages
 from jobs.catalog.storages import default_storage_rows
 from jobs.crypto import age
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound
-from jobs.models import BackupCopy, Storage
+from jobs.models import BackupCopy, Storage, WalFile
 from jobs.models.storage import CopyState, Origin, StorageKind
 from jobs.roles import Role, has_role, require_all_databases, require_role, sees_all_users
 from jobs.secrets import decrypt
@@ -224,8 +227,15 @@ def _with_status(rows: QuerySet[Storage], user: User) -> QuerySet[Storage]:
     copies = BackupCopy.objects.filter(storage=OuterRef("pk"), state__in=[CopyState.GOOD, CopyState.DELETING])
     if not sees_all_users(user):
         copies = copies.filter(backup__user_id=user.pk)
+    stored: Combinable = Subquery(copies.values("storage").annotate(total=Sum("size")).values("total"))
+    if user.is_superuser:
+        wal = WalFile.objects.filter(server__storage=OuterRef("pk")).exclude(delete_after=MISSING)
+        wal_bytes = Subquery(wal.values("server__storage").annotate(total=Sum("size")).values("total"))
+        stored = Coalesce(stored, 0, output_field=BigIntegerField()) + Coalesce(
+            wal_bytes, 0, output_field=BigIntegerField()
+        )
     return visible_storages(user, rows.select_related("user")).annotate(
-        stored_bytes=Subquery(copies.values("storage").annotate(total=Sum("size")).values("total")),
+        stored_bytes=stored,
         default_id=Subquery(default_storage_rows().values("pk")[:1]),
         for_admin=Value(has_role(user, Role.ADMIN)),
         for_superuser=Value(user.is_superuser),

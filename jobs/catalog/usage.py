@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from django.db import transaction
 
+from jobs.catalog.lost_wal import MISSING
 from jobs.db.sql import DELETE_BATCH_SIZE, execute, fetch_rows
 
 LOCK_KEY = 0x7067_6272_7573  # "pgbrus" in ASCII.
@@ -20,6 +21,10 @@ WITH clock AS (
     SELECT backup.user_id, copy.storage_id, backup.database_name, copy.size AS bytes, 1 AS copies
     FROM backup_copies AS copy JOIN backup_jobs AS backup ON backup.id = copy.backup_id
     WHERE copy.state IN ('good', 'deleting') AND copy.size IS NOT NULL
+    UNION ALL
+    SELECT server.user_id, server.storage_id, server.name, wal.size, 0
+    FROM pitr_wal_files AS wal JOIN pitr_servers AS server ON server.id = wal.server_id
+    WHERE wal.delete_after IS DISTINCT FROM %(missing)s
     UNION ALL
     SELECT user_id, storage_id, database_name, 0, 0
     FROM usage_samples
@@ -59,4 +64,4 @@ def sample_usage() -> int:
         return 0
     execute(PURGE_SQL, {"days": KEEP_DAYS, "batch": DELETE_BATCH_SIZE})
     execute(LONG_TIMEOUT_SQL, {})
-    return execute(SAMPLE_SQL, {})
+    return execute(SAMPLE_SQL, {"missing": MISSING})

@@ -1,14 +1,14 @@
 """Storing ranges of WAL and timeline history files, and assembling segments from them again.
 
 A range is written in the order object, manifest, row, so every row describes a complete object.
-`jobs.pitr.retention` removes what a receiver leaves behind if it dies in between.
+`jobs.catalog.sweep.pitr` removes what a receiver leaves behind if it dies in between.
 """
 
 from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass
@@ -24,12 +24,13 @@ from django.db.models.functions import Now
 
 from jobs.catalog.artifact import ArtifactCorrupt
 from jobs.catalog.digest import Digest
+from jobs.catalog.lost_wal import mark_lost
 from jobs.catalog.manifest import encode_manifest
 from jobs.catalog.storages import store_for, stored_keys_for
 from jobs.crypto import age
 from jobs.errors import Conflict
 from jobs.models import Storage
-from jobs.models.pitr import PitrServer, RecoveryPoint, WalFile, WalGap, WalTimeline
+from jobs.models.pitr import PitrServer, RecoveryPoint, WalFile, WalTimeline
 from jobs.pgtools.archive.decompression import decompress_chunks
 from jobs.pgtools.errors import DamagedArchive
 from jobs.pgtools.wal.lsn import history_name, parse_history, segment_name, segment_start
@@ -37,7 +38,6 @@ from jobs.pitr.layout import history_key, new_wal_key
 from jobs.pitr.wal_manifest import build_wal_manifest
 from jobs.storage.base import (
     CHUNK_BYTES,
-    FOREVER,
     ObjectMissing,
     StopCheck,
     Store,
@@ -50,8 +50,6 @@ from jobs.storage.object_names import manifest_key
 
 COMPRESSION_LEVEL = 1  # One receiver thread must keep up with a busy server.
 DELETE_DELAY = timedelta(minutes=10)  # for readers that selected a file just before it was superseded
-# The `delete_after` of a missing file. It may only be on an unmounted disk, so it is kept until it expires.
-MISSING = FOREVER
 CONCURRENT_READS = 4
 MAX_MANIFEST_POINTS = 5000  # keeps a manifest below the size that an import reads
 
@@ -326,13 +324,3 @@ def _copy_from_ancestor(path: Path, segment: IO[bytes], length: int) -> None:
         with open(ancestors[-1], "rb") as source:
             for offset in range(0, length, CHUNK_BYTES):
                 segment.write(source.read(min(CHUNK_BYTES, length - offset)))
-
-
-@transaction.atomic
-def mark_lost(server: PitrServer, file_ids: Collection[int], reason: str, *, missing: bool) -> int:
-    """Remove missing or corrupt files from the windows, and report a gap. Return how many were in use."""
-    until = MISSING if missing else Now() + timedelta(days=server.keep_days)
-    lost = live_files(server).filter(pk__in=file_ids).update(delete_after=until)
-    if lost:
-        WalGap.objects.create(server=server, reason=f"Stored WAL was lost. {reason}")
-    return lost

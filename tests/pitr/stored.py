@@ -10,11 +10,14 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.utils import timezone
 
+from jobs.catalog.digest import Digest
+from jobs.catalog.manifest import encode_manifest
 from jobs.catalog.storages import store_for
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.pitr import BaseBackup, PitrServer, RecoveryPoint, WalFile
 from jobs.pgtools.wal.lsn import format_lsn
 from jobs.pitr import layout
+from jobs.pitr.base_backup.manifest import BasePosition, build_base_manifest
 from jobs.pitr.wal_files import WalRange, store_history, store_range
 from jobs.pitr.windows import windows_of
 
@@ -89,8 +92,16 @@ def put_base(server: PitrServer, at: float, *, timeline: int = 1, start: float |
     """Store a base backup that ends in segment `at`, on the day `at`."""
     job_id, data = uuid.uuid4(), b"a base backup"
     key = layout.base_backup_key(server.folder, day(at), job_id, job_id, encrypted=False)
-    store_for(server.storage).put_bytes(key, data)
-    file = {"storage_key": key, "size": len(data), "sha256": hashlib.sha256(data).hexdigest()}
+    position = BasePosition(timeline, lsn(at if start is None else start) - 100, lsn(at), day(at), 1000)
+    digest, store = Digest(), store_for(server.storage)
+    digest.update(data)
+    manifest = build_base_manifest(
+        job_id, server, position, key=key, stored=digest, sealed=(), server_version="17.0", instance=job_id,
+        started_at=day(at),
+    )  # fmt: skip
+    store.put_bytes(key, data)
+    store.put_bytes(f"{key}.json", encode_manifest(manifest))
+    file = {"storage_key": key, "size": len(data), "sha256": digest.sha256}
     backup = BackupJob.objects.create(
         id=job_id,
         user=server.user,
@@ -104,15 +115,7 @@ def put_base(server: PitrServer, at: float, *, timeline: int = 1, start: float |
     BackupCopy.objects.create(
         backup=backup, storage=server.storage, state="good", completed_at=day(at), **file
     )
-    return BaseBackup.objects.create(
-        server=server,
-        backup=backup,
-        timeline=timeline,
-        start_lsn=lsn(at if start is None else start) - 100,
-        end_lsn=lsn(at),
-        consistent_at=day(at),
-        data_bytes=1000,
-    )
+    return BaseBackup.objects.create(server=server, backup=backup, **vars(position))
 
 
 def drop_table(at: float, *, timeline: int = 1) -> RecoveryPoint:
@@ -133,3 +136,11 @@ def spans(server: PitrServer) -> list[tuple[float, float]]:
     """Return the server's windows in days."""
     one = timedelta(days=1)
     return [((window.start - ORIGIN) / one, (window.end - ORIGIN) / one) for window in windows_of(server)]
+
+
+def path_of(server: PitrServer, key: str) -> Path:
+    return Path(server.storage.folder, key)
+
+
+def stored_keys(server: PitrServer) -> set[str]:
+    return {info.key for info in store_for(server.storage).list(server.folder)}

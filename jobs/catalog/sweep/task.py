@@ -15,8 +15,10 @@ from django.db.utils import Error
 from django.utils import timezone
 
 from jobs.catalog import deletion
+from jobs.catalog.lost_wal import missing_wal
 from jobs.catalog.storages import store_for, unreachable_storage_ids
 from jobs.catalog.sweep.orphans import OrphanScanner
+from jobs.catalog.sweep.pitr import PitrScanner, recheck_missing_wal, report_missing_wal
 from jobs.catalog.sweep.report import SweepReport
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import release_connection
@@ -25,7 +27,7 @@ from jobs.db.sql import sanitize_text
 from jobs.models import BackupCopy, Storage
 from jobs.models.storage import CopyState, Origin
 from jobs.storage.base import ObjectHidden, ObjectInfo, ObjectMissing, Store, StoreError, StoreInterrupted
-from jobs.storage.object_names import normalize_prefix
+from jobs.storage.object_names import is_pitr_key, normalize_prefix
 from jobs.util import shutdown
 
 MISSING_PREFIX = "The file is missing"  # The error of every missing copy starts with this.
@@ -49,7 +51,8 @@ def sweep_due() -> int:
         if LEASE.renew(Storage.objects.filter(due, id=storage.id)):  # Only one worker finds it still due.
             sweep_storage(storage)
             count += 1
-    for storage in list(reachable.filter(id__in=missing_copies().values("storage_id"))):
+    copies, wal = missing_copies().values("storage_id"), missing_wal().values("server__storage_id")
+    for storage in list(reachable.filter(Q(id__in=copies) | Q(id__in=wal))):
         try:
             recheck_missing(storage, store_for(storage, retry_seconds=deletion.RETRY_SECONDS), SweepReport())
         except (StoreError, CannotDecrypt) as error:
@@ -110,6 +113,7 @@ def sweep_storage(storage: Storage) -> SweepReport:
     with release_connection():
         for copy in missing_copies().filter(storage=storage).order_by("storage_key"):
             report.lost.add(copy.storage_key, copy.size or 0, copy.error or "", backup=str(copy.backup_id))
+        report_missing_wal(storage.id, report)
         for copy in hidden_copies().filter(storage=storage).order_by("storage_key"):
             report.hidden.add(copy.storage_key, copy.size or 0, "", backup=str(copy.backup_id))
         delay = RETRY_INTERVAL if report.error else SWEEP_INTERVAL
@@ -121,10 +125,11 @@ def _scan(storage: Storage, store: Store, report: SweepReport) -> None:
     recheck_missing(storage, store, report)
     seen = set[UUID]()
     until = time.monotonic() + MAX_LISTING_SECONDS
-    orphans = OrphanScanner(storage, store, report, until)
+    orphans, pitr = OrphanScanner(storage, store, report, until), PitrScanner(storage, store, report)
     try:
         for page in _list_pages(store, normalize_prefix(storage.prefix), until, report):
-            orphans.scan_page(page)
+            orphans.scan_page([info for info in page if not is_pitr_key(info.key)])
+            pitr.scan_page([info for info in page if is_pitr_key(info.key)])
             with release_connection():
                 seen |= _intact_copy_ids(storage, page)
     except StoreError as error:
@@ -132,6 +137,7 @@ def _scan(storage: Storage, store: Store, report: SweepReport) -> None:
             raise
         report.error = f"The storage cannot be listed, so only known copies were checked. {error}"
     detect_missing(storage, store, seen)
+    pitr.finish()
 
 
 def _list_pages(store: Store, prefix: str, until: float, report: SweepReport) -> Iterator[list[ObjectInfo]]:
@@ -212,6 +218,7 @@ def recheck_missing(storage: Storage, store: Store, report: SweepReport) -> None
                 found = missing_copies().filter(id=copy.id).update(state=CopyState.GOOD, error=None)
             if found:
                 report.back.add(copy.storage_key, copy.size or 0, "found again", backup=str(copy.backup_id))
+    recheck_missing_wal(storage.id, store, report)
 
 
 def _check_object(store: Store, copy: BackupCopy) -> str | None:
