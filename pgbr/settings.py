@@ -246,6 +246,7 @@ UPKEEP_DUTIES = [
     ("jobs.catalog.trash.delete_expired", "slow", 300.0),
     ("jobs.history.wipe.delete_wiped_storages", "slow", 300.0),
     ("schedules.prune.task.prune_due", "slow", 60.0),
+    ("jobs.pitr.retention.prune_due", "slow", 60.0),
     ("schedules.drills.enqueue_due_drills", "slow", 60.0),
     ("schedules.pitr.fire_due", "slow", 60.0),
     ("jobs.pitr.connection_changes.reconnect_orphans", "slow", 300.0),

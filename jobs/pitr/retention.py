@@ -1,0 +1,185 @@
+"""Retention of base backups and WAL, and the deletion of expired and superseded WAL files.
+
+Retention keeps the newest base backup that is older than `keep_days`, all later ones, and the WAL from there
+on. The days count back from the end of the newest window, so nothing more expires while streaming is broken.
+Nothing of a disabled server is deleted, and nothing while a recovery of the server is queued or running.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta
+from functools import partial
+
+from django.db import transaction
+from django.db.models import F, Q, QuerySet
+from django.db.models.functions import Coalesce, Greatest, Now
+from django.utils import timezone
+
+from jobs.catalog import deletion
+from jobs.catalog.lost_wal import MISSING
+from jobs.catalog.storages import store_for, unreachable_storage_ids
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.db.connections import release_connection
+from jobs.db.lease import Lease, take_until_round_ends
+from jobs.models import BackupJob, QueuedJob
+from jobs.models.base import Queue
+from jobs.models.pitr import BaseBackup, PitrServer, RecoveryPoint, WalFile, WalGap
+from jobs.models.queue import IN_QUEUE, QueueStatus
+from jobs.pgtools.wal.lsn import segment_start
+from jobs.pitr.base_backup.enqueue import request_base_backup
+from jobs.pitr.wal_files import DELETE_DELAY, segment_bytes_of
+from jobs.pitr.windows import Chain, chains_of, lacks_base_backup
+from jobs.storage.base import FOREVER, Store, StoreError
+from jobs.storage.object_names import manifest_key
+from jobs.util import shutdown
+
+INTERVAL = timedelta(minutes=5)
+LEASE = Lease("pruned_at", timedelta(minutes=10), interval=INTERVAL)
+ROUND_SECONDS = 30.0  # After this, other upkeep tasks get to run.
+BATCH_SIZE = 64
+CONCURRENT_DELETES = 8
+REFUSED_DELAY = timedelta(days=1)  # before a refused deletion or a legal hold is tried again
+EXPIRED = "Expired under the retention of point-in-time recovery."
+NO_BASE_BACKUP = "No usable base backup leads to the newest WAL."
+
+log = logging.getLogger(__name__)
+
+
+def prune_due() -> int:
+    """Apply retention to the servers that are due; return how many WAL files were deleted (upkeep task)."""
+    due = PitrServer.objects.filter(Q(pruned_at=None) | Q(pruned_at__lte=Now() - INTERVAL), enabled=True)
+    if not due.exists():
+        return 0
+    due = due.exclude(storage_id__in=unreachable_storage_ids()).order_by(F("pruned_at").asc(nulls_first=True))
+    deleted, until = 0, time.monotonic() + ROUND_SECONDS
+    for server in take_until_round_ends(partial(LEASE.take_next, due, no_key=True), ROUND_SECONDS):
+        deleted += prune(server, until)
+        delay = INTERVAL if time.monotonic() < until else timedelta(0)
+        LEASE.retry_later(PitrServer.objects.filter(pk=server.pk), delay)
+    return deleted
+
+
+def prune(server: PitrServer, until: float = float("inf")) -> int:
+    """Apply one server's retention, and return how many WAL files were deleted.
+
+    Also request a base backup if the newest WAL has lost its own. `until` is a `time.monotonic` deadline.
+    """
+    chains = chains_of(server)
+    if chains:
+        unanchored = lacks_base_backup(server, chains)
+        if unanchored and not server.error:
+            request_base_backup(server, NO_BASE_BACKUP)
+        if _may_delete(server):
+            _expire(server, chains, unanchored=unanchored)
+    try:
+        return _delete_due(server, until)
+    except (StoreError, CannotDecrypt) as error:
+        log.warning("could not delete the expired WAL of %s: %s", server.name, error)
+        return 0
+
+
+def _jobs(server: PitrServer, queue: Queue) -> QuerySet[QueuedJob]:
+    return QueuedJob.objects.filter(queue=queue, status__in=IN_QUEUE, payload__pitr_server_id=str(server.pk))
+
+
+def _may_delete(server: PitrServer) -> bool:
+    is_enabled = PitrServer.objects.filter(pk=server.pk, enabled=True).exists()
+    return is_enabled and not _jobs(server, Queue.RESTORE).exists()
+
+
+def _expire(server: PitrServer, chains: list[Chain], *, unanchored: bool) -> None:
+    now = timezone.now()
+    newest = max((window.end for chain in chains if (window := chain.window)), default=now)
+    cutoff = min(now, newest) - timedelta(days=server.keep_days)
+    bases = list(BaseBackup.objects.filter(server=server, backup__trashed_at=None).order_by("consistent_at"))
+    horizon = _horizon(chains, bases, cutoff)
+    _expire_bases([base for base in bases if base.consistent_at < horizon])
+    # A running base backup's start is not known yet. It is only certain to be after that of a usable one.
+    if not (unanchored and _jobs(server, Queue.BACKUP).filter(status=QueueStatus.ACTIVE).exists()):
+        _expire_wal(server, chains[-1], [base for base in bases if base.consistent_at >= horizon], cutoff)
+    RecoveryPoint.objects.filter(server=server, time__lt=horizon).delete()
+    WalGap.objects.filter(server=server, detected_at__lt=horizon).delete()
+
+
+def _horizon(chains: list[Chain], bases: list[BaseBackup], cutoff: datetime) -> datetime:
+    """Return the time of the oldest base backup to keep, or `cutoff` if none is that old.
+
+    The newest old one is kept from each of these groups: every window that reaches past the cutoff (branches
+    need different ones), all windows together, and all base backups, because a missing file may come back.
+    """
+    open_chains = [(chain, window) for chain in chains if (window := chain.window)]
+    groups = [chain.bases for chain, window in open_chains if window.end >= cutoff]
+    groups += [[base for chain, _ in open_chains for base in chain.bases], bases]
+    return min(
+        max((base.consistent_at for base in group if base.consistent_at <= cutoff), default=cutoff)
+        for group in groups
+    )
+
+
+@transaction.atomic
+def _expire_bases(bases: list[BaseBackup]) -> None:
+    """Mark base backups for deletion. One under an object lock stays in the trash until the lock ends."""
+    rows = BackupJob.objects.filter(id__in=[base.backup_id for base in bases], pinned=False)
+    if ids := [backup.id for backup in deletion.lock_backups(rows, wait=False)]:
+        BackupJob.objects.filter(id__in=ids).update(trashed_at=Now(), trash_reason=EXPIRED)
+        deletion.mark_backups(ids)
+
+
+def _expire_wal(server: PitrServer, newest: Chain, kept: list[BaseBackup], cutoff: datetime) -> None:
+    """Expire the WAL before `cutoff` that none of the `kept` base backups can replay."""
+    # The receiver resumes from the newest segment.
+    starts = {newest.run.timeline: newest.run.end_lsn - 1}
+    for base in kept:
+        starts[base.timeline] = min(base.start_lsn, starts.get(base.timeline, base.start_lsn))
+    rows = WalFile.objects.filter(Q(delete_after=None) | Q(delete_after=MISSING), server=server)
+    for timeline, start in starts.items():
+        rows = rows.exclude(
+            timeline__gte=timeline, end_lsn__gt=segment_start(start, segment_bytes_of(server))
+        )
+    old = rows.alias(until=Coalesce(Greatest("complete_until", "last_commit_at"), "created_at"))
+    old.filter(until__lt=cutoff).update(delete_after=Now() + DELETE_DELAY)
+
+
+def _delete_due(server: PitrServer, until: float) -> int:
+    """Delete the WAL files whose `delete_after` has passed, and return how many.
+
+    Raise `CannotDecrypt`, or `StoreError` if the storage is unreachable.
+    """
+    due = WalFile.objects.filter(server=server, delete_after__lte=Now()).order_by("delete_after")
+    if not due.exists():
+        return 0
+    deleted, store = 0, store_for(server.storage, retry_seconds=deletion.RETRY_SECONDS)
+    with ThreadPoolExecutor(CONCURRENT_DELETES, thread_name_prefix="prune") as pool:
+        while time.monotonic() < until and not shutdown.is_requested():
+            with release_connection():
+                batch = dict(due.values_list("pk", "storage_key")[:BATCH_SIZE]) if _may_delete(server) else {}
+            if not batch:
+                break
+            results = dict(zip(batch, pool.map(partial(_delete_objects, store), batch.values()), strict=True))
+            deleted += WalFile.objects.filter(pk__in=[pk for pk in batch if not results[pk]]).delete()[0]
+            for pk, result in results.items():
+                if result:
+                    again = Now() + REFUSED_DELAY
+                    if isinstance(result, datetime) and result < FOREVER:
+                        again = Now() + max(result - timezone.now(), INTERVAL)
+                    WalFile.objects.filter(pk=pk).update(delete_after=again)
+            if refusal := next((each for each in results.values() if isinstance(each, StoreError)), None):
+                log.warning("could not delete an expired WAL file of %s: %s", server.name, refusal)
+    return deleted
+
+
+def _delete_objects(store: Store, key: str) -> datetime | StoreError | None:
+    """Delete a WAL file and its manifest. Return None, the end of its object lock, or the refusal."""
+    try:
+        if until := store.including_hidden().locked_until(key):
+            return until
+        store.delete(key)
+        store.delete(manifest_key(key))
+    except StoreError as error:
+        if error.transient:
+            raise
+        return error
+    return None
