@@ -172,8 +172,8 @@ def _import_batch(
         elif (row := rows.get(record.job_id)) is None:
             rows[record.job_id] = _create_backup(storage, owner, record, result)
             result.backups.append(record)
-        elif row.user_id == owner.pk and _was_unfinished_at_restore(row):
-            _save_completed(storage, row, record)
+        elif row.user_id == owner.pk and was_unfinished_at_restore(row):
+            save_completed(storage, row, record)
             result.backups.append(record)
         elif reason := _conflict_reason(row, owner, record):
             result.rejected.append((record.key, reason))
@@ -182,7 +182,7 @@ def _import_batch(
             result.copies.append(record)
 
 
-def _was_unfinished_at_restore(row: BackupJob) -> bool:
+def was_unfinished_at_restore(row: BackupJob) -> bool:
     """Return whether a backup job ended only because pgbr's metadata database was restored.
 
     Such a job was unfinished in the restored dump. `jobs.queue.metadata_restore` ends it, although it may
@@ -218,11 +218,11 @@ def _create_backup(storage: Storage, owner: User, record: ManifestRecord, result
         flags=record.flags,
         label=record.label,
     )
-    _save_completed(storage, row, record)
+    save_completed(storage, row, record)
     return row
 
 
-def _save_completed(storage: Storage, row: BackupJob, record: ManifestRecord) -> None:
+def save_completed(storage: Storage, row: BackupJob, record: ManifestRecord) -> None:
     """Save `row` as a completed backup with the manifest's values, and create its copy."""
     row.status, row.error, row.manifest = Status.COMPLETED, None, record.manifest
     row.storage_key, row.size, row.sha256 = record.key, record.size, record.sha256

@@ -13,10 +13,12 @@ from jobs.management.arguments import find_named_storage
 from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option
 from jobs.management.listing import JobView
 from jobs.management.text import printable
-from jobs.models import Storage
+from jobs.models import PitrServer, Storage
 from jobs.models.base import Queue
 from jobs.models.history import Status
 from jobs.pgtools.dump.scope import scope_of
+from jobs.pitr.importer import PitrImport, ServerImport, import_servers
+from jobs.pitr.slot import drop_sql
 from jobs.processors.summaries import JobSubject
 from jobs.util.text import pluralize
 from pgbr.invocation import command
@@ -49,18 +51,31 @@ class Command(PgbrCommand):
         result = import_backups(
             storage, user, by=user, dry_run=options["dry_run"], include_deleted=options["include_deleted"]
         )
+        pitr = PitrImport()
+        if user.is_superuser:
+            pitr = import_servers(
+                storage, by=user, dry_run=options["dry_run"], include_deleted=options["include_deleted"]
+            )
+        result.rejected += pitr.rejected
+        records = [*result.backups, *result.copies]
+        records += [record for found in pitr.servers for record in found.base_backups]
         if options["json"]:
-            for record in (*result.backups, *result.copies):
+            for record in records:
                 self.print_json(_as_dict(record))
         else:
             self._report(storage, result, options["dry_run"])
+            for found in pitr.servers:
+                self._report_server(found, options["dry_run"])
+        for found in pitr.servers:
+            if found.is_new and not options["dry_run"]:
+                self.print_notice(printable(_new_server_notice(found.server)))
         for key, reason in result.rejected[:MAX_SHOWN]:
             self.print_notice(printable(f"Skipped: {key}: {reason}."))
         if len(result.rejected) > MAX_SHOWN:
             self.print_notice(f"Skipped: {len(result.rejected) - MAX_SHOWN} more.")
         if result.omits_deleted:
             self.print_notice("The bucket still holds deleted backups. `--include-deleted` imports them.")
-        if hidden := sum(record.hidden for record in (*result.backups, *result.copies)):
+        if hidden := sum(record.hidden for record in records):
             self.print_notice(
                 f"Delete markers hide {pluralize(hidden, 'backup file')}. Remove the markers at the provider "
                 "before a lifecycle rule removes the files."
@@ -79,6 +94,19 @@ class Command(PgbrCommand):
                     f"Databases without a URL: {names}. Set each URL with `{command('add_database NAME')}`."
                 )
             )
+
+    def _report_server(self, found: ServerImport, dry_run: bool) -> None:
+        verb = "Would import" if dry_run else "Imported"
+        bases, wal = pluralize(len(found.base_backups), "base backup"), pluralize(found.wal_files, "WAL file")
+        self.print_line(printable(f"{verb} {bases} and {wal} of the server {found.server.name!r}."))
+
+
+def _new_server_notice(server: PitrServer) -> str:
+    return (
+        f"Point-in-time recovery is disabled for the imported server {server.name!r}. "
+        f"`{command('pitr_status')}` shows what can be recovered. If the instance that wrote it is gone, "
+        f"drop its slot, which can fill the server's disk: {drop_sql(server.slot_name)}"
+    )
 
 
 def _as_dict(record: ManifestRecord) -> dict[str, Any]:
