@@ -54,10 +54,14 @@ class Protected:
     def admin(self, statements: str, database: str = sources.SHOP) -> list[Any]:
         return _execute(self.source.superuser_url(database), statements)
 
-    def back_up(self) -> None:
+    def follow(self) -> None:
+        """Start to read the WAL of the source's current timeline."""
         (timeline,) = self.admin("SELECT timeline_id FROM pg_control_checkpoint()")
         self.follower = Follower(self.source, self.folder, timeline)
         self.follower.lsn = segment_start(self.follower.lsn, SEGMENT)
+
+    def back_up(self) -> None:
+        self.follow()
         self.finder = PointFinder(self.server, conninfo_for(self.database), self.folder)
         self.finder.refresh_names()
         backup = base_backups.start(self.server).result()

@@ -21,7 +21,6 @@ from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.missing_rows import find_missing_rows
 from jobs.pgtools.errors import PgToolsError, ToolFailed
-from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.scope import restore_scope
 from jobs.pitr.recovery.replay import Recovered
 from jobs.pitr.recovery.temporary_server import explain_failure
@@ -30,6 +29,7 @@ from jobs.processors.control import JobControl, Stop
 from jobs.processors.progress_writer import ByteMeter, report_progress
 from jobs.queue.job import Job
 from jobs.restore.processor import RestoreSource
+from jobs.restore.request import RestoreRequest
 from jobs.storage.local.store import LocalStore
 from jobs.storage.object_names import globals_key
 from jobs.util.text import format_names, quote_identifier
@@ -42,9 +42,9 @@ PREPARED = "SELECT gid FROM pg_catalog.pg_prepared_xacts WHERE database = pg_cat
 
 
 def dump_database(
-    job: Job, recovered: Recovered, name: str, flags: RestoreFlags, folder: Path, control: JobControl
+    job: Job, recovered: Recovered, name: str, request: RestoreRequest, folder: Path, control: JobControl
 ) -> RestoreSource:
-    """Dump what a restore with `flags` needs of the database `name` into `folder`, and return it.
+    """Dump what the requested restore needs of the database `name` into `folder`, and return it.
 
     Raises `JobFailed`, `Stopped`, `StoreError` or `OSError`.
     """
@@ -55,10 +55,10 @@ def dump_database(
         source = inspect_source(login, DUMP_FLAGS, folder, APPLICATION_NAME, control)
         dumper = _Dumper(job, source, folder, control)
         dump_flags = DUMP_FLAGS
-        if flags.selects:
+        if request.flags.selects:
             outline = dumper.run("outline.dump", replace(DUMP_FLAGS, schema_only=True)).contents().toc
             assert outline is not None  # noqa: S101  # The custom format has a table of contents.
-            skipped = _unselected_tables(outline, flags, source)
+            skipped = _unselected_tables(outline, request, source)
             dump_flags = replace(DUMP_FLAGS, exclude_table_data=tuple(skipped.values()))
             unlogged = [table for table in unlogged if table not in skipped]
             weights = {table: size for table, size in source.weights.items() if table not in skipped}
@@ -92,9 +92,10 @@ def _prepare(login: Conninfo, folder: Path) -> list[str]:
         return list(find_missing_rows(session, DumpFlags(), in_recovery=True).unlogged)
 
 
-def _unselected_tables(toc: Toc, flags: RestoreFlags, source: SourceDatabase) -> dict[str, str]:
+def _unselected_tables(toc: Toc, request: RestoreRequest, source: SourceDatabase) -> dict[str, str]:
     """Return a pg_dump pattern by "schema.table" for the largest tables that the restore will not load."""
-    selected = restore_scope(toc, replace(flags, data_only=False, section=()), "existing").toc.by_id
+    flags = replace(request.flags, data_only=False, section=())
+    selected = restore_scope(toc, flags, request.mode).toc.by_id
     # A name in another encoding would have to be converted for pg_dump's command line.
     any_name = source.facts.encoding == "UTF8"
     patterns = {

@@ -28,7 +28,7 @@ from jobs.pitr.recovery.check import check_target
 from jobs.pitr.recovery.record import describe_request, recorded_target
 from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import require_superuser
-from jobs.pitr.windows import RecoveryPlan, plan_recovery, windows_of
+from jobs.pitr.windows import RecoveryPlan, plan_recovery, usable_bases
 from jobs.processors.request_limits import interactive_call
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
@@ -40,6 +40,7 @@ from jobs.restore.target import names
 from jobs.secrets import encrypt
 
 # WAL is stored a few seconds after it is written, so a target this recent is waited for instead of refused.
+RECENT = timedelta(minutes=1)
 WAL_WAIT_SECONDS = 20.0
 POLL_SECONDS = 0.25
 CLOCK_SKEW = timedelta(seconds=5)
@@ -166,10 +167,10 @@ def require_keys(server: PitrServer, plan: RecoveryPlan, keys: Sequence[str]) ->
 
 def _is_on_its_way(server: PitrServer, moment: datetime) -> bool:
     age = datetime.now(UTC) - moment
-    if not server.enabled or not -CLOCK_SKEW <= age <= timedelta(seconds=WAL_WAIT_SECONDS):
+    if not server.enabled or not -CLOCK_SKEW <= age <= RECENT:
         return False
-    windows = windows_of(server)
-    return bool(windows) and windows[-1].start <= moment
+    latest = usable_bases(server).last()
+    return latest is not None and latest.consistent_at <= moment
 
 
 def _validate(order: RecoveryOrder, by: User) -> tuple[RestoreFlags, RecoveryPlan]:

@@ -94,7 +94,7 @@ def _recover_and_dump(job: Job, request: RestoreRequest, folder: Path, control: 
         name = _source_name(target, recovered)
         recovery = (request.row.recovery or {}) | recovered.as_dict() | {"source_database": name}
         save_history(job, control, recovery=recovery)
-        return dump_database(job, recovered, name, request.flags, folder / "recovered", control)
+        return dump_database(job, recovered, name, request, folder / "recovered", control)
 
 
 def _source_name(target: RecoveryTarget, recovered: Recovered) -> str:

@@ -10,6 +10,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from jobs.catalog import copies
+from jobs.catalog.artifact import Artifact, ArtifactCorrupt
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.connection.session import decode_name, name_bytes
 from jobs.pgtools.errors import ToolFailed
@@ -25,6 +27,8 @@ from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
 from jobs.processors.progress_writer import LogTail, report_progress
 from jobs.queue.job import Job
+from jobs.restore.processor import mark_damaged_on_error
+from jobs.storage.base import ObjectMissing
 from pgbr.postgres.os_user import LocalServerError
 from pgbr.postgres.server_tools import ServerTools
 
@@ -98,7 +102,7 @@ def recover(job: Job, target: RecoveryTarget, folder: Path, control: JobControl)
             stack.callback(remove_server, folder)
             server = TemporaryServer(folder, target.server.major or 0, control, progress.log_tail.add)
             progress.begin("unpacking", route.base.size)
-            unpack_base_backup(route.base, server.data, stop=control.stopped, on_progress=progress.advance)
+            _unpack(route.base, server.data, progress, control)
             progress.begin("verifying")
             verify_base_backup(server.tools, server.data, control)
             stop = locate_stop(route, server.tools, server.data, folder, control)
@@ -148,6 +152,22 @@ def _as_failure(control: JobControl, progress: _Progress) -> Iterator[None]:
     except JobFailed as failure:
         failure.values.setdefault("log", progress.log_tail.text())
         raise
+
+
+def _unpack(stored: Artifact, data: Path, progress: _Progress, control: JobControl) -> None:
+    """Unpack a base backup. If its file is bad, take it out of the windows, which then use an earlier one."""
+    try:
+        with mark_damaged_on_error(stored, control):
+            unpack_base_backup(stored, data, stop=control.stopped, on_progress=progress.advance)
+    except ObjectMissing:
+        if (copy := stored.copy) is not None:
+            control.retry_on_outage(lambda: copies.request_verification([copy.id]))
+        raise
+    except ArtifactCorrupt as error:
+        raise JobFailed(
+            f"The base backup {stored.location} is corrupt, and pgbr no longer uses it. Re-run the job to "
+            "recover from an earlier base backup, if the recovery window has one."
+        ) from error
 
 
 def _replay(

@@ -65,6 +65,7 @@ SESSION_SETTINGS = {
     "session_preload_libraries": "",
     "local_preload_libraries": "",
     "role": "none",
+    "search_path": "",  # The owner of a database could otherwise have a superuser call their operators.
     "lc_messages": "C",
     "default_transaction_read_only": "off",
     "statement_timeout": "0",

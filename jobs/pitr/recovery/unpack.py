@@ -54,11 +54,15 @@ def unpack_base_backup(
             yield chunk
 
     opened = stored.decrypt_if_needed(read(), stop=stop)
-    with limits.lifted():
-        content = decompress_chunks(opened, "zstd")
-        extract_tar(content, data)
-        for _ in content:
-            pass
+    try:
+        with limits.lifted():
+            content = decompress_chunks(opened, "zstd")
+            extract_tar(content, data)
+            for _ in content:
+                pass
+    except DamagedArchive:
+        VerifyingReader(stored, stop).read_all()  # A checksum mismatch is the better explanation.
+        raise
     verifier.require_intact()
 
 

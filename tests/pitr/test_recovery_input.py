@@ -1,0 +1,110 @@
+"""Typed times and untrusted tar files, without a server."""
+
+import io
+import tarfile
+from datetime import UTC, datetime, timedelta
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from jobs.errors import ServiceError
+from jobs.pgtools.errors import DamagedArchive
+from jobs.pitr.recovery import unpack
+from jobs.pitr.recovery.times import format_time, parse_time
+from jobs.processors.base import JobFailed
+
+MOMENT = datetime(2025, 3, 1, 8, 30, 5, 250000, UTC)
+BERLIN = ZoneInfo("Europe/Berlin")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "2025-03-01 08:30:05.25",
+        " 2025-03-01  8:30:05,250 utc\n",
+        "2025-03-01t08:30:05.250000999Z",
+        "2025-03-01 08:30:05.25+00",
+        "2025-03-01T09:30:05.250+01:00",
+        "2025-03-01 03:00:05.25 -0530",
+        "2025-03-01 09:30:05.25 UTC+1",
+        "2025-03-01 09:30:05.25 Europe/Berlin",
+        format_time(MOMENT),
+    ],
+)
+def test_times_are_read_as_people_type_them(text):
+    assert parse_time(text) == MOMENT
+
+
+def test_the_default_zone_applies_only_without_a_typed_one():
+    assert parse_time("2025-03-01 09:30", BERLIN) == parse_time("2025-03-01 08:30Z", BERLIN)
+    assert format_time(MOMENT, BERLIN) == "2025-03-01 09:30:05.250000 CET"
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("now", 0), ("90s ago", 90), ("2 Hours ago", 7200)])
+def test_relative_times(text, seconds):
+    before = datetime.now(UTC)
+    assert before <= parse_time(text) + timedelta(seconds=seconds) <= datetime.now(UTC)
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        *((text, "not a date with a time") for text in ("", "2025-03-01", "14:30", "1/3/2025 14:30", "\0")),
+        ("2025-02-30 10:00", "not a date with a time"),
+        ("0001-01-01 00:00+05", "not a date with a time"),
+        ("2025-03-01 10:00+25", "not a date with a time"),
+        ("2025-03-01 10:00 CST", "not a known time zone"),
+        ("2025-03-01 02:30 PM", "not a known time zone"),
+        ("2025-03-01 10:00 ../x", "not a known time zone"),
+        ("2025-03-01 10:00 America/Indiana", "not a known time zone"),
+        ("2025-10-26 02:30 Europe/Berlin", r"\+0200 or \+0100"),
+        ("2025-03-30 02:30 Europe/Berlin", "clocks change"),
+    ],
+)
+def test_unclear_times_are_refused(text, message):
+    with pytest.raises(ServiceError, match=message):
+        parse_time(text)
+
+
+def packed(*members: tuple[str, bytes], size: int = 1) -> list[bytes]:
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as tar:
+        for name, kind in members:
+            info = tarfile.TarInfo(name)
+            info.type, info.mode, info.linkname = kind, 0o4777, ".."
+            info.size = size if kind == tarfile.REGTYPE else 0
+            tar.addfile(info, io.BytesIO(bytes(size)))
+    return [buffer.getvalue()]
+
+
+@pytest.mark.parametrize(
+    ("name", "kind"),
+    [
+        ("../outside", tarfile.REGTYPE),
+        ("base/../../outside", tarfile.DIRTYPE),
+        ("{tmp}/outside", tarfile.REGTYPE),
+        ("pg_wal", tarfile.SYMTYPE),
+        ("copy", tarfile.LNKTYPE),
+        ("pipe", tarfile.FIFOTYPE),
+        ("tablespace_map", tarfile.REGTYPE),
+        ("./PG_VERSION", tarfile.REGTYPE),
+        ("PG_VERSION/below", tarfile.REGTYPE),
+    ],
+)
+def test_members_that_are_not_plain_new_files_inside_are_refused(tmp_path, name, kind):
+    data = tmp_path / "data"
+    data.mkdir()
+    with pytest.raises(DamagedArchive, match="cannot be unpacked"):
+        unpack.extract_tar(
+            iter(packed(("PG_VERSION", tarfile.REGTYPE), (name.format(tmp=tmp_path), kind))), data
+        )
+    assert sorted(tmp_path.rglob("*")) == [data, data / "PG_VERSION"]
+    assert (data / "PG_VERSION").stat().st_mode & 0o7777 == 0o600
+
+
+def test_unpacking_stops_before_the_disk_is_full(tmp_path, monkeypatch):
+    monkeypatch.setattr(unpack, "SPACE_CHECK_BYTES", 2**20)
+    monkeypatch.setattr(unpack, "RESERVE_BYTES", 2**60)
+    with pytest.raises(JobFailed, match="free disk space"):
+        unpack.extract_tar(iter(packed(("big", tarfile.REGTYPE), size=2**22)), tmp_path)
+    assert (tmp_path / "big").stat().st_size <= 2**20
