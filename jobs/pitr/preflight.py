@@ -177,6 +177,9 @@ def _access(conninfo: Conninfo, facts: SourceFacts, *, has_sender: bool) -> Iter
     if not facts.system_identifier:
         remedy = f"As a superuser, run: GRANT EXECUTE ON FUNCTION pg_control_system() TO {facts.role};"
         yield Finding("stop", "The server's system identifier cannot be read", remedy=remedy)
+    if facts.is_proxied:  # Even a pooler that passes replication on would not know pg_basebackup's database.
+        yield POOLER
+        return
     error = _replication_error(conninfo)
     if not error:
         yield Finding("ok", f"PostgreSQL {facts.major} accepts replication connections from {facts.role}")
@@ -187,8 +190,6 @@ def _access(conninfo: Conninfo, facts: SourceFacts, *, has_sender: bool) -> Iter
             'The database name "all" does not include replication. Workers on other hosts need a line each.',
             f"Add the line `{hba_line(conninfo, facts)}` above any that rejects it, and run: {RELOAD}",
         )
-    elif facts.is_proxied:
-        yield POOLER
     elif facts.may_replicate and has_sender:
         yield Finding("stop", "The server refused a replication connection", error)
 

@@ -130,9 +130,7 @@ def test_a_standby_is_refused(source, shop):
 
 @pytest.mark.parametrize("mode", ["transaction", "session"])
 def test_a_pooler_is_refused(source, superuser, mode):
-    entry = (
-        f"shop = host={source.host} port={source.port} dbname=shop user=app password={servers.PASSWORDS[APP]}"
-    )
+    entry = f"shop = host=127.0.0.1 port={source.port} user=app password={servers.PASSWORDS[APP]}"
     with run_pgbouncer(entry, mode) as pooler_port:
         stops = found(add(superuser, "shop", f"postgresql://app:any@127.0.0.1:{pooler_port}/shop"))
     assert stops == [preflight.POOLER]

@@ -111,7 +111,7 @@ def test_another_address_of_the_same_server_is_followed(server, shop, source, su
 
 
 def test_a_mistyped_address_keeps_the_slot(server, shop, source, superuser, call):
-    said = call("edit_database", "shop", "--url", "-", stdin=unreachable_url())
+    said = call("edit_database", "shop", "--no-check", "--url", "-", stdin=unreachable_url())
     assert slot.drop_sql(server.slot_name) in said.err
     DATABASES.update(shop, {"url": source.url("shop")}, by=superuser)
     assert (state(), slots(source)) == ((True, "shop", True), [server.slot_name])
