@@ -202,7 +202,8 @@ def needs_action(note: str) -> bool:
 
 def _follow(server: PitrServer, old: Database, new: Database, by: User, notes: list[str]) -> None:
     """Move a server to its database's new address, unless that leads to another cluster or a clone."""
-    before, after = _facts(old), _facts(new)
+    after = _facts(new)  # First, because the receiver soon creates the slot there.
+    before = _facts(old)
     addresses = addresses_of(new)
     if before and after and before.is_same_server(after):
         addresses |= known_addresses(server)
@@ -210,6 +211,7 @@ def _follow(server: PitrServer, old: Database, new: Database, by: User, notes: l
         with transaction.atomic():
             for row in PitrServer.objects.select_for_update(no_key=True).filter(pk=server.pk):
                 _leave(row, old, {old.pk}, by, f"{new.name} now points to another server.", notes)
+        _drop_at(new, server.slot_name)  # A clone may have a copy of it.
         return
     elif not (after and _drop_at(old, server.slot_name)):
         # The address may be mistyped, so the slot is not dropped before the new server has answered.

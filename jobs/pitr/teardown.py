@@ -35,7 +35,7 @@ from jobs.pitr import layout, slot
 from jobs.pitr.servers import databases_on, require_superuser
 from jobs.queue.cancel import cancel
 from jobs.storage.base import Store, StoreError
-from jobs.storage.object_names import manifest_key
+from jobs.storage.object_names import is_pitr_key, manifest_key
 
 LEASE = Lease("leased_until", timedelta(minutes=5))  # It is also the pause between attempts.
 REQUEST_SECONDS, ROUND_SECONDS = 10.0, 120.0  # The time spent deleting objects.
@@ -158,6 +158,7 @@ def delete_stored(server: PitrServer, seconds: float) -> bool:
             return False
         for timeline in WalTimeline.objects.filter(server=server).values_list("timeline", flat=True):
             store.delete(layout.history_key(server.folder, timeline))
+        _delete_unrecorded(server, store)
         store.delete(layout.server_key(server.folder))
     except (StoreError, CannotDecrypt) as error:
         log.warning("could not delete the recovery data of %s: %s", server.name, error)
@@ -201,6 +202,14 @@ def _mark_base_backups(server: PitrServer) -> None:
     due = _base_copies(server).filter(deletion.due_filter())
     backups = deletion.lock_backups(BackupJob.objects.filter(id__in=due.values("backup_id")))
     deletion.mark_backups([each.id for each in backups])
+
+
+def _delete_unrecorded(server: PitrServer, store: Store) -> None:
+    """Delete what crashed uploads left, unless another instance wrote the folder and may still use it."""
+    if server.slot_name == slot.name_for(server.pk):
+        with suppress(StoreError):  # The credentials may not allow listing.
+            for key in [info.key for info in store.list(server.folder) if is_pitr_key(info.key)]:
+                store.delete(key)
 
 
 def _delete_wal(server: PitrServer, store: Store, deadline: float) -> bool:

@@ -14,10 +14,10 @@ from datetime import UTC, datetime
 from typing import Any
 
 from django.contrib.auth.models import User
-from jobs.pitr.enable import PitrSettings, enable
 
 from jobs.models import BackupJob, Database
 from jobs.models.pitr import PitrServer
+from jobs.pitr.enable import PitrSettings, enable
 from jobs.pitr.streaming import lease
 from jobs.pitr.streaming.monitor import Monitor
 from jobs.pitr.streaming.progress import Progress

@@ -10,14 +10,16 @@ from django.utils import timezone
 
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import Conflict, Forbidden, NotFound
-from jobs.models import ActivityEvent, BackupJob, Database, QueuedJob, Storage
+from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, QueuedJob, Storage
 from jobs.models.instance import Instance
 from jobs.models.pitr import PitrServer, WalFile
 from jobs.pgtools.errors import QueryFailed
 from jobs.pitr import slot, teardown
 from jobs.pitr.enable import PitrSettings, activate, disable, forget
+from jobs.pitr.importer import import_servers
 from jobs.pitr.preflight import PreflightFailed
 from jobs.pitr.servers import databases_on, find_server, server_for
+from jobs.pitr.windows import windows_of
 from jobs.storage.base import StoreError
 from schedules.pitr import enable_pitr, fire_due
 from tests.config.conftest import apply
@@ -35,6 +37,7 @@ from tests.pitr.enabling import (
     storage,
     with_small_segments,
 )
+from tests.pitr.streaming import run_base_backups, streaming
 
 __all__ = ["apply", "call", "server", "shared_source", "source", "storage"]
 
@@ -218,6 +221,7 @@ def test_deleting_the_data_empties_the_storage(server, storage, superuser, call,
     stored.put_days(with_small_segments(server), 1, 2)
     stored.put_base(server, 1.5)
     stored.put_history(server, 2, (1, 2.5))
+    (Path(storage.folder) / server.folder / "wal" / "left-by-a-crash.zst").touch()
     with pytest.raises(Conflict, match="Disable it first"):
         forget(server, by=superuser)
     assert call("disable_pitr", "shop", "--delete-data").code == 2
@@ -272,6 +276,36 @@ def test_a_file_enables_without_the_network_and_prunes(source, storage, superuse
     assert slots(source) == [server.slot_name]
     assert "was dropped" in apply(FILE, "--prune").err
     assert (slots(source), PitrServer.objects.get().enabled) == ([], False)
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_receiver_activates_a_server_whose_windows_survive_disabling_and_import(shop, storage, superuser):
+    server = enable_pitr(shop, PitrSettings(storage=storage), by=superuser, connect=False)
+    with streaming(server) as streamer:
+        streamer.step()
+        run_base_backups()
+        streamer.catch_up()
+    assert disable(server, by=superuser) == ""
+    (window,) = windows_of(server)
+
+    enable_pitr(shop, PitrSettings(), by=superuser)
+    with streaming(server) as streamer:
+        run_base_backups()
+        moment = streamer.catch_up()
+    disable(server, by=superuser)
+    windows = windows_of(server)
+    assert windows[0].start == window.start
+    assert moment in windows[-1]
+
+    BackupCopy.objects.all().delete()
+    BackupJob.objects.all().delete()
+    server.delete()
+    import_servers(storage, by=superuser)
+    imported = find_server("shop", superuser)
+    assert server_for(shop) == imported
+    assert windows_of(imported)[0].start == window.start
+    forget(imported, by=superuser)
+    assert files_in(storage) == []
 
 
 def test_a_file_of_another_user_cannot_enable_it(user, superuser, apply):

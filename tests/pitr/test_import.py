@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 from django.contrib.auth.models import User
 from django.core.management import call_command
-from jobs.pitr.enable import write_description
 
 from jobs.catalog.encryption import set_encryption
 from jobs.catalog.sweep.task import sweep_storage
@@ -17,6 +16,7 @@ from jobs.crypto import age
 from jobs.errors import Forbidden
 from jobs.models import BackupJob, Database, Storage
 from jobs.models.pitr import PitrServer, RecoveryPoint, WalFile
+from jobs.pitr.enable import write_description
 from jobs.pitr.importer import import_servers
 from jobs.pitr.retention import prune_due
 from jobs.pitr.wal_files import fetch_wal, live_files

@@ -120,7 +120,7 @@ def test_a_mistyped_address_keeps_the_slot(server, shop, source, superuser, call
 def test_a_clone_is_not_followed_but_a_promoted_standby_is(server, shop, source, superuser):
     with clone_of(source) as clone:
         DATABASES.update(shop, {"url": clone.url("shop")}, by=superuser)
-        assert (state(), slots(source)) == ((False, None, False), [])
+        assert (state(), slots(source), slots(clone)) == ((False, None, False), [], [])
 
         enable_pitr(
             DATABASES.update(shop, {"url": source.url("shop")}, by=superuser), PitrSettings(), by=superuser

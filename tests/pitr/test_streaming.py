@@ -9,7 +9,6 @@ from datetime import UTC, datetime, timedelta
 import psycopg
 import pytest
 from django.db import OperationalError
-from jobs.pitr.enable import PitrSettings, enable
 
 from jobs.databases.registration import register
 from jobs.models import QueuedJob
@@ -17,6 +16,7 @@ from jobs.models.pitr import PitrServer, RecoveryPoint, WalFile, WalGap
 from jobs.pgtools.wal import receive
 from jobs.pgtools.wal.lsn import parse_lsn
 from jobs.pitr import slot
+from jobs.pitr.enable import PitrSettings, enable
 from jobs.pitr.streaming import lease, monitor, parts, receiver, resume, uploader
 from jobs.pitr.streaming.lease import LeaseLost
 from jobs.pitr.streaming.progress import Position, Progress, Sample

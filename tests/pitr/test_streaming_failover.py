@@ -4,11 +4,11 @@ import shutil
 from datetime import timedelta
 
 import pytest
-from jobs.pitr.enable import PitrSettings, enable
 
 from jobs.databases.registration import register
 from jobs.models.pitr import WalGap, WalTimeline
 from jobs.pgtools.wal.lsn import parse_lsn
+from jobs.pitr.enable import PitrSettings, enable
 from jobs.pitr.streaming import monitor, resume
 from jobs.pitr.windows import windows_of
 from pgbr.postgres.cluster import Cluster
