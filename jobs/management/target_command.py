@@ -113,12 +113,12 @@ class TargetCommand(JobCommand):
             self.print_line(f"  {finding.level:<5} {text.printable(finding.text)}")
 
 
-def describe_consequence(order: Order, check: CheckResult) -> str:
+def describe_consequence(order: RestoreOrder | MigrationOrder | RecoveryOrder, check: CheckResult) -> str:
     """Return a clause that says what a destructive mode will do to the target."""
     return f"{_format_target(order, check)} will be {DESTRUCTIVE_MODES[order.mode]}"
 
 
-def _format_target(order: Order, check: CheckResult) -> str:
+def _format_target(order: RestoreOrder | MigrationOrder | RecoveryOrder, check: CheckResult) -> str:
     target, facts = f"{order.target_name} at {check.host}", check.facts
     if facts is None or not facts.exists:
         return target

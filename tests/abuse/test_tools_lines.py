@@ -32,6 +32,7 @@ COMMANDS = [
     ["rerun_job", NASTY], ["enqueue_backup", NASTY], ["enqueue_backup", "shop", "--storage", NASTY],
     ["enqueue_backup", "shop", "--format", NASTY], ["enqueue_backup", "shop", "--encoding", NASTY],
     ["enqueue_restore", NASTY, "--into", NASTY], ["enqueue_restore", "--file", NASTY, "--into", "shop"],
+    ["enqueue_recovery", NASTY, "--at", NASTY, "--into", NASTY],
     ["enqueue_migration", "--from", NASTY, "--to", NASTY], ["discover", NASTY], ["discover", "shop"],
     ["add_database", NASTY, "--url", "postgresql://u:p@h/d"],
     ["add_database", "new", "--url", f"postgresql://u:p@h/{NASTY}"],

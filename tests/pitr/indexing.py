@@ -26,19 +26,20 @@ def flushed_lsn(source: TestServer) -> int:
 class Follower:
     """Indexes the WAL that is written after its creation."""
 
-    def __init__(self, source: TestServer, folder: Path, size: int = 2**24) -> None:
+    def __init__(self, source: TestServer, folder: Path, size: int = 2**24, timeline: int = 1) -> None:
+        self.timeline = timeline
         self.source = source
         self.size = size
         self.indexer = WalIndexer(tools_of(source), folder / "index", self.size)
         self.lsn = flushed_lsn(source)
 
     def segment(self, lsn: int) -> Path:
-        return self.source.cluster.data / "pg_wal" / segment_name(1, lsn, self.size)
+        return self.source.cluster.data / "pg_wal" / segment_name(self.timeline, lsn, self.size)
 
     def catch_up(self, step: int = 2**30) -> list[RangeIndex]:
         ranges, end = [], flushed_lsn(self.source)
         while self.lsn < end:
             until = min(end, self.lsn + step, segment_start(self.lsn, self.size) + self.size)
-            ranges.append(self.indexer.index(self.segment(self.lsn), 1, self.lsn, until))
+            ranges.append(self.indexer.index(self.segment(self.lsn), self.timeline, self.lsn, until))
             self.lsn = until
         return ranges

@@ -22,7 +22,7 @@ from jobs.pitr.wal_files import WalRange, store_history, store_range
 from jobs.queue.claim import claim
 from jobs.worker.runner import JobRun
 from tests.pitr import base_backups, sources
-from tests.pitr.indexing import SEGMENT, Follower
+from tests.pitr.indexing import Follower
 from tests.servers import APP, TestServer
 
 
@@ -57,8 +57,8 @@ class Protected:
     def follow(self) -> None:
         """Start to read the WAL of the source's current timeline."""
         (timeline,) = self.admin("SELECT timeline_id FROM pg_control_checkpoint()")
-        self.follower = Follower(self.source, self.folder, timeline)
-        self.follower.lsn = segment_start(self.follower.lsn, SEGMENT)
+        self.follower = Follower(self.source, self.folder, timeline=timeline)
+        self.follower.lsn = segment_start(self.follower.lsn, self.follower.size)
 
     def back_up(self) -> None:
         self.follow()
