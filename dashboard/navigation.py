@@ -8,7 +8,7 @@ from django.contrib.auth.models import User
 from django.http import HttpRequest
 from django.urls import reverse
 
-from dashboard.accounts.permissions import CHANGELIST_SUFFIX, may_open
+from dashboard.accounts.permissions import CHANGELIST_SUFFIX, PITR_VIEWS, may_open
 
 
 @dataclass(frozen=True)
@@ -42,7 +42,10 @@ def _model_list(label: str, model: str, description: str = "") -> Page:
 SECTIONS: dict[Page, tuple[Page, ...]] = {
     Page("Overview", "admin:index", related=("days", "day")): (),
     _model_list("Databases", "jobs_database"): (),
-    _model_list("Backups", "jobs_backupjob"): (_model_list("Uploads", "jobs_upload"),),
+    _model_list("Backups", "jobs_backupjob"): (
+        _model_list("Uploads", "jobs_upload"),
+        Page("Point-in-time recovery", "pitr-list", related=PITR_VIEWS),
+    ),
     _model_list("Schedules", "schedules_schedule"): (),
     # Starting a job opens its queue entry, so that page belongs here rather than in Settings.
     Page("Jobs", "job-list", related=("start-restore", "admin:jobs_queuedjob_change")): (

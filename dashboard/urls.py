@@ -1,5 +1,5 @@
 from django.contrib import admin
-from django.urls import URLPattern, URLResolver, path
+from django.urls import URLPattern, URLResolver, include, path
 from django.urls.resolvers import RoutePattern
 
 from dashboard.accounts import login_link, token_pages, views
@@ -32,6 +32,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("databases/<uuid:database_id>/days/<str:day>/", home.backups_of_day, name="day"),
     path("admin/jobs/all/", guarded(job_list.job_list), name="job-list"),
     path("admin/jobs/restore/", guarded(job_list.start_restore), name="start-restore"),
+    path("admin/pitr/", include("dashboard.pitr.urls")),
     path("admin/settings/", guarded(settings.settings_page), name="settings"),
     path("admin/settings/tokens/", guarded(token_pages.token_page), name="tokens"),
     path(

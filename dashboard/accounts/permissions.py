@@ -63,6 +63,10 @@ def _model_rules(model: str, rule: AccessRule, *steps: str) -> dict[str, AccessR
 READ_VIEWS = ("changelist", "change", "history")
 # URLs that Django creates even for models never added or deleted manually.
 ADD_DELETE_VIEWS = ("add", "delete")
+PITR_VIEWS = tuple(
+    f"pitr-{name}"
+    for name in ("enable", "server", "recover", "settings", "base-backup", "drill", "disable", "delete")
+)
 
 URL_RULES: dict[str, AccessRule] = {
     # The user's own account and session
@@ -121,6 +125,8 @@ URL_RULES: dict[str, AccessRule] = {
     **_model_rules("jobs_activityevent", ADMINISTER, "clear"),
     # Accounts
     **_model_rules("auth_user", SUPERUSER_ONLY, *READ_VIEWS, *ADD_DELETE_VIEWS, "link", "hand_over"),
+    # Point-in-time recovery
+    **dict.fromkeys(("pitr-list", *PITR_VIEWS), SUPERUSER_ONLY),
     # The instance
     "self-backup": SUPERUSER_ONLY,
     # Health checks and monitoring

@@ -13,7 +13,7 @@ from uuid import UUID
 
 from django.urls import URLPattern, URLResolver, get_resolver, reverse
 
-from jobs.models import ActivityEvent, ApiToken, WorkerProcess
+from jobs.models import ActivityEvent, ApiToken, PitrServer, WorkerProcess
 from tests.abuse.acting import House
 
 NOBODY = UUID("00000000-0000-4000-8000-000000000000")
@@ -112,6 +112,7 @@ def ids_of(house: House) -> dict[str, tuple[list[Any], Any]]:
         "upload": upload,
         "upload_id": upload,
         "token_id": ([_token(house).pk], NOBODY),
+        "server_id": ([_server(house).pk], NOBODY),
         "storage": ([ada.storage.pk], NOBODY),
         "notificationtarget": ([house.target.pk], NOBODY),
         "schedule": ([house.schedule.pk], NOBODY),
@@ -125,6 +126,12 @@ def _worker() -> WorkerProcess:
     return WorkerProcess.objects.get_or_create(
         name="host:1:abc", defaults={"host": "host", "pid": 1, "role": "backup", "concurrency": 1}
     )[0]
+
+
+def _server(house: House) -> PitrServer:
+    ada = house.ada
+    values = {"user": ada.user, "storage": ada.storage, "folder": "pitr/x/", "slot_name": "pgbr_x"}
+    return PitrServer.objects.get_or_create(name=ada.database.name, database=ada.database, defaults=values)[0]
 
 
 def _token(house: House) -> ApiToken:

@@ -83,7 +83,7 @@ def test_account_pages_mark_the_username_instead_of_a_section(root: Client, path
 @pytest.mark.parametrize(
     ("path", "shown", "current"),
     [
-        ("jobs/backupjob", ["All backups", "Uploads"], "All backups"),
+        ("jobs/backupjob", ["All backups", "Uploads", "Point-in-time recovery"], "All backups"),
         ("jobs/migrationjob", ["All jobs", "Restores", "Migrations"], "Migrations"),
         (
             "auth/user",

@@ -20,6 +20,8 @@ from jobs.models import (
     MigrationJob,
     Notification,
     NotificationTarget,
+    PitrServer,
+    RecoveryPoint,
     RestoreJob,
     Storage,
     WorkerProcess,
@@ -31,6 +33,7 @@ from schedules.retention import Policy
 from schedules.services import create as create_schedule
 from schedules.spec import Plan, Target
 from tests.admin.conftest import Belongings, stored_backup
+from tests.pitr import stored
 from tests.workers import database_url
 
 NAME = "a_rather_long_name_of_a_database_in_production_" + "x" * 50
@@ -68,6 +71,7 @@ def fill(tmp_path: Path) -> Belongings:
     sealed(storage, backup)
     watched(database, register(root, "reachable", database_url(), by=root))
     told(root, backup)
+    streamed(database, tmp_path)
     WorkerProcess.objects.create(name="host:1:" + "f" * 60, host="host", pid=1, role="backup", concurrency=5)
     waiting = root.queuedjob_set.get(pk=job)
     return Belongings(root, None, database, storage, backup, waiting)  # type: ignore[arg-type]
@@ -129,6 +133,20 @@ def told(root: User, backup: BackupJob) -> None:
     Notification.objects.create(event=backup.pk, facts=facts, error=ERROR, attempts=3, **message)
 
 
+def streamed(database: Database, tmp_path: Path) -> None:
+    """Add a server with two recovery windows, an error, and recovery points inside and outside them."""
+    server = stored.make_server(database.user, stored.folder_storage(tmp_path / "wal"), NAME)
+    address = "a-host-with-a-long-name.internal.example.com:5432"
+    PitrServer.objects.update(database=database, address=address, error=ERROR, error_since=stored.day(29))
+    for first in (22, 26):
+        stored.put_days(server, first, first + 2)
+        stored.put_base(server, first + 0.5)
+    for at, table in ((23.5, "orders"), (25.5, "items"), (27.5, "z" * 63)):
+        point = stored.drop_table(at)
+        point.server, point.database_name, point.table_name = server, "production", table
+        point.save()
+
+
 def watched(database: Database, reachable: Database) -> None:
     """Add auto-discovery results with an entry in every category that the database page shows."""
     seen = {
@@ -149,6 +167,7 @@ def urls_of(full: Belongings) -> dict[str, str]:
     schedule = f"/admin/schedules/schedule/{Schedule.objects.get(name__startswith='nightly').pk}"
     restore = f"{jobs}/restorejob/{RestoreJob.objects.get(status='failed').pk}"
     migration = f"{jobs}/migrationjob/{MigrationJob.objects.get(status='running').pk}"
+    pitr = f"/admin/pitr/{PitrServer.objects.get().pk}"
     return {
         "home": "/admin/",
         "databases": f"{jobs}/database/",
@@ -177,6 +196,10 @@ def urls_of(full: Belongings) -> dict[str, str]:
         "migrations": f"{jobs}/migrationjob/",
         "migration": f"{migration}/change/",
         "migrate": f"{jobs}/migrationjob/add/?source={full.database.pk}",
+        "pitr-servers": "/admin/pitr/",
+        "pitr-server": f"{pitr}/",
+        "pitr-recover": f"{pitr}/recover/?before={RecoveryPoint.objects.latest('time').public_id}",
+        "pitr-delete": f"{pitr}/delete/",
         "schedules": "/admin/schedules/schedule/",
         "schedule": f"{schedule}/change/",
         "schedule-edit": f"{schedule}/edit/",

@@ -138,11 +138,12 @@ class FeedRow:
             target = describe_target(_text_fact(facts, "target") or "a URL", _text_fact(facts, "target_name"))
             return f"Migration {migration_name(entry.name, target)}"
         if entry.kind is EntryKind.RESTORE and facts.get("mode") == DRILL:
-            drill = "Scheduled drill" if facts.get("scheduled") else "Drill"
+            drill = "recovery drill" if facts.get("recovery") else "drill"
+            drill = f"Scheduled {drill}" if facts.get("scheduled") else drill.capitalize()
             return f"{drill} of {entry.name or 'a database'}"
         if entry.kind is EntryKind.RESTORE:
             target = describe_target(entry.name or "a database", _text_fact(facts, "target"))
-            return restore_title(facts.get("flags"), target)
+            return restore_title(facts.get("flags"), target, is_recovery=bool(facts.get("recovery")))
         return f"Backup of {entry.name or 'a database'}"
 
     @property

@@ -21,7 +21,7 @@ from jobs.storage.base import FOREVER
 from jobs.util.text import format_bytes, format_duration
 
 EMPTY_VALUE = "\u2013"  # an en dash
-_UTC_TIMESTAMP = re.compile(r"\b(\d{4}-\d\d-\d\d \d\d:\d\d) UTC\b", re.ASCII)
+_UTC_TIMESTAMP = re.compile(r"\b(\d{4}-\d\d-\d\d \d\d:\d\d)(:\d\d)?(?:\.\d{6})? UTC\b", re.ASCII)
 PERIODS = ((86400 * 365, "year"), (86400 * 30, "month"), (86400, "day"), (3600, "hour"), (60, "minute"))
 # Icons differ in shape, so that a status can be recognized without its color.
 ICONS = {
@@ -115,7 +115,7 @@ def _localize_match(found: re.Match[str]) -> str:
         minute = timezone.localtime(datetime.fromisoformat(found[1]).replace(tzinfo=UTC))
     except (ValueError, OverflowError):
         return found[0]
-    return f"{minute:%Y-%m-%d %H:%M %Z}"
+    return f"{minute:%Y-%m-%d %H:%M}{found[2] or ''} {minute:%Z}"
 
 
 def codes(text: str) -> SafeString:

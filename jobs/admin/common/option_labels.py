@@ -95,6 +95,7 @@ def _controls(*, dump_first: bool) -> dict[str, _Control]:
         "mode": _Control(MODE_LABEL, MODE_CHOICES),
         "preset": _Control("Preset", PRESET_LABELS),
         "as": _Control(TARGET_NAME_LABEL),
+        "into": _Control("Database"),
         "key-file": _Control(PRIVATE_KEY_LABEL),
         "staged": _Control(TRANSFER_LABEL, TRANSFER_METHODS, STAGED),
     }

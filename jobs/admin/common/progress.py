@@ -22,7 +22,11 @@ PHASE_LABELS = {
     "changing names": "renaming",
     "comparing": "comparing",
     "done": "finishing",
+    "unpacking": "unpacking the base backup",
+    "verifying": "verifying",
+    "replaying": "replaying WAL",
 }
+REPLAY_PHASES = ["unpacking", "verifying", "replaying"]  # The start of a point-in-time recovery.
 TOOL_MESSAGE = re.compile(r"[a-z]+ing ")
 RENAMING_MODES = ("new", "replace")  # Modes that restore under a temporary name and then rename.
 
@@ -123,7 +127,11 @@ def _expected_phases(row: HistoryRow) -> list[str]:
     restore = flags.get("restore") if isinstance(row, MigrationJob) else flags
     analyzes = not isinstance(restore, dict) or restore.get("analyze", True)
     last = "changing names" if isinstance(row, WritingRow) and row.mode in RENAMING_MODES else "done"
-    if isinstance(row, RestoreJob) and row.is_drill:
+    if isinstance(row, RestoreJob) and row.recovery:
+        if row.is_drill:
+            return REPLAY_PHASES
+        first = [*REPLAY_PHASES, "dumping", *first]
+    elif isinstance(row, RestoreJob) and row.is_drill:
         return ["reading", "restoring", "analyzing", "comparing"]
     return [*first, "restoring", *(["analyzing"] if analyzes else []), last]
 

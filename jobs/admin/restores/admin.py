@@ -26,7 +26,7 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
     @admin.display(description="target", ordering="database_name")
     def about(self, row: RestoreJob) -> str:
         if row.is_drill:
-            return f"Drill of {row.database_name}"
+            return f"{'Recovery drill' if row.recovery else 'Drill'} of {row.database_name}"
         return describe_target(row.database_name, row.target_name)
 
     @admin.display(description="source", ordering="source_name")
@@ -34,5 +34,6 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
         return formats.localize_timestamps(row.source_name) or formats.EMPTY_VALUE
 
     def detail_context(self, request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
-        title = self.about(row) if row.is_drill else restore_title(row.flags, self.about(row))
+        about = self.about(row)
+        title = about if row.is_drill else restore_title(row.flags, about, is_recovery=bool(row.recovery))
         return super().detail_context(request, row) | detail.restore_context(row) | {"title": title}

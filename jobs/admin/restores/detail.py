@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import shlex
+from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
+from jobs.admin.common import formats
 from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.summary import display_toolset
 from jobs.admin.restores.selection import SelectedObjects
 from jobs.admin.restores.source import SourceDisplay, describe_restored_scope
 from jobs.drill.summary import describe_comparison
-from jobs.models import BackupJob, RestoreJob, WritingRow
+from jobs.models import BackupJob, PitrServer, RestoreJob, WritingRow
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.fingerprint import parse_fingerprint
 from jobs.pgtools.restore.flags import PARALLEL_FORMATS, RestoreFlags
@@ -21,7 +25,8 @@ def restore_context(restore: RestoreJob) -> dict[str, Any]:
     row = restore.backup or restore.upload  # None if it was deleted or was a file given on the command line.
     source = SourceDisplay(row) if row is not None else None
     words, line = describe_restore_options(restore, source)
-    context = {"restore": restore, "source": source, "words": words, "command": line}
+    context: dict[str, Any] = {"restore": restore, "source": source, "words": words, "command": line}
+    context["recovery"] = describe_recovery(restore)
     if restore.is_drill:
         place = "database on an existing server" if restore.target_name else "instance"
         return context | {"mode": f"drill in a temporary {place}", "compared": describe_comparison(restore)}
@@ -29,6 +34,19 @@ def restore_context(restore: RestoreJob) -> dict[str, Any]:
     fingerprint = parse_fingerprint(manifest.get("fingerprint"))
     row_counts = fingerprint.rows if fingerprint else {}
     return context | {"selected": SelectedObjects.from_flags(restore.flags, row_counts)}
+
+
+def describe_recovery(restore: RestoreJob) -> dict[str, Any] | None:
+    """Return the details of a point-in-time recovery, or None for another restore. Accepts any JSON."""
+    if not isinstance(restore.recovery, dict):
+        return None
+    last_commit = server = None
+    with suppress(ValueError):
+        last_commit = datetime.fromisoformat(str(restore.recovery.get("last_commit_at")))
+    with suppress(ValueError):
+        server = PitrServer.objects.filter(pk=UUID(str(restore.recovery.get("server_id")))).first()
+    source = formats.localize_timestamps(restore.source_name)
+    return {"source": source, "server": server, "last_commit": last_commit}
 
 
 def describe_restore_options(restore: RestoreJob, source: SourceDisplay | None) -> tuple[str, str]:
@@ -40,7 +58,7 @@ def describe_restore_options(restore: RestoreJob, source: SourceDisplay | None) 
         flags = RestoreFlags.from_dict(restore.flags)
     except InvalidFlags as error:
         return with_labels(f"Invalid options: {error}"), ""
-    words = flags.describe() or _describe_full_restore(source)
+    words = flags.describe() or ("the whole database" if restore.recovery else _describe_full_restore(source))
     # An in-place table restore is not a single pg_restore command. With --clean it may fall back to one.
     fell_back = flags.clean and not restore.kept_name
     in_place = restore.uses_undo_tables and flags.restores_tables_in_place and not fell_back

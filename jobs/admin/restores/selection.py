@@ -49,10 +49,11 @@ class SelectedObjects:
         return name if count is None else f"{name} ({format_count(count, 'row')} in the backup)"
 
 
-def restore_title(flags: object, target: str) -> str:
+def restore_title(flags: object, target: str, *, is_recovery: bool = False) -> str:
     """Return a title such as "Restore into shop" or "Restore of public.orders into shop"."""
     selected = SelectedObjects.from_flags(flags)
-    return f"Restore of {selected.short} into {target}" if selected else f"Restore into {target}"
+    kind = "Recovery" if is_recovery else "Restore"
+    return f"{kind} of {selected.short} into {target}" if selected else f"{kind} into {target}"
 
 
 def format_count(count: int, noun: str) -> str:

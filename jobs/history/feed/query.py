@@ -66,7 +66,7 @@ RESTORE_COLUMNS = """
     'restore' AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at, line.status,
     line.user_id, line.database_name::text AS name,
     jsonb_build_object('mode', line.mode, 'target', line.target_name, 'source', line.source_name,
-        'proof', line.proof, 'flags', line.flags,
+        'proof', line.proof, 'flags', line.flags, 'recovery', line.recovery IS NOT NULL,
         'scheduled', CASE WHEN line.mode = 'drill' THEN
             (SELECT job.payload -> 'scheduled' FROM job_queue AS job WHERE job.id = line.id) END,
         'failed_statements', line.failed_statements, 'warnings', line.warnings,
@@ -93,6 +93,7 @@ QUEUED_COLUMNS = """
     coalesce(line.payload ->> 'database_name', line.payload ->> 'source_database_name', '') AS name,
     jsonb_build_object('error', left(line.last_error, 300), 'mode', line.payload -> 'mode',
         'scheduled', line.payload -> 'scheduled', 'label', line.payload -> 'label',
+        'recovery', line.payload -> 'pitr_server_id' IS NOT NULL,
         'flags', line.payload -> 'flags', 'target_name', line.payload -> 'target_name', 'target',
         coalesce(line.payload ->> 'target_database_name', line.payload ->> 'target_name')) AS facts
 """

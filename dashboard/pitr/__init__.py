@@ -1,0 +1,1 @@
+"""The pages for point-in-time recovery."""

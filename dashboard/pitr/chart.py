@@ -1,0 +1,133 @@
+"""Pure functions that lay out a server's recovery windows, write activity and recovery points.
+
+Positions are percentages of the chart's size, so the chart fits any width without stretching its text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+
+Span = tuple[datetime, datetime]
+
+PLOT_TOP = 36.0  # The labels are above this line, and the bars below it.
+LANES = (9.0, 20.0, 31.0)  # The baselines of the rows of labels.
+CHARACTER_WIDTH = 1.05  # A generous estimate for the narrowest chart that shows every label.
+MAX_LABEL_LENGTH = 40
+MIN_BAR_HEIGHT = 1.0  # A single commit stays visible next to a busy period.
+BAR_SHARE = 0.8  # The rest of a bucket's width separates the bars.
+
+
+@dataclass(frozen=True)
+class Band:
+    x: float
+    width: float
+
+
+@dataclass(frozen=True)
+class Bar:
+    """The commits of one period. `recoverable` says whether its start is inside a window."""
+
+    start: datetime
+    commits: int
+    x: float
+    width: float
+    height: float
+    recoverable: bool
+
+    @property
+    def y(self) -> float:
+        return 100 - self.height
+
+
+@dataclass(frozen=True)
+class Event:
+    """A recovery point to draw."""
+
+    time: datetime
+    name: str
+    url: str
+
+
+@dataclass(frozen=True)
+class Mark:
+    """An event's position. `label` is empty if newer labels leave no room for it."""
+
+    event: Event
+    x: float
+    y: float
+    label: str
+
+    @property
+    def label_on_left(self) -> bool:
+        return self.x > 50
+
+
+@dataclass(frozen=True)
+class WindowChart:
+    """A chart that is ready to render. `ticks` are the times at its start, middle and end."""
+
+    bands: list[Band]
+    bars: list[Bar]
+    marks: list[Mark]
+    ticks: list[datetime]
+    bucket_seconds: float
+
+    plot_top, plot_height = PLOT_TOP, 100 - PLOT_TOP
+
+    @property
+    def commits(self) -> int:
+        return sum(bar.commits for bar in self.bars)
+
+    @property
+    def peak(self) -> int:
+        return max((bar.commits for bar in self.bars), default=0)
+
+    @property
+    def has_gaps(self) -> bool:
+        return sum(band.width for band in self.bands) < 99.9
+
+
+def window_chart(
+    period: Span, windows: Sequence[Span], commits: Sequence[int], events: Sequence[Event]
+) -> WindowChart:
+    """Lay out a period of positive length, which `commits` divides into equal buckets."""
+    start, end = period
+    shown = [(max(first, start), min(last, end)) for first, last in windows if first <= end and last >= start]
+    bands = [Band(_x(period, first), _x(period, last) - _x(period, first)) for first, last in shown]
+    step, width, peak = (end - start) / len(commits), 100 / len(commits), max(commits)
+    bars = []
+    for number, count in enumerate(commits):
+        if count:
+            begins = start + step * number
+            height = max((100 - PLOT_TOP) * count / peak, MIN_BAR_HEIGHT)
+            recoverable = any(first <= begins <= last for first, last in windows)
+            bars.append(Bar(begins, count, width * number, width * BAR_SHARE, height, recoverable))
+    ticks = [start, start + (end - start) / 2, end]
+    return WindowChart(bands, bars, _marks(period, events), ticks, step.total_seconds())
+
+
+def _x(period: Span, moment: datetime) -> float:
+    return 100 * ((moment - period[0]) / (period[1] - period[0]))
+
+
+def _marks(period: Span, events: Sequence[Event]) -> list[Mark]:
+    """Return the marks, newest first. Each label goes in the first lane where it overlaps no other."""
+    taken: dict[float, list[tuple[float, float]]] = {lane: [] for lane in LANES}
+    marks = []
+    for event in sorted(events, key=lambda each: each.time, reverse=True):
+        if not period[0] <= event.time <= period[1]:
+            continue
+        label = (
+            event.name if len(event.name) <= MAX_LABEL_LENGTH else f"{event.name[: MAX_LABEL_LENGTH - 1]}…"
+        )
+        x, length = _x(period, event.time), (len(label) + 3) * CHARACTER_WIDTH
+        left, right = (x - length, x + 1) if x > 50 else (x - 1, x + length)
+        free = (lane for lane in LANES if all(right < low or left > high for low, high in taken[lane]))
+        if (lane := next(free, None)) is None:
+            marks.append(Mark(event, x, PLOT_TOP, ""))
+        else:
+            taken[lane].append((left, right))
+            marks.append(Mark(event, x, lane, label))
+    return marks

@@ -1,0 +1,155 @@
+"""The recovery page: a form, a confirmation that says what changes, and then the job's page."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from uuid import UUID
+
+from django.contrib import messages
+from django.http import HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+from django.utils.dateparse import parse_datetime
+
+from dashboard.pitr.recovery_form import NEW, TABLES, RecoveryForm, initial_values
+from dashboard.pitr.views import form_page, load_server, render_page
+from jobs.admin.common import secret_inputs
+from jobs.admin.common.base import current_user
+from jobs.admin.common.option_labels import with_labels
+from jobs.admin.common.views import USER_ERRORS
+from jobs.admin.restores.selection import SelectedObjects
+from jobs.errors import ServiceError
+from jobs.models import PitrServer
+from jobs.pgtools.restore.options import DESTRUCTIVE_MODES
+from jobs.pitr.points import find_point
+from jobs.pitr.recovery.enqueue import RecoveryOrder, check_recovery, enqueue_recovery
+from jobs.pitr.recovery.times import format_time
+from jobs.pitr.windows import windows_of
+from jobs.restore.check import CheckResult
+from jobs.restore.preflight.finding import Finding
+
+
+@dataclass(frozen=True)
+class Review:
+    """The contents of the confirmation page. `moment` is in the time zone that the user chose."""
+
+    order: RecoveryOrder
+    moment: datetime
+    check: CheckResult
+
+    @property
+    def time(self) -> str:
+        return format_time(self.moment, self.moment.tzinfo or UTC)
+
+    @property
+    def zone_details(self) -> str:
+        """Return the time zone's name and the same time in UTC, or "" if it is in UTC."""
+        if self.moment.tzname() == "UTC":
+            return ""
+        return f"{self.moment.tzinfo}, or {format_time(self.moment)}"
+
+    @property
+    def concerns(self) -> list[Finding]:
+        """Return the blockers and warnings. The other findings would only repeat `effects`."""
+        return [finding for finding in self.check.findings if finding.level != "ok"]
+
+    @property
+    def word(self) -> str:
+        """Return the name that the user must type, or "" if no existing data changes."""
+        return self.order.target_name if self.order.mode in DESTRUCTIVE_MODES else ""
+
+    @property
+    def effects(self) -> list[str]:
+        source, target = self.order.source_name or "the source database", self.order.target_name
+        if self.order.mode == NEW:
+            return [
+                f"The new database {target} is created with the contents of {source} at that time.",
+                "No existing database is changed.",
+            ]
+        if self.order.mode == TABLES:
+            return [
+                f"pgbr recovers {SelectedObjects.from_flags(self.order.flags)} in {target}, with the rows "
+                "committed up to that time. A dropped table is created again.",
+                "If a table exists now, it is locked while its rows are replaced. Its current rows, "
+                "including those written after that time, are kept only for Undo.",
+                "Other tables keep their current rows.",
+                "You can undo the recovery on its page.",
+            ]
+        return [
+            f"The whole database {target} is replaced with the contents of {source} at that time. Later "
+            "changes disappear from all of its tables.",
+            f"All connections to {target} are terminated.",
+            "The current database is kept under another name, so you can undo the recovery on its page.",
+        ]
+
+
+@form_page
+def recovery_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
+    server = load_server(server_id)
+    sent = request.POST if request.method == "POST" else request.GET
+    try:
+        point = find_point(server, sent["before"]) if sent.get("before") else None
+    except ServiceError as error:
+        messages.error(request, str(error))
+        return redirect("pitr-server", server.pk)
+    if request.method != "POST":
+        initial = initial_values(server, point, _requested_time(request))
+        return _render_form(request, server, RecoveryForm(request, server, point, initial=initial))
+    form = RecoveryForm(request, server, point, request.POST)
+    if form.is_valid() and sent.get("step") != "edit":
+        try:
+            return _confirm_or_enqueue(request, server, form)
+        except USER_ERRORS as error:
+            form.add_error(None, with_labels(str(error)))
+    return _render_form(request, server, form)
+
+
+def _requested_time(request: HttpRequest) -> datetime | None:
+    """Return the time in `?at=`, which the chart's bars link to.
+
+    It is rounded up to a second, because the first bar starts with the window.
+    """
+    try:
+        found = parse_datetime(request.GET.get("at", ""))
+        if found is None or found.tzinfo is None:
+            return None
+        return found.astimezone(UTC) + timedelta(microseconds=-found.microsecond % 10**6)
+    except (ValueError, OverflowError):
+        return None
+
+
+def _render_form(request: HttpRequest, server: PitrServer, form: RecoveryForm) -> HttpResponseBase:
+    return render_page(
+        request,
+        "pitr/recover.html",
+        f"Recover to just before {form.point}" if form.point else "Recover to a point in time",
+        invalid=bool(form.errors),
+        server=server,
+        crumb="Recover",
+        form=form,
+        forms={"recovery": form},
+        point=form.point,
+        windows=[] if form.point else windows_of(server),
+    )
+
+
+def _confirm_or_enqueue(request: HttpRequest, server: PitrServer, form: RecoveryForm) -> HttpResponseBase:
+    order, by = form.order(), current_user(request)
+    review = Review(order, form.moment, check_recovery(order, by=by))
+    asked = request.POST.get("step") == "go"
+    if asked and not review.check.stops and request.POST.get("word", "").strip() == review.word.strip():
+        job_id = enqueue_recovery(order, by=by)
+        secret_inputs.clear_secrets(request)
+        return redirect("admin:jobs_restorejob_change", job_id)
+    return render_page(
+        request,
+        "pitr/confirm.html",
+        f"Confirm the recovery into {order.target_name}",
+        invalid=asked,
+        server=server,
+        crumb="Recover",
+        order=order,
+        review=review,
+        fields=form.confirmed_values(),
+        wrong=asked,
+    )

@@ -1,0 +1,261 @@
+"""The recovery form, and the safe choices with which it is filled in."""
+
+from __future__ import annotations
+
+import re
+from datetime import datetime
+from functools import cached_property
+from typing import Any
+
+from django import forms
+from django.core.exceptions import ValidationError
+from django.http import HttpRequest
+from django.utils import timezone
+
+from dashboard.pitr.settings_form import clean_zone
+from jobs.admin.common import formats, secret_inputs
+from jobs.admin.common.base import current_user
+from jobs.admin.common.option_labels import PRIVATE_KEY_LABEL, TARGET_NAME_LABEL
+from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS, WriteOnlyTextarea
+from jobs.admin.restores.forms import DatabaseChoice, with_values
+from jobs.crypto import age
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for
+from jobs.errors import ServiceError
+from jobs.models import CatalogNames, Database, PitrServer, RecoveryPoint, WalFile
+from jobs.pgtools.errors import InvalidConninfo
+from jobs.pitr.recovery.enqueue import RecoveryOrder
+from jobs.pitr.recovery.times import parse_time
+from jobs.pitr.servers import databases_on
+from jobs.pitr.wal_files import private_keys_for
+from jobs.restore.check import dated_name
+from jobs.restore.target.names import MAX_NAME_BYTES, name_problem
+from jobs.util.text import quote_identifier
+from schedules.cron.zones import get_zone
+
+TABLES, NEW, REPLACE = "existing", "new", "replace"
+MODES = {
+    TABLES: "Selected tables, into the live database. Other tables are not changed, and Undo is available",
+    NEW: "The whole database, as a new database. Existing databases are not changed",
+    REPLACE: "The whole database, replacing the live one. The previous one is kept for Undo",
+}
+PLAIN_NAME = re.compile(r"[a-z_][a-z0-9_]*")
+
+
+class RecoveryForm(forms.Form):
+    """A form for recovering to just before `point`, or to a typed time if that is None."""
+
+    before = forms.CharField(required=False, widget=forms.HiddenInput)
+    at = forms.CharField(
+        label="Time",
+        max_length=100,
+        widget=forms.TextInput(NO_AUTOFILL_ATTRS),
+        help_text="Transactions that committed up to this time are included. "
+        "Examples: “2026-01-31 14:05:30”, “10 minutes ago”.",
+    )
+    timezone = forms.CharField(
+        label="Time zone",
+        max_length=100,
+        widget=forms.TextInput(NO_AUTOFILL_ATTRS),
+        help_text="It applies unless the time ends in UTC or an offset such as +01:00.",
+    )
+    source_database = forms.CharField(
+        label="Source database",
+        strip=False,
+        widget=forms.TextInput(NO_AUTOFILL_ATTRS | {"list": "source-databases"}),
+        help_text="Its name in PostgreSQL at that time. It does not have to be added to pgbr.",
+    )
+    mode = forms.ChoiceField(label="Scope", choices=list(MODES.items()), widget=forms.RadioSelect)
+    tables = forms.CharField(
+        label="Tables",
+        required=False,
+        widget=forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 2}),
+        help_text="One name or pattern per line, such as public.orders.",
+    )
+    private_key = forms.CharField(
+        label=PRIVATE_KEY_LABEL,
+        required=False,
+        widget=WriteOnlyTextarea({"rows": 2}),
+        help_text="The data is encrypted with a key that pgbr does not store. The key is used only for this "
+        "recovery, and is deleted when it ends.",
+    )
+    kept_key = forms.CharField(required=False, widget=forms.HiddenInput)
+    database = DatabaseChoice(
+        Database.objects.none(),
+        label="Database",
+        empty_label="Select a database",
+        help_text="The recovery writes with this database's server and credentials.",
+    )
+    name = forms.CharField(
+        label=TARGET_NAME_LABEL,
+        required=False,
+        strip=False,
+        widget=forms.TextInput(NO_AUTOFILL_ATTRS),
+        help_text="Leave blank to use the database above. For a new database, pgbr generates a name.",
+    )
+
+    def __init__(
+        self, request: HttpRequest, server: PitrServer, point: RecoveryPoint | None, *args: Any, **kwargs: Any
+    ) -> None:
+        super().__init__(*args, **kwargs)
+        self.request, self.server, self.point = request, server, point
+        if point is not None:
+            del self.fields["at"], self.fields["timezone"]
+            self.fields["source_database"].required = False  # The point knows its database by OID.
+        field = self.fields["database"]
+        assert isinstance(field, DatabaseChoice)  # noqa: S101
+        field.queryset = Database.objects.select_related("user").order_by("name")
+        field.viewer_id = current_user(request).pk
+        if self._kept_key():
+            self.fields["private_key"].help_text = "The key was entered. Leave this field blank to use it."
+
+    def known_databases(self) -> list[str]:
+        names = CatalogNames.objects.filter(server=self.server).values_list("database_name", flat=True)
+        return sorted(set(names) - {"", "template0"})
+
+    @cached_property
+    def may_need_key(self) -> bool:
+        """Return whether some of the server's WAL is encrypted only to keys that pgbr does not store."""
+        try:
+            stored = set(map(age.public_key, private_keys_for(self.server)))
+        except CannotDecrypt:
+            stored = set()
+        files = WalFile.objects.filter(server=self.server, delete_after=None).exclude(recipients=[])
+        return any(map(stored.isdisjoint, files.values_list("recipients", flat=True).distinct()))
+
+    def clean_timezone(self) -> str:
+        return clean_zone(self.cleaned_data["timezone"])
+
+    def clean_source_database(self) -> str:
+        return _valid_name(self.cleaned_data["source_database"])
+
+    def clean_name(self) -> str:
+        return _valid_name(self.cleaned_data["name"])
+
+    def clean_tables(self) -> list[str]:
+        if self.cleaned_data.get("mode") != TABLES:
+            return []
+        if tables := [line.strip() for line in self.cleaned_data["tables"].splitlines() if line.strip()]:
+            return tables
+        raise ValidationError("Enter at least one table, or recover the whole database.")
+
+    def clean_private_key(self) -> list[str]:
+        """Return the private keys. They are kept in the session, and pages carry only a token for them."""
+        typed = str(self.cleaned_data["private_key"])
+        try:
+            keys = age.parse_private_keys(typed or self._kept_key())
+        except age.InvalidAgeKey as error:
+            raise ValidationError(str(error)) from error
+        if typed:
+            self.data = with_values(self.data, {"kept_key": secret_inputs.store_secret(self.request, typed)})
+        return keys
+
+    def clean(self) -> dict[str, Any]:
+        values = self.cleaned_data
+        if "at" in values and "timezone" in values:
+            try:
+                values["at"] = parse_time(values["at"], get_zone(values["timezone"]))
+            except ServiceError as error:
+                self.add_error("at", str(error))
+        return values
+
+    @property
+    def moment(self) -> datetime:
+        """The target time of a valid form, in the time zone that was entered, or else the viewer's."""
+        if self.point is not None:
+            return formats.to_local_time(self.point.time)
+        at: datetime = self.cleaned_data["at"]
+        return at.astimezone(get_zone(self.cleaned_data["timezone"]))
+
+    def order(self) -> RecoveryOrder:
+        """Return the request of a valid form. May raise `USER_ERRORS`."""
+        values = self.cleaned_data
+        source, mode, database = values["source_database"], values["mode"], values["database"]
+        default_name = _name_at(source, self.moment) if mode == NEW else conninfo_for(database).dbname
+        return RecoveryOrder(
+            server=self.server,
+            source_database=source,
+            at=values.get("at"),
+            point=self.point,
+            database=database,
+            mode=mode,
+            target_name=values["name"] or default_name,
+            flags={"tables": values["tables"]} if mode == TABLES else {},
+            keys=values["private_key"],
+        )
+
+    def confirmed_values(self) -> dict[str, str]:
+        """Return the values that the confirmation page submits again, without the private key.
+
+        The time has its offset, so that it cannot be read as another moment than the one that was shown.
+        """
+        values = {name: self.data.get(name, "") for name in self.fields if name != "private_key"}
+        return values if self.point else values | {"at": self.moment.isoformat(sep=" ")}
+
+    def _kept_key(self) -> str:
+        return secret_inputs.load_secret(self.request, self.data.get("kept_key", ""))
+
+
+def initial_values(server: PitrServer, point: RecoveryPoint | None, at: datetime | None) -> dict[str, Any]:
+    """Return the choices that bring back what was lost and change the least.
+
+    Dropped or truncated tables go back into their database, and a dropped database gets its name back.
+    Anything else goes into a new database.
+    """
+    if point is None:
+        source = name_on_server(server.database) if server.database else ""
+        shown = f"{formats.to_local_time(at):%Y-%m-%d %H:%M:%S}" if at else ""
+        values = {"at": shown, "timezone": timezone.get_current_timezone_name(), "mode": NEW}
+        return values | {"source_database": source, "database": server.database_id}
+    source, tables = point.database_name, _tables_at(point)
+    registered = [each for each in databases_on(server) if name_on_server(each) == source]
+    registered.sort(key=lambda each: (each.pk != server.database_id, each.user_id != server.user_id))
+    is_database = not point.relation_oid
+    return {
+        "before": point.public_id,
+        "source_database": source,
+        "mode": TABLES if tables else NEW,
+        "tables": "\n".join(tables),
+        "database": registered[0].pk if registered else server.database_id,
+        "name": source if is_database or (tables and not registered) else "",
+    }
+
+
+def name_on_server(database: Database) -> str:
+    """Return a registered database's name in PostgreSQL, or "" if its connection is unusable."""
+    try:
+        return conninfo_for(database).dbname
+    except (CannotDecrypt, InvalidConninfo):
+        return ""
+
+
+def _tables_at(point: RecoveryPoint) -> list[str]:
+    """Return patterns for the tables that the point's transaction hit, such as with TRUNCATE CASCADE."""
+    if not point.table_name:
+        return []
+    same = RecoveryPoint.objects.filter(
+        server_id=point.server_id,
+        timeline=point.timeline,
+        stop_lsn=point.stop_lsn,
+        database_oid=point.database_oid,
+    )
+    others = same.exclude(table_name="").exclude(pk=point.pk).order_by("schema_name", "table_name")
+    return [f"{_pattern(each.schema_name)}.{_pattern(each.table_name)}" for each in (point, *others)]
+
+
+def _pattern(name: str) -> str:
+    return name if PLAIN_NAME.fullmatch(name) else quote_identifier(name)
+
+
+def _valid_name(name: str) -> str:
+    if not name.strip():
+        return ""
+    if problem := name_problem(name):
+        raise ValidationError(problem)
+    return name
+
+
+def _name_at(source: str, moment: datetime) -> str:
+    """Return a name for a recovered copy, such as "shop_2026_01_31_140530"."""
+    clock = f"_{moment:%H%M%S}"
+    return dated_name(source[: MAX_NAME_BYTES - len("_2026_01_31") - len(clock)], moment) + clock

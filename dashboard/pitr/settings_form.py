@@ -1,0 +1,96 @@
+"""The form for a server's point-in-time recovery settings."""
+
+from __future__ import annotations
+
+from django import forms
+from django.core.exceptions import ValidationError
+from django.http import HttpRequest
+from django.utils import timezone
+
+from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
+from jobs.models import Database, PitrServer, Storage
+from jobs.pitr.options import MAX_KEEP_DAYS, PitrSettings, allowed_storages, default_storage_for
+from jobs.util.text import format_bytes, parse_bytes
+from schedules.cron import CronError
+from schedules.cron.user_input import read_zone
+
+
+def _text_field(label: str, help_text: str, *, required: bool = True) -> forms.CharField:
+    widget = forms.TextInput(NO_AUTOFILL_ATTRS)
+    return forms.CharField(label=label, help_text=help_text, required=required, max_length=200, widget=widget)
+
+
+class SettingsForm(forms.Form):
+    """A form that starts with the server's settings, or with the defaults for a new one."""
+
+    keep_days = forms.IntegerField(
+        label="Retention in days",
+        min_value=1,
+        max_value=MAX_KEEP_DAYS,
+        help_text="You can recover to any time in this period. Older base backups and WAL are deleted.",
+    )
+    storage = forms.ModelChoiceField(
+        Storage.objects.none(),
+        label="Storage",
+        empty_label=None,
+        help_text="Only instance-wide storages and those of superusers can be used.",
+    )
+    allow_unlimited_wal = forms.BooleanField(
+        label="Allow unlimited WAL",
+        required=False,
+        help_text="Accept a server without max_slot_wal_keep_size. Its disk can fill up while pgbr is down.",
+    )
+    base_backup_cron = _text_field(
+        "Base backup schedule", "A cron expression. More frequent base backups make recoveries faster."
+    )
+    drill_cron = _text_field(
+        "Drill schedule",
+        "A cron expression. A drill tests a recovery in a temporary instance. Leave blank for none.",
+        required=False,
+    )
+    timezone = _text_field("Time zone", "The time zone of both schedules, such as Europe/Berlin.")
+    max_retained_bytes = _text_field(
+        "Limit on retained WAL",
+        "If the slot keeps more than this on the server, pgbr drops it, which ends the recovery window.",
+    )
+
+    def __init__(self, request: HttpRequest, database: Database, server: PitrServer | None) -> None:
+        if server is None or server.is_being_deleted:
+            zone = timezone.get_current_timezone_name()
+            self.current = PitrSettings(storage=default_storage_for(database), timezone=zone)
+        else:
+            self.current = PitrSettings.of(server)
+        initial = self.current.columns() | {
+            "max_retained_bytes": format_bytes(self.current.max_retained_bytes)
+        }
+        super().__init__(request.POST if request.method == "POST" else None, initial=initial)
+        storage = self.fields["storage"]
+        assert isinstance(storage, forms.ModelChoiceField)  # noqa: S101
+        storage.queryset = allowed_storages().order_by("name")
+        if server is not None and server.enabled and server.system_identifier:
+            storage.disabled = True
+            storage.help_text = "To use another storage, disable point-in-time recovery and enable it again."
+
+    def clean_timezone(self) -> str:
+        return clean_zone(self.cleaned_data["timezone"])
+
+    def clean_max_retained_bytes(self) -> int:
+        text = self.cleaned_data["max_retained_bytes"]
+        if text == self.initial["max_retained_bytes"]:  # It is shown rounded.
+            return self.current.max_retained_bytes
+        try:
+            return parse_bytes(text, unit="GB")
+        except ValueError as error:
+            raise ValidationError(str(error)) from error
+
+    def settings(self) -> PitrSettings:
+        """Return the entered settings, or the initial ones if the form was not submitted or is invalid."""
+        return PitrSettings(**self.cleaned_data) if self.is_valid() else self.current
+
+
+def clean_zone(text: str) -> str:
+    """Return the IANA name of a typed time zone, or raise `ValidationError`."""
+    try:
+        return read_zone(text)
+    except CronError as error:
+        raise ValidationError(str(error).removeprefix("time zone: ")) from error

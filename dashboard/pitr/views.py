@@ -1,0 +1,237 @@
+"""The list of servers, a server's page and its actions, and the pages that enable and disable recovery.
+
+`dashboard.accounts.permissions` restricts all of them to superusers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+from uuid import UUID
+
+from django.contrib import admin, messages
+from django.db.models import Q
+from django.http import HttpRequest, HttpResponseBase
+from django.shortcuts import get_object_or_404, redirect
+from django.template.response import TemplateResponse
+from django.urls import reverse
+from django.views.decorators.http import require_http_methods, require_POST, require_safe
+
+from dashboard.pitr.overview import PERIODS, ServerView
+from dashboard.pitr.settings_form import SettingsForm
+from jobs.admin.common.base import current_user
+from jobs.admin.common.confirm import Confirmation
+from jobs.admin.common.views import USER_ERRORS, report_errors
+from jobs.db.sql import sanitize_text
+from jobs.errors import InvalidValue
+from jobs.models import Database, PitrServer, RecoveryPoint, RestoreJob
+from jobs.pitr import enable, preflight, slot
+from jobs.pitr.base_backup.enqueue import enqueue_base_backup
+from jobs.pitr.recovery.drill import enqueue_pitr_drill
+from jobs.pitr.servers import server_for
+from jobs.processors.request_limits import inspection_limit
+from jobs.restore.preflight.finding import Finding
+from schedules.pitr import enable_pitr
+
+MAX_POINTS = 25
+MAX_SEARCH_LENGTH = 200
+
+form_page = require_http_methods(["GET", "HEAD", "POST"])
+
+
+def render_page(
+    request: HttpRequest, template: str, title: str, *, invalid: bool = False, **context: Any
+) -> TemplateResponse:
+    shared = admin.site.each_context(request) | {"title": title}
+    return TemplateResponse(request, template, shared | context, status=400 if invalid else 200)
+
+
+def load_server(server_id: UUID) -> PitrServer:
+    return get_object_or_404(PitrServer.objects.select_related("database", "storage"), pk=server_id)
+
+
+@require_safe
+def server_list(request: HttpRequest) -> HttpResponseBase:
+    servers = PitrServer.objects.select_related("storage").order_by("-enabled", "name")
+    views = [ServerView(server) for server in servers]
+    return render_page(request, "pitr/list.html", "Point-in-time recovery", views=views)
+
+
+@require_safe
+def server_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
+    server = load_server(server_id)
+    view = ServerView(server)
+    period = asked if (asked := request.GET.get("period", "")) in PERIODS else "all"
+    search = sanitize_text(request.GET.get("q", "")).strip()[:MAX_SEARCH_LENGTH]
+    points = RecoveryPoint.objects.filter(_matching(search), server=server)
+    found = view.rows(points.order_by("-time", "-stop_lsn", "schema_name", "table_name")[: MAX_POINTS + 1])
+    return render_page(
+        request,
+        "pitr/server.html",
+        f"Point-in-time recovery of {server.name}",
+        server=server,
+        view=view,
+        period=period,
+        periods=[(key, label) for key, (label, _) in PERIODS.items()],
+        search=search,
+        points=found[:MAX_POINTS],
+        more_points=len(found) > MAX_POINTS,
+        chart=view.chart(period, found[:MAX_POINTS]),
+        drop_sql=slot.drop_sql(server.slot_name) if server.slot_exists and not server.enabled else "",
+        has_drill=bool(server.drill_id) and RestoreJob.objects.filter(pk=server.drill_id).exists(),
+    )
+
+
+def _matching(search: str) -> Q:
+    """Return the filter for the points whose database, table or qualified table name contains a text."""
+    if not search:
+        return Q()
+    schema, _, table = search.rpartition(".")
+    qualified = Q(schema_name__iendswith=schema, table_name__istartswith=table)
+    return Q(database_name__icontains=search) | Q(table_name__icontains=search) | qualified
+
+
+@require_POST
+def start_base_backup(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
+    server = load_server(server_id)
+    with report_errors(request):
+        return redirect("admin:jobs_backupjob_change", enqueue_base_backup(server, by=current_user(request)))
+    return redirect("pitr-server", server.pk)
+
+
+@require_POST
+def start_drill(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
+    server = load_server(server_id)
+    with report_errors(request):
+        return redirect("admin:jobs_restorejob_change", enqueue_pitr_drill(server, by=current_user(request)))
+    return redirect("pitr-server", server.pk)
+
+
+@form_page
+def enable_page(request: HttpRequest, database_id: UUID) -> HttpResponseBase:
+    database = get_object_or_404(Database.objects.select_related("user"), pk=database_id)
+    server = server_for(database)
+    if server is not None and server.enabled:
+        messages.info(request, f"Point-in-time recovery is already enabled for {server.name}.")
+        return redirect("pitr-server", server.pk)
+    form = SettingsForm(request, database, server)
+    findings = [] if form.errors else _findings(request, database, form)
+    blocked = any(finding.level == "stop" for finding in findings)
+    asked = request.POST.get("step") == "go"
+    if asked and form.is_valid() and not blocked and (enabled := _save(request, database, form)):
+        messages.success(request, f"Point-in-time recovery is enabled for {enabled.name}.")
+        return redirect("pitr-server", enabled.pk)
+    return render_page(
+        request,
+        "pitr/settings.html",
+        f"Enable point-in-time recovery for {database.name}",
+        invalid=asked or bool(form.errors),
+        form=form,
+        forms={"settings": form},
+        findings=findings,
+        blocked=blocked,
+        enabling=True,
+        back=reverse("admin:jobs_database_change", args=[database.pk]),
+    )
+
+
+@form_page
+def settings_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
+    server = load_server(server_id)
+    if not server.enabled or server.database is None:
+        messages.error(request, f"Point-in-time recovery is disabled for {server.name}. Enable it first.")
+        return redirect("pitr-server", server.pk)
+    form = SettingsForm(request, server.database, server)
+    if form.is_valid() and _save(request, server.database, form):
+        messages.success(request, "The settings were saved.")
+        return redirect("pitr-server", server.pk)
+    return render_page(
+        request,
+        "pitr/settings.html",
+        f"Recovery settings of {server.name}",
+        invalid=bool(form.errors),
+        server=server,
+        crumb="Settings",
+        form=form,
+        forms={"settings": form},
+        back=reverse("pitr-server", args=[server.pk]),
+    )
+
+
+def _findings(request: HttpRequest, database: Database, form: SettingsForm) -> list[Finding]:
+    try:
+        with inspection_limit.acquire(current_user(request)):
+            return preflight.check(database, form.settings())
+    except USER_ERRORS as error:
+        return [Finding("stop", "The checks could not run", str(error))]
+
+
+def _save(request: HttpRequest, database: Database, form: SettingsForm) -> PitrServer | None:
+    """Apply the form's settings and return the server, or add the refusal to the form and return None."""
+    try:
+        return enable_pitr(database, form.settings(), by=current_user(request))
+    except USER_ERRORS as error:
+        field = error.field if isinstance(error, InvalidValue) and error.field in form.fields else None
+        form.add_error(field, str(error))
+        return None
+
+
+@form_page
+def disable_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
+    server = load_server(server_id)
+    plan = Confirmation(
+        title=f"Disable point-in-time recovery for {server.name}",
+        word=server.name if server.enabled else "",  # Otherwise this only tries to drop the slot again.
+        steps=[
+            "pgbr stops streaming WAL, taking base backups and running drills. Later changes cannot be "
+            "recovered to a point in time.",
+            f"The replication slot {server.slot_name} is dropped.",
+        ],
+        kept=["The stored base backups and WAL. You can still recover from them.", "All other backups."],
+        verb="Disable",
+        purpose="disable it",
+        unchanged="Nothing was changed.",
+    )
+
+    def disable() -> HttpResponseBase:
+        if enable.disable(server, by=current_user(request), slot_dropped="slot_dropped" in request.POST):
+            messages.warning(request, "Point-in-time recovery is disabled, but the slot was not dropped.")
+        else:
+            messages.success(request, "Point-in-time recovery is disabled, and the slot was dropped.")
+        return redirect("pitr-server", server.pk)
+
+    return _confirm(request, server, plan, disable)
+
+
+@form_page
+def delete_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
+    server = load_server(server_id)
+    plan = Confirmation(
+        title=f"Delete the recovery data of {server.name}",
+        word=server.name,
+        lost=[f"Its base backups, WAL and recovery points in the storage {server.storage.name}."],
+        kept=["The server's databases and all other backups."],
+        blocked=["Point-in-time recovery is enabled. Disable it first."] if server.enabled else [],
+    )
+
+    def delete() -> HttpResponseBase:
+        enable.forget(server, by=current_user(request))
+        state = "is being" if PitrServer.objects.filter(pk=server.pk).exists() else "was"
+        messages.success(request, f"The recovery data of {server.name} {state} deleted.")
+        return redirect("pitr-list")
+
+    return _confirm(request, server, plan, delete)
+
+
+def _confirm(
+    request: HttpRequest, server: PitrServer, plan: Confirmation, act: Callable[[], HttpResponseBase]
+) -> HttpResponseBase:
+    """Show a confirmation page, or call `act` once the user has typed the server's name."""
+    back = reverse("pitr-server", args=[server.pk])
+    asked = request.method == "POST" and not plan.blocked
+    if asked and request.POST.get("word", "").strip() == plan.word.strip():
+        with report_errors(request):
+            return act()
+        return redirect(back)
+    template = "admin/jobs/confirm_deletion.html"
+    return render_page(request, template, plan.title, invalid=asked, plan=plan, back=back, wrong=asked)

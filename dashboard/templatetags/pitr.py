@@ -1,0 +1,49 @@
+"""Template tags for point-in-time recovery, mostly for pages that belong to `jobs`."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+
+from django import template
+from django.utils.safestring import SafeString
+
+from dashboard.pitr.overview import PointRow, ServerView
+from dashboard.pitr.recovery_form import name_on_server
+from jobs.admin.common import formats
+from jobs.models import Database, PitrServer, RecoveryPoint
+from jobs.pitr.servers import server_for
+
+MAX_POINTS = 3
+STATEMENT = re.compile(r"\b(?:ALTER|GRANT|SELECT) [^;`]*;")
+
+register = template.Library()
+
+
+@dataclass(frozen=True)
+class DatabasePanel:
+    """A database's server, if it has one, and the database's latest recovery points."""
+
+    view: ServerView | None = None
+    points: list[PointRow] = field(default_factory=list)
+
+
+@register.simple_tag
+def pitr_of(database: Database) -> DatabasePanel:
+    """Return the panel for a database's page. The template checks that the user is a superuser."""
+    if (server := server_for(database)) is None:
+        return DatabasePanel()
+    view = ServerView(server)
+    points = RecoveryPoint.objects.filter(server=server, database_name=name_on_server(database))
+    return DatabasePanel(view, view.rows(points.order_by("-time", "-stop_lsn")[:MAX_POINTS]))
+
+
+@register.filter
+def with_sql(text: str) -> SafeString:
+    """Escape a text, and show its SQL statements and its parts in backticks as code."""
+    return formats.codes(STATEMENT.sub(r"`\g<0>`", text).replace("``", "`"))
+
+
+@register.simple_tag
+def pitr_servers() -> list[PitrServer]:
+    return list(PitrServer.objects.order_by("-enabled", "name"))
