@@ -331,7 +331,7 @@ def _pitr_metrics() -> Iterable[Metric]:
         pitr_retained_bytes="WAL that pgbr's slot keeps on the server.",
         pitr_base_backup_timestamp_seconds="Completion time of the newest base backup.",
         pitr_drill_timestamp_seconds="Completion time of the last recovery drill.",
-        pitr_drill_duration_seconds="Recovery time in the last drill, unless it failed.",
+        pitr_drill_duration_seconds="Duration of the last recovery drill, unless it failed.",
     )
     problems = Gauges(["server", "kind"], pitr_problem="1 if the server has this problem, otherwise 0.")
     for server in PitrServer.objects.all():

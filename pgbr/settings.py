@@ -225,7 +225,7 @@ PROCESSORS = {
 }
 PITR_PROCESSORS = {
     "backup": "jobs.pitr.base_backup.processor.BaseBackupProcessor",
-    "restore": "jobs.pitr.recovery.processor.RecoveryProcessor",
+    "restore": "jobs.pitr.recovery.drill_processor.PitrRestoresProcessor",
 }
 # Maintenance tasks, as (dotted path of a function without arguments, thread name, interval in seconds). Tasks
 # with the same thread name share one thread.

@@ -19,6 +19,7 @@ from jobs.models import BackupCopy, BackupJob, HistoryRow, MigrationJob, QueuedJ
 from jobs.models.history import HISTORY
 from jobs.pgtools.restore.options import DESTRUCTIVE_MODES
 from jobs.pitr.base_backup.enqueue import rerun_base_backup
+from jobs.pitr.recovery.drill import rerun_pitr_drill
 from jobs.pitr.recovery.enqueue import rerun_recovery
 from jobs.restore.enqueue import rerun_restore
 from jobs.roles import Role, require_role, visible_to
@@ -56,8 +57,8 @@ def rerun_job(job_id: UUID, *, by: User, confirmed: bool = False) -> UUID:
 
 
 def _enqueue_again(row: HistoryRow, by: User) -> UUID:
-    if isinstance(row, RestoreJob) and row.recovery is not None and not row.is_drill:
-        return rerun_recovery(row, by=by)
+    if isinstance(row, RestoreJob) and row.recovery is not None:
+        return rerun_pitr_drill(row, by=by) if row.is_drill else rerun_recovery(row, by=by)
     if isinstance(row, RestoreJob):
         return rerun_drill(row, by=by) if row.is_drill else rerun_restore(row, by=by)
     if isinstance(row, MigrationJob):

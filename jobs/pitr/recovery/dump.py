@@ -42,11 +42,16 @@ PREPARED = "SELECT gid FROM pg_catalog.pg_prepared_xacts WHERE database = pg_cat
 
 
 def dump_database(
-    job: Job, recovered: Recovered, name: str, request: RestoreRequest, folder: Path, control: JobControl
+    job: Job,
+    recovered: Recovered,
+    name: str,
+    request: RestoreRequest | None,
+    folder: Path,
+    control: JobControl,
 ) -> RestoreSource:
     """Dump what the requested restore needs of the database `name` into `folder`, and return it.
 
-    Raises `JobFailed`, `Stopped`, `StoreError` or `OSError`.
+    Without a request, dump all of it. Raises `JobFailed`, `Stopped`, `StoreError` or `OSError`.
     """
     folder.mkdir()
     login = recovered.login.replace_database(name)
@@ -55,7 +60,7 @@ def dump_database(
         source = inspect_source(login, DUMP_FLAGS, folder, APPLICATION_NAME, control)
         dumper = _Dumper(job, source, folder, control)
         dump_flags = DUMP_FLAGS
-        if request.flags.selects:
+        if request is not None and request.flags.selects:
             outline = dumper.run("outline.dump", replace(DUMP_FLAGS, schema_only=True)).contents().toc
             assert outline is not None  # noqa: S101  # The custom format has a table of contents.
             skipped = _unselected_tables(outline, request, source)
