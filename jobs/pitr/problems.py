@@ -19,6 +19,7 @@ from jobs.models import BackupJob, PitrServer, QueuedJob, RestoreJob, WalGap
 from jobs.models.base import Queue
 from jobs.models.history import BASE_BACKUPS, Proof, Status
 from jobs.models.queue import IN_QUEUE
+from jobs.pitr.status import status_of
 from jobs.pitr.windows import chains_of
 from jobs.util.text import format_bytes
 from pgbr.invocation import command
@@ -86,6 +87,13 @@ def problems_of(server: PitrServer) -> list[PitrProblem]:
         return list(_leftover_slot(server))
     checks = (_streaming, _gap, _base_backups, _drill, _retained_wal)
     return [problem for check in checks for problem in check(server)]
+
+
+def status_with_problems(server: PitrServer) -> dict[str, Any]:
+    """Return a server's status, settings and problems as JSON values, for `pitr_status` and the API."""
+    settings = ("base_backup_cron", "drill_cron", "timezone", "allow_unlimited_wal", "max_retained_bytes")
+    status = status_of(server).as_dict() | {name: getattr(server, name) for name in settings}
+    return status | {"problems": [one.as_dict() for one in problems_of(server)]}
 
 
 def recent_gaps(server: PitrServer) -> QuerySet[WalGap]:

@@ -35,6 +35,7 @@ VERBS = {
     "restore": "requested a restore into",
     "migrate": "requested a migration into",
     "drill": "requested a drill of",
+    "recover server": "requested a data directory from",
     "run": "ran",
     "rerun": "re-ran",
     "cancel": "cancelled",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -71,14 +71,18 @@ class Recovered:
 
 
 @dataclass
-class _Progress:
+class Progress:
+    """The phase of a recovery and its bytes. `on_phase` is called with the name of each new phase."""
+
     phase: str = "unpacking"
     done: int = 0
     total: int = 0
     log_tail: LogTail = field(default_factory=LogTail)
+    on_phase: Callable[[str], object] = str
 
     def begin(self, phase: str, total: int = 0) -> None:
         self.phase, self.done, self.total = phase, 0, total
+        self.on_phase(phase)
 
     def advance(self, done: int) -> None:
         self.done = done
@@ -95,18 +99,10 @@ def recover(job: Job, target: RecoveryTarget, folder: Path, control: JobControl)
     Progress is saved to the job's history until then. On exit the server is stopped and its files are
     removed. Raises `JobFailed`, `HandBack` or `Stopped`.
     """
-    route, progress = control.retry_on_outage(partial(plan_route, target)), _Progress()
+    route, progress = control.retry_on_outage(partial(plan_route, target)), Progress()
     with ExitStack() as stack:
-        with _as_failure(control, progress), report_progress(job, control, progress):
-            require_space(folder, route.plan.base.data_bytes + 2 * BATCH_BYTES)
-            stack.callback(remove_server, folder)
-            server = TemporaryServer(folder, target.server.major or 0, control, progress.log_tail.add)
-            progress.begin("unpacking", route.base.size)
-            _unpack(route.base, server.data, progress, control)
-            progress.begin("verifying")
-            verify_base_backup(server.tools, server.data, control)
-            stop = locate_stop(route, server.tools, server.data, folder, control)
-            _replay(server, route, stop, progress, control)
+        with as_recovery_failure(control, progress), report_progress(job, control, progress):
+            server, stop = stack.enter_context(replayed(route, folder, control, progress))
             server.open_up()
             child = stack.enter_context(server.running())
             if not server.wait_until_ready(child):
@@ -114,6 +110,25 @@ def recover(job: Job, target: RecoveryTarget, folder: Path, control: JobControl)
             with server.login.connect(server.folder, "pgbr recovery") as session:
                 rows: list[Any] = session.execute(DATABASES).fetchall()
         yield Recovered(server, route, stop, {oid: decode_name(name) for oid, name in rows})
+
+
+@contextmanager
+def replayed(
+    route: Route, folder: Path, control: JobControl, progress: Progress
+) -> Iterator[tuple[TemporaryServer, Stop]]:
+    """Yield a server replayed to the target, promoted and shut down. Its files are removed on exit."""
+    require_space(folder, route.plan.base.data_bytes + 2 * BATCH_BYTES)
+    try:
+        server = TemporaryServer(folder, route.target.server.major or 0, control, progress.log_tail.add)
+        progress.begin("unpacking", route.base.size)
+        _unpack(route.base, server.data, progress, control)
+        progress.begin("verifying")
+        verify_base_backup(server.tools, server.data, control)
+        stop = locate_stop(route, server.tools, server.data, folder, control)
+        _replay(server, route, stop, progress, control)
+        yield server, stop
+    finally:
+        remove_server(folder)
 
 
 def verify_base_backup(tools: ServerTools, data: Path, control: JobControl) -> None:
@@ -142,7 +157,7 @@ def recovery_settings(route: Route, stop: Stop) -> dict[str, str]:
 
 
 @contextmanager
-def _as_failure(control: JobControl, progress: _Progress) -> Iterator[None]:
+def as_recovery_failure(control: JobControl, progress: Progress) -> Iterator[None]:
     try:
         with as_job_failure(control):
             yield
@@ -154,7 +169,7 @@ def _as_failure(control: JobControl, progress: _Progress) -> Iterator[None]:
         raise
 
 
-def _unpack(stored: Artifact, data: Path, progress: _Progress, control: JobControl) -> None:
+def _unpack(stored: Artifact, data: Path, progress: Progress, control: JobControl) -> None:
     """Unpack a base backup. If its file is bad, take it out of the windows, which then use an earlier one."""
     try:
         with mark_damaged_on_error(stored, control):
@@ -165,13 +180,13 @@ def _unpack(stored: Artifact, data: Path, progress: _Progress, control: JobContr
         raise
     except ArtifactCorrupt as error:
         raise JobFailed(
-            f"The base backup {stored.location} is corrupt, and pgbr no longer uses it. Re-run the job to "
+            f"The base backup {stored.location} is corrupt, and pgbr no longer uses it. Try again to "
             "recover from an earlier base backup, if the recovery window has one."
         ) from error
 
 
 def _replay(
-    server: TemporaryServer, route: Route, stop: Stop, progress: _Progress, control: JobControl
+    server: TemporaryServer, route: Route, stop: Stop, progress: Progress, control: JobControl
 ) -> None:
     feed = WalFeed(route, stop, server, control)
     feed.prepare()

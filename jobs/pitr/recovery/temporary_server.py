@@ -75,12 +75,12 @@ SESSION_SETTINGS = {
 SESSION_SETTINGS_17 = {"event_triggers": "off", "transaction_timeout": "0"}
 # Files that would bring in the source's configuration or make the server a standby.
 SOURCE_FILES = (
-    "postgresql.auto.conf",
     "standby.signal",
     "recovery.signal",
     "recovery.conf",
     "postmaster.pid",
 )
+SOURCE_SUFFIX = ".source"
 MAINTENANCE_DATABASES = ("template0", "template1", "postgres")
 MISSING_LOCALE = re.compile(r'initialized with LC_\w+ "([^"]+)",\s+which is not recognized')
 LISTED_LOCALE = re.compile(r'pgbr_locale = "([^"]+)"')
@@ -143,6 +143,8 @@ class TemporaryServer:
             "ident_file": str(self.folder / "pg_ident.conf"),
             **recovery,
         }
+        with suppress(FileNotFoundError):  # A recovered data directory keeps it for reference.
+            (self.data / "postgresql.auto.conf").replace(self.data / f"postgresql.auto.conf{SOURCE_SUFFIX}")
         for name in SOURCE_FILES:
             (self.data / name).unlink(missing_ok=True)
         files = {

@@ -1,0 +1,72 @@
+"""The `pitr_status` command, which shows the recovery windows, lag and problems of servers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from django.core.management.base import CommandParser
+
+from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.text import format_seconds, format_size, format_time, printable
+from jobs.models import PitrServer
+from jobs.models.history import Proof
+from jobs.pitr.problems import problems_of, status_with_problems
+from jobs.pitr.recovery import times
+from jobs.pitr.servers import find_server, require_superuser
+from jobs.pitr.status import PitrStatus, status_of
+from jobs.util.text import pluralize
+from pgbr.invocation import command
+
+
+class Command(PgbrCommand):
+    help = "Show the recovery windows, lag and problems of point-in-time recovery."
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        parser.add_argument(
+            "name", nargs="?", metavar="NAME", help="a server, or any database on it (default: all servers)"
+        )
+        add_user_option(parser)
+        add_json_option(parser)
+
+    def handle(self, **options: Any) -> None:
+        user, name = acting_user(options["user"]), options["name"]
+        require_superuser(user)
+        servers = list(PitrServer.objects.all()) if name is None else [find_server(name, user)]
+        for server in servers:
+            if options["json"]:
+                self.print_json(status_with_problems(server))
+                continue
+            self.print_line(printable(server.name))
+            for label, text in _describe(status_of(server)):
+                self.print_line(f"  {label:<13}{printable(text)}")
+        if not (servers or options["json"]):
+            self.print_line(
+                f"No server has point-in-time recovery. Enable it with `{command('enable_pitr')}`."
+            )
+
+
+def _describe(status: PitrStatus) -> Iterator[tuple[str, str]]:
+    server = status.server
+    yield "state", status.state
+    if server.major:
+        yield "server", f"PostgreSQL {server.major} at {server.address or 'an unknown address'}"
+    for window in status.windows:
+        yield "window", f"{times.format_time(window.start)} to {times.format_time(window.end)}"
+    if not status.windows:
+        yield "window", "none"
+    if status.lag_seconds is not None:
+        yield "lag", f"{format_seconds(status.lag_seconds)}, {format_size(server.lag_bytes or 0)}"
+    bases = pluralize(len(status.base_backups), "base backup")
+    stored = f"{bases} ({format_size(status.base_backup_bytes)}) and {format_size(status.wal_bytes)} of WAL"
+    yield "stored", f"{stored} in {server.storage.name}"
+    if server.enabled:
+        yield "retention", pluralize(server.keep_days, "day")
+        yield "next base", format_time(server.next_base_backup_at)
+        yield "next drill", format_time(server.next_drill_at)
+    if server.drill_result:
+        took = f", took {format_seconds(server.drill_seconds)}" if server.drill_seconds else ""
+        yield "last drill", f"{Proof(server.drill_result).label}, {format_time(server.drill_at)}{took}"
+    for problem in problems_of(server):
+        yield "warning" if problem.is_warning else "problem", f"{problem.title}. {problem.detail}"
+        yield "", f"-> {problem.remedy}"

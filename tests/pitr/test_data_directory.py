@@ -1,0 +1,135 @@
+"""`recover_server` writes a data directory that plain pg_ctl starts at the requested point."""
+
+import errno
+import shutil
+import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import psycopg
+import pytest
+from django.utils import timezone
+
+from jobs.models import ActivityEvent
+from jobs.pitr.recovery import data_directory
+from pgbr.postgres.os_user import server_account
+from pgbr.postgres.server_tools import ServerTools
+from tests.management.conftest import call as call
+from tests.pitr import sources
+from tests.pitr.indexing import MAJORS
+from tests.pitr.recorded import recorded_server
+from tests.pitr.recovering import Protected, shared_source
+from tests.servers import TestServer
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
+ROLES = "SELECT rolname FROM pg_roles ORDER BY 1"
+DATABASES = "SELECT datname || datallowconn FROM pg_database ORDER BY 1"
+
+
+@pytest.fixture(scope="module", params=MAJORS)
+def source(request: pytest.FixtureRequest) -> Iterator[TestServer]:
+    with shared_source(request.param) as server:
+        yield server
+
+
+@pytest.fixture
+def destination(source) -> Iterator[Path]:
+    """Return a short path, because it holds a socket, and one that the server's account can reach."""
+    path = source.cluster.data.parent / "new dir"
+    yield path
+    shutil.rmtree(path, ignore_errors=True)
+
+
+@contextmanager
+def started(result):
+    """Start a recovered directory with nothing but pg_ctl, and yield a function that queries it."""
+    tools, path = ServerTools(Path(result["pg_ctl"]).parent, None), result["path"]
+    done = tools.run("pg_ctl", "-D", path, "-l", f"{path}/test.log", "start", account=server_account())
+    try:
+        assert done.returncode == 0, Path(path, "test.log").read_text()
+        with psycopg.connect(host=path, port=5432, user="postgres", dbname="shop", autocommit=True) as conn:
+            yield lambda statement: [row[0] for row in conn.execute(statement)]
+    finally:
+        tools.run("pg_ctl", "-D", path, "-m", "immediate", "stop", account=server_account())
+
+
+def test_the_directory_is_at_the_point_and_neither_archives_nor_subscribes(
+    transactional_db, source, superuser, tmp_path, destination, call
+):
+    archived = source.cluster.log / "archived.txt"
+    command = f"pwd >> {archived}"
+    sources.configure(source, archive_mode="on", archive_command=command, max_logical_replication_workers="0")
+    shop = Protected(source, superuser, tmp_path)
+    shop.run("CREATE TABLE orders AS SELECT 1 AS id")
+    with socket.socket() as publisher:  # It does not listen.
+        publisher.bind(("127.0.0.1", 0))
+        address = f"host=127.0.0.1 port={publisher.getsockname()[1]}"
+        shop.admin(f"CREATE SUBSCRIPTION feed CONNECTION '{address}' PUBLICATION p WITH (connect = false)")
+        shop.admin("ALTER SUBSCRIPTION feed ENABLE")
+        shop.admin("ALTER SYSTEM SET max_logical_replication_workers = 4")  # It needs a restart.
+        shop.back_up()
+        shop.run("INSERT INTO orders VALUES (2)")
+        moment = timezone.now()
+        shop.run("INSERT INTO orders VALUES (3)")
+        shop.run("DROP TABLE orders")
+        shop.store()
+        is_oldest = source.major == MAJORS[0]
+        target = (
+            ("--at", moment.isoformat()) if is_oldest else ("--before", shop.point("drop_table").public_id)
+        )
+        if is_oldest:
+            destination.mkdir(mode=0o755)
+
+        said = call("recover_server", "shop", *target, "--to", str(destination), "--json")
+
+        assert said.code == 0, said.err
+        assert command in (destination / "postgresql.auto.conf.source").read_text()
+        with started(said.objects[0]) as query:
+            assert query("SELECT id FROM orders ORDER BY id") == ([1, 2] if is_oldest else [1, 2, 3])
+            assert query("INSERT INTO orders VALUES (4) RETURNING id") == [4]
+            assert (query(ROLES), query(DATABASES)) == (shop.admin(ROLES), shop.admin(DATABASES))
+            assert query("SELECT subenabled FROM pg_subscription") == [True]
+            settings = ("archive_mode", "max_logical_replication_workers", "listen_addresses", "fsync")
+            assert [query(f"SHOW {name}")[0] for name in settings] == ["off", "0", "", "on"]
+    until(archived.exists, "the source to archive a segment")
+    assert set(archived.read_text().splitlines()) == {str(source.cluster.data)}
+    assert ActivityEvent.objects.filter(action="recover server", object_name="main").count() == 1
+
+
+def test_a_failed_write_leaves_no_directory(tmp_path, monkeypatch):
+    class Server:
+        data = tmp_path / "data"
+
+    def disk_full(_):
+        assert not (tmp_path / "new" / "PG_VERSION").exists()
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    (Server.data / "base").mkdir(parents=True)
+    (Server.data / "PG_VERSION").touch()
+    monkeypatch.setattr(data_directory, "_sync_tree", disk_full)
+    with pytest.raises(data_directory.JobFailed, match="No space left"):
+        data_directory._move(Server, tmp_path / "new")
+    assert not (tmp_path / "new").exists()
+
+
+def test_refusals_and_failures_leave_the_destination_alone(user, superuser, tmp_path, call):
+    recorded_server(superuser)
+    (tmp_path / "mine").write_text("data")
+    new, inside = str(tmp_path / "new"), ("--at", "10 minutes ago")
+    for arguments, code, text in [
+        ((*inside, "--to", str(tmp_path)), 2, "not an empty directory"),
+        ((*inside, "--to", str(tmp_path / "mine")), 2, "not an empty directory"),
+        ((*inside, "--to", f"{new}/deeper"), 2, "does not exist"),
+        ((*inside, "--to", f"{tmp_path}/{'x' * 300}"), 2, "cannot be used"),
+        ((*inside, "--to", ""), 2, "must name a directory"),
+        ((*inside, "--to", new, "--user", user.username), 2, "requires a superuser"),
+        (("--at", "2 hours ago", "--to", new), 2, "outside the recovery window"),
+        (("--at", "noon", "--to", new), 2, "not a date"),
+        (("--before", "1-2-3", "--to", new), 2, "no recovery point"),
+        ((*inside, "--to", new), 1, "The recovery failed"),  # The base backup has no file.
+    ]:
+        said = call("recover_server", "pg-main", *arguments)
+        assert (said.code, text in said.err) == (code, True), said.err
+    assert [path.name for path in tmp_path.iterdir()] == ["mine"]
