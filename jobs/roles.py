@@ -65,10 +65,11 @@ DATABASE_COLUMNS = {
 }
 # By model label: the only rows that a token with the backup role can see.
 BACKUP_ROLE_ROWS = {"jobs.Database": Q(), "jobs.BackupJob": Q(), "jobs.QueuedJob": Q(queue=Queue.BACKUP)}
-# By model label: the base backups, which expose a whole server. Owning one is not enough to see it.
+# By model label: the jobs of PITR, which exposes a whole server. Owning one is not enough to see it.
 SUPERUSER_ROWS = {
     "jobs.BackupJob": BASE_BACKUPS,
-    "jobs.QueuedJob": Q(queue=Queue.BACKUP, payload__has_key="pitr_server_id"),
+    "jobs.QueuedJob": Q(payload__has_key="pitr_server_id"),
+    "jobs.RestoreJob": Q(recovery__isnull=False),
 }
 
 

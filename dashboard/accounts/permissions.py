@@ -151,6 +151,11 @@ URL_RULES: dict[str, AccessRule] = {
     **_api_rules("PATCH", Role.ADMIN, *(f"update-{kind}" for kind in RESOURCE_KINDS)),
     **_api_rules("DELETE", Role.ADMIN, *(f"delete-{kind}" for kind in RESOURCE_KINDS)),
     **_api_rules("POST", Role.OPERATOR, "test-database", "test-storage", "test-channel", "run-schedule"),
+    **_api_rules("GET", "superuser", "list-pitr-servers", "get-pitr-server", "list-recovery-points"),
+    **_api_rules("POST", "superuser", "check-pitr", "enable-pitr", "disable-pitr", "start-base-backup"),
+    **_api_rules("POST", "superuser", "start-pitr-drill", "check-recovery", "start-recovery"),
+    **_api_rules("PATCH", "superuser", "update-pitr-server"),
+    **_api_rules("DELETE", "superuser", "delete-pitr-server"),
 }
 
 # Roles for changelist actions, keyed by (model, action). Unlisted actions require the admin role.

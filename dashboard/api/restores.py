@@ -31,6 +31,7 @@ from jobs.migrate.processor import migration_dump_flags
 from jobs.models import BackupJob, Database, Upload
 from jobs.pgtools.connection.user_input import is_connection_string, read_connection
 from jobs.pgtools.restore.options import DESTRUCTIVE_MODES, MIGRATION_FIELDS, MODES, PRESETS, RESTORE_FIELDS
+from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery
 from jobs.restore.check import CheckResult
 from jobs.restore.enqueue import RestoreOrder, implied_mode, preset_flags
 from jobs.restore.target.names import name_problem
@@ -115,7 +116,7 @@ class Check(BaseModel):
 class Checked:
     """A request that has been through the pre-flight check, with its mode set."""
 
-    order: RestoreOrder | MigrationOrder
+    order: RestoreOrder | MigrationOrder | RecoveryOrder
     result: CheckResult
     notes: list[str] = field(default_factory=list)
 
@@ -142,6 +143,8 @@ class Checked:
         with options_in("options"):
             if isinstance(self.order, RestoreOrder):
                 return services.enqueue_restore(self.order, by=by)
+            if isinstance(self.order, RecoveryOrder):
+                return enqueue_recovery(self.order, by=by)
             return services.enqueue_migration(self.order, by=by)
 
 
@@ -154,7 +157,7 @@ def check_restore(request: HttpRequest, body: RestoreRequest) -> JsonResponse:
 @router.post("/restores", response={202: Job}, url_name="start-restore")
 def start_restore(request: HttpRequest, body: RestoreRequest) -> JsonResponse:
     """Run the pre-flight check, and queue a restore. The check's warnings are in `warnings`."""
-    return _start(request, body, partial(_check_restore, caller(request), body))
+    return start_checked(request, body, partial(_check_restore, caller(request), body))
 
 
 @router.post("/migrations/check", response=Check, url_name="check-migration")
@@ -166,10 +169,11 @@ def check_migration(request: HttpRequest, body: MigrationRequest) -> JsonRespons
 @router.post("/migrations", response={202: Job}, url_name="start-migration")
 def start_migration(request: HttpRequest, body: MigrationRequest) -> JsonResponse:
     """Run the pre-flight check, and queue a migration. The check's warnings are in `warnings`."""
-    return _start(request, body, partial(_check_migration, caller(request), body))
+    return start_checked(request, body, partial(_check_migration, caller(request), body))
 
 
-def _start(request: HttpRequest, body: TargetRequest, check: Callable[[], Checked]) -> JsonResponse:
+def start_checked(request: HttpRequest, body: TargetRequest, check: Callable[[], Checked]) -> JsonResponse:
+    """Run a request's pre-flight check, and return 202 with its job unless that refuses it."""
     user = caller(request)
 
     def approved() -> Checked:
@@ -197,7 +201,7 @@ def _check_restore(user: User, body: RestoreRequest) -> Checked:
         order = RestoreOrder(
             database=into,
             mode=mode,
-            target_name=_target_name(body) or conninfo_for(into).dbname,
+            target_name=given_target_name(body) or conninfo_for(into).dbname,
             flags=preset_flags(body.preset, _given(body.options), mode),
             backup=source if isinstance(source, BackupJob) else None,
             upload=source if isinstance(source, Upload) else None,
@@ -209,7 +213,7 @@ def _check_restore(user: User, body: RestoreRequest) -> Checked:
 
 def _find_source(user: User, body: RestoreRequest) -> tuple[BackupJob | Upload, str]:
     """Return the backup or upload to restore, and a note if the backup is partial or not the newest."""
-    _require_one(body, "backup", "upload")
+    require_one(body, "backup", "upload")
     if body.backup is None:
         uploads = Upload.objects.filter(id=_parse_id("upload", body.upload or ""))
         with value_of("upload"):
@@ -233,7 +237,7 @@ def _check_migration(user: User, body: MigrationRequest) -> Checked:
             source=source,
             target=target,
             mode=mode,
-            target_name=_target_name(body) or endpoint_dbname(target, user),
+            target_name=given_target_name(body) or endpoint_dbname(target, user),
             dump_flags=dump_flags,
             restore_flags=preset_flags(body.preset, _given(body.options), mode),
             staged=body.staged,
@@ -244,7 +248,7 @@ def _check_migration(user: User, body: MigrationRequest) -> Checked:
 
 def _endpoint(user: User, body: MigrationRequest, side: str) -> tuple[Database | str, list[str]]:
     """Return a migration's source or target, and notes on what was left out of its connection string."""
-    _require_one(body, side, f"{side}_url")
+    require_one(body, side, f"{side}_url")
     if (name := getattr(body, side)) is not None:
         if is_connection_string(name):  # An error about an unknown name would quote its password.
             raise InvalidValue(side, f"`{side}` takes a database's name. Put a URL in `{side}_url`.")
@@ -256,7 +260,7 @@ def _endpoint(user: User, body: MigrationRequest, side: str) -> tuple[Database |
     return found.url, list(found.notes)
 
 
-def _require_one(body: RequestBody, first: str, second: str) -> None:
+def require_one(body: RequestBody, first: str, second: str) -> None:
     given = [name for name in (first, second) if getattr(body, name) is not None]
     if not given:
         raise ApiError(422, "missing_field", f"`{first}` or `{second}` is required.", first)
@@ -264,7 +268,7 @@ def _require_one(body: RequestBody, first: str, second: str) -> None:
         raise InvalidValue(second, f"Give either `{first}` or `{second}`, not both.")
 
 
-def _target_name(body: TargetRequest) -> str | None:
+def given_target_name(body: TargetRequest) -> str | None:
     """Return the given target name. An empty one is refused, because it is usually an unset variable."""
     if body.target_name is not None and (problem := name_problem(body.target_name)):
         raise InvalidValue("target_name", problem)

@@ -20,6 +20,7 @@ ROUTERS = [
     "dashboard.api.job_actions.router",
     "dashboard.api.backups.router",
     "dashboard.api.restores.router",
+    "dashboard.api.pitr.router",
     "dashboard.api.resources.router",
 ]
 DESCRIPTION = (

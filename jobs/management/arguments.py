@@ -16,16 +16,17 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 from django.db.models import Q, QuerySet
 
+from jobs.databases.conninfo import conninfo_for
 from jobs.management.base import PgbrCommand, Refused
 from jobs.management.ids import resolve_id
 from jobs.management.listing import unstarted_jobs
-from jobs.models import BackupJob, Storage
+from jobs.models import BackupJob, Database, PitrServer, Storage
 from jobs.models.history import BASE_BACKUPS, Status
 from jobs.models.scope_queries import explain_choice, preferred
 from jobs.models.storage import CopyState
 from jobs.pgtools.connection.user_input import read_connection
 from jobs.pgtools.options import AUTO, Field
-from jobs.services import NotFound, visible_to
+from jobs.services import NotFound, find_database, visible_to
 from pgbr.invocation import command
 
 LATEST_PREFIX = "latest:"
@@ -111,6 +112,17 @@ def find_named_storage(user: User, name: str) -> Storage:
     if len(found) > 1 and len(owned) != 1:
         raise Refused(f"Several users have a storage named {name!r}. Specify the owner with --user.")
     return owned[0] if owned else found[0]
+
+
+def default_source_database(name: str, server: PitrServer, into: Database, user: User) -> str:
+    """Return the name on the server of the database to recover, if the user gave only `name`.
+
+    That is the registered database called `name`, or else the one through which the server is reached.
+    """
+    try:
+        return conninfo_for(find_database(user, name)).dbname
+    except NotFound:
+        return conninfo_for(server.database or into).dbname
 
 
 def read_url(caller: PgbrCommand, value: str, option: str) -> str:

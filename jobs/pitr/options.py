@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from typing import Any
 
 from django.contrib.auth.models import User
@@ -43,6 +43,13 @@ class PitrSettings:
     @classmethod
     def of(cls, server: PitrServer) -> PitrSettings:
         return cls(**{field.name: getattr(server, field.name) for field in fields(cls)})
+
+    @classmethod
+    def defaults_for(cls, server: PitrServer | None) -> PitrSettings:
+        """Return the values of omitted settings. A shorter default retention must not delete stored WAL."""
+        if server is None or server.is_being_deleted:
+            return cls()
+        return cls.of(server) if server.enabled else replace(cls.of(server), allow_unlimited_wal=False)
 
     def columns(self) -> dict[str, Any]:
         """Return the values by field name, without a storage that is None."""

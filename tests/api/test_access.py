@@ -37,6 +37,7 @@ OPERATORS = ADMINS | {"operator"}
 STARTERS = OPERATORS | {"backup"}
 VIEWERS = OPERATORS | {"viewer"}
 EVERYBODY = VIEWERS | {"backup"}
+NOBODY: frozenset[str] = frozenset()  # It needs a superuser, whose requests are in tests/pitr/test_api.py.
 UNREACHABLE = 422  # The request is allowed, and then fails because the server or the dump is not real.
 PLACEHOLDER = re.compile(r"<(\w+)>")
 
@@ -95,6 +96,20 @@ CASES: dict[str, list[Case]] = {
     ],
     "check_migration": [Case(OPERATORS, UNREACHABLE, body=MIGRATION)],
     "start_migration": [Case(OPERATORS, UNREACHABLE, body=MIGRATION)],
+    **{name: [Case(NOBODY, 403)] for name in ("list_pitr_servers", "check_recovery", "start_recovery")},
+    **{name: [Case(NOBODY, 403, body={"database": "<database>"})] for name in ("check_pitr", "enable_pitr")},
+    **{
+        name: [Case(NOBODY, 403, "<database>")]
+        for name in (
+            "get_pitr_server",
+            "update_pitr_server",
+            "delete_pitr_server",
+            "disable_pitr",
+            "list_recovery_points",
+            "start_base_backup",
+            "start_pitr_drill",
+        )
+    },
     "list_databases": [Case(EVERYBODY, 200)],
     "get_database": [Case(VIEWERS, 200, "<database>")],
     "create_database": [

@@ -38,6 +38,7 @@ from tests.abuse.acting import House, house
 from tests.admin.conftest import MakeBelongings, belongings_of
 from tests.api.conftest import client_for
 from tests.fuzz.profile import LONG, examples
+from tests.pitr.recorded import record_drop, recorded_server
 
 __all__ = ["belongings_of"]
 
@@ -70,7 +71,9 @@ def connection_stays_open() -> Iterator[None]:
 @pytest.fixture
 def objects(superuser: User, belongings_of: MakeBelongings) -> House:
     """Return one object of each kind. Their owner is a superuser, to whom no setting is forbidden."""
-    return house(belongings_of(superuser))
+    made = house(belongings_of(superuser))
+    record_drop(recorded_server(superuser, "pg-main", database=made.ada.database), "orders")
+    return made
 
 
 def isolate(patch: pytest.MonkeyPatch, storage: str) -> None:
@@ -113,6 +116,7 @@ def real_targets(objects: House) -> dict[str, list[Any]]:
         "schedules": [objects.schedule.name],
         "channels": [objects.target.name],
         "backups": [ada.backup.pk],
+        "pitr": ["pg-main"],
         "jobs/cancel": [ada.waiting.pk],
         **{
             f"jobs/{step}": [objects.restore.pk, objects.migration.pk]
@@ -127,7 +131,7 @@ def real_values(objects: House, target: Any) -> dict[str, Any]:
     ada = objects.ada
     database = ada.database.name
     return {
-        **dict.fromkeys(("database", "source", "target", "into", "at"), database),
+        **dict.fromkeys(("database", "source", "target", "into", "at", "server"), database),
         "confirm": {objects.restore.pk: "shop", objects.migration.pk: "shop", ada.backup.pk: database}.get(
             target, str(target)
         ),
@@ -155,6 +159,8 @@ def valid_body(objects: House, path: str) -> dict[str, Any]:
         "schedules": {"name": "new", "database": database, "cron": "@daily"},
         "channels": {"name": "new", "type": "webhook", "address": values["address"]},
         "restores": {"backup": values["backup"], "into": database},
+        "pitr": {"database": database},
+        "recoveries": {"server": database, "at": "10 minutes ago", "into": database},
         "migrations": {"source": database, "target": database, "target_name": "copy"},
     }
     return bodies.get(path.removeprefix("/api/v1/").removesuffix("/check"), {})

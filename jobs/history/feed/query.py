@@ -30,9 +30,10 @@ from jobs.models.history import DRILL
 JOB_ACTIONS = ["backup", "restore", "migrate", "run", "rerun"]
 QUEUED_SEARCH_COLUMNS = ("payload", "last_error")
 # These mirror `jobs.roles.SUPERUSER_ROWS`.
-NOT_BASE_BACKUP = {
+NOT_PITR = {
     "backup_jobs": "NOT line.flags ? 'physical'",
-    "job_queue": "NOT (line.queue = 'backup' AND line.payload ? 'pitr_server_id')",
+    "job_queue": "NOT line.payload ? 'pitr_server_id'",
+    "restore_jobs": "line.recovery IS NULL",
 }
 
 # `{source}` is a table, or a subquery of its newest rows. Rows with the same time are ordered by id.
@@ -235,8 +236,8 @@ def _owner_conditions(query: FeedQuery, table: str) -> list[str]:
     if query.viewer is not None:
         column = "owner_id" if is_event else "user_id"
         found.append(f"line.{column} = {query.bind('viewer', query.viewer)}")
-        if table in NOT_BASE_BACKUP:
-            found.append(NOT_BASE_BACKUP[table])
+        if table in NOT_PITR:
+            found.append(NOT_PITR[table])
     if query.filters.person is not None:
         found.append(f"line.user_id = {query.bind('person', query.filters.person)}")
     return found

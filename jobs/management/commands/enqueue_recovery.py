@@ -6,16 +6,14 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
 from jobs import services
 from jobs.crypto.age import parse_private_keys
 from jobs.databases.conninfo import conninfo_for
-from jobs.management.arguments import read_keys
+from jobs.management.arguments import default_source_database, read_keys
 from jobs.management.base import acting_user
 from jobs.management.target_command import TargetCommand
-from jobs.models import Database, PitrServer
 from jobs.pgtools.restore.options import RESTORE_FIELDS
 from jobs.pitr.points import find_point
 from jobs.pitr.recovery.enqueue import RecoveryOrder, check_recovery, enqueue_recovery
@@ -65,7 +63,7 @@ class Command(TargetCommand):
         flags = self.flags(options)
         source = flags.pop("source_database", "")
         if not source and point is None:
-            source = conninfo_for(_named_database(options["name"], server, user) or into).dbname
+            source = default_source_database(options["name"], server, into, user)
         order = RecoveryOrder(
             server=server,
             source_database=source,
@@ -81,11 +79,3 @@ class Command(TargetCommand):
         job_id = enqueue_recovery(order, by=user)
         message = f"Recovery of {order.description} into {order.target_name} ({order.mode}) queued: {job_id}"
         self.announce(job_id, user, options, message)
-
-
-def _named_database(name: str, server: PitrServer, user: User) -> Database | None:
-    """Return the registered database called `name`, or else the one through which the server is reached."""
-    try:
-        return services.find_database(user, name)
-    except services.NotFound:
-        return server.database

@@ -82,7 +82,7 @@ class Command(PgbrCommand):
 
     def _run(self, database: Database, user: User, options: Mapping[str, Any]) -> None:
         given, known = _given_settings(user, options), server_for(database)
-        settings = normalize(replace(_current_settings(known), **given))
+        settings = normalize(replace(PitrSettings.defaults_for(known), **given))
         settings.validate()
         was_enabled = known is not None and known.enabled
         if options["check"] or not was_enabled:
@@ -142,14 +142,6 @@ def _find_database(user: User, name: str) -> Database:
     if server and server.database and not Database.objects.filter(name=name).exists():
         return server.database
     return find_database(user, name)
-
-
-def _current_settings(server: PitrServer | None) -> PitrSettings:
-    """Return the settings for omitted options. A shorter default retention must not delete stored WAL."""
-    if server is None or server.is_being_deleted:
-        return PitrSettings()
-    settings = PitrSettings.of(server)
-    return settings if server.enabled else replace(settings, allow_unlimited_wal=False)
 
 
 def _given_settings(user: User, options: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,0 +1,257 @@
+"""The operations of point-in-time recovery. All need a superuser's admin token without a database limit."""
+
+import json
+from dataclasses import replace
+from functools import partial
+from typing import Any, Literal
+
+from django.contrib.auth.models import User
+from django.http import HttpRequest, HttpResponse, JsonResponse
+from ninja import Query, Router
+from pydantic import Field
+
+from dashboard.api import pitr_schemas as schemas
+from dashboard.api.errors import in_api_terms, options_in, require_confirmation, value_of
+from dashboard.api.jobs import start_job
+from dashboard.api.paging import Page, PageQuery, paginate
+from dashboard.api.requests import caller
+from dashboard.api.resources import ConfirmQuery
+from dashboard.api.restores import (
+    WRITE_ONLY,
+    Check,
+    Checked,
+    RestoreOptions,
+    TargetRequest,
+    given_target_name,
+    require_one,
+    start_checked,
+)
+from dashboard.api.schemas import Job, RequestBody
+from dashboard.api_errors import ApiError
+from jobs import services
+from jobs.crypto.age import parse_private_keys
+from jobs.databases.conninfo import conninfo_for
+from jobs.errors import Conflict, InvalidValue, ServiceError
+from jobs.management.arguments import MAX_KEY_FILE_CHARS, default_source_database
+from jobs.models import Database, PitrServer, RecoveryPoint
+from jobs.models.pitr import PointKind
+from jobs.pitr import enable, preflight
+from jobs.pitr.base_backup.enqueue import enqueue_base_backup
+from jobs.pitr.options import PitrSettings, find_allowed_storage
+from jobs.pitr.points import find_point, point_as_dict
+from jobs.pitr.problems import status_with_problems
+from jobs.pitr.recovery import enqueue
+from jobs.pitr.recovery.drill import enqueue_pitr_drill
+from jobs.pitr.recovery.times import parse_time
+from jobs.pitr.servers import find_server, require_superuser, server_for
+from jobs.pitr.windows import chains_of, is_recoverable
+from jobs.processors.request_limits import inspection_limit
+from jobs.restore.enqueue import implied_mode, preset_flags
+from schedules.pitr import enable_pitr, normalize
+
+router = Router(tags=["Point-in-time recovery"])
+
+SERVERS = "/pitr/servers"
+SERVER = f"{SERVERS}/{{path:name}}"
+
+
+class EnableRequest(schemas.PitrChanges):
+    model_config = {"json_schema_extra": {"examples": [{"database": "shop", "keep_days": 14}]}}
+
+    database: str = Field(description="A database on the server, whose connection settings are used.")
+
+
+class DisableRequest(RequestBody):
+    confirm: str | None = Field(None, description="The server's name.")
+    slot_dropped: bool = Field(False, description="You have dropped the slot, or the server is gone.")
+
+
+class PointsQuery(PageQuery):
+    kind: Literal[tuple(PointKind.values)] | None = None  # type: ignore[valid-type]
+    database: str | None = Field(None, description="The database's name on the server.")
+
+
+class RecoveryRequest(TargetRequest):
+    model_config = {
+        "json_schema_extra": {
+            "examples": [{"server": "shop", "at": "10 minutes ago", "into": "shop", "target_name": "copy"}]
+        }
+    }
+
+    server: str = Field(description="The name of the server, or of any database on it.")
+    at: str | None = Field(None, description="Recover every commit up to this time. Default time zone: UTC.")
+    before: str | None = Field(None, description="The ID of a recovery point, instead of `at`.")
+    source_database: str | None = Field(
+        None, description="The database to take from the server. Default: that of `before`, else of `server`."
+    )
+    into: str = Field(description="The database whose server and credentials are used.")
+    private_key: str | None = Field(
+        None,
+        max_length=MAX_KEY_FILE_CHARS,
+        description="The key of an encrypted storage. It is erased when the job ends.",
+        json_schema_extra=WRITE_ONLY,
+    )
+    options: RestoreOptions = Field(default_factory=RestoreOptions)  # type: ignore[valid-type]
+
+
+@router.get(SERVERS, response=Page[schemas.PitrServer], url_name="list-pitr-servers")
+def list_pitr_servers(request: HttpRequest, query: Query[PageQuery]) -> JsonResponse:
+    """List the servers with point-in-time recovery, including disabled ones, by name."""
+    require_superuser(caller(request))
+    return JsonResponse(paginate(PitrServer.objects.all(), query, status_with_problems))
+
+
+@router.post(SERVERS, response={201: schemas.PitrServer}, url_name="enable-pitr")
+def enable_server(request: HttpRequest, body: EnableRequest) -> JsonResponse:
+    """Run the pre-flight check, create the replication slot, and queue the first base backup."""
+    database, settings = _read_enable_request(request, body)
+    if (known := server_for(database)) and known.enabled:
+        raise Conflict(
+            f"Point-in-time recovery is already enabled for the server {known.name!r}. Use PATCH to change "
+            "its settings."
+        )
+    try:
+        server = enable_pitr(database, settings, by=caller(request))
+    except preflight.PreflightFailed as error:
+        raise ApiError(409, "preflight_failed", in_api_terms(str(error))) from error
+    return JsonResponse(status_with_problems(server), status=201)
+
+
+@router.post("/pitr/check", response=schemas.PitrCheck, url_name="check-pitr")
+def check_pitr(request: HttpRequest, body: EnableRequest) -> JsonResponse:
+    """Run the pre-flight check for enabling point-in-time recovery, and change nothing."""
+    database, settings = _read_enable_request(request, body)
+    with inspection_limit.acquire(caller(request)):
+        found = preflight.check(database, settings)
+    findings = [{key: in_api_terms(text) for key, text in vars(each).items()} for each in found]
+    return JsonResponse({"stops": any(each.level == "stop" for each in found), "findings": findings})
+
+
+@router.get(SERVER, response=schemas.PitrServer, url_name="get-pitr-server")
+def get_pitr_server(request: HttpRequest, name: str) -> JsonResponse:
+    """Return the settings, windows, lag and problems. `name` may also be that of a database on the server."""
+    return JsonResponse(status_with_problems(find_server(name, caller(request))))
+
+
+@router.patch(SERVER, response=schemas.PitrServer, url_name="update-pitr-server")
+def update_pitr_server(request: HttpRequest, name: str, body: schemas.PitrUpdate) -> JsonResponse:
+    """Change only the given settings of an enabled server."""
+    user = caller(request)
+    server = find_server(name, user)
+    if not server.enabled or server.database is None:
+        raise Conflict(f"Point-in-time recovery is disabled for {server.name!r}. Enable it first.")
+    settings = _with_changes(PitrSettings.of(server), request)
+    if settings.keep_days < server.keep_days:
+        effect = "A shorter retention deletes the oldest base backups and WAL."
+        require_confirmation(body.confirm, server.name, effect)
+    return JsonResponse(status_with_problems(enable_pitr(server.database, settings, by=user)))
+
+
+@router.delete(SERVER, response={204: None}, url_name="delete-pitr-server")
+def delete_pitr_server(request: HttpRequest, name: str, query: Query[ConfirmQuery]) -> HttpResponse:
+    """Permanently delete a disabled server's base backups and WAL. A worker finishes a long deletion."""
+    server = find_server(name, caller(request))
+    require_confirmation(query.confirm, server.name, "The server's base backups and WAL are deleted.")
+    enable.forget(server, by=caller(request))
+    return HttpResponse(status=204)
+
+
+@router.post(f"{SERVER}/disable", response=schemas.DisabledPitrServer, url_name="disable-pitr")
+def disable_pitr(request: HttpRequest, name: str, body: DisableRequest) -> JsonResponse:
+    """Stop streaming and drop the slot. What is stored stays recoverable."""
+    server = find_server(name, caller(request))
+    require_confirmation(body.confirm, server.name, "Later changes on the server cannot be recovered.")
+    sql = enable.disable(server, by=caller(request), slot_dropped=body.slot_dropped)
+    return JsonResponse(status_with_problems(server) | {"drop_slot_sql": sql or None})
+
+
+@router.get(f"{SERVER}/points", response=Page[schemas.RecoveryPoint], url_name="list-recovery-points")
+def list_recovery_points(request: HttpRequest, name: str, query: Query[PointsQuery]) -> JsonResponse:
+    """List the server's DROP TABLE, TRUNCATE and DROP DATABASE statements, newest first."""
+    server = find_server(name, caller(request))
+    wanted = {"kind": query.kind, "database_name": query.database}
+    filters = {column: value for column, value in wanted.items() if value is not None}
+    chains = chains_of(server)
+
+    def describe(point: RecoveryPoint) -> dict[str, Any]:
+        return point_as_dict(point) | {"recoverable": is_recoverable(chains, point)}
+
+    points = RecoveryPoint.objects.filter(server=server, **filters)
+    return JsonResponse(paginate(points, query, describe, ("-time", "id")))
+
+
+@router.post(f"{SERVER}/base-backups", response={202: Job}, url_name="start-base-backup")
+def start_base_backup(request: HttpRequest, name: str) -> JsonResponse:
+    """Queue a base backup, or return the one that is queued or running."""
+    user = caller(request)
+    return start_job(request, lambda: enqueue_base_backup(find_server(name, user), by=user))
+
+
+@router.post(f"{SERVER}/drills", response={202: Job}, url_name="start-pitr-drill")
+def start_pitr_drill(request: HttpRequest, name: str) -> JsonResponse:
+    """Queue a recovery drill, or return the one that is queued or running."""
+    user = caller(request)
+    return start_job(request, lambda: enqueue_pitr_drill(find_server(name, user), by=user))
+
+
+@router.post("/recoveries/check", response=Check, url_name="check-recovery")
+def check_recovery(request: HttpRequest, body: RecoveryRequest) -> JsonResponse:
+    """Check the window and the target of a recovery, and change nothing."""
+    return _check_recovery(caller(request), body).response()
+
+
+@router.post("/recoveries", response={202: Job}, url_name="start-recovery")
+def start_recovery(request: HttpRequest, body: RecoveryRequest) -> JsonResponse:
+    """Run the pre-flight check, and queue a recovery. The check's warnings are in `warnings`."""
+    return start_checked(request, body, partial(_check_recovery, caller(request), body))
+
+
+def _read_enable_request(request: HttpRequest, body: EnableRequest) -> tuple[Database, PitrSettings]:
+    require_superuser(caller(request))
+    with value_of("database"):
+        database = services.find_database(caller(request), body.database)
+    return database, _with_changes(PitrSettings.defaults_for(server_for(database)), request)
+
+
+def _with_changes(settings: PitrSettings, request: HttpRequest) -> PitrSettings:
+    given = {name: value for name, value in json.loads(request.body).items() if name in vars(settings)}
+    if given.get("storage") is not None:
+        given["storage"] = find_allowed_storage(given["storage"], caller(request))
+    changed = normalize(replace(settings, **given))
+    changed.validate()
+    return changed
+
+
+def _check_recovery(user: User, body: RecoveryRequest) -> Checked:
+    with value_of("server"):
+        server = find_server(body.server, user)
+    with value_of("into"):
+        into = services.find_database(user, body.into)
+    require_one(body, "at", "before")
+    with value_of("at", ServiceError):
+        at = None if body.at is None else parse_time(body.at)
+    with value_of("before"):
+        point = None if body.before is None else find_point(server, body.before)
+    with value_of("private_key"):
+        keys = parse_private_keys(body.private_key or "")
+    if body.source_database == "":  # It is usually an unset variable.
+        raise InvalidValue("source_database", "`source_database` must not be empty.")
+    mode = implied_mode(body.mode, body.target_name)
+    with options_in("options"):
+        flags = preset_flags(body.preset, body.options.model_dump(exclude_unset=True), mode)  # type: ignore[attr-defined]
+        source = body.source_database or flags.get("source_database", "")
+        if not source and point is None:
+            source = default_source_database(body.server, server, into, user)
+        order = enqueue.RecoveryOrder(
+            server=server,
+            source_database=source,
+            at=at,
+            point=point,
+            database=into,
+            mode=mode,
+            target_name=given_target_name(body) or conninfo_for(into).dbname,
+            flags=flags,
+            keys=keys,
+        )
+        result = enqueue.check_recovery(order, by=user)
+    return Checked(replace(order, mode=mode or result.suggested_mode), result)

@@ -1,0 +1,127 @@
+"""The schemas of point-in-time recovery's settings and status."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from pydantic import BaseModel, Field
+
+from dashboard.api.restores import Finding
+from dashboard.api.schemas import Id, RequestBody, Time
+from jobs.pitr import options
+from jobs.pitr.problems import Kind
+
+DEFAULTS = options.PitrSettings()
+
+
+class PitrChanges(RequestBody):
+    """The settings of a server. For one that pgbr already knows, an omitted setting keeps its value."""
+
+    keep_days: int = Field(DEFAULTS.keep_days, description="How far back the recovery window reaches.")
+    storage: str | None = Field(None, description="An instance-wide or superuser's storage.")
+    base_backup_cron: str = Field(DEFAULTS.base_backup_cron, description="When to take base backups.")
+    drill_cron: str = Field(DEFAULTS.drill_cron, description="When to run drills. Empty means never.")
+    timezone: str = Field(DEFAULTS.timezone, description="The time zone of both schedules.")
+    allow_unlimited_wal: bool = Field(
+        False, description="Accept an unlimited max_slot_wal_keep_size, which can fill the server's disk."
+    )
+    max_retained_bytes: int = Field(
+        DEFAULTS.max_retained_bytes, description="The slot is given up if it keeps more WAL than this."
+    )
+
+
+class PitrUpdate(PitrChanges):
+    confirm: str | None = Field(None, description="The server's name. Lowering `keep_days` requires it.")
+
+
+class PitrCheck(BaseModel):
+    stops: bool = Field(description="Whether a finding prevents enabling it.")
+    findings: list[Finding]
+
+
+class RecoveryWindow(BaseModel):
+    """A period in which every time can be recovered, including its bounds."""
+
+    start: Time
+    end: Time
+
+
+class WalGap(BaseModel):
+    detected_at: Time
+    reason: str
+
+
+class BaseBackup(BaseModel):
+    id: Id
+    time: Time
+    size: int
+
+
+class PitrDrill(BaseModel):
+    id: Id | None
+    result: Literal["proven", "partly", "failed"]
+    time: Time | None
+    seconds: float | None
+
+
+class PitrProblem(BaseModel):
+    kind: Kind
+    level: Literal["warning", "failed"]
+    title: str
+    detail: str
+    remedy: str
+    since: Time | None
+
+
+class PitrServer(BaseModel):
+    """A server with point-in-time recovery, as `pitr_status --json` prints it. Sizes are in bytes."""
+
+    id: Id
+    name: str
+    enabled: bool
+    state: str = Field(description="starting, streaming, failing, stopped (no worker has it) or disabled.")
+    error: str | None = Field(description="Why WAL is not being stored.")
+    database: str | None = Field(description="The database whose connection settings reach the server.")
+    storage: str
+    address: str | None
+    major: int | None
+    slot: str | None = Field(description="The replication slot, while it may exist.")
+    keep_days: int
+    base_backup_cron: str
+    drill_cron: str
+    timezone: str
+    allow_unlimited_wal: bool
+    max_retained_bytes: int
+    windows: list[RecoveryWindow] = Field(description="Oldest first.")
+    gaps: list[WalGap] = Field(description="The latest losses of WAL, newest first.")
+    caught_up_at: Time | None = Field(description="When all WAL was last known to be stored.")
+    lag_seconds: float | None
+    lag_bytes: int | None
+    retained_bytes: int | None = Field(description="The WAL that the slot keeps on the server.")
+    base_backups: list[BaseBackup]
+    wal_files: int
+    wal_bytes: int
+    stored_bytes: int
+    next_base_backup_at: Time | None
+    next_drill_at: Time | None
+    drill: PitrDrill | None = Field(description="The last drill that ended.")
+    problems: list[PitrProblem]
+
+
+class DisabledPitrServer(PitrServer):
+    drop_slot_sql: str | None = Field(description="If pgbr could not drop the slot, run this on the server.")
+
+
+class RecoveryPoint(BaseModel):
+    """A destructive statement's effect on one object, as `list_recovery_points --json` prints it."""
+
+    id: str = Field(description="The value for a recovery's `before`.")
+    time: Time
+    kind: Literal["drop_table", "truncate", "drop_database"]
+    object: str
+    database: str | None
+    schema_name: str | None = Field(alias="schema")
+    table: str | None
+    timeline: int
+    lsn: str
+    recoverable: bool = Field(description="Whether the moment before it is in a recovery window.")
