@@ -259,7 +259,7 @@ UPKEEP_DUTIES = [
     ("schedules.tick.repair_next_runs", "slow", 600.0),
     ("jobs.catalog.usage.sample_usage", "slow", 600.0),
     ("jobs.catalog.sweep.task.sweep_due", "sweeps", 300.0),
-    ("jobs.pitr.teardown.finish_teardowns", "sweeps", 60.0),
+    ("jobs.pitr.teardown.finish_teardowns", "slow", 60.0),
     ("jobs.catalog.verify.verify_due", "verify", 30.0),
     ("jobs.catalog.copier.task.copy_due", "copies", 15.0),
     ("schedules.pings.collect_pings", "pings", 5.0),
