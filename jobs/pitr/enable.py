@@ -271,7 +271,7 @@ def _create_slot(server: PitrServer, database: Database, columns: Mapping[str, A
         rows = PitrServer.objects.filter(pk=server.pk)
         if rows.filter(enabled=True).update(**columns, slot_exists=True):
             server.refresh_from_db()
-            request_base_backup(server, FIRST_BACKUP)
+            request_base_backup(server, FIRST_BACKUP, pause=False)
             return
         rows.update(slot_exists=True)  # Upkeep drops it.
     raise Conflict(f"Point-in-time recovery was disabled for {server.name} meanwhile.")

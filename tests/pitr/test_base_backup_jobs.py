@@ -12,6 +12,9 @@ from django.db.models.functions import Now
 from django.urls import reverse
 from django.utils import timezone
 
+from dashboard.events.mailbox import JobEvent, StreamMessage
+from dashboard.events.token_filter import TokenFilter
+from jobs import tokens
 from jobs.admin.backups.detail import is_last_good
 from jobs.admin.common.progress import job_progress
 from jobs.catalog import trash
@@ -111,6 +114,9 @@ def test_user_skips_the_pause_after_a_cancellation(server):
     assert not due.exists()
     assert enqueue_base_backup(server, by=server.user) == retry
     assert due.exists()
+    cancel_job(retry, by=server.user)
+    enabled_again = request_base_backup(server, "first", pause=False)
+    assert QueuedJob.objects.filter(id=enabled_again, run_at__lte=Now()).exists()
 
 
 @pytest.mark.parametrize("state", [{"enabled": False}, {"database": None}, {"system_identifier": ""}])
@@ -179,6 +185,14 @@ def test_only_an_unlimited_superuser_sees_it(server, base):
     owner.is_superuser = False
     assert seen(owner) == [0, 0]
     assert read_page(owner, FeedFilter(), size=10).entries == []
+
+
+def test_limited_token_gets_no_events_about_it(server):
+    job_id = enqueue_base_backup(server, by=server.user)
+    messages = [StreamMessage("1", JobEvent("backup", "progress", str(job_id)))]
+    for role, expected in (("viewer", []), ("admin", messages)):
+        token, _ = tokens.create(server.user, role, role=role, by=server.user)
+        assert TokenFilter(acting_as(token), token).apply(messages) == expected
 
 
 def test_it_cannot_be_deleted_pinned_or_expired_while_intact(server, base):

@@ -51,16 +51,16 @@ def enqueue_base_backup(server: PitrServer, *, by: User) -> UUID:
 
 
 @transaction.atomic
-def request_base_backup(server: PitrServer, reason: str) -> UUID | None:
+def request_base_backup(server: PitrServer, reason: str, *, pause: bool = True) -> UUID | None:
     """Make sure that a base backup is queued or running, and return its id. `reason` goes in its timeline.
 
-    If the last one failed or was cancelled, the new job starts only after a pause, so this can be called
-    repeatedly. Return None if the server is disabled or has not passed its pre-flight check.
+    With `pause`, a job that follows a failed or cancelled one starts only after a while, so this can be
+    called repeatedly. Return None if the server is disabled or has not passed its pre-flight check.
     """
     row = _lock(server)
     if row is None or why_not_ready(row):
         return None
-    return unfinished_base_backup(row) or _enqueue(row, reason, _end_of_pause(row))
+    return unfinished_base_backup(row) or _enqueue(row, reason, _end_of_pause(row) if pause else None)
 
 
 def rerun_base_backup(backup: BackupJob, *, by: User) -> UUID:

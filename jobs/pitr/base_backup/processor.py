@@ -217,10 +217,13 @@ class BaseBackupRun:
         self._control.check()
 
     def _record(self, stored: Sink, position: BasePosition) -> None:
-        """Record the base backup in the transaction that completes its job."""
+        """Record the base backup in the transaction that completes its job.
+
+        The server is not locked, because disabling it locks the server first and this job second.
+        """
         server = self._request.server
         same = {"system_identifier": server.system_identifier, "storage": server.storage, "enabled": True}
-        if not PitrServer.objects.select_for_update(no_key=True).filter(id=server.id, **same).exists():
+        if not PitrServer.objects.filter(id=server.id, **same).exists():
             raise JobFailed(
                 f"Point-in-time recovery of {server.name!r} was disabled or changed during the base backup."
             )
