@@ -37,6 +37,7 @@ class PointFinder:
         self._server = server
         self._reader = CatalogReader(conninfo, folder)
         self._indexed_lsn = 0
+        self._changed_lsn = 0
 
     def refresh_names(self) -> None:
         """Read the catalogs that are due. Call this at the start and then regularly. It is usually free."""
@@ -46,7 +47,7 @@ class PointFinder:
             if catalog := self._reader.read(database_oid, None):
                 names = DatabaseNames(self._server, database_oid)
                 names.known.forget_gone(self._indexed_lsn)
-                names.known.learn_from_catalog(catalog, None)
+                names.known.learn_from_catalog(catalog, None, self._changed_lsn)
                 names.save()
             if time.monotonic() > deadline:
                 break
@@ -56,6 +57,7 @@ class PointFinder:
         self._indexed_lsn = index.start_lsn
         if not index.events:
             return []
+        self._changed_lsn = max(event.lsn for event in index.events)
         deadline = time.monotonic() + READ_SECONDS
         changes: dict[int, list[SchemaChange]] = {}
         for event in index.events:
@@ -101,8 +103,9 @@ class PointFinder:
         files_now = {}
         if oids := {oid for change in changes if known.may_concern(change) for oid in touched(change)}:
             if read and (catalog := self._reader.read(database_oid, oids)):
-                known.learn_from_catalog(catalog, oids)
-                files_now = {oid: row.file for oid, row in catalog.tables.items()}
+                known.learn_from_catalog(catalog, oids, self._changed_lsn)
+                if catalog.lsn > self._changed_lsn:
+                    files_now = {oid: row.file for oid, row in catalog.tables.items()}
             else:
                 self._reader.mark_due(database_oid)
         points = [

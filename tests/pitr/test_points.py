@@ -257,6 +257,13 @@ def test_stored_names_serve_while_the_source_is_unreachable(watched, monkeypatch
     assert watched.found("TRUNCATE orders", "DROP TABLE orders") == ["TRUNCATE orders", "DROP TABLE orders"]
 
 
+def test_catalog_of_a_lagging_standby_does_not_hide_a_new_table(watched, monkeypatch):
+    stale = catalog.read_catalog(Conninfo.parse(watched.source.url(sources.SHOP)), watched.folder, None)
+    monkeypatch.setattr(names, "read_catalog", lambda *_: stale)
+    watched.found(ORDERS)
+    assert watched.found("DROP TABLE orders") == ["DROP TABLE orders"]
+
+
 def test_idle_server_and_temporary_tables_open_no_session(watched, monkeypatch, django_assert_num_queries):
     monkeypatch.setattr(names, "read_catalog", lambda *_: pytest.fail("a session was opened"))
     with django_assert_num_queries(0):

@@ -64,13 +64,18 @@ class KnownTables:
         if not self.is_complete and change.locked and change.locked[0] in removed:
             self.tables.setdefault(change.locked[0], Table()).add_file(change.locked[0])
 
-    def learn_from_catalog(self, catalog: Catalog, oids: Collection[int] | None) -> None:
-        """Merge the result of reading these OIDs, or all tables."""
+    def learn_from_catalog(self, catalog: Catalog, oids: Collection[int] | None, changed_lsn: int) -> None:
+        """Merge the result of reading these OIDs, or all tables. `changed_lsn` is the latest indexed change.
+
+        A standby sends WAL before it has replayed it, so its catalog may lack tables that are not gone.
+        """
         self.schemas |= catalog.schemas
         for oid, row in catalog.tables.items():
             files = self.tables[oid].files if oid in self.tables else []
             self.tables[oid] = Table(row.schema_oid, row.name, row.kind, files, row.parent_oid)
             self.tables[oid].add_file(row.file)
+        if catalog.lsn <= changed_lsn:
+            return
         for oid in (self.tables.keys() & (self.tables if oids is None else oids)) - catalog.tables.keys():
             self.tables[oid].gone_lsn = self.tables[oid].gone_lsn or catalog.lsn
         if oids is None:
