@@ -116,6 +116,30 @@ def fleet(result: Result) -> list[str]:
     ]
 
 
+def pitr(result: Result) -> list[str]:
+    facts = result["facts"]
+    ours, bare = _rows(result, "Base backups")
+    (ratio,), (busy,), (quiet,) = (_rows(result, title) for title in ("Ratios", "Streaming", "Idle server"))
+    rows = [
+        [bare["way"], f"{bare['seconds']:.2f} s", "baseline"],
+        [ours["way"], f"{ours['seconds']:.2f} s", _ratio(ratio)],
+    ]
+    return [
+        f"Base backups of a server with {facts['size']} went to a directory, with the same zstd settings. "
+        f"{_rounds(result)}",
+        markdown(["Method", "Time", "Ratio"], rows),
+        f"For {facts['seconds']} seconds, pgbench with {facts['clients']} clients ran {busy['tps']:,} "
+        "transactions per second "
+        f"and wrote {busy['wal rate']} MB of WAL per second. That is {busy['ratio']:.2f} "
+        "times its rate without streaming, on the same cores. WAL was in the storage at most "
+        f"{busy['longest lag']} s after the server flushed it. The worker's memory grew by "
+        f"{busy['growth']} MB, of which "
+        f"{max(busy['late growth'], 0)} MB came in the second half.",
+        f"In {quiet['seconds']} idle seconds, pgbr uploaded {quiet['bytes']:,} bytes in "
+        f"{quiet['objects']} objects.",
+    ]
+
+
 def idle(result: Result) -> list[str]:
     rows = [[row["what"].capitalize(), row["MB"], row["cpu"]] for row in _rows(result, "Idle")]
     rows.append(["Total", round(sum(row[1] for row in rows), 1), round(sum(row[2] for row in rows), 2)])
@@ -224,6 +248,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "copydb": ("Migrations compared with pgcopydb", copydb),
     "fleet": ("Many databases", fleet),
     "tables": ("Many tables", tables),
+    "pitr": ("Point-in-time recovery", pitr),
     "idle": ("Idle memory and CPU", idle),
     "memory": ("Memory during jobs", memory),
     "queue": ("Queue throughput", queue),

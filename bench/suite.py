@@ -52,5 +52,6 @@ SUITE = (
     Bench("archive", "bench.archive", "Large archives", full=("--tables", "300000")),
     Bench("live", "bench.live", "Live updates", quick=("--clients", "50", "500", "--events", "20")),
     Bench("api", "bench.api", "Waiting API clients", full=("--rounds", "15")),
+    Bench("pitr", "bench.pitr", "Point-in-time recovery", full=(*FIVE_ROUNDS, "--seconds", "300")),
     Bench("idle", "bench.idle", "Idle", quick=("--seconds", "30"), full=("--seconds", "300")),
 )
