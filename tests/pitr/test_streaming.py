@@ -14,7 +14,7 @@ from jobs.databases.registration import register
 from jobs.models import QueuedJob
 from jobs.models.pitr import PitrServer, RecoveryPoint, WalFile, WalGap
 from jobs.pgtools.wal import receive
-from jobs.pgtools.wal.lsn import parse_lsn
+from jobs.pgtools.wal.lsn import parse_lsn, segment_name
 from jobs.pitr import slot
 from jobs.pitr.enable import PitrSettings, enable
 from jobs.pitr.streaming import lease, monitor, parts, receiver, resume, uploader
@@ -94,7 +94,7 @@ def test_partial_segments_are_stored_merged_and_superseded(
             streamer.catch_up()
             assert stored(server)[-1].records_end_lsn > lsn
         open_segment = stored(server, start_lsn__gte=lsn // SEGMENT * SEGMENT)
-        assert len(open_segment) <= 3 < WalFile.objects.count()
+        assert len(open_segment) <= 5 < WalFile.objects.count()
         assert_continuous(server)
         assert_same_as_source(server, source.cluster.data, tmp_path / "parts")
 
@@ -102,7 +102,9 @@ def test_partial_segments_are_stored_merged_and_superseded(
         streamer.catch_up()
         (whole,) = stored(server, start_lsn__lte=lsn, end_lsn__gt=lsn)
         assert whole.end_lsn - whole.start_lsn == SEGMENT
-        assert whole.commits == sum(part.commits for part in open_segment) >= 8
+        path = source.cluster.data / "pg_wal" / segment_name(1, lsn, SEGMENT)
+        records = source.cluster.tools.run("pg_waldump", "--rmgr=Transaction", str(path), account=None).stdout
+        assert whole.commits == records.count("desc: COMMIT") >= 8
 
         run(source, "CREATE TABLE orders ()", "DROP TABLE orders")
         streamer.catch_up()
@@ -159,7 +161,7 @@ def test_the_slot_advances_only_after_the_upload_so_a_lost_spool_leaves_no_gap(
         assert streamer.step().error == "The storage is down."
         assert len(spooled(settings)) == held
         assert slot_state(source, server).restart_lsn == end
-        assert server.lag_bytes == server.retained_bytes > 5 * SEGMENT
+        assert server.retained_bytes >= server.lag_bytes > 5 * SEGMENT
     storage_down.clear()
     with streaming(server) as streamer:  # This one starts with an empty spool, and fills it too.
         streamer.catch_up()

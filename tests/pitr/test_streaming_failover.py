@@ -1,13 +1,15 @@
 """WAL streaming when the source's address leads to another server."""
 
 import shutil
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from jobs.databases.registration import register
+from jobs.errors import Conflict
 from jobs.models.pitr import WalGap, WalTimeline
 from jobs.pgtools.wal.lsn import parse_lsn
+from jobs.pgtools.wal.receive import SourceIdentity
 from jobs.pitr.enable import PitrSettings, enable
 from jobs.pitr.streaming import monitor, resume
 from jobs.pitr.windows import windows_of
@@ -88,7 +90,14 @@ def test_a_promotion_is_followed_and_the_slot_is_created_again(
         assert after in windows[-1]
 
         proxy.redirect(("127.0.0.1", source.port))
-        until(lambda: "does not descend" in streamer.step().error, "the old primary is refused")
+        until(lambda: "the later timeline 2" in streamer.step().error, "the old primary is refused")
+
+    # Another standby may be promoted from the first timeline, with a new number or the same one.
+    history = "1\t0/2000000\tno recovery target specified\n"
+    sibling = resume.stored_position(server, SourceIdentity(server.system_identifier, 3, 2**30, history))
+    assert (sibling.timeline, sibling.end_lsn) == (1, 0x2000000)
+    with pytest.raises(Conflict, match="another timeline with that number"):
+        resume.stored_position(server, SourceIdentity(server.system_identifier, 2, 2**30, history))
     assert not WalGap.objects.exists()
 
 
@@ -101,13 +110,15 @@ def test_a_source_that_was_reset_is_refused_even_after_it_has_caught_up(
     with streaming(server) as streamer:
         fill_segments(source, 1)
         streamer.catch_up()
-        files = [(file.id, file.complete_until) for file in stored(server)]
+        replaced_at = datetime.now(UTC)
         proxy.redirect(("127.0.0.1", reset.port))
         proxy.cut()
         until(lambda: streamer.step().error.startswith(resume.WENT_BACK), "the reset is noticed")
+        files = stored(server)
         fill_segments(reset, 3)
         assert streamer.step().error.startswith(resume.WENT_BACK)
-    assert [(file.id, file.complete_until) for file in stored(server)] == files
+    assert stored(server) == files
+    assert stored(server)[-1].complete_until < replaced_at
     assert WalGap.objects.count() == 1
 
 

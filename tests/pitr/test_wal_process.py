@@ -87,12 +87,12 @@ def test_a_shutdown_stores_the_tail_and_hands_over_at_once(
     make_process, shop, source, superuser, monkeypatch
 ):
     server = enable(shop, PitrSettings(), by=superuser)
-    monkeypatch.setattr("jobs.pitr.streaming.receiver.PART_SECONDS", 3600.0)
     monkeypatch.setattr(stream, "TAIL_SECONDS", 60.0)
     monkeypatch.setattr("jobs.worker.wal_process.STOP_SECONDS", 60.0)
     first, second = make_process("first"), make_process("second")
     until(lambda: current(first) and live_files(server).exists(), "WAL is stored")
     assert current(first).worker == current(second).worker == "first"
+    monkeypatch.setattr("jobs.pitr.streaming.receiver.PART_SECONDS", 3600.0)
     lsn = commit(source)
     first.shut_down()
     assert is_stored(server, lsn)

@@ -81,7 +81,9 @@ class Monitor:
             sample = self._take_sample(conn, stored)
             self._progress.add(sample, stored)
             lag = max(sample.flush_lsn - stored.end_lsn, 0) if stored else None
-            retained = self._maintain_slot(conn, stored, lag)
+            # After a failover, positions on the old timeline say nothing about the new one.
+            is_current = stored is not None and stored.timeline == sample.timeline
+            retained = self._maintain_slot(conn, stored if is_current else None, lag)
         return {"retained_bytes": retained} | ({} if lag is None else {"lag_bytes": lag})
 
     def _take_sample(self, conn: Session, stored: Position | None) -> Sample:
@@ -134,7 +136,7 @@ class Monitor:
     def _record_completeness(self) -> dict[str, Any]:
         """Extend the newest file's `complete_until` without an upload, and return the server's columns."""
         stored = self._progress.stored
-        sample = stored and self._progress.newest_covered(stored.timeline, stored.end_lsn)
+        sample = self._progress.newest_covered(stored.timeline, stored.end_lsn) if stored else None
         if stored is None or sample is None:
             return {}
         if sample.time is not None:

@@ -8,8 +8,8 @@ from __future__ import annotations
 from django.db.models import QuerySet
 
 from jobs.errors import Conflict
-from jobs.models.pitr import BaseBackup, PitrServer, WalGap
-from jobs.pgtools.wal.lsn import format_lsn
+from jobs.models.pitr import BaseBackup, PitrServer, WalGap, WalTimeline
+from jobs.pgtools.wal.lsn import format_lsn, parse_history
 from jobs.pgtools.wal.receive import SourceIdentity
 from jobs.pitr.base_backup.enqueue import request_base_backup
 from jobs.pitr.streaming.progress import Position
@@ -27,22 +27,29 @@ REMOVED = (
 
 
 def stored_position(server: PitrServer, source: SourceIdentity) -> Position | None:
-    """Return the end of the stored WAL that is part of the source's history, or None if nothing is stored.
+    """Return the end of the stored WAL that is part of the source's history, or None if there is none.
 
-    Raise `Conflict` if the source does not descend from the stored WAL.
+    Raise `Conflict` if the source's timeline conflicts with the stored ones.
     """
     files = live_files(server).order_by("-timeline", "-start_lsn", "-end_lsn")
-    last = files.first()
+    newest = files.first()
+    if newest is not None and newest.timeline > source.timeline:
+        raise Conflict(
+            f"The server is on timeline {source.timeline}, but WAL of the later timeline {newest.timeline} "
+            f"is already stored. Point the database's URL to the current primary, or {START_OVER}."
+        )
+    known = WalTimeline.objects.filter(server=server, timeline=source.timeline).first()
+    if known is not None and dict(parse_history(known.history)) != source.ancestors:
+        raise Conflict(
+            f"The server is on timeline {source.timeline}, but another timeline with that number is already "
+            f"stored. Point the database's URL to the current primary, or {START_OVER}."
+        )
+    last = files.filter(timeline__in=[*source.ancestors, source.timeline]).first()
     if last is None:
         return None
     if last.timeline == source.timeline:
         return Position(last.timeline, last.end_lsn, last.records_end_lsn)
-    switch_lsn = source.ancestors.get(last.timeline)
-    if switch_lsn is None:
-        raise Conflict(
-            f"The server is on timeline {source.timeline}, which does not descend from the stored timeline "
-            f"{last.timeline}. Point the database's URL to the current primary, or {START_OVER}."
-        )
+    switch_lsn = source.ancestors[last.timeline]
     # A standby may have been promoted before it had received everything that pgbr had.
     return Position(last.timeline, min(last.end_lsn, switch_lsn), min(last.records_end_lsn, switch_lsn))
 

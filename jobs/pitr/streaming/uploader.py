@@ -166,8 +166,10 @@ class Uploader:
     def _complete_until(self, wal: WalRange) -> datetime | None:
         """Return the time up to which all commits are stored once `wal` is. A backlog has no samples."""
         sample = self._progress.newest_covered(wal.timeline, wal.end_lsn)
-        times = (sample and sample.time, wal.last_commit_at and wal.last_commit_at - COMMIT_MARGIN)
-        return max(filter(None, times), default=None)
+        times = [wal.last_commit_at - COMMIT_MARGIN] if wal.last_commit_at else []
+        if sample and sample.time:
+            times.append(sample.time)
+        return max(times, default=None)
 
 
 def _range_of(index: RangeIndex) -> WalRange:
