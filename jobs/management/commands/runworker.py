@@ -22,7 +22,7 @@ class Command(BaseCommand):
             "--queue",
             action="append",
             choices=Queue.values,
-            help="process only this queue (repeatable)",
+            help="process only this queue (repeatable); WAL is streamed with the backup queue",
         )
         parser.add_argument(
             "--concurrency",
