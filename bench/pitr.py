@@ -62,6 +62,7 @@ class Streaming:
 @dataclass(frozen=True)
 class Idle:
     seconds: float
+    wal_bytes: int
     objects: int
     bytes: int
     hourly: float
@@ -134,14 +135,19 @@ def stream(place: House, worker: int, seconds: int, tps_without: float) -> Strea
 
 def idle(place: House, server: PitrServer, seconds: int) -> Idle:
     """Count the objects that appear in the storage, including manifests, while nobody writes."""
-    place.server.execute(sql.SQL("VACUUM ANALYZE"), "source")  # Otherwise autovacuum would do it meanwhile.
+    # Otherwise autovacuum would do this meanwhile. The second pass cleans up the old statistics.
+    for database in ("source", "postgres", "template1"):
+        for statement in ("VACUUM ANALYZE", "VACUUM"):
+            place.server.execute(sql.SQL(statement), database)
     place.server.execute(sql.SQL("CHECKPOINT"))
     _wait_until_stored(place)
     time.sleep(SETTLE_SECONDS)
-    before = _objects(server)
-    time.sleep(seconds)
+    with _connect(place) as conn:
+        before, first_lsn = _objects(server), _flushed_lsn(conn)
+        time.sleep(seconds)
+        written = _flushed_lsn(conn) - first_lsn
     new = [size for path, size in _objects(server).items() if path not in before]
-    return Idle(seconds, len(new), sum(new), round(sum(new) / MB * 3600 / seconds, 3))
+    return Idle(seconds, written, len(new), sum(new), round(sum(new) / MB * 3600 / seconds, 3))
 
 
 def _objects(server: PitrServer) -> dict[str, int]:
@@ -240,7 +246,7 @@ def main() -> None:
         Section("Base backups", [summary(way, runs) for way, runs in found.items()], "In seconds and MB."),
         Section("Ratios", [compared], RATIOS),
         Section("Streaming", [streaming], streaming_note),
-        Section("Idle server", [rest], "`hourly` is in MB."),
+        Section("Idle server", [rest], "`wal bytes` is what the server wrote meanwhile. `hourly` is in MB."),
     ]
     facts = {
         "server": version,
