@@ -165,7 +165,9 @@ def disable_pitr(request: HttpRequest, name: str, body: DisableRequest) -> JsonR
     return JsonResponse(status_with_problems(server) | {"drop_slot_sql": sql or None})
 
 
-@router.get(f"{SERVER}/points", response=Page[schemas.RecoveryPoint], url_name="list-recovery-points")
+@router.get(
+    f"{SERVER}/points", response=Page[schemas.RecoveryPoint], url_name="list-recovery-points", by_alias=True
+)
 def list_recovery_points(request: HttpRequest, name: str, query: Query[PointsQuery]) -> JsonResponse:
     """List the server's DROP TABLE, TRUNCATE and DROP DATABASE statements, newest first."""
     server = find_server(name, caller(request))

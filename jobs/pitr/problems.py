@@ -166,7 +166,7 @@ def _awaits_base_backup(server: PitrServer) -> bool:
 
 
 def _drill(server: PitrServer) -> Iterator[PitrProblem]:
-    if server.drill_result == Proof.FAILED:
+    if server.drill_id and server.drill_result == Proof.FAILED:
         error = RestoreJob.objects.filter(id=server.drill_id).values_list("error", flat=True).first()
         remedy = f"Fix the cause, then run `{_command('drill_pitr', server)}`."
         detail = error or "The drill's details are no longer available."
@@ -190,7 +190,10 @@ def _leftover_slot(server: PitrServer) -> Iterator[PitrProblem]:
             f"Point-in-time recovery is disabled, but pgbr could not drop the slot {server.slot_name}. An "
             "unused slot can fill the server's disk."
         )
-        remedy = f"Run `{_command('disable_pitr', server)}`, which drops it or prints the SQL to do so."
+        remedy = (
+            f"Run `{_command('disable_pitr', server)}`, which drops it or prints the SQL to do so. If the "
+            "slot or the server is gone, add `--slot-dropped`."
+        )
         yield PitrProblem(server.name, Kind.SLOT_LEFT, detail, remedy)
 
 

@@ -1,6 +1,7 @@
 """The API's operations for point-in-time recovery."""
 
 from urllib.parse import quote
+from uuid import uuid4
 
 import pytest
 from django.test import Client
@@ -104,7 +105,7 @@ def test_a_dropped_table_is_found_and_recovered(transactional_db, api, source, s
 
 
 def test_servers_points_and_drills(api, superuser):
-    server = recorded_server(superuser, "eu/main", drill_result="failed")
+    server = recorded_server(superuser, "eu/main", drill_result="failed", drill_id=uuid4())
     path = f"/pitr/servers/{quote(server.name, safe='')}"
     status = valid(pitr_schemas.PitrServer, api.get(path))
     assert (len(status["windows"]), status["problems"][0]["kind"]) == (1, "drill_failed")

@@ -58,7 +58,7 @@ def request_pitr_drill(server: PitrServer, *, scheduled: bool = True) -> UUID:
 def rerun_pitr_drill(row: RestoreJob, *, by: User) -> UUID:
     """Enqueue a drill of the server of an earlier one. Raises `ServiceError`."""
     require_superuser(by)
-    server = PitrServer.objects.filter(id=(row.recovery or {}).get("server_id")).first()
+    server = PitrServer.objects.filter(id=(row.recovery or {})["server_id"]).first()
     if server is None:
         raise ServiceError(f"The point-in-time recovery data of {row.database_name!r} has been deleted.")
     return enqueue_pitr_drill(server, by=by)
