@@ -101,7 +101,7 @@ def test_the_schema_and_its_page_need_neither_a_token_nor_the_database(client: C
     page = client.get("/api/v1/docs")
     assert page.headers["Content-Security-Policy"] == CONTENT_SECURITY_POLICY
     assets = re.findall(r'(?:src|href)="(/static/[^"]+)"', page.text)
-    assert [client.head(asset).status_code for asset in assets] == [200, 200, 200]
+    assert [client.head(asset).status_code for asset in assets] == [200] * 4
 
 
 def test_only_api_requests_import_ninja(transactional_db: None) -> None:

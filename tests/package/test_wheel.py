@@ -153,7 +153,7 @@ def test_run_serves_a_styled_login_page(installed, tmp_path):
         assert f"pgbr {__version__}" in page.partition("<footer")[2]
         assert "<code>pgbr login_link</code>" in page
         assets = re.findall(r'"(/static/[^"]+)"', installed.get("/api/v1/docs")[1])
-        assert [installed.get(path)[0] for path in assets] == ["text/css", *["text/javascript"] * 2]
+        assert [installed.get(path)[0] for path in assets] == ["text/css"] * 2 + ["text/javascript"] * 2
         until(lambda: "started the backup process" in log.read_text(), "the worker has started")
     finally:
         process.send_signal(signal.SIGINT)

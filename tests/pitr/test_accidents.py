@@ -66,7 +66,7 @@ def test_dropped_table_comes_back_and_other_tables_keep_later_rows(run, protect,
         private = age.generate_key()
         (tmp_path / "key.txt").write_text(private)
         key = ["--key-file", str(tmp_path / "key.txt")]
-        run("encrypt_storage", "bucket", "--to", age.public_key(private))
+        run("encrypt_storage", "bucket", *key)  # pgbr stores only the public key.
     url = protect(major).url(SHOP)
     with Ledger(url, "orders") as orders, Ledger(url, "visits") as visits:
         orders.wait_for(300)
