@@ -1,6 +1,7 @@
 """`recover_server` writes a data directory that plain pg_ctl starts at the requested point."""
 
 import errno
+import shlex
 import shutil
 import socket
 from collections.abc import Iterator
@@ -43,9 +44,9 @@ def destination(source) -> Iterator[Path]:
 
 
 @contextmanager
-def started(result):
+def started(pg_ctl, path):
     """Start a recovered directory with nothing but pg_ctl, and yield a function that queries it."""
-    tools, path = ServerTools(Path(result["pg_ctl"]).parent, None), result["path"]
+    tools = ServerTools(Path(pg_ctl).parent, None)
     done = tools.run("pg_ctl", "-D", path, "-l", f"{path}/test.log", "start", account=server_account())
     try:
         assert done.returncode == 0, Path(path, "test.log").read_text()
@@ -82,11 +83,15 @@ def test_the_directory_is_at_the_point_and_neither_archives_nor_subscribes(
         if is_oldest:
             destination.mkdir(mode=0o755)
 
-        said = call("recover_server", "shop", *target, "--to", str(destination), "--json")
+        said = call("recover_server", "shop", *target, "--to", str(destination), *["--json"] * is_oldest)
 
         assert said.code == 0, said.err
         assert command in (destination / "postgresql.auto.conf.source").read_text()
-        with started(said.objects[0]) as query:
+        if is_oldest:
+            pg_ctl, path = said.objects[0]["pg_ctl"], said.objects[0]["path"]
+        else:
+            *_, pg_ctl, _, path, _ = shlex.split(said.out.splitlines()[2])
+        with started(pg_ctl, path) as query:
             assert query("SELECT id FROM orders ORDER BY id") == ([1, 2] if is_oldest else [1, 2, 3])
             assert query("INSERT INTO orders VALUES (4) RETURNING id") == [4]
             assert (query(ROLES), query(DATABASES)) == (shop.admin(ROLES), shop.admin(DATABASES))
