@@ -12,7 +12,7 @@ from jobs.crypto.fernet import Keyring
 from jobs.models import Database, MigrationJob, NotificationTarget, QueuedJob, Storage, Upload
 
 ENCRYPTED_COLUMNS: tuple[tuple[type[models.Model], tuple[str, ...]], ...] = (
-    (Database, ("sealed_url", "sealed_client_key")),
+    (Database, ("sealed_url", "sealed_client_key", "sealed_ssh_key")),
     (Storage, ("sealed_secret", "sealed_keys")),
     (NotificationTarget, ("sealed_address", "sealed_secret")),
     (QueuedJob, ("sealed_key",)),

@@ -13,6 +13,7 @@ including those of `schedules.models`, are:
 - `notifications`, `backup_schedule_pings`: the outboxes.
 - `uploads`, `worker_processes`, `activity_events`: uploaded dumps; live worker processes; the audit log.
 - `api_tokens`, `api_idempotency_keys`: hashed API tokens; the jobs that recent API requests created.
+- `teams`, `team_memberships`: teams, whose objects belong to an account that cannot log in; their members.
 - `pitr_*`: servers with point-in-time recovery, their base backups, WAL files and recovery points.
 """
 
@@ -25,6 +26,7 @@ from jobs.models.notification import LastingTrouble, Notification, NotificationT
 from jobs.models.pitr import BaseBackup, CatalogNames, PitrServer, RecoveryPoint, WalFile, WalGap, WalTimeline
 from jobs.models.queue import QueuedJob
 from jobs.models.storage import BackupCopy, Storage, Upload, UsageSample
+from jobs.models.team import Membership, Team
 from jobs.models.worker import WorkerProcess
 
 __all__ = [
@@ -39,6 +41,7 @@ __all__ = [
     "IdempotencyKey",
     "Instance",
     "LastingTrouble",
+    "Membership",
     "MigrationJob",
     "Notification",
     "NotificationTarget",
@@ -48,6 +51,7 @@ __all__ = [
     "RecoveryPoint",
     "RestoreJob",
     "Storage",
+    "Team",
     "TimelineLine",
     "Upload",
     "UsageSample",

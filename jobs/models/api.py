@@ -22,6 +22,10 @@ class ApiToken(UuidModel):
     """A credential that acts as `user`, within the limits of `role` and `database_ids`."""
 
     user = models.ForeignKey(settings.AUTH_USER_MODEL, on_delete=models.CASCADE)
+    # If `user` is a team's account, this is the member who created the token and whose access limits it.
+    member = models.ForeignKey(
+        settings.AUTH_USER_MODEL, null=True, on_delete=models.CASCADE, related_name="+"
+    )
     name = models.CharField(max_length=100)
     sha256 = models.CharField(max_length=64, unique=True, editable=False)
     role = models.CharField(max_length=20, choices=TokenRole.choices)

@@ -31,6 +31,11 @@ class Database(Owned, Configurable):
     )
     client_certificate = models.TextField(default="", blank=True, help_text="In PEM format.")
     sealed_client_key = models.TextField(default="", blank=True)
+    ssh = models.CharField(
+        "SSH server", max_length=400, default="", db_default="", blank=True, help_text="USER@HOST[:PORT]"
+    )
+    ssh_host_key = models.TextField("SSH host key", default="", db_default="", blank=True)
+    sealed_ssh_key = models.TextField(default="", db_default="", blank=True)
 
     protected = models.BooleanField(
         default=False, help_text="Block all restores and migrations into this database."

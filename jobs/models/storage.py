@@ -22,6 +22,8 @@ ENCRYPTED = Q(storage_key__endswith=ENCRYPTED_SUFFIX)
 class StorageKind(models.TextChoices):
     FOLDER = "folder", "Local directory"
     S3 = "s3", "S3-compatible"
+    SFTP = "sftp", "SFTP"
+    AZURE = "azure", "Azure Blob Storage"
 
 
 class Origin(models.TextChoices):
@@ -67,6 +69,15 @@ class Storage(UuidModel, Configurable):
         validators=[MinValueValidator(LOWEST_MAX_PARTS), MaxValueValidator(MAX_PARTS)],
     )
     ca_certificate = models.TextField("CA certificate", default="", db_default="", blank=True)
+    instance_credentials = models.BooleanField(
+        "use this host's AWS credentials", default=False, db_default=False
+    )
+    storage_class = models.CharField(max_length=40, default="", db_default="", blank=True)
+    kms_key_id = models.CharField("KMS key", max_length=2048, default="", db_default="", blank=True)
+    ssh = models.CharField(
+        "SSH server", max_length=400, default="", db_default="", blank=True, help_text="USER@HOST[:PORT]"
+    )
+    ssh_host_key = models.TextField("SSH host key", default="", db_default="", blank=True)
     seal_to = models.TextField(
         "encryption recipients",
         default="",
