@@ -106,6 +106,7 @@ OTHER_APPS = (
     "django.contrib.sessions",
     "django.contrib.staticfiles",
     "axes",
+    "allauth.account",
 )
 
 

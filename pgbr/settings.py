@@ -102,6 +102,8 @@ INSTALLED_APPS = [
     "django.contrib.messages",
     "django.contrib.staticfiles",
     "axes",
+    "allauth.account",
+    "allauth.socialaccount",
     "jobs.apps.JobsConfig",
     "schedules.apps.SchedulesConfig",
 ]
@@ -123,6 +125,7 @@ MIDDLEWARE = [
     "dashboard.events.middleware.EventTokenMiddleware",
     "dashboard.middleware.TimeZoneMiddleware",
     "django.contrib.messages.middleware.MessageMiddleware",
+    "allauth.account.middleware.AccountMiddleware",
     "axes.middleware.AxesMiddleware",
 ]
 AUTHENTICATION_BACKENDS = [
@@ -140,6 +143,9 @@ AXES_COOLOFF_TIME = 0.25  # hours
 AXES_RESET_COOL_OFF_ON_FAILURE_DURING_LOCKOUT = False
 AXES_ENABLE_ADMIN = False
 AXES_VERBOSE = False
+# django-allauth provides single sign-on only. Its adapter passes every login to `dashboard.accounts.login`.
+ACCOUNT_ADAPTER = "dashboard.accounts.adapter.AccountAdapter"
+ACCOUNT_EMAIL_VERIFICATION = "none"
 
 ROOT_URLCONF = "pgbr.urls"
 WSGI_APPLICATION = "pgbr.wsgi.application"

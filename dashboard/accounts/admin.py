@@ -9,8 +9,11 @@ from __future__ import annotations
 
 from typing import Any
 
-# Imported because it registers User and Group, which are unregistered below.
+# Imported because they register models, which are unregistered below.
+import allauth.account.admin
+import allauth.socialaccount.admin  # noqa: F401
 import django.contrib.auth.admin  # noqa: F401
+from django.apps import apps
 from django.contrib import admin, messages
 from django.contrib.auth.models import Group, User
 from django.forms import ModelForm
@@ -32,6 +35,15 @@ from jobs.roles import role_of, set_role
 # Groups only represent roles here, and the role is set on the account form.
 admin.site.unregister(User)
 admin.site.unregister(Group)
+# allauth's pages would let a superuser link any identity to any account, without an audit log entry.
+admin.site.unregister(
+    [
+        model
+        for label in ("account", "socialaccount")
+        for model in apps.get_app_config(label).get_models()
+        if admin.site.is_registered(model)
+    ]
+)
 
 LOGGED_FIELDS = ("username", "email", "role", "is_active", "is_superuser")
 
