@@ -26,6 +26,21 @@ class Migration(migrations.Migration):
             },
         ),
         migrations.CreateModel(
+            name='SecondFactor',
+            fields=[
+                ('user', models.OneToOneField(on_delete=django.db.models.deletion.CASCADE, primary_key=True, related_name='second_factor', serialize=False, to=settings.AUTH_USER_MODEL)),
+                ('sealed_secret', models.TextField()),
+                ('sealed_recovery_codes', models.TextField(help_text='The unused codes, separated by spaces.')),
+                ('last_step', models.BigIntegerField(default=0, help_text='The time step of the last accepted code.')),
+                ('failures', models.IntegerField(default=0, help_text='Wrong codes since the last correct one.')),
+                ('locked_until', models.DateTimeField(null=True)),
+                ('created_at', models.DateTimeField(db_default=django.db.models.functions.datetime.Now(), editable=False)),
+            ],
+            options={
+                'db_table': 'second_factors',
+            },
+        ),
+        migrations.CreateModel(
             name='Team',
             fields=[
                 ('id', models.UUIDField(default=uuid.uuid4, editable=False, primary_key=True, serialize=False)),

@@ -14,6 +14,7 @@ including those of `schedules.models`, are:
 - `uploads`, `worker_processes`, `activity_events`: uploaded dumps; live worker processes; the audit log.
 - `api_tokens`, `api_idempotency_keys`: hashed API tokens; the jobs that recent API requests created.
 - `teams`, `team_memberships`: teams, whose objects belong to an account that cannot log in; their members.
+- `second_factors`: users' encrypted TOTP secrets and recovery codes.
 - `pitr_*`: servers with point-in-time recovery, their base backups, WAL files and recovery points.
 """
 
@@ -25,6 +26,7 @@ from jobs.models.instance import Instance, Origin
 from jobs.models.notification import LastingTrouble, Notification, NotificationTarget
 from jobs.models.pitr import BaseBackup, CatalogNames, PitrServer, RecoveryPoint, WalFile, WalGap, WalTimeline
 from jobs.models.queue import QueuedJob
+from jobs.models.second_factor import SecondFactor
 from jobs.models.storage import BackupCopy, Storage, Upload, UsageSample
 from jobs.models.team import Membership, Team
 from jobs.models.worker import WorkerProcess
@@ -50,6 +52,7 @@ __all__ = [
     "QueuedJob",
     "RecoveryPoint",
     "RestoreJob",
+    "SecondFactor",
     "Storage",
     "Team",
     "TimelineLine",

@@ -9,7 +9,7 @@ from django.db import models
 
 from jobs.crypto.fernet import CannotDecrypt, InvalidMasterKey
 from jobs.health.doctor.finding import Finding, failed, ok
-from jobs.models import Database, QueuedJob, Storage, Upload
+from jobs.models import Database, QueuedJob, SecondFactor, Storage, Upload
 from jobs.secrets import ENCRYPTED_COLUMNS, decrypt, keyring, rows_with_secrets
 
 MAX_NAMES = 5
@@ -63,6 +63,9 @@ def _describe_secret(row: models.Model, column: str) -> str:
         return f"the {label} of storage {row.name!r}"
     if isinstance(row, Upload):
         return f"the key of upload {row.name!r}"
+    if isinstance(row, SecondFactor):
+        label = "authenticator secret" if column == "sealed_secret" else "recovery codes"
+        return f"the {label} of user {row.user.username!r}"
     if isinstance(row, QueuedJob):
         return f"the key given for restore {row.pk}"
     return f"a URL of migration {row.pk}"
