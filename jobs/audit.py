@@ -13,6 +13,7 @@ from django.db import models
 
 from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.history import DRILL
+from jobs.roles import person_of
 
 MAX_VALUE_LENGTH = 200  # Characters kept of a field's old and new values.
 MAX_NAME_LENGTH = 300
@@ -74,12 +75,14 @@ def record_event(
 ) -> None:
     """Write an audit log entry.
 
-    Call this directly for an event that concerns no single object, or that no logged-in user caused.
+    Call this directly for an event that concerns no single object, or that no logged-in user caused. An
+    action in a team is attributed to the member, and belongs to the team.
     """
+    person = None if by is None else person_of(by)
     ActivityEvent.objects.create(
-        user=by,
+        user=person,
         owner_id=owner_id if owner_id is not None or by is None else by.pk,
-        username=by.get_username() if by is not None else "",
+        username=person.get_username() if person is not None else "",
         action=action,
         object_type=kind,
         object_id=object_id,

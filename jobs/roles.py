@@ -2,7 +2,8 @@
 
 Ownership decides what is visible (`visible_to`), and the role decides what is allowed. Superusers and users
 without an assigned role are admins. A request with an API token acts as a user from `acting_as`, for whom the
-same functions also apply the token's role and databases.
+same functions also apply the token's role and databases. A member of a team acts as a user from `acting_in`,
+who owns what the team owns and has the member's role.
 """
 
 from __future__ import annotations
@@ -16,10 +17,11 @@ from django.contrib.auth.models import Group, User
 from django.db import models
 from django.db.models import Q
 
-from jobs.errors import Forbidden
+from jobs.errors import Forbidden, NotFound
 from jobs.models.api import ApiToken, TokenRole
 from jobs.models.base import Queue
 from jobs.models.history import BASE_BACKUPS
+from jobs.models.team import ACCOUNT_PREFIX, Membership, Team
 
 Row = TypeVar("Row", bound=models.Model)
 
@@ -77,10 +79,12 @@ def acting_as(token: ApiToken) -> User:
     """Return a read-only copy of the token's owner that carries the token's limits.
 
     The copy is a superuser only if the token limits nothing, so that every check of `is_superuser` is safe
-    without knowing about tokens. `sees_all_users` tells what it may see.
+    without knowing about tokens. `sees_all_users` tells what it may see. Raises `NotFound` or `Forbidden`
+    for a team's token whose member has lost access.
     """
-    owner = token.user
+    owner = token.user if token.member is None else acting_in(token.member, token.user.team)
     user: Any = copy(owner)
+    user._pgbr_owner = owner
     user.save_base = _refuse_to_save
     user.is_superuser = owner.is_superuser and token.role == TokenRole.ADMIN and token.database_ids is None
     user.is_staff = True  # Downloads and uploads require it.
@@ -90,8 +94,60 @@ def acting_as(token: ApiToken) -> User:
     return user  # type: ignore[no-any-return]
 
 
+def acting_in(user: User, team: Team) -> User:
+    """Return a read-only copy of the team's account that carries a member and their current role.
+
+    The copy is never a superuser, so it sees only what the team owns. Raises `NotFound` for a non-member, and
+    `Forbidden` for an inactive user or a token, whose limits would be lost.
+    """
+    if token_of(user) is not None:
+        raise Forbidden("An API token cannot switch teams. Use a token that was created in the team.")
+    person = person_of(user)
+    if not person.is_active:
+        raise Forbidden(f"The user {person.get_username()} is not active.")
+    role = role_in(person, team)
+    if role is None:
+        raise NotFound(f"There is no team named {team.name!r}.")
+    account: Any = copy(team.account)
+    account.save_base = _refuse_to_save
+    account.is_superuser, account.is_staff = False, True
+    account._pgbr_person, account._pgbr_team, account._pgbr_role = person, team, role
+    return account  # type: ignore[no-any-return]
+
+
+def role_in(person: User, team: Team) -> Role | None:
+    """Return a person's role in a team, or None for a non-member. Superusers are admins of every team."""
+    if person.is_superuser:
+        return Role.ADMIN
+    role = Membership.objects.filter(team=team, member=person).values_list("role", flat=True).first()
+    return None if role is None else Role[role.upper()]
+
+
+def person_of(user: User) -> User:
+    """Return the member who acts through a team's account. Any other user is returned unchanged."""
+    return getattr(user, "_pgbr_person", user)
+
+
+def team_of(user: object) -> Team | None:
+    """Return the team that the user acts in, if any."""
+    return getattr(user, "_pgbr_team", None)
+
+
+def is_team_account(user: User) -> bool:
+    return user.get_username().startswith(ACCOUNT_PREFIX)
+
+
+def people() -> models.QuerySet[User]:
+    """Return all users except the accounts of teams."""
+    return User.objects.exclude(username__startswith=ACCOUNT_PREFIX)
+
+
 def _refuse_to_save(*_: Any, **__: Any) -> NoReturn:
-    raise TypeError("A user that carries a token's limits cannot be saved. Save `token_of(user).user`.")
+    raise TypeError("A user that carries a token's limits or a member's role cannot be saved.")
+
+
+def _without_token(user: User) -> User:
+    return getattr(user, "_pgbr_owner", user)
 
 
 def token_of(user: object) -> ApiToken | None:
@@ -113,8 +169,7 @@ def is_database_limited(user: User) -> bool:
 
 def sees_all_users(user: User) -> bool:
     """Return whether the user is a superuser or acts through a superuser's token, whatever its limits."""
-    token = token_of(user)
-    return (user if token is None else token.user).is_superuser
+    return _without_token(user).is_superuser
 
 
 def role_of(user: User) -> Role:
@@ -132,8 +187,7 @@ def has_role(user: User, needed: Role) -> bool:
 
 def may_back_up(user: User) -> bool:
     """Return whether the user may start backups, as an operator or through a token with the backup role."""
-    token = token_of(user)
-    return has_role(token.user if token and is_backup_only(user) else user, Role.OPERATOR)
+    return has_role(_without_token(user) if is_backup_only(user) else user, Role.OPERATOR)
 
 
 def require_role(by: User, needed: Role) -> None:
@@ -164,10 +218,16 @@ def require_all_databases(by: User, action: str) -> None:
 
 def refusal_message(user: User, needed: Role | None) -> str:
     """Return why the user lacks a role and what to do. `needed` is None for a superuser's action."""
-    token = token_of(user)
-    owner = user if token is None else token.user
+    token, owner = token_of(user), _without_token(user)
     required = "a superuser" if needed is None else needed.phrase
     if token is None or not (owner.is_superuser if needed is None else has_role(owner, needed)):
+        if (team := team_of(owner)) is not None:
+            if needed is None:
+                return f"This action requires a superuser who is not working in a team such as {team.name}."
+            return (
+                f"This action requires {required}, but {person_of(owner).get_username()} has "
+                f"{role_of(owner).phrase} in the team {team.name}. An admin of the team can change the role."
+            )
         return (
             f"This action requires {required}, but {owner.get_username()} has {role_of(owner).phrase}. "
             "A superuser can change the role."
@@ -206,6 +266,8 @@ def visible_to(user: User, rows: models.QuerySet[Row]) -> models.QuerySet[Row]:
     token, label = token_of(user), rows.model._meta.label
     if not user.is_superuser and label in SUPERUSER_ROWS:
         rows = rows.exclude(SUPERUSER_ROWS[label])
+    if label == "jobs.ApiToken" and team_of(user) is not None and role_of(user) < Role.ADMIN:
+        rows = rows.filter(member_id=person_of(user).pk)
     if is_backup_only(user):
         rows = rows.filter(BACKUP_ROLE_ROWS[label]) if label in BACKUP_ROLE_ROWS else rows.none()
     if token is None or token.database_ids is None:

@@ -19,7 +19,19 @@ from jobs.audit import record_action
 from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound, ServiceError
 from jobs.models import ApiToken, Database
 from jobs.models.api import TokenRole
-from jobs.roles import OWNER_ROLE_NEEDED, Role, acting_as, require_role, role_of, token_of, visible_to
+from jobs.roles import (
+    OWNER_ROLE_NEEDED,
+    Role,
+    acting_as,
+    acting_in,
+    is_team_account,
+    person_of,
+    require_role,
+    role_in,
+    role_of,
+    token_of,
+    visible_to,
+)
 
 PREFIX = "pgbr_"  # Lets people and secret scanners recognize a token.
 SECRET_BYTES = 32  # Too many to guess, so a fast hash without a salt is enough.
@@ -27,6 +39,7 @@ SECRET_PATTERN = re.compile(rf"{PREFIX}[0-9a-f]{{{2 * SECRET_BYTES}}}")
 MAX_NAME_LENGTH = 100
 MAX_EXPIRES_DAYS = 3650
 LAST_USE_INTERVAL = timedelta(minutes=1)
+NOT_A_MEMBER = "The API token's creator is no longer an active member of its team. Create a new token."
 
 
 class TokenRejected(ServiceError):
@@ -50,11 +63,15 @@ def create(
     """Create a token, and return it with its secret, which is not stored.
 
     `role` is a `TokenRole` value. If `databases` is None, the token covers all that the owner can see, now
-    and later. Raises `InvalidValue`, `Conflict` or `Forbidden`.
+    and later. A team's token is bound to the member who creates it. Raises `InvalidValue`, `Conflict` or `Forbidden`.
     """
     _require_person(by)
     if by.pk != owner.pk and not by.is_superuser:
         raise Forbidden("Only a superuser can create a token for another user.")
+    member = None
+    if is_team_account(owner):
+        member = person_of(by if person_of(owner) is owner else owner)
+        owner = acting_in(member, owner.team)
     require_role(owner, Role.VIEWER)
     name = name.strip()
     _validate(owner, name, role, expires_days)
@@ -64,6 +81,7 @@ def create(
         with transaction.atomic():
             token = ApiToken.objects.create(
                 user=owner,
+                member=member,
                 name=name,
                 sha256=_digest(secret),
                 role=str(role),
@@ -99,7 +117,7 @@ def authenticate(secret: str) -> User:
     """Return the user that a request with this secret acts as, and note the use. Raises `TokenRejected`."""
     token = None
     if SECRET_PATTERN.fullmatch(secret):
-        token = ApiToken.objects.select_related("user").filter(sha256=_digest(secret)).first()
+        token = ApiToken.objects.select_related("user__team", "member").filter(sha256=_digest(secret)).first()
     if token is None:
         raise UnknownToken(f"The API token is not valid. Send the whole token, which starts with {PREFIX}.")
     if problem := _problem(token):
@@ -108,18 +126,21 @@ def authenticate(secret: str) -> User:
     if token.last_used_at is None or token.last_used_at <= now - LAST_USE_INTERVAL:
         stale = Q(last_used_at=None) | Q(last_used_at__lte=now - LAST_USE_INTERVAL)
         ApiToken.objects.filter(stale, pk=token.pk).update(last_used_at=now)
-    return acting_as(token)
+    try:
+        return acting_as(token)
+    except NotFound as error:  # The member was removed just now.
+        raise TokenRejected(NOT_A_MEMBER) from error
 
 
 def is_valid(token: ApiToken) -> bool:
     """Return whether a token that was accepted earlier would still be accepted. For long responses."""
-    current = ApiToken.objects.select_related("user").filter(pk=token.pk).first()
+    current = ApiToken.objects.select_related("user__team", "member").filter(pk=token.pk).first()
     return current is not None and not _problem(current)
 
 
 def visible_tokens(user: User) -> QuerySet[ApiToken]:
     """Return the user's tokens that are not revoked, or those of all users for a superuser."""
-    rows = ApiToken.objects.filter(revoked_at=None).select_related("user")
+    rows = ApiToken.objects.filter(revoked_at=None).select_related("user__team", "member")
     return visible_to(user, rows).order_by("user__username", "name")
 
 
@@ -142,6 +163,7 @@ def describe(tokens: Iterable[ApiToken]) -> list[dict[str, Any]]:
             "id": str(token.pk),
             "name": token.name,
             "user": token.user.get_username(),
+            **({"member": token.member.get_username()} if token.member else {}),
             "role": token.role,
             "databases": _database_names(token, databases),
             "status": _status(token),
@@ -165,16 +187,22 @@ def _status(token: ApiToken) -> str:
         return "revoked"
     if token.expires_at is not None and token.expires_at <= timezone.now():
         return "expired"
+    member = token.member
+    if member is not None and not (member.is_active and role_in(member, token.user.team)):
+        return "suspended"
     return "active" if token.user.is_active else "suspended"
 
 
 def _problem(token: ApiToken) -> str:
+    status = _status(token)
+    if status == "suspended" and token.member is not None:
+        return NOT_A_MEMBER
     return {
         "active": "",
         "revoked": "The API token was revoked. Create a new one.",
         "expired": "The API token has expired. Create a new one.",
         "suspended": "The API token's owner is not active. A superuser can activate the user.",
-    }[_status(token)]
+    }[status]
 
 
 def _require_person(by: User) -> None:
@@ -192,7 +220,7 @@ def _validate(owner: User, name: str, role: str, expires_days: int | None) -> No
     if role not in (allowed := allowed_roles(owner)):
         raise InvalidValue(
             "role",
-            f"A token cannot exceed its owner's role, and {owner.get_username()} has "
+            f"A token cannot exceed its owner's role, and {person_of(owner).get_username()} has "
             f"{role_of(owner).phrase}. Choose one of: {', '.join(allowed)}.",
         )
     if expires_days is not None and not 1 <= expires_days <= MAX_EXPIRES_DAYS:

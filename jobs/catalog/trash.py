@@ -27,7 +27,7 @@ from jobs.models import BackupCopy, BackupJob, QueuedJob
 from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import CopyState
-from jobs.roles import Role, require_role, visible_to
+from jobs.roles import Role, person_of, require_role, visible_to
 
 REQUEST_SECONDS = 5.0  # Time spent deleting during a request. Upkeep does the rest.
 
@@ -45,7 +45,7 @@ def move_to_trash(backup: BackupJob, *, by: User, reason: str = "") -> None:
     with transaction.atomic():
         row = _lock_deletable(backup, by)
         if row.trashed_at is None:
-            reason = reason or f"Deleted by {by.get_username()}."
+            reason = reason or f"Deleted by {person_of(by).get_username()}."
             BackupJob.objects.filter(id=row.id).update(trashed_at=Now(), trash_reason=reason)
             _audit(by, "trash", row)
 

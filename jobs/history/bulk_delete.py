@@ -28,7 +28,7 @@ from jobs.models.history import BASE_BACKUPS, MigrationJob, RestoreJob, Status
 from jobs.models.queue import IN_QUEUE
 from jobs.models.scope_queries import is_full
 from jobs.models.storage import CopyState
-from jobs.roles import Role, require_role
+from jobs.roles import Role, person_of, require_role
 
 MAX_NAMES = 5  # Skipped items listed by name for each reason.
 MAX_INLINE_DELETIONS = 100  # Files of at most this many backups are deleted during the request.
@@ -218,7 +218,7 @@ def _deletable_ids(ids: Sequence[UUID], for_good: bool) -> list[UUID]:
 
 
 def _delete_backups(ids: Sequence[UUID], by: User, for_good: bool, reason: str) -> None:
-    reason = reason or f"Deleted by {by.get_username()}."
+    reason = reason or f"Deleted by {person_of(by).get_username()}."
     for batch in deletion.id_batches(ids):
         _backups_by_id(batch).filter(trashed_at=None).update(trashed_at=Now(), trash_reason=reason)
         if is_permanent(for_good):

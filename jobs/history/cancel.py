@@ -11,7 +11,7 @@ from jobs.audit import record_action
 from jobs.errors import Conflict, NotFound
 from jobs.models import QueuedJob
 from jobs.queue import cancel
-from jobs.roles import Role, require_role, visible_to
+from jobs.roles import Role, person_of, require_role, visible_to
 
 
 @transaction.atomic
@@ -25,7 +25,7 @@ def cancel_job(job_id: UUID, *, by: User) -> str:
     job = visible_to(by, QueuedJob.objects.filter(id=job_id)).first()
     if job is None:
         raise NotFound(f"No job {job_id} is queued or running.")
-    outcome = cancel.cancel(job_id, f"Cancelled by {by.get_username()}.")
+    outcome = cancel.cancel(job_id, f"Cancelled by {person_of(by).get_username()}.")
     if not outcome:
         job.refresh_from_db()
         raise Conflict(f"Job {job_id} has already finished with status {job.status}.")

@@ -8,6 +8,9 @@ from django.db.models.functions import Now
 
 from jobs.models.base import Configurable, UuidModel, one_of
 
+# Starts the username of a team's account. A person's username cannot contain a colon.
+ACCOUNT_PREFIX = "team:"
+
 
 class MemberRole(models.TextChoices):
     VIEWER = "viewer"

@@ -11,11 +11,11 @@ from uuid import uuid4
 
 import psycopg
 import pytest
-from jobs.pitr.problems import problems_of
-from jobs.pitr.windows import windows_of
 from psycopg import sql
 
 from jobs.models import BackupJob, PitrServer, WalGap
+from jobs.pitr.problems import problems_of
+from jobs.pitr.windows import windows_of
 from tests import servers
 from tests.management.conftest import call  # noqa: F401
 from tests.pitr import sources

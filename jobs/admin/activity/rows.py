@@ -67,6 +67,9 @@ VERBS = {
     "change password": "changed the password of",
     "one-time link": "created a one-time login link for",
     "log out elsewhere": "ended the other sessions of",
+    "add member": "added a member to",
+    "change member": "changed a member's role in",
+    "remove member": "removed a member from",
 }
 LOCKED_OUT = "lock out"
 FIELD_LABELS = {

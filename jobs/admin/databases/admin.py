@@ -35,6 +35,7 @@ from jobs.models.base import Queue
 from jobs.pgtools.dump.scope import scope_of
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.pitr.connection_changes import collect_notes, delete_database, needs_action, removal_effect
+from jobs.roles import person_of
 
 MAX_RECENT = 5
 CERTIFICATE_FIELDS: list[Any] = ["ca_certificate", "client_certificate", "client_key"]
@@ -230,7 +231,7 @@ class DatabaseAdmin(EditableAdmin[Database]):
 
     def delete_backups_view(self, request: HttpRequest, database: Database) -> HttpResponseBase:
         """Ask for confirmation, then delete all of the database's backups that can be deleted."""
-        reason = f"{current_user(request).get_username()} deleted all backups of {database.name}."
+        reason = f"{person_of(current_user(request)).get_username()} deleted all backups of {database.name}."
         chosen = Selection(backups=BackupJob.objects.filter(database=database, trashed_at=None))
         return confirm_bulk_delete(self, request, chosen, back=self.detail_url(database), reason=reason)
 

@@ -1,0 +1,236 @@
+"""Teams and their members.
+
+A team's objects belong to an account that cannot log in. A member works on them as the user that `acting_in`
+returns, so ownership is still one id. Superusers create and delete teams, and are admins of all of them.
+"""
+
+from __future__ import annotations
+
+from django.contrib.auth.models import User
+from django.db import IntegrityError, transaction
+from django.db.models import ProtectedError, QuerySet
+from django.db.models.functions import Now
+
+from jobs.audit import describe_changes, record_event
+from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound
+from jobs.models import ApiToken
+from jobs.models.team import ACCOUNT_PREFIX, MemberRole, Membership, Team
+from jobs.roles import (
+    Role,
+    acting_in,
+    is_team_account,
+    people,
+    person_of,
+    require_all_databases,
+    require_role,
+    role_in,
+    team_of,
+    token_of,
+)
+
+__all__ = [
+    "acting_in", "create", "delete", "find", "find_person", "is_team_account", "may_manage", "members",
+    "people", "person_of", "remove_member", "rename", "role_in", "set_member", "team_of", "teams_needing",
+    "visible_teams",
+]  # fmt: skip
+
+MAX_NAME_LENGTH = 100
+
+
+def visible_teams(user: User) -> QuerySet[Team]:
+    """Return the teams of the person behind `user`, or all for a superuser. A team's token sees only it."""
+    rows, person = Team.objects.select_related("account"), person_of(user)
+    if token_of(user) is not None and is_team_account(user):
+        return rows.filter(account_id=user.pk)
+    return rows if person.is_superuser else rows.filter(memberships__member=person)
+
+
+def find(name: str, *, by: User) -> Team:
+    """Return the team with this name, in any case. Raises `NotFound`, also for a non-member."""
+    name = _clean(name)
+    found = visible_teams(by).filter(name__iexact=name).first() if name.isprintable() else None
+    if found is None:
+        raise NotFound(f"There is no team named {name!r}.")
+    return found
+
+
+def find_person(username: str) -> User:
+    """Return the user with this name, which is never a team's account. Raises `NotFound`."""
+    name = _clean(username)
+    found = people().filter(username=name).first() if name.isprintable() else None
+    if found is None:
+        raise NotFound(f"There is no user named {name!r}. A superuser can add one under Settings > Users.")
+    return found
+
+
+def members(team: Team) -> QuerySet[Membership]:
+    return Membership.objects.filter(team=team).select_related("member").order_by("member__username")
+
+
+def teams_needing(user: User) -> list[Team]:
+    """Return the teams whose only active admin is this user."""
+    led = Team.objects.filter(memberships__member=user, memberships__role=MemberRole.ADMIN)
+    return [team for team in led if _is_last_admin(team, user)]
+
+
+def may_manage(user: User, team: Team) -> bool:
+    """Return whether the user may rename the team and change its members."""
+    try:
+        _require_admin(user, team)
+    except (Forbidden, NotFound):
+        return False
+    return True
+
+
+@transaction.atomic
+def create(name: str, *, by: User) -> Team:
+    """Create a team without members. Raises `Forbidden`, `InvalidValue` or `Conflict`."""
+    _require_superuser(by)
+    team = Team(account=User())
+    team.account.set_unusable_password()
+    _save_as(team, name)
+    _record(by, "add", team)
+    return team
+
+
+@transaction.atomic
+def rename(team: Team, name: str, *, by: User) -> Team:
+    """Rename a team. Raises `NotFound`, `Forbidden`, `InvalidValue` or `Conflict`."""
+    row = _lock(team)
+    _require_admin(by, row)
+    old = row.name
+    if _clean(name) != old:
+        _save_as(row, name)
+        _record(by, "change", row, **describe_changes(["name"], {"name": old}, vars(row), shown=["name"]))
+    team.name, team.account = row.name, row.account
+    return team
+
+
+@transaction.atomic
+def delete(team: Team, *, by: User) -> None:
+    """Delete a team that owns nothing, with its tokens and notification channels.
+
+    Raises `NotFound`, `Forbidden` or `Conflict`.
+    """
+    row = _lock(team)
+    _require_admin(by, row)
+    _require_superuser(by)
+    _record(by, "delete", row)
+    try:
+        row.account.delete()
+    except ProtectedError as error:
+        raise Conflict(
+            f"The team {row.name} still owns databases, storages or job history. Delete it in the dashboard, "
+            "which transfers them to a new owner."
+        ) from error
+
+
+@transaction.atomic
+def set_member(
+    team: Team, user: User, role: Role | str, *, by: User | None, from_sso: bool = False
+) -> Membership:
+    """Add a member or change their role. The member's tokens are limited by the new role at once.
+
+    `by` is None for a change that the identity provider dictates, which may also demote the last admin.
+    Raises `NotFound`, `Forbidden`, `InvalidValue` or `Conflict`.
+    """
+    team = _lock(team)
+    if by is not None:
+        _require_admin(by, team)
+    role = role.group if isinstance(role, Role) else str(role)
+    if role not in MemberRole.values:
+        raise InvalidValue("role", f"The role must be one of {', '.join(MemberRole.values)}.")
+    if is_team_account(user):
+        raise InvalidValue("user", "A team cannot be a member of a team. Add its members instead.")
+    row = Membership.objects.filter(team=team, member=user).first() or Membership(team=team, member=user)
+    old = row.role
+    if (old, row.from_sso) == (role, from_sso):
+        return row
+    if by is not None and role != MemberRole.ADMIN:
+        _keep_an_admin(team, user)
+    row.role, row.from_sso = role, from_sso
+    row.save()  # The signal ends the member's event streams.
+    if old != role:
+        detail = {"member": user.get_username(), "role": role} | ({"previous_role": old} if old else {})
+        _record(by, "change member" if old else "add member", team, **detail)
+    return row
+
+
+@transaction.atomic
+def remove_member(team: Team, user: User, *, by: User | None) -> None:
+    """Remove a member and revoke their tokens for the team. Any member may remove themselves.
+
+    `by` is None for a change that the identity provider dictates, which may also remove the last admin.
+    Raises `NotFound`, `Forbidden` or `Conflict`.
+    """
+    team = _lock(team)
+    if by is not None and (token_of(by) is not None or person_of(by).pk != user.pk):
+        _require_admin(by, team)
+    row = Membership.objects.filter(team=team, member=user).first()
+    if row is None:
+        raise NotFound(f"{user.get_username()} is not a member of the team {team.name}.")
+    if by is not None:
+        _keep_an_admin(team, user)
+    row.delete()  # The signal ends the member's event streams.
+    ApiToken.objects.filter(user=team.account, member=user, revoked_at=None).update(revoked_at=Now())
+    _record(by, "remove member", team, member=user.get_username())
+
+
+def _lock(team: Team) -> Team:
+    """Return the team's current row, locked so that two admins cannot remove each other at once."""
+    rows = Team.objects.select_for_update(no_key=True, of=("self",)).select_related("account")
+    found = rows.filter(pk=team.pk).first()
+    if found is None:
+        raise NotFound("There is no such team.")
+    return found
+
+
+def _clean(name: str) -> str:
+    return name.strip().removeprefix("\ufeff").strip()
+
+
+def _save_as(team: Team, name: str) -> None:
+    name = _clean(name)
+    if not name or len(name) > MAX_NAME_LENGTH or not name.isprintable():
+        raise InvalidValue("name", f"A team needs a name of 1 to {MAX_NAME_LENGTH} printable characters.")
+    taken = Conflict(f"A team named {name!r} already exists. Choose another name.")
+    if Team.objects.filter(name__iexact=name).exclude(pk=team.pk).exists():
+        raise taken
+    team.name, team.account.username = name, ACCOUNT_PREFIX + name
+    try:
+        team.account.save()
+        team.save()
+    except IntegrityError as error:
+        raise taken from error
+
+
+def _is_last_admin(team: Team, user: User) -> bool:
+    admins = Membership.objects.filter(team=team, role=MemberRole.ADMIN, member__is_active=True)
+    return list(admins.values_list("member_id", flat=True)[:2]) == [user.pk]
+
+
+def _keep_an_admin(team: Team, user: User) -> None:
+    if _is_last_admin(team, user):
+        raise Conflict(
+            f"{user.get_username()} is the last admin of the team {team.name}. Make another member an admin "
+            "first."
+        )
+
+
+def _require_superuser(by: User) -> None:
+    user = by if token_of(by) is not None else person_of(by)
+    if not (user.is_superuser and user.is_active):
+        raise Forbidden("Only a superuser can create or delete teams.")
+
+
+def _require_admin(by: User, team: Team) -> None:
+    if not visible_teams(by).filter(pk=team.pk).exists():
+        raise NotFound("There is no such team.")
+    require_role(acting_in(person_of(by), team), Role.ADMIN)
+    if token_of(by) is not None:
+        require_role(by, Role.ADMIN)
+        require_all_databases(by, "manage a team")
+
+
+def _record(by: User | None, action: str, team: Team, **detail: object) -> None:
+    record_event(action, "team", team.name, by=by, object_id=str(team.pk), owner_id=team.account_id, **detail)
