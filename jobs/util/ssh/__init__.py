@@ -1,0 +1,1 @@
+"""What SSH tunnels and SFTP storages share: addresses, keys, host keys and the OpenSSH client."""

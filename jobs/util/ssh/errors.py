@@ -1,0 +1,19 @@
+"""SSH errors. Their messages are suitable for users and never contain a private key."""
+
+from __future__ import annotations
+
+
+class SshError(Exception):
+    """The base class of SSH errors."""
+
+
+class InvalidSshSetting(SshError):
+    """An address, private key or host key is malformed."""
+
+
+class SshFailed(SshError):
+    """The client is missing, or the server is unreachable or rejected the login."""
+
+
+class HostKeyMismatch(SshFailed):
+    """The server does not have the confirmed host key. No user name or credential was sent to it."""
