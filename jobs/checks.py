@@ -64,9 +64,14 @@ def check_timings(**_: Any) -> list[CheckMessage]:
 @register(CONFIGURATION)
 def check_storage(**_: Any) -> list[CheckMessage]:
     storage = settings.ENVIRONMENT_STORAGE
-    if storage and not (storage["access_key_id"] and storage["secret_access_key"]):
+    if not storage or storage.get("instance_credentials"):
+        return []
+    if not (storage["access_key_id"] and storage["secret_access_key"]):
         message = "STORAGE_BUCKET is set without STORAGE_ACCESS_KEY_ID and STORAGE_SECRET_ACCESS_KEY."
-        hint = "Set both (or their _FILE variants), or unset STORAGE_BUCKET."
+        hint = (
+            "Set both (or their _FILE variants), or unset STORAGE_BUCKET. To use this host's IAM role, set "
+            "STORAGE_INSTANCE_CREDENTIALS=true."
+        )
         # Earlier versions skipped such a line and started, so this one has to start too.
         level = Warning if "STORAGE_BUCKET" in env.NEWLY_READ else Error
         return [level(message, hint=hint, id="pgbr.E005")]

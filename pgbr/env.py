@@ -20,7 +20,7 @@ from urllib.parse import unquote, urlsplit
 import environ
 from django.core.exceptions import ImproperlyConfigured
 
-from pgbr import env_file, paths
+from pgbr import env_file, paths, s3_options
 from pgbr.state import STATE_DIRS, default_home
 
 Value = TypeVar("Value", int, float)
@@ -292,6 +292,14 @@ def email() -> dict[str, Any]:
     }
 
 
+@_or_ignore_line()
+def _s3_option(name: str, parse: Callable[[str], str]) -> str:
+    try:
+        return parse(text(name))
+    except ValueError as error:
+        raise ImproperlyConfigured(f"{name}: {error}") from None
+
+
 def storage() -> dict[str, Any] | None:
     """Return the S3 settings from the STORAGE_* variables, or None if STORAGE_BUCKET is not set."""
     config = {
@@ -302,10 +310,15 @@ def storage() -> dict[str, Any] | None:
         "access_key_id": secret("STORAGE_ACCESS_KEY_ID"),
         "secret_access_key": secret("STORAGE_SECRET_ACCESS_KEY"),
         "force_path_style": boolean("STORAGE_FORCE_PATH_STYLE", bool(text("STORAGE_ENDPOINT"))),
+        "instance_credentials": boolean("STORAGE_INSTANCE_CREDENTIALS", False),
+        "storage_class": _s3_option("STORAGE_S3_CLASS", s3_options.parse_storage_class),
+        "kms_key_id": _s3_option("STORAGE_KMS_KEY_ID", s3_options.parse_kms_key),
     }
     if config["bucket"]:
-        return config
-    for name in ("endpoint", "access_key_id", "secret_access_key"):
+        # The Compose file always sets an access key, so having both cannot be an error.
+        unused = ("access_key_id", "secret_access_key") if config["instance_credentials"] else ()
+        return config | dict.fromkeys(unused, "")
+    for name in ("endpoint", "access_key_id", "secret_access_key", "instance_credentials"):
         variable = f"STORAGE_{name.upper()}"
         if config[name] and not _ignore_lines([variable, f"{variable}_FILE"], "STORAGE_BUCKET is not set"):
             raise ImproperlyConfigured(

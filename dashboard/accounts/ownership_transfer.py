@@ -37,6 +37,7 @@ MAX_LOGGED_NAMES = 50
 MAX_NAME_CHARS = 100
 LOCATION_FIELDS = (
     "kind", "folder", "endpoint", "region", "bucket", "prefix", "access_key_id", "force_path_style",
+    "instance_credentials", "storage_class", "kms_key_id", "ssh", "ssh_host_key",
 )  # fmt: skip
 
 
@@ -100,6 +101,13 @@ def handover_blockers(scope: HandoverScope, new: User) -> list[str]:
             f"{scope.old.get_username()} owns the point-in-time recovery of {names}, or its storage. Choose "
             "a superuser as the new owner."
         )
+    if not new.is_superuser:
+        found += [
+            f"The storage {row.name} uses this host's AWS credentials, which only a superuser's storage may "
+            "do. Give it an access key first."
+            for row in (*scope.exclusive_storages(), *scope.shared_storages())
+            if row.instance_credentials
+        ]
     found += [
         f"A queued or running {job.queue} ({job.id}) uses both objects that would be transferred and objects "
         "that would not. Cancel it or wait for it to finish."
@@ -282,7 +290,8 @@ def _equivalent_storage(row: Storage, old: User, new: User) -> Storage:
     if known is not None:
         return known
     taken = set(Storage.objects.filter(user=new).values_list("name", flat=True))
-    same = {name: getattr(row, name) for name in ("sealed_secret", "seal_to", "sealed_keys")}
+    copied = ("sealed_secret", "seal_to", "sealed_keys", "max_parts", "ca_certificate")
+    same = {name: getattr(row, name) for name in copied}
     return Storage.objects.create(user=new, name=unique_name(row.name, taken, old), **same, **location)
 
 

@@ -27,6 +27,10 @@ from jobs.storage.local.store import LocalStore
 from jobs.storage.s3.store import S3Store
 
 REQUEUE_DELAY = 2.0  # seconds before any worker may claim the job again
+NOT_SUPERUSER = (
+    "it uses this host's AWS credentials, but its owner is not a superuser. Enter an access key on its page, "
+    "or transfer it to a superuser."
+)
 
 
 def store_for(row: Storage, *, retry_seconds: float | None = None, to_write: bool = False) -> Store:
@@ -48,7 +52,13 @@ def _local_store(row: Storage, _retry_seconds: float | None, to_write: bool) -> 
     return LocalStore(folder, name=name, holds_backups=holds_backups, remote_host=remote_host)
 
 
+def _may_use_instance_credentials(row: Storage) -> bool:
+    """Return whether the instance or a superuser owns the storage now. Its owner may have been demoted."""
+    return row.user_id is None or User.objects.filter(pk=row.user_id, is_superuser=True).exists()
+
+
 def _s3_store(row: Storage, retry_seconds: float | None, _to_write: bool) -> Store:
+    refused = row.instance_credentials and not _may_use_instance_credentials(row)
     return S3Store(
         endpoint=row.endpoint,
         region=row.region,
@@ -60,6 +70,10 @@ def _s3_store(row: Storage, retry_seconds: float | None, _to_write: bool) -> Sto
         name=repr(row.name),
         max_parts=row.max_parts,
         ca_certificate=row.ca_certificate,
+        instance_credentials=row.instance_credentials and not refused,
+        storage_class=row.storage_class,
+        kms_key_id=row.kms_key_id,
+        refusal=NOT_SUPERUSER if refused else "",
     )
 
 
@@ -204,6 +218,8 @@ def _environment_storage() -> Storage | None:
         return None
     values = {name: configured[name] for name in ("endpoint", "region", "bucket", "prefix", "access_key_id")}
     values |= {"force_path_style": configured["force_path_style"], "kind": StorageKind.S3}
+    values |= {name: configured.get(name, "") for name in ("storage_class", "kms_key_id")}
+    values["instance_credentials"] = configured.get("instance_credentials", False)
     values["max_parts"] = settings.STORAGE_MAX_PARTS
     values["name"] = f"environment: {configured['bucket']}"
     return _sync_environment_storage(values, configured["secret_access_key"])
@@ -227,6 +243,8 @@ def _sync_environment_storage(values: dict[str, Any], secret: str) -> Storage:
     changed = {name: value for name, value in values.items() if getattr(row, name) != value}
     if secret and not _has_secret(row, secret):
         changed["sealed_secret"] = encrypt(secret)
+    elif changed.get("instance_credentials"):
+        changed["sealed_secret"] = ""  # nosec B105
     if changed:
         Storage.objects.filter(id=row.id).update(**changed)
         row.refresh_from_db()

@@ -198,6 +198,7 @@ def test_a_storage_from_the_environment(load: Load) -> None:
     assert given["ENVIRONMENT_STORAGE"] == {
         "bucket": "b", "prefix": "a/b", "endpoint": "https://s3.example.com", "region": "us-east-1",
         "access_key_id": "", "secret_access_key": "", "force_path_style": True,
+        "instance_credentials": False, "storage_class": "", "kms_key_id": "",
     }  # fmt: skip
     aws = load(STORAGE_BUCKET="b", STORAGE_ENDPOINT="")["ENVIRONMENT_STORAGE"]
     assert aws["force_path_style"] is False

@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 from jobs.storage.base import FOREVER, StopCheck, StoreError, never_stop
 from jobs.storage.retry import Retrier
 from jobs.storage.s3 import client as s3_client
-from jobs.storage.s3.errors import UploadMissing, invalid_response_error, translate_error
+from jobs.storage.s3.credentials import NoCredentials
+from jobs.storage.s3.errors import UploadMissing, invalid_response_error, rejects_credentials, translate_error
 
 if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
@@ -32,13 +33,25 @@ class ObjectMetadata:
     etag: str
     writer: str
     locked_until: datetime | None = None  # as reported by the storage, even if in the past
+    uses_kms: bool = False
 
 
 class Bucket:
-    """A client for one bucket. `name` identifies the storage in messages, and `bucket` is its S3 name."""
+    """A client for one bucket. `name` identifies the storage in messages, and `bucket` is its S3 name.
+
+    If `refusal` is set, every request fails with that reason before anything is sent.
+    """
 
     def __init__(
-        self, name: str, parameters: s3_client.ClientParameters, bucket: str, retry_seconds: float
+        self,
+        name: str,
+        parameters: s3_client.ClientParameters,
+        bucket: str,
+        retry_seconds: float,
+        *,
+        storage_class: str = "",
+        kms_key_id: str = "",
+        refusal: str = "",
     ) -> None:
         parameters.check()
         self.name = name or urlsplit(parameters.endpoint).netloc or "AWS S3"
@@ -46,17 +59,30 @@ class Bucket:
         self.region = parameters.region
         self.retry_seconds = retry_seconds
         self.conditional = True  # This becomes false if the storage does not support If-None-Match.
+        self.storage_class = storage_class
+        self.kms_key_id = kms_key_id
+        self._refusal = refusal
         self._parameters = parameters
 
     def call(self, doing: str, key: str, operation: Callable[[S3Client], T]) -> T:
         """Run an S3 request once, converting any botocore error to `StoreError`."""
         from botocore.exceptions import BotoCoreError, ClientError
 
+        if self._refusal:
+            raise StoreError(f"Storage {self.name}: {self._refusal}")
         client = s3_client.get_client(self._parameters)
+        instance, used = s3_client.instance_credentials_of(client), None
         try:
+            used = instance.get_frozen_credentials() if instance else None
             return operation(client)
+        except NoCredentials as error:
+            message = f"{self.describe_location(key)}: cannot {doing}: {error}"
+            raise StoreError(message, transient=error.transient) from None
         except (BotoCoreError, ClientError, OSError) as error:
-            raise translate_error(error, self.describe_location(key), doing) from error
+            failure = translate_error(error, self.describe_location(key), doing, instance=bool(instance))
+            if instance and used and rejects_credentials(error) and instance.replace(used):
+                raise StoreError(str(failure), transient=True) from error
+            raise failure from error
         except (LookupError, TypeError, ValueError, RecursionError):
             # botocore does not validate responses, so missing fields, invalid dates and redirect loops raise
             # these.
@@ -87,6 +113,13 @@ class Bucket:
         """Return the request parameters that name an object, or one version of it."""
         return {"Bucket": self.bucket, "Key": key} | ({"VersionId": version} if version else {})
 
+    def write_params(self) -> dict[str, Any]:
+        """Return the request parameters that give a new object its storage class and encryption."""
+        params = {"StorageClass": self.storage_class} if self.storage_class else {}
+        if self.kms_key_id:
+            params |= {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": self.kms_key_id}
+        return params
+
     def _head(self, s3: S3Client, key: str, version: str) -> ObjectMetadata:
         found = s3.head_object(**self.object_params(key, version))
         legal_hold = found.get("ObjectLockLegalHoldStatus") == "ON"
@@ -96,6 +129,7 @@ class Bucket:
             etag=found["ETag"],
             writer=found.get("Metadata", {}).get(WRITER_METADATA_KEY, ""),
             locked_until=FOREVER if legal_hold else found.get("ObjectLockRetainUntilDate"),
+            uses_kms=found.get("ServerSideEncryption", "").startswith("aws:kms"),
         )
 
     def abort_upload(self, key: str, upload_id: str) -> None:

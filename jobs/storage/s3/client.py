@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import urlsplit
 
 from jobs.storage.base import StoreError
+from jobs.storage.s3.credentials import InstanceCredentials
 from jobs.util.metadata_guard import resolves_to_metadata
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ class ClientParameters:
     force_path_style: bool
     read_seconds: int = READ_SECONDS
     ca_certificate: str = field(default="", repr=False)  # PEM
+    instance_credentials: bool = False  # Sign with the host's AWS credentials instead of the key.
 
     def check(self) -> None:
         """Raise `StoreError` if the endpoint is invalid or could leak a password into messages."""
@@ -84,6 +86,12 @@ def get_client(parameters: ClientParameters) -> S3Client:
         return _clients[parameters]
 
 
+def instance_credentials_of(client: Any) -> InstanceCredentials | None:
+    """Return the host's credentials if the client signs with them."""
+    found = client._request_signer._credentials
+    return found if isinstance(found, InstanceCredentials) else None
+
+
 def _create(parameters: ClientParameters) -> S3Client:
     from botocore.config import Config
     from botocore.exceptions import BotoCoreError
@@ -102,9 +110,11 @@ def _create(parameters: ClientParameters) -> S3Client:
         request_checksum_calculation="when_required",
         response_checksum_validation="when_required",
         user_agent_extra="pgbr",
+        defaults_mode="legacy",  # With AWS_DEFAULTS_MODE=auto, botocore would query the metadata service.
     )
     try:
-        client = _shared_session().create_client(
+        # Even an empty key keeps botocore from looking for the host's credentials.
+        client: Any = _shared_session().create_client(
             "s3",
             region_name=parameters.region or "us-east-1",
             endpoint_url=parameters.endpoint or None,
@@ -116,6 +126,8 @@ def _create(parameters: ClientParameters) -> S3Client:
             _extend_trust(client, parameters.ca_certificate)
     except (BotoCoreError, ValueError, ssl.SSLError) as error:
         raise StoreError(f"The storage's settings are invalid: {error}") from error
+    if parameters.instance_credentials:  # Set on the client, so that the shared session never holds them.
+        client._request_signer._credentials = InstanceCredentials(parameters.region or "us-east-1")
     client.meta.events.register("before-send.s3", _refuse_metadata)
     install_metadata_guard(client)
     return cast("S3Client", client)

@@ -29,6 +29,11 @@ ADVICE = {
     "InvalidAccessKeyId": "The access key ID is unknown. Check it for typos, or create a new access key.",
     "InvalidBucketName": "A bucket name must have 3 to 63 lowercase letters, digits, dots or hyphens.",
     "InvalidObjectState": "The object is archived (Glacier). Retrieve it at the provider first.",
+    "InvalidStorageClass": "The provider does not offer this storage class. Select another one.",
+    "KMS": (
+        "Check that the KMS key exists in the bucket's region and is enabled, and allow kms:GenerateDataKey "
+        "and kms:Decrypt on it."
+    ),
     "KeyTooLongError": "The object path is too long. Shorten the storage's prefix.",
     "NoSuchBucket": "The bucket does not exist. Create it, or correct the bucket name.",
     "NoSuchUpload": (
@@ -43,6 +48,16 @@ ADVICE = {
     ),
     "TooManyParts": f"The storage limits the number of parts. Set {MAX_PARTS_SETTING} to its limit.",
 }
+# Replaces the advice above for a storage that uses the host's credentials.
+_RENEW = "The storage rejects this host's AWS credentials. Renew them, or attach an IAM role to the host."
+INSTANCE_ADVICE = {
+    "AccessDenied": ADVICE["AccessDenied"].replace("The access key", "This host's IAM role"),
+    "ExpiredToken": _RENEW,
+    "InvalidAccessKeyId": _RENEW,
+    "SignatureDoesNotMatch": _RENEW,
+}
+# The response to a HEAD request has no body, so an expired token gives only the status 400.
+_REJECTED_CREDENTIALS = {"ExpiredToken", "InvalidToken", "TokenRefreshRequired", "InvalidAccessKeyId", "400"}
 _CODE_ALIASES = {
     "403": "AccessDenied", "AllAccessDisabled": "AccessDenied", "Forbidden": "AccessDenied",
     "AccessForbidden": "AccessDenied", "301": "PermanentRedirect", "MovedPermanently": "PermanentRedirect",
@@ -55,6 +70,7 @@ _CODE_ALIASES = {
 _TRANSIENT_CODES = {
     "ConditionalRequestConflict", "InternalError", "OperationAborted", "RequestTimeout", "ServiceUnavailable",
     "SlowDown", "Throttling", "ThrottlingException", "TooManyRequests", "RequestLimitExceeded",
+    "KMS.ThrottlingException", "KMS.KMSInternalException", "KMS.DependencyTimeoutException",
 }  # fmt: skip
 MAX_DETAIL_LENGTH = 1000  # characters of the storage's own error message
 _TLS_PERMANENT = ("CERTIFICATE_VERIFY_FAILED", "WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
@@ -87,10 +103,17 @@ _ERROR_CLASSES: dict[str, type[StoreError]] = {
 }  # fmt: skip
 
 
-def translate_error(error: Exception, where: str, doing: str) -> StoreError:
+def rejects_credentials(error: Exception) -> bool:
+    """Return whether a botocore error may mean that the credentials have expired or were replaced."""
+    response = getattr(error, "response", None) or {}
+    return response.get("Error", {}).get("Code") in _REJECTED_CREDENTIALS
+
+
+def translate_error(error: Exception, where: str, doing: str, *, instance: bool = False) -> StoreError:
     """Return the `StoreError` for a botocore or OS error.
 
     `where` names the storage, bucket and key. `doing` is the attempted operation, such as "read" or "list".
+    `instance` means that the request was signed with the host's credentials.
     """
     from botocore.exceptions import (
         BotoCoreError,
@@ -105,7 +128,7 @@ def translate_error(error: Exception, where: str, doing: str) -> StoreError:
 
     prefix = f"{where}: cannot {doing}: "
     if isinstance(error, ClientError):
-        return _translate_client_error(error, prefix)
+        return _translate_client_error(error, prefix, ADVICE | INSTANCE_ADVICE if instance else ADVICE)
     if isinstance(error, SSLError) and any(word in str(error) for word in _TLS_PERMANENT):
         advice = (
             "Check that the endpoint uses HTTPS and has a valid certificate. For a private CA, enter its "
@@ -130,7 +153,7 @@ def _summarize(error: Exception) -> str:
     return str(error)[:MAX_DETAIL_LENGTH].strip().rstrip(".") or type(error).__name__
 
 
-def _translate_client_error(error: ClientError, prefix: str) -> StoreError:
+def _translate_client_error(error: ClientError, prefix: str, advice: dict[str, str]) -> StoreError:
     body = error.response.get("Error", {})
     code = str(body.get("Code", ""))[:100]
     status = int(error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))
@@ -143,8 +166,11 @@ def _translate_client_error(error: ClientError, prefix: str) -> StoreError:
     headers = error.response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
     if kind is ObjectMissing and headers.get("x-amz-delete-marker") == "true":
         return ObjectHidden(text)
-    if code in ADVICE:
-        return kind(f"{text} {ADVICE[code]}{_region_hint(code, error)}")
+    is_about_kms = code.startswith("KMS.") or (code == "AccessDenied" and "kms:" in detail)
+    if is_about_kms and code not in _TRANSIENT_CODES:
+        code = "KMS"
+    if code in advice:
+        return kind(f"{text} {advice[code]}{_region_hint(code, error)}")
     busy = kind is StoreError and (code in _TRANSIENT_CODES or status >= 500 or status in (408, 429))
     return kind(text, transient=busy or kind is CorruptTransfer)
 

@@ -39,7 +39,9 @@ class S3Store(Store):
     An empty `endpoint` means AWS. `retry_seconds` is how long an upload or read keeps retrying during each
     outage; a small value also shortens the timeout for a single response. `name` identifies the storage in
     messages. `max_parts` limits multipart uploads, and defaults to the provider's known limit.
-    `ca_certificate` holds PEM certificates to trust besides the system's.
+    `ca_certificate` holds PEM certificates to trust besides the system's. `instance_credentials` signs
+    requests with the host's AWS credentials. `storage_class` and `kms_key_id` apply to new objects. With a
+    `refusal`, every operation fails with that reason.
     """
 
     def __init__(
@@ -55,12 +57,31 @@ class S3Store(Store):
         name: str = "",
         max_parts: int | None = None,
         ca_certificate: str = "",
+        instance_credentials: bool = False,
+        storage_class: str = "",
+        kms_key_id: str = "",
+        refusal: str = "",
     ) -> None:
         timeout = READ_SECONDS if retry_seconds > INTERACTIVE_READ_SECONDS else INTERACTIVE_READ_SECONDS
         parameters = ClientParameters(
-            endpoint.strip(), region.strip(), access_key, secret, force_path_style, timeout, ca_certificate
+            endpoint.strip(),
+            region.strip(),
+            access_key,
+            secret,
+            force_path_style,
+            timeout,
+            ca_certificate,
+            instance_credentials,
         )
-        self._bucket = Bucket(name, parameters, bucket, retry_seconds)
+        self._bucket = Bucket(
+            name,
+            parameters,
+            bucket,
+            retry_seconds,
+            storage_class=storage_class,
+            kms_key_id=kms_key_id,
+            refusal=refusal,
+        )
         self.name = self._bucket.name
         self._max_parts = max_parts or default_max_parts(parameters.endpoint)
         self._finds_hidden = False

@@ -234,7 +234,13 @@ class S3Writer(Writer):
                 f"{where}: {found.size} bytes are stored but {self.size} were sent. Check the storage and "
                 "run the backup again."
             )
-        self.verified = found.etag.strip('"') == self._expected_etag()
+        if self._bucket.kms_key_id and not found.uses_kms:
+            raise StoreError(
+                f"{where}: the storage ignored the KMS key. Remove the key from the storage's settings, and "
+                "use pgbr's own encryption instead."
+            )
+        # With SSE-KMS, which may also be the bucket's default, the ETag is not an MD5.
+        self.verified = not found.uses_kms and found.etag.strip('"') == self._expected_etag()
 
     def _digest(self, number: int, data: memoryview) -> str:
         """Record the MD5 of a part, and return it encoded for the Content-MD5 header."""
@@ -281,7 +287,8 @@ class S3Writer(Writer):
 
     def _metadata_params(self) -> Any:
         content_type = "application/json" if self._key.endswith(".json") else "application/octet-stream"
-        return {"ContentType": content_type, "Metadata": {WRITER_METADATA_KEY: self._nonce}}
+        metadata = {"ContentType": content_type, "Metadata": {WRITER_METADATA_KEY: self._nonce}}
+        return metadata | self._bucket.write_params()
 
 
 def _already_exists_error(bucket: Bucket, key: str) -> AlreadyExists:
