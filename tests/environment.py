@@ -39,8 +39,11 @@ OURS = "PGBR_TEST_HOME" not in os.environ
 STATE = HOME / os.environ.get("PYTEST_XDIST_WORKER", "main")
 
 for name in set(os.environ) - {"PGBR_TEST_CACHE"}:
-    if name.startswith(("STORAGE_", "PGBR_", "PG", "DATABASE_")):
+    if name.startswith(("STORAGE_", "PGBR_", "PG", "DATABASE_", "AWS_")):
         del os.environ[name]
+# No test may find this machine's AWS credentials or ask a metadata service for them.
+os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+os.environ["AWS_SHARED_CREDENTIALS_FILE"] = os.environ["AWS_CONFIG_FILE"] = os.devnull
 # Set these variables to empty strings so that the checkout's .env does not affect the tests.
 for line in (CHECKOUT / ".env").read_text().splitlines() if (CHECKOUT / ".env").exists() else []:
     os.environ[line.partition("=")[0].strip()] = ""
