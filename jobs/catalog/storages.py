@@ -22,6 +22,7 @@ from jobs.models.storage import CopyState, Origin, StorageKind
 from jobs.models.worker import UPKEEP
 from jobs.processors.base import HandBack, JobFailed
 from jobs.secrets import decrypt, encrypt
+from jobs.storage.azure.store import AzureStore
 from jobs.storage.base import Store, StoreError
 from jobs.storage.local.store import LocalStore
 from jobs.storage.s3.store import S3Store
@@ -77,9 +78,22 @@ def _s3_store(row: Storage, retry_seconds: float | None, _to_write: bool) -> Sto
     )
 
 
+def _azure_store(row: Storage, retry_seconds: float | None, _to_write: bool) -> Store:
+    return AzureStore(
+        account=row.access_key_id,
+        container=row.bucket,
+        secret=decrypt(row.sealed_secret, f"The secret of storage {row.name!r}"),
+        endpoint=row.endpoint,
+        retry_seconds=settings.STORAGE_RETRY_SECONDS if retry_seconds is None else retry_seconds,
+        name=repr(row.name),
+        ca_certificate=row.ca_certificate,
+    )
+
+
 BACKENDS: dict[str, Callable[[Storage, float | None, bool], Store]] = {
     StorageKind.FOLDER: _local_store,
     StorageKind.S3: _s3_store,
+    StorageKind.AZURE: _azure_store,
 }
 
 

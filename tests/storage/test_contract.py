@@ -1,7 +1,11 @@
-"""What holds for every store, run against a folder and a real S3 server."""
+"""What holds for every store, run against a real server of each kind (`BACKENDS` in conftest.py)."""
 
 from __future__ import annotations
 
+import pickle
+import signal
+import subprocess
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -9,11 +13,31 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from jobs.storage.base import AlreadyExists, ObjectMissing, Store, StoreError
-from jobs.storage.local.store import LocalStore
+from jobs.storage.azure.store import AzureStore
+from jobs.storage.base import AlreadyExists, ObjectMissing, Store, StoreError, Writer
+from jobs.storage.s3.store import S3Store
 from tests.storage.stores import PART, content, fetch, save, sha
 
 KEY = "db/20261129T230300Z_db_0123abcd-9f00.dump"
+# Writes more than any backend buffers, so that data has reached the storage, and then dies.
+KILLED_WRITER = """
+import os, pickle, signal, sys
+writer = pickle.load(sys.stdin.buffer).writer(sys.argv[1], on_token=lambda token: print(token, flush=True))
+for _ in range(32):
+    writer.write(bytes(1024 * 1024))
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+def assert_discarded(store: Store, writer: Writer) -> None:
+    """Check that a discarded write cannot be committed.
+
+    Azurite keeps the blocks of a deleted blob, so test_azure.py checks the listing instead.
+    """
+    if not isinstance(store, AzureStore):
+        with pytest.raises(StoreError):
+            writer.commit()
+    writer.abort()
 
 
 @pytest.mark.parametrize("size", [0, 1, PART - 1, PART, PART + 1, 3 * PART + 5])
@@ -48,6 +72,21 @@ def test_nothing_is_visible_before_commit_nor_after_leaving_without(store: Store
         fetch(store, KEY)
 
 
+def test_a_kill_during_an_upload_leaves_nothing_visible_and_the_key_free(store: Store) -> None:
+    argv = [sys.executable, "-c", KILLED_WRITER, KEY]
+    killed = subprocess.run(argv, input=pickle.dumps(store), stdout=subprocess.PIPE, check=False)
+    assert killed.returncode == -signal.SIGKILL
+    assert list(store.list()) == []
+    with pytest.raises(ObjectMissing):
+        fetch(store, KEY)
+    (token,) = killed.stdout.decode().splitlines()
+    store.discard(KEY, token)
+    store.discard_all(KEY)
+    save(store, KEY, b"second attempt")
+    store.discard_all(KEY)
+    assert fetch(store, KEY) == b"second attempt"
+
+
 def test_an_exception_in_the_block_aborts(store: Store) -> None:
     def fail() -> None:
         with store.writer(KEY) as writer:
@@ -70,7 +109,7 @@ def test_an_object_is_never_overwritten(store: Store, size: int) -> None:
 def test_of_concurrent_writers_of_one_key_one_wins(store: Store) -> None:
     barrier = threading.Barrier(4)
     # SeaweedFS looks for the object and makes it in two steps: commits in the same instant may all pass.
-    turn = nullcontext() if isinstance(store, LocalStore) else threading.Lock()
+    turn = threading.Lock() if isinstance(store, S3Store) else nullcontext()
     verdicts: list[int | None] = []
 
     def write(seed: int) -> None:
@@ -147,9 +186,7 @@ def test_discard_removes_an_unfinished_write_and_never_a_finished_object(store: 
     store.discard("db/second.dump", tokens[1])
     store.discard("db/second.dump", tokens[1])
     store.discard("db/second.dump", "")
-    with pytest.raises(StoreError):
-        unfinished.commit()
-    unfinished.abort()
+    assert_discarded(store, unfinished)
     assert [info.key for info in store.list()] == [KEY]
     assert sha(fetch(store, KEY)) == sha(content(PART + 1))
 
@@ -165,9 +202,7 @@ def test_discard_stale_removes_only_old_unfinished_writes_in_the_folder(store: S
     young.commit()
     store.discard_stale("wal/", now + timedelta(hours=1))
     elsewhere.commit()
-    with pytest.raises(StoreError):
-        old.commit()
-    old.abort()
+    assert_discarded(store, old)
     assert {info.key for info in store.list()} == {"wal/finished", "wal/young", "wall/other"}
 
 

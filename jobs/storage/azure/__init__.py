@@ -1,0 +1,1 @@
+"""The Azure Blob Storage backend. Only `transport` imports Microsoft's library when it is loaded."""

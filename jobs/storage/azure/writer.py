@@ -1,0 +1,246 @@
+"""Writing one blob of unknown size: a single request if small, otherwise blocks and a block list."""
+
+from __future__ import annotations
+
+import hashlib
+import mmap
+from base64 import b64encode
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from jobs.storage.azure.blocks import MAX_BLOCKS, block_id, block_size, discard_blocks, new_token
+from jobs.storage.azure.container import WRITER_METADATA_KEY, BlobMetadata, Container, in_background, wait_for
+from jobs.storage.azure.errors import AccessDenied, BlocksMissing, ConditionNotMet, Immutable
+from jobs.storage.base import (
+    AlreadyExists,
+    ObjectMissing,
+    StopCheck,
+    StoreError,
+    TokenCallback,
+    Writer,
+    ignore_token,
+    never_stop,
+)
+from jobs.storage.retry import Retrier
+from jobs.storage.s3.parts import PartBody, PartSender
+
+if TYPE_CHECKING:
+    from azure.storage.blob import BlobClient
+
+T = TypeVar("T")
+
+ABORT_SECONDS = 5.0  # A hung storage must not delay a cancellation or shutdown.
+
+
+class AzureWriter(Writer):
+    """A writer for one block blob.
+
+    The storage checks each request against its Content-MD5, and `commit` checks the stored size.
+    """
+
+    def __init__(
+        self,
+        container: Container,
+        key: str,
+        *,
+        size_hint: int | None,
+        on_token: TokenCallback = ignore_token,
+        stop: StopCheck,
+        overwrite: bool = False,
+    ) -> None:
+        self._container = container
+        self._key = key
+        self._size_hint = size_hint
+        self._on_token = on_token
+        self._stop = stop
+        self._overwrite = overwrite
+        self._nonce = new_token()
+        self._sender = PartSender(self._send_block, stop)
+        self._retrier = Retrier(container.retry_seconds, lambda: self._sender.closed or stop())
+        self._blocks = 0  # handed to the sender
+        self._buffer: mmap.mmap | None = None
+        self._view = memoryview(b"")
+        self._filled = 0
+        self._confirmed = True  # Every response so far repeated the MD5 of its request.
+        self._request: Future[Any] | None = None  # the latest one, apart from blocks
+        self._published = False  # True once publishing was attempted, so the blob may exist.
+        self._finished = False
+        self._clean = True
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        if self._finished:
+            raise ValueError("this object is committed or aborted")
+        rest = memoryview(data).cast("B")
+        while len(rest):
+            if self._filled == len(self._view):
+                self._next_block()
+            taken = rest[: len(self._view) - self._filled]
+            self._view[self._filled : self._filled + len(taken)] = taken
+            self._filled += len(taken)
+            self.size += len(taken)
+            rest = rest[len(taken) :]
+
+    def commit(self) -> None:
+        if self._finished:
+            raise ValueError("this object is committed or aborted")
+        if self.token:
+            self._send_buffer()
+            self._sender.drain()
+            self._publish("complete the upload", self._commit_blocks)
+        else:
+            self._publish("write the blob", self._put)
+        self._verify()
+        self._finished = True
+        self._sender.close(0)
+        self._drop_buffer()
+
+    def abort(self) -> bool:
+        if self._finished:
+            return self._clean
+        self._finished = True
+        self._drop_buffer()
+        idle = self._sender.close(ABORT_SECONDS / 2) and (self._request is None or self._request.done())
+        self._published = self._published and not self.relied_on()
+        removal = in_background(self._remove)
+        wait([removal], ABORT_SECONDS)
+        self._clean = idle and removal.done() and removal.exception() is None
+        return self._clean
+
+    def _next_block(self) -> None:
+        if self._buffer is not None:
+            if not self.token:
+                self.token = self._nonce
+                self._on_token(self.token)
+            self._send_buffer()
+        if self._blocks >= MAX_BLOCKS:
+            raise StoreError(
+                f"{self._container.describe_location(self._key)}: the file does not fit in Azure's "
+                f"{MAX_BLOCKS:,} blocks. Use a different storage."
+            )
+        self._buffer = self._sender.acquire_buffer(block_size(self._blocks + 1, self._size_hint))
+        self._view, self._filled = memoryview(self._buffer), 0
+
+    def _send_buffer(self) -> None:
+        if self._buffer is not None and self._filled:
+            self._sender.submit(self._blocks + 1, self._buffer, self._filled)
+            self._blocks += 1
+        self._drop_buffer()
+
+    def _drop_buffer(self) -> None:
+        self._buffer, self._view, self._filled = None, memoryview(b""), 0
+
+    def _send_block(self, number: int, data: memoryview) -> str:
+        name, digest = block_id(self.token, number), _md5(data)
+
+        def stage(blob: BlobClient) -> None:
+            headers = {"Content-MD5": b64encode(digest).decode()}
+            response = blob.stage_block(name, cast("Any", PartBody(data)), len(data), headers=headers)
+            self._note_digest(response, digest)
+
+        self._retrier.run(lambda: self._container.call_blob(f"upload block {number}", self._key, stage))
+        return name
+
+    def _note_digest(self, response: dict[str, Any], digest: bytes) -> None:
+        if response.get("content_md5") != digest:
+            self._confirmed = False
+
+    def _put(self, blob: BlobClient) -> None:
+        data = bytes(self._view[: self._filled])
+        response = blob.upload_blob(
+            data, overwrite=self._overwrite, validate_content=True, **self._properties()
+        )
+        self._note_digest(response, _md5(data))
+
+    def _commit_blocks(self, blob: BlobClient) -> None:
+        from azure.core import MatchConditions
+        from azure.storage.blob import BlobBlock
+
+        blocks = [BlobBlock(block_id(self.token, number)) for number in range(1, self._blocks + 1)]
+        condition: dict[str, Any] = {} if self._overwrite else {"match_condition": MatchConditions.IfMissing}
+        blob.commit_block_list(blocks, **condition, **self._properties())
+
+    def _properties(self) -> dict[str, Any]:
+        from azure.storage.blob import ContentSettings
+
+        content_type = "application/json" if self._key.endswith(".json") else "application/octet-stream"
+        return {
+            "content_settings": ContentSettings(content_type),
+            "metadata": {WRITER_METADATA_KEY: self._nonce},
+        }
+
+    def _publish(self, doing: str, request: Callable[[BlobClient], None]) -> None:
+        """Run the request that makes the blob visible, with retries.
+
+        After a lost response, the blob's metadata shows whether this writer stored it.
+        """
+        self._published = True
+        try:
+            self._run(lambda: self._container.call_blob(doing, self._key, request))
+        except (AlreadyExists, BlocksMissing, ConditionNotMet, Immutable) as error:
+            found = None
+            with suppress(ObjectMissing, AccessDenied):
+                found = self._head()
+            if found is not None and found.writer == self._nonce:
+                self._confirmed = self._confirmed and bool(self.token)  # A small blob's digest was lost.
+                return
+            self._published = False  # Any existing blob belongs to another writer.
+            if self._overwrite or (found is None and not isinstance(error, AlreadyExists)):
+                raise
+            where = self._container.describe_location(self._key)
+            raise AlreadyExists(f"{where} already exists. pgbr never overwrites an object.") from error
+
+    def _verify(self) -> None:
+        where = self._container.describe_location(self._key)
+        try:
+            found = self._head()
+        except AccessDenied:
+            return  # The token is write-only, but the storage has checked each request's digest.
+        except ObjectMissing as error:
+            raise StoreError(
+                f"{where}: the storage accepted the blob, but now reports it as missing."
+            ) from error
+        if self._overwrite and found.writer != self._nonce:
+            return  # Another writer has already replaced it.
+        if found.size != self.size:
+            raise StoreError(
+                f"{where}: {found.size} bytes are stored but {self.size} were sent. Check the storage and "
+                "run the backup again."
+            )
+        self.verified = self._confirmed and found.writer == self._nonce
+
+    def _head(self) -> BlobMetadata:
+        return self._run(lambda: self._container.head(self._key))
+
+    def _run(self, attempt: Callable[[], T]) -> T:
+        """Call `attempt` with retries, in a thread that `stop` does not have to wait for."""
+        self._request = request = in_background(lambda: self._retrier.run(attempt))
+        return wait_for(request, self._stop)
+
+    def _remove(self) -> None:
+        retrier = Retrier(ABORT_SECONDS, never_stop)
+        if self.token:
+            retrier.run(
+                lambda: discard_blocks(self._container, self._key, lambda name: name.startswith(self.token))
+            )
+        if self._published and not self._overwrite:  # Deleting a replacement would leave nothing.
+            retrier.run(self._delete_own)
+
+    def _delete_own(self) -> None:
+        with suppress(ObjectMissing, ConditionNotMet):
+            found = self._container.head(self._key)
+            if found.writer == self._nonce:
+                from azure.core import MatchConditions
+
+                self._container.call_blob(
+                    "remove the unfinished blob",
+                    self._key,
+                    lambda blob: blob.delete_blob(
+                        etag=found.etag, match_condition=MatchConditions.IfNotModified
+                    ),
+                )
+
+
+def _md5(data: bytes | memoryview) -> bytes:
+    return hashlib.md5(data, usedforsecurity=False).digest()
