@@ -8,11 +8,20 @@ from typing import Any
 
 from hatchling.metadata.plugin.interface import MetadataHookInterface
 
+# The extra that installs each package of requirements-extra.txt.
+EXTRAS = {
+    "apprise": "apprise",
+    "azure-storage-blob": "azure",
+}
+
 
 class RequirementsHook(MetadataHookInterface):
     def update(self, metadata: dict[str, Any]) -> None:
         metadata["dependencies"] = self._read("requirements.txt")
-        metadata["optional-dependencies"] = {"apprise": self._read("requirements-extra.txt")}
+        extras: dict[str, list[str]] = {}
+        for requirement in self._read("requirements-extra.txt"):
+            extras.setdefault(EXTRAS[requirement.partition("==")[0]], []).append(requirement)
+        metadata["optional-dependencies"] = extras
 
     def _read(self, name: str) -> list[str]:
         lines = Path(self.root, name).read_text(encoding="utf-8").splitlines()

@@ -61,10 +61,12 @@ def test_the_wheel_has_every_source_file_and_nothing_else(wheel):
 def test_the_dependencies_come_from_the_requirements_files(wheel):
     lines = message_from_bytes(contents(wheel)[f"{DIST_INFO}/METADATA"]).get_all("Requires-Dist")
     required = {Requirement(line) for line in lines if "extra ==" not in line}
-    optional = {Requirement(line.partition(";")[0]) for line in lines if "extra == 'apprise'" in line}
+    optional = {Requirement(line.partition(";")[0]) for line in lines if "extra ==" in line}
 
     assert required == listed_in("requirements.txt")
     assert optional == listed_in("requirements-extra.txt")
+    for package, extra in [("apprise", "apprise"), ("azure-storage-blob", "azure")]:
+        assert any(line.startswith(package) and line.endswith(f"extra == '{extra}'") for line in lines)
     assert [line for line in lines if "pytest" in line] == []
 
 
