@@ -12,9 +12,9 @@ from typing import Any
 from playwright.sync_api import Page
 
 GRAVE = ("serious", "critical")
-RUN = """async (rules) => {
+RUN = """async ([rules, preload]) => {
   const only = rules.length ? { runOnly: { type: "rule", values: rules } } : {};
-  const found = await axe.run(document, { resultTypes: ["violations"], ...only });
+  const found = await axe.run(document, { resultTypes: ["violations"], preload, ...only });
   return found.violations.map((each) => ({
     impact: each.impact, id: each.id, nodes: each.nodes.map((node) => [node.html, node.failureSummary]),
   }));
@@ -26,11 +26,14 @@ def source() -> str:
     return files("axe_playwright_python").joinpath("axe.min.js").read_text(encoding="utf-8")
 
 
-def findings(page: Page, *rules: str) -> list[str]:
-    """Return a line for each serious or critical violation, limited to `rules` if any are given."""
+def findings(page: Page, *rules: str, preload: bool = True) -> list[str]:
+    """Return a line for each serious or critical violation, limited to `rules` if any are given.
+
+    Preloading copies imported style sheets into the page, which the browser logs as a policy violation.
+    """
     if not page.evaluate("typeof axe === 'object'"):
         page.evaluate(source())
-    found: list[dict[str, Any]] = page.evaluate(RUN, list(rules))
+    found: list[dict[str, Any]] = page.evaluate(RUN, [list(rules), preload])
     return [
         f"{each['id']}: {html[:300]} ({summary})"
         for each in found

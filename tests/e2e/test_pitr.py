@@ -72,7 +72,7 @@ def inspect(page: Page, name: str) -> None:
     for width, scheme in reversed(LOOKS):
         look(page, width, scheme)
         shot(page, f"pitr-{name}")
-        assert axe.findings(page) == [], name
+        assert axe.findings(page, preload=False) == [], name
 
 
 def enable(page: Page) -> PitrServer:
