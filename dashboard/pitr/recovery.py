@@ -11,15 +11,15 @@ from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.utils.dateparse import parse_datetime
 
-from dashboard.pitr.recovery_form import NEW, TABLES, RecoveryForm, initial_values
+from dashboard.pitr.recovery_form import NEW, TABLES, RecoveryForm, initial_for_point, initial_for_time
 from dashboard.pitr.views import form_page, load_server, render_page
 from jobs.admin.common import secret_inputs
-from jobs.admin.common.base import current_user
+from jobs.admin.common.base import current_user, requested_row
 from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.views import USER_ERRORS
 from jobs.admin.restores.selection import SelectedObjects
 from jobs.errors import ServiceError
-from jobs.models import PitrServer
+from jobs.models import Database, PitrServer
 from jobs.pgtools.restore.options import DESTRUCTIVE_MODES
 from jobs.pitr.points import find_point
 from jobs.pitr.recovery.enqueue import RecoveryOrder, check_recovery, enqueue_recovery
@@ -93,7 +93,9 @@ def recovery_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
         messages.error(request, str(error))
         return redirect("pitr-server", server.pk)
     if request.method != "POST":
-        initial = initial_values(server, point, _requested_time(request))
+        database = requested_row(request, "database", Database) or server.database
+        at = _requested_time(request)
+        initial = initial_for_point(server, point) if point else initial_for_time(database, at)
         return _render_form(request, server, RecoveryForm(request, server, point, initial=initial))
     form = RecoveryForm(request, server, point, request.POST)
     if form.is_valid() and sent.get("step") != "edit":

@@ -196,17 +196,23 @@ class RecoveryForm(forms.Form):
         return secret_inputs.load_secret(self.request, self.data.get("kept_key", ""))
 
 
-def initial_values(server: PitrServer, point: RecoveryPoint | None, at: datetime | None) -> dict[str, Any]:
+def initial_for_time(database: Database | None, at: datetime | None) -> dict[str, Any]:
+    """Return the choices for a typed time. It is unknown what was lost, so nothing is overwritten."""
+    return {
+        "at": f"{formats.to_local_time(at):%Y-%m-%d %H:%M:%S}" if at else "",
+        "timezone": timezone.get_current_timezone_name(),
+        "source_database": name_on_server(database) if database else "",
+        "mode": NEW,
+        "database": database.pk if database else None,
+    }
+
+
+def initial_for_point(server: PitrServer, point: RecoveryPoint) -> dict[str, Any]:
     """Return the choices that bring back what was lost and change the least.
 
     Dropped or truncated tables go back into their database, and a dropped database gets its name back.
-    Anything else goes into a new database.
+    A table of unknown name can only be found in a new database.
     """
-    if point is None:
-        source = name_on_server(server.database) if server.database else ""
-        shown = f"{formats.to_local_time(at):%Y-%m-%d %H:%M:%S}" if at else ""
-        values = {"at": shown, "timezone": timezone.get_current_timezone_name(), "mode": NEW}
-        return values | {"source_database": source, "database": server.database_id}
     source, tables = point.database_name, _tables_at(point)
     registered = [each for each in databases_on(server) if name_on_server(each) == source]
     registered.sort(key=lambda each: (each.pk != server.database_id, each.user_id != server.user_id))

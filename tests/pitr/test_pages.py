@@ -128,6 +128,16 @@ def test_the_databases_page_leads_to_its_own_points(root: Client, server: PitrSe
     assert url("server", server) in root.get(reverse("start-restore")).content.decode()
 
 
+def test_a_time_is_offered_for_the_database_that_the_user_came_from(
+    root: Client, server: PitrServer, source: TestServer
+) -> None:
+    crm = register(server.user, "customers", source.superuser_url("crm"), by=server.user)
+    path = f"{url('recover', server)}?database={crm.pk}"
+    assert path in root.get(f"/admin/jobs/database/{crm.pk}/change/").content.decode()
+    form = fields(root.get(path))
+    assert (form["source_database"], form["database"], form["mode"]) == ("crm", str(crm.pk), "new")
+
+
 def test_older_points_are_found_by_name(root: Client, server: PitrServer) -> None:
     add_point(server)
     for number in range(MAX_POINTS):
@@ -313,6 +323,7 @@ def test_a_slot_that_cannot_be_dropped_is_shown_with_its_sql(root: Client, serve
 
 def test_an_imported_server_is_listed_recovered_and_deleted(root: Client, server: PitrServer) -> None:
     PitrServer.objects.update(enabled=False, database=None)
+    assert "None" not in text(root.get(reverse("pitr-list")))
     assert re.search(rf"main {server.address} .disabled {day(1.5):%F}", text(root.get(reverse("pitr-list"))))
     assert open_form(root, server, add_point(server))["database"] == str(server.database_id)
     assert root.get(url("settings", server))["Location"] == url("server", server)
