@@ -113,19 +113,17 @@ class ServerView:
 
     def jobs(self) -> list[JobRow]:
         """Return the latest base backups, recoveries and drills, newest first."""
-        found = [*self._queued_jobs(), *self._base_backups(), *self._recoveries()]
+        found = [*self._queued_base_backups(), *self._base_backups(), *self._recoveries()]
         return sorted(found, key=lambda job: job.row.created_at, reverse=True)
 
     def _form_url(self, point: RecoveryPoint) -> str:
         return f"{self.recover_url}?before={point.public_id}" if is_recoverable(self.chains, point) else ""
 
-    def _queued_jobs(self) -> Iterator[JobRow]:
+    def _queued_base_backups(self) -> Iterator[JobRow]:
+        """Yield the jobs without a history row. Recoveries and drills have theirs from the start."""
         jobs = QueuedJob.objects.filter(status__in=IN_QUEUE, payload__pitr_server_id=str(self.server.pk))
         for job in unstarted_jobs(jobs.filter(queue=Queue.BACKUP), BackupJob)[:MAX_JOBS]:
             yield JobRow(job, "Base backup", formats.status("pending"))
-        # A recovery has its history row from the start.
-        for job in unstarted_jobs(jobs.filter(queue=Queue.RESTORE), RestoreJob)[:MAX_JOBS]:
-            yield JobRow(job, DRILL_TITLE, formats.status("pending"))
 
     def _base_backups(self) -> Iterator[JobRow]:
         rows = BackupJob.objects.filter(BASE_BACKUPS, database_name=self.server.name, trashed_at=None)

@@ -6,13 +6,12 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
-from django.contrib import messages
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.utils.dateparse import parse_datetime
 
 from dashboard.pitr.recovery_form import NEW, TABLES, RecoveryForm, initial_for_point, initial_for_time
-from dashboard.pitr.views import form_page, load_server, render_page
+from dashboard.pitr.views import form_page, load_server, refuse, render_page
 from jobs.admin.common import secret_inputs
 from jobs.admin.common.base import current_user, requested_row
 from jobs.admin.common.option_labels import with_labels
@@ -90,8 +89,7 @@ def recovery_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
     try:
         point = find_point(server, sent["before"]) if sent.get("before") else None
     except ServiceError as error:
-        messages.error(request, str(error))
-        return redirect("pitr-server", server.pk)
+        return refuse(request, server, error)
     if request.method != "POST":
         database = requested_row(request, "database", Database) or server.database
         at = _requested_time(request)

@@ -21,7 +21,8 @@ from dashboard.pitr.overview import PERIODS, ServerView
 from dashboard.pitr.settings_form import SettingsForm
 from jobs.admin.common.base import current_user
 from jobs.admin.common.confirm import Confirmation
-from jobs.admin.common.views import USER_ERRORS, report_errors
+from jobs.admin.common.option_labels import with_labels
+from jobs.admin.common.views import USER_ERRORS
 from jobs.db.sql import sanitize_text
 from jobs.errors import InvalidValue
 from jobs.models import Database, PitrServer, RecoveryPoint, RestoreJob
@@ -48,6 +49,12 @@ def render_page(
 
 def load_server(server_id: UUID) -> PitrServer:
     return get_object_or_404(PitrServer.objects.select_related("database", "storage"), pk=server_id)
+
+
+def refuse(request: HttpRequest, server: PitrServer, error: Exception) -> HttpResponseBase:
+    """Return to a server's page, and show a service's error there."""
+    messages.error(request, with_labels(str(error)))
+    return redirect("pitr-server", server.pk)
 
 
 @require_safe
@@ -78,7 +85,7 @@ def server_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
         more_points=len(found) > MAX_POINTS,
         chart=view.chart(period, found[:MAX_POINTS]),
         drop_sql=slot.drop_sql(server.slot_name) if server.slot_exists and not server.enabled else "",
-        has_drill=bool(server.drill_id) and RestoreJob.objects.filter(pk=server.drill_id).exists(),
+        has_drill=server.drill_id is not None and RestoreJob.objects.filter(pk=server.drill_id).exists(),
     )
 
 
@@ -94,17 +101,19 @@ def _matching(search: str) -> Q:
 @require_POST
 def start_base_backup(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
     server = load_server(server_id)
-    with report_errors(request):
+    try:
         return redirect("admin:jobs_backupjob_change", enqueue_base_backup(server, by=current_user(request)))
-    return redirect("pitr-server", server.pk)
+    except USER_ERRORS as error:
+        return refuse(request, server, error)
 
 
 @require_POST
 def start_drill(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
     server = load_server(server_id)
-    with report_errors(request):
+    try:
         return redirect("admin:jobs_restorejob_change", enqueue_pitr_drill(server, by=current_user(request)))
-    return redirect("pitr-server", server.pk)
+    except USER_ERRORS as error:
+        return refuse(request, server, error)
 
 
 @form_page
@@ -230,8 +239,9 @@ def _confirm(
     back = reverse("pitr-server", args=[server.pk])
     asked = request.method == "POST" and not plan.blocked
     if asked and request.POST.get("word", "").strip() == plan.word.strip():
-        with report_errors(request):
+        try:
             return act()
-        return redirect(back)
+        except USER_ERRORS as error:
+            return refuse(request, server, error)
     template = "admin/jobs/confirm_deletion.html"
     return render_page(request, template, plan.title, invalid=asked, plan=plan, back=back, wrong=asked)

@@ -26,7 +26,7 @@ PHASE_LABELS = {
     "verifying": "verifying",
     "replaying": "replaying WAL",
 }
-REPLAY_PHASES = ["unpacking", "verifying", "replaying"]  # The start of a point-in-time recovery.
+RECOVERY_PHASES = ["unpacking", "verifying", "replaying", "dumping"]  # A recovery then restores its dump.
 TOOL_MESSAGE = re.compile(r"[a-z]+ing ")
 RENAMING_MODES = ("new", "replace")  # Modes that restore under a temporary name and then rename.
 
@@ -129,8 +129,8 @@ def _expected_phases(row: HistoryRow) -> list[str]:
     last = "changing names" if isinstance(row, WritingRow) and row.mode in RENAMING_MODES else "done"
     if isinstance(row, RestoreJob) and row.recovery:
         if row.is_drill:
-            return REPLAY_PHASES
-        first = [*REPLAY_PHASES, "dumping", *first]
+            return RECOVERY_PHASES
+        first = [*RECOVERY_PHASES, *first]
     elif isinstance(row, RestoreJob) and row.is_drill:
         return ["reading", "restoring", "analyzing", "comparing"]
     return [*first, "restoring", *(["analyzing"] if analyzes else []), last]

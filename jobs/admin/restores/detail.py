@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from contextlib import suppress
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -41,8 +41,8 @@ def describe_recovery(restore: RestoreJob) -> dict[str, Any] | None:
     if not isinstance(restore.recovery, dict):
         return None
     last_commit = server = None
-    with suppress(ValueError):
-        last_commit = datetime.fromisoformat(str(restore.recovery.get("last_commit_at")))
+    with suppress(ValueError, OverflowError):
+        last_commit = datetime.fromisoformat(str(restore.recovery.get("last_commit_at"))).astimezone(UTC)
     with suppress(ValueError):
         server = PitrServer.objects.filter(pk=UUID(str(restore.recovery.get("server_id")))).first()
     source = formats.localize_timestamps(restore.source_name)
