@@ -11,11 +11,11 @@ from uuid import uuid4
 
 import psycopg
 import pytest
-from jobs.pitr.problems import problems_of
-from jobs.pitr.windows import windows_of
 from psycopg import sql
 
 from jobs.models import BackupJob, PitrServer, WalGap
+from jobs.pitr.problems import problems_of
+from jobs.pitr.windows import windows_of
 from tests import servers
 from tests.management.conftest import call  # noqa: F401
 from tests.pitr import sources
@@ -123,7 +123,7 @@ def test_losing_the_source_and_pgbr_loses_at_most_ten_seconds(scene, settings):
     PitrServer.objects.all().delete()
     BackupJob.objects.all().delete()
 
-    scene.run("import_storage", scene.storage.name, "--yes")
+    scene.run("import_storage", scene.storage.name)
     scene.start_worker()
     found = scene.recover(scene.windows()[-1].end)
     acknowledged = scene.ledger.acknowledged
