@@ -8,7 +8,7 @@ from pathlib import Path
 
 from jobs.pgtools.wal.lsn import format_lsn, parse_segment_name, segment_start
 from jobs.pgtools.wal.records import PAGE_BYTES, Segments
-from jobs.pgtools.wal.transactions import Event, TransactionTracker
+from jobs.pgtools.wal.transactions import Event, TablespaceCreation, TransactionTracker
 from jobs.pgtools.wal.waldump import Scan, UnreadableWal, commit_time
 from pgbr.postgres.server_tools import ServerTools
 
@@ -77,6 +77,8 @@ class WalIndexer:
 
     def _read(self, scan: Scan, tracker: TransactionTracker, index: RangeIndex) -> None:
         for record in scan.records():
+            if record.manager == "Tablespace" and record.description.startswith("CREATE"):
+                index.events.append(TablespaceCreation(record.lsn))
             if (time := commit_time(record)) is None:
                 tracker.add(record)
                 continue

@@ -70,7 +70,14 @@ class DatabaseCreation:
     lsn: int
 
 
-Event = SchemaChange | DatabaseDrop | DatabaseCreation
+@dataclass(frozen=True)
+class TablespaceCreation:
+    """A CREATE TABLESPACE, committed or not. Replay cannot pass it, because it names a path on the source."""
+
+    lsn: int
+
+
+Event = SchemaChange | DatabaseDrop | DatabaseCreation | TablespaceCreation
 
 
 class _Step(NamedTuple):

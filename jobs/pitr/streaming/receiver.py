@@ -64,7 +64,7 @@ class Receiver:
         self._resources = ExitStack()
         self._connection: _Connection | None = None
         self._tools: ServerTools | None = None
-        self._wal_was_removed = False
+        self._removed_lsn: int | None = None  # The position that the server could no longer send.
         self._gap_check_due = 0.0
         self.reaches_storage = True
 
@@ -94,7 +94,7 @@ class Receiver:
         try:
             return self._advance(self._connection or self._connect(), partial)
         except WalRemoved:
-            self._wal_was_removed = True
+            self._removed_lsn = self._connection.uploader.read_lsn if self._connection else None
             self.close()
             return 0.0
         except EXPECTED_ERRORS as error:
@@ -198,12 +198,17 @@ class Receiver:
         if stored is not None:
             resume.check_not_reset(server, source, stored, is_standby=is_standby)
         self._progress.stored = stored
-        if stored is not None and not self._wal_was_removed:
+        if stored is not None and self._removed_lsn is None:
             return stored
-        if not self._wal_was_removed and state is not None and state.restart_lsn and not state.is_lost:
-            lsn = segment_start(state.restart_lsn, segment_bytes_of(server))
-            return Position(source.timeline_at(state.restart_lsn), lsn, lsn)
-        lsn = segment_start(source.flush_lsn - 1, segment_bytes_of(server))
-        resume.record_gap(server, stored, lsn)
-        self._wal_was_removed, self._gap_check_due = False, 0.0
-        return Position(source.timeline, lsn, lsn)
+        # Even after a gap the slot is preferred, because a base backup may have started since its creation.
+        kept_lsn = state.restart_lsn if state and not state.is_lost else None
+        lsn = segment_start(kept_lsn or 0, segment_bytes_of(server))
+        if kept_lsn and lsn > (self._removed_lsn or 0):
+            timeline, is_gap = source.timeline_at(kept_lsn), self._removed_lsn is not None
+        else:
+            timeline, is_gap = source.timeline, True
+            lsn = segment_start(source.flush_lsn - 1, segment_bytes_of(server))
+        if is_gap:
+            resume.record_gap(server, stored, lsn)
+            self._removed_lsn, self._gap_check_due = None, 0.0
+        return Position(timeline, lsn, lsn)

@@ -8,12 +8,13 @@ from __future__ import annotations
 from django.db.models import QuerySet
 
 from jobs.errors import Conflict
-from jobs.models.pitr import BaseBackup, PitrServer, WalGap, WalTimeline
+from jobs.models.pitr import PitrServer, WalGap, WalTimeline
 from jobs.pgtools.wal.lsn import format_lsn, parse_history
 from jobs.pgtools.wal.receive import SourceIdentity
 from jobs.pitr.base_backup.enqueue import request_base_backup
 from jobs.pitr.streaming.progress import Position
 from jobs.pitr.wal_files import live_files
+from jobs.pitr.windows import lacks_base_backup
 
 START_OVER = "disable point-in-time recovery, delete its data and enable it again"
 WENT_BACK = (
@@ -21,8 +22,12 @@ WENT_BACK = (
     f"from a snapshot. Recover what you need, then {START_OVER}."
 )
 REMOVED = (
-    "The server removed WAL before pgbr had stored it, because the replication slot was lost, given up or "
-    "missing after a failover."
+    "The server removed WAL before pgbr had stored it, because point-in-time recovery was disabled, or the "
+    "replication slot was lost, given up or missing after a failover."
+)
+NEW_TABLESPACE = (
+    "A tablespace was created on the server at {}, and pgbr cannot recover past that. Move its contents to "
+    "pg_default and drop it, so that base backups succeed again."
 )
 
 
@@ -79,12 +84,13 @@ def record_gap(server: PitrServer, stored: Position | None, next_lsn: int) -> No
     _record_once(server, REMOVED, f" The WAL {since}up to {format_lsn(next_lsn)} is missing.")
 
 
+def record_tablespace(server: PitrServer, lsn: int) -> None:
+    WalGap.objects.get_or_create(server=server, reason=NEW_TABLESPACE.format(format_lsn(lsn)))
+
+
 def request_base_backup_after_gap(server: PitrServer) -> None:
-    """Request a base backup, unless there is one that started after the last gap."""
-    gaps = WalGap.objects.filter(server=server).order_by("-detected_at")
-    detected_at = gaps.values_list("detected_at", flat=True).first()
-    backups = BaseBackup.objects.filter(server=server)
-    if detected_at and not backups.filter(backup__started_at__gte=detected_at).exists():
+    """Request a base backup if a gap has left the newest WAL without one."""
+    if WalGap.objects.filter(server=server).exists() and lacks_base_backup(server):
         request_base_backup(server, "A gap in the WAL ended the recovery window.")
 
 

@@ -1,0 +1,73 @@
+"""Gaps in the stored WAL that no outage causes: a pause of point-in-time recovery, and a new tablespace."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from jobs.models import QueuedJob
+from jobs.models.pitr import WalGap
+from jobs.pitr.enable import disable
+from jobs.pitr.streaming import monitor
+from jobs.pitr.windows import windows_of
+from tests.pitr.streamed import commit, remove_old_wal, run, stored
+from tests.pitr.streaming import protect, run_base_backups, streaming
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def short_margin(monkeypatch):
+    monkeypatch.setattr(monitor, "COMMIT_MARGIN", timedelta(0))
+
+
+def write_until_stored(source, streamer):
+    def is_stored():
+        commit(source)
+        return stored(streamer.step())[-1].end_lsn > lsn
+
+    lsn = commit(source)
+    until(is_stored, "new WAL is stored")
+
+
+def test_enabling_again_starts_a_window_at_its_first_base_backup(transactional_db, shop, source, superuser):
+    server = protect(shop, superuser)
+    with streaming(server) as streamer:
+        before = streamer.catch_up()
+    disable(server, by=superuser)
+    remove_old_wal(source)
+    assert protect(shop, superuser) == server
+    commit(source)
+    with streaming(server) as streamer:
+        after = streamer.catch_up()
+    first, second = windows_of(server)
+    assert before in first
+    assert after in second
+    assert "recovery was disabled" in WalGap.objects.get().reason
+    assert not QueuedJob.objects.filter(status="pending").exists()
+
+
+def test_a_new_tablespace_ends_the_window_until_the_next_base_backup(
+    transactional_db, shop, source, superuser
+):
+    create = "SET allow_in_place_tablespaces = on", "CREATE TABLESPACE fast LOCATION ''"
+    run(source, *create, "DROP TABLESPACE fast")
+    server = protect(shop, superuser)
+    with streaming(server) as streamer:
+        before = streamer.catch_up()
+        assert not WalGap.objects.exists()
+        run(source, *create)
+        created = datetime.now(UTC)
+    for _ in range(2):  # The second receiver reads the same segment again.
+        with streaming(server) as streamer:
+            write_until_stored(source, streamer)
+        (window,) = windows_of(server)
+        assert before <= window.end < created
+    assert "tablespace" in WalGap.objects.get().reason
+    run(source, "DROP TABLESPACE fast")
+    with streaming(server) as streamer:
+        run_base_backups()
+        after = streamer.catch_up()
+    first, second = windows_of(server)
+    assert first == window
+    assert after in second
