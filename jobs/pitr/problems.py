@@ -15,10 +15,9 @@ from typing import Any
 from django.db.models import QuerySet
 from django.utils import timezone
 
-from jobs.models import BackupJob, PitrServer, QueuedJob, RestoreJob, WalGap
-from jobs.models.base import Queue
+from jobs.models import BackupJob, PitrServer, RestoreJob, WalGap
 from jobs.models.history import BASE_BACKUPS, Proof, Status
-from jobs.models.queue import IN_QUEUE
+from jobs.pitr.base_backup.enqueue import unfinished_base_backup
 from jobs.pitr.status import status_of
 from jobs.pitr.windows import chains_of
 from jobs.util.text import format_bytes
@@ -150,7 +149,7 @@ def _base_backups(server: PitrServer) -> Iterator[PitrProblem]:
         yield PitrProblem(server.name, Kind.BASE_BACKUP_FAILED, last.error or "", remedy, last.completed_at)
     elif last and last.completed_at and timezone.now() - last.completed_at < MAX_LAG:
         return  # Its window opens once the WAL that was written during it is stored.
-    if server.caught_up_at and not _has_current_window(server) and not _awaits_base_backup(server):
+    if server.caught_up_at and not _has_current_window(server) and not unfinished_base_backup(server):
         detail = "No stored base backup leads to the newest WAL, so new changes cannot be recovered."
         yield PitrProblem(server.name, Kind.NO_WINDOW, detail, f"Take a base backup with {start_one}.")
 
@@ -158,11 +157,6 @@ def _base_backups(server: PitrServer) -> Iterator[PitrProblem]:
 def _has_current_window(server: PitrServer) -> bool:
     chains = chains_of(server)
     return bool(chains and chains[-1].window)
-
-
-def _awaits_base_backup(server: PitrServer) -> bool:
-    jobs = QueuedJob.objects.filter(queue=Queue.BACKUP, status__in=IN_QUEUE)
-    return jobs.filter(payload__pitr_server_id=str(server.id)).exists()
 
 
 def _drill(server: PitrServer) -> Iterator[PitrProblem]:

@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from django.db import transaction
-from django.db.models import F, Q, QuerySet
+from django.db.models import F, Q
 from django.db.models.functions import Coalesce, Greatest, Now
 from django.utils import timezone
 
@@ -24,12 +24,13 @@ from jobs.catalog.storages import store_for, unreachable_storage_ids
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import release_connection
 from jobs.db.lease import Lease, take_until_round_ends
-from jobs.models import BackupJob, QueuedJob
+from jobs.models import BackupJob
 from jobs.models.base import Queue
 from jobs.models.pitr import BaseBackup, PitrServer, RecoveryPoint, WalFile, WalGap
-from jobs.models.queue import IN_QUEUE, QueueStatus
+from jobs.models.queue import QueueStatus
 from jobs.pgtools.wal.lsn import segment_start
 from jobs.pitr.base_backup.enqueue import request_base_backup
+from jobs.pitr.servers import unfinished_jobs
 from jobs.pitr.wal_files import DELETE_DELAY, segment_bytes_of
 from jobs.pitr.windows import Chain, chains_of, lacks_base_backup
 from jobs.storage.base import FOREVER, Store, StoreError
@@ -81,13 +82,9 @@ def prune(server: PitrServer, until: float = float("inf")) -> int:
         return 0
 
 
-def _jobs(server: PitrServer, queue: Queue) -> QuerySet[QueuedJob]:
-    return QueuedJob.objects.filter(queue=queue, status__in=IN_QUEUE, payload__pitr_server_id=str(server.pk))
-
-
 def _may_delete(server: PitrServer) -> bool:
     is_enabled = PitrServer.objects.filter(pk=server.pk, enabled=True).exists()
-    return is_enabled and not _jobs(server, Queue.RESTORE).exists()
+    return is_enabled and not unfinished_jobs(server).filter(queue=Queue.RESTORE).exists()
 
 
 def _expire(server: PitrServer, chains: list[Chain], *, unanchored: bool) -> None:
@@ -98,7 +95,8 @@ def _expire(server: PitrServer, chains: list[Chain], *, unanchored: bool) -> Non
     horizon = _horizon(chains, bases, cutoff)
     _expire_bases([base for base in bases if base.consistent_at < horizon])
     # A running base backup's start is not known yet. It is only certain to be after that of a usable one.
-    if not (unanchored and _jobs(server, Queue.BACKUP).filter(status=QueueStatus.ACTIVE).exists()):
+    running = unfinished_jobs(server).filter(queue=Queue.BACKUP, status=QueueStatus.ACTIVE)
+    if not (unanchored and running.exists()):
         _expire_wal(server, chains[-1], [base for base in bases if base.consistent_at >= horizon], cutoff)
     RecoveryPoint.objects.filter(server=server, time__lt=horizon).delete()
     WalGap.objects.filter(server=server, detected_at__lt=horizon).delete()

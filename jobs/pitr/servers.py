@@ -9,14 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from django.contrib.auth.models import User
-from django.db.models import Q
+from django.db.models import Q, QuerySet
 
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.db.sql import sanitize_text
 from jobs.errors import Forbidden, NotFound
-from jobs.models import Database
+from jobs.models import Database, QueuedJob
 from jobs.models.pitr import PitrServer
+from jobs.models.queue import IN_QUEUE
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.roles import refusal_message
 from jobs.util.text import format_names
@@ -107,3 +108,8 @@ def _is_on(server: PitrServer, database: Database, addresses: set[str]) -> bool:
     # Another cluster may have taken over the address of a server that is no longer streamed.
     seen = database.facts.get("system_identifier") if isinstance(database.facts, dict) else None
     return server.enabled or not seen or server.system_identifier in ("", seen)
+
+
+def unfinished_jobs(server: PitrServer) -> QuerySet[QueuedJob]:
+    """Return the server's base backups, recoveries and drills that are queued or running."""
+    return QueuedJob.objects.filter(status__in=IN_QUEUE, payload__pitr_server_id=str(server.pk))

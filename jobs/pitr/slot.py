@@ -28,7 +28,7 @@ SESSION_SECONDS = 30.0
 
 CREATE = "SELECT pg_catalog.pg_create_physical_replication_slot(%s, true)"
 STATE = """
-SELECT restart_lsn::text, wal_status, safe_wal_size, (
+SELECT restart_lsn::text, wal_status, (
     CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_replay_lsn()
     ELSE pg_catalog.pg_current_wal_flush_lsn() END)::text
 FROM pg_catalog.pg_replication_slots WHERE slot_name = %s
@@ -46,13 +46,11 @@ class SlotState:
 
     - `restart_lsn`: the oldest position that it retains, or None if the server has invalidated it.
     - `wal_status`: "reserved", "extended", "unreserved" or "lost".
-    - `safe_bytes`: the WAL that can still be written before it is lost, or None without a limit.
     - `current_lsn`: the end of the server's flushed WAL.
     """
 
     restart_lsn: int | None
     wal_status: str
-    safe_bytes: int | None
     current_lsn: int
 
     @property
@@ -123,8 +121,8 @@ def state(conn: Session, name: str) -> SlotState | None:
     row = conn.execute(STATE, [name]).fetchone()
     if row is None:
         return None
-    restart, status, safe_bytes, current = row
-    return SlotState(parse_lsn(restart) if restart else None, status or "", safe_bytes, parse_lsn(current))
+    restart, status, current = row
+    return SlotState(parse_lsn(restart) if restart else None, status or "", parse_lsn(current))
 
 
 def advance(conn: Session, name: str, lsn: int) -> None:

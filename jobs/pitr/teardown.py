@@ -24,15 +24,14 @@ from jobs.databases.conninfo import conninfo_for
 from jobs.db.lease import Lease
 from jobs.db.sql import delete_in_batches, sanitize_text
 from jobs.errors import Conflict, NotFound
-from jobs.models import BackupCopy, BackupJob, Database, QueuedJob
+from jobs.models import BackupCopy, BackupJob, Database
 from jobs.models.base import Queue
 from jobs.models.pitr import BaseBackup, PitrServer, RecoveryPoint, WalFile, WalTimeline
-from jobs.models.queue import IN_QUEUE
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import InvalidConninfo, PgToolsError
 from jobs.pgtools.introspect.server import system_identifier
 from jobs.pitr import layout, slot
-from jobs.pitr.servers import databases_on, require_superuser
+from jobs.pitr.servers import databases_on, require_superuser, unfinished_jobs
 from jobs.queue.cancel import cancel
 from jobs.storage.base import Store, StoreError
 from jobs.storage.object_names import is_pitr_key, manifest_key
@@ -180,10 +179,6 @@ def finish_teardowns() -> int:
             if server.is_being_deleted:
                 delete_stored(server, ROUND_SECONDS)
     return tried
-
-
-def unfinished_jobs(server: PitrServer) -> QuerySet[QueuedJob]:
-    return QueuedJob.objects.filter(status__in=IN_QUEUE, payload__pitr_server_id=str(server.pk))
 
 
 def _lock(server: PitrServer) -> PitrServer:
