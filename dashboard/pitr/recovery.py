@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
@@ -10,11 +10,18 @@ from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.utils.dateparse import parse_datetime
 
-from dashboard.pitr.recovery_form import NEW, TABLES, RecoveryForm, initial_for_point, initial_for_time
+from dashboard.pitr.recovery_form import (
+    EMPTY,
+    NEW,
+    TABLES,
+    RecoveryForm,
+    initial_for_point,
+    initial_for_time,
+    with_form_labels,
+)
 from dashboard.pitr.views import form_page, load_server, refuse, render_page
 from jobs.admin.common import secret_inputs
 from jobs.admin.common.base import current_user, requested_row
-from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.views import USER_ERRORS
 from jobs.admin.restores.selection import SelectedObjects
 from jobs.errors import ServiceError
@@ -50,7 +57,11 @@ class Review:
     @property
     def concerns(self) -> list[Finding]:
         """Return the blockers and warnings. The other findings would only repeat `effects`."""
-        return [finding for finding in self.check.findings if finding.level != "ok"]
+        return [
+            replace(finding, remedy=with_form_labels(finding.remedy))
+            for finding in self.check.findings
+            if finding.level != "ok"
+        ]
 
     @property
     def word(self) -> str:
@@ -64,6 +75,11 @@ class Review:
             return [
                 f"The new database {target} is created with the contents of {source} at that time.",
                 "No existing database is changed.",
+            ]
+        if self.order.mode == EMPTY:
+            return [
+                f"The empty database {target} receives the contents of {source} at that time.",
+                "It stays empty if the recovery fails. No other database is changed.",
             ]
         if self.order.mode == TABLES:
             return [
@@ -100,7 +116,7 @@ def recovery_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
         try:
             return _confirm_or_enqueue(request, server, form)
         except USER_ERRORS as error:
-            form.add_error(None, with_labels(str(error)))
+            form.add_error(None, with_form_labels(str(error)))
     return _render_form(request, server, form)
 
 

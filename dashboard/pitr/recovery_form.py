@@ -15,7 +15,7 @@ from django.utils import timezone
 from dashboard.pitr.settings_form import clean_zone
 from jobs.admin.common import formats, secret_inputs
 from jobs.admin.common.base import current_user
-from jobs.admin.common.option_labels import PRIVATE_KEY_LABEL, TARGET_NAME_LABEL
+from jobs.admin.common.option_labels import PRIVATE_KEY_LABEL, TARGET_NAME_LABEL, with_labels
 from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS, WriteOnlyTextarea
 from jobs.admin.restores.forms import DatabaseChoice, with_values
 from jobs.crypto import age
@@ -33,12 +33,14 @@ from jobs.restore.target.names import MAX_NAME_BYTES, name_problem
 from jobs.util.text import quote_identifier
 from schedules.cron.zones import get_zone
 
-TABLES, NEW, REPLACE = "existing", "new", "replace"
+TABLES, NEW, REPLACE, EMPTY = "existing", "new", "replace", "empty"
 MODES = {
     TABLES: "Selected tables, into the live database. Other tables are not changed, and Undo is available",
     NEW: "The whole database, as a new database. Existing databases are not changed",
     REPLACE: "The whole database, replacing the live one. The previous one is kept for Undo",
+    EMPTY: "The whole database, into an existing empty one. The role does not need CREATEDB",
 }
+MODE_LABEL = "Scope"
 PLAIN_NAME = re.compile(r"[a-z_][a-z0-9_]*")
 
 
@@ -65,7 +67,7 @@ class RecoveryForm(forms.Form):
         widget=forms.TextInput(NO_AUTOFILL_ATTRS | {"list": "source-databases"}),
         help_text="Its name in PostgreSQL at that time. It does not have to be added to pgbr.",
     )
-    mode = forms.ChoiceField(label="Scope", choices=list(MODES.items()), widget=forms.RadioSelect)
+    mode = forms.ChoiceField(label=MODE_LABEL, choices=list(MODES.items()), widget=forms.RadioSelect)
     tables = forms.CharField(
         label="Tables",
         required=False,
@@ -194,6 +196,16 @@ class RecoveryForm(forms.Form):
 
     def _kept_key(self) -> str:
         return secret_inputs.load_secret(self.request, self.data.get("kept_key", ""))
+
+
+def with_form_labels(message: str) -> str:
+    """Call `with_labels`, but name the restore modes as this form does. An empty database needs no option."""
+    message = message.replace("`--mode empty --single-transaction`", "`--mode empty`")
+    message = with_labels(message)
+    for mode, label in MODES.items():
+        choice = label.partition(". ")[0]
+        message = message.replace(with_labels(f"`--mode {mode}`"), f"“{MODE_LABEL}: {choice}”")
+    return message
 
 
 def initial_for_time(database: Database | None, at: datetime | None) -> dict[str, Any]:

@@ -206,6 +206,25 @@ def test_a_blocked_recovery_cannot_be_started(root: Client, server: PitrServer) 
     assert 'value="go"' not in page.content.decode()
 
 
+def test_a_role_without_createdb_can_follow_the_advice(
+    root: Client, server: PitrServer, source: TestServer
+) -> None:
+    source.execute(sql.SQL("CREATE ROLE plain LOGIN PASSWORD 'secret'"))
+    plain = re.sub("//.*@", "//plain:secret@", source.url(sources.SHOP))
+    database = register(server.user, "plain", plain, by=server.user)
+    point = add_point(server, kind="drop_database", relation_oid=0, table_name="", database_name="lost")
+    choice = "The whole database, into an existing empty one"
+    page = review(root, server, point, database=str(database.pk))
+    assert f"restore into it with “Scope: {choice}”." in text(page)
+    assert choice in text(submit(root, page, step="edit"))
+
+    source.execute(sql.SQL("CREATE DATABASE lost OWNER plain"))
+    page = submit(root, page, step="check", mode="empty")
+    assert "The empty database lost receives the contents of lost" in text(page)
+    assert submit(root, page, step="go").status_code == 302
+    assert QueuedJob.objects.get().payload["mode"] == "empty"
+
+
 def test_the_jobs_page_shows_local_times(root: Client, server: PitrServer) -> None:
     submit(root, review(root, server, add_point(server)), step="go", word="shop")
     row = RestoreJob.objects.get()
