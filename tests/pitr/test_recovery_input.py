@@ -28,6 +28,7 @@ BERLIN = ZoneInfo("Europe/Berlin")
         "2025-03-01 03:00:05.25 -0530",
         "2025-03-01 09:30:05.25 UTC+1",
         "2025-03-01 09:30:05.25 Europe/Berlin",
+        "2025-03-01 09:30:05.25 europe/berlin",
         format_time(MOMENT),
     ],
 )
@@ -38,6 +39,15 @@ def test_times_are_read_as_people_type_them(text):
 def test_the_default_zone_applies_only_without_a_typed_one():
     assert parse_time("2025-03-01 09:30", BERLIN) == parse_time("2025-03-01 08:30Z", BERLIN)
     assert format_time(MOMENT, BERLIN) == "2025-03-01 09:30:05.250000 CET"
+
+
+def test_a_displayed_time_can_be_pasted_in_its_zone():
+    repeated = [datetime(2025, 10, 26, hour, 30, tzinfo=UTC) for hour in (0, 1)]
+    for moment in (MOMENT, *repeated):
+        assert parse_time(format_time(moment, BERLIN), BERLIN) == moment
+    for text in ("2025-03-01 09:30 CEST", "2025-03-01 09:30 EST"):
+        with pytest.raises(ServiceError, match="not a known time zone"):
+            parse_time(text, BERLIN)
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("now", 0), ("90s ago", 90), ("2 Hours ago", 7200)])

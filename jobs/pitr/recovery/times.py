@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, tzinfo
-from zoneinfo import ZoneInfo
+from zoneinfo import ZoneInfo, available_timezones
 
 from jobs.errors import ServiceError
 
@@ -27,6 +27,7 @@ def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
     """Return a typed time in UTC, or raise `ServiceError`. `zone` applies if the text names none.
 
     ISO 8601, PostgreSQL's output, zone names such as Europe/Berlin, "now" and "5 minutes ago" are accepted.
+    So is the abbreviation that `zone` has at that time, because the pages show times with it.
     """
     text = " ".join(text.split())
     if text.lower() == "now":
@@ -47,6 +48,9 @@ def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
             return datetime.fromisoformat(naive.isoformat() + suffix).astimezone(UTC)
     except ValueError:
         raise invalid from None
+    readings = (naive.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
+    if len(named := {each.astimezone(UTC) for each in readings if each.tzname() == given.upper()}) == 1:
+        return named.pop()
     return _localize(naive, _find_zone(given) if given else zone)
 
 
@@ -62,6 +66,8 @@ def _find_zone(name: str) -> tzinfo:
     if "/" in name:  # An abbreviation such as CST or IST stands for several zones.
         with suppress(LookupError, ValueError, OSError):
             return ZoneInfo(name)
+        if known := next((each for each in available_timezones() if each.lower() == name.lower()), None):
+            return ZoneInfo(known)
     raise ServiceError(
         f"{name!r} is not a known time zone. Use UTC, an offset such as +01:00, or a name such as "
         "Europe/Berlin."
