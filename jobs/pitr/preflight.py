@@ -40,7 +40,9 @@ class PreflightFailed(Conflict):
     """The server cannot be used as it is. `findings` has the reasons, each with its fix."""
 
     def __init__(self, findings: list[Finding]) -> None:
-        super().__init__(" ".join(["Point-in-time recovery cannot be enabled.", *(f.text for f in findings)]))
+        super().__init__(
+            "\n".join(["Point-in-time recovery cannot be enabled.", *(f.text for f in findings)])
+        )
         self.findings = findings
 
 
@@ -108,8 +110,8 @@ def wal_limit(facts: SourceFacts, settings: PitrSettings) -> Finding:
     remedy = f"As a superuser, set a limit that the disk can hold, one statement at a time: {LIMIT_SQL}"
     if settings.allow_unlimited_wal:
         return Finding("warn", title, detail, remedy)
-    accept = "To accept the risk instead, allow unlimited WAL (--allow-unlimited-wal)."
-    return Finding("stop", title, detail, f"{remedy} {accept}")
+    accept = "To accept that risk, allow unlimited WAL (--allow-unlimited-wal)."
+    return Finding("stop", title, f"{detail} {accept}", remedy)
 
 
 def _find_twin(facts: SourceFacts, server: PitrServer | None) -> PitrServer | None:

@@ -67,7 +67,7 @@ def test_a_slot_that_could_fill_the_disk_is_refused_unless_allowed(source, shop,
     (stop,) = until(lambda: found(shop), "the reload")
     settings = PitrSettings(storage=storage)
 
-    with pytest.raises(preflight.PreflightFailed, match="ALTER SYSTEM SET max_slot_wal_keep_size"):
+    with pytest.raises(preflight.PreflightFailed, match=r"\n.*ALTER SYSTEM SET max_slot_wal_keep_size.*;$"):
         enable_pitr(shop, settings, by=superuser)
     assert not PitrServer.objects.exists()
     assert slots(source) == []
