@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import Any
 
 from django.db.models import Q
+from django.utils import timezone
 
 from jobs.errors import NotFound
+from jobs.models import MigrationJob, RestoreJob
 from jobs.models.pitr import CatalogNames, PitrServer, PointKind, RecoveryPoint
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.wal.indexer import RangeIndex
@@ -18,6 +20,7 @@ from jobs.pgtools.wal.lsn import format_lsn
 from jobs.pgtools.wal.tables import touched
 from jobs.pgtools.wal.transactions import DatabaseDrop, SchemaChange
 from jobs.pitr.names import CatalogReader, DatabaseNames, save_databases
+from jobs.restore.target.names import is_temporary_name
 from pgbr.invocation import command
 
 DEFAULT_LIMIT = 200
@@ -70,7 +73,8 @@ class PointFinder:
         is_reachable = (
             self._list_databases(now=changes_files or not self._reader.databases) or not changes_files
         )
-        points = [self._database_point(each) for each in index.events if isinstance(each, DatabaseDrop)]
+        drops = [each for each in index.events if isinstance(each, DatabaseDrop)]
+        points = [self._database_point(drop) for drop in drops if not is_temporary_name(drop.name)]
         for database_oid, each in changes.items():
             points += self._table_points(database_oid, each, is_reachable and time.monotonic() < deadline)
         for point in points:
@@ -108,6 +112,15 @@ class PointFinder:
                     files_now = {oid: row.file for oid, row in catalog.tables.items()}
             else:
                 self._reader.mark_due(database_oid)
+        # A parallel pg_restore truncates each table that it has created, which still has its first file.
+        is_temporary = read and is_temporary_name(names.name)
+        restores = _restore_periods(database_oid, names.name) if any(c.removed_files for c in changes) else []
+
+        def is_loading(change: SchemaChange, oid: int) -> bool:
+            return oid in change.removed_files and (
+                is_temporary or any(start <= change.time <= end for start, end in restores)
+            )
+
         points = [
             RecoveryPoint(
                 kind=kind,
@@ -121,6 +134,7 @@ class PointFinder:
             )
             for change in changes
             for oid, kind in known.apply(change, files_now).items()
+            if kind != PointKind.TRUNCATE or not is_loading(change, oid)
         ]
         names.save()
         return points
@@ -134,6 +148,16 @@ class PointFinder:
         )
         seen = set(earlier.values_list("stop_lsn", "time"))
         return [point for point in points if (point.stop_lsn, point.time) not in seen]
+
+
+def _restore_periods(database_oid: int, name: str) -> list[tuple[datetime, datetime]]:
+    """Return when the jobs ran that created this database. It may have been swapped in before indexing."""
+    lookup = {"landed_oid": database_oid, "target_name": name}
+    return [
+        (start, end or timezone.now())
+        for model in (RestoreJob, MigrationJob)
+        for start, end in model.objects.filter(**lookup).values_list("created_at", "completed_at")
+    ]
 
 
 def list_points(

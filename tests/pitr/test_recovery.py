@@ -3,9 +3,12 @@
 import json
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from uuid import uuid4
 
 import pytest
 
+from jobs.models import RecoveryPoint, RestoreJob
+from jobs.restore.target.names import temporary_database_name
 from jobs.restore.undo import undo
 from tests.management.conftest import call as call
 from tests.pitr.indexing import MAJORS
@@ -83,3 +86,53 @@ def test_dropped_database_returns_although_the_drop_precedes_its_commit(shop, ca
     assert shop.run("SELECT tableowner FROM pg_tables WHERE tablename = 'orders'") == ["app"]
     assert shop.run("SELECT id FROM cache") == []
     assert any("unlogged" in warning and "public.cache" in warning for warning in row.warnings)
+
+
+def test_a_parallel_restore_adds_no_recovery_points(shop):
+    end = shop.store()
+    RecoveryPoint.objects.all().delete()  # The first segment has the drops of earlier tests.
+    shop.recover(end, "copy", flags={"jobs": 2})
+    shop.store()
+    assert not RecoveryPoint.objects.exists()
+
+    shop.run("TRUNCATE orders", "copy")
+    shop.store()
+    assert [str(point) for point in RecoveryPoint.objects.all()] == ["TRUNCATE public.orders"]
+
+
+def test_a_temporary_database_adds_no_recovery_points(shop):
+    shop.store()
+    RecoveryPoint.objects.all().delete()  # The first segment has the drops of earlier tests.
+    name = temporary_database_name(uuid4(), uuid4())
+    shop.source.create_database(name)
+    shop.run("CREATE TABLE orders (id int)", name)
+    shop.run("TRUNCATE orders", name)
+    shop.store()
+    shop.source.drop_database(name)
+    shop.store()
+    assert not RecoveryPoint.objects.exists()
+
+
+def test_a_point_in_another_database_does_not_replace_the_connection_by_default(shop, call):
+    shop.source.create_database("crm")
+    shop.source.drop_database("crm")
+    shop.store()
+    command = (
+        "enqueue_recovery",
+        "shop",
+        "--before",
+        shop.point("drop_database").public_id,
+        "--into",
+        "shop",
+    )
+
+    said = call(*command, "--yes")
+    assert (said.code, RestoreJob.objects.count()) == (2, 0)
+    assert "`--as crm`" in said.err
+    assert call(*command, "--as", "crm").code == 0
+
+
+def test_a_missing_table_suggests_an_earlier_time(shop):
+    shop.run("DROP TABLE orders")
+    row = shop.attempt(shop.store(), "shop", mode="existing", flags={"tables": ["orders"]})
+    assert "an earlier time" in row.error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -11,6 +12,7 @@ from django.core.management.base import CommandParser
 from jobs import services
 from jobs.crypto.age import parse_private_keys
 from jobs.databases.conninfo import conninfo_for
+from jobs.errors import ServiceError
 from jobs.management.arguments import default_source_database, read_keys
 from jobs.management.base import acting_user
 from jobs.management.target_command import TargetCommand
@@ -75,7 +77,20 @@ class Command(TargetCommand):
             flags=flags,
             keys=parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else (),
         )
+        if not source and not options["as_name"]:
+            _require_same_database(order)
         order = self.check_and_confirm(order, partial(check_recovery, by=user), options)
         job_id = enqueue_recovery(order, by=user)
         message = f"Recovery of {order.description} into {order.target_name} ({order.mode}) queued: {job_id}"
         self.announce(job_id, user, options, message)
+
+
+def _require_same_database(order: RecoveryOrder) -> None:
+    """Refuse to overwrite the server's connection with another database that only the point's ID names."""
+    source, target = order.source_name, order.target_name
+    if source and source != target and order.database.pk == order.server.database_id:
+        raise ServiceError(
+            f'The recovery point is in the database "{source}", but the target is "{target}". Add '
+            f'`--as {shlex.quote(source)}` to recover it under its own name. To write it to "{target}", '
+            f"add `--as {shlex.quote(target)}`."
+        )

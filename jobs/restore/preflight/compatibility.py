@@ -104,7 +104,7 @@ def check_contents(
             "stop",
             f"Nothing in the dump matches {format_names(selection.unmatched)}",
             remedy="Correct the pattern. Put names with uppercase letters in double quotes. If the table "
-            "was dropped before this backup was taken, select an older backup.",
+            "was already dropped, select an older backup, or an earlier time for a recovery.",
         )
     yield from _check_dependencies(selection.missing, facts, mode)
     yield from _check_public_owner(toc, facts, flags)

@@ -31,6 +31,11 @@ def temporary_prefix(job_id: UUID) -> str:
     return f"{PREFIX}{job_id.hex}_"
 
 
+def is_temporary_name(name: str) -> bool:
+    """Return whether the name has the format that `temporary_database_name` generates."""
+    return re.fullmatch(rf"{PREFIX}[0-9a-f]{{32}}_[0-9a-f]{{8}}", name) is not None
+
+
 def replaced_name(name: str, label: str, moment: datetime, is_taken: Callable[[str], bool]) -> str:
     """Return an unused name for a replaced database, such as "shop_before_20260102_030405".
 
