@@ -15,7 +15,7 @@ from django.utils import timezone
 from dashboard.pitr.settings_form import clean_zone
 from jobs.admin.common import formats, secret_inputs
 from jobs.admin.common.base import current_user
-from jobs.admin.common.option_labels import PRIVATE_KEY_LABEL, TARGET_NAME_LABEL
+from jobs.admin.common.option_labels import PRIVATE_KEY_LABEL, TARGET_NAME_LABEL, with_labels
 from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS, WriteOnlyTextarea
 from jobs.admin.restores.forms import DatabaseChoice, with_values
 from jobs.crypto import age
@@ -33,12 +33,14 @@ from jobs.restore.target.names import MAX_NAME_BYTES, name_problem
 from jobs.util.text import quote_identifier
 from schedules.cron.zones import get_zone
 
-TABLES, NEW, REPLACE = "existing", "new", "replace"
+TABLES, NEW, REPLACE, EMPTY = "existing", "new", "replace", "empty"
 MODES = {
     TABLES: "Selected tables, into the live database. Other tables are not changed, and Undo is available",
     NEW: "The whole database, as a new database. Existing databases are not changed",
     REPLACE: "The whole database, replacing the live one. The previous one is kept for Undo",
+    EMPTY: "The whole database, into an existing empty one. The role does not need CREATEDB",
 }
+MODE_LABEL = "Scope"
 PLAIN_NAME = re.compile(r"[a-z_][a-z0-9_]*")
 
 
@@ -65,7 +67,7 @@ class RecoveryForm(forms.Form):
         widget=forms.TextInput(NO_AUTOFILL_ATTRS | {"list": "source-databases"}),
         help_text="Its name in PostgreSQL at that time. It does not have to be added to pgbr.",
     )
-    mode = forms.ChoiceField(label="Scope", choices=list(MODES.items()), widget=forms.RadioSelect)
+    mode = forms.ChoiceField(label=MODE_LABEL, choices=list(MODES.items()), widget=forms.RadioSelect)
     tables = forms.CharField(
         label="Tables",
         required=False,
@@ -196,17 +198,33 @@ class RecoveryForm(forms.Form):
         return secret_inputs.load_secret(self.request, self.data.get("kept_key", ""))
 
 
-def initial_values(server: PitrServer, point: RecoveryPoint | None, at: datetime | None) -> dict[str, Any]:
+def with_form_labels(message: str) -> str:
+    """Call `with_labels`, but name the restore modes as this form does. An empty database needs no option."""
+    message = message.replace("`--mode empty --single-transaction`", "`--mode empty`")
+    message = with_labels(message)
+    for mode, label in MODES.items():
+        choice = label.partition(". ")[0]
+        message = message.replace(with_labels(f"`--mode {mode}`"), f"“{MODE_LABEL}: {choice}”")
+    return message
+
+
+def initial_for_time(database: Database | None, at: datetime | None) -> dict[str, Any]:
+    """Return the choices for a typed time. It is unknown what was lost, so nothing is overwritten."""
+    return {
+        "at": f"{formats.to_local_time(at):%Y-%m-%d %H:%M:%S}" if at else "",
+        "timezone": timezone.get_current_timezone_name(),
+        "source_database": name_on_server(database) if database else "",
+        "mode": NEW,
+        "database": database.pk if database else None,
+    }
+
+
+def initial_for_point(server: PitrServer, point: RecoveryPoint) -> dict[str, Any]:
     """Return the choices that bring back what was lost and change the least.
 
     Dropped or truncated tables go back into their database, and a dropped database gets its name back.
-    Anything else goes into a new database.
+    A table of unknown name can only be found in a new database.
     """
-    if point is None:
-        source = name_on_server(server.database) if server.database else ""
-        shown = f"{formats.to_local_time(at):%Y-%m-%d %H:%M:%S}" if at else ""
-        values = {"at": shown, "timezone": timezone.get_current_timezone_name(), "mode": NEW}
-        return values | {"source_database": source, "database": server.database_id}
     source, tables = point.database_name, _tables_at(point)
     registered = [each for each in databases_on(server) if name_on_server(each) == source]
     registered.sort(key=lambda each: (each.pk != server.database_id, each.user_id != server.user_id))

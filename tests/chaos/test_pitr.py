@@ -123,7 +123,7 @@ def test_losing_the_source_and_pgbr_loses_at_most_ten_seconds(scene, settings):
     PitrServer.objects.all().delete()
     BackupJob.objects.all().delete()
 
-    scene.run("import_storage", scene.storage.name, "--yes")
+    scene.run("import_storage", scene.storage.name)
     scene.start_worker()
     found = scene.recover(scene.windows()[-1].end)
     acknowledged = scene.ledger.acknowledged

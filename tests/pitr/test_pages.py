@@ -128,6 +128,16 @@ def test_the_databases_page_leads_to_its_own_points(root: Client, server: PitrSe
     assert url("server", server) in root.get(reverse("start-restore")).content.decode()
 
 
+def test_a_time_is_offered_for_the_database_that_the_user_came_from(
+    root: Client, server: PitrServer, source: TestServer
+) -> None:
+    crm = register(server.user, "customers", source.superuser_url("crm"), by=server.user)
+    path = f"{url('recover', server)}?database={crm.pk}"
+    assert path in root.get(f"/admin/jobs/database/{crm.pk}/change/").content.decode()
+    form = fields(root.get(path))
+    assert (form["source_database"], form["database"], form["mode"]) == ("crm", str(crm.pk), "new")
+
+
 def test_older_points_are_found_by_name(root: Client, server: PitrServer) -> None:
     add_point(server)
     for number in range(MAX_POINTS):
@@ -194,6 +204,25 @@ def test_a_blocked_recovery_cannot_be_started(root: Client, server: PitrServer) 
     assert (page.status_code, QueuedJob.objects.count()) == (400, 0)
     assert "The recovery cannot start" in text(page)
     assert 'value="go"' not in page.content.decode()
+
+
+def test_a_role_without_createdb_can_follow_the_advice(
+    root: Client, server: PitrServer, source: TestServer
+) -> None:
+    source.execute(sql.SQL("CREATE ROLE plain LOGIN PASSWORD 'secret'"))
+    plain = re.sub("//.*@", "//plain:secret@", source.url(sources.SHOP))
+    database = register(server.user, "plain", plain, by=server.user)
+    point = add_point(server, kind="drop_database", relation_oid=0, table_name="", database_name="lost")
+    choice = "The whole database, into an existing empty one"
+    page = review(root, server, point, database=str(database.pk))
+    assert f"restore into it with “Scope: {choice}”." in text(page)
+    assert choice in text(submit(root, page, step="edit"))
+
+    source.execute(sql.SQL("CREATE DATABASE lost OWNER plain"))
+    page = submit(root, page, step="check", mode="empty")
+    assert "The empty database lost receives the contents of lost" in text(page)
+    assert submit(root, page, step="go").status_code == 302
+    assert QueuedJob.objects.get().payload["mode"] == "empty"
 
 
 def test_the_jobs_page_shows_local_times(root: Client, server: PitrServer) -> None:
@@ -313,6 +342,7 @@ def test_a_slot_that_cannot_be_dropped_is_shown_with_its_sql(root: Client, serve
 
 def test_an_imported_server_is_listed_recovered_and_deleted(root: Client, server: PitrServer) -> None:
     PitrServer.objects.update(enabled=False, database=None)
+    assert "None" not in text(root.get(reverse("pitr-list")))
     assert re.search(rf"main {server.address} .disabled {day(1.5):%F}", text(root.get(reverse("pitr-list"))))
     assert open_form(root, server, add_point(server))["database"] == str(server.database_id)
     assert root.get(url("settings", server))["Location"] == url("server", server)
