@@ -49,6 +49,7 @@ LOADED_FIELDS = (
     # For the concurrency limit:
     "database__max_parallel", "database__sealed_url", "database__sslmode", "database__ca_certificate",
     "database__client_certificate", "database__sealed_client_key", "database__user__is_superuser",
+    "database__ssh", "database__ssh_host_key", "database__sealed_ssh_key",
 )  # fmt: skip
 
 CLOCK = "SELECT clock_timestamp() AS now"

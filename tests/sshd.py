@@ -23,6 +23,7 @@ from jobs.util.ssh.client import SshLogin
 from jobs.util.ssh.host_keys import normalize_host_key
 from jobs.util.ssh.keys import generate_private_key, public_key
 from tests.debian import program
+from tests.workers import descendants
 
 USER = "tunnel"
 NOBODY = 65534
@@ -159,16 +160,3 @@ def running_sshd(config: str = "") -> Iterator[Sshd]:
 def sshd() -> Iterator[Sshd]:
     with running_sshd() as server:
         yield server
-
-
-def descendants(ancestor: int) -> list[int]:
-    """Return the ids of a process's children, their children and so on."""
-    children: dict[int, list[int]] = {}
-    for stat in Path("/proc").glob("[0-9]*/stat"):
-        with suppress(OSError, IndexError):
-            parent = int(stat.read_text().rpartition(")")[2].split()[1])
-            children.setdefault(parent, []).append(int(stat.parent.name))
-    found = list(children.get(ancestor, []))
-    for pid in found:
-        found.extend(children.get(pid, []))
-    return found

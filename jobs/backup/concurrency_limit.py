@@ -134,7 +134,8 @@ def hold_dump_slot(
     except BaseException:
         slot.session.close()
         raise
-    if slot.warnings:  # The session is in the source database, so it is of no use to other dumps.
+    # Other dumps cannot use a session in the source database, or in a tunnel that ends with this job.
+    if slot.warnings or conninfo.ssh:
         slot.session.close()
     else:
         _spares.put(_login(conninfo), slot.session)

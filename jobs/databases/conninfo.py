@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Any
 
@@ -13,9 +14,15 @@ from jobs.databases import metadata_database
 from jobs.models import Database
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import InvalidConninfo
-from jobs.secrets import decrypt
+from jobs.secrets import decrypt, encrypt
+from jobs.util.ssh.address import parse_address
+from jobs.util.ssh.client import SshLogin
+from jobs.util.ssh.errors import InvalidSshSetting
 
 FAILURE_KEY = "failure"  # The key of the last connection error in `Database.facts`.
+# The stored URL of a database with a tunnel begins with this. Versions without tunnels reject such a URL.
+# Otherwise they would connect directly, perhaps to another server on their own localhost.
+TUNNEL_MARKER = "ssh+"
 
 
 def conninfo_for(database: Database) -> Conninfo:
@@ -31,8 +38,15 @@ def conninfo_for(database: Database) -> Conninfo:
             f"The database {database.name!r} has no URL because it was imported from a storage. "
             "Enter the URL on the database's page, or run `add_database`."
         )
-    return parse_connection(
-        decrypt(database.sealed_url, f"The URL of {what}"),
+    url, login = decrypt(database.sealed_url, f"The URL of {what}"), None
+    if database.ssh:
+        url = url.removeprefix(TUNNEL_MARKER)
+        key = decrypt(database.sealed_ssh_key, f"The SSH key of {what}")
+        with _as_invalid_conninfo():  # The key was validated when it was saved, which is slow.
+            login = SshLogin(parse_address(database.ssh), key, database.ssh_host_key)
+    return _parse(
+        url,
+        login,
         owner=database.user,
         sslmode=database.sslmode,
         ca_certificate=database.ca_certificate,
@@ -49,13 +63,67 @@ def parse_connection(
     ca_certificate: str = "",
     client_certificate: str = "",
     client_key: str = "",
+    ssh: str = "",
+    ssh_key: str = "",
+    ssh_host_key: str = "",
 ) -> Conninfo:
-    """Validate a URL and TLS material, and return the connection settings.
+    """Validate a URL, TLS material and SSH settings, and return the connection settings.
 
     Only a superuser's connection may use the worker's files and sockets. Raise `InvalidConninfo`, whose
     message never contains the password.
     """
+    return _parse(
+        url,
+        parse_ssh(ssh, ssh_key, ssh_host_key),
+        owner=owner,
+        sslmode=sslmode,
+        ca_certificate=ca_certificate,
+        client_certificate=client_certificate,
+        client_key=client_key,
+    )
+
+
+def parse_ssh(ssh: str, ssh_key: str, ssh_host_key: str) -> SshLogin | None:
+    """Validate the settings of a tunnel, or raise `InvalidConninfo`. Without `ssh` there is no tunnel."""
+    if not ssh.strip():
+        if ssh_key.strip() or ssh_host_key.strip():
+            raise InvalidConninfo("An SSH key or host key needs an SSH server (USER@HOST[:PORT]).")
+        return None
+    with _as_invalid_conninfo():
+        return SshLogin.parse(ssh, ssh_key, ssh_host_key)
+
+
+def encrypt_url(url: str, *, has_tunnel: bool) -> str:
+    """Return the value of `Database.sealed_url` for a URL."""
+    return encrypt((TUNNEL_MARKER if has_tunnel else "") + url.strip())
+
+
+def without_marker(stored_url: str) -> str:
+    """Return a decrypted `Database.sealed_url` as the user entered it."""
+    return stored_url.removeprefix(TUNNEL_MARKER)
+
+
+@contextmanager
+def _as_invalid_conninfo() -> Iterator[None]:
+    try:
+        yield
+    except InvalidSshSetting as error:
+        raise InvalidConninfo(str(error)) from error
+
+
+def _parse(
+    url: str,
+    login: SshLogin | None,
+    *,
+    owner: User,
+    sslmode: str,
+    ca_certificate: str,
+    client_certificate: str,
+    client_key: str,
+) -> Conninfo:
     if url.strip() == metadata_database.PLACEHOLDER_URL:
+        if login:
+            raise InvalidConninfo("pgbr's metadata database cannot use an SSH tunnel.")
         return metadata_database.own_conninfo(trusted=owner.is_superuser)
     return Conninfo.parse(
         url,
@@ -64,6 +132,7 @@ def parse_connection(
         cert_pem=client_certificate,
         key_pem=client_key,
         trusted=owner.is_superuser,
+        ssh=login,
     )
 
 

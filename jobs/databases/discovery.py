@@ -12,7 +12,7 @@ from django.db.utils import Error
 
 from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.databases.conninfo import conninfo_for
+from jobs.databases.conninfo import conninfo_for, encrypt_url
 from jobs.databases.registration import interactive_session
 from jobs.db.sql import fetch_rows
 from jobs.errors import NotFound, ServiceError
@@ -24,12 +24,12 @@ from jobs.pgtools.introspect.databases import ListedDatabase, list_databases
 from jobs.pgtools.introspect.server import system_identifier
 from jobs.processors.request_limits import inspection_limit
 from jobs.roles import Role, require_all_databases, require_role, visible_to
-from jobs.secrets import encrypt
 
 LOCK_KEY = 0x70676272_00000000  # "pgbr" in ASCII. The user id is added to it.
 MAX_REGISTRATIONS = 500
 MAX_NAME_LENGTH = 100
 INHERITED_COLUMNS = (
+    "ssh", "ssh_host_key", "sealed_ssh_key",
     "sslmode", "ca_certificate", "client_certificate", "sealed_client_key", "protected", "storage_id",
     "max_duration", "bandwidth_limit", "max_parallel",
 )  # fmt: skip
@@ -130,8 +130,8 @@ def own_database_name(listing: ServerListing) -> str | None:
 def register_discovered(database: Database, names: Iterable[str], *, by: User) -> list[Database]:
     """Register the named databases on the server of `database`, and return the new rows.
 
-    They inherit its credentials, TLS material, storage and limits. Databases that are already registered are
-    skipped.
+    They inherit its credentials, TLS material, tunnel, storage and limits. Databases that are already
+    registered are skipped.
 
     Raise `ServiceError`, `CannotDecrypt`, or `InvalidConninfo` for a name that a URL cannot express.
     """
@@ -170,7 +170,7 @@ class Registrar:
         row = Database(
             user=parent.user,
             name=unique_name(f"{parent.name}-{name}", self._taken),
-            sealed_url=encrypt(_url_for(self._conninfo, name)),
+            sealed_url=encrypt_url(_url_for(self._conninfo, name), has_tunnel=bool(parent.ssh)),
             **{column: getattr(parent, column) for column in INHERITED_COLUMNS},
         )
         try:

@@ -13,7 +13,14 @@ from django.db import IntegrityError, transaction
 from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases import source
-from jobs.databases.conninfo import conninfo_for, parse_connection, save_connection_error, save_server_facts
+from jobs.databases.conninfo import (
+    conninfo_for,
+    encrypt_url,
+    parse_connection,
+    parse_ssh,
+    save_connection_error,
+    save_server_facts,
+)
 from jobs.databases.metadata_database import reject_own_database, run_directly
 from jobs.errors import NotFound, ServiceError
 from jobs.host import scratch
@@ -54,7 +61,7 @@ def interactive_session(conninfo: Conninfo) -> Iterator[Session]:
 def register(owner: User, name: str, url: str, *, by: User, **tls: str) -> Database:
     """Register a database for `owner`, or set the URL of one that was imported without a URL.
 
-    `tls` accepts sslmode, ca_certificate, client_certificate and client_key.
+    `tls` accepts sslmode, ca_certificate, client_certificate, client_key, ssh, ssh_key and ssh_host_key.
 
     Raise `InvalidConninfo` if the URL or the TLS material is unusable. Raise `ServiceError` if the name is
     invalid or taken, or if `by` may not act for `owner`.
@@ -94,12 +101,15 @@ def delete_database(database: Database, *, by: User) -> None:
 
 
 def set_connection(database: Database, url: str, **tls: str) -> None:
-    """Set the URL and TLS material on `database`, without saving it.
+    """Set the URL, TLS material and SSH settings on `database`, without saving it.
 
     Validate them with `jobs.databases.conninfo.parse_connection` first. As in libpq, the port defaults to
     5432. Certificates are stored unencrypted, so a private key among them is removed.
     """
-    database.sealed_url = encrypt(url.strip())
+    login = parse_ssh(tls.get("ssh", ""), tls.get("ssh_key", ""), tls.get("ssh_host_key", ""))
+    database.sealed_url = encrypt_url(url, has_tunnel=login is not None)
+    database.ssh, database.ssh_host_key = (str(login.address), login.host_key) if login else ("", "")
+    database.sealed_ssh_key = encrypt(login.private_key if login else "")
     database.sslmode = tls.get("sslmode", "")
     database.ca_certificate = without_private_keys(tls.get("ca_certificate", ""))
     database.client_certificate = without_private_keys(tls.get("client_certificate", ""))

@@ -20,6 +20,7 @@ from pathlib import Path
 from django.conf import settings
 
 from jobs.host import drill_server
+from jobs.pgtools.connection.tunnel import tunnel_scope
 
 LOCK_FILE = "lock"
 DRAFT_PREFIX = ".new-"
@@ -34,7 +35,10 @@ class DiskFull(OSError):
 
 @contextmanager
 def temporary_folder(name: str) -> Iterator[Path]:
-    """Yield a new private directory (mode 0700) in PGBR_HOME/scratch whose name starts with `name`."""
+    """Yield a new private directory (mode 0700) in PGBR_HOME/scratch whose name starts with `name`.
+
+    SSH tunnels that connections open with this directory are closed with it.
+    """
     root = _root()
     path = root / f"{name}-{secrets.token_hex(4)}"
     # Give it its final name only after locking it, so that a sweep cannot remove it in between.
@@ -47,7 +51,8 @@ def temporary_folder(name: str) -> Iterator[Path]:
         stack.callback(shutil.rmtree, path, ignore_errors=True)
         fcntl.flock(descriptor, fcntl.LOCK_EX)
         draft.rename(path)
-        yield path
+        with tunnel_scope(path):
+            yield path
 
 
 @contextmanager

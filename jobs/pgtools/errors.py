@@ -37,6 +37,10 @@ class ConnectionFailed(PgToolsError):
     """The server is unreachable or rejected the credentials."""
 
 
+class TunnelFailed(ConnectionFailed):
+    """A connection did not reach the server, because its SSH tunnel failed."""
+
+
 class QueryFailed(PgToolsError):
     """A query about the database failed, or the connection was lost."""
 

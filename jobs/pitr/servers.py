@@ -82,12 +82,18 @@ def servers_depending_on(user: User) -> str:
 
 
 def addresses_of(database: Database) -> set[str]:
-    """Return a database's normalized addresses as "host:port", or none if its URL is unusable."""
+    """Return a database's normalized addresses as "host:port", or none if its URL is unusable.
+
+    A tunnel adds " via " and its SSH server.
+    """
     try:
-        pairs = conninfo_for(database).server
+        addresses = conninfo_for(database).server
     except (CannotDecrypt, InvalidConninfo):
         return set()
-    return {f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in pairs}
+    return {
+        " via ".join([f"[{host}]:{port}" if ":" in host else f"{host}:{port}", *via])
+        for host, port, *via in addresses
+    }
 
 
 def known_addresses(server: PitrServer) -> set[str]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from uuid import UUID
@@ -85,15 +85,18 @@ def connect(conninfo: Conninfo, folder: Path, application_name: str) -> Session:
 
 
 @contextmanager
-def session(conninfo: Conninfo, seconds: float = SESSION_SECONDS) -> Iterator[Session]:
+def session(
+    conninfo: Conninfo, seconds: float = SESSION_SECONDS, kept: Path | None = None
+) -> Iterator[Session]:
     """Yield a connection from `connect` that is cut off after `seconds`.
 
     All failures, including those of the block's queries, are raised as `PgToolsError` without secrets.
+    `kept` is a temporary directory to use instead of a new one, so that sessions share its SSH tunnel.
     """
     with SessionDeadline(seconds) as limit:
         try:
             with (
-                scratch.temporary_folder("session") as folder,
+                nullcontext(kept) if kept else scratch.temporary_folder("session") as folder,
                 connect(conninfo.with_connect_timeout(CONNECT_SECONDS // 2), folder, "pgbr") as conn,
             ):
                 limit.watch(conn)

@@ -9,7 +9,7 @@ Base backups run in a thread, so `protect` and `run_base_backups` need `transact
 
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import UTC, datetime
 from typing import Any
 
@@ -87,6 +87,6 @@ class Streamer:
 @contextmanager
 def streaming(server: PitrServer) -> Iterator[Streamer]:
     streamer = Streamer(server)
-    with streamer.receiver:
+    with streamer.receiver, closing(streamer.monitor):
         yield streamer
     streamer.claim.release()

@@ -13,11 +13,14 @@ from django.db.models import QuerySet
 
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases import metadata_database
+from jobs.databases.conninfo import without_marker
 from jobs.models import BackupCopy, BackupJob, Database, Storage
 from jobs.models.storage import CopyState
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import PgToolsError
 from jobs.secrets import decrypt
+from jobs.util.ssh.address import parse_address
+from jobs.util.ssh.errors import InvalidSshSetting
 
 PGBR_HOST, DATABASE_HOST = "the pgbr host", "the database host"
 SCHEDULED_ADVICE = "Add a remote storage to the schedule."
@@ -48,8 +51,8 @@ def backups_without_offsite_copy(
     by_backup = _storages_by_backup(backups)
     remote = (entry for entry in by_backup.values() if _needs_database_host(entry.good + entry.pending))
     database_ids = {entry.database_id for entry in remote if entry.database_id is not None}
-    databases = Database.objects.filter(id__in=database_ids).values_list("id", "sealed_url")
-    hosts = {pk: _database_hosts(sealed_url) for pk, sealed_url in databases}
+    databases = Database.objects.filter(id__in=database_ids).values_list("id", "sealed_url", "ssh")
+    hosts = {pk: _database_hosts(sealed_url, ssh) for pk, sealed_url, ssh in databases}
     notices = {}
     for backup_id, entry in by_backup.items():
         database_hosts = hosts.get(entry.database_id, frozenset()) if entry.database_id else frozenset[str]()
@@ -122,11 +125,15 @@ def _is_local_host(host: str) -> bool:
         return False
 
 
-def _database_hosts(sealed_url: str) -> frozenset[str]:
-    """Return the host names and addresses in an encrypted URL, or none if it is unreadable."""
+def _database_hosts(sealed_url: str, ssh: str) -> frozenset[str]:
+    """Return the host names and addresses in an encrypted URL, or none if it is unreadable.
+
+    Behind a tunnel, localhost is the SSH server.
+    """
     try:
-        return _decrypt_hosts(sealed_url)
-    except (CannotDecrypt, PgToolsError):
+        hosts = _decrypt_hosts(sealed_url)
+        return frozenset(parse_address(ssh).host if ssh and _is_local_host(host) else host for host in hosts)
+    except (CannotDecrypt, PgToolsError, InvalidSshSetting):
         return frozenset()
 
 
@@ -136,7 +143,7 @@ def _decrypt_hosts(sealed_url: str) -> frozenset[str]:
 
     The result is cached, because decrypting hundreds of URLs takes longer than the rest of the check.
     """
-    url = decrypt(sealed_url, "The URL")
+    url = without_marker(decrypt(sealed_url, "The URL"))
     if url == metadata_database.PLACEHOLDER_URL:
         conninfo = metadata_database.own_conninfo(trusted=True)
     else:

@@ -23,6 +23,8 @@ from jobs.pgtools.errors import NoClientTools, PgToolsError
 from jobs.pgtools.programs import binaries
 from jobs.pgtools.programs.toolset import Toolset
 from jobs.storage.base import Store, StoreError
+from jobs.util.ssh.errors import SshFailed
+from jobs.util.ssh.host_keys import find_program
 
 MAX_CONCURRENT_CHECKS = 8
 RETRY_SECONDS = 3.0  # How long to retry an unreachable storage.
@@ -42,6 +44,17 @@ PreparedCheck = Callable[[], Finding]
 def check_storages() -> Iterator[Finding]:
     sync_from_settings()
     yield from _run_concurrently([_prepare_storage_check(row) for row in Storage.objects.order_by("name")])
+
+
+def check_ssh_client() -> Iterator[Finding]:
+    """Check that the OpenSSH client is installed, if a database needs it."""
+    if not Database.objects.exclude(ssh="").exists():
+        return
+    try:
+        find_program("ssh-keyscan")
+        yield ok("SSH client", find_program("ssh"))
+    except SshFailed as error:
+        yield failed("SSH client", str(error), "Every worker and web server needs it for SSH tunnels.")
 
 
 def check_servers(tools: Sequence[Toolset]) -> Iterator[Finding]:

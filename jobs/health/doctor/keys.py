@@ -56,7 +56,7 @@ def _try_secrets() -> tuple[int, list[str]]:
 
 def _describe_secret(row: models.Model, column: str) -> str:
     if isinstance(row, Database):
-        label = "URL" if column == "sealed_url" else "client key"
+        label = {"sealed_url": "URL", "sealed_ssh_key": "SSH key"}.get(column, "client key")
         return f"the {label} of database {row.name!r}"
     if isinstance(row, Storage):
         label = "secret" if column == "sealed_secret" else "private keys"

@@ -34,6 +34,7 @@ def run_checks() -> Iterator[Finding]:
     yield from _run_check("keys", keys.check_keys)
     yield from _run_check("workers", workers.check_workers)
     yield from _run_check("deletions", leftovers.check_leftovers)
+    yield from _run_check("SSH client", connectivity.check_ssh_client)
     yield from _run_check("storages", connectivity.check_storages)
     yield from _run_check("databases", lambda: connectivity.check_servers(tools))
     yield from _run_check("point-in-time recovery", pitr.check_pitr)

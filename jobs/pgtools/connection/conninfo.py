@@ -23,9 +23,11 @@ from psycopg import pq
 from psycopg.conninfo import make_conninfo
 
 from jobs.pgtools.connection import tls, url
+from jobs.pgtools.connection.tunnel import LOOPBACK, Tunnel, tunnel_for
 from jobs.pgtools.error_messages import format_login_error
 from jobs.pgtools.errors import ConnectionFailed, InvalidConninfo
 from jobs.pgtools.mask import MASK, mask_secrets
+from jobs.util.ssh.client import SshLogin
 
 ENVIRONMENT = MappingProxyType(
     {
@@ -61,7 +63,8 @@ class Conninfo:
     """The connection parameters for one database.
 
     As in libpq, `host` and `port` may be comma-separated lists. `options` holds additional libpq keywords.
-    The repr contains no secrets.
+    With `ssh`, connections go through a tunnel, and the hosts are as seen from the SSH server. The repr
+    contains no secrets.
     """
 
     host: str
@@ -74,6 +77,7 @@ class Conninfo:
     cert_pem: str = field(default="", repr=False)
     key_pem: str = field(default="", repr=False)
     trusted: bool = False
+    ssh: SshLogin | None = None
 
     @classmethod
     def parse(
@@ -85,6 +89,7 @@ class Conninfo:
         key_pem: str = "",
         sslmode: str = "",
         trusted: bool = False,
+        ssh: SshLogin | None = None,
     ) -> Conninfo:
         """Build connection parameters from a URL and TLS settings, or raise `InvalidConninfo`.
 
@@ -99,20 +104,35 @@ class Conninfo:
         options = {**values, **({"sslmode": sslmode} if sslmode else {})}
         ca_pem, cert_pem, key_pem = ca_pem.strip(), cert_pem.strip(), key_pem.strip()
         _check_tls(options, ca_pem, cert_pem, key_pem)
-        return cls(host, port, user, dbname, password, options, ca_pem, cert_pem, key_pem, trusted)
+        if ssh:
+            _check_tunnel(host, options.get("hostaddr", ""))
+        return cls(host, port, user, dbname, password, options, ca_pem, cert_pem, key_pem, trusted, ssh)
 
     @property
     def host_label(self) -> str:
         """Return the comma-separated hosts for display, such as "host:port" or "[::1]:5432".
 
-        A socket is shown as its directory, followed by the port if that is not 5432.
+        A socket is shown as its directory, followed by the port if that is not 5432. A tunnel adds
+        " via " and its SSH server.
         """
-        return ",".join(_format_address(host, port) for host, port in self._addresses())
+        return self._hosts() + (f" via {self.ssh.address.server}" if self.ssh else "")
 
     @property
-    def server(self) -> frozenset[tuple[str, str]]:
-        """Return the normalized (host, port) pairs, which identify a server without connecting."""
-        return frozenset((_canonical_host(host), port.lstrip("0")) for host, port in self._addresses())
+    def server(self) -> frozenset[tuple[str, ...]]:
+        """Return the normalized (host, port) pairs, which identify a server without connecting.
+
+        A tunnel adds its SSH server to each, because the same address means another machine behind each.
+        """
+        address = self.ssh.address if self.ssh else None
+        via = [replace(address, host=_canonical_host(address.host)).server] if address else []
+        return frozenset((_canonical_host(host), port.lstrip("0"), *via) for host, port in self._addresses())
+
+    @property
+    def forwards(self) -> list[tuple[str, str]]:
+        """Return the (host, port) pairs to which an SSH server must connect for a tunnel."""
+        addresses = self._addresses()
+        numeric = self.options.get("hostaddr", "").split(",") + [""] * len(addresses)
+        return [(given or host, port) for (host, port), given in zip(addresses, numeric, strict=False)]
 
     @property
     def secrets(self) -> tuple[str, ...]:
@@ -121,7 +141,7 @@ class Conninfo:
 
     def masked(self) -> str:
         """Return the URL for display, with the password masked."""
-        hosts = self.host_label
+        hosts = self._hosts()
         if not {"/", "@", "%"}.isdisjoint(hosts):
             hosts = ",".join(quote(host, safe=":[]") for host in hosts.split(","))
         return self._url(MASK if self.password else "", hosts)
@@ -138,6 +158,9 @@ class Conninfo:
         login = quote(self.user, safe="") + (f":{password}" if password else "")
         query = f"?{urlencode(self.options, safe=',/', quote_via=quote)}" if self.options else ""
         return f"postgresql://{login}@{hosts}/{quote(self.dbname, safe='')}{query}"
+
+    def _hosts(self) -> str:
+        return ",".join(_format_address(host, port) for host, port in self._addresses())
 
     def _addresses(self) -> list[tuple[str, str]]:
         hosts = (self.host or self.options["hostaddr"]).split(",")
@@ -162,9 +185,12 @@ class Conninfo:
         """Return the complete environment for a child process: PATH, LC_ALL and libpq's variables.
 
         The files that the variables refer to are written to `folder`, which must be private to the job. The
-        caller adds `Toolset.environment()`.
+        caller adds `Toolset.environment()`. Raise `TunnelFailed`.
         """
         values = self._keywords(folder, application_name)
+        if tunnel := self._open_tunnel(folder):
+            # A tunnel accepts every connection, so libpq would not move on from a host that is down.
+            values |= self._through(tunnel, tunnel.answered)
         environment = {"PATH": os.defpath, "LC_ALL": "C"}
         environment |= {ENVIRONMENT[name]: value for name, value in values.items() if name in ENVIRONMENT}
         service = "".join(f"{name}={values[name]}\n" for name in SERVICE_ONLY)
@@ -184,15 +210,45 @@ class Conninfo:
         values = self._keywords(folder, application_name)
         if self.password:
             values["password"] = self.password
+        if tunnel := self._open_tunnel(folder):
+            values |= self._through(tunnel)
+        log_position = tunnel.log_position() if tunnel else 0
         try:
-            return psycopg.connect(
+            session = psycopg.connect(
                 make_conninfo("", **_with_explicit_defaults(values)), autocommit=True, prepare_threshold=None
             )
         except psycopg.Error as error:
             reason = format_login_error(mask_secrets(str(error), self.secrets), self.user, self.dbname)
+        else:
+            if tunnel:
+                tunnel.answered = tunnel.ports.index(session.info.port)
+            return session
+        if tunnel and (failure := tunnel.explain_failure(log_position)):
+            raise failure
         # Raise outside the handler so that psycopg's unmasked error is not chained to this one.
         where = f'{self.host_label}, database "{self.dbname}", as "{self.user}"'
+        if tunnel:
+            raise ConnectionFailed(f"The SSH tunnel is open, but PostgreSQL failed at {where}: {reason}")
         raise ConnectionFailed(f"Cannot connect to {where}: {reason}")
+
+    def _open_tunnel(self, folder: Path) -> Tunnel | None:
+        if self.ssh is None:
+            return None
+        tunnel = tunnel_for(folder, self.ssh, self.forwards)
+        tunnel.open(int(self.options.get("connect_timeout", CONNECT_SECONDS)))
+        return tunnel
+
+    def _through(self, tunnel: Tunnel, only: int | None = None) -> dict[str, str]:
+        """Return the keywords that lead into a tunnel: for all hosts, or for the one with the index `only`.
+
+        `host` keeps the real names, against which libpq verifies the server's certificate.
+        """
+        chosen = range(len(tunnel.ports)) if only is None else [only]
+        return {
+            "host": ",".join(self._addresses()[index][0] for index in chosen),
+            "hostaddr": ",".join(LOOPBACK for _ in chosen),
+            "port": ",".join(str(tunnel.ports[index]) for index in chosen),
+        }
 
     def _keywords(self, folder: Path, application_name: str) -> dict[str, str]:
         """Return all libpq connection parameters except the password.
@@ -241,6 +297,16 @@ def _canonical_host(host: str) -> str:
     with suppress(ValueError):
         name = str(ip_address(name.partition("%")[0]))
     return "localhost" if name in ("127.0.0.1", "::1") else name
+
+
+def _check_tunnel(host: str, hostaddr: str) -> None:
+    if any(name.startswith(("/", "@")) for name in f"{host},{hostaddr}".split(",")):
+        raise InvalidConninfo(
+            "An SSH tunnel cannot lead to a Unix socket. Use the host localhost for PostgreSQL on the SSH "
+            "server itself."
+        )
+    if host and hostaddr and host.count(",") != hostaddr.count(","):
+        raise InvalidConninfo("The URL must specify one hostaddr for each host.")
 
 
 def _check_tls(options: Mapping[str, str], ca_pem: str, cert_pem: str, key_pem: str) -> None:

@@ -20,8 +20,9 @@ import psycopg
 from jobs.pgtools.connection.conninfo import CONNECT_SECONDS, Conninfo
 from jobs.pgtools.connection.deadline import SessionDeadline
 from jobs.pgtools.connection.session import Session
+from jobs.pgtools.connection.tunnel import note_lost_tunnel
 from jobs.pgtools.error_messages import format_connection_error, format_tool_error
-from jobs.pgtools.errors import PgToolsError, QueryFailed
+from jobs.pgtools.errors import PgToolsError, QueryFailed, TunnelFailed
 from jobs.pgtools.mask import mask_secrets
 from jobs.pgtools.programs.process import ToolProcess, spawn
 from jobs.pgtools.wal.lsn import history_name, parse_history, parse_lsn, segment_name
@@ -132,7 +133,10 @@ class Spool:
                 return self._error(self._process)
             self._process = None
         if not self._is_full(self._capacity // 2):
-            self._start(timeline, lsn)
+            try:
+                self._start(timeline, lsn)
+            except TunnelFailed as error:  # Returned, so that the caller first stores what has arrived.
+                return error
         return None
 
     def complete_segment(self, timeline: int, lsn: int) -> Path | None:
@@ -204,7 +208,9 @@ class Spool:
         # Its last line only says that it has disconnected.
         log = process.log.removesuffix(f"{TOOL}: error: disconnected")
         reason = format_tool_error(TOOL, process.returncode or 0, log)
-        return ReceiveFailed(f"WAL streaming from {self._conninfo.host_label} was interrupted: {reason}")
+        error = ReceiveFailed(f"WAL streaming from {self._conninfo.host_label} was interrupted: {reason}")
+        note_lost_tunnel(self._folder, error)
+        return error
 
 
 def system_identifier_of(segment: bytes) -> str:

@@ -9,15 +9,18 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 from django.db.models import Q
 from django.db.models.functions import Coalesce, Now
 
 from jobs.db.sql import sanitize_text
+from jobs.host import scratch
 from jobs.models.pitr import PitrServer, WalFile
+from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.connection.session import Session
 from jobs.pgtools.wal.lsn import parse_lsn
 from jobs.pgtools.wal.records import PAGE_BYTES, PAGE_HEADER_BYTES, SEGMENT_HEADER_BYTES
@@ -61,6 +64,13 @@ class Monitor:
         self._metadata = metadata
         self._has_slot = server.slot_exists
         self._logged = ""
+        self._resources = ExitStack()
+        self._tunneled: tuple[Conninfo, Path] | None = None
+
+    def close(self) -> None:
+        """Close the SSH tunnel, if there is one. The next step opens another."""
+        self._tunneled = None
+        self._resources.close()
 
     def step(self) -> None:
         """Check the server and save the result. Raise `LeaseLost`, or an error of the metadata database."""
@@ -71,13 +81,14 @@ class Monitor:
                 values = self._check_source()
         except EXPECTED_ERRORS as failure:
             error = describe(failure)
+            self.close()
         with self._metadata():
             self._claim.fence.update(**values, **self._record_completeness(), **self._error_columns(error))
             self._server = self._claim.load_server()
 
     def _check_source(self) -> dict[str, Any]:
-        stored = self._progress.stored
-        with slot.session(source_conninfo(self._server), SESSION_SECONDS) as conn:
+        stored, conninfo = self._progress.stored, source_conninfo(self._server)
+        with slot.session(conninfo, SESSION_SECONDS, self._tunnel_folder(conninfo)) as conn:
             sample = self._take_sample(conn, stored)
             self._progress.add(sample, stored)
             lag = max(sample.flush_lsn - stored.end_lsn, 0) if stored else None
@@ -85,6 +96,14 @@ class Monitor:
             is_current = stored is not None and stored.timeline == sample.timeline
             retained = self._maintain_slot(conn, stored if is_current else None, lag)
         return {"retained_bytes": retained} | ({} if lag is None else {"lag_bytes": lag})
+
+    def _tunnel_folder(self, conninfo: Conninfo) -> Path | None:
+        """Return the directory that keeps a tunnel open. A login for each check would flood the SSH log."""
+        if self._tunneled and self._tunneled[0] != conninfo:
+            self.close()
+        if conninfo.ssh and not self._tunneled:
+            self._tunneled = conninfo, self._resources.enter_context(scratch.temporary_folder("monitor"))
+        return self._tunneled[1] if self._tunneled else None
 
     def _take_sample(self, conn: Session, stored: Position | None) -> Sample:
         taken_at = time.monotonic()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from django.db import connection
 from django.db.utils import Error
@@ -96,6 +96,10 @@ class Stream:
             return None
 
     def _watch(self) -> None:
+        with closing(self._monitor):
+            self._check_until_received()
+
+    def _check_until_received(self) -> None:
         while True:
             is_last = self._received.is_set()
             try:

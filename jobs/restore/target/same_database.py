@@ -15,6 +15,7 @@ import psycopg
 from jobs.databases.metadata_database import LOCK_SQL, UNLOCK_SQL
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.connection.deadline import SessionDeadline
+from jobs.pgtools.connection.tunnel import tunnel_scope
 from jobs.pgtools.errors import ConnectionFailed
 from jobs.processors.errors import masked_reason
 from jobs.restore.target.lock import TRY_LOCK
@@ -35,6 +36,7 @@ def is_same_database(conninfo: Conninfo, session: Session, folder: Path) -> bool
     name = session.info.parameter_status("application_name") or "pgbr"
     try:
         with (
+            tunnel_scope(other_folder),  # It may be another user's, which the job's errors must not name.
             SessionDeadline(CHECK_SECONDS) as limit,
             conninfo.with_connect_timeout(LOGIN_SECONDS).connect(other_folder, name) as other,
         ):

@@ -35,6 +35,7 @@ OPTIONS = (
     "CheckHostIP=no", "UpdateHostKeys=no", "ServerAliveInterval=15", "ServerAliveCountMax=4",
 )  # fmt: skip
 MAX_REASON_CHARS = 300
+NOT_CONFIRMED = f"The SSH server's host key is not confirmed yet. {FINGERPRINT_HINT}"
 
 
 @dataclass(frozen=True)
@@ -50,7 +51,7 @@ class SshLogin:
         """Validate and normalize the three settings without connecting, or raise `InvalidSshSetting`."""
         parsed, key = parse_address(address), normalize_private_key(private_key)
         if not host_key.strip():
-            raise InvalidSshSetting(f"The SSH server's host key is not confirmed yet. {FINGERPRINT_HINT}")
+            raise InvalidSshSetting(NOT_CONFIRMED)
         return cls(parsed, key, normalize_host_key(host_key))
 
 
@@ -64,6 +65,8 @@ def ssh_command(
     it as soon as ssh has logged in.
     """
     program, address = find_program("ssh"), login.address
+    if not login.host_key:
+        raise SshFailed(NOT_CONFIRMED)
     reject_metadata_host(address)
     host_key = find_host_key(address, login.host_key, seconds)
     with (

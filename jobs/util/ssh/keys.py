@@ -86,9 +86,7 @@ def format_target(host: str, port: str | int) -> str:
 
 def _explain_missing_key(text: str) -> str:
     if "PuTTY-User-Key-File" in text:
-        return (
-            "The SSH key is in PuTTY's format. Convert it: `puttygen KEY.ppk -O private-openssh -o KEY`."
-        )
+        return "The SSH key is in PuTTY's format. Convert it: `puttygen KEY.ppk -O private-openssh -o KEY`."
     if PUBLIC_KEY.search(text):
         return "This is a public key. Provide the private SSH key, which is the file without .pub."
     return UNUSABLE if text.strip() else "The SSH key is empty. Provide a private key."

@@ -24,7 +24,8 @@ NOW = datetime.datetime.now(datetime.UTC)
 class Authority:
     """A CA that signs certificates for tests."""
 
-    def __init__(self) -> None:
+    def __init__(self, *host_names: str) -> None:
+        self._names = [x509.DNSName(name) for name in host_names]
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"CA {uuid4()}")])
         self.pem = self._sign(self._name, self._key, ca=True)
@@ -52,7 +53,7 @@ class Authority:
             .not_valid_before(NOW - datetime.timedelta(days=1))
             .not_valid_after(NOW + datetime.timedelta(days=1))
             .add_extension(x509.BasicConstraints(ca=ca, path_length=None), critical=True)
-            .add_extension(x509.SubjectAlternativeName([address]), critical=False)
+            .add_extension(x509.SubjectAlternativeName([address, *self._names]), critical=False)
         )
         certificate = builder.sign(self._key, hashes.SHA256())
         return certificate.public_bytes(serialization.Encoding.PEM).decode()
