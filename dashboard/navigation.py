@@ -63,6 +63,7 @@ SECTIONS: dict[Page, tuple[Page, ...]] = {
             "Email, chat and webhook channels that report failed jobs and other problems.",
         ),
         _model_list("Users", "auth_user", "User accounts, roles and one-time login links."),
+        Page("Teams", "teams", "Shared databases, and who works on them.", ("team", "delete-team")),
         Page("API tokens", "tokens", "Credentials for scripts that use the HTTP API."),
         _model_list("Workers", "jobs_workerprocess", "The processes that run jobs, and their status."),
         _model_list("Queue", "jobs_queuedjob", "The workers' job queue. It shows why a job is delayed."),

@@ -16,7 +16,7 @@ from dashboard.accounts import password
 from dashboard.accounts.forms import LoginForm
 from dashboard.accounts.permissions import role_for_action
 from dashboard.navigation import navigation_for
-from jobs.roles import Role, has_role
+from jobs.roles import Role, has_role, people
 
 
 class PgbrAdminSite(AdminSite):
@@ -73,7 +73,7 @@ class PgbrAdminSite(AdminSite):
 
     def login(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> Any:
         """Show the login page, with setup instructions while no account has a password."""
-        claimed = any(user.has_usable_password() for user in User.objects.order_by("pk")[:20])
+        claimed = any(user.has_usable_password() for user in people().order_by("pk")[:20])
         return super().login(request, {"unclaimed": not claimed} | (extra_context or {}))
 
     def app_index(self, *_: Any, **__: Any) -> Any:

@@ -3,6 +3,7 @@ from django.urls import URLPattern, URLResolver, include, path
 from django.urls.resolvers import RoutePattern
 
 from dashboard.accounts import login_link, token_pages, views
+from dashboard.teams import views as teams
 from dashboard.views import downloads, events, health, home, job_list, job_summary, settings, uploads, wipe
 
 guarded = admin.site.admin_view
@@ -40,6 +41,10 @@ urlpatterns: list[URLPattern | URLResolver] = [
         guarded(token_pages.revoke_token),
         name="revoke-token",
     ),
+    path("admin/settings/teams/", guarded(teams.team_list), name="teams"),
+    path("admin/settings/teams/switch/", guarded(teams.switch), name="switch-team"),
+    path("admin/settings/teams/<uuid:team_id>/", guarded(teams.team_page), name="team"),
+    path("admin/settings/teams/<uuid:team_id>/delete/", guarded(teams.delete_team), name="delete-team"),
     path("admin/account/", guarded(views.account_page), name="account"),
     path("admin/account/sessions/", guarded(views.end_other_sessions), name="end-other-sessions"),
     path("admin/checklist/dismiss/", guarded(home.dismiss_checklist), name="dismiss-checklist"),

@@ -30,8 +30,8 @@ from jobs.roles import (
 
 __all__ = [
     "acting_in", "create", "delete", "find", "find_person", "is_team_account", "may_manage", "members",
-    "people", "person_of", "remove_member", "rename", "role_in", "set_member", "team_of", "teams_needing",
-    "visible_teams",
+    "people", "person_of", "remove_member", "rename", "require_admin", "role_in", "set_member", "team_of",
+    "teams_needing", "visible_teams",
 ]  # fmt: skip
 
 MAX_NAME_LENGTH = 100
@@ -76,7 +76,7 @@ def teams_needing(user: User) -> list[Team]:
 def may_manage(user: User, team: Team) -> bool:
     """Return whether the user may rename the team and change its members."""
     try:
-        _require_admin(user, team)
+        require_admin(user, team)
     except (Forbidden, NotFound):
         return False
     return True
@@ -97,7 +97,7 @@ def create(name: str, *, by: User) -> Team:
 def rename(team: Team, name: str, *, by: User) -> Team:
     """Rename a team. Raises `NotFound`, `Forbidden`, `InvalidValue` or `Conflict`."""
     row = _lock(team)
-    _require_admin(by, row)
+    require_admin(by, row)
     old = row.name
     if _clean(name) != old:
         _save_as(row, name)
@@ -113,7 +113,7 @@ def delete(team: Team, *, by: User) -> None:
     Raises `NotFound`, `Forbidden` or `Conflict`.
     """
     row = _lock(team)
-    _require_admin(by, row)
+    require_admin(by, row)
     _require_superuser(by)
     _record(by, "delete", row)
     try:
@@ -136,7 +136,7 @@ def set_member(
     """
     team = _lock(team)
     if by is not None:
-        _require_admin(by, team)
+        require_admin(by, team)
     role = role.group if isinstance(role, Role) else str(role)
     if role not in MemberRole.values:
         raise InvalidValue("role", f"The role must be one of {', '.join(MemberRole.values)}.")
@@ -165,7 +165,7 @@ def remove_member(team: Team, user: User, *, by: User | None) -> None:
     """
     team = _lock(team)
     if by is not None and (token_of(by) is not None or person_of(by).pk != user.pk):
-        _require_admin(by, team)
+        require_admin(by, team)
     row = Membership.objects.filter(team=team, member=user).first()
     if row is None:
         raise NotFound(f"{user.get_username()} is not a member of the team {team.name}.")
@@ -223,7 +223,8 @@ def _require_superuser(by: User) -> None:
         raise Forbidden("Only a superuser can create or delete teams.")
 
 
-def _require_admin(by: User, team: Team) -> None:
+def require_admin(by: User, team: Team) -> None:
+    """Raise `NotFound` or `Forbidden` unless the user may rename the team and change its members."""
     if not visible_teams(by).filter(pk=team.pk).exists():
         raise NotFound("There is no such team.")
     require_role(acting_in(person_of(by), team), Role.ADMIN)

@@ -63,7 +63,9 @@ def create(
     """Create a token, and return it with its secret, which is not stored.
 
     `role` is a `TokenRole` value. If `databases` is None, the token covers all that the owner can see, now
-    and later. A team's token is bound to the member who creates it. Raises `InvalidValue`, `Conflict` or `Forbidden`.
+    and later. A team's token is bound to the member who creates it.
+
+    Raises `InvalidValue`, `Conflict` or `Forbidden`.
     """
     _require_person(by)
     if by.pk != owner.pk and not by.is_superuser:

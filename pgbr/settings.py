@@ -121,6 +121,7 @@ MIDDLEWARE = [
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
     "dashboard.accounts.bearer.BearerTokenMiddleware",
+    "dashboard.teams.context.TeamMiddleware",
     "dashboard.accounts.permissions.RoleMiddleware",
     "dashboard.events.middleware.EventTokenMiddleware",
     "dashboard.middleware.TimeZoneMiddleware",
@@ -159,7 +160,8 @@ TEMPLATES = [
                 "django.template.context_processors.request",
                 "django.contrib.auth.context_processors.auth",
                 "django.contrib.messages.context_processors.messages",
-            ]
+            ],
+            "builtins": ["dashboard.templatetags.acting"],
         },
     }
 ]

@@ -30,7 +30,8 @@ from dashboard.accounts.login_link import create_login_link, format_link_lifetim
 from jobs.admin.common import formats
 from jobs.admin.common.base import IdLookupAdmin, current_user
 from jobs.audit import describe_changes, record_action
-from jobs.roles import role_of, set_role
+from jobs.models.team import Team
+from jobs.roles import people, role_of, set_role
 
 # Groups only represent roles here, and the role is set on the account form.
 admin.site.unregister(User)
@@ -60,7 +61,7 @@ class AccountAdmin(IdLookupAdmin[User]):
     readonly_fields = ["password_", "seen", "joined"]
 
     def get_queryset(self, request: HttpRequest) -> Any:
-        return super().get_queryset(request).prefetch_related("groups")
+        return people().order_by(*self.ordering).prefetch_related("groups")
 
     def get_fieldsets(self, request: HttpRequest, obj: User | None = None) -> Any:
         identity: list[Any] = ["username", "email"]
@@ -142,7 +143,9 @@ class AccountAdmin(IdLookupAdmin[User]):
         return views.render_account_page(request, "link.html", title, opts=self.opts, **link)
 
     def hand_over_view(self, request: HttpRequest, object_id: int) -> HttpResponseBase:
-        return views.hand_over_view(self, request, self._get_user_or_404(request, object_id))
+        team = Team.objects.filter(account_id=object_id).first() if request.user.is_superuser else None
+        old = team.account if team else self._get_user_or_404(request, object_id)
+        return views.hand_over_view(self, request, old)
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
         return views.delete_account_view(self, request, self._get_user_or_404(request, object_id))

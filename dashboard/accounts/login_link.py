@@ -20,6 +20,7 @@ from django.utils.http import urlsafe_base64_encode
 
 from dashboard.accounts import password
 from jobs.admin.common.formats import duration
+from jobs.roles import is_team_account
 
 
 def create_login_link(user: User) -> str:
@@ -54,4 +55,4 @@ class LoginLinkView(PasswordResetConfirmView):
 
     def get_user(self, uidb64: str) -> Any:
         user: Any = super().get_user(uidb64)
-        return user if user is not None and user.is_active else None
+        return user if user is not None and user.is_active and not is_team_account(user) else None

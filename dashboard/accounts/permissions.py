@@ -18,7 +18,17 @@ from django.urls import ResolverMatch, URLPattern, get_resolver
 
 from dashboard.accounts.bearer import json_error, unauthorized
 from dashboard.middleware import Middleware
-from jobs.roles import ROLE_DESCRIPTIONS, Role, has_role, may_back_up, refusal_message, role_of, token_of
+from jobs.roles import (
+    ROLE_DESCRIPTIONS,
+    Role,
+    has_role,
+    may_back_up,
+    person_of,
+    refusal_message,
+    role_of,
+    team_of,
+    token_of,
+)
 
 # A token with the backup role has only the levels "watch" (otherwise viewer) and "back up" (operator).
 AccessLevel = Role | Literal["superuser", "watch", "back up"]
@@ -125,6 +135,10 @@ URL_RULES: dict[str, AccessRule] = {
     **_model_rules("jobs_activityevent", ADMINISTER, "clear"),
     # Accounts
     **_model_rules("auth_user", SUPERUSER_ONLY, *READ_VIEWS, *ADD_DELETE_VIEWS, "link", "hand_over"),
+    # Teams. `jobs.teams` checks the role in the team that the page is about.
+    **dict.fromkeys(("team", "switch-team"), ANYBODY),
+    "teams": AccessRule(Role.VIEWER, "superuser"),
+    "delete-team": SUPERUSER_ONLY,
     # Point-in-time recovery
     **dict.fromkeys(("pitr-list", *PITR_VIEWS), SUPERUSER_ONLY),
     # The instance
@@ -157,6 +171,10 @@ URL_RULES: dict[str, AccessRule] = {
     **_api_rules("PATCH", "superuser", "update-pitr-server"),
     **_api_rules("DELETE", "superuser", "delete-pitr-server"),
 }
+
+# Exceptions to the rule in `is_personal`.
+TEAM_VIEWS = frozenset({"tokens", "revoke-token", "dismiss-checklist"})
+PERSONAL_VIEWS = frozenset({"wipe-my-data", "teams"})
 
 # Roles for changelist actions, keyed by (model, action). Unlisted actions require the admin role.
 ACTION_ROLES: dict[tuple[str, str], Role] = {
@@ -204,7 +222,17 @@ class RoleMiddleware(Middleware):
 
 def may_open(user: User, view: str) -> bool:
     """Return whether the user's role allows a GET request to the URL with this name."""
-    return _has_level(user, URL_RULES.get(view, VIEW).read)
+    return _has_level(person_of(user) if _is_personal_view(view) else user, URL_RULES.get(view, VIEW).read)
+
+
+def is_personal(request: HttpRequest) -> bool:
+    """Return whether the request concerns the person or the instance, whatever team the session is in."""
+    return request.resolver_match is not None and _is_personal_view(request.resolver_match.view_name)
+
+
+def _is_personal_view(view: str) -> bool:
+    is_about_no_owner = URL_RULES.get(view) in (ANYBODY, SUPERUSER_ONLY)
+    return view in PERSONAL_VIEWS or (is_about_no_owner and view not in TEAM_VIEWS)
 
 
 def _has_level(user: User, needed: AccessLevel) -> bool:
@@ -269,4 +297,6 @@ def forbidden_response(request: HttpRequest, user: User, needed: AccessLevel) ->
         return json_error(request, 403, "forbidden", refusal_message(user, lacking))
     required, role = "a superuser" if lacking is None else lacking.phrase, role_of(user)
     context = {"required": required, "role": role.phrase, "may": ROLE_DESCRIPTIONS[role]}
+    if (team := team_of(user)) is not None:
+        context |= {"team": team.name, "may": context["may"].replace("the user's own", "the team's")}
     return render(request, "people/role_needed.html", context, status=403)

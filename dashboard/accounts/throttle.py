@@ -26,7 +26,6 @@ from axes.handlers.proxy import AxesProxyHandler
 from axes.helpers import get_client_username, get_cool_off
 from axes.models import AccessAttempt, AccessLog
 from django.conf import settings
-from django.contrib.auth.models import User
 from django.db.models import Max, QuerySet, Sum
 from django.db.models.functions import Now
 from django.http import HttpRequest, HttpResponse
@@ -36,6 +35,7 @@ from django.utils.crypto import salted_hmac
 
 from jobs.audit import record_event
 from jobs.models import ActivityEvent
+from jobs.roles import people
 
 # The number of failures that triggers each lockout.
 MAX_ACCOUNT_ADDRESS_FAILURES, MAX_ADDRESS_FAILURES, MAX_ACCOUNT_FAILURES = settings.AXES_FAILURE_LIMIT, 50, 50
@@ -77,7 +77,7 @@ def username_to_record(request: HttpRequest, credentials: Mapping[str, Any] | No
     if not given:
         return None
     name = str(given).replace("\0", "")
-    if User.objects.filter(username=name).exists():
+    if people().filter(username=name).exists():
         return name
     return f"unknown {salted_hmac('unknown account', name, algorithm='sha256').hexdigest()[:24]}"
 
@@ -127,7 +127,7 @@ def _is_known_address(name: str | None, address: str | None) -> bool:
 
 def record_lockout(username: str = "", **_: Any) -> None:
     """Record a login lockout in the activity log, only once however many further attempts follow."""
-    user = User.objects.filter(username=username).first()
+    user = people().filter(username=username).first()
     object_id = str(user.pk) if user else ""
     since = Now() - timedelta(hours=settings.AXES_COOLOFF_TIME)
     lockouts = ActivityEvent.objects.filter(object_type="user", object_id=object_id, action=LOCKOUT_ACTION)

@@ -18,7 +18,7 @@ from jobs.admin.common.base import current_user
 from jobs.errors import Conflict, InvalidValue, NotFound
 from jobs.models import ApiToken, Database
 from jobs.models.api import TokenRole
-from jobs.roles import visible_to
+from jobs.roles import team_of, visible_to
 
 
 class DatabasesField(forms.ModelMultipleChoiceField):  # type: ignore[type-arg]
@@ -61,7 +61,9 @@ def token_page(request: HttpRequest) -> HttpResponseBase:
         token, secret = created
         return render_account_page(request, "token_created.html", f"Token {token} created", secret=secret)
     listed = tokens.describe(tokens.visible_tokens(user))
-    return render_account_page(request, "tokens.html", "API tokens", form=form, tokens=listed)
+    return render_account_page(
+        request, "tokens.html", "API tokens", form=form, tokens=listed, team=team_of(user)
+    )
 
 
 def _create(form: TokenForm, user: User) -> tuple[ApiToken, str] | None:

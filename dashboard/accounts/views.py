@@ -26,6 +26,7 @@ from dashboard.accounts.forms import LAST_SUPERUSER_ERROR, is_last_superuser
 from dashboard.accounts.ownership_transfer import HandoverBlocked
 from dashboard.accounts.transfer_scope import HandoverScope
 from dashboard.middleware import TIME_ZONE_COOKIE
+from jobs import teams
 from jobs.admin.common.base import current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.audit import record_action
@@ -49,7 +50,7 @@ def hand_over_view(owner: ModelAdmin[Any], request: HttpRequest, old: User) -> H
     new, scope = requested_owner(request, old), _requested_scope(request, old)
     if new is None or scope is None:
         return _selection_page(request, old, asked="to" in request.GET)
-    back_url = reverse("admin:auth_user_change", args=[old.pk])
+    back_url = account_url(old)
 
     def do() -> HttpResponseBase:
         try:
@@ -58,9 +59,16 @@ def hand_over_view(owner: ModelAdmin[Any], request: HttpRequest, old: User) -> H
             messages.error(request, str(error))
             return redirect(request.get_full_path())
         messages.success(request, f"Ownership was transferred to {new.get_username()}.")
-        return redirect("admin:auth_user_change", new.pk)
+        return redirect(account_url(new))
 
     return confirm_action(owner, request, _handover_confirmation(scope, new), do, back=back_url)
+
+
+def account_url(user: User) -> str:
+    """Return the URL of the page on which a superuser manages a person or a team."""
+    if teams.is_team_account(user):
+        return reverse("team", args=[user.team.pk])
+    return reverse("admin:auth_user_change", args=[user.pk])
 
 
 def _requested_scope(request: HttpRequest, old: User) -> HandoverScope | None:
@@ -77,6 +85,7 @@ def _requested_scope(request: HttpRequest, old: User) -> HandoverScope | None:
 def _selection_page(request: HttpRequest, old: User, *, asked: bool) -> HttpResponseBase:
     context = {
         "old": old,
+        "back": account_url(old),
         "candidates": eligible_owners(old),
         "databases": Database.objects.filter(user=old).order_by("name"),
         "selected": request.GET.getlist("database"),
@@ -197,7 +206,11 @@ def _deletion_blockers(user: User, by: User) -> list[str]:
     if user.pk == by.pk:
         return ["You cannot delete your own account."]
     with transaction.atomic():
-        return [LAST_SUPERUSER_ERROR] if is_last_superuser(user) else []
+        found = [LAST_SUPERUSER_ERROR] if is_last_superuser(user) else []
+    return found + [
+        f"{user.get_username()} is the last admin of the team {team.name}. Appoint another one first."
+        for team in teams.teams_needing(user)
+    ]
 
 
 def _deletion_confirmation(user: User, new: User | None, blocked: list[str]) -> Confirmation:

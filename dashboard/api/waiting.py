@@ -15,8 +15,11 @@ from dashboard.events import hub
 from dashboard.events.mailbox import Mailbox
 from dashboard.events.sse import close_db_connections
 from dashboard.server.pool import leave_pool
+from jobs import tokens
+from jobs.errors import NotFound
 from jobs.management.listing import JobView, find_job
 from jobs.processors.request_limits import ConcurrencyLimit
+from jobs.roles import token_of
 from pgbr.web_sizing import MAX_WAITERS
 
 MAX_WAIT_SECONDS = 60
@@ -63,6 +66,9 @@ def _watch(user: User, job_id: UUID, sock: socket.socket | None) -> Iterator[tup
 def _read_again(user: User, job_id: UUID) -> JobView:
     with _readers:
         try:
+            token = token_of(user)
+            if token is not None and token.member_id is not None and not tokens.is_valid(token):
+                raise NotFound(f"There is no job {job_id}.")  # The member has left the team.
             return find_job(user, job_id)
         finally:
             close_db_connections()

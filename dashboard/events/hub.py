@@ -81,13 +81,16 @@ class Hub:
         with self._lock:
             return self._token(user_id)
 
-    def subscribe(self, user_id: int, seen: str, sock: socket.socket | None = None) -> Mailbox:
+    def subscribe(
+        self, user_id: int, seen: str, sock: socket.socket | None = None, member_id: int | None = None
+    ) -> Mailbox:
         """Register a new event stream for the user, and return the mailbox that receives its events.
 
         `seen` is the last token the browser received. If it is not current, the stream starts with a refresh
-        event. The mailbox is closed when the peer of `sock` disconnects. Raises `HubFull`.
+        event. The mailbox is closed when the peer of `sock` disconnects. A team's stream also ends when the
+        account `member_id` changes. Raises `HubFull`.
         """
-        box = Mailbox(user_id)
+        box = Mailbox(user_id, member_id=member_id)
         with self._lock:
             if self._closing or not settings.SSE_MAX_CLIENTS:
                 raise HubFull
@@ -184,6 +187,8 @@ class Hub:
             self._epoch = secrets.token_hex(4)
             for box in (*self._all_mailboxes(), *self._watchers):
                 box.put_refresh(self._token(box.user_id))
+                if box.member_id is not None:  # The notification of the member's removal may be lost.
+                    box.end()
 
     def _publish(self, user_id: int, event: JobEvent) -> None:
         with self._lock:
@@ -198,8 +203,9 @@ class Hub:
 
     def _end_streams_of(self, user_id: int) -> None:
         with self._lock:
-            for box in self._boxes.get(user_id, ()):
-                box.end()
+            for box in self._all_mailboxes():
+                if user_id in (box.user_id, box.member_id):
+                    box.end()
 
     # Methods that require the lock to be held
 

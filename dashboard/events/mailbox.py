@@ -31,8 +31,9 @@ class StreamMessage(NamedTuple):
 class Mailbox:
     """The pending events of one stream. The hub adds them and the stream's thread takes them."""
 
-    def __init__(self, user_id: int, capacity: int = MAX_QUEUED_EVENTS) -> None:
+    def __init__(self, user_id: int, capacity: int = MAX_QUEUED_EVENTS, member_id: int | None = None) -> None:
         self.user_id = user_id
+        self.member_id = member_id  # The person who watches, if `user_id` is a team's account.
         self.since = time.monotonic()
         self._capacity = capacity
         self._changed = threading.Condition()
@@ -44,6 +45,8 @@ class Mailbox:
     def put(self, event: JobEvent, token: str) -> None:
         """Queue a job event for the stream, or replace the queue with a page refresh event if it is full."""
         with self._changed:
+            if self._ended:  # The client may have lost its access.
+                return
             self._token = token
             if event in self._progress:
                 return  # The event that is already queued triggers the same page update.

@@ -14,6 +14,7 @@ from dashboard.events import hub
 from dashboard.middleware import Middleware
 from jobs.db.sql import execute
 from jobs.models import ApiToken
+from jobs.models.team import Membership
 from jobs.queue import sql
 
 
@@ -25,8 +26,12 @@ class EventTokenMiddleware(Middleware):
     """
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
-        request.live_seen = self._current_token(request)  # type: ignore[attr-defined]
+        request.live_seen = ""  # type: ignore[attr-defined]
         return self._get_response(request)
+
+    def process_view(self, request: HttpRequest, *_: Any) -> None:
+        """Take the token only now, because TeamMiddleware has chosen the account in its `process_view`."""
+        request.live_seen = self._current_token(request)  # type: ignore[attr-defined]
 
     def _current_token(self, request: HttpRequest) -> str:
         """Return the token for the user's position in the event stream, or "" without live updates."""
@@ -39,7 +44,8 @@ class EventTokenMiddleware(Middleware):
 def reconnect_streams(account: User) -> None:
     """End the account's event streams in every process when the transaction commits.
 
-    Browsers then reconnect, and get a new stream only if their session is still valid.
+    That includes a person's streams in teams. Browsers then reconnect, and get a new stream only if their
+    session and membership are still valid.
     """
     execute(sql.NOTIFY, {"channel": hub.ACCOUNTS_CHANNEL, "payload": str(account.pk)})
 
@@ -54,6 +60,10 @@ def _on_token_saved(instance: ApiToken, **_: Any) -> None:
         reconnect_streams(instance.user)
 
 
+def _on_membership_changed(instance: Membership, **_: Any) -> None:
+    reconnect_streams(User(pk=instance.member_id))
+
+
 def _on_logged_out(request: HttpRequest, user: User | None, **_: Any) -> None:
     if user is not None:
         request.session.flush()  # Flush first, so that an immediate reconnect does not find the session.
@@ -64,4 +74,6 @@ def connect_signals() -> None:
     post_save.connect(_on_account_changed, sender=User)
     post_delete.connect(_on_account_changed, sender=User)
     post_save.connect(_on_token_saved, sender=ApiToken)
+    post_save.connect(_on_membership_changed, sender=Membership)
+    post_delete.connect(_on_membership_changed, sender=Membership)
     user_logged_out.connect(_on_logged_out)

@@ -9,7 +9,7 @@ from django.views.decorators.http import require_GET
 from dashboard.events import hub
 from dashboard.events.sse import EventStream
 from dashboard.events.token_filter import TokenFilter
-from jobs.roles import token_of
+from jobs.roles import person_of, role_in, team_of, token_of
 
 RETRY_AFTER = "60"
 HEADERS = {
@@ -32,10 +32,13 @@ def event_stream(request: HttpRequest) -> HttpResponseBase:
         return error_response("Live updates are not available in this process.", 503)
     seen = request.headers.get("Last-Event-ID") or request.GET.get("seen", "")
     sock = request.META.get("gunicorn.socket")
+    team, person = team_of(request.user), person_of(request.user)
     try:
-        box = running.subscribe(request.user.pk, seen, sock)
+        box = running.subscribe(request.user.pk, seen, sock, person.pk if team else None)
     except hub.HubFull:
         return error_response("Too many live update connections. The limit is SSE_MAX_CLIENTS.", 503)
+    if team is not None and role_in(person, team) is None:  # The removal was announced before `subscribe`.
+        box.abort()
     token = token_of(request.user)
     stream = EventStream(running, box, sock, TokenFilter(request.user, token) if token else None)
     return StreamingHttpResponse(stream, content_type="text/event-stream", headers=HEADERS)

@@ -33,6 +33,7 @@ from jobs.migrate.transfer import recorded_method
 from jobs.models import MigrationJob, RestoreJob
 from jobs.models.history import DRILL
 from jobs.pgtools.errors import PgToolsError
+from jobs.roles import people
 from jobs.services import NotFound, ServiceError
 from jobs.storage.base import StoreError
 from pgbr.invocation import command
@@ -206,7 +207,7 @@ def acting_user(name: str | None) -> User:
     Raise `NotFound` or `Refused`.
     """
     if name:
-        found = User.objects.filter(username=name).first()
+        found = people().filter(username=name).first()
         if found is None:
             raise NotFound(f"There is no user named {name!r}.")
         return found

@@ -11,9 +11,11 @@ from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
 
+from django.contrib.auth.models import User
 from django.urls import URLPattern, URLResolver, get_resolver, reverse
 
 from jobs.models import ActivityEvent, ApiToken, PitrServer, WorkerProcess
+from jobs.models.team import Team
 from tests.abuse.acting import House
 
 NOBODY = UUID("00000000-0000-4000-8000-000000000000")
@@ -112,6 +114,7 @@ def ids_of(house: House) -> dict[str, tuple[list[Any], Any]]:
         "upload": upload,
         "upload_id": upload,
         "token_id": ([_token(house).pk], NOBODY),
+        "team_id": ([_team(house).pk], NOBODY),
         "server_id": ([_server(house).pk], NOBODY),
         "storage": ([ada.storage.pk], NOBODY),
         "notificationtarget": ([house.target.pk], NOBODY),
@@ -132,6 +135,13 @@ def _server(house: House) -> PitrServer:
     ada = house.ada
     values = {"user": ada.user, "storage": ada.storage, "folder": "pitr/x/", "slot_name": "pgbr_x"}
     return PitrServer.objects.get_or_create(name=ada.database.name, database=ada.database, defaults=values)[0]
+
+
+def _team(house: House) -> Team:
+    account = User.objects.get_or_create(username="team:ops")[0]
+    team = Team.objects.get_or_create(account=account, name="ops")[0]
+    team.memberships.get_or_create(member=house.ada.user, role="admin")
+    return team
 
 
 def _token(house: House) -> ApiToken:

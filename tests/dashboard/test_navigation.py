@@ -87,7 +87,7 @@ def test_account_pages_mark_the_username_instead_of_a_section(root: Client, path
         ("jobs/migrationjob", ["All jobs", "Restores", "Migrations"], "Migrations"),
         (
             "auth/user",
-            ["All settings", "Storages", "Notifications", "Users", "API tokens", "Workers", "Queue"],
+            ["All settings", "Storages", "Notifications", "Users", "Teams", "API tokens", "Workers", "Queue"],
             "Users",
         ),
     ],
@@ -103,6 +103,13 @@ def test_settings_offers_only_pages_that_the_role_may_open(ada: Belongings, role
     set_role(ada.user, role)
     response = ada.client.get("/admin/settings/")
     offered = response.context["navigation"].subpages
-    assert [page.label for page in offered] == ["Storages", "Notifications", "API tokens", "Workers", "Queue"]
+    assert [page.label for page in offered] == [
+        "Storages",
+        "Notifications",
+        "Teams",
+        "API tokens",
+        "Workers",
+        "Queue",
+    ]
     assert "/admin/auth/user/" not in response.content.decode()
     assert {ada.client.get(page.url).status_code for page in offered} == {200}

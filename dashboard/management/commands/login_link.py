@@ -13,6 +13,7 @@ from dashboard.accounts.initial_user import INITIAL_USERNAME, create_initial_sup
 from dashboard.accounts.login_link import create_login_link, format_link_lifetime
 from jobs.audit import record_event
 from jobs.management.base import PgbrCommand
+from jobs.roles import people
 from pgbr.invocation import command
 
 
@@ -55,9 +56,9 @@ class Command(PgbrCommand):
 
 
 def _get_active_user(name: str) -> User:
-    user = User.objects.filter(username=name).first()
+    user = people().filter(username=name).first()
     if user is None:
-        known = ", ".join(User.objects.order_by("username").values_list("username", flat=True)[:10])
+        known = ", ".join(people().order_by("username").values_list("username", flat=True)[:10])
         raise CommandError(f"There is no user {name!r}. Users: {known or 'none'}.", returncode=2)
     if not user.is_active:
         raise CommandError(f"The user {name!r} is inactive. Activate it at /admin/auth/user/.", returncode=2)

@@ -84,7 +84,7 @@ const later = (pause) => {
   retry = setTimeout(open, pause * (1 + Math.random()));
 };
 
-const address = () => `${page.events}?${new URLSearchParams({ seen })}`;
+const address = () => `${page.events}?${new URLSearchParams({ seen, _account: page.user })}`;
 
 // EventSource does not expose the HTTP status, so repeat the request with fetch to find out why it failed.
 const diagnose = async () => {
@@ -95,7 +95,8 @@ const diagnose = async () => {
     if (answer.status === 401 || answer.redirected) {
       stop();
       loggedOut(page.login);
-    } else if (answer.status === 503 && stream === null) later(1000 * Number(answer.headers.get("Retry-After")) || FULL);
+    } else if (answer.status === 403) refreshAll(); // the user was removed from the page's team
+    else if (answer.status === 503 && stream === null) later(1000 * Number(answer.headers.get("Retry-After")) || FULL);
   } catch {
     // The server is unreachable. A retry is already scheduled.
   } finally {

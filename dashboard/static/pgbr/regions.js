@@ -11,7 +11,9 @@ const MOST_PAUSE = 15000;
 const LONGEST = 30000; // fetch timeout in milliseconds
 const JOB_PAGE = /\/admin\/jobs\/(backupjob|restorejob|migrationjob|queuedjob)\/[0-9a-f-]{36}\/change\/$/;
 // X-Pgbr-Live keeps a background refresh from consuming Django messages meant for another page.
-const HEADERS = { Accept: "text/html", "X-Pgbr-Live": "1" };
+// X-Pgbr-Account keeps the page in its team after the user has switched in another tab.
+const ACCOUNT = document.querySelector("meta[name=pgbr]").dataset.user;
+const HEADERS = { Accept: "text/html", "X-Pgbr-Live": "1", "X-Pgbr-Account": ACCOUNT };
 
 const asked = new Set(); // names of the regions to refresh
 let busy = false;

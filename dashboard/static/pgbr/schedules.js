@@ -32,10 +32,12 @@
   const PAUSE = 250; // milliseconds without a keystroke before the request is sent
   const FAILED = "The preview could not be loaded. If your session has expired, log in again in another tab and retry.";
 
+  const headers = { "X-Pgbr-Account": form.elements._account.value };
+
   const ask = async (box, address, options) => {
     let text;
     try {
-      const answer = await fetch(address, { credentials: "same-origin", ...options });
+      const answer = await fetch(address, { credentials: "same-origin", headers, ...options });
       if (!answer.ok || answer.redirected) throw new Error(answer.statusText);
       text = await answer.text();
     } catch (error) {

@@ -99,6 +99,7 @@
     request.onabort = over(() => tell("notice", `${file.name}: upload cancelled. Nothing was stored.`));
     request.open("POST", `${form.dataset.api}?${new URLSearchParams({ name: file.name })}`);
     request.setRequestHeader("X-CSRFToken", form.elements.csrfmiddlewaretoken.value);
+    request.setRequestHeader("X-Pgbr-Account", form.elements._account.value);
     request.setRequestHeader("Content-Type", "application/octet-stream");
     return request.send(file);
   };

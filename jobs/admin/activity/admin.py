@@ -29,7 +29,7 @@ from jobs.history.feed.filters import MAX_SEARCHED_ROWS
 from jobs.history.feed.selection import select_by_keys, select_matching
 from jobs.models import ActivityEvent, BackupJob
 from jobs.models.history import Status
-from jobs.roles import Role, has_role
+from jobs.roles import Role, has_role, person_of
 from jobs.services import visible_to
 
 KIND_CHOICES = [
@@ -172,7 +172,8 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
             event=event, object_label=rows.type_label(event.object_type),
             values=rows.changed_values(event.detail),
             details=[line for line in rows.event_details(event.detail) if line[0] != "changed"],
-            url=_object_admin_url(user, event), shows_address=user.is_superuser or event.user_id == user.pk,
+            url=_object_admin_url(user, event),
+            shows_address=user.is_superuser or event.user_id == person_of(user).pk,
         )  # fmt: skip
 
     def _filter_form(self, request: HttpRequest) -> FeedForm:

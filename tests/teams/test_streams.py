@@ -1,0 +1,97 @@
+"""A team's event streams, and how they end."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+from uuid import uuid4
+
+import pytest
+from django.contrib.auth.models import User
+from django.test import Client
+
+from dashboard.accounts.sessions import end_sessions
+from dashboard.api import waiting
+from dashboard.events.hub import Hub
+from jobs import teams, tokens
+from jobs.errors import NotFound
+from jobs.models import QueuedJob
+from jobs.models.team import Team
+from tests.admin.conftest import browser
+from tests.dashboard.events.conftest import quiet, tell
+from tests.dashboard.events.test_events import leave, seen_by, stream
+from tests.teams.conftest import browser_in, switch
+
+# Notifications are delivered only on commit.
+pytestmark = pytest.mark.django_db(transaction=True)
+
+
+def rest(pieces: Iterator[bytes]) -> bytes:
+    """Return the stream's next piece, or b"" if it has ended."""
+    return next(pieces, b"")
+
+
+def deactivate(_: Team, person: User) -> None:
+    person.is_active = False
+    person.save()
+
+
+def token_client(team: Team, person: User) -> Client:
+    member = teams.acting_in(person, team)
+    secret = tokens.create(member, "watch", role="viewer", by=member)[1]
+    return Client(headers={"Authorization": f"Bearer {secret}"})
+
+
+def test_a_stream_carries_one_accounts_events(ops: Team, bob: User, hub: Hub) -> None:
+    client = browser(bob)
+    seen = seen_by(client)
+    response, pieces = stream(switch(client, bob.pk), seen, x_pgbr_account=str(ops.account_id))
+    tell(bob.pk)
+    quiet(hub)
+    event = tell(ops.account_id)
+    piece = rest(pieces).decode()
+    assert (piece.count("data:"), event.id in piece) == (1, True)
+    leave(response)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda team, person: teams.remove_member(team, person, by=None),
+        lambda team, person: teams.set_member(team, person, "viewer", by=None),
+        deactivate,
+        lambda _, person: end_sessions(person),
+    ],
+    ids=["removal", "demotion", "deactivation", "logout"],
+)
+def test_a_change_ends_only_that_members_streams(
+    ops: Team, user: User, bob: User, hub: Hub, change: Callable[[Team, User], Any]
+) -> None:
+    clients = [browser_in(ops, bob), token_client(ops, bob), browser_in(ops, user)]
+    quiet(hub)
+    opened = [stream(client, hub.token(ops.account_id)) for client in clients]
+    change(ops, bob)
+    event = tell(ops.account_id)
+    quiet(hub)
+    assert [event.id.encode() in rest(pieces) for _, pieces in opened] == [False, False, True]
+    for response, _ in opened:
+        leave(response)
+    assert hub.streams == 0
+
+
+def test_a_teams_streams_end_when_notifications_may_have_been_lost(hub: Hub) -> None:
+    box = hub.subscribe(1, hub.token(1), member_id=2)
+    hub._start_new_epoch()
+    box.take(0)
+    assert box.take(0) is None
+
+
+def test_a_waiting_request_ends_without_the_job(
+    ops: Team, bob: User, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = teams.acting_in(bob, ops)
+    script = tokens.authenticate(tokens.create(member, "wait", role="viewer", by=member)[1])
+    job = QueuedJob.objects.create(id=uuid4(), queue="backup", user=ops.account, payload={})
+    monkeypatch.setattr(waiting, "leave_pool", lambda: teams.remove_member(ops, bob, by=None))
+    with pytest.raises(NotFound):
+        waiting.wait_for_job(script, job.pk, 5)
