@@ -25,6 +25,7 @@ from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import BackupJob, Database, RestoreJob
 from jobs.pgtools.connection.tunnel import Tunnel
 from jobs.pgtools.errors import ConnectionFailed, InvalidConninfo, TunnelFailed
+from jobs.pitr import slot
 from jobs.pitr.streaming import monitor
 from jobs.util.ssh.keys import authorized_keys_line, generate_private_key
 from tests import servers
@@ -164,6 +165,14 @@ def test_errors_say_whether_ssh_or_postgresql_failed(add: Add, server, sshd: Ssh
             check_connection(add(url=url, ssh_key=sshd.private_key))
     with pytest.raises(ConnectionFailed, match=r"tunnel is open, but PostgreSQL failed .* does not exist"):
         check_connection(add("missing"))
+
+
+def test_a_rejected_key_is_not_tried_again_for_another_database(add: Add, sshd: Sshd, monkeypatch) -> None:
+    monkeypatch.setattr("jobs.pgtools.connection.tunnel.RETRY_SECONDS", 600)
+    conninfo = conninfo_for(add(ssh_key=generate_private_key()))
+    with pytest.raises(TunnelFailed, match="rejected the key"), slot.session(conninfo):
+        pass
+    assert sshd.log.count("Failed publickey") == 1
 
 
 def test_the_metadata_database_is_recognized_through_a_tunnel(add: Add, sshd: Sshd) -> None:

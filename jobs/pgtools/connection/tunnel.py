@@ -14,6 +14,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
@@ -39,6 +40,8 @@ PORT_ATTEMPTS = 3
 MAX_LOG_BYTES = 8192
 # A client sees its connection close slightly before ssh has exited.
 EXIT_SECONDS = 0.5
+# Callers try other database names after a failure, and SSH servers block clients that keep failing.
+RETRY_SECONDS = 2.0
 
 _scopes: dict[Path, dict[tuple[SshLogin, tuple[Target, ...]], Tunnel]] = {}
 _scopes_lock = threading.Lock()
@@ -101,7 +104,8 @@ class Tunnel:
         self._reservations: list[socket.socket] = []
         self._process: _SshProcess | None = None
         self._is_ready = self._is_closed = False
-        self._loss = ""
+        self._loss = self._failure = ""
+        self._retry_at = 0.0
         self._opening = threading.Lock()  # Held for a whole login, so `close` must not wait for it.
         self._lock = threading.Lock()
 
@@ -111,12 +115,14 @@ class Tunnel:
             if self._process is not None and self._is_ready and not self._process.has_exited(0):
                 return
             self.loss()
+            if time.monotonic() < self._retry_at:
+                raise TunnelFailed(self._failure)
             try:
                 self._log_in(seconds)
-            except SshError as error:
-                raise TunnelFailed(f"The SSH tunnel could not be opened. {error}") from error
-            except OSError as error:
-                raise TunnelFailed(f"The SSH tunnel could not be opened: {error}") from error
+            except (SshError, OSError) as error:
+                self._failure = f"The SSH tunnel could not be opened. {error}"
+                self._retry_at = time.monotonic() + RETRY_SECONDS
+                raise TunnelFailed(self._failure) from error
 
     def loss(self) -> str:
         """Return a sentence about the loss of this tunnel if it was ever lost, or else ""."""
