@@ -26,6 +26,7 @@ from jobs.storage.azure.store import AzureStore
 from jobs.storage.base import Store, StoreError
 from jobs.storage.local.store import LocalStore
 from jobs.storage.s3.store import S3Store
+from jobs.storage.sftp.store import SftpStore
 
 REQUEUE_DELAY = 2.0  # seconds before any worker may claim the job again
 NOT_SUPERUSER = (
@@ -45,10 +46,14 @@ def store_for(row: Storage, *, retry_seconds: float | None = None, to_write: boo
     return BACKENDS[row.kind](row, retry_seconds, to_write)
 
 
+def _holds_backups(row: Storage) -> bool:
+    written = BackupCopy.objects.filter(storage_id=row.pk, state__in=[CopyState.GOOD, CopyState.FAILED])
+    return written.filter(size__isnull=False).exists()  # Missing copies count too.
+
+
 def _local_store(row: Storage, _retry_seconds: float | None, to_write: bool) -> Store:
     folder = row.folder or settings.BACKUP_FOLDER
-    written = BackupCopy.objects.filter(storage_id=row.pk, state__in=[CopyState.GOOD, CopyState.FAILED])
-    holds_backups = to_write and written.filter(size__isnull=False).exists()  # Missing copies count too.
+    holds_backups = to_write and _holds_backups(row)
     name, remote_host = f"{row.name!r} ({folder})", "" if is_reachable_here(row) else host_of(row.home)
     return LocalStore(folder, name=name, holds_backups=holds_backups, remote_host=remote_host)
 
@@ -90,9 +95,22 @@ def _azure_store(row: Storage, retry_seconds: float | None, _to_write: bool) -> 
     )
 
 
+def _sftp_store(row: Storage, retry_seconds: float | None, to_write: bool) -> Store:
+    return SftpStore(
+        address=row.ssh,
+        secret=decrypt(row.sealed_secret, f"The secret of storage {row.name!r}"),
+        host_key=row.ssh_host_key,
+        folder=row.folder,
+        retry_seconds=settings.STORAGE_RETRY_SECONDS if retry_seconds is None else retry_seconds,
+        name=repr(row.name),
+        holds_backups=to_write and _holds_backups(row),
+    )
+
+
 BACKENDS: dict[str, Callable[[Storage, float | None, bool], Store]] = {
     StorageKind.FOLDER: _local_store,
     StorageKind.S3: _s3_store,
+    StorageKind.SFTP: _sftp_store,
     StorageKind.AZURE: _azure_store,
 }
 

@@ -46,6 +46,8 @@ class Retrier:
             try:
                 result = attempt()
             except StoreError as error:
+                if isinstance(error, StoreInterrupted):
+                    raise
                 if not error.transient or (
                     isinstance(error, CorruptTransfer) and failures >= MAX_CORRUPTION_RETRIES
                 ):

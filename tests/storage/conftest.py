@@ -1,16 +1,20 @@
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 
 from jobs.storage.base import Store
 from jobs.storage.local.store import LocalStore
+from jobs.storage.sftp.pool import POOL
 from tests import s3server
 from tests.azurite import server as azurite_server
 from tests.azurite.server import Azurite
 from tests.s3server import S3Server
-from tests.storage.stores import s3_store
+from tests.sshd import Sshd, running_sshd
+from tests.storage.stores import s3_store, sftp_store
 
 
 @pytest.fixture(scope="session")
@@ -48,10 +52,29 @@ def store_in_azure(azurite: Azurite, container: str) -> Store:
     return azurite.store(container)
 
 
+@pytest.fixture(scope="session")
+def sftp_server() -> Iterator[Sshd]:
+    with running_sshd() as server:
+        yield server
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _no_idle_sftp_sessions() -> Iterator[None]:
+    """Close idle sessions, whose processes and threads other tests would count."""
+    yield
+    POOL.close_idle()
+
+
+@pytest.fixture
+def store_in_sftp(sftp_server: Sshd) -> Store:
+    return sftp_store(sftp_server, folder=f"{uuid4().hex}/backups")
+
+
 # Each backend has a fixture `store_in_NAME`. Those whose server needs more than Python are slow.
 BACKENDS = [
     "folder",
     "s3",
+    pytest.param("sftp", marks=pytest.mark.slow),
     pytest.param("azure", marks=pytest.mark.slow),
 ]
 

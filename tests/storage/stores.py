@@ -10,7 +10,9 @@ from typing import Any
 from jobs.storage.base import Store, Writer
 from jobs.storage.s3.parts import MIN_PART_BYTES as PART
 from jobs.storage.s3.store import S3Store
+from jobs.storage.sftp.store import SftpStore
 from tests.s3server import FULL, Identity, S3Server
+from tests.sshd import Sshd
 
 __all__ = ["PART", "chunked", "content", "fetch", "pour", "s3_store", "save", "sha"]
 
@@ -21,6 +23,11 @@ def s3_store(weed: S3Server, bucket: str, *, who: Identity = FULL, **changes: An
         "secret": who.secret_key, "force_path_style": True, "retry_seconds": 60, "name": "the bucket",
     }  # fmt: skip
     return S3Store(**(settings | changes))
+
+
+def sftp_store(server: Sshd, **changes: Any) -> SftpStore:
+    login = {"address": server.address, "secret": server.private_key, "host_key": server.host_key}
+    return SftpStore(**login | {"folder": "backups", "retry_seconds": 0, "name": "'nas'"} | changes)
 
 
 def content(size: int, seed: int = 1) -> bytes:

@@ -70,8 +70,8 @@ def ssh_command(
     reject_metadata_host(address)
     host_key = find_host_key(address, login.host_key, seconds)
     with (
-        _secret_file(login.private_key) as key_path,
-        _secret_file(f"{HOST_ALIAS} {host_key.kind} {host_key.data}\n") as known_hosts,
+        secret_file(login.private_key) as key_path,
+        secret_file(f"{HOST_ALIAS} {host_key.kind} {host_key.data}\n") as known_hosts,
     ):
         settings = (*OPTIONS, f'UserKnownHostsFile="{known_hosts}"', f"ConnectTimeout={seconds}")
         yield [
@@ -111,7 +111,7 @@ def last_message(log: str) -> str:
 
 
 @contextmanager
-def _secret_file(text: str) -> Iterator[str]:
+def secret_file(text: str) -> Iterator[str]:
     """Yield a path from which a child process can read `text` during the block.
 
     On Linux the file is in memory and has no name, so not even SIGKILL leaves it behind. ssh closes the

@@ -1,0 +1,1 @@
+"""The storage backend for a directory on an SFTP server."""
