@@ -14,10 +14,11 @@ class DashboardConfig(AppConfig):
         from axes.signals import user_locked_out
         from django.contrib.auth.signals import user_logged_in
 
-        from dashboard.accounts import sessions, throttle
+        from dashboard.accounts import login, sessions, throttle
         from dashboard.events import middleware
 
         middleware.connect_signals()
+        user_logged_in.connect(login.refuse_unverified_login, dispatch_uid="dashboard.second_factor")
         user_logged_in.connect(sessions.store_login_info, dispatch_uid="dashboard.sessions")
         user_locked_out.connect(throttle.record_lockout, dispatch_uid="dashboard.lockouts")
 

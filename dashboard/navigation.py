@@ -70,7 +70,9 @@ SECTIONS: dict[Page, tuple[Page, ...]] = {
     ),
 }  # fmt: skip
 # These are reached through the username in the header and belong to no section.
-ACCOUNT_VIEWS = frozenset({"account", "admin:password_change", "admin:password_change_done", "wipe-my-data"})
+ACCOUNT_VIEWS = frozenset(
+    {"account", "2fa", "admin:password_change", "admin:password_change_done", "wipe-my-data"}
+)
 
 
 @dataclass(frozen=True)

@@ -13,7 +13,6 @@ from django.utils.decorators import method_decorator
 from django.views.decorators.gzip import gzip_page
 
 from dashboard.accounts import password
-from dashboard.accounts.forms import LoginForm
 from dashboard.accounts.permissions import role_for_action
 from dashboard.navigation import navigation_for
 from jobs.roles import Role, has_role, people
@@ -26,7 +25,6 @@ class PgbrAdminSite(AdminSite):
     site_url = None
     empty_value_display = "\u2013"  # An en dash.
     enable_nav_sidebar = False
-    login_form = LoginForm
 
     def __init__(self, name: str = "admin") -> None:
         super().__init__(name)
@@ -73,8 +71,21 @@ class PgbrAdminSite(AdminSite):
 
     def login(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> Any:
         """Show the login page, with setup instructions while no account has a password."""
+        # Imported here because workers load this module too.
+        from dashboard.accounts.login_pages import PasswordLoginView
+
+        if request.method == "GET" and self.has_permission(request):
+            return redirect("admin:index")
         claimed = any(user.has_usable_password() for user in people().order_by("pk")[:20])
-        return super().login(request, {"unclaimed": not claimed} | (extra_context or {}))
+        context = self.each_context(request) | {
+            "title": "Log in",
+            "subtitle": None,
+            "app_path": request.get_full_path(),
+            "username": request.user.get_username(),
+            "unclaimed": not claimed,
+        }
+        # Django's own view would skip the second factor.
+        return PasswordLoginView.as_view(extra_context=context | (extra_context or {}))(request)
 
     def app_index(self, *_: Any, **__: Any) -> Any:
         """Redirect to the Overview, since Django's per-application pages mean nothing to users."""

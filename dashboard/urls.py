@@ -2,7 +2,7 @@ from django.contrib import admin
 from django.urls import URLPattern, URLResolver, include, path
 from django.urls.resolvers import RoutePattern
 
-from dashboard.accounts import login_link, token_pages, views
+from dashboard.accounts import login_link, login_pages, second_factor_page, token_pages, views
 from dashboard.teams import views as teams
 from dashboard.views import downloads, events, health, home, job_list, job_summary, settings, uploads, wipe
 
@@ -46,6 +46,8 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("admin/settings/teams/<uuid:team_id>/", guarded(teams.team_page), name="team"),
     path("admin/settings/teams/<uuid:team_id>/delete/", guarded(teams.delete_team), name="delete-team"),
     path("admin/account/", guarded(views.account_page), name="account"),
+    path("admin/account/2fa/", guarded(second_factor_page.second_factor_page), name="2fa"),
+    path("admin/login/code/", login_pages.code_page, name="login-code"),
     path("admin/account/sessions/", guarded(views.end_other_sessions), name="end-other-sessions"),
     path("admin/checklist/dismiss/", guarded(home.dismiss_checklist), name="dismiss-checklist"),
     path(

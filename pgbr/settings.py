@@ -69,6 +69,7 @@ BASE_URL = env.url("BASE_URL", "http://127.0.0.1:8000")
 ALLOWED_HOSTS = env.comma_list("ALLOWED_HOSTS") or ["127.0.0.1", "localhost", "[::1]"]
 CSRF_TRUSTED_ORIGINS = env.origins("CSRF_TRUSTED_ORIGINS")
 TRUSTED_PROXIES = env.networks("TRUSTED_PROXIES")
+REQUIRE_2FA = env.boolean("REQUIRE_2FA")
 METRICS_TOKEN = env.secret("METRICS_TOKEN")
 UPLOAD_MAX_BYTES = env.integer("UPLOAD_MAX_BYTES", 100 * 2**30, minimum=1)
 SSE_MAX_CLIENTS = web_sizing.max_streams()
@@ -120,6 +121,7 @@ MIDDLEWARE = [
     "django.middleware.common.CommonMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
+    "dashboard.accounts.login.RequireSecondFactorMiddleware",
     "dashboard.accounts.bearer.BearerTokenMiddleware",
     "dashboard.teams.context.TeamMiddleware",
     "dashboard.accounts.permissions.RoleMiddleware",

@@ -53,22 +53,22 @@ LOGGED_FIELDS = ("username", "email", "role", "is_active", "is_superuser")
 class AccountAdmin(IdLookupAdmin[User]):
     form = AccountForm
     change_form_template = "people/user.html"
-    list_display = ["username", "role", "email", "is_active", "is_superuser", "seen"]
+    list_display = ["username", "role", "email", "is_active", "is_superuser", "two_factor", "seen"]
     list_filter = ["is_active", "is_superuser"]
     search_fields = ["username", "email"]
     ordering = ["username"]
     list_per_page = 50
-    readonly_fields = ["password_", "seen", "joined"]
+    readonly_fields = ["password_", "two_factor", "seen", "joined"]
 
     def get_queryset(self, request: HttpRequest) -> Any:
-        return people().order_by(*self.ordering).prefetch_related("groups")
+        return people().order_by(*self.ordering).select_related("second_factor").prefetch_related("groups")
 
     def get_fieldsets(self, request: HttpRequest, obj: User | None = None) -> Any:
         identity: list[Any] = ["username", "email"]
         if obj is None:
             return [(None, {"fields": identity}), ("Permissions", {"fields": ["role", "is_superuser"]})]
         return [
-            (None, {"fields": [*identity, "password_"]}),
+            (None, {"fields": [*identity, "password_", "two_factor"]}),
             ("Permissions", {"fields": ["role", "is_active", "is_superuser"]}),
             ("Dates", {"fields": ["seen", "joined"]}),
         ]
@@ -90,6 +90,10 @@ class AccountAdmin(IdLookupAdmin[User]):
     @admin.display(description="password")
     def password_(self, user: User) -> str:
         return "set" if user.has_usable_password() else "not set (the user sets it through a one-time link)"
+
+    @admin.display(description="two-factor")
+    def two_factor(self, user: User) -> str:
+        return "on" if hasattr(user, "second_factor") else "off"
 
     # Saving
 

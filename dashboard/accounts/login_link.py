@@ -2,7 +2,8 @@
 
 A link is valid for three days. It carries a Django password reset token, so its lifetime is the setting
 PASSWORD_RESET_TIMEOUT (in seconds, in `pgbr.settings`). It stops working earlier if the user logs in or the
-password changes, which is why it works only once.
+password changes, which is why it works only once. It does not replace the second factor: without a code it
+changes nothing.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from django.urls import reverse, reverse_lazy
 from django.utils.encoding import force_bytes
 from django.utils.http import urlsafe_base64_encode
 
-from dashboard.accounts import password
+from dashboard.accounts import login, password, second_factor
+from dashboard.accounts.login_pages import check_code, status_for
 from jobs.admin.common.formats import duration
 from jobs.roles import is_team_account
 
@@ -38,8 +40,6 @@ def format_link_lifetime() -> str:
 
 class LoginLinkView(PasswordResetConfirmView):
     template_name = "login_link.html"
-    post_reset_login = True
-    post_reset_login_backend = "django.contrib.auth.backends.ModelBackend"
     success_url = reverse_lazy("admin:index")
 
     def get_form(self, form_class: Any = None) -> Any:
@@ -47,9 +47,21 @@ class LoginLinkView(PasswordResetConfirmView):
         form.fields["new_password1"].widget.attrs["autofocus"] = True
         return form
 
+    def get_context_data(self, **context: Any) -> dict[str, Any]:
+        found = super().get_context_data(**context)
+        return found | {"needs_code": self.validlink and second_factor.is_enabled(found["form"].user)}
+
     def form_valid(self, form: Any) -> HttpResponse:
-        """Set the password and end the user's other sessions."""
+        """Check the second factor, set the password, log in and end the user's other sessions."""
+        needs_code = second_factor.is_enabled(form.user)
+        if needs_code:
+            try:
+                check_code(self.request, form.user)
+            except second_factor.CodeRejected as error:
+                context = self.get_context_data(form=form, code_error=str(error))
+                return self.render_to_response(context, status=status_for(error))
         answer = super().form_valid(form)
+        login.start_session(self.request, form.user, verified=needs_code)
         password.finish_password_change(self.request, form.user, "set password")
         return answer
 

@@ -83,6 +83,7 @@ URL_RULES: dict[str, AccessRule] = {
     **dict.fromkeys(("admin:login", "admin:logout", "login-link"), ANYBODY),
     **dict.fromkeys(("admin:password_change", "admin:password_change_done"), ANYBODY),
     **dict.fromkeys(("account", "end-other-sessions", "tokens", "revoke-token"), ANYBODY),
+    **dict.fromkeys(("login-code", "2fa"), ANYBODY),
     "wipe-my-data": ADMINISTER,
     # The Overview and Django's built-in views
     **dict.fromkeys(("admin:index", "admin:app_list", "admin:autocomplete", "admin:jsi18n"), VIEW),

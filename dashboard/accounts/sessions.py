@@ -53,6 +53,11 @@ def store_login_info(request: HttpRequest, **_: Any) -> None:
     }
 
 
+def login_time(request: HttpRequest) -> datetime | None:
+    """Return when the request's session began, if that is known."""
+    return parse_datetime(request.session.get(LOGIN_INFO_KEY, {}).get("at", ""))
+
+
 def active_sessions(user: User, current: str | None) -> list[ActiveSession]:
     """Return the user's active sessions, the current one first and then the newest."""
     found = [_describe_session(row, current) for row in _session_rows(user)]

@@ -21,7 +21,7 @@ from django.urls import reverse
 from django.utils import timezone
 from django.views.decorators.http import require_POST, require_safe
 
-from dashboard.accounts import ownership_transfer, sessions
+from dashboard.accounts import ownership_transfer, second_factor, sessions
 from dashboard.accounts.forms import LAST_SUPERUSER_ERROR, is_last_superuser
 from dashboard.accounts.ownership_transfer import HandoverBlocked
 from dashboard.accounts.transfer_scope import HandoverScope
@@ -254,6 +254,7 @@ def account_page(request: HttpRequest) -> HttpResponseBase:
         role=role_of(user),
         may=ROLE_DESCRIPTIONS[role_of(user)],
         sessions=sessions.active_sessions(user, request.session.session_key),
+        has_second_factor=second_factor.is_enabled(user),
         zone=timezone.get_current_timezone_name(),
         zone_is_known=TIME_ZONE_COOKIE in request.COOKIES,
         now=timezone.localtime(),

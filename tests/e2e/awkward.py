@@ -189,6 +189,7 @@ def urls_of(full: Belongings) -> dict[str, str]:
         "jobs": f"{jobs}/all/",
         "start-restore": f"{jobs}/restore/",
         "settings": "/admin/settings/",
+        "2fa": "/admin/account/2fa/",
         "restores": f"{jobs}/restorejob/",
         "restore": f"{restore}/change/",
         "restore-undo": f"{restore}/undo/",

@@ -66,6 +66,10 @@ VERBS = {
     "set password": "set the password of",
     "change password": "changed the password of",
     "one-time link": "created a one-time login link for",
+    "enable second factor": "turned on two-factor authentication for",
+    "disable second factor": "removed the second factor of",
+    "replace recovery codes": "replaced the recovery codes of",
+    "use recovery code": "used a recovery code of",
     "log out elsewhere": "ended the other sessions of",
     "add member": "added a member to",
     "change member": "changed a member's role in",
@@ -251,6 +255,8 @@ def describe_event(action: str, kind: str, name: str, by: str) -> str:
     """Describe an audit event in one sentence, such as "ada changed the database shop"."""
     if action == LOCKED_OUT:
         return f"Login for {name} was blocked after too many failed attempts"
+    if action == "lock out codes":
+        return f"Authenticator codes for {name} were blocked after too many incorrect ones"
     verb = VERBS.get(action, f"({action})")
     subject = name if action == "wipe" else _describe_object(type_label(kind), name)
     phrase = verb.replace("{}", subject) if "{}" in verb else f"{verb} {subject}"
