@@ -87,6 +87,8 @@ def _manage(request: HttpRequest, user: User, factor: SecondFactor) -> HttpRespo
 def _turn_off(request: HttpRequest, user: User) -> HttpResponse:
     second_factor.disable(user, by=user, session_key=request.session.session_key)
     request.session[login.VERIFIED_KEY] = False
+    if since := sessions.login_time(request):  # Saving the session would otherwise restart its lifetime.
+        request.session.set_expiry(since + timedelta(seconds=settings.SESSION_COOKIE_AGE))
     messages.success(request, "Your authenticator app and recovery codes were removed.")
     return redirect("2fa" if settings.REQUIRE_2FA else "account")
 
