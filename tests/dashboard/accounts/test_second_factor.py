@@ -27,7 +27,7 @@ from pytest_django.fixtures import Settings
 
 from dashboard.accounts import login, second_factor, sessions
 from dashboard.accounts.login_link import create_login_link
-from jobs import tokens
+from jobs import teams, tokens
 from jobs.admin.activity.rows import describe_event
 from jobs.health.doctor.keys import check_keys
 from jobs.models import ActivityEvent, SecondFactor
@@ -366,3 +366,15 @@ def test_workers_do_not_import_the_heavy_libraries() -> None:
         text=True,
     )
     assert done.stdout == "set()\n", done.stderr
+
+
+def test_the_factor_belongs_to_the_person_in_a_team(user: User, superuser: User, settings: Settings) -> None:
+    team = teams.create("ops", by=superuser)
+    teams.set_member(team, user, "viewer", by=superuser)
+    client = with_password()
+    assert client.get("/admin/").wsgi_request.user.pk == team.account_id
+    settings.REQUIRE_2FA = True
+    assert client.get("/api/events", {"_account": team.account_id}).status_code == 401
+    enroll(client)
+    assert SecondFactor.objects.get().user == user
+    assert client.get("/admin/").wsgi_request.user.pk == team.account_id
