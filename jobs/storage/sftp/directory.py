@@ -144,13 +144,15 @@ class Directory:
         if not modes.S_ISDIR(found.mode):
             raise StoreError(f"{self.name}: {self.root} is a file. Choose a different directory.")
 
-    def require_file(self, session: Session, key: str) -> Attributes:
+    def require_file(self, session: Session, key: str, same_as: Attributes | None = None) -> Attributes:
         found = session.find(self.path(key))
         if found is None:
             self.require_root(session)
             raise ObjectMissing(f"{self.where(key)}: the file does not exist.")
         if not modes.S_ISREG(found.mode):
             raise ObjectMissing(f"{self.where(key)}: not a regular file.")
+        if same_as not in (None, found):
+            raise StoreError(f"{self.where(key)}: the file changed while it was being read.")
         return found
 
     def entries(self, session: Session, folder: str) -> dict[str, Attributes]:

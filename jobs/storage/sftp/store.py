@@ -36,7 +36,7 @@ class SftpStore(Store):
     """A store in a directory on an SFTP server. Any thread can use it.
 
     `address` is USER@HOST[:PORT], `secret` a private key or a password, and `host_key` the fingerprint that
-    the server's key must have. `folder` is as `jobs.storage.sftp.settings.normalize_directory` returns it.
+    the server's key must have. `folder` is absolute, or relative to where the account starts.
     `retry_seconds` is how long an operation keeps retrying during each outage; a small value also shortens
     the timeout for a single answer. `holds_backups` means that pgbr has records of backups there, so an empty
     directory is an error.
@@ -71,9 +71,7 @@ class SftpStore(Store):
     def put_bytes(
         self, key: str, data: bytes, *, overwrite: bool = False, stop: StopCheck = never_stop
     ) -> None:
-        with SftpWriter(
-            self._directory, key, on_token=ignore_token, stop=stop, overwrite=overwrite
-        ) as writer:
+        with SftpWriter(self._directory, key, stop=stop, overwrite=overwrite) as writer:
             writer.write(data)
             writer.commit()
 
@@ -82,13 +80,11 @@ class SftpStore(Store):
     ) -> Iterator[bytes]:
         """Yield the file's bytes, resuming after a broken connection if the file is unchanged."""
         directory, path = self._directory, self._directory.path(key)
-        retrier, failures, first = Retrier(directory.retry_seconds, stop), 0, None
+        retrier, failures, found = Retrier(directory.retry_seconds, stop), 0, None
         while True:
             try:
                 with directory.session("read the file", key, stop) as session:
-                    found = directory.require_file(session, key)
-                    if (first := first or found) != found:
-                        raise StoreError(f"{directory.where(key)}: the file changed while it was being read.")
+                    found = directory.require_file(session, key, same_as=found)
                     last = found.size if end is None else min(end, found.size)
                     chunks = _join(session.read(path, start, last))
                     chunk = next(chunks, b"")

@@ -9,7 +9,15 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from jobs.storage.base import AlreadyExists, StopCheck, StoreError, TokenCallback, Writer, never_stop
+from jobs.storage.base import (
+    AlreadyExists,
+    StopCheck,
+    StoreError,
+    TokenCallback,
+    Writer,
+    ignore_token,
+    never_stop,
+)
 from jobs.storage.local.folder import PART_SUFFIX
 from jobs.storage.local.writer import part_stem
 from jobs.storage.retry import Retrier
@@ -41,7 +49,7 @@ class SftpWriter(Writer):
         directory: Directory,
         key: str,
         *,
-        on_token: TokenCallback,
+        on_token: TokenCallback = ignore_token,
         stop: StopCheck = never_stop,
         overwrite: bool = False,
     ) -> None:
