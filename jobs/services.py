@@ -62,7 +62,9 @@ def find_database(user: User, name: str) -> Database:
     if found is None and sees_all_users(user):
         candidates = list(named[:2])
         if len(candidates) > 1:
-            raise NotFound(f"Several users have a database named {name!r}. Choose the owner with --user.")
+            raise NotFound(
+                f"Several users have a database named {name!r}. Choose the owner with --user or --team."
+            )
         found = candidates[0] if candidates else None
     if found is None:
         names = visible_to(user, Database.objects.order_by("name")).values_list("name", flat=True)

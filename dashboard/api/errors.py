@@ -60,7 +60,7 @@ FLAG = re.compile(r"(?<=`)--([a-z][a-z-]*)")
 FLAGS = re.compile(r"`--([^`\n]{1,200})`")
 TOP_LEVEL_FIELDS = {"mode", "preset", "staged", "target_name", "private_key"}
 QUOTED_ENTRY = re.compile(r"""(?<=`): (?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*") """)
-OWNER_HINT = re.compile(r"\w+ the owner with --user\.")
+OWNER_HINT = re.compile(r"\w+ the owner with --user or --team\.")
 # Pydantic puts the members of a union into an error's location.
 UNION_MEMBER = re.compile(r"int|str|bool|float|constrained-\w+|[\w-]+\[.*")
 # Replacements for Pydantic's messages that quote the input or name Python classes.

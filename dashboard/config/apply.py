@@ -40,7 +40,13 @@ LOCK_KEY = 0x70676272_636F6E66  # "pgbrconf" in ASCII.
 
 @transaction.atomic
 def apply_document(
-    document: Document, *, name: str, username: str | None = None, dry_run: bool = False, prune: bool = False
+    document: Document,
+    *,
+    name: str,
+    username: str | None = None,
+    team: str | None = None,
+    dry_run: bool = False,
+    prune: bool = False,
 ) -> Report:
     """Make an account's objects match a file, and mark them as managed by the file called `name`.
 
@@ -54,7 +60,8 @@ def apply_document(
             [document.problem((), f"{message} Delete those objects in the dashboard instead.")]
         )
     fetch_rows("SELECT pg_advisory_xact_lock(%(key)s)", {"key": LOCK_KEY})
-    user = acting_user(username) if username or User.objects.exists() else create_initial_superuser()
+    is_new_instance = not username and team is None and not User.objects.exists()
+    user = create_initial_superuser() if is_new_instance else acting_user(username, team)
     require_role(user, Role.ADMIN)
     report = Report(name, user.get_username(), dry_run)
     if not contents.entries:

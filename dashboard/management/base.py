@@ -74,7 +74,7 @@ class ListCommand(ResourceCommand):
         """Return an object's line of the table. `details` is its JSON."""
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         rows = list(self.resource.visible(user).order_by("name", "pk"))
         found = [(row, self.resource.describe(row)) for row in rows]
         if options["json"]:
@@ -121,7 +121,7 @@ class SettingsCommand(ResourceCommand):
         """Do the work. `given` has the values of the options that were given, by setting."""
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         require_role(user, Role.ADMIN)  # Refuse before prompting for a secret.
         given = {
             dest.removeprefix(SETTING_PREFIX): value
@@ -218,7 +218,7 @@ class DeleteCommand(ResourceCommand):
         """Return two noun phrases: what deleting the object removes, and what stays."""
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         row = self.resource.find(user, options["name"])
         identity = {"id": str(row.pk), "name": row.name}
         removed, kept = self.consequences(row)

@@ -110,7 +110,9 @@ def find_named_storage(user: User, name: str) -> Storage:
         raise NotFound(f"There is no storage named {name!r}.")
     owned = [storage for storage in found if storage.user_id == user.pk]
     if len(found) > 1 and len(owned) != 1:
-        raise Refused(f"Several users have a storage named {name!r}. Specify the owner with --user.")
+        raise Refused(
+            f"Several users have a storage named {name!r}. Specify the owner with --user or --team."
+        )
     return owned[0] if owned else found[0]
 
 

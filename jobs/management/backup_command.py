@@ -29,7 +29,7 @@ class BackupCommand(PgbrCommand):
 
     def find(self, options: Mapping[str, Any]) -> tuple[User, BackupJob]:
         """Return the acting user and the backup that the arguments name."""
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         if options["backup"].startswith(LATEST_PREFIX) and not self.accepts_latest:
             raise Refused(
                 f"This command needs a backup ID, because {LATEST_PREFIX}NAME would mean another backup each "

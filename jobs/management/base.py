@@ -20,6 +20,7 @@ from django.contrib.auth.models import User
 from django.core.management.base import BaseCommand, CommandError, CommandParser, SystemCheckError
 from django.db.utils import InternalError, OperationalError, ProgrammingError
 
+from jobs import teams
 from jobs.checks import CONFIGURATION
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import NOT_MIGRATED
@@ -32,6 +33,7 @@ from jobs.management.text import format_json, printable
 from jobs.migrate.transfer import recorded_method
 from jobs.models import MigrationJob, RestoreJob
 from jobs.models.history import DRILL
+from jobs.models.team import ACCOUNT_PREFIX
 from jobs.pgtools.errors import PgToolsError
 from jobs.roles import people
 from jobs.services import NotFound, ServiceError
@@ -124,15 +126,15 @@ class JobCommand(PgbrCommand):
         except WaitTimedOut as late:
             if options["json"] and late.view is not None:
                 self.print_json(late.view.as_dict())
-            as_user = f" --user {shlex.quote(options['user'])}" if options["user"] else ""
             self.print_notice(
                 f"Stopped waiting after {options['timeout']:g}s. The job continues. To wait again, run "
-                f"`{command('wait_job')} {job_id}{as_user}`."
+                f"`{command('wait_job')} {job_id}{_account_options(options)}`."
             )
             raise SystemExit(EXIT_TIMED_OUT) from None
         except KeyboardInterrupt:
             self.print_notice(
-                f"Stopped waiting. The job continues. To cancel it, run `{command('cancel_job')} {job_id}`."
+                "Stopped waiting. The job continues. To cancel it, run "
+                f"`{command('cancel_job')} {job_id}{_account_options(options)}`."
             )
             raise SystemExit(EXIT_INTERRUPTED) from None
 
@@ -152,6 +154,11 @@ class JobCommand(PgbrCommand):
             self.print_notice(listing.no_worker_message(view.queue))
         if view.ended and view.status != "completed":
             raise SystemExit(1)
+
+
+def _account_options(options: Mapping[str, Any]) -> str:
+    """Return the options with which another command acts in the same account."""
+    return "".join(f" --{name} {shlex.quote(options[name])}" for name in ("user", "team") if options[name])
 
 
 def format_details(view: JobView) -> str:
@@ -186,10 +193,12 @@ def _seconds(text: str) -> float:
     return seconds
 
 
-def add_user_option(parser: CommandParser) -> None:
+def add_user_option(parser: CommandParser, *, team: bool = True) -> None:
     parser.add_argument(
         "--user", metavar="USER", help="act as this user (default: the first active superuser)"
     )
+    if team:
+        parser.add_argument("--team", metavar="TEAM", help="act in this team, with the user's role there")
 
 
 def add_json_option(parser: CommandParser) -> None:
@@ -200,16 +209,20 @@ def add_yes_option(parser: CommandParser) -> None:
     parser.add_argument("--yes", action="store_true", help="confirm destructive actions without a prompt")
 
 
-def acting_user(name: str | None) -> User:
+def acting_user(name: str | None, team: str | None = None) -> User:
     """Return the user on whose behalf a command runs: the one called `name`, or the first superuser.
 
-    That is the oldest active one, so that adding another does not change what scripts do.
-    Raise `NotFound` or `Refused`.
+    That is the oldest active one, so that adding another does not change what scripts do. With `team`, return
+    that team's account with the user's role in it. Raise `NotFound`, `Forbidden` or `Refused`.
     """
+    if team is not None:  # An empty name, as from an unset variable, must not widen the command's reach.
+        person = acting_user(name)
+        return teams.acting_in(person, teams.find(team, by=person))
     if name:
         found = people().filter(username=name).first()
         if found is None:
-            raise NotFound(f"There is no user named {name!r}.")
+            hint = " To act in a team, use --team." if name.startswith(ACCOUNT_PREFIX) else ""
+            raise NotFound(f"There is no user named {name!r}.{hint}")
         return found
     if first := User.objects.filter(is_superuser=True, is_active=True).order_by("pk").first():
         return first

@@ -50,6 +50,7 @@ class Command(PgbrCommand):
                 read_document(path),
                 name=name,
                 username=options["user"],
+                team=options["team"],
                 dry_run=options["dry_run"],
                 prune=options["prune"],
             )

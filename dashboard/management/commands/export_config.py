@@ -21,7 +21,7 @@ class Command(PgbrCommand):
         add_user_option(parser)
 
     def handle(self, *_: Any, **options: Any) -> None:
-        export = export_account(acting_user(options["user"]))
+        export = export_account(acting_user(options["user"], options["team"]))
         self.stdout.write(export.text, ending="")
         if export.variables:
             self.print_notice("Set these environment variables before you apply the file:")

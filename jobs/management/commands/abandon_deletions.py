@@ -24,7 +24,7 @@ class Command(PgbrCommand):
         add_yes_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         storage = find_named_storage(user, options["storage"])
         count = failing_copies(storage).count() + failing_uploads(storage).count()
         consequence = f"pgbr will stop trying to delete {pluralize(count, 'file')} in {storage.name!r}"

@@ -49,7 +49,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         tls = {
             field: _read_file(options[option])
             for option, (field, _) in TLS_FILE_OPTIONS.items()

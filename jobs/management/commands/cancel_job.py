@@ -20,7 +20,7 @@ class Command(JobCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         job_id = resolve_id(user, options["id"])
         outcome = services.cancel_job(job_id, by=user)
         view = self.wait_for(job_id, user, options) if options["wait"] else listing.find_job(user, job_id)

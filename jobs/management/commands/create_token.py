@@ -44,7 +44,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user, names = acting_user(options["user"]), options["database"]
+        user, names = acting_user(options["user"], options["team"]), options["database"]
         token, secret = tokens.create(
             user,
             options["name"],

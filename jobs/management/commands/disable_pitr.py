@@ -32,7 +32,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         server = find_server(options["name"], user)
         if options["delete_data"]:
             self.confirm(options, f"This deletes all base backups and WAL of {server.name}", server.name)

@@ -33,7 +33,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         database = find_database(user, options["name"])
         found = discovery.discover(database, by=user)
         if not (options["add"] or options["all"]):

@@ -52,7 +52,7 @@ class Command(PgbrCommand):
             raise Refused("--json and `--output -` both write to stdout. Download to a file, or omit --json.")
         if to_stdout and self.stdout.isatty():
             raise Refused("A backup cannot be written to a terminal. Redirect stdout, or use --output PATH.")
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         backup, note = backup_to_restore(user, options["backup"])
         if note:
             self.print_notice(printable(note))

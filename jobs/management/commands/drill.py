@@ -27,7 +27,7 @@ class Command(JobCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         backup = find_backup(user, options["backup"])
         at = services.find_database(user, options["at"]) if options["at"] else None
         job_id = enqueue_drill(backup, by=user, at=at)

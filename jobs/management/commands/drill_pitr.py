@@ -19,7 +19,7 @@ class Command(JobCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         server = find_server(options["name"], user)
         job_id = enqueue_pitr_drill(server, by=user)
         self.announce(job_id, user, options, f"Recovery drill of {server.name} queued: {job_id}")

@@ -55,7 +55,7 @@ class Command(PgbrCommand):
             return
         if not options["storage"]:
             raise Refused("Specify a storage: encrypt_storage STORAGE.")
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         storage = find_named_storage(user, options["storage"])
         if options["delete_keys"]:
             consequence = "Encrypted backups will be unrecoverable unless you have another copy of the key"

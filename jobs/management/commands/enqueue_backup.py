@@ -43,7 +43,7 @@ class Command(JobCommand):
         add_options(parser, FIELDS, DumpFlags, GROUP_TITLES)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         database = services.find_database(user, options["name"])
         storage = services.find_storage(database, options["storage"]) if options["storage"] else None
         flags = given_options(FIELDS, options)

@@ -19,7 +19,7 @@ class Command(JobCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         server = find_server(options["name"], user)
         earlier = unfinished_base_backup(server)
         job_id = enqueue_base_backup(server, by=user)

@@ -45,7 +45,7 @@ class Command(TargetCommand):
         add_options(parser, DUMP_OPTIONS, DumpFlags, GROUP_TITLES, DUMP_PREFIX)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         source = self._side(user, options["source"], "--from")
         target = self._side(user, options["target"], "--to")
         order = MigrationOrder(

@@ -57,7 +57,7 @@ class Command(TargetCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         server = find_server(options["name"], user)
         into = services.find_database(user, options["into"])
         at = parse_time(options["at"]) if options["at"] is not None else None

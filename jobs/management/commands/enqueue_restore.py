@@ -55,7 +55,7 @@ class Command(TargetCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         into = services.find_database(user, options["into"])
         order = RestoreOrder(
             database=into,

@@ -46,7 +46,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         storage = find_named_storage(user, options["storage"]) if options["storage"] else default_storage()
         result = import_backups(
             storage, user, by=user, dry_run=options["dry_run"], include_deleted=options["include_deleted"]

@@ -41,7 +41,7 @@ class Command(PgbrCommand):
     def handle(self, **options: Any) -> None:
         if not 1 <= options["limit"] <= MAX_LIMIT:
             raise Refused(f"--limit must be from 1 to {MAX_LIMIT:,}.")
-        backups = _newest_backups(acting_user(options["user"]), options)
+        backups = _newest_backups(acting_user(options["user"], options["team"]), options)
         if options["json"]:
             for backup in backups:
                 self.print_json(listing.backup_as_dict(backup))

@@ -36,7 +36,7 @@ class Command(PgbrCommand):
     def handle(self, **options: Any) -> None:
         if options["limit"] < 1:
             raise Refused("--limit must be at least 1.")
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         status = Status.PENDING.value if options["status"] == QUEUED else options["status"]
         views = listing.newest_jobs(user, options["queue"], status, options["limit"])
         if options["json"]:

@@ -37,7 +37,10 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        server, limit = find_server(options["name"], acting_user(options["user"])), options["limit"]
+        server, limit = (
+            find_server(options["name"], acting_user(options["user"], options["team"])),
+            options["limit"],
+        )
         if not 1 <= limit <= MAX_LIMIT:
             raise Refused(f"--limit must be between 1 and {MAX_LIMIT}.")
         since = None if options["since"] is None else parse_time(options["since"])

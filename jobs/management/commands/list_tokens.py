@@ -21,7 +21,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        found = tokens.describe(tokens.visible_tokens(acting_user(options["user"])))
+        found = tokens.describe(tokens.visible_tokens(acting_user(options["user"], options["team"])))
         if options["json"]:
             for token in found:
                 self.print_json(as_json(token))

@@ -30,7 +30,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user, name = acting_user(options["user"]), options["name"]
+        user, name = acting_user(options["user"], options["team"]), options["name"]
         require_superuser(user)
         servers = list(PitrServer.objects.all()) if name is None else [find_server(name, user)]
         for server in servers:

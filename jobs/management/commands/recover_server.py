@@ -47,7 +47,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         server = find_server(options["name"], user)
         if not require_text(options["to"], "--to"):
             raise Refused("--to must name a directory.")

@@ -20,7 +20,7 @@ class Command(JobCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         original = resolve_id(user, options["id"])
         try:
             job_id = rerun_job(original, by=user)

@@ -28,7 +28,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         token = _find_token(user, options["token"])
         tokens.revoke(token, by=user)
         if options["json"]:

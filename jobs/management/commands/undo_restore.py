@@ -35,7 +35,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         if options["id"] is None:
             self._list(user, as_json=options["json"])
             return

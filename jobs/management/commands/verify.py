@@ -39,7 +39,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         if bool(options["backups"]) == options["all"]:
             raise Refused("Specify either backups (IDs or latest:NAME) or --all.")
         backups: Iterable[BackupJob]

@@ -20,6 +20,6 @@ class Command(JobCommand):
         add_timeout_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         view = self.wait_for(resolve_id(user, options["id"]), user, options)
         self.report(view, options | {"wait": True})

@@ -35,7 +35,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         database = find_database(user, options["database"])
         try:
             schedule = services.create(database, _plan_from_options(database, options), by=user)

@@ -37,7 +37,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         storages = [find_named_storage(user, name) for name in options["storage"]]
         schedule = self_backup.ensure_schedule(by=user, storages=storages)
         ((row, health),) = listing.load_with_health(Schedule.objects.filter(id=schedule.id))

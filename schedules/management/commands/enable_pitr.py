@@ -71,7 +71,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         require_superuser(user)
         database = _find_database(user, require_text(options["name"], "The name"))
         try:

@@ -22,7 +22,9 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        found = listing.load_with_health(visible_to(acting_user(options["user"]), Schedule.objects.all()))
+        found = listing.load_with_health(
+            visible_to(acting_user(options["user"], options["team"]), Schedule.objects.all())
+        )
         if options["json"]:
             for schedule, health in found:
                 self.print_json(listing.as_dict(schedule, health))

@@ -35,7 +35,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         if not options["dry_run"]:
             require_role(user, Role.ADMIN)
         if options["schedule"]:

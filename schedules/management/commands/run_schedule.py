@@ -18,7 +18,7 @@ class Command(JobCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = acting_user(options["user"], options["team"])
         schedule = services.find(user, options["name"])
         job_id = services.run_now(schedule, by=user)
         self.announce(job_id, user, options, f"Queued a run of schedule {schedule.name}: {job_id}")
