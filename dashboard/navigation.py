@@ -56,7 +56,7 @@ SECTIONS: dict[Page, tuple[Page, ...]] = {
     Page("Settings", "settings"): (
         _model_list(
             "Storages", "jobs_storage",
-            "Local directories and S3 buckets that hold your backups, and their encryption.",
+            "The directories, buckets and servers that hold your backups, and their encryption.",
         ),
         _model_list(
             "Notifications", "jobs_notificationtarget",

@@ -135,7 +135,7 @@ def _storage_step(user: User, rows: Sequence[DatabaseRow], first: DatabaseRow | 
     if remote:
         url = reverse("admin:jobs_storage_change", args=[remote[0].pk])
         return Step(title, done, f"{remote[0].name} failed its last test.", "View storage", url)
-    text = "Keep backups in a remote S3 bucket in case this host is lost."
+    text = "Keep backups in a remote storage, such as an S3 bucket, in case this host is lost."
     if onsite := [storage for storage in storages if not storage.is_local and storage.wiped_at is None]:
         text = f"{onsite[0].name} is on the pgbr host, so it does not count as off-site. {text}"
     return Step(title, done, text, "Add storage", reverse("admin:jobs_storage_add"))

@@ -128,7 +128,7 @@ RETENTION_FAILED = ProblemKind(
 NO_OFFSITE_COPY = ProblemKind(
     Severity.WARN, "has no off-site copy of its latest backup",
     "databases have no off-site copy of their latest backup",
-    "Only an S3 bucket on another host counts as off-site. Add one under Settings → Storages.",
+    "Only a storage on another host counts as off-site. Add one under Settings → Storages.",
 )  # fmt: skip
 SWEEP_FAILED = ProblemKind(
     Severity.BAD, "could not be scanned", "storages could not be scanned",

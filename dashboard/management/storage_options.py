@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from argparse import BooleanOptionalAction
 from collections.abc import Mapping
 from typing import Any
@@ -10,20 +11,35 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
 from dashboard.management.base import SettingsCommand, add_setting
-from jobs.admin.storages.detail import operation_results
+from dashboard.resources.storages import FIELD_NAMES, TYPES
+from jobs.admin.storages.detail import operation_results, public_key_line
 from jobs.admin.storages.providers import OTHER, PROVIDERS
 from jobs.catalog.download import probe_storage
 from jobs.management.base import Refused
 from jobs.management.secret_input import read_secret, read_text
 from jobs.management.text import printable
 from jobs.models import Storage
+from jobs.util.ssh.address import parse_address
+from jobs.util.ssh.errors import SshError
+from jobs.util.ssh.host_keys import FINGERPRINT_HINT, scan_host_key
+from jobs.util.ssh.keys import generate_private_key
+from pgbr.invocation import command
 
-COMMON_SETTINGS = {"name", "directory", "prefix", "encrypt_to"}  # All others apply only to a bucket.
+NOUNS = {"local": "a local directory", "s3": "a bucket", "sftp": "an SFTP server", "azure": "Azure"}
+SECRET_FILES = {
+    "secret_access_key": "secret access key",
+    "ssh_password": "password",
+    "azure_secret": "secret",
+}
 
 
 def add_storage_options(parser: CommandParser) -> None:
     add_setting(
-        parser, "--directory", "directory", metavar="PATH", help="absolute path of a directory on all hosts"
+        parser,
+        "--directory",
+        "directory",
+        metavar="PATH",
+        help="absolute path of a directory on all hosts, or a directory on the SFTP server",
     )
     add_setting(parser, "--prefix", "prefix", metavar="PATH", help="store files under this path")
     add_setting(
@@ -37,7 +53,9 @@ def add_storage_options(parser: CommandParser) -> None:
     parser.add_argument("--no-check", action="store_true", help="skip the storage test")
     s3 = parser.add_argument_group("S3-compatible bucket")
     s3.add_argument("--provider", choices=list(PROVIDERS), help="fill in this provider's settings")
-    add_setting(s3, "--endpoint", "endpoint", metavar="URL", help="URL of the S3 API, without the bucket")
+    add_setting(
+        s3, "--endpoint", "endpoint", metavar="URL", help="URL of the API, without bucket or container"
+    )
     add_setting(s3, "--region", "region", metavar="REGION", help="the bucket's region")
     add_setting(s3, "--bucket", "bucket", metavar="BUCKET", help="the bucket's name")
     add_setting(s3, "--access-key-id", "access_key_id", metavar="ID", help="the access key ID")
@@ -49,34 +67,111 @@ def add_storage_options(parser: CommandParser) -> None:
         help="file that contains the secret access key, or - for stdin or a prompt",
     )
     add_setting(
+        s3,
+        "--instance-credentials",
+        "instance_credentials",
+        action=BooleanOptionalAction,
+        help="use this host's AWS credentials instead of an access key (superusers only)",
+    )
+    add_setting(s3, "--storage-class", "storage_class", metavar="CLASS", help="such as STANDARD_IA")
+    add_setting(s3, "--kms-key-id", "kms_key_id", metavar="KEY", help="encrypt new files with SSE-KMS")
+    add_setting(
         s3, "--path-style", "path_style", action=BooleanOptionalAction, help="use path-style addressing"
     )
     add_setting(s3, "--max-parts", "max_parts", type=int, metavar="N", help="maximum parts per upload")
     add_setting(s3, "--ca-file", "ca_certificate", metavar="PATH", help="the endpoint's private CA (PEM)")
+    sftp = parser.add_argument_group("SFTP server (with --directory)")
+    add_setting(sftp, "--ssh", "ssh", metavar="USER@HOST[:PORT]", help="the account and the server")
+    add_setting(sftp, "--ssh-host-key", "ssh_host_key", metavar="SHA256:...", help="the server's fingerprint")
+    login = sftp.add_mutually_exclusive_group()
+    add_setting(login, "--ssh-key-file", "ssh_key", metavar="PATH|-", help="file that contains a private key")
+    login.add_argument(
+        "--generate-ssh-key", action="store_true", help="generate a key and print its public half"
+    )
+    add_setting(
+        login,
+        "--ssh-password-file",
+        "ssh_password",
+        metavar="PATH|-",
+        help="file that contains the password, or - for stdin or a prompt",
+    )
+    azure = parser.add_argument_group("Azure Blob Storage (also takes --endpoint and --ca-file)")
+    add_setting(azure, "--account", "account", metavar="NAME", help="the storage account")
+    add_setting(azure, "--container", "container", metavar="NAME", help="the container")
+    add_setting(
+        azure,
+        "--azure-secret-file",
+        "azure_secret",
+        metavar="PATH|-",
+        help="file that contains an account key, SAS token, SAS URL or connection string",
+    )
 
 
-def storage_values(caller: SettingsCommand, given: Mapping[str, Any], provider: str | None) -> dict[str, Any]:
-    """Return the settings for the given options, with files read and the provider's preset applied."""
-    values = dict(given)
+def storage_type(given: Mapping[str, Any], provider: str | None, row: Storage | None = None) -> str:
+    """Return the type that the options select, otherwise that of the edited storage, otherwise ""."""
+    current = TYPES[row.kind] if row else ""
+    if "ssh" in given or ("directory" in given and current == "sftp"):
+        return "sftp"
     if "directory" in given:
-        s3_flags = [caller.flags[name] for name in given if name not in COMMON_SETTINGS]
-        if s3_flags or provider:
-            flag = "--provider" if provider else s3_flags[0]
-            raise Refused(f"{flag} applies only to a bucket, so it cannot be used with --directory.")
-        return values | {"type": "local"}
+        return "local"
+    if given.keys() & {"account", "container", "azure_secret"}:
+        return "azure"
+    return "s3" if provider or "bucket" in given else current
+
+
+def storage_values(
+    caller: SettingsCommand, given: Mapping[str, Any], options: Mapping[str, Any], kind: str
+) -> dict[str, Any]:
+    """Return the settings of a storage of type `kind`, with files read and the provider's preset applied."""
+    values, provider = dict(given), options["provider"]
+    if options["generate_ssh_key"]:
+        values["ssh_key"] = generate_private_key()
+    flags = caller.flags | ({"ssh_key": "--generate-ssh-key"} if options["generate_ssh_key"] else {})
+    used = ({"bucket": "--provider"} if provider else {}) | {name: flags[name] for name in values}
+    for name, flag in used.items():
+        if name not in (*FIELD_NAMES[kind], "encrypt_to"):
+            types = " or ".join(NOUNS[each] for each in NOUNS if name in FIELD_NAMES[each])
+            other = "--directory" if kind == "local" and "directory" in given else NOUNS[kind]
+            raise Refused(f"{flag} applies only to {types}, so it cannot be used with {other}.")
     if provider:
         values = _with_preset(values, provider)
-    if provider or "bucket" in given:
-        values["type"] = "s3"
-    if "ca_certificate" in given:
-        values["ca_certificate"] = read_text(given["ca_certificate"], "--ca-file")
-    if "secret_access_key" in given:
-        values["secret_access_key"] = read_secret_key(given["secret_access_key"])
+    if given.get("access_key_id"):
+        values.setdefault("instance_credentials", False)
+    for name in ("ca_certificate", "ssh_key"):
+        if name in given:
+            values[name] = read_text(given[name], flags[name])
+    for name in SECRET_FILES.keys() & given.keys():
+        values[name] = read_secret_setting(caller, name, given[name])
     return values
 
 
-def read_secret_key(path: str | None) -> str:
-    return read_secret(path, "--secret-file", "secret access key")
+def read_secret_setting(caller: SettingsCommand, name: str, path: str | None) -> str:
+    return read_secret(path, caller.flags[name], SECRET_FILES[name])
+
+
+def confirm_host_key(caller: SettingsCommand, address: str) -> str:
+    """Return the server's fingerprint once the user has confirmed it on a terminal. Raise `Refused`."""
+    try:
+        fingerprint = scan_host_key(parse_address(address)).fingerprint
+    except SshError as error:
+        raise Refused(f"--ssh: {error}") from None
+    found = f"The server's host key is {fingerprint}. {FINGERPRINT_HINT}"
+    if not sys.stdin.isatty():
+        raise Refused(f"{found} If it matches, pass --ssh-host-key {fingerprint}")
+    caller.stderr.write(f"{found} Type yes if it matches: ", ending="")
+    caller.stderr.flush()
+    if sys.stdin.readline().strip().lower() != "yes":
+        raise Refused("The host key was not confirmed. Nothing was changed.")
+    return fingerprint
+
+
+def print_public_key(caller: SettingsCommand, row: Storage, options: Mapping[str, Any]) -> None:
+    """Show the public half of a key that the command generated. The JSON output already contains it."""
+    if options["generate_ssh_key"] and not options["json"]:
+        caller.print_line(
+            f"Add this line to ~/.ssh/authorized_keys of {row.ssh}, then test it with `{command('doctor')}`:"
+        )
+        caller.print_line(public_key_line(row))
 
 
 def check_storage(caller: SettingsCommand, row: Storage, user: User) -> None:

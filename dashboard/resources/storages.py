@@ -23,14 +23,23 @@ from dashboard.resources.base import (
     reveal,
     storable_name,
 )
-from jobs.admin.storages.detail import operation_results
-from jobs.admin.storages.forms import StorageForm, editable_fields
+from jobs.admin.storages.detail import operation_results, public_key_line
+from jobs.admin.storages.fields import (
+    COMMON_FIELDS,
+    FIELDS_BY_KIND,
+    SECRET_FIELDS,
+    UNSTORED_FIELDS,
+    editable_fields,
+    may_use_host,
+    stored_values,
+)
+from jobs.admin.storages.forms import PASSWORD, PASTE, StorageForm
 from jobs.admin.storages.providers import DEFAULT_REGION
 from jobs.catalog.download import probe_storage
 from jobs.catalog.encryption import missing_key_warning, set_encryption
 from jobs.catalog.lost_wal import MISSING
 from jobs.catalog.storage_rules import READ_ONLY, can_edit, delete_storage, lock_visible, visible_storages
-from jobs.catalog.storages import default_storage_rows
+from jobs.catalog.storages import default_storage_rows, is_private_key
 from jobs.crypto import age
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound
@@ -39,38 +48,69 @@ from jobs.models.storage import CopyState, Origin, StorageKind
 from jobs.roles import Role, has_role, require_all_databases, require_role, sees_all_users
 from jobs.secrets import decrypt
 
-KINDS = {"local": StorageKind.FOLDER, "s3": StorageKind.S3}
+KINDS = {
+    "local": StorageKind.FOLDER,
+    "s3": StorageKind.S3,
+    "sftp": StorageKind.SFTP,
+    "azure": StorageKind.AZURE,
+}
+TYPES: dict[str, str] = {kind: name for name, kind in KINDS.items()}
 # Maps form fields to the settings that are named differently.
 SETTING_NAMES = {
     "kind": "type",
     "folder": "directory",
     "force_path_style": "path_style",
     "secret": "secret_access_key",
+    "sftp_folder": "directory",
+    "azure_account": "account",
+    "azure_container": "container",
+    "azure_endpoint": "endpoint",
 }
-FIELD_NAMES = {name: field for field, name in SETTING_NAMES.items()}
-S3_SETTINGS = (
-    "endpoint", "region", "bucket", "access_key_id", "secret_access_key", "path_style", "max_parts",
-    "ca_certificate",
-)  # fmt: skip
-# The settings that have no effect on each type. A row can still hold values for them.
-UNUSED_SETTINGS = {"local": S3_SETTINGS, "s3": ("directory",)}
+# The settings of each type, with their form fields. A row can still hold values for other settings.
+FIELD_NAMES = {
+    name: {
+        SETTING_NAMES.get(field, field): field
+        for field in (*COMMON_FIELDS, *FIELDS_BY_KIND[kind])
+        if field not in UNSTORED_FIELDS
+    }
+    for name, kind in KINDS.items()
+}
+SECRETS = tuple(SETTING_NAMES.get(field, field) for field in SECRET_FIELDS)
 HIDDEN = "Null if you may not see it."
 
 
 class PublicStorageSettings(Settings):
     name: str = Field(min_length=1, max_length=100, description="The storage's name in pgbr.")
-    type: Literal["s3", "local"] = Field("s3", description="An S3-compatible bucket, or a local directory.")
-    directory: str = Field(
-        "", max_length=4096, description="The absolute path of a local storage. Requires a superuser."
+    type: Literal["s3", "local", "sftp", "azure"] = Field(
+        "s3", description="An S3-compatible bucket, a local directory, an SFTP server or an Azure container."
     )
-    endpoint: str = Field("", description="The URL of the S3 API, without the bucket. Default: Amazon S3.")
+    directory: str = Field(
+        "",
+        max_length=4096,
+        description="The directory on an SFTP server, or the absolute path of a local storage, which requires "
+        "a superuser.",
+    )
+    endpoint: str = Field(
+        "", description="The API's URL, without the bucket or container. Default: Amazon's or Azure's."
+    )
     region: str = Field(DEFAULT_REGION, description="The bucket's region.")
     bucket: str = Field("", description="The bucket's name.")
     prefix: str = Field("", description="A path inside the bucket or directory. Default: its root.")
     access_key_id: str = Field("", description="The access key ID.")
+    instance_credentials: bool = Field(
+        False, description="Use this host's AWS credentials instead of an access key. Requires a superuser."
+    )
+    storage_class: str = Field("", description="The S3 storage class of new files, such as STANDARD_IA.")
+    kms_key_id: str = Field("", description="The KMS key that S3 encrypts new files with (SSE-KMS).")
     path_style: bool = Field(True, description="Address the bucket as endpoint/bucket, not bucket.endpoint.")
     max_parts: int | None = Field(None, description="The provider's limit on the parts of an upload.")
     ca_certificate: str = Field("", description="The CA that signed the endpoint's certificate, as PEM.")
+    ssh: str = Field("", max_length=1000, description="The SFTP server, as `USER@HOST[:PORT]`.")
+    ssh_host_key: str = Field(
+        "", max_length=10_000, description="The SFTP server's fingerprint (`SHA256:…`)."
+    )
+    account: str = Field("", description="The Azure storage account.")
+    container: str = Field("", description="The Azure container.")
     encrypt_to: list[str] = Field(
         [],
         max_length=1000,
@@ -80,10 +120,23 @@ class PublicStorageSettings(Settings):
 
 
 class StorageSettings(PublicStorageSettings):
-    """A bucket or directory that holds backups."""
+    """A bucket, container or directory that holds backups."""
 
     secret_access_key: str = Field(
         "", max_length=1000, description="The secret access key. An empty string keeps the stored one."
+    )
+    ssh_key: str = Field(
+        "",
+        max_length=20_000,
+        description="The private key for SFTP. Without a key or password, pgbr keeps the stored one or "
+        "generates a key.",
+    )
+    ssh_password: str = Field("", max_length=1000, description="The password for SFTP, instead of a key.")
+    azure_secret: str = Field(
+        "",
+        max_length=5000,
+        description="An Azure account key, SAS token, SAS URL or connection string. An empty string keeps "
+        "the stored one.",
     )
 
 
@@ -104,6 +157,11 @@ class StorageDetails(PublicStorageSettings):
     endpoint: str | None = Field(description=HIDDEN)  # type: ignore[assignment]
     access_key_id: str | None = Field(description=HIDDEN)  # type: ignore[assignment]
     ca_certificate: str | None = Field(description=HIDDEN)  # type: ignore[assignment]
+    kms_key_id: str | None = Field(description=HIDDEN)  # type: ignore[assignment]
+    ssh: str | None = Field(description=HIDDEN)  # type: ignore[assignment]
+    ssh_host_key: str | None = Field(description=HIDDEN)  # type: ignore[assignment]
+    account: str | None = Field(description=HIDDEN)  # type: ignore[assignment]
+    authorized_keys_line: str | None = Field(description="The public key to add to the SFTP server, if any.")
     owner: str | None = Field(description="Null for an instance-wide storage.")
     managed_by: str = Field(description="The configuration file that defines the storage, if any.")
     created_at: str
@@ -118,7 +176,7 @@ class Storages(Resource[Storage]):
     kind = "storage"
     plural = "storages"
     settings = StorageSettings
-    secrets = frozenset({"secret_access_key"})
+    secrets = frozenset(SECRETS)
     details = StorageDetails
     test_result = StorageTest
 
@@ -139,7 +197,7 @@ class Storages(Resource[Storage]):
 
     def read(self, row: Storage) -> dict[str, Any]:
         secret = "" if row.is_local else reveal(row.sealed_secret, f"The secret of storage {row.name!r}")
-        return _public_settings(row) | {"secret_access_key": secret}
+        return _public_settings(row) | _secret_settings(row, secret)
 
     def describe(self, row: Storage) -> dict[str, Any]:
         """Return the storage as the user whose `visible` returned it sees it, or otherwise as its owner."""
@@ -153,11 +211,14 @@ class Storages(Resource[Storage]):
             "endpoint": editable or found.for_superuser,
             "access_key_id": editable,
             "ca_certificate": editable,
+            "account": editable,
+            **dict.fromkeys(("kms_key_id", "ssh", "ssh_host_key"), editable or found.for_superuser),
         }
         return {
             "id": str(found.pk),
             **_public_settings(found),
             **{name: None for name, is_shown in shown.items() if not is_shown},
+            "authorized_keys_line": (editable and public_key_line(found)) or None,
             "owner": found.user.get_username() if found.user else None,
             "managed_by": found.managed_by,
             "created_at": iso_time(found.created_at),
@@ -204,6 +265,7 @@ class Storages(Resource[Storage]):
             if not can_edit(by, row):
                 raise Forbidden(f"The storage {row.name!r} cannot be changed. {READ_ONLY}")
             form = _validate(row, changes)
+            _require_known_endpoint(row, changes, given)
             form.apply(row)
             if is_new or _state(row) != before:
                 with name_must_be_free(self.kind):
@@ -247,11 +309,19 @@ def _default(name: str) -> Any:
 
 
 def _public_settings(row: Storage) -> dict[str, Any]:
-    kind = "local" if row.is_local else "s3"
-    names = [name for name in PublicStorageSettings.model_fields if name != "encrypt_to"]
-    values = {name: getattr(row, FIELD_NAMES.get(name, name)) for name in names}
-    values |= {"type": kind, "region": row.region or DEFAULT_REGION, "encrypt_to": row.seal_to.splitlines()}
-    return values | {name: _default(name) for name in UNUSED_SETTINGS[kind] if name in values}
+    kind, stored = TYPES[row.kind], stored_values(row)
+    values = {name: _default(name) for name in PublicStorageSettings.model_fields}
+    values |= {name: stored[field] for name, field in FIELD_NAMES[kind].items() if name not in SECRETS}
+    region = values["region"] or DEFAULT_REGION
+    return values | {"type": kind, "region": region, "encrypt_to": row.seal_to.splitlines()}
+
+
+def _secret_settings(row: Storage, secret: str) -> dict[str, str]:
+    """Return the write-only settings, of which a storage has at most one."""
+    name = "azure_secret" if row.kind == StorageKind.AZURE else "secret_access_key"
+    if row.kind == StorageKind.SFTP:
+        name = "ssh_key" if is_private_key(secret) else "ssh_password"
+    return dict.fromkeys(SECRETS, "") | {name: secret}
 
 
 def _state(row: Storage) -> dict[str, Any]:
@@ -259,45 +329,71 @@ def _state(row: Storage) -> dict[str, Any]:
     try:
         secret = "" if row.is_local else decrypt(row.sealed_secret, "")
     except CannotDecrypt:
-        secret = None
-    return _public_settings(row) | {"secret_access_key": secret}
+        return _public_settings(row) | dict.fromkeys(SECRETS)
+    return _public_settings(row) | _secret_settings(row, secret)
 
 
 def _changes(given: Mapping[str, Any], before: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings to submit. Raise `InvalidValue` for one that the storage's type would ignore."""
+    """Return the settings to submit. Raise `InvalidValue` for one that the storage would ignore."""
     kind = given.get("type", before["type"])
-    for name in UNUSED_SETTINGS[kind]:
-        if given.get(name, _default(name)) != _default(name):
-            other = "s3" if kind == "local" else "local"
-            raise InvalidValue(name, f"This setting applies only to a storage whose type is {other}.")
-    values = {name: value for name, value in given.items() if name not in UNUSED_SETTINGS[kind]}
-    if not values.get("secret_access_key", "").strip():
-        values.pop("secret_access_key", None)
+    values = {name: value for name, value in given.items() if name not in SECRETS or value.strip()}
+    for name in StorageSettings.model_fields:
+        if name not in FIELD_NAMES[kind] and values.pop(name, _default(name)) != _default(name):
+            types = " or ".join(each for each in KINDS if name in FIELD_NAMES[each])
+            raise InvalidValue(name, f"This setting applies only to a storage whose type is {types}.")
+    if "ssh_key" in values and "ssh_password" in values:
+        raise InvalidValue("ssh_password", "Give either a password or `ssh_key`, but not both.")
+    if values.get("instance_credentials", before["instance_credentials"]):
+        for name in ("access_key_id", "secret_access_key"):
+            if values.get(name):
+                raise InvalidValue(name, "An access key can be used only if `instance_credentials` is off.")
     if kind != before["type"]:  # Values that the row held for this type earlier must not reappear.
-        return {name: _default(name) for name in UNUSED_SETTINGS[before["type"]]} | values
-    return {name: value for name, value in values.items() if value != before[name]}
+        own = [name for name in FIELD_NAMES[kind] if name not in ("name", "prefix", *SECRETS)]
+        return {name: _default(name) for name in own} | values
+    changes = {name: value for name, value in values.items() if value != before[name]}
+    if changes.keys() & {"ssh", "endpoint"}:  # A new server gets only a secret that was given again.
+        changes |= {name: values[name] for name in ("ssh_password", "azure_secret") if name in values}
+    return changes
 
 
 def _validate(row: Storage, changes: Mapping[str, Any]) -> StorageForm:
     """Submit the changes to the dashboard's form, and return the valid form."""
+    kind = changes.get("type", TYPES[row.kind])
     fields = editable_fields(row.user, None if row._state.adding else row)
-    submitted = {FIELD_NAMES.get(name, name): value for name, value in changes.items()}
-    if not submitted.keys() <= set(fields):
-        raise Forbidden("Only a superuser can configure a local directory. Use an S3-compatible storage.")
+    submitted = {FIELD_NAMES[kind][name]: value for name, value in changes.items()}
+    if not may_use_host(row.user):
+        if submitted.pop("instance_credentials", False):
+            raise Forbidden(
+                "Only a superuser's storage can use this host's AWS credentials. Use an access key instead."
+            )
+        if not submitted.keys() <= set(fields):
+            raise Forbidden("Only a superuser can configure a local directory. Use a remote storage.")
     if "kind" in submitted:
-        submitted["kind"] = KINDS[submitted["kind"]]
-    if row.endpoint and not submitted.get("endpoint", row.endpoint).strip() and not submitted.get("secret"):
+        submitted["kind"] = KINDS[kind]
+    for field, login in (("ssh_key", PASTE), ("ssh_password", PASSWORD)):
+        if field in submitted:
+            submitted["ssh_login"] = login
+    data = stored_values(row) | submitted
+    moves_to_amazon = kind == TYPES[row.kind] == "s3" and row.endpoint and not data["endpoint"].strip()
+    if moves_to_amazon and not (data.get("secret") or data["instance_credentials"]):
         raise InvalidValue(
             "endpoint",
             "An empty endpoint means Amazon S3, which must not receive another provider's credentials. Enter "
             "the URL of the server, or a new secret access key for Amazon S3.",
         )
-    data = {name: getattr(row, name) for name in StorageForm.Meta.fields} | submitted
     form = modelform_factory(Storage, StorageForm, fields)(data, instance=row)
     assert isinstance(form, StorageForm)  # noqa: S101
     form.owner = row.user
     require_valid(form, SETTING_NAMES, default="name")
     return form
+
+
+def _require_known_endpoint(row: Storage, changes: Mapping[str, Any], given: Mapping[str, Any]) -> None:
+    """Refuse to send the host's credentials to a stored endpoint, which an earlier owner may have chosen."""
+    if changes.get("instance_credentials") and row.endpoint and "endpoint" not in given:
+        raise InvalidValue(
+            "endpoint", "Give the endpoint again, to confirm that it may receive this host's AWS credentials."
+        )
 
 
 def _parse_recipients(items: list[str]) -> list[str]:

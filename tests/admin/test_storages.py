@@ -64,8 +64,8 @@ def test_a_name_is_taken_once_per_account(ada: Belongings) -> None:
 
 def test_a_folder_on_the_workers_machine_is_a_superusers_to_give(ada: Belongings, root: Client) -> None:
     folder = {"name": "etc", "kind": "folder", "folder": "/etc"}
-    ada.client.post(ADD, S3 | folder)
-    assert Storage.objects.get(name="etc").kind == "s3"
+    assert ada.client.post(ADD, S3 | folder).context["adminform"].form.errors.keys() == {"kind"}
+    assert not Storage.objects.filter(name="etc").exists()
     assert root.post(ADD, folder | {"name": "srv", "folder": "srv"}).status_code == 200
     assert root.post(ADD, folder | {"name": "srv", "folder": "/srv/backups"}).status_code == 302
     assert Storage.objects.get(name="srv").folder == "/srv/backups"

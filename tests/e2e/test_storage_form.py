@@ -1,4 +1,4 @@
-"""The storage form in a browser. Only local storages are saved, so no provider is contacted."""
+"""The storage form in a browser. Only storages on this host are saved, so no provider is contacted."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from playwright.sync_api import expect
 from tests.e2e.awkward import PASSWORD
 from tests.e2e.conftest import OpenPage, Site
 from tests.e2e.flows import log_in, shot
+from tests.sshd import running_sshd
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(1280, "light"), (390, "dark")])
@@ -58,3 +59,38 @@ def test_presets_fill_in_the_form_and_a_failed_test_shows_one_error(
     )
     expect(page.locator("[aria-labelledby=checks] .problem")).to_have_count(1)
     shot(page, "storage-failed")
+
+
+def test_each_type_shows_only_its_fields_and_sftp_confirms_the_host_key(
+    site: Site, open_page: OpenPage
+) -> None:
+    page = open_page(1280, "light")
+    User.objects.create_superuser("root", password=PASSWORD)
+    log_in(page)
+    page.goto("/admin/jobs/storage/add/")
+    page.get_by_text("Advanced", exact=True).click()
+    labels, save = page.locator("#storage_form label:visible"), page.locator("[name=_save]")
+    page.get_by_label("Use this host's AWS credentials").check()
+    expect(page.get_by_label("Access key ID:")).to_be_hidden()
+    expect(page.get_by_label("SSH server:")).to_be_hidden()
+    shot(page, "storage-role")
+
+    page.get_by_label("Type:").select_option("azure")
+    azure = ["Key or SAS token:", "Account:", "Container:", "Prefix:", "Blob service URL:", "CA certificate:"]
+    expect(labels).to_have_text(["Name:", "Type:", *azure])
+    shot(page, "storage-azure")
+
+    page.get_by_label("Type:").select_option("sftp")
+    sftp = ["SSH server:", "Path on the server:", "Authentication:", "Host key:", "Prefix:"]
+    expect(labels).to_have_text(["Name:", "Type:", *sftp])
+    page.get_by_label("Name:", exact=True).fill("nas")
+    page.get_by_label("Path on the server:").fill("dumps")
+    with running_sshd() as sshd:
+        page.get_by_label("SSH server:").fill(sshd.address)
+        save.click()
+        page.get_by_label(f"Trust {sshd.host_key}").check()
+        shot(page, "storage-host-key")
+        save.click()
+        expect(page.locator(".messagelist li")).to_contain_text(["Add its public key to the server"])
+        shot(page, "storage-public-key")
+        sshd.authorize(page.locator("#authorized-key").inner_text())

@@ -99,7 +99,11 @@ class FakeAws:
         if request.method == "DELETE":
             del self.objects[key]
             return 204, "", {}
-        return 200, *self.objects[key]
+        data, headers = self.objects[key]
+        if span := re.fullmatch(r"bytes=(\d+)-(\d+)", request.headers.get("range", "")):
+            headers = headers | {"Content-Range": f"bytes {span[1]}-{span[2]}/{len(data)}"}
+            return 206, data[int(span[1]) : int(span[2]) + 1], headers
+        return 200, data, headers
 
     def _write(self, key: str, request: Request) -> Response:
         kept = ("x-amz-meta-", "x-amz-storage-class", *(() if self.ignores_kms else (SSE,)))

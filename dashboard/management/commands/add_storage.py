@@ -1,4 +1,4 @@
-"""The `add_storage` command, which tests and adds a directory or a bucket."""
+"""The `add_storage` command, which tests and adds a storage."""
 
 from __future__ import annotations
 
@@ -13,9 +13,13 @@ from dashboard.management.base import (
     SettingsCommand,
 )
 from dashboard.management.storage_options import (
+    NOUNS,
     add_storage_options,
     check_storage,
-    read_secret_key,
+    confirm_host_key,
+    print_public_key,
+    read_secret_setting,
+    storage_type,
     storage_values,
 )
 from dashboard.resources.storages import STORAGES
@@ -24,7 +28,7 @@ from jobs.management.base import Refused
 
 
 class Command(SettingsCommand):
-    help = "Test a directory or an S3 bucket and add it as a storage. If the test fails, nothing is added."
+    help = "Test a directory, bucket, SFTP server or Azure container, and add it as a storage if it works."
     resource = STORAGES
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -33,20 +37,42 @@ class Command(SettingsCommand):
         super().add_arguments(parser)
 
     def run(self, user: User, given: dict[str, Any], options: Mapping[str, Any]) -> None:
-        provider = options["provider"]
-        if "directory" not in given:
-            if not provider and not given.get("endpoint"):
-                raise Refused("Pass --directory for a directory, or --provider or --endpoint for a bucket.")
-            provider = provider or detect_provider(given["endpoint"])
-            for name in ("bucket", "access_key_id"):  # Refuse before prompting for the secret.
-                if name not in given:
-                    raise Refused(f"{self.flags[name]} is required for a bucket.")
-        values = storage_values(self, given, provider) | {"name": options["name"]}
-        if provider and "secret_access_key" not in values:
-            values["secret_access_key"] = read_secret_key(None)
+        kind = storage_type(given, options["provider"]) or "s3"
+        if kind == "s3" and not options["provider"]:
+            options = {**options, "provider": _default_provider(given)}
+        for name in _required(kind, given):  # Refuse before prompting for the secret.
+            if name not in given:
+                raise Refused(f"{self.flags[name]} is required for {NOUNS[kind]}.")
+        values = storage_values(self, given, options, kind) | {"name": options["name"], "type": kind}
+        secret = {"s3": "secret_access_key", "azure": "azure_secret"}.get(kind)
+        if secret and secret not in values and not values.get("instance_credentials"):
+            values[secret] = read_secret_setting(self, secret, None)
+        if kind == "sftp" and not values.keys() & {"ssh_key", "ssh_password"}:
+            raise Refused(
+                "Pass --generate-ssh-key, --ssh-key-file or --ssh-password-file for an SFTP server."
+            )
+        if kind == "sftp" and "ssh_host_key" not in values:
+            values["ssh_host_key"] = confirm_host_key(self, values["ssh"])
+        untested = options["no_check"] or options["generate_ssh_key"]  # The server lacks a new key.
         with transaction.atomic():
             row = STORAGES.create(values, by=user)
-            if not options["no_check"]:
+            if not untested:
                 check_storage(self, row, user)
-        tested = "It was not tested." if options["no_check"] else "It can store backups."
+        tested = "It was not tested." if untested else "It can store backups."
         self.report(row, f"Added the storage {row.name}. {tested}", options)
+        print_public_key(self, row, options)
+
+
+def _default_provider(given: Mapping[str, Any]) -> str:
+    if not given.get("endpoint") and not given.get("instance_credentials"):
+        raise Refused(
+            "Pass --directory for a directory, or --provider or --endpoint for a bucket. For SFTP pass "
+            "--ssh, and for Azure --container."
+        )
+    return detect_provider(given.get("endpoint", ""))
+
+
+def _required(kind: str, given: Mapping[str, Any]) -> tuple[str, ...]:
+    if kind == "s3":
+        return ("bucket",) if given.get("instance_credentials") else ("bucket", "access_key_id")
+    return ("directory",) if kind == "sftp" else ()

@@ -7,6 +7,9 @@ from dashboard.management.base import (
 )
 from dashboard.resources.storages import STORAGES
 from jobs.models import Storage
+from jobs.models.storage import StorageKind
+
+PLACES: dict[str, str] = {StorageKind.SFTP: "directory", StorageKind.AZURE: "container"}
 
 
 class Command(DeleteCommand):
@@ -17,4 +20,5 @@ class Command(DeleteCommand):
         keys = ", and its stored private keys" if row.sealed_keys else ""
         if row.is_local:
             return f"its settings{keys}", "the directory and all files in it"
-        return f"its settings and credentials{keys}", "the bucket and all files in it"
+        place = PLACES.get(row.kind, "bucket")
+        return f"its settings and credentials{keys}", f"the {place} and all files in it"

@@ -15,9 +15,12 @@ from dashboard.management.base import (
 from dashboard.management.storage_options import (
     add_storage_options,
     check_storage,
+    confirm_host_key,
+    print_public_key,
+    storage_type,
     storage_values,
 )
-from dashboard.resources.storages import STORAGES
+from dashboard.resources.storages import STORAGES, TYPES
 
 UNTESTED_SETTINGS = {"name", "encrypt_to"}  # These do not affect access to the storage.
 
@@ -25,7 +28,18 @@ UNTESTED_SETTINGS = {"name", "encrypt_to"}  # These do not affect access to the 
 class Command(EditCommand):
     help = "Change a storage. New access settings are tested, and nothing is changed if the test fails."
     resource = STORAGES
-    required = ("directory", "bucket", "access_key_id", "secret_access_key")
+    required = (
+        "directory",
+        "bucket",
+        "access_key_id",
+        "secret_access_key",
+        "ssh",
+        "ssh_key",
+        "ssh_password",
+        "account",
+        "container",
+        "azure_secret",
+    )
     unset_example = "prefix"
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -34,11 +48,18 @@ class Command(EditCommand):
 
     def run(self, user: User, given: dict[str, Any], options: Mapping[str, Any]) -> None:
         row = STORAGES.find(user, options["name"])
-        changes = self.changes(row, storage_values(self, given, options["provider"]), options)
+        kind = storage_type(given, options["provider"], row)
+        changes = self.changes(row, storage_values(self, given, options, kind), options)
+        if kind != TYPES[row.kind]:
+            changes["type"] = kind
+        if kind == "sftp" and not changes.get("ssh_host_key", row.ssh_host_key):
+            changes["ssh_host_key"] = confirm_host_key(self, changes.get("ssh", row.ssh))
+        untested = options["no_check"] or options["generate_ssh_key"]  # The server lacks a new key.
         with transaction.atomic():
             row = STORAGES.update(row, changes, by=user)
-            if tested := not options["no_check"] and bool(changes.keys() - UNTESTED_SETTINGS):
+            if tested := not untested and bool(changes.keys() - UNTESTED_SETTINGS):
                 check_storage(self, row, user)
         self.report(
             row, f"Saved the storage {row.name}." + (" It can store backups." if tested else ""), options
         )
+        print_public_key(self, row, options)

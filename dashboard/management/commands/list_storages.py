@@ -9,6 +9,7 @@ from dashboard.management.base import (
     ListCommand,
 )
 from dashboard.resources.storages import STORAGES
+from jobs.admin.storages.detail import sftp_location
 from jobs.management.text import format_size
 from jobs.models import Storage
 
@@ -20,7 +21,9 @@ class Command(ListCommand):
     example = "add_storage NAME"
 
     def cells(self, row: Storage, details: Mapping[str, Any]) -> Sequence[str]:
-        base = details["directory"] if row.is_local else details["bucket"]  # None if the user may not see it.
+        base = details["directory"] or details["bucket"] or details["container"]  # unless it is hidden
+        if details["ssh"]:
+            base = sftp_location(details["ssh"], base)
         test = details["last_test"]
         failed = [name for name, works in test["operations"].items() if not works] if test else []
         return (

@@ -39,7 +39,7 @@ EMPTY_LIST_MESSAGES = {
     "restorejob": "No restores yet. Open a backup or an upload and click Restore.",
     "migrationjob": "No migrations yet. A migration copies one database into another.",
     "upload": "No uploads yet. Upload a dump to restore from it.",
-    "storage": "No storages yet. Add a local directory or an S3 bucket for your backups.",
+    "storage": "No storages yet. Add a directory, an S3 bucket, an SFTP server or an Azure container.",
     "notificationtarget": "No notification channels yet. Add one to be notified when a backup fails.",
     "queuedjob": "No jobs are queued, and none have run recently.",
     "workerprocess": f"No workers are running. Start one with: {command('runworker')}",

@@ -25,8 +25,9 @@ from jobs.admin.storages.actions import (
     give_up_confirmation,
     stuck_deletions,
 )
-from jobs.admin.storages.detail import leftovers_by_storage, operation_results
-from jobs.admin.storages.forms import ADVANCED_S3_FIELDS, ALL_FIELDS, StorageForm, editable_fields
+from jobs.admin.storages.detail import leftovers_by_storage, operation_results, public_key_line, sftp_location
+from jobs.admin.storages.fields import ADVANCED_FIELDS, ALL_FIELDS, editable_fields
+from jobs.admin.storages.forms import StorageForm
 from jobs.audit import record_action
 from jobs.catalog.deletion import abandon_deletions
 from jobs.catalog.download import probe_storage
@@ -41,11 +42,16 @@ from jobs.catalog.storage_rules import (
 from jobs.catalog.sweep.report import parse_report
 from jobs.catalog.sweep.task import last_sweep_time, request_sweep
 from jobs.models import Database, Storage
-from jobs.models.storage import Origin
+from jobs.models.storage import Origin, StorageKind
 from jobs.util.text import pluralize
 
-FOLDER_VIEW_FIELDS = ["name", "kind", "added_by", "folder"]
-S3_VIEW_FIELDS = ["name", "kind", "added_by", "endpoint", "region", "bucket", "prefix"]
+VIEW_FIELDS: dict[str, list[str]] = {
+    StorageKind.FOLDER: ["folder"],
+    StorageKind.S3: ["endpoint", "region", "bucket", "prefix"],
+    StorageKind.SFTP: ["where"],
+    StorageKind.AZURE: ["where"],
+}
+OPTIONAL_VIEW_FIELDS = ("instance_credentials", "storage_class", "kms_key_id")  # Shown only if they are set.
 RETEST_FIELDS = set(ALL_FIELDS) - {"name", "max_parts"}
 ADDED_BY: dict[str, str] = {
     Origin.BUILT_IN: "pgbr (built-in)",
@@ -58,7 +64,7 @@ ADDED_BY: dict[str, str] = {
 class StorageAdmin(EditableAdmin[Storage]):
     form = StorageForm
     list_display = ["name", "storage_type", "where", "encryption", "added_by", "last_test", "buttons"]
-    readonly_fields = ["added_by"]
+    readonly_fields = ["added_by", "where"]
     actions = ["test"]
 
     def filter_visible(self, request: HttpRequest, rows: QuerySet[Storage]) -> QuerySet[Storage]:
@@ -85,21 +91,30 @@ class StorageAdmin(EditableAdmin[Storage]):
         A read-only page shows only the fields of the storage's type, and no credentials.
         """
         if obj is not None and not self.has_change_permission(request, obj):
-            fields = FOLDER_VIEW_FIELDS if obj.is_local else S3_VIEW_FIELDS
-            hidden = set() if current_user(request).is_superuser else {"folder", "endpoint"}
+            fields = ["name", "kind", "added_by", *VIEW_FIELDS[obj.kind]]
+            fields += [name for name in OPTIONAL_VIEW_FIELDS if getattr(obj, name)]
+            hidden = set() if current_user(request).is_superuser else {"folder", "endpoint", "kms_key_id"}
             return [(None, {"fields": [name for name in fields if name not in hidden]})]
         editable = editable_fields(current_user(request) if obj is None else obj.user, obj)
-        main = (None, {"fields": [name for name in editable if name not in ADVANCED_S3_FIELDS]})
-        advanced = [name for name in editable if name in ADVANCED_S3_FIELDS]
+        main = (None, {"fields": [name for name in editable if name not in ADVANCED_FIELDS]})
+        advanced = [name for name in editable if name in ADVANCED_FIELDS]
         if not advanced:
             return [main]
-        return [main, ("Advanced", {"fields": advanced, "classes": ["collapse", "for-s3"]})]
+        return [main, ("Advanced", {"fields": advanced, "classes": ["collapse", "for-remote"]})]
+
+    def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
+        form = super().get_form(request, obj, change, **kwargs)
+        form.request = request  # The class is created for this request.
+        return form
 
     def save_model(self, request: HttpRequest, obj: Storage, form: ModelForm[Storage], change: bool) -> None:
         assert isinstance(form, StorageForm)  # noqa: S101
         form.apply(obj)
         form.store(obj, by=current_user(request))
-        if not change or RETEST_FIELDS & set(form.changed_data):
+        if form.generates_key:
+            notice = f"{obj.name} was saved. Add its public key to the server, then test the storage."
+            self.test_after_save(request, lambda: messages.warning(request, notice))
+        elif not change or RETEST_FIELDS & set(form.changed_data):
             self.test_after_save(
                 request, lambda: self._test(request, self.get_or_404(request, obj.pk), saved=True)
             )
@@ -110,6 +125,7 @@ class StorageAdmin(EditableAdmin[Storage]):
         if (storage := context["original"]) is not None:
             context["checks"] = operation_results(storage, readable=storage.can_manage)
             context["is_unused"] = storage.can_manage and _is_ready_but_unused(storage)
+            context["public_key"] = public_key_line(storage) if storage.can_manage else ""
             context["stuck"] = stuck_deletions(storage) if storage.can_manage else None
             context["encryption"] = encryption_status(storage) if storage.can_manage else None
             context |= {"swept": parse_report(storage.swept), "swept_on": last_sweep_time(storage)}
@@ -133,7 +149,12 @@ class StorageAdmin(EditableAdmin[Storage]):
     def where(self, storage: Storage) -> str:
         if storage.is_local:
             return storage.folder if getattr(storage, "can_manage", False) else "local directory"
-        return f"{storage.bucket}/{storage.prefix}" if storage.prefix else storage.bucket
+        base = storage.bucket
+        if storage.kind == StorageKind.SFTP:
+            if not getattr(storage, "can_manage", False):
+                return "SFTP server"
+            base = sftp_location(storage.ssh, storage.folder)
+        return f"{base}/{storage.prefix}" if storage.prefix else base
 
     @admin.display(description="last test", ordering="tested_at")
     def last_test(self, storage: Storage) -> SafeString:
@@ -254,6 +275,6 @@ def _delete_confirmation(storage: Storage, *, allowed: bool) -> Confirmation:
         title=f"Delete the storage {storage.name}",
         word=storage.name,
         lost=["The storage's settings, credentials and any stored private keys."],
-        kept=["The bucket or directory and all files in it."],
+        kept=["The bucket, container or directory and all files in it."],
         blocked=deletion_blockers(storage) if allowed else [READ_ONLY],
     )

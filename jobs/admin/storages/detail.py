@@ -1,8 +1,9 @@
-"""Sections of a storage's page: the results of its last test, and pending deletions of wiped accounts."""
+"""Sections of a storage's page: its last test, its public key, and pending deletions of wiped accounts."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -10,8 +11,14 @@ from django.contrib.auth.models import User
 from django.db.models import Count, Max, Sum
 
 from jobs.admin.common import formats
+from jobs.catalog.storages import is_private_key
+from jobs.crypto.fernet import CannotDecrypt
 from jobs.history.wipe import remaining_copies
 from jobs.models import Storage
+from jobs.models.storage import StorageKind
+from jobs.secrets import decrypt
+from jobs.util.ssh.errors import InvalidSshSetting
+from jobs.util.ssh.keys import authorized_keys_line
 
 
 @dataclass(frozen=True)
@@ -57,6 +64,10 @@ OPERATIONS: Mapping[str, Operation] = {
         "Backups still work, but retention and the trash cannot free space.",
     ),
 }
+OTHER_FIXES: Mapping[str, str] = {
+    StorageKind.SFTP: "Check the server and its login, and that the account may {} files in the directory.",
+    StorageKind.AZURE: "Check the account, container and secret. A SAS token needs the {} permission.",
+}
 REQUIRED_OPERATIONS = ("put", "get")  # A storage is unusable without these.
 
 
@@ -87,18 +98,43 @@ def operation_results(storage: Storage, *, readable: bool) -> list[OperationResu
     found = []
     for key, operation in OPERATIONS.items():
         error = str(result.get(key) or "")
-        fix = operation.local_fix if storage.is_local else operation.s3_fix
         found.append(
             OperationResult(
                 name=operation.label,
                 purpose=operation.purpose,
                 works=not error,
                 error=error if readable else "",
-                remedy=fix if error and readable else "",
+                remedy=_fix(storage, key) if error and readable else "",
                 is_blocking=bool(error) and key in REQUIRED_OPERATIONS,
             )
         )
     return [each for each in found if each.is_blocking][:1] or found
+
+
+def _fix(storage: Storage, key: str) -> str:
+    operation = OPERATIONS[key]
+    if storage.is_local:
+        return operation.local_fix
+    if storage.kind in OTHER_FIXES:
+        consequence = operation.s3_fix.partition(". ")[0]
+        return f"{consequence}. {OTHER_FIXES[storage.kind].format(operation.label)}"
+    if storage.instance_credentials:
+        return operation.s3_fix.replace("access key", "IAM role")
+    return operation.s3_fix
+
+
+def sftp_location(address: str, folder: str) -> str:
+    """Return an SFTP directory in the form USER@HOST/PATH, where ~ is the account's home."""
+    return f"{address}{folder}" if folder.startswith("/") else f"{address}/~/{folder}"
+
+
+def public_key_line(storage: Storage) -> str:
+    """Return an SFTP storage's line for authorized_keys, or "" if it has no usable key."""
+    if storage.kind == StorageKind.SFTP:
+        with suppress(CannotDecrypt, InvalidSshSetting):
+            if is_private_key(secret := decrypt(storage.sealed_secret, "")):
+                return authorized_keys_line(secret)
+    return ""
 
 
 def leftovers_by_storage(user: User | None) -> list[dict[str, Any]]:

@@ -15,7 +15,7 @@ from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases import metadata_database
 from jobs.databases.conninfo import without_marker
 from jobs.models import BackupCopy, BackupJob, Database, Storage
-from jobs.models.storage import CopyState
+from jobs.models.storage import CopyState, StorageKind
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import PgToolsError
 from jobs.secrets import decrypt
@@ -89,9 +89,8 @@ def _notice(storages: list[Storage], hosts: frozenset[str], subject: str) -> str
     machines = " and ".join(sorted({str(host) for host in places}))
     notice = f"No off-site copy: {subject} is stored only on {machines} (in {names})."
     endpoints = sorted({_endpoint_host(storage) for storage in storages if not storage.is_local})
-    return (
-        f"{notice} A bucket at {' or '.join(endpoints)} does not count as off-site." if endpoints else notice
-    )
+    what = "A storage" if any(storage.kind == StorageKind.SFTP for storage in storages) else "A bucket"
+    return f"{notice} {what} at {' or '.join(endpoints)} does not count as off-site." if endpoints else notice
 
 
 def _advice(entry: BackupStorages, hosts: frozenset[str]) -> str:
@@ -112,7 +111,8 @@ def _onsite_host(storage: Storage, hosts: frozenset[str]) -> str | None:
 
 
 def _endpoint_host(storage: Storage) -> str:
-    return (urlsplit(storage.endpoint).hostname or "").lower()
+    url = f"//{storage.ssh}" if storage.kind == StorageKind.SFTP else storage.endpoint
+    return (urlsplit(url).hostname or "").lower()
 
 
 @lru_cache(maxsize=1000)

@@ -6,6 +6,7 @@ delete the backup.
 
 from __future__ import annotations
 
+import posixpath
 import secrets
 from contextlib import suppress
 from dataclasses import dataclass
@@ -16,6 +17,7 @@ from django.conf import settings
 from jobs.catalog.storages import store_for
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.models import BackupCopy, Storage
+from jobs.models.storage import StorageKind
 from jobs.storage.base import PROBE_NAME, Store, StoreError
 
 RETRY_SECONDS = 5.0
@@ -79,4 +81,7 @@ def _local_path(location: Location) -> Path:
 
 def _object_address(location: Location) -> tuple[str, str, str, str]:
     row = location.storage
-    return row.kind, row.endpoint.rstrip("/").lower(), row.bucket, location.key
+    if row.kind == StorageKind.SFTP:
+        return row.kind, row.ssh, "", posixpath.join(row.folder, location.key)
+    account = row.access_key_id if row.kind == StorageKind.AZURE else ""
+    return row.kind, row.endpoint.rstrip("/").lower() or account, row.bucket, location.key

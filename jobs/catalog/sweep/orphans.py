@@ -28,7 +28,7 @@ from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage, TimelineLine,
 from jobs.models.history import Status
 from jobs.models.instance import instance_key, restored_at
 from jobs.models.queue import IN_QUEUE
-from jobs.models.storage import CopyState
+from jobs.models.storage import CopyState, StorageKind
 from jobs.storage.base import PROBE_NAME, ObjectInfo, ObjectMissing, Store, StoreError
 from jobs.storage.object_names import artifact_key, globals_key, key_with_prefix, manifest_key
 
@@ -131,7 +131,7 @@ class OrphanScanner:
         """
         artifact = manifest.get("artifact")
         named = str(artifact.get("key", "")) if isinstance(artifact, dict) else ""
-        if not self._storage.is_local:
+        if self._storage.kind not in (StorageKind.FOLDER, StorageKind.SFTP):
             return key in (named, key_with_prefix(named, self._storage.prefix))
         return named == key
 
@@ -142,7 +142,9 @@ def same_location_ids(storage: Storage) -> list[UUID]:
     An ownership transfer creates such a duplicate. Objects known to any of them are not orphans, and one
     user's objects must not be reported to another.
     """
-    location = {name: getattr(storage, name) for name in ("kind", "endpoint", "bucket", "folder")}
+    location = {name: getattr(storage, name) for name in ("kind", "endpoint", "bucket", "folder", "ssh")}
+    if storage.kind == StorageKind.AZURE and not storage.endpoint:  # The account determines the address.
+        location["access_key_id"] = storage.access_key_id
     return list(Storage.objects.filter(**location).values_list("id", flat=True))
 
 

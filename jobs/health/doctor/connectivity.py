@@ -72,7 +72,8 @@ def _prepare_storage_check(row: Storage) -> PreparedCheck:
     if not is_reachable_here(row):
         elsewhere = f"Not checked: it is a directory on the host {host_of(row.home)}."
         return lambda: warning(subject, elsewhere, BUCKET_REMEDY)
-    remedy = f"Check its settings and {row.endpoint or row.bucket or row.folder or settings.BACKUP_FOLDER}."
+    place = row.ssh or row.endpoint or row.bucket or row.folder or settings.BACKUP_FOLDER
+    remedy = f"Check its settings and {place}."
     try:
         store = store_for(row, retry_seconds=RETRY_SECONDS, to_write=True)
     except CannotDecrypt as error:
