@@ -87,8 +87,8 @@ class PublicStorageSettings(Settings):
     directory: str = Field(
         "",
         max_length=4096,
-        description="The directory on an SFTP server, or the absolute path of a local storage, which requires "
-        "a superuser.",
+        description="The directory on an SFTP server, or the absolute path of a local storage, which "
+        "requires a superuser.",
     )
     endpoint: str = Field(
         "", description="The API's URL, without the bucket or container. Default: Amazon's or Azure's."
