@@ -14,9 +14,10 @@ from schedules.models import Schedule
 from schedules.tick import tick
 from tests.e2e.axe import findings
 from tests.e2e.conftest import OpenPage
-from tests.e2e.flows import PASSWORD, PATIENCE, log_in, real_server, see_completed, see_queued, shot
+from tests.e2e.flows import PASSWORD, PATIENCE, log_in, real_server, see_completed, shot
 from tests.waiting import until
 
+TEAM = "Platform and data engineering"
 # Record the job events that reach the tab, across page loads.
 RECORD_EVENTS = """
 window.EventSource = class extends EventSource {
@@ -41,7 +42,7 @@ def switch_to(page: Page, name: str) -> None:
 
 def create_team(page: Page) -> None:
     page.goto("/admin/settings/teams/")
-    page.get_by_label("Name").fill("Platform")
+    page.get_by_label("Name").fill(TEAM)
     page.get_by_role("button", name="Create team").click()
     page.get_by_label("Username").fill("bob")
     page.get_by_role("button", name="Add member").click()
@@ -62,7 +63,10 @@ def test_an_operator_restores_a_backup_that_a_teammate_scheduled(
         admin = open_page(1280, "light")
         log_in(admin)
         create_team(admin)
-        switch_to(admin, "Platform")
+        switch_to(admin, TEAM)
+        for width in (320, 768, 1101, 1280):
+            admin.set_viewport_size({"width": width, "height": 844})
+            shot(admin, "team-header")
         admin.goto("/admin/jobs/database/add/")
         other_tab = admin.context.new_page()
         other_tab.goto("/admin/")
@@ -82,12 +86,12 @@ def test_an_operator_restores_a_backup_that_a_teammate_scheduled(
         page = open_page(390, "dark")
         page.context.add_init_script(RECORD_EVENTS)
         log_in(page, "bob")
-        switch_to(page, "Platform")
+        switch_to(page, TEAM)
         page.get_by_role("link", name="Restore …").first.click()
         page.get_by_label("New database:").check()
         expect(page.locator(".verdict .target")).to_contain_text(f"{shop.name}_", timeout=PATIENCE)
         page.get_by_role("button", name="Restore", exact=True).click()
-        see_queued(page)
+        page.wait_for_url("**/queuedjob/*/change/**", timeout=PATIENCE)
         until(lambda: page.evaluate("window.listening"), "the page listens")
         start_worker("--queue", "restore")
         see_completed(page)
