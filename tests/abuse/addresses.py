@@ -138,10 +138,10 @@ def _server(house: House) -> PitrServer:
 
 
 def _team(house: House) -> Team:
-    account = User.objects.get_or_create(username="team:ops")[0]
-    team = Team.objects.get_or_create(account=account, name="ops")[0]
-    team.memberships.get_or_create(member=house.ada.user, role="admin")
-    return team
+    """Return a team without members, so that the account's own pages stay as they are."""
+    name = f"team {house.ada.user.pk}"
+    account = User.objects.get_or_create(username=f"team:{name}")[0]
+    return Team.objects.get_or_create(account=account, name=name)[0]
 
 
 def _token(house: House) -> ApiToken:

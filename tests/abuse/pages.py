@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from html.parser import HTMLParser
 
+from dashboard.templatetags.acting import ACCOUNT_FIELD
+
 VOID = {"area", "base", "br", "col", "embed", "hr", "img", "input", "link", "meta", "source", "track", "wbr"}
 Attributes = list[tuple[str, str | None]]
 
@@ -41,7 +43,8 @@ class Page(HTMLParser):
         if self._form is None:
             return
         name, value = given.get("name") or "", given.get("value") or ""
-        if tag == "input" and name:
+        # A form with a changed account is refused unread, so tests that change fields would check nothing.
+        if tag == "input" and name and name != ACCOUNT_FIELD:
             self._input(name, value, given)
         elif tag == "select" and name:
             self._select = name
