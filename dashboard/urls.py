@@ -3,6 +3,7 @@ from django.urls import URLPattern, URLResolver, include, path
 from django.urls.resolvers import RoutePattern
 
 from dashboard.accounts import login_link, login_pages, second_factor_page, token_pages, views
+from dashboard.accounts.sso import views as sso
 from dashboard.teams import views as teams
 from dashboard.views import downloads, events, health, home, job_list, job_summary, settings, uploads, wipe
 
@@ -49,6 +50,10 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("admin/account/2fa/", guarded(second_factor_page.second_factor_page), name="2fa"),
     path("admin/login/code/", login_pages.code_page, name="login-code"),
     path("admin/account/sessions/", guarded(views.end_other_sessions), name="end-other-sessions"),
+    path("admin/account/sso/link/", guarded(sso.link), name="sso-link"),
+    path("admin/account/sso/unlink/", guarded(sso.unlink), name="sso-unlink"),
+    path("sso/login/", sso.start, name="sso-login"),
+    path("sso/callback/", sso.callback, name="sso-callback"),
     path("admin/checklist/dismiss/", guarded(home.dismiss_checklist), name="dismiss-checklist"),
     path(
         "admin/nightly-schedule/<uuid:database_id>/",

@@ -6,7 +6,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from pgbr import env, keys, paths, web_sizing
+from pgbr import env, keys, oidc, paths, web_sizing
 from pgbr.embedded import server
 from pgbr.logs import LOGGING as LOGGING
 
@@ -149,6 +149,7 @@ AXES_VERBOSE = False
 # django-allauth provides single sign-on only. Its adapter passes every login to `dashboard.accounts.login`.
 ACCOUNT_ADAPTER = "dashboard.accounts.adapter.AccountAdapter"
 ACCOUNT_EMAIL_VERIFICATION = "none"
+OIDC = oidc.read()
 
 ROOT_URLCONF = "pgbr.urls"
 WSGI_APPLICATION = "pgbr.wsgi.application"
@@ -295,4 +296,8 @@ SCHEDULE_CHOICES = "schedules.auto_discovery.template_choices"
 # The dotted path of the function with which `migrate` applies PGBR_CONFIG.
 APPLY_CONFIG = "dashboard.config.startup.apply_at_startup"
 # Dotted paths of additional `doctor` checks from outside the jobs app. Each returns findings.
-DOCTOR_CHECKS = ["schedules.doctor.check_schedules", "schedules.doctor.check_self_backup"]
+DOCTOR_CHECKS = [
+    "schedules.doctor.check_schedules",
+    "schedules.doctor.check_self_backup",
+    "dashboard.accounts.sso.doctor.check_sso",
+]

@@ -85,6 +85,7 @@ URL_RULES: dict[str, AccessRule] = {
     **dict.fromkeys(("account", "end-other-sessions", "tokens", "revoke-token"), ANYBODY),
     **dict.fromkeys(("login-code", "2fa"), ANYBODY),
     "wipe-my-data": ADMINISTER,
+    **dict.fromkeys(("sso-login", "sso-callback", "sso-link", "sso-unlink"), ANYBODY),
     # The Overview and Django's built-in views
     **dict.fromkeys(("admin:index", "admin:app_list", "admin:autocomplete", "admin:jsi18n"), VIEW),
     # The Jobs and Settings pages

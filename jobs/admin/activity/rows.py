@@ -65,6 +65,10 @@ VERBS = {
     "prune": "applied the retention policy of",
     "set password": "set the password of",
     "change password": "changed the password of",
+    "sign up": "created {} through single sign-on",
+    "link sso": "linked single sign-on to",
+    "unlink sso": "unlinked single sign-on from",
+    "follow groups": "changed the role of",
     "one-time link": "created a one-time login link for",
     "enable second factor": "turned on two-factor authentication for",
     "disable second factor": "removed the second factor of",
@@ -76,6 +80,8 @@ VERBS = {
     "remove member": "removed a member from",
 }
 LOCKED_OUT = "lock out"
+# Without a user, these actions come from the groups that the identity provider reported.
+SSO_ACTIONS = {"follow groups", "add member", "change member", "remove member"}
 FIELD_LABELS = {
     "url": "connection URL",
     "sslmode": "TLS mode",
@@ -260,7 +266,8 @@ def describe_event(action: str, kind: str, name: str, by: str) -> str:
     verb = VERBS.get(action, f"({action})")
     subject = name if action == "wipe" else _describe_object(type_label(kind), name)
     phrase = verb.replace("{}", subject) if "{}" in verb else f"{verb} {subject}"
-    return f"{by or 'A pgbr command'} {phrase}".strip()
+    actor = by or ("Single sign-on" if action in SSO_ACTIONS else "A pgbr command")
+    return f"{actor} {phrase}".strip()
 
 
 def _describe_object(kind: str, name: str) -> str:

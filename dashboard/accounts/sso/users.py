@@ -1,0 +1,199 @@
+"""Which user an identity logs in as, and what its groups grant.
+
+An identity is stored in allauth's `SocialAccount` as the issuer and a hash of the subject, with no token or
+claim except a label. Names and email addresses never select a user.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import re
+from contextlib import suppress
+from itertools import count
+from typing import Any
+
+from allauth.socialaccount.models import SocialAccount
+from django.conf import settings
+from django.contrib.auth.models import User
+from django.db import IntegrityError, transaction
+
+from dashboard.accounts import sessions
+from dashboard.accounts.initial_user import INITIAL_USERNAME
+from dashboard.accounts.sso.identity import MAX_NAME_LENGTH, Identity, SsoError
+from jobs import teams
+from jobs.audit import describe_changes, record_action, record_event
+from jobs.errors import NotFound
+from jobs.models import Membership, Team
+from jobs.roles import Role, role_of, set_role
+from pgbr.invocation import command
+
+log = logging.getLogger(__name__)
+
+HOW_TO_LINK = "log in with your password or a one-time link, and link single sign-on under Your account"
+
+
+def link_of(user: User) -> Any:
+    """Return the user's `SocialAccount` at the configured provider, or None."""
+    return SocialAccount.objects.filter(user_id=user.pk, provider=settings.OIDC.issuer).first()
+
+
+def user_for(identity: Identity) -> User:
+    """Return the identity's user, who may be new or inactive, after applying its groups.
+
+    Raises `SsoError`. A known user who no longer meets the rules first loses their sessions and the
+    memberships that came from groups.
+    """
+    known = _find(identity)
+    if refusal := _broken_rule(identity):
+        if known is not None:
+            _follow_teams(known.user, frozenset())
+            sessions.end_sessions(known.user)
+        raise SsoError(refusal)
+    try:
+        with transaction.atomic():
+            account = known or _sign_up(identity)
+            if account.user.is_active:
+                _follow_groups(account, identity)
+    except IntegrityError:
+        raise SsoError("Another login changed this user at the same time. Log in again.") from None
+    user: User = account.user
+    return user
+
+
+def link(user: User, identity: Identity) -> None:
+    """Let an identity log in as an existing user. Raises `SsoError`."""
+    if refusal := _broken_rule(identity):
+        raise SsoError(refusal)
+    if link_of(user) is not None:
+        raise SsoError("Your user is already linked. Unlink it under Your account first.")
+    try:
+        with transaction.atomic():
+            account = SocialAccount.objects.create(user=user, **_key(identity))
+            record_action(user, "link sso", user, issuer=account.provider, identity=identity.label)
+            _follow_groups(account, identity)
+    except IntegrityError:
+        raise SsoError(
+            f"{identity.label} already logs in as another user. Unlink it there, or ask a superuser to "
+            "delete that user."
+        ) from None
+
+
+@transaction.atomic
+def unlink(user: User) -> None:
+    """Remove the user's link, and the memberships that would no longer follow their groups."""
+    if not user.has_usable_password():
+        raise SsoError("You have no password, so you could not log in again. Ask for a one-time link first.")
+    if (account := link_of(user)) is not None:
+        account.delete()
+        record_action(user, "unlink sso", user, issuer=account.provider)
+        _follow_teams(user, frozenset())
+
+
+def find_team(name: str) -> Team | None:
+    return Team.objects.filter(name__iexact=name).first()
+
+
+def _key(identity: Identity) -> dict[str, str]:
+    # A subject can have 255 characters, and the column holds 191.
+    subject = hashlib.sha256(identity.subject.encode(errors="surrogatepass")).hexdigest()
+    return {"provider": settings.OIDC.issuer, "uid": subject}
+
+
+def _find(identity: Identity) -> Any:
+    return SocialAccount.objects.select_related("user").filter(**_key(identity)).first()
+
+
+def _broken_rule(identity: Identity) -> str:
+    """Return why the allowed domains and groups exclude the identity, or "" if they do not."""
+    oidc, domain = settings.OIDC, identity.verified_email.rpartition("@")[2]
+    # Some other letters become ASCII in lower case.
+    in_domain = domain.isascii() and domain.lower() in oidc.allowed_domains
+    if not oidc.has_rules or in_domain or identity.groups.intersection(oidc.allowed_groups):
+        return ""
+    reasons = []
+    if oidc.allowed_domains:
+        reasons.append(
+            "its email domain is not in OIDC_ALLOWED_DOMAINS"
+            if domain
+            else "it has no verified email address"
+        )
+    if oidc.allowed_groups:
+        reasons.append(
+            "none of its groups is in OIDC_ALLOWED_GROUPS"
+            if identity.groups
+            else f"the provider sent no groups in the claim {oidc.groups_claim!r}"
+        )
+    return f"Access is denied for {identity.label}: {', and '.join(reasons)}. Ask your administrator."
+
+
+def _sign_up(identity: Identity) -> Any:
+    oidc, email = settings.OIDC, identity.verified_email
+    if not oidc.has_rules:
+        raise SsoError(
+            f"No user is linked to {identity.label}, and sign-up is closed. If you have a user, "
+            f"{HOW_TO_LINK}. Otherwise ask a superuser for one."
+        )
+    if not User.objects.filter(is_superuser=True).exists():
+        raise SsoError(f"pgbr has no superuser yet. Run `{command('login_link')}` on the server first.")
+    # A second user would hide the person's databases from them, or evade a deactivation.
+    linked = SocialAccount.objects.filter(provider=oidc.issuer).values("user_id")
+    if email and User.objects.filter(email__iexact=email).exclude(pk__in=linked).exists():
+        raise SsoError(f"A user with the address {email} already exists. If it is yours, {HOW_TO_LINK}.")
+    user = User.objects.create_user(_free_username(identity.name), email, is_staff=True)
+    role = _role_for(identity.groups)
+    set_role(user, role)
+    record_action(user, "sign up", user, issuer=oidc.issuer, role=role.group)
+    return SocialAccount.objects.create(user=user, extra_data={"signed_up": True}, **_key(identity))
+
+
+def _free_username(wanted: str) -> str:
+    """Return a valid, unused username. It has no colon, so it cannot name a team's account."""
+    base = re.sub(r"[^\w.@+-]+", "-", User.normalize_username(wanted)).strip("-")[:MAX_NAME_LENGTH] or "user"
+    names = (base if number == 1 else f"{base}-{number}" for number in count(1))
+    return next(
+        name
+        for name in names
+        if name.lower() != INITIAL_USERNAME and not User.objects.filter(username__iexact=name).exists()
+    )
+
+
+def _role_for(groups: frozenset[str]) -> Role:
+    granted = (Role[rule.role.upper()] for rule in settings.OIDC.roles if rule.group in groups)
+    return max(granted, default=Role[settings.OIDC.default_role.upper()])
+
+
+def _follow_groups(account: Any, identity: Identity) -> None:
+    user = account.user
+    account.extra_data["label"] = identity.label
+    account.save()
+    if settings.OIDC.roles and account.extra_data.get("signed_up") and not user.is_superuser:
+        old, new = role_of(user), _role_for(identity.groups)
+        if old != new:
+            set_role(user, new)
+            detail = describe_changes(["role"], {"role": old.group}, {"role": new.group}, shown=["role"])
+            name, pk = user.get_username(), user.pk
+            record_event("follow groups", "user", name, by=None, object_id=str(pk), owner_id=pk, **detail)
+    _follow_teams(user, identity.groups)
+
+
+def _follow_teams(user: User, groups: frozenset[str]) -> None:
+    """Make the memberships from single sign-on match the groups. Those that an admin set are kept."""
+    wanted: dict[Team, Role] = {}
+    for rule in settings.OIDC.teams:
+        if rule.group not in groups:
+            continue
+        if (team := find_team(rule.team)) is None:
+            log.warning("OIDC_GROUP_TEAMS names the team %r, which does not exist.", rule.team)
+        else:
+            wanted[team] = max(Role[rule.role.upper()], wanted.get(team, Role.VIEWER))
+    current = {row.team: row for row in Membership.objects.filter(member=user).select_related("team")}
+    # Each change locks its team, so a fixed order keeps two logins from deadlocking.
+    for team in sorted(wanted.keys() | current.keys(), key=lambda each: each.pk):
+        if team in current and not current[team].from_sso:
+            continue
+        with suppress(NotFound):  # The team or the membership was deleted meanwhile.
+            if team in wanted:
+                teams.set_member(team, user, wanted[team], by=None, from_sso=True)
+            else:
+                teams.remove_member(team, user, by=None)
