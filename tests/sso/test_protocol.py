@@ -34,6 +34,7 @@ def test_login_returns_to_a_local_page(sso: Sso, wanted: str, reached: str) -> N
     answer = sso.client.get(sso.callback_url(start=f"/sso/login/?next={wanted}"))
     assert (answer.headers["Location"], str(sso.user)) == (reached, "ada")
     assert sso.client.get(reached).status_code == 200
+    assert sso.client.session.get_expiry_age() > 86400
 
 
 def test_request_uses_base_url_and_takes_no_parameters_from_the_visitor(sso: Sso) -> None:

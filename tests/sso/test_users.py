@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -11,9 +12,10 @@ from django.contrib.auth.models import User
 from django.urls import reverse
 
 from jobs import teams
-from jobs.models import ActivityEvent, Membership, SecondFactor
+from jobs.models import ActivityEvent, Membership
 from jobs.roles import Role, role_of, set_role
 from pgbr.oidc import RoleRule, TeamRule
+from tests.dashboard.accounts.authenticator import code_for
 from tests.sso.conftest import ADA, PASSWORD, Sso
 from tests.sso.provider import serving
 
@@ -192,9 +194,12 @@ def test_role_follows_groups_only_if_they_are_mapped(sso: Sso) -> None:
 
 def test_second_factor_is_needed_after_single_sign_on(sso: Sso) -> None:
     sso.log_in()
-    SecondFactor.objects.create(user=User.objects.get(username="ada"))
+    key = re.findall('id="totp-key"[^>]*>([^<]*)', sso.client.get(reverse("2fa")).text)[0]
+    sso.client.post(reverse("2fa"), {"code": code_for(key)})
     assert (sso.log_in().headers["Location"], sso.user) == (reverse("login-code"), None)
     assert sso.client.get("/admin/").status_code == 302
+    sso.client.post(reverse("login-code"), {"code": code_for(key, steps=1)})
+    assert str(sso.user) == "ada"
 
 
 def test_required_second_factor_confines_a_new_user(sso: Sso) -> None:
@@ -253,6 +258,7 @@ def test_linking_is_refused(sso: Sso) -> None:
 
 def test_user_without_a_password_cannot_unlink(sso: Sso) -> None:
     sso.log_in()
+    assert "Change password" not in sso.client.get("/admin/account/").text
     assert "You have no password" in sso.client.post("/admin/account/sso/unlink/").text
     assert SocialAccount.objects.exists()
 

@@ -29,6 +29,7 @@ log = logging.getLogger(__name__)
 
 View = Callable[[HttpRequest], HttpResponse]
 MAX_NEXT_LENGTH = 2000  # It is stored in the session of an anonymous visitor.
+ANONYMOUS_SESSION_SECONDS = 600  # As long as allauth accepts the state. A login resets it.
 
 
 def _sso_view(view: View) -> View:
@@ -55,7 +56,9 @@ def start(request: HttpRequest) -> HttpResponse:
     next_url = local_url(request, request.GET.get("next", "")[:MAX_NEXT_LENGTH])
     if request.user.is_authenticated:
         return HttpResponseRedirect(next_url)
-    return HttpResponseRedirect(protocol.begin(request, next_url=next_url))
+    url = protocol.begin(request, next_url=next_url)
+    request.session.set_expiry(ANONYMOUS_SESSION_SECONDS)
+    return HttpResponseRedirect(url)
 
 
 @require_GET
