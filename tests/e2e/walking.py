@@ -12,7 +12,7 @@ MOST = 150  # The maximum kinds of pages. More would mean that `kind` distinguis
 LINKS = """Array.from(document.querySelectorAll("a[href]:not([download])"),
   (link) => new URL(link.getAttribute("href"), location).href)"""
 ID = re.compile(r"/(?:[0-9a-f]{8}-[0-9a-f-]{27}|\d+)(?=/|$)")
-SENT_AS_FILE = re.compile(r"/download$")
+SENT_AS_FILE = re.compile(r"/(?:download|openapi\.json)$")
 # Query parameters that only sort or paginate a list, or lead back to it.
 ASIDE = {"o", "p", "_facets", "_changelist_filters", "_popup", "_to_field"}
 PASSWORD = "a-long-passphrase"  # The password of every test user.
