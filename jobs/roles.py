@@ -228,6 +228,10 @@ def refusal_message(user: User, needed: Role | None) -> str:
                 f"This action requires {required}, but {person_of(owner).get_username()} has "
                 f"{role_of(owner).phrase} in the team {team.name}. An admin of the team can change the role."
             )
+        if needed is None:
+            return (
+                f"This action requires a superuser, but {owner.get_username()} is not one. Ask a superuser."
+            )
         return (
             f"This action requires {required}, but {owner.get_username()} has {role_of(owner).phrase}. "
             "A superuser can change the role."

@@ -79,7 +79,7 @@ class Command(PgbrCommand):
 
     def _report(self, result: DataDirectory) -> None:
         server, last = result.route.target.server, result.stop.last_commit_at
-        as_owner = ["sudo", "-u", result.owner.name] if result.owner else []
+        as_owner = ["runuser", "-u", result.owner.name, "--"] if result.owner else []  # only as root
         start = [*as_owner, str(result.programs / "pg_ctl"), "-D", str(result.path), "start"]
         connect = [*as_owner, str(result.programs / "psql"), "-h", str(result.path), "-U", "postgres"]
         self.print_line(printable(f"Recovered {server.name} (PostgreSQL {server.major}) into {result.path}."))
