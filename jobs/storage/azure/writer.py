@@ -34,6 +34,10 @@ T = TypeVar("T")
 ABORT_SECONDS = 5.0  # A hung storage must not delay a cancellation or shutdown.
 
 
+class _OnlyBlocksExist(StoreError):
+    """The storage counts a killed writer's uncommitted blocks as a blob. A block list still replaces them."""
+
+
 class AzureWriter(Writer):
     """A writer for one block blob.
 
@@ -85,12 +89,15 @@ class AzureWriter(Writer):
     def commit(self) -> None:
         if self._finished:
             raise ValueError("this object is committed or aborted")
+        if not self.token:
+            try:
+                self._publish("write the blob", self._put)
+            except _OnlyBlocksExist:
+                self._start_blocks()
         if self.token:
             self._send_buffer()
             self._sender.drain()
             self._publish("complete the upload", self._commit_blocks)
-        else:
-            self._publish("write the blob", self._put)
         self._verify()
         self._finished = True
         self._sender.close(0)
@@ -111,8 +118,7 @@ class AzureWriter(Writer):
     def _next_block(self) -> None:
         if self._buffer is not None:
             if not self.token:
-                self.token = self._nonce
-                self._on_token(self.token)
+                self._start_blocks()
             self._send_buffer()
         if self._blocks >= MAX_BLOCKS:
             raise StoreError(
@@ -121,6 +127,10 @@ class AzureWriter(Writer):
             )
         self._buffer = self._sender.acquire_buffer(block_size(self._blocks + 1, self._size_hint))
         self._view, self._filled = memoryview(self._buffer), 0
+
+    def _start_blocks(self) -> None:
+        self.token = self._nonce
+        self._on_token(self.token)
 
     def _send_buffer(self) -> None:
         if self._buffer is not None and self._filled:
@@ -179,9 +189,11 @@ class AzureWriter(Writer):
         try:
             self._run(lambda: self._container.call_blob(doing, self._key, request))
         except (AlreadyExists, BlocksMissing, ConditionNotMet, Immutable) as error:
-            found = None
-            with suppress(ObjectMissing, AccessDenied):
+            found, missing = None, False
+            try:
                 found = self._head()
+            except (ObjectMissing, AccessDenied) as reason:
+                missing = isinstance(reason, ObjectMissing)
             if found is not None and found.writer == self._nonce:
                 self._confirmed = self._confirmed and bool(self.token)  # A small blob's digest was lost.
                 return
@@ -189,6 +201,8 @@ class AzureWriter(Writer):
             if self._overwrite or (found is None and not isinstance(error, AlreadyExists)):
                 raise
             where = self._container.describe_location(self._key)
+            if missing and not self.token:
+                raise _OnlyBlocksExist(f"{where} has uncommitted blocks.") from error
             raise AlreadyExists(f"{where} already exists. pgbr never overwrites an object.") from error
 
     def _verify(self) -> None:

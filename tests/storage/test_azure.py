@@ -1,0 +1,265 @@
+"""The Azure store on Azurite: credentials, outages, stopping and unfinished uploads."""
+
+from __future__ import annotations
+
+import logging
+import time
+import traceback
+from base64 import b64encode
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from jobs.storage.azure import container as container_module
+from jobs.storage.azure import store as store_module
+from jobs.storage.azure import writer as writer_module
+from jobs.storage.azure.blocks import MIN_BLOCK_BYTES as BLOCK
+from jobs.storage.azure.store import AzureStore
+from jobs.storage.base import AlreadyExists, ObjectMissing, StoreError, StoreInterrupted, Writer
+from tests.azurite.server import ACCOUNT, KEY, Azurite
+from tests.proxy import Proxy
+from tests.storage.stores import content, fetch, save
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
+NAME = "db/one.dump"
+
+
+@pytest.fixture
+def proxy(azurite: Azurite) -> Iterator[Proxy]:
+    with Proxy(("127.0.0.1", azurite.port)) as made:
+        yield made
+
+
+@pytest.fixture
+def proxied(azurite: Azurite, container: str, proxy: Proxy) -> AzureStore:
+    return azurite.store(container, endpoint=f"{proxy.url}/{ACCOUNT}")
+
+
+def begin(store: AzureStore, azurite: Azurite, container: str, key: str) -> Writer:
+    """Start an upload, and wait until its only full block is stored."""
+    writer = store.writer(key)
+    writer.write(bytes(BLOCK + 1))
+    until(lambda: key in azurite.unfinished(container), "the block is stored")
+    return writer
+
+
+def test_a_connection_string_and_a_sas_url_are_enough(azurite: Azurite, container: str) -> None:
+    connection_string = f"AccountName={ACCOUNT};AccountKey={KEY};BlobEndpoint={azurite.endpoint};\r\n"
+    for secret in (connection_string, f"{azurite.endpoint}/{container}?{azurite.sas(container)}"):
+        store = azurite.store(container, account="", endpoint="", secret=secret)
+        store.prepare()
+        assert set(probe_errors(store)) == {None}
+        save(store, "db/ä b+%20#?.dump", content(BLOCK + 1))
+        (found,) = store.list()
+        assert fetch(store, found.key) == content(BLOCK + 1)
+        store.delete(found.key)
+
+
+def probe_errors(store: AzureStore) -> list[str | None]:
+    probe = store.probe()
+    return [probe.put, probe.get, probe.list, probe.delete]
+
+
+def test_a_token_needs_neither_list_nor_delete(azurite: Azurite, container: str) -> None:
+    store = azurite.store(container, secret=azurite.sas(container, "rw"))
+    store.prepare()
+    probe = store.probe()
+    assert probe.usable
+    assert "lacks this permission" in str(probe.list)
+    assert "lacks this permission" in str(probe.delete)
+    begin(store, azurite, container, NAME).abort()
+    store.discard_all(NAME)
+    save(store, NAME, content(BLOCK + 1))
+    with pytest.raises(AlreadyExists):
+        save(store, NAME, b"second")
+
+
+def test_wrong_and_expired_credentials_fail_at_once(azurite: Azurite, container: str) -> None:
+    for secret in (b64encode(bytes(64)).decode(), azurite.sas(container, hours=-1)):
+        store = azurite.store(container, secret=secret)
+        with pytest.raises(StoreError, match=r"the container, container test-.*has not expired") as raised:
+            store.prepare()
+        assert not raised.value.transient
+        assert all(probe_errors(store))
+
+
+def test_a_missing_container_is_not_a_missing_backup_and_only_a_key_creates_it(azurite: Azurite) -> None:
+    store = azurite.store("absent")
+    for use in (store.stat, store.delete, lambda key: fetch(store, key)):
+        with pytest.raises(StoreError, match="Create the container") as raised:
+            use(NAME)
+        assert not isinstance(raised.value, ObjectMissing)
+    with pytest.raises(StoreError, match="not allowed to create it"):
+        azurite.store("absent", secret=azurite.sas("absent")).prepare()
+    store.prepare()
+    assert list(store.list()) == []
+
+
+def test_a_token_is_in_no_error_and_no_log(
+    azurite: Azurite, container: str, proxy: Proxy, caplog: pytest.LogCaptureFixture
+) -> None:
+    token = azurite.sas(container)
+    store = azurite.store(container, endpoint=f"{proxy.url}/{ACCOUNT}", secret=token, retry_seconds=0.1)
+    with caplog.at_level(logging.DEBUG), caplog.at_level(logging.DEBUG, "urllib3"):
+        store.put_bytes(NAME, b"x")
+        proxy.refuse()
+        with pytest.raises(StoreError, match="unreachable") as raised:
+            fetch(store, NAME)
+    assert raised.value.transient
+    shown = caplog.text + "".join(traceback.format_exception(raised.value))
+    assert "sig=..." in shown
+    assert shown.count("sig=") == shown.count("sig=...")
+
+
+def test_netrc_does_not_replace_the_signature(
+    store_in_azure: AzureStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "netrc").write_text("default login ada password other\n")
+    monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
+    store_in_azure.prepare()
+
+
+def test_a_key_cannot_leave_the_container(store_in_azure: AzureStore) -> None:
+    for key in ("../other/x", "a/./b", ""):
+        with pytest.raises(StoreError, match="not a valid blob name"):
+            store_in_azure.delete(key)
+
+
+def test_listing_follows_pages_and_skips_directories(
+    azurite: Azurite, container: str, store_in_azure: AzureStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(store_module, "PAGE_SIZE", 2)
+    azurite.client(container).upload_blob("db", b"", metadata={"hdi_isfolder": "true"})
+    keys = [f"db/{number}" for number in range(4)]
+    for key in keys:
+        store_in_azure.put_bytes(key, b"")
+    assert [info.key for info in store_in_azure.list()] == keys
+
+
+def test_only_the_named_unfinished_uploads_are_removed(
+    azurite: Azurite, container: str, store_in_azure: AzureStore
+) -> None:
+    store, now = store_in_azure, datetime.now(UTC)
+    store.put_bytes("wal/empty", b"")
+    keys = ["aborted", "all", "token", "wal/old", "wall/other"]
+    writers = {key: begin(store, azurite, container, key) for key in keys}
+    store.discard("all", writers["token"].token)
+    store.discard_stale("wal/", now - timedelta(hours=1))
+    assert azurite.unfinished(container) == keys
+    writers["aborted"].abort()
+    store.discard_all("all")
+    store.discard("token", writers["token"].token)
+    store.discard_stale("wal/", now + timedelta(hours=1))
+    assert azurite.unfinished(container) == ["wall/other"]
+    assert [info.key for info in store.list()] == ["wal/empty"]
+    for writer in writers.values():
+        writer.abort()
+
+
+def test_a_blob_that_is_committed_during_a_discard_survives(
+    azurite: Azurite, container: str, store_in_azure: AzureStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writer = begin(store_in_azure, azurite, container, NAME)
+
+    def commit_now(_block: str, _before: datetime) -> bool:
+        writer.commit()
+        return True
+
+    monkeypatch.setattr(store_module, "is_older", commit_now)
+    store_in_azure.discard_stale("db/", datetime.now(UTC))
+    assert store_in_azure.stat(NAME).size == BLOCK + 1
+
+
+@pytest.mark.parametrize("data", [b"", b"small"])
+def test_abandoned_blocks_do_not_occupy_a_key(
+    azurite: Azurite, container: str, store_in_azure: AzureStore, data: bytes
+) -> None:
+    abandoned = begin(store_in_azure, azurite, container, NAME)
+    store_in_azure.put_bytes(NAME, data)
+    abandoned.abort()
+    assert fetch(store_in_azure, NAME) == data
+
+
+def test_too_many_blocks_fail_clearly(store_in_azure: AzureStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(writer_module, "MAX_BLOCKS", 1)
+    with pytest.raises(StoreError, match="does not fit"):
+        save(store_in_azure, NAME, bytes(BLOCK + 1))
+    assert list(store_in_azure.list()) == []
+
+
+def test_the_storage_checks_the_digest_of_each_block(
+    store_in_azure: AzureStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with store_in_azure.writer("small") as writer:
+        writer.write(b"data")
+        writer.commit()
+    assert writer.verified
+    monkeypatch.setattr(writer_module, "_md5", lambda _data: bytes(16))
+    with pytest.raises(StoreError, match="MD5"):
+        save(store_in_azure, NAME, bytes(BLOCK + 1))
+    assert [info.key for info in store_in_azure.list()] == ["small"]
+
+
+def test_uploads_and_reads_outlast_busy_answers_and_broken_connections(
+    proxied: AzureStore, proxy: Proxy
+) -> None:
+    data = content(3 * BLOCK + 5)
+    proxy.answer_503(2)
+    proxy.halve(upwards=True)
+    save(proxied, NAME, data)
+    proxy.answer(500)
+    proxy.cut_after(BLOCK // 2)
+    assert fetch(proxied, NAME) == data
+    assert len(+proxy.bites) >= 3, proxy.bites
+
+
+@pytest.mark.parametrize(("size", "pattern"), [(10, b"x-ms-blob-type"), (BLOCK + 1, b"comp=blocklist")])
+def test_a_lost_answer_to_the_commit_is_not_a_conflict(
+    proxied: AzureStore, proxy: Proxy, size: int, pattern: bytes
+) -> None:
+    proxy.lose_answer(pattern)
+    save(proxied, NAME, content(size))
+    assert proxy.lost.is_set()
+    assert fetch(proxied, NAME) == content(size)
+
+
+@pytest.mark.parametrize("relied_on", [False, True])
+def test_a_failed_commit_removes_its_blob_unless_something_relies_on_it(
+    azurite: Azurite, container: str, proxy: Proxy, relied_on: bool
+) -> None:
+    store = azurite.store(container, endpoint=f"{proxy.url}/{ACCOUNT}", retry_seconds=0)
+    proxy.lose_answer(b"x-ms-blob-type")
+    writer = store.writer(NAME)
+    writer.relied_on = lambda: relied_on
+    with pytest.raises(StoreError, match="unreachable"):
+        writer.commit()
+    writer.abort()
+    until(lambda: len(list(store.list())) == relied_on, "the blob is removed or kept")
+
+
+def test_a_blob_that_is_replaced_during_a_read_fails_it(store_in_azure: AzureStore) -> None:
+    store_in_azure.put_bytes(NAME, bytes(BLOCK))
+    chunks = store_in_azure.read(NAME)
+    next(chunks)
+    store_in_azure.put_bytes(NAME, content(BLOCK), overwrite=True)
+    with pytest.raises(StoreError, match="was replaced"):
+        next(chunks)
+
+
+@pytest.mark.parametrize("fault", ["stall", "refuse"])
+def test_stop_ends_every_wait(
+    proxied: AzureStore, proxy: Proxy, fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(container_module, "STOP_GRACE_SECONDS", 0)
+    monkeypatch.setattr(writer_module, "ABORT_SECONDS", 0.2)
+    getattr(proxy, fault)()
+    started = time.monotonic()
+    for size in (1, BLOCK + 1, 6 * BLOCK):
+        with pytest.raises(StoreInterrupted):
+            save(proxied, NAME, bytes(size), stop=lambda: True)
+    with pytest.raises(StoreInterrupted):
+        next(proxied.read(NAME, stop=lambda: True))
+    assert time.monotonic() - started < container_module.READ_SECONDS / 2
