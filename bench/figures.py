@@ -116,6 +116,21 @@ def fleet(result: Result) -> list[str]:
     ]
 
 
+def storages(result: Result) -> list[str]:
+    times, memory = _by("way", _rows(result, "Backups")), _by("target", _rows(result, "Memory"))
+    rows = []
+    for ratio in _rows(result, "Ratios"):
+        bare, ours = times[ratio["to"]], times[ratio["of"]]
+        growth = f"{memory[ours['way']]['growth']} MB"
+        rows.append([bare["way"], f"{bare['seconds']:.2f} s", "baseline", ""])
+        rows.append([ours["way"], f"{ours['seconds']:.2f} s", _ratio(ratio), growth])
+    return [
+        f"Uncompressed dumps of {ours['stored']:,.0f} MB went to Azurite and OpenSSH on the same cores. "
+        f"Growth is that of a new worker, and includes importing the client library. {_rounds(result)}",
+        markdown(["Method", "Time", "Ratio", "Worker growth"], rows),
+    ]
+
+
 def pitr(result: Result) -> list[str]:
     facts = result["facts"]
     ours, bare = _rows(result, "Base backups")
@@ -249,6 +264,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "fleet": ("Many databases", fleet),
     "tables": ("Many tables", tables),
     "pitr": ("Point-in-time recovery", pitr),
+    "storages": ("Azure and SFTP", storages),
     "idle": ("Idle memory and CPU", idle),
     "memory": ("Memory during jobs", memory),
     "queue": ("Queue throughput", queue),
