@@ -190,7 +190,7 @@ def _owner_of_subject(request: HttpRequest) -> int | None:
 def _admin_models(url_name: str) -> tuple[Any, ...]:
     """Return the models to search for an admin URL name such as "jobs_backupjob_change"."""
     try:
-        model = apps.get_model(*url_name.split("_")[:2])
+        model = apps.get_model(".".join(url_name.split("_")[:2]))
     except (LookupError, ValueError):
         return ()
     return (model, *(each for each in JOB_MODELS if each is not model)) if model in JOB_MODELS else (model,)
