@@ -79,7 +79,7 @@ GROUPS = {
     },
     "Users": {
         "login_link": "Print a one-time link that sets a password and logs in",
-        "reset_2fa": "Remove the second factor of a user who lost their device",
+        "reset_2fa": "Remove a second factor after a device is lost",
         "createsuperuser": "Create a superuser",
         "changepassword": "Change a user's password",
         "create_token": "Create an API token and print it",
