@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import textwrap
 from contextlib import suppress
 from datetime import timedelta
@@ -102,13 +101,15 @@ def _unconfirmed_secret(request: HttpRequest) -> str:
     return secret
 
 
-def _qr_code(text: str) -> str:
-    """Return a QR code as a data: URL, which the Content-Security-Policy allows for images."""
+def _qr_code(text: str) -> dict[str, Any]:
+    """Return a QR code's `size` in modules, including its margin, and the SVG `path` of the dark ones."""
     import qrcode
-    from qrcode.image.svg import SvgPathFillImage
 
-    svg = qrcode.make(text, image_factory=SvgPathFillImage).to_string()
-    return f"data:image/svg+xml;base64,{base64.b64encode(svg).decode()}"
+    code = qrcode.QRCode()
+    code.add_data(text)
+    rows = code.get_matrix()
+    dark = ((x, y) for y, row in enumerate(rows) for x, is_dark in enumerate(row) if is_dark)
+    return {"size": len(rows), "path": "".join(f"M{x} {y}h1v1h-1z" for x, y in dark)}
 
 
 def _render(

@@ -19,8 +19,7 @@ def test_set_up_and_log_in(open_page: OpenPage, user: User) -> None:
     page.goto("/admin/")
     give_name(page, "ada", PASSWORD)
     expect(page.get_by_text("This server requires two-factor authentication.")).to_be_visible()
-    page.wait_for_load_state()
-    assert page.get_by_alt_text("QR code").evaluate("image => image.naturalWidth") > 0
+    expect(page.get_by_role("img", name="QR code").locator("path")).to_be_visible()
     assert not sticks_out(page)
     key = page.locator("#totp-key").inner_text()
     page.get_by_label("Six-digit code").fill(code_for(key))
