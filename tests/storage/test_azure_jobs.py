@@ -19,11 +19,13 @@ from schedules.prune.task import prune_due
 from schedules.retention import Policy
 from schedules.spec import Plan, Target
 from tests import servers
-from tests.azurite.server import Azurite
+from tests.azurite.server import ACCOUNT, KEY, Azurite
 from tests.backup.conftest import Backups, MakeSource
 from tests.backup.conftest import backups as backups
 from tests.backup.conftest import make_source as make_source
 from tests.backup.conftest import tool_folders as tool_folders
+from tests.management.conftest import Call
+from tests.management.conftest import call as call
 from tests.pitr import stored
 from tests.pitr.test_import import fill, lose_metadata, run_import
 from tests.restore.conftest import Restores, completed, number
@@ -72,8 +74,11 @@ def test_encrypted_backups_are_copied_pruned_imported_and_restored(
     assert number(server, name, "SELECT count(*) FROM notes") == 80000
 
 
-def test_wal_files_are_stored_scanned_and_imported(azurite: Azurite, superuser: User) -> None:
-    storage = Storage.objects.create(user=superuser, name="azure", prefix="some/prefix", **azurite.columns())
+def test_wal_files_are_stored_scanned_and_imported(azurite: Azurite, superuser: User, call: Call) -> None:
+    pasted = f"AccountName={ACCOUNT};AccountKey={KEY};BlobEndpoint={azurite.endpoint};\r\n"
+    said = call("add_storage", "vault", "--container", "created", "--azure-secret-file", "-", stdin=pasted)
+    assert said.code == 0, said.err
+    storage = Storage.objects.get(name="vault")
     old = fill(superuser, storage)
     before, windows = keys(storage), stored.spans(old)
     lose_metadata()
