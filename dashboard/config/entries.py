@@ -24,6 +24,8 @@ KEEP_STORED = "To keep the stored value, remove this line."
 OMISSION_HINTS = {
     "client_key": KEEP_STORED,
     "secret_access_key": KEEP_STORED,
+    "ssh_password": KEEP_STORED,
+    "azure_secret": KEEP_STORED,
     "secret": f"{KEEP_STORED} A new webhook then gets a generated secret.",
 }
 

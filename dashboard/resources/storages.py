@@ -39,7 +39,7 @@ from jobs.catalog.download import probe_storage
 from jobs.catalog.encryption import missing_key_warning, set_encryption
 from jobs.catalog.lost_wal import MISSING
 from jobs.catalog.storage_rules import READ_ONLY, can_edit, delete_storage, lock_visible, visible_storages
-from jobs.catalog.storages import default_storage_rows, is_private_key
+from jobs.catalog.storages import default_storage_rows
 from jobs.crypto import age
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound
@@ -47,6 +47,7 @@ from jobs.models import BackupCopy, Storage, WalFile
 from jobs.models.storage import CopyState, Origin, StorageKind
 from jobs.roles import Role, has_role, require_all_databases, require_role, sees_all_users
 from jobs.secrets import decrypt
+from jobs.storage.sftp.transport import is_private_key
 
 KINDS = {
     "local": StorageKind.FOLDER,

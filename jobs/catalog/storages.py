@@ -115,11 +115,6 @@ BACKENDS: dict[str, Callable[[Storage, float | None, bool], Store]] = {
 }
 
 
-def is_private_key(secret: str) -> bool:
-    """Return whether an SFTP storage's secret is a private key. Otherwise it is a password."""
-    return "PRIVATE KEY-----" in secret
-
-
 def stored_private_keys(row: Storage) -> list[str]:
     """Return the private age keys stored for a storage. Raise `jobs.crypto.fernet.CannotDecrypt`."""
     return decrypt(row.sealed_keys, f"The private keys of storage {row.name!r}").splitlines()

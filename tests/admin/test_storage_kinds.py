@@ -93,6 +93,7 @@ def test_bad_settings_name_the_setting_and_the_fix(superuser: User) -> None:
         (SFTP | {"directory": ""}, "directory", "required"),
         (SFTP | {"ssh_key": SECRET}, "ssh_key", "damaged"),
         (SFTP | {"ssh_password": generate_private_key()}, "ssh_password", "This is a private key"),
+        (SFTP | {"ssh_password": "a\nb"}, "ssh_password", "several lines"),
         (SFTP | {"ssh_key": SECRET, "ssh_password": SECRET}, "ssh_password", "not both"),
         (SFTP | {"instance_credentials": True}, "instance_credentials", "whose type is s3"),
         (AZURE | {"azure_secret": ""}, "azure_secret", "required"),

@@ -94,3 +94,7 @@ def test_each_type_shows_only_its_fields_and_sftp_confirms_the_host_key(
         expect(page.locator(".messagelist li")).to_contain_text(["Add its public key to the server"])
         shot(page, "storage-public-key")
         sshd.authorize(page.locator("#authorized-key").inner_text())
+        page.get_by_role("button", name="Test storage").click()
+        expect(page.locator(".messagelist li")).to_have_text(["nas passed the storage test."])
+        page.set_viewport_size({"width": 390, "height": 800})
+        shot(page, "storage-public-key")

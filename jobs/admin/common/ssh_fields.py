@@ -92,7 +92,11 @@ class SshAddressField(forms.CharField):
 
     def __init__(self, **kwargs: Any) -> None:
         attrs = NO_AUTOFILL_ATTRS | {"class": "vTextField", "placeholder": "USER@HOST[:PORT]"}
-        defaults = {"label": "SSH server", "required": False, "widget": forms.TextInput(attrs)}
+        defaults: dict[str, Any] = {
+            "label": "SSH server",
+            "required": False,
+            "widget": forms.TextInput(attrs),
+        }
         super().__init__(**(defaults | kwargs))
 
     def clean(self, value: Any) -> str:
@@ -104,7 +108,12 @@ class SshKeyField(forms.CharField):
 
     def __init__(self, **kwargs: Any) -> None:
         help_text = "A private key without a passphrase. Encrypted at rest and never displayed again."
-        defaults = {"label": "SSH key", "required": False, "widget": KeptTextarea, "help_text": help_text}
+        defaults: dict[str, Any] = {
+            "label": "SSH key",
+            "required": False,
+            "widget": KeptTextarea,
+            "help_text": help_text,
+        }
         super().__init__(**(defaults | kwargs))
 
     def clean(self, value: Any) -> str:
@@ -117,7 +126,7 @@ class HostKeyField(forms.CharField):
     def __init__(self, **kwargs: Any) -> None:
         attrs = NO_AUTOFILL_ATTRS | {"class": "vLargeTextField", "placeholder": "SHA256:…"}
         help_text = "The server's fingerprint. Leave blank to fetch it from the server and confirm it."
-        defaults = {"label": "Host key", "required": False, "help_text": help_text}
+        defaults: dict[str, Any] = {"label": "Host key", "required": False, "help_text": help_text}
         super().__init__(widget=HostKeyInput(attrs), **(defaults | kwargs))
 
     def clean(self, value: Any) -> str:

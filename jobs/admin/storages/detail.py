@@ -11,12 +11,12 @@ from django.contrib.auth.models import User
 from django.db.models import Count, Max, Sum
 
 from jobs.admin.common import formats
-from jobs.catalog.storages import is_private_key
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.history.wipe import remaining_copies
 from jobs.models import Storage
 from jobs.models.storage import StorageKind
 from jobs.secrets import decrypt
+from jobs.storage.sftp.transport import is_private_key
 from jobs.util.ssh.errors import InvalidSshSetting
 from jobs.util.ssh.keys import authorized_keys_line
 

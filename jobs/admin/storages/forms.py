@@ -37,7 +37,6 @@ from jobs.admin.storages.providers import (
     detect_provider,
 )
 from jobs.audit import record_action
-from jobs.catalog.storages import is_private_key
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.models import BackupCopy, Storage, Upload
 from jobs.models.pitr import PitrServer, WalFile
@@ -46,6 +45,7 @@ from jobs.pgtools.connection.tls import validate_pem
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.secrets import decrypt, encrypt
 from jobs.storage.azure.credentials import InvalidSetting, parse_credentials
+from jobs.storage.sftp.transport import is_private_key
 from jobs.util.pasted import remove_invisible
 from jobs.util.ssh.address import parse_address
 from jobs.util.ssh.host_keys import FINGERPRINT_HINT
@@ -215,7 +215,7 @@ class StorageForm(StorageModelForm):
         super().__init__(*args, **kwargs)
         self._stored = stored_values(self.instance)  # Validation changes the instance.
         self._columns: dict[str, Any] = {}  # Values that are not simply those of the fields with their names.
-        self.initial |= self._stored
+        self.initial.update(self._stored)
         self.fields["secret"].help_text = NEW_STORAGE_HELP
         if self.instance.sealed_secret and (name := SECRET_FIELD_BY_KIND.get(self.instance.kind)):
             keep = KEEP_STORED_HELP if name == "secret" else "A secret is stored. Leave blank to keep it."
@@ -306,6 +306,8 @@ class StorageForm(StorageModelForm):
         password = str(self.cleaned_data["ssh_password"]).lstrip("\ufeff")
         if is_private_key(password):
             raise ValidationError("This is a private key. Enter it as the SSH key instead.")
+        if len(password.splitlines()) > 1:
+            raise ValidationError("The password has several lines. Enter only the password.")
         return password
 
     def clean_ca_certificate(self) -> str:

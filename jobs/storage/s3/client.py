@@ -110,7 +110,8 @@ def _create(parameters: ClientParameters) -> S3Client:
         request_checksum_calculation="when_required",
         response_checksum_validation="when_required",
         user_agent_extra="pgbr",
-        defaults_mode="legacy",  # With AWS_DEFAULTS_MODE=auto, botocore would query the metadata service.
+        # With AWS_DEFAULTS_MODE=auto, botocore would query the metadata service.
+        defaults_mode="legacy",  # type: ignore[arg-type]
     )
     try:
         # Even an empty key keeps botocore from looking for the host's credentials.

@@ -1,0 +1,50 @@
+"""Storages with instance credentials, on SFTP servers and in Azure, in a configuration file."""
+
+from __future__ import annotations
+
+import tomllib
+
+import pytest
+from django.contrib.auth.models import User
+
+from jobs.models import Storage
+from tests.config.conftest import PASSWORD, Apply
+from tests.config.test_export import all_settings
+from tests.management.conftest import Call
+
+FILE = f"""
+[storages.role]
+bucket = "dumps"
+instance_credentials = true
+storage_class = "GLACIER_IR"
+
+[storages.nas]
+type = "sftp"
+ssh = "pgbr@nas.test"
+ssh_host_key = "SHA256:{"A" * 43}"
+directory = "dumps"
+
+[storages.azure]
+type = "azure"
+azure_secret = {{ env = "SAS_URL" }}
+"""
+
+
+def test_applying_twice_keeps_a_generated_key_and_an_export_rebuilds_all(
+    superuser: User, apply: Apply, call: Call, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SAS_URL", f"https://acme.blob.core.windows.net/dumps?sv=1&sig={PASSWORD}")
+    assert apply(FILE).code == 0
+    original = all_settings()
+    assert original["storages", "nas"]["ssh_key"]
+    assert apply(FILE).code == 0
+    assert all_settings() == original
+
+    exported = call("export_config").out
+    assert "PRIVATE" not in exported
+    for name, secret in (("nas", "ssh_key"), ("azure", "azure_secret")):
+        variable = tomllib.loads(exported)["storages"][name][secret]["env"]
+        monkeypatch.setenv(variable, original["storages", name][secret])
+    Storage.objects.filter(user=superuser).delete()
+    assert apply(exported).code == 0
+    assert all_settings() == original
