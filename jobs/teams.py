@@ -227,8 +227,9 @@ def require_admin(by: User, team: Team) -> None:
     """Raise `NotFound` or `Forbidden` unless the user may rename the team and change its members."""
     if not visible_teams(by).filter(pk=team.pk).exists():
         raise NotFound("There is no such team.")
-    require_role(acting_in(person_of(by), team), Role.ADMIN)
-    if token_of(by) is not None:
+    token = token_of(by)
+    require_role(acting_in(person_of(by) if token is None else token.member or token.user, team), Role.ADMIN)
+    if token is not None:
         require_role(by, Role.ADMIN)
         require_all_databases(by, "manage a team")
 
