@@ -11,6 +11,7 @@ entry for the same location.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 from uuid import UUID
@@ -21,16 +22,29 @@ from django.db.models import QuerySet
 
 from dashboard.accounts.transfer_scope import HandoverScope
 from jobs.audit import record_event
+from jobs.catalog.storages import stored_private_keys
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import Forbidden, ServiceError
 from jobs.models import BackupCopy, Database, QueuedJob, Storage, UsageSample
 from jobs.models.api import ApiToken, IdempotencyKey
 from jobs.models.queue import IN_QUEUE
+from jobs.models.team import ACCOUNT_PREFIX
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.pitr.servers import servers_depending_on
 from jobs.queue import notify
 from jobs.queue.admission import forget_needs
+from jobs.roles import (
+    Role,
+    has_role,
+    is_team_account,
+    person_of,
+    require_all_databases,
+    require_role,
+    role_in,
+    token_of,
+)
+from jobs.secrets import encrypt
 from schedules.models import ScheduleStorage
 
 MAX_LOGGED_NAMES = 50
@@ -67,8 +81,7 @@ def transfer_ownership(scope: HandoverScope, new: User, *, by: User) -> Handover
 
     Raises `Forbidden` or `HandoverBlocked`.
     """
-    if not (by.is_superuser and by.is_active):
-        raise Forbidden("Only a superuser can transfer ownership.")
+    require_permission(scope, new, by)
     users = User.objects.select_for_update(no_key=True).filter(pk__in=[scope.old.pk, new.pk])
     if len(users.order_by("pk")) != 2:
         raise HandoverBlocked("The current and new owner must be two different, existing users.")
@@ -78,6 +91,39 @@ def transfer_ownership(scope: HandoverScope, new: User, *, by: User) -> Handover
     changes = apply_changes(scope, new)
     _record_handover(scope, new, by, databases, changes)
     return changes
+
+
+def require_permission(scope: HandoverScope, new: User, by: User) -> None:
+    """Raise `Forbidden` unless `by` is a superuser, or moves databases between accounts they administer."""
+    if by.is_superuser and by.is_active:
+        return
+    if scope.is_everything or not (is_team_account(scope.old) or is_team_account(new)):
+        raise Forbidden("Only a superuser can transfer ownership.")
+    if token_of(by) is not None:
+        if is_team_account(by):
+            raise Forbidden("A team's token cannot move databases. Use the dashboard or a command.")
+        require_role(by, Role.ADMIN)
+        require_all_databases(by, "move a database")
+    person = person_of(by)
+    for account in (scope.old, new):
+        if not administers(person, account):
+            place = "the team" if is_team_account(account) else "the personal account of"
+            raise Forbidden(
+                f"Moving a database requires the Admin role on both sides, but {person.get_username()} does "
+                f"not have it in {place} {account_name(account)}."
+            )
+
+
+def administers(person: User, account: User) -> bool:
+    """Return whether a person has the Admin role in an account: their own, or a team's."""
+    if is_team_account(account):
+        return person.is_active and role_in(person, account.team) == Role.ADMIN
+    return (account.pk == person.pk or person.is_superuser) and has_role(person, Role.ADMIN)
+
+
+def account_name(account: User) -> str:
+    """Return a person's username, or the name of the team that has this account."""
+    return account.get_username().removeprefix(ACCOUNT_PREFIX)
 
 
 def owns_anything(user: User) -> bool:
@@ -225,7 +271,7 @@ def unique_name(preferred: str, taken: set[str], old: User) -> str:
     name, number = preferred, 0
     while name in taken:
         number += 1
-        ending = f" ({old.get_username()[:40]})" + (f" {number}" if number > 1 else "")
+        ending = f" ({account_name(old)[:40]})" + (f" {number}" if number > 1 else "")
         name = preferred[: MAX_NAME_CHARS - len(ending)].rstrip() + ending
     return name
 
@@ -286,13 +332,22 @@ def _equivalent_storage(row: Storage, old: User, new: User) -> Storage:
     location = {name: getattr(row, name) for name in LOCATION_FIELDS}
     # Otherwise new backups would be unencrypted.
     encryption = {"seal_to": row.seal_to} if row.seal_to else {}
-    known = Storage.objects.filter(user=new, **location, **encryption).first()
+    known = Storage.objects.filter(user=new, wiped_at=None, **location, **encryption).first()
     if known is not None:
+        _share_private_keys(row, known)
         return known
     taken = set(Storage.objects.filter(user=new).values_list("name", flat=True))
     copied = ("sealed_secret", "seal_to", "sealed_keys", "max_parts", "ca_certificate")
     same = {name: getattr(row, name) for name in copied}
     return Storage.objects.create(user=new, name=unique_name(row.name, taken, old), **same, **location)
+
+
+def _share_private_keys(source: Storage, target: Storage) -> None:
+    """Add the stored keys of `source` to `target`, so that the transferred backups can still be decrypted."""
+    if source.sealed_keys:
+        with suppress(CannotDecrypt):
+            keys = dict.fromkeys([*stored_private_keys(target), *stored_private_keys(source)])
+            Storage.objects.filter(pk=target.pk).update(sealed_keys=encrypt("\n".join(keys)))
 
 
 def _repoint_storage(scope: HandoverScope, row: Storage, replacement: Storage) -> None:

@@ -54,9 +54,10 @@ class HandoverScope:
     def restores(self) -> QuerySet[RestoreJob]:
         """Return the restore jobs to transfer: those whose target is one of the selected databases.
 
-        A restore belongs with its target, because that is where it is undone.
+        A restore belongs with its target, because that is where it is undone. A point-in-time recovery
+        stays, because only a superuser may own one.
         """
-        return self._in_scope(RestoreJob, Q(database__in=self.database_ids or ()))
+        return self._in_scope(RestoreJob, Q(database__in=self.database_ids or (), recovery__isnull=True))
 
     def migrations(self) -> QuerySet[MigrationJob]:
         return self._in_scope(MigrationJob, Q(target_database__in=self.database_ids or ()))
@@ -64,7 +65,7 @@ class HandoverScope:
     def jobs(self) -> QuerySet[QueuedJob]:
         ids = self._database_id_strings()
         ours = Q(payload__database_id__in=ids) | Q(payload__target_database_id__in=ids)
-        return self._in_scope(QueuedJob, ours)
+        return self._in_scope(QueuedJob, ours & ~Q(payload__has_key="pitr_server_id"))
 
     def uploads(self) -> QuerySet[Upload]:
         return self._in_scope(Upload, Q(pk__in=()))
@@ -78,6 +79,10 @@ class HandoverScope:
         return self._in_scope(UsageSample, Q(database_name__in=names))
 
     # Storages
+
+    def used_storages(self) -> list[Storage]:
+        """Return the storages that the transferred objects use, including instance-wide ones."""
+        return list(Storage.objects.filter(id__in=self._used_storage_ids))
 
     def exclusive_storages(self) -> list[Storage]:
         """Return the storages to transfer: those that the old owner's remaining objects do not use."""
