@@ -5,6 +5,7 @@ from django.urls.resolvers import RoutePattern
 from dashboard.accounts import login_link, login_pages, second_factor_page, token_pages, views
 from dashboard.accounts.sso import views as sso
 from dashboard.teams import views as teams
+from dashboard.teams.move_page import move_database
 from dashboard.views import downloads, events, health, home, job_list, job_summary, settings, uploads, wipe
 
 guarded = admin.site.admin_view
@@ -60,6 +61,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
         guarded(home.add_nightly_schedule),
         name="nightly-schedule",
     ),
+    path("admin/move-database/<uuid:database_id>/", guarded(move_database), name="move-database"),
     path("admin/self-backup/", guarded(home.enable_self_backup), name="self-backup"),
     path("admin/wipe/", guarded(wipe.wipe), name="wipe-my-data"),
     path("login/<uidb64>/<token>/", login_link.LoginLinkView.as_view(), name="login-link"),

@@ -87,6 +87,15 @@ GROUPS = {
         "revoke_token": "Revoke an API token",
         "axes_reset": "Clear all login lockouts",
     },
+    "Teams": {
+        "add_team": "Create a team",
+        "list_teams": "List the teams and their members",
+        "rename_team": "Rename a team",
+        "delete_team": "Delete a team, and give its objects to a new owner",
+        "set_member": "Add a user to a team, or change their role",
+        "remove_member": "Remove a user from a team",
+        "move_database": "Move databases into or out of a team",
+    },
     "Server administration": {
         "web": "Run the production web server",
         "runworker": "Run a worker",

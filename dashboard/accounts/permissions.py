@@ -141,6 +141,7 @@ URL_RULES: dict[str, AccessRule] = {
     **dict.fromkeys(("team", "switch-team"), ANYBODY),
     "teams": AccessRule(Role.VIEWER, "superuser"),
     "delete-team": SUPERUSER_ONLY,
+    "move-database": ADMINISTER,
     # Point-in-time recovery
     **dict.fromkeys(("pitr-list", *PITR_VIEWS), SUPERUSER_ONLY),
     # The instance
@@ -167,6 +168,13 @@ URL_RULES: dict[str, AccessRule] = {
     **_api_rules("PATCH", Role.ADMIN, *(f"update-{kind}" for kind in RESOURCE_KINDS)),
     **_api_rules("DELETE", Role.ADMIN, *(f"delete-{kind}" for kind in RESOURCE_KINDS)),
     **_api_rules("POST", Role.OPERATOR, "test-database", "test-storage", "test-channel", "run-schedule"),
+    **_api_rules("GET", Role.VIEWER, "list-teams", "get-team"),
+    **_api_rules("POST", "superuser", "create-team"),
+    **_api_rules("PATCH", Role.ADMIN, "update-team"),
+    **_api_rules("DELETE", "superuser", "delete-team"),
+    **_api_rules("PUT", Role.ADMIN, "set-member"),
+    **_api_rules("DELETE", Role.ADMIN, "remove-member"),
+    **_api_rules("POST", Role.ADMIN, "move-database"),
     **_api_rules("GET", "superuser", "list-pitr-servers", "get-pitr-server", "list-recovery-points"),
     **_api_rules("POST", "superuser", "check-pitr", "enable-pitr", "disable-pitr", "start-base-backup"),
     **_api_rules("POST", "superuser", "start-pitr-drill", "check-recovery", "start-recovery"),

@@ -73,8 +73,8 @@ class DeletionWarnings(BaseModel):
 class Operations:
     """The list, create, get, update and delete operations for one kind of object."""
 
-    def __init__(self, resource: Resource[Any], *, deletion: str) -> None:
-        self.resource = resource
+    def __init__(self, resource: Resource[Any], *, deletion: str, router: Router = router) -> None:
+        self.resource, self.router = resource, router
         self.deletion = deletion  # What deleting does, for the documentation.
         self.saved: type[BaseModel] = resource.details  # The response to a change.
         self.path = f"/{resource.plural}/{{path:name}}"
@@ -102,7 +102,7 @@ class Operations:
         return fields
 
     def route(self, method: str, path: str, name: str, response: Any) -> Callable[[Any], Any]:
-        return router.api_operation(
+        return self.router.api_operation(
             [method],
             path,
             response=response,

@@ -22,6 +22,7 @@ ROUTERS = [
     "dashboard.api.restores.router",
     "dashboard.api.pitr.router",
     "dashboard.api.resources.router",
+    "dashboard.api.teams.router",
 ]
 DESCRIPTION = (
     "Start and watch backups, restores and migrations, and manage pgbr's configuration. "

@@ -25,13 +25,14 @@ from dashboard.config.status import APPLIED, OBJECT_TYPE, startup_errors
 from dashboard.config.toml_text import without_defaults
 from dashboard.resources.pitr import PITR
 from dashboard.resources.schedules import SCHEDULES
+from dashboard.resources.teams import TEAMS
 from jobs.audit import record_event
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.sql import fetch_rows
-from jobs.errors import Conflict, InvalidValue, ServiceError
+from jobs.errors import Conflict, Forbidden, InvalidValue, ServiceError
 from jobs.management.base import acting_user
 from jobs.pitr.connection_changes import collect_notes
-from jobs.roles import Role, require_role
+from jobs.roles import Role, people, require_role
 from pgbr.invocation import command
 from schedules.models import Schedule
 
@@ -115,6 +116,8 @@ class _Application:
             return
         resource = entry.resource
         with self._collect_errors(entry.key):
+            if resource is TEAMS:
+                values = self._with_existing_members(entry)
             database = values.get("database") or entry.name
             if "database" in values and not self._exists(("databases", database)):
                 raise InvalidValue("database", self._unknown_database(database))
@@ -134,6 +137,23 @@ class _Application:
             if row.name != entry.name:  # The next run would not find it.
                 raise InvalidValue("name", "Remove the spaces at the start and end of the name.")
             self._rows[entry.key] = row
+
+    def _with_existing_members(self, entry: Entry) -> dict[str, Any]:
+        """Leave out members who have no account yet, so that the file also applies to a new instance."""
+        if not self._user.is_superuser:
+            raise Forbidden(
+                "Only a superuser can define teams, and not in a file that is applied with --team."
+            )
+        if (members := entry.values["members"]) is None:
+            return entry.values
+        known = set(people().filter(username__in=members).values_list("username", flat=True))
+        self._report.warnings += [
+            f"{format_key((*entry.key, 'members', name))} was skipped, because there is no such user. "
+            "Apply the file again once there is."
+            for name in members
+            if name not in known
+        ]
+        return entry.values | {"members": {name: role for name, role in members.items() if name in known}}
 
     def _keep_encryption(self, entry: Entry, row: Any, values: dict[str, Any]) -> dict[str, Any]:
         """Leave out an `encrypt_to` that the file omits, so that a restart cannot turn encryption off."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import shlex
 import unicodedata
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -80,6 +81,9 @@ def _short_hash(secret: Secret) -> str:
 def _omissions(user: User) -> Iterator[str]:
     for server in PITR.visible(user).filter(user=user).exclude(database__user=user):
         yield f"The file omits point-in-time recovery for {server.name}, which uses another user's database."
+    for team in own_rows("teams", user).filter(account__database__isnull=False).distinct():
+        export = command(f"export_config --team {shlex.quote(team.name)}")
+        yield f"The file omits what the team {team.name} owns. Export that with `{export}`."
     for storage in usable_storages(user).order_by("name"):
         if storage.user_id is None and not user.is_superuser:
             continue

@@ -14,16 +14,19 @@ from dashboard.resources.databases import DATABASES
 from dashboard.resources.pitr import PITR
 from dashboard.resources.schedules import SCHEDULES
 from dashboard.resources.storages import STORAGES
+from dashboard.resources.teams import TEAMS
 
 Key = tuple[str, str]  # An object's section and name, such as ("databases", "shop").
 
 # Each kind refers only to those before it, except that a database can name a template schedule.
-ORDER: tuple[Resource[Any], ...] = (STORAGES, DATABASES, SCHEDULES, CHANNELS, PITR)
+ORDER: tuple[Resource[Any], ...] = (STORAGES, DATABASES, SCHEDULES, CHANNELS, PITR, TEAMS)
 
 
 def own_rows(section: str, user: User) -> QuerySet[Any]:
     """Return the objects of one kind that the user owns. A superuser can see others, but a file cannot."""
     resource = next(each for each in ORDER if each.plural == section)
+    if resource is TEAMS:  # They belong to the instance.
+        return resource.visible(user) if user.is_superuser else resource.visible(user).none()
     rows = resource.visible(user).filter(user_id=user.pk)
     if resource is PITR:  # A file cannot name another user's database.
         return rows.filter(database__user_id=user.pk)

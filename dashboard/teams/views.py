@@ -23,6 +23,7 @@ from dashboard.accounts import ownership_transfer
 from dashboard.accounts.transfer_scope import HandoverScope
 from dashboard.accounts.views import describe_handover, eligible_owners, requested_owner
 from dashboard.navigation import SECTIONS
+from dashboard.teams import moving
 from dashboard.teams.context import TeamContext, no_access
 from jobs import teams
 from jobs.admin.common.base import current_user
@@ -126,10 +127,7 @@ def delete_team(request: HttpRequest, team_id: UUID) -> HttpResponseBase:
 
     def destroy() -> HttpResponseBase:
         try:
-            with transaction.atomic():
-                if new is not None:
-                    ownership_transfer.transfer_ownership(scope, new, by=by)
-                teams.delete(team, by=by)
+            moving.delete_team(team, new, by=by)
         except ServiceError as error:
             messages.error(request, str(error))
             return redirect(request.get_full_path())

@@ -25,6 +25,7 @@ from django.utils import timezone
 from dashboard.api.root import openapi_schema
 from dashboard.api.urls import urlpatterns
 from jobs.models import ApiToken, BackupJob, Database
+from jobs.models.team import Team
 from jobs.secrets import encrypt
 from tests.abuse.acting import House, house
 from tests.abuse.test_web_answers import check as check_headers
@@ -110,6 +111,14 @@ CASES: dict[str, list[Case]] = {
             "start_pitr_drill",
         )
     },
+    "list_teams": [Case(VIEWERS, 200)],
+    "get_team": [Case(VIEWERS, 200, "<team>", limited=404)],
+    "create_team": [Case(NOBODY, 403, body={"name": "new"})],
+    "update_team": [Case(ADMINS, 200, "<team>", {"name": "new"}, limited=404)],
+    "delete_team": [Case(NOBODY, 403, "<team>", query="confirm=<team>")],
+    "set_member": [Case(ADMINS, 200, "<team>/members/bob", {"role": "operator"}, limited=404)],
+    "remove_member": [Case(ADMINS, 200, "<team>/members/bob", limited=404)],
+    "move_database": [Case(ADMINS, 200, "<second>", {"team": "<team>", "confirm": "<second>"}, limited=422)],
     "list_databases": [Case(EVERYBODY, 200)],
     "get_database": [Case(VIEWERS, 200, "<database>")],
     "create_database": [
@@ -213,9 +222,12 @@ def world(user: User, other_user: User, belongings_of: MakeBelongings, tmp_path:
         owned, url = made.ada, encrypt(f"postgresql://app:{PASSWORD}@{address}/shop")
         owned.database.sealed_url, made.target.sealed_address = url, encrypt(f"http://{address}/")
         second = Database.objects.create(user=owner, name=f"second-{suffix}", sealed_url=url)
+        team = Team.objects.create(account=User.objects.create(username=f"team:{suffix}"), name=suffix)
+        team.memberships.create(member=owner, role="admin")
+        team.memberships.create(member=User.objects.get_or_create(username="bob")[0], role="viewer")
         named: dict[str, Any] = {
             "database": owned.database, "storage": owned.storage, "schedule": made.schedule,
-            "channel": made.target,
+            "channel": made.target, "team": team,
         }  # fmt: skip
         for kind, row in named.items():
             row.name = f"{kind}-{suffix}"

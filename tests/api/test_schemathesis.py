@@ -34,6 +34,7 @@ from schemathesis.specs.openapi.checks import (
 from dashboard.api import jobs as job_operations
 from dashboard.api.root import openapi_schema
 from dashboard.api.waiting import wait_for_job
+from jobs import teams
 from tests.abuse.acting import House, house
 from tests.admin.conftest import MakeBelongings, belongings_of
 from tests.api.conftest import client_for
@@ -73,6 +74,8 @@ def objects(superuser: User, belongings_of: MakeBelongings) -> House:
     """Return one object of each kind. Their owner is a superuser, to whom no setting is forbidden."""
     made = house(belongings_of(superuser))
     record_drop(recorded_server(superuser, "pg-main", database=made.ada.database), "orders")
+    team = teams.create(superuser.get_username(), by=superuser)  # Both path parameters get the same value.
+    teams.set_member(team, superuser, "viewer", by=superuser)
     return made
 
 
@@ -117,6 +120,7 @@ def real_targets(objects: House) -> dict[str, list[Any]]:
         "channels": [objects.target.name],
         "backups": [ada.backup.pk],
         "pitr": ["pg-main"],
+        "teams": [ada.user.get_username()],
         "jobs/cancel": [ada.waiting.pk],
         **{
             f"jobs/{step}": [objects.restore.pk, objects.migration.pk]
@@ -141,6 +145,7 @@ def real_values(objects: House, target: Any) -> dict[str, Any]:
         "storages": [ada.storage.name],
         "databases": [database],
         "schedules": [objects.schedule.name],
+        "team": ada.user.get_username(),
         "cron": "@daily",
         "timezone": "UTC",
         "cursor": "",

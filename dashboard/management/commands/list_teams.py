@@ -1,0 +1,49 @@
+"""The `list_teams` command."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from django.core.management.base import CommandParser
+
+from dashboard.resources.teams import TEAMS
+from jobs.management.base import (
+    PgbrCommand,
+    acting_user,
+    add_json_option,
+    add_user_option,
+)
+from jobs.management.text import format_table, printable
+from pgbr.invocation import command
+
+
+class Command(PgbrCommand):
+    help = "List the user's teams with their members. A superuser sees all teams."
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        add_user_option(parser, team=False)
+        add_json_option(parser)
+
+    def handle(self, **options: Any) -> None:
+        found = [TEAMS.describe(row) for row in TEAMS.visible(acting_user(options["user"]))]
+        if options["json"]:
+            for team in found:
+                self.print_json(team)
+        elif found:
+            rows = [
+                [printable(team["name"]), *_cells(member)]
+                for team in found
+                for member in team["members"] or [None]
+            ]
+            for line in format_table(["TEAM", "MEMBER", "ROLE", "NOTE"], rows):
+                self.print_line(line)
+        else:
+            self.print_line(f"No teams yet. A superuser can add one with `{command('add_team NAME')}`.")
+
+
+def _cells(member: Mapping[str, Any] | None) -> list[str]:
+    if member is None:
+        return ["-", "-", "no members"]
+    note = "inactive" if not member["active"] else "from single sign-on" if member["from_sso"] else ""
+    return [printable(member["user"]), member["role"], note]

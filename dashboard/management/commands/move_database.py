@@ -1,0 +1,56 @@
+"""The `move_database` command."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.core.management.base import CommandParser
+
+from dashboard.resources.databases import DATABASES
+from dashboard.resources.teams import TEAMS
+from dashboard.teams.moving import plan_move
+from jobs.management.base import (
+    PgbrCommand,
+    acting_user,
+    add_json_option,
+    add_user_option,
+    add_yes_option,
+)
+from jobs.management.text import printable
+from jobs.models import Database
+
+
+class Command(PgbrCommand):
+    help = (
+        "Move databases into or out of a team, with their schedules, backups, jobs and storages. Requires "
+        "the Admin role on both sides."
+    )
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        parser.add_argument("names", nargs="+", metavar="NAME", help="the databases' names")
+        place = parser.add_mutually_exclusive_group(required=True)
+        place.add_argument("--to-team", metavar="TEAM", help="the team that receives them")
+        place.add_argument("--to-personal", action="store_true", help="move them to the user's own account")
+        parser.add_argument("--dry-run", action="store_true", help="describe the move without making it")
+        add_yes_option(parser)
+        add_user_option(parser)
+        add_json_option(parser)
+
+    def handle(self, **options: Any) -> None:
+        user = acting_user(options["user"], options["team"])
+        rows = [DATABASES.find(user, name) for name in options["names"]]
+        team = None if options["to_personal"] else TEAMS.find(user, options["to_team"])
+        move = plan_move(rows, team, by=user)
+        move.require_possible()
+        notes, owner, is_real = move.describe(), move.new.get_username(), not options["dry_run"]
+        if is_real:
+            self.confirm(options, " ".join(notes).removesuffix("."), move.destination)
+            move.run()
+        current = Database.objects.filter(pk__in=[row.pk for row in rows]).order_by("name")
+        if options["json"]:
+            moved = [{"id": str(row.pk), "name": row.name} for row in current]
+            self.print_json({"moved": is_real, "databases": moved, "owner": owner, "notes": notes})
+            return
+        names = ", ".join(row.name for row in current)
+        for line in [*notes, f"Moved {names} to {owner}." if is_real else "Dry run: nothing was moved."]:
+            self.print_line(printable(line))

@@ -1,0 +1,82 @@
+"""The page that moves databases into a team, or out of one."""
+
+from __future__ import annotations
+
+from uuid import UUID
+
+from django.contrib import admin, messages
+from django.contrib.auth.models import User
+from django.core.exceptions import PermissionDenied
+from django.http import HttpRequest, HttpResponseBase
+from django.shortcuts import get_object_or_404, redirect
+from django.template.response import TemplateResponse
+from django.urls import reverse
+
+from dashboard.accounts.ownership_transfer import HandoverBlocked, administers
+from dashboard.teams.moving import Move, plan_move
+from dashboard.teams.views import page_or_form
+from jobs import teams
+from jobs.admin.common.base import current_user
+from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.errors import Forbidden
+from jobs.models import Database
+from jobs.models.team import Team
+from jobs.roles import visible_to
+from jobs.util.text import format_names
+
+
+@page_or_form
+def move_database(request: HttpRequest, database_id: UUID) -> HttpResponseBase:
+    """Ask for the destination, then confirm. The query is `?to=<account>` and any `&also=<database>`."""
+    user = current_user(request)
+    database = get_object_or_404(visible_to(user, Database.objects.all()), pk=database_id)
+    others = Database.objects.filter(user_id=database.user_id).exclude(pk=database.pk).order_by("name")
+    places = _destinations(teams.person_of(user), database)
+    back = reverse("admin:jobs_database_change", args=[database.pk])
+    if (to := request.GET.get("to")) not in places:
+        context = {"database": database, "others": others, "places": places, "back": back}
+        context |= {"title": f"Move {database.name}", "incomplete": to is not None}
+        shared, status = admin.site.each_context(request), 200 if to is None else 400
+        return TemplateResponse(request, "teams/move.html", shared | context, status=status)
+    also = set(request.GET.getlist("also"))
+    chosen = [database, *(row for row in others if str(row.pk) in also)]
+    try:
+        return _confirm(request, plan_move(chosen, places[to], by=user), chosen, back)
+    except Forbidden as refusal:
+        raise PermissionDenied(str(refusal)) from refusal
+
+
+def _destinations(person: User, database: Database) -> dict[str, Team | None]:
+    """Return the teams that may receive the database, by account id. None is the personal account."""
+    accounts = [(person, None), *((team.account, team) for team in teams.visible_teams(person))]
+    return {
+        str(account.pk): team
+        for account, team in accounts
+        if account.pk != database.user_id and administers(person, account)
+    }
+
+
+def _confirm(request: HttpRequest, move: Move, chosen: list[Database], back: str) -> HttpResponseBase:
+    names = format_names([row.name for row in chosen])
+    place = f"the team {move.destination}" if teams.is_team_account(move.new) else "your personal account"
+
+    def do() -> HttpResponseBase:
+        try:
+            move.run()
+        except HandoverBlocked as error:
+            messages.error(request, str(error))
+            return redirect(request.get_full_path())
+        messages.success(request, f"You moved {names} to {place}.")
+        return redirect(back)
+
+    plan = Confirmation(
+        title=f"Move {names} to {place}",
+        word=move.destination,
+        steps=move.describe(),
+        blocked=move.blockers(),
+        verb="Move",
+        purpose="move",
+        cannot="This move is not possible now.",
+        unchanged="Nothing was moved.",
+    )
+    return confirm_action(admin.site.get_model_admin(Database), request, plan, do, back=back)

@@ -1,0 +1,111 @@
+"""Moving databases between a person and their teams, and deleting a team. Both are ownership transfers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from django.contrib.auth.models import User
+from django.db import transaction
+
+from dashboard.accounts import ownership_transfer
+from dashboard.accounts.ownership_transfer import HandoverBlocked, HandoverChanges
+from dashboard.accounts.transfer_scope import HandoverScope
+from dashboard.accounts.views import describe_handover
+from jobs import teams
+from jobs.catalog.storages import stored_keys_for
+from jobs.crypto import age
+from jobs.errors import InvalidValue
+from jobs.models import Database, NotificationTarget, PitrServer
+from jobs.models.base import Configurable
+from jobs.models.team import Team
+from jobs.util.text import format_names
+
+
+@dataclass(frozen=True)
+class Move:
+    """A move that `by` is allowed to make. `new` is the account that receives the databases."""
+
+    scope: HandoverScope
+    new: User
+    by: User
+
+    @property
+    def destination(self) -> str:
+        """The name that the user types to confirm: the team's or their own."""
+        return ownership_transfer.account_name(self.new)
+
+    def blockers(self) -> list[str]:
+        return ownership_transfer.handover_blockers(self.scope, self.new)
+
+    def require_possible(self) -> None:
+        if blocked := self.blockers():
+            raise HandoverBlocked(" ".join(blocked))
+
+    def describe(self) -> list[str]:
+        """Return sentences about what the move changes, and what the user should do afterwards."""
+        return [*describe_handover(self.scope, self.new), *self._key_notes(), *self._left_behind()]
+
+    @transaction.atomic
+    def run(self) -> HandoverChanges:
+        """Make the move. Raise `Forbidden` or `HandoverBlocked`."""
+        ids = self.scope.database_ids or frozenset()
+        # A scope caches the storages in use, which may have changed while the user was confirming.
+        changes = ownership_transfer.transfer_ownership(
+            HandoverScope(self.scope.old, ids), self.new, by=self.by
+        )
+        if Database.objects.filter(user=self.new, pk__in=ids).count() != len(ids):
+            raise HandoverBlocked("A database was moved or deleted just now. Nothing was changed.")
+        return changes
+
+    def _key_notes(self) -> Iterator[str]:
+        if names := format_names(row.name for row in self.scope.shared_storages() if row.sealed_keys):
+            yield f"{self.new.get_username()} will also get the private keys stored for {names}."
+        storages = [row for row in self.scope.used_storages() if row.seal_to]
+        ids = [row.pk for row in storages]
+        before, after = (
+            set(map(age.public_key, stored_keys_for(owner, ids))) for owner in (self.scope.old, self.new)
+        )
+        for row in storages:
+            recipients = set(row.seal_to.splitlines())
+            if recipients & before and not recipients & after:
+                yield (
+                    f"The private key for {row.name} is stored with a storage that does not move. Restores "
+                    "will ask for it, and drills will fail, until you store it on that storage's page too."
+                )
+
+    def _left_behind(self) -> Iterator[str]:
+        scope, name = self.scope, self.new.get_username()
+        channels = NotificationTarget.objects.filter(enabled=True)
+        if channels.filter(user=scope.old).exists() and not channels.filter(user=self.new).exists():
+            yield f"Notification channels do not move, and {name} has none. Add one to hear about failures."
+        rows: list[Configurable] = [*scope.databases(), *scope.schedules(), *scope.exclusive_storages()]
+        files = {row.managed_by for row in rows}
+        for file in sorted(files - {""}):
+            yield f"Remove the moved objects from {file}. Otherwise applying that file adds them again."
+        servers = PitrServer.objects.filter(database__in=scope.databases(), enabled=True)
+        if self.by.is_superuser and (names := format_names(servers.values_list("name", flat=True))):
+            yield f"Point-in-time recovery for {names} continues, and only superusers can use it."
+
+
+def plan_move(databases: Sequence[Database], team: Team | None, *, by: User) -> Move:
+    """Plan to move databases that `by` can see into a team or, for None, into the person's own account.
+
+    Raise `Forbidden` or `InvalidValue`.
+    """
+    if len({row.user_id for row in databases}) != 1:
+        raise InvalidValue("databases", "These databases have different owners. Move them separately.")
+    # The stored accounts, without the role or the token's limits that `by` carries.
+    old = User.objects.get(pk=databases[0].user_id)
+    new = User.objects.get(pk=teams.person_of(by).pk if team is None else team.account_id)
+    scope = HandoverScope(old, frozenset(row.pk for row in databases))
+    ownership_transfer.require_permission(scope, new, by)
+    return Move(scope, new, by)
+
+
+@transaction.atomic
+def delete_team(team: Team, new: User | None, *, by: User) -> None:
+    """Give all that a team owns to `new` and delete it. `new` may be None only if it owns nothing."""
+    if new is not None and ownership_transfer.owns_anything(team.account):
+        ownership_transfer.transfer_ownership(HandoverScope(team.account), new, by=by)
+    teams.delete(team, by=by)
