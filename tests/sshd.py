@@ -65,7 +65,7 @@ class Sshd:
         self.key_file = self.write("client_key", self.private_key)
         self._write_host_key()
         # The first value of an option wins. The checkout may be closed to other users, so sshd is copied.
-        installed = Path(program("sshd", "openssh-server"))
+        installed = self.installed = Path(program("sshd", "openssh-server"))
         self._program = shutil.copy(installed, folder)
         for name, option in (("sshd-session", "SshdSessionPath"), ("sshd-auth", "SshdAuthPath")):
             if (helper := installed.parent.parent / "lib/openssh" / name).exists():

@@ -9,11 +9,11 @@ import os
 import threading
 import time
 
+from jobs.storage.base import never_stop
 from jobs.storage.sftp.session import Session
 from jobs.storage.sftp.transport import Account
 
 IDLE_SECONDS = 10.0  # WAL is uploaded every few seconds.
-MAX_IDLE_PER_ACCOUNT = 2  # Hosted accounts allow few connections.
 MAX_AGE_SECONDS = 600.0  # Logging in again makes a revoked key take effect.
 
 
@@ -32,16 +32,15 @@ class Pool:
 
     def give_back(self, session: Session) -> None:
         """Keep a session for reuse, or close it."""
-        now = time.monotonic()
+        now, session.transport.stop = time.monotonic(), never_stop
         if session.is_reusable and now - session.opened_at < MAX_AGE_SECONDS:
             with self._changed:
-                if sum(one.account == session.account for one in self._idle) < MAX_IDLE_PER_ACCOUNT:
-                    self._idle[session] = now + IDLE_SECONDS
-                    if not self._is_watched:
-                        threading.Thread(target=self._watch, name="pgbr-sftp-idle", daemon=True).start()
-                        self._is_watched = True
-                    return
-        session.close()
+                self._idle[session] = now + IDLE_SECONDS
+                if not self._is_watched:
+                    threading.Thread(target=self._watch, name="pgbr-sftp-idle", daemon=True).start()
+                    self._is_watched = True
+        else:
+            session.close()
 
     def close_idle(self, account: Account | None = None) -> None:
         """Close the idle sessions of one account, or of all."""

@@ -26,7 +26,7 @@ MAX_PACKET_BYTES = 2**20
 WINDOW_BYTES = 4 * 2**20  # The data in flight, which is twice OpenSSH's own window.
 MAX_DIRECTORY_ENTRIES = 2_000_000
 MAX_NAME_BYTES = 255
-SYNC_SECONDS = 900  # Flushing a large file can take long. ssh notices a dead server sooner.
+MAX_SYNC_SECONDS = 900  # Flushing gets a second for each MB. ssh notices a dead server sooner.
 FSYNC, POSIX_RENAME = b"fsync@openssh.com", b"posix-rename@openssh.com"
 LIMITS, STATVFS = b"limits@openssh.com", b"statvfs@openssh.com"
 READ, WRITE, CREATE, TRUNCATE = 0x01, 0x02, 0x08, 0x10
@@ -212,11 +212,12 @@ class Session:
             yield data
         self.close_handle(handle)
 
-    def sync(self, handle: bytes) -> None:
-        """Flush a file to the server's disk, if the server offers that."""
+    def sync(self, handle: bytes, size: int = 0) -> None:
+        """Flush a file of `size` bytes to the server's disk, if the server offers that."""
         if FSYNC not in self.extensions:
             return
-        seconds, self.transport.seconds = self.transport.seconds, SYNC_SECONDS
+        seconds = self.transport.seconds
+        self.transport.seconds += min(size // 2**20, MAX_SYNC_SECONDS)
         try:
             self.call(Packet.EXTENDED, strings(FSYNC, handle))
         except Rejected as error:

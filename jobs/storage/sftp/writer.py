@@ -7,6 +7,7 @@ import time
 import zlib
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from jobs.storage.base import (
@@ -183,7 +184,7 @@ class SftpWriter(Writer):
     def _flush(self, session: Session) -> None:
         handle = self._open(session)
         self._await_confirmations(session, 0)
-        session.sync(handle)
+        session.sync(handle, self.size)
         session.close_handle(handle)
         self._handle = None
         self._require_size(session, at_least=self.size)
@@ -195,7 +196,7 @@ class SftpWriter(Writer):
 
     def _publish(self, session: Session) -> None:
         found = session.find(self._path)  # Not every server refuses to rename over a file.
-        if found and self._renaming and found.size == self.size and self._has_own_data(session, self._path):
+        if self._renaming and self._is_published(session):
             session.remove(self._part)  # An earlier attempt succeeded, but its answer was lost.
         elif found and not self._overwrite:
             self._renaming = False
@@ -203,15 +204,23 @@ class SftpWriter(Writer):
         else:
             self._renaming = True
             try:
-                (session.replace if self._overwrite and found else session.rename)(self._part, self._path)
+                (session.replace if found else session.rename)(self._part, self._path)
             except Rejected as error:
                 self._renaming = False
-                if session.find(self._path) is None or (found and self._overwrite):
+                if session.find(self._path) is None:
                     raise
                 if not self._overwrite:
                     raise self._already_exists_error() from error
-                session.replace(self._part, self._path)
+                if self._is_published(session):  # An account that cannot delete can be probed again.
+                    with suppress(Rejected):
+                        session.remove(self._part)
+                else:
+                    session.replace(self._part, self._path)
         session.sync_directory(self._directory.parent(self._key))
+
+    def _is_published(self, session: Session) -> bool:
+        found = session.find(self._path)
+        return found is not None and found.size == self.size and self._has_own_data(session, self._path)
 
     def _require_size(self, session: Session, *, at_least: int) -> None:
         found, where = session.find(self._part), self._directory.where(self._key)
