@@ -155,7 +155,7 @@ def test_a_guarded_address_and_a_missing_client_are_not_retried(server: Sshd, mo
 
 def test_a_password_logs_in_and_is_readable_only_until_then() -> None:
     hashed = subprocess.check_output(["openssl", "passwd", "-6", "-stdin"], input=PASSWORD, text=True).strip()
-    with running_sshd("PasswordAuthentication yes\n") as server:
+    with running_sshd("PasswordAuthentication yes\nForceCommand internal-sftp\n") as server:
         server.write("passwd", (server.folder / "passwd").read_text().replace(":x:", f":{hashed}:"))
         store = sftp_store(server, secret=PASSWORD, folder=".")
         with store.writer(KEY) as writer:
