@@ -7,6 +7,7 @@ import pickle
 import shutil
 import subprocess
 import sys
+import threading
 import time
 import tracemalloc
 from collections.abc import Callable, Iterator
@@ -316,6 +317,19 @@ def test_memory_is_bounded_by_the_window(nas: SftpStore) -> None:
         assert tracemalloc.get_traced_memory()[1] < 3 * WINDOW_BYTES
     finally:
         tracemalloc.stop()
+
+
+def test_a_large_upload_is_flushed_while_it_runs(nas: SftpStore, monkeypatch) -> None:
+    sync, flushed = Session.sync, []
+    monkeypatch.setattr("jobs.storage.sftp.writer.WRITEBACK_BYTES", WINDOW_BYTES)
+    monkeypatch.setattr(Session, "sync", lambda *given: (sync(*given), flushed.append(given[2:])))
+    with nas.writer(KEY) as writer:
+        flushed.clear()
+        pour(writer, LARGE)
+        until(lambda: flushed, "the file is flushed")
+        writer.commit()
+    assert sha(fetch(nas, KEY)) == sha(LARGE)
+    until(lambda: all(one.name != "pgbr-sftp-flush" for one in threading.enumerate()), "the flushes end")
 
 
 def test_small_files_share_a_login_that_ends_when_idle(server: Sshd, monkeypatch) -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import secrets
+import threading
 import time
 import zlib
 from collections import deque
@@ -24,11 +26,24 @@ from jobs.storage.local.writer import part_stem
 from jobs.storage.retry import Retrier
 from jobs.storage.sftp.directory import Directory, make_directories
 from jobs.storage.sftp.pool import POOL
-from jobs.storage.sftp.session import CREATE, NO_SUCH_FILE, TRUNCATE, WINDOW_BYTES, WRITE, Rejected, Session
+from jobs.storage.sftp.session import (
+    CREATE,
+    FSYNC,
+    NO_SUCH_FILE,
+    READ,
+    TRUNCATE,
+    WINDOW_BYTES,
+    WRITE,
+    Rejected,
+    Session,
+)
 from jobs.storage.sftp.transport import ConnectionFailed
 
 ABORT_SECONDS = 5.0
 MAX_CREATE_ATTEMPTS = 20
+# Start flushing after this many bytes. Otherwise the server's disk idles until the final fsync, which then has
+# to wait for it.
+WRITEBACK_BYTES = 128 * 2**20
 
 
 @dataclass(slots=True)
@@ -65,6 +80,7 @@ class SftpWriter(Writer):
         self._sent = self._confirmed = self._checksum = self._block_bytes = 0
         self._may_exist = self._resumed = self._renaming = self._finished = False
         self._clean = True
+        self._next_writeback: float = WRITEBACK_BYTES
         on_token(self.token)  # Report the token before creating a file that a kill could leave behind.
         try:
             self._run("create the file", self._open)
@@ -174,6 +190,24 @@ class SftpWriter(Writer):
         self._run("write the file", send)
         self._unconfirmed.append(block)
         self._sent += len(data)
+        if self._sent >= self._next_writeback and self._session and FSYNC in self._session.extensions:
+            self._next_writeback = math.inf
+            threading.Thread(target=self._write_back, name="pgbr-sftp-flush", daemon=True).start()
+
+    def _write_back(self) -> None:
+        """Flush the part file through a second session, because a session does nothing else meanwhile.
+
+        This only saves time, so a failure just ends these flushes.
+        """
+        sent = self._sent
+        with (
+            suppress(StoreError),
+            self._directory.session("flush the file", self._key, lambda: self._finished) as session,
+        ):
+            handle = session.open(self._part, READ)
+            session.sync(handle, sent)
+            session.close_handle(handle)
+            self._next_writeback = sent + WRITEBACK_BYTES
 
     def _await_confirmations(self, session: Session, allowed: int) -> None:
         """Wait until at most `allowed` bytes are unconfirmed."""
