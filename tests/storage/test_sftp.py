@@ -103,6 +103,9 @@ def test_directories_are_absolute_or_relative_and_private(server: Sshd) -> None:
     (path,) = files(server)
     assert (path.stat().st_mode & 0o777, path.parent.stat().st_mode & 0o777) == (0o600, 0o700)
     failure(sftp_store(server, folder=str(path)).prepare, "is a file")
+    failure(sftp_store(server, folder="x" * 300).prepare, "too long")
+    (server.home / "backups/closed").mkdir(mode=0o555)
+    failure(sftp_store(server, folder="backups/closed" + "/a" * 1500).prepare, "Permission denied")
     absolute.delete(KEY)
     assert os.listdir(server.home / "backups/my dümps") == []
     for key in ("../x", "/x", "a//b", "a\0", "a/.x.1.part"):

@@ -14,6 +14,7 @@ from jobs.storage.local.folder import is_part
 from jobs.storage.retry import Retrier
 from jobs.storage.sftp.pool import POOL
 from jobs.storage.sftp.session import (
+    BAD_MESSAGE,
     END_OF_FILE,
     FAILURE,
     NO_SUCH_FILE,
@@ -120,6 +121,8 @@ class Directory:
                     "Give the account access to the directory. In a chroot, paths start at the chroot, and "
                     "only its subdirectories can be writable."
                 )
+            elif error.code == BAD_MESSAGE:
+                hint = "The path may be too long for the server."
             else:
                 hint = "Check the server's disk space, the account's quota and the server's log."
             raise StoreError(f'{failed}: the server answered "{error}". {hint}') from error
@@ -174,16 +177,17 @@ class Directory:
 
 def make_directories(session: Session, path: str) -> None:
     """Create a directory and its missing parents. Existing parents need not be readable."""
-    if path in ("", ".", "/") or session.find(path, follow=True) is not None:
-        return
-    parent = posixpath.dirname(path)
-    make_directories(session, parent)
-    try:
-        session.make_directory(path)
-    except Rejected:
-        if session.find(path, follow=True) is None:  # Otherwise another worker came first.
-            raise
-    session.sync_directory(parent or ".")
+    missing = []
+    while path.strip("/") and session.find(path, follow=True) is None:
+        missing.append(path)
+        path = posixpath.dirname(path)
+    for path in reversed(missing):
+        try:
+            session.make_directory(path)
+        except Rejected:
+            if session.find(path, follow=True) is None:  # Otherwise another worker came first.
+                raise
+        session.sync_directory(posixpath.dirname(path) or ".")
 
 
 def _is_name(step: str) -> bool:

@@ -31,7 +31,7 @@ FSYNC, POSIX_RENAME = b"fsync@openssh.com", b"posix-rename@openssh.com"
 LIMITS, STATVFS = b"limits@openssh.com", b"statvfs@openssh.com"
 READ, WRITE, CREATE, TRUNCATE = 0x01, 0x02, 0x08, 0x10
 HAS_SIZE, HAS_OWNER, HAS_MODE, HAS_TIMES, HAS_EXTENSIONS = 0x01, 0x02, 0x04, 0x08, 0x80000000
-OK, END_OF_FILE, NO_SUCH_FILE, PERMISSION_DENIED, FAILURE, UNSUPPORTED = 0, 1, 2, 3, 4, 8
+OK, END_OF_FILE, NO_SUCH_FILE, PERMISSION_DENIED, FAILURE, BAD_MESSAGE, UNSUPPORTED = 0, 1, 2, 3, 4, 5, 8
 NOT_SFTP = (
     "The server's answer is not SFTP. Check that the account's shell prints nothing at login, or set "
     "`Subsystem sftp internal-sftp` in sshd_config."

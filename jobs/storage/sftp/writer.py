@@ -41,8 +41,8 @@ from jobs.storage.sftp.transport import ConnectionFailed
 
 ABORT_SECONDS = 5.0
 MAX_CREATE_ATTEMPTS = 20
-# Start flushing after this many bytes. Otherwise the server's disk idles until the final fsync, which then has
-# to wait for it.
+# Start flushing after this many bytes. Otherwise the server's disk idles until the final fsync, which then
+# has to wait for it.
 WRITEBACK_BYTES = 128 * 2**20
 
 
