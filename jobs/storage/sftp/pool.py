@@ -18,6 +18,8 @@ MAX_AGE_SECONDS = 600.0  # Logging in again makes a revoked key take effect.
 
 
 class Pool:
+    _is_watched: bool  # whether the thread that closes idle sessions is running
+
     def __init__(self) -> None:
         self._reset()
         os.register_at_fork(after_in_child=self._reset)
