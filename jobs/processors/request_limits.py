@@ -22,6 +22,7 @@ from jobs.pgtools.archive import cancellation
 from jobs.pgtools.errors import PgToolsError
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl, Stop, Stopped
+from jobs.roles import person_of
 from jobs.storage.base import StoreError
 
 TIMEOUT_SECONDS = 60.0
@@ -45,7 +46,7 @@ class TimeLimitExceeded(ServiceError):
 class ConcurrencyLimit:
     """A limit of `max_total` concurrent operations in this process, and `max_per_user` per user.
 
-    `what` names the operations in error messages.
+    Each member of a team counts separately. `what` names the operations in error messages.
     """
 
     def __init__(self, what: str, max_total: int, max_per_user: int) -> None:
@@ -58,17 +59,18 @@ class ConcurrencyLimit:
     @contextmanager
     def acquire(self, user: User) -> Iterator[None]:
         """Occupy a slot for the duration of the block. Raise `TooManyRequests` if none is free."""
+        person_id = person_of(user).pk
         with self._lock:
-            own, total = self._taken[user.pk], self._taken.total()
+            own, total = self._taken[person_id], self._taken.total()
             if own >= self._max_per_user or total >= self._max_total:
                 who = f"You already have {own}" if own >= self._max_per_user else f"There are already {total}"
                 raise TooManyRequests(f"{who} {self._what} in progress. Try again when one has finished.")
-            self._taken[user.pk] += 1
+            self._taken[person_id] += 1
         try:
             yield
         finally:
             with self._lock:
-                self._taken[user.pk] -= 1
+                self._taken[person_id] -= 1
 
 
 inspection_limit = ConcurrencyLimit("server or file checks", MAX_CONCURRENT, MAX_PER_USER)

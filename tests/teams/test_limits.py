@@ -1,0 +1,20 @@
+"""The limits on concurrent uploads, downloads and checks count each member separately."""
+
+from __future__ import annotations
+
+import pytest
+from django.contrib.auth.models import User
+
+from dashboard.views.uploads import upload_limit
+from jobs import teams
+from jobs.models.team import Team
+from jobs.processors.request_limits import TooManyRequests
+
+
+def test_a_member_does_not_use_up_a_teammates_uploads(ops: Team, user: User, bob: User) -> None:
+    ada = teams.acting_in(user, ops)
+    with upload_limit.acquire(ada), upload_limit.acquire(ada):
+        with upload_limit.acquire(teams.acting_in(bob, ops)):
+            pass
+        with pytest.raises(TooManyRequests, match="You already have 2"), upload_limit.acquire(user):
+            pass
