@@ -6,6 +6,7 @@ returns, so ownership is still one id. Superusers create and delete teams, and a
 
 from __future__ import annotations
 
+from django.conf import settings
 from django.contrib.auth.models import User
 from django.db import IntegrityError, transaction
 from django.db.models import ProtectedError, QuerySet
@@ -101,6 +102,7 @@ def rename(team: Team, name: str, *, by: User) -> Team:
     old = row.name
     if _clean(name) != old:
         _save_as(row, name)
+        _keep_group_rules(old, row.name)
         _record(by, "change", row, **describe_changes(["name"], {"name": old}, vars(row), shown=["name"]))
     team.name, team.account = row.name, row.account
     return team
@@ -143,15 +145,16 @@ def set_member(
     if is_team_account(user):
         raise InvalidValue("user", "A team cannot be a member of a team. Add its members instead.")
     row = Membership.objects.filter(team=team, member=user).first() or Membership(team=team, member=user)
-    old = row.role
+    old, is_detached = row.role, row.from_sso and not from_sso
     if (old, row.from_sso) == (role, from_sso):
         return row
     if by is not None and role != MemberRole.ADMIN:
         _keep_an_admin(team, user)
     row.role, row.from_sso = role, from_sso
     row.save()  # The signal ends the member's event streams.
-    if old != role:
+    if old != role or is_detached:
         detail = {"member": user.get_username(), "role": role} | ({"previous_role": old} if old else {})
+        detail |= {"follows_groups": "no"} if is_detached else {}
         _record(by, "change member" if old else "add member", team, **detail)
     return row
 
@@ -202,6 +205,16 @@ def _save_as(team: Team, name: str) -> None:
         team.save()
     except IntegrityError as error:
         raise taken from error
+
+
+def _keep_group_rules(old: str, new: str) -> None:
+    """Refuse a rename after which single sign-on would remove the members and revoke their tokens."""
+    mapped = {rule.team.lower() for rule in settings.OIDC.teams}
+    if old.lower() in mapped and new.lower() not in mapped:
+        raise Conflict(
+            f"OIDC_GROUP_TEAMS names the team {old}, so renaming it would remove the members who joined "
+            f"through single sign-on. First add the same rules for {new} to that variable and restart pgbr."
+        )
 
 
 def _is_last_admin(team: Team, user: User) -> bool:

@@ -33,6 +33,9 @@ from jobs.models.team import MemberRole, Membership, Team
 
 page_or_form = require_http_methods(["GET", "HEAD", "POST"])
 
+REJOINS = "Single sign-on will add them again at their next login, unless they leave the provider's group."
+DETACHED = "The membership no longer follows their groups. To undo that, remove them and let them log in."
+
 
 @require_POST
 def switch(request: HttpRequest) -> HttpResponseBase:
@@ -102,16 +105,22 @@ def _change(request: HttpRequest, team: Team, by: User) -> str:
     if step not in ("add", "role", "remove"):
         raise InvalidValue("step", "The form is incomplete. Reload the page and try again.")
     member = teams.find_person(name)
+    row = teams.members(team).filter(member=member).first()
+    from_sso = row is not None and row.from_sso
     if step == "remove":
         teams.remove_member(team, member, by=by)
-        return f"{member.get_username()} was removed, and their tokens for this team were revoked."
+        note = f" {REJOINS}" if from_sso else ""
+        return f"{member.get_username()} was removed, and their tokens for this team were revoked.{note}"
     # A page that was opened earlier must not bring back a removed member, or change a role by adding one.
-    is_member = teams.members(team).filter(member=member).exists()
+    is_member = row is not None
     if is_member == (step == "add"):
         state = "already a member. Change their role in the list" if is_member else "no longer a member"
         raise InvalidValue("username", f"{member.get_username()} is {state}.")
+    if row is not None and row.role == role:  # Setting it would detach the membership from the groups.
+        return f"{member.get_username()} already has the {role.capitalize()} role. Nothing was changed."
     teams.set_member(team, member, role, by=by)
-    return f"{member.get_username()} now has the {role.capitalize()} role in this team."
+    note = f" {DETACHED}" if from_sso else ""
+    return f"{member.get_username()} now has the {role.capitalize()} role in this team.{note}"
 
 
 @page_or_form

@@ -41,13 +41,13 @@ def link_of(user: User) -> Any:
 def user_for(identity: Identity) -> User:
     """Return the identity's user, who may be new or inactive, after applying its groups.
 
-    Raises `SsoError`. A known user who no longer meets the rules first loses their sessions and the
-    memberships that came from groups.
+    Raises `SsoError`. A known user who no longer meets the rules first loses their sessions and what
+    their groups granted.
     """
     known = _find(identity)
     if refusal := _broken_rule(identity):
         if known is not None:
-            _follow_teams(known.user, frozenset())
+            _withdraw_grants(known)
             sessions.end_sessions(known.user)
         raise SsoError(refusal)
     try:
@@ -81,13 +81,13 @@ def link(user: User, identity: Identity) -> None:
 
 @transaction.atomic
 def unlink(user: User) -> None:
-    """Remove the user's link, and the memberships that would no longer follow their groups."""
+    """Remove the user's link, and the role and memberships that would no longer follow their groups."""
     if not user.has_usable_password():
         raise SsoError("You have no password, so you could not log in again. Ask for a one-time link first.")
     if (account := link_of(user)) is not None:
         account.delete()
         record_action(user, "unlink sso", user, issuer=account.provider)
-        _follow_teams(user, frozenset())
+        _withdraw_grants(account)
 
 
 def find_team(name: str) -> Team | None:
@@ -164,17 +164,27 @@ def _role_for(groups: frozenset[str]) -> Role:
 
 
 def _follow_groups(account: Any, identity: Identity) -> None:
-    user = account.user
     account.extra_data["label"] = identity.label
     account.save()
+    _follow_role(account, _role_for(identity.groups))
+    _follow_teams(account.user, identity.groups)
+
+
+def _withdraw_grants(account: Any) -> None:
+    """Take back what groups granted, since a user with a password can still log in."""
+    _follow_role(account, min(role_of(account.user), _role_for(frozenset())))
+    _follow_teams(account.user, frozenset())
+
+
+def _follow_role(account: Any, new: Role) -> None:
+    user = account.user
     if settings.OIDC.roles and account.extra_data.get("signed_up") and not user.is_superuser:
-        old, new = role_of(user), _role_for(identity.groups)
+        old = role_of(user)
         if old != new:
             set_role(user, new)
             detail = describe_changes(["role"], {"role": old.group}, {"role": new.group}, shown=["role"])
             name, pk = user.get_username(), user.pk
             record_event("follow groups", "user", name, by=None, object_id=str(pk), owner_id=pk, **detail)
-    _follow_teams(user, identity.groups)
 
 
 def _follow_teams(user: User, groups: frozenset[str]) -> None:
