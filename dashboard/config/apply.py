@@ -124,7 +124,7 @@ class _Application:
             row = own_rows(resource.plural, self._user).filter(name=entry.name).first()
             if entry.key not in self._rows and row is not None:
                 self._before[entry.key] = _read_if_possible(entry, row)
-                values = self._keep_encryption(entry, row, values)
+                values = self._keep_tunnel(entry, row, self._keep_encryption(entry, row, values))
             if row is None:
                 row = resource.create(values, by=self._user)
             elif isinstance(row, Schedule):
@@ -154,6 +154,18 @@ class _Application:
             if name not in known
         ]
         return entry.values | {"members": {name: role for name, role in members.items() if name in known}}
+
+    def _keep_tunnel(self, entry: Entry, row: Any, values: dict[str, Any]) -> dict[str, Any]:
+        """Leave out an `ssh` that the file omits. Without its tunnel, a URL can lead to another server."""
+        table = self._document.tables[entry.resource.plural][entry.name]
+        if entry.resource.kind != "database" or "ssh" in table or not row.ssh:
+            return values
+        self._report.warnings.append(
+            f"{format_key(entry.key)} keeps its SSH tunnel, although the file omits ssh. Add ssh and "
+            'ssh_host_key to the file, or write ssh = "" to connect directly.'
+        )
+        omitted = {"ssh", "ssh_host_key"} - table.keys()
+        return {name: value for name, value in values.items() if name not in omitted}
 
     def _keep_encryption(self, entry: Entry, row: Any, values: dict[str, Any]) -> dict[str, Any]:
         """Leave out an `encrypt_to` that the file omits, so that a restart cannot turn encryption off."""
@@ -194,6 +206,12 @@ class _Application:
         elif (settings := find_differences(_without(before, "name"), after, resource.secrets)) or adopted:
             self._report.changes.append(
                 Change("change" if settings else "adopt", *entry.key, adopted, settings)
+            )
+        had_key = entry.values.get("ssh_key") or (before or {}).get("ssh")
+        if resource.kind == "database" and after["ssh"] and not had_key:
+            self._report.warnings.append(
+                f"{format_key(entry.key)} gets a generated SSH key. Add the line on the database's page, or "
+                "authorized_keys_line from list_databases --json, to the SSH server."
             )
         if settings and isinstance(row, Schedule):
             self._report.warnings += [f"{format_key(entry.key)}: {each}" for each in SCHEDULES.warnings(row)]

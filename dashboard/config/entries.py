@@ -23,6 +23,7 @@ KEEP_STORED = "To keep the stored value, remove this line."
 # Advice for an unreadable secret, if omitting it keeps the stored one.
 OMISSION_HINTS = {
     "client_key": KEEP_STORED,
+    "ssh_key": KEEP_STORED,
     "secret_access_key": KEEP_STORED,
     "ssh_password": KEEP_STORED,
     "azure_secret": KEEP_STORED,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from argparse import BooleanOptionalAction
 from collections.abc import Mapping
 from typing import Any
@@ -19,9 +18,6 @@ from jobs.management.base import Refused
 from jobs.management.secret_input import read_secret, read_text
 from jobs.management.text import printable
 from jobs.models import Storage
-from jobs.util.ssh.address import parse_address
-from jobs.util.ssh.errors import SshError
-from jobs.util.ssh.host_keys import FINGERPRINT_HINT, scan_host_key
 from jobs.util.ssh.keys import generate_private_key
 from pgbr.invocation import command
 
@@ -147,22 +143,6 @@ def storage_values(
 
 def read_secret_setting(caller: SettingsCommand, name: str, path: str | None) -> str:
     return read_secret(path, caller.flags[name], SECRET_FILES[name])
-
-
-def confirm_host_key(caller: SettingsCommand, address: str) -> str:
-    """Return the server's fingerprint once the user has confirmed it on a terminal. Raise `Refused`."""
-    try:
-        fingerprint = scan_host_key(parse_address(address)).fingerprint
-    except SshError as error:
-        raise Refused(f"--ssh: {error}") from None
-    found = f"The server's host key is {fingerprint}. {FINGERPRINT_HINT}"
-    if not sys.stdin.isatty():
-        raise Refused(f"{found} If it matches, pass --ssh-host-key {fingerprint}")
-    caller.stderr.write(f"{found} Type yes if it matches: ", ending="")
-    caller.stderr.flush()
-    if sys.stdin.readline().strip().lower() != "yes":
-        raise Refused("The host key was not confirmed. Nothing was changed.")
-    return fingerprint
 
 
 def print_public_key(caller: SettingsCommand, row: Storage, options: Mapping[str, Any]) -> None:

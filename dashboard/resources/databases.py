@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Literal
 from uuid import UUID
@@ -26,10 +26,11 @@ from jobs.admin.common.formats import listed
 from jobs.admin.common.summary import annotate_backups, server_facts
 from jobs.admin.databases.admin import last_check_failure
 from jobs.admin.databases.forms import MEGABYTE, DatabaseForm, in_units
+from jobs.admin.databases.tunnel_fields import NEEDS_SERVER
 from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases import metadata_database
-from jobs.databases.conninfo import conninfo_for
+from jobs.databases.conninfo import conninfo_for, tunnel_key_line, without_marker
 from jobs.databases.registration import check_connection
 from jobs.errors import InvalidValue, NotFound
 from jobs.models import Database
@@ -40,6 +41,10 @@ from jobs.pitr.connection_changes import delete_database
 from jobs.roles import Role, require_all_databases, require_role, visible_to
 from jobs.secrets import decrypt
 from jobs.services import find_database, find_storage
+from jobs.util.ssh.address import parse_address
+from jobs.util.ssh.errors import InvalidSshSetting
+from jobs.util.ssh.host_keys import normalize_host_key
+from jobs.util.ssh.keys import normalize_private_key
 from schedules.models import Schedule
 
 # Maps form fields to the settings that are named differently.
@@ -53,8 +58,14 @@ SETTING_NAMES = {
     "schedule": "discovery.schedule",
 }
 CERTIFICATES = ("ca_certificate", "client_certificate")
+# The settings of a tunnel, and the functions that return their normal forms.
+TUNNEL: dict[str, Callable[[str], object]] = {
+    "ssh": parse_address,
+    "ssh_key": normalize_private_key,
+    "ssh_host_key": normalize_host_key,
+}
 # A token that is limited to some databases must not reach other databases or storages through these.
-FAR_REACHING = {"url", "sslmode", *CERTIFICATES, "client_key", "storage", "discovery"}
+FAR_REACHING = {"url", "sslmode", *CERTIFICATES, "client_key", *TUNNEL, "storage", "discovery"}
 
 
 class DiscoverySettings(Settings):
@@ -78,6 +89,17 @@ class PublicDatabaseSettings(Settings):
     ca_certificate: str = Field("", description="The CA that signed the server's certificate, as PEM.")
     client_certificate: str = Field(
         "", description="The client certificate, as PEM. Clearing it also removes the client key."
+    )
+    ssh: str = Field(
+        "",
+        max_length=1000,
+        description="The SSH server to tunnel through, as `USER@HOST[:PORT]`. An empty string removes the "
+        "tunnel.",
+    )
+    ssh_host_key: str = Field(
+        "",
+        max_length=10_000,
+        description="The SSH server's fingerprint (`SHA256:...`). A tunnel requires it.",
     )
     storage: str = Field(
         "", max_length=100, description="The name of the storage for backups. Default: the default storage."
@@ -109,6 +131,10 @@ class DatabaseSettings(PublicDatabaseSettings):
         "like a database that was imported from a storage.",
     )
     client_key: str = Field("", description="The client certificate's private key, as PEM.")
+    ssh_key: str = Field(
+        "",
+        description="The tunnel's private key, without a passphrase. Default: the stored key, or a new one.",
+    )
 
 
 class LastBackup(BaseModel):
@@ -131,6 +157,9 @@ class DatabaseDetails(PublicDatabaseSettings):
     managed_by: str = Field(description="The configuration file that defines the database, if any.")
     created_at: str
     server: str | None = Field(description="The host, port and database. Null if there is no usable URL.")
+    authorized_keys_line: str | None = Field(
+        description="The line that lets pgbr open the tunnel, and nothing else. Null without a tunnel."
+    )
     server_version: str | None
     size: int | None = Field(description="The size on the server in bytes, as last measured.")
     last_test: ConnectionStatus | None = Field(description="The last connection, by a test or a backup.")
@@ -149,7 +178,7 @@ class Databases(Resource[Database]):
     kind = "database"
     plural = "databases"
     settings = DatabaseSettings
-    secrets = frozenset({"url", "client_key"})
+    secrets = frozenset({"url", "client_key", "ssh_key"})
     details = DatabaseDetails
     test_result = ConnectionTest
 
@@ -162,7 +191,8 @@ class Databases(Resource[Database]):
     def read(self, row: Database) -> dict[str, Any]:
         what = f"the database {row.name!r}"
         return _public_settings(row, _schedule_name(row)) | {
-            "url": _normal_url(reveal(row.sealed_url, f"The URL of {what}")),
+            "url": _normal_url(without_marker(reveal(row.sealed_url, f"The URL of {what}"))),
+            "ssh_key": reveal(row.sealed_ssh_key, f"The SSH key of {what}"),
             "client_key": _normal_pem(reveal(row.sealed_client_key, f"The client key of {what}")),
         }
 
@@ -177,6 +207,7 @@ class Databases(Resource[Database]):
             "managed_by": found.managed_by,
             "created_at": iso_time(found.created_at),
             "server": _server(found),
+            "authorized_keys_line": tunnel_key_line(found) or None,
             "server_version": facts.get("version"),
             "size": facts.get("size_bytes"),
             "last_test": _last_test(found),
@@ -226,6 +257,8 @@ class Databases(Resource[Database]):
         # An unchanged secret counts too, because accepting it would confirm a guess.
         if FAR_REACHING & changes.keys() or any(given.get(name) for name in self.secrets):
             require_all_databases(by, "change a database's connection, storage or auto-discovery")
+        if not changes.get("ssh", before["ssh"]) and any(given.get(name, "").strip() for name in TUNNEL):
+            raise InvalidValue("ssh", NEEDS_SERVER)
         if changes:
             form = _validate(row, before, changes)
             form.apply(row)
@@ -262,6 +295,8 @@ def _public_settings(row: Database, schedule: str) -> dict[str, Any]:
         "sslmode": row.sslmode,
         "ca_certificate": _public_pem(row.ca_certificate),
         "client_certificate": _public_pem(row.client_certificate),
+        "ssh": row.ssh,
+        "ssh_host_key": row.ssh_host_key,
         "storage": row.storage.name if row.storage else "",
         "protected": row.protected,
         "time_limit_minutes": in_units(row.max_duration, 60),
@@ -278,9 +313,11 @@ def _public_settings(row: Database, schedule: str) -> dict[str, Any]:
 
 def _state(row: Database) -> dict[str, Any]:
     """Return the settings like `read`, but None for an undecryptable secret, so that it can be replaced."""
-    state = _public_settings(row, _schedule_name(row)) | {"url": None, "client_key": None}
+    state = _public_settings(row, _schedule_name(row)) | dict.fromkeys(Databases.secrets)
     with suppress(CannotDecrypt):
-        state["url"] = _normal_url(decrypt(row.sealed_url, ""))
+        state["url"] = _normal_url(without_marker(decrypt(row.sealed_url, "")))
+    with suppress(CannotDecrypt):
+        state["ssh_key"] = decrypt(row.sealed_ssh_key, "")
     with suppress(CannotDecrypt):
         state["client_key"] = _normal_pem(decrypt(row.sealed_client_key, ""))
     return state
@@ -307,6 +344,9 @@ def _normalize(given: Mapping[str, Any]) -> dict[str, Any]:
     found = dict(given) | {"url": _normal_url(given.get("url", ""))}
     found |= {name: _public_pem(given[name]) for name in CERTIFICATES if name in given}
     found["client_key"] = _normal_pem(given.get("client_key", ""))
+    for name in TUNNEL.keys() & given.keys():
+        with suppress(InvalidSshSetting):  # The form reports the error.
+            found[name] = str(TUNNEL[name](given[name])) if given[name].strip() else ""
     return {name: value for name, value in found.items() if value or name not in Databases.secrets}
 
 
@@ -318,6 +358,7 @@ def _validate(row: Database, before: Mapping[str, Any], changes: Mapping[str, An
         "name": values["name"],
         "url": changes.get("url", ""),
         "client_key": changes.get("client_key", ""),
+        **{name: changes[name] for name in TUNNEL if name in changes},
         **{name: changes.get(name, getattr(row, name)) for name in ("sslmode", "protected", *CERTIFICATES)},
         "storage": _storage_id(row, changes["storage"]) if "storage" in changes else row.storage_id,
         **{field: values[name] for field, name in SETTING_NAMES.items() if name in values},
@@ -332,7 +373,7 @@ def _validate(row: Database, before: Mapping[str, Any], changes: Mapping[str, An
     form.url_required = False
     if not form.is_valid():
         _blame_certificates(values, changes)
-    require_valid(form, SETTING_NAMES, default="url")
+    require_valid(form, SETTING_NAMES | {"ssh_login": "ssh_key"}, default="url")
     return form
 
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from typing import Any
 
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
+from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases import metadata_database
 from jobs.models import Database
 from jobs.pgtools.connection.conninfo import Conninfo
@@ -18,6 +19,7 @@ from jobs.secrets import decrypt, encrypt
 from jobs.util.ssh.address import parse_address
 from jobs.util.ssh.client import SshLogin
 from jobs.util.ssh.errors import InvalidSshSetting
+from jobs.util.ssh.keys import authorized_keys_line
 
 FAILURE_KEY = "failure"  # The key of the last connection error in `Database.facts`.
 # The stored URL of a database with a tunnel begins with this. Versions without tunnels reject such a URL.
@@ -91,6 +93,14 @@ def parse_ssh(ssh: str, ssh_key: str, ssh_host_key: str) -> SshLogin | None:
         return None
     with _as_invalid_conninfo():
         return SshLogin.parse(ssh, ssh_key, ssh_host_key)
+
+
+def tunnel_key_line(database: Database) -> str:
+    """Return the line for the SSH server's authorized_keys, or "" if the database has no usable tunnel."""
+    with suppress(CannotDecrypt, InvalidConninfo, InvalidSshSetting):
+        if database.ssh and (found := conninfo_for(database)).ssh:
+            return authorized_keys_line(found.ssh.private_key, found.forwards)
+    return ""
 
 
 def encrypt_url(url: str, *, has_tunnel: bool) -> str:

@@ -105,11 +105,15 @@ def set_connection(database: Database, url: str, **tls: str) -> None:
 
     Validate them with `jobs.databases.conninfo.parse_connection` first. As in libpq, the port defaults to
     5432. Certificates are stored unencrypted, so a private key among them is removed.
+
+    Without any SSH argument the tunnel stays, because the same URL means another server without it. `ssh=""`
+    removes it.
     """
-    login = parse_ssh(tls.get("ssh", ""), tls.get("ssh_key", ""), tls.get("ssh_host_key", ""))
-    database.sealed_url = encrypt_url(url, has_tunnel=login is not None)
-    database.ssh, database.ssh_host_key = (str(login.address), login.host_key) if login else ("", "")
-    database.sealed_ssh_key = encrypt(login.private_key if login else "")
+    if tls.keys() & {"ssh", "ssh_key", "ssh_host_key"}:
+        login = parse_ssh(tls.get("ssh", ""), tls.get("ssh_key", ""), tls.get("ssh_host_key", ""))
+        database.ssh, database.ssh_host_key = (str(login.address), login.host_key) if login else ("", "")
+        database.sealed_ssh_key = encrypt(login.private_key if login else "")
+    database.sealed_url = encrypt_url(url, has_tunnel=bool(database.ssh))
     database.sslmode = tls.get("sslmode", "")
     database.ca_certificate = without_private_keys(tls.get("ca_certificate", ""))
     database.client_certificate = without_private_keys(tls.get("client_certificate", ""))

@@ -16,6 +16,7 @@ from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound
 from jobs.models import ActivityEvent, Database
 from jobs.models.api import ApiToken
 from jobs.roles import Role, acting_as, set_role
+from jobs.util.ssh.keys import generate_private_key, public_key
 from schedules.models import Schedule
 from tests.admin.conftest import Belongings
 from tests.pgtools.connection.test_tls import Authority
@@ -53,6 +54,9 @@ def test_every_setting_round_trips_and_repeating_it_writes_nothing(ada: Belongin
         "ca_certificate": authority.pem.replace("\n", "\r\n"),
         "client_certificate": certificate,
         "client_key": key,
+        "ssh": " me@Bastion.test:22",
+        "ssh_key": generate_private_key().replace("\n", "\r\n"),
+        "ssh_host_key": public_key(generate_private_key()),
         "storage": ada.storage.name,
         "protected": True,
         "time_limit_minutes": 100 / 60,

@@ -130,7 +130,7 @@ def test_a_version_without_tunnels_rejects_the_stored_url(user) -> None:
         with pytest.raises(InvalidConninfo, match="must begin with postgresql://"):
             Conninfo.parse(decrypt(row.sealed_url, ""))
         assert KEY.splitlines()[2] not in repr(conninfo_for(row)) + str(Database.objects.values())
-    set_connection(shop, URL)
+    set_connection(shop, URL, ssh="")
     assert (decrypt(shop.sealed_url, ""), shop.ssh, shop.ssh_host_key, shop.sealed_ssh_key) == (
         URL,
         "",

@@ -16,7 +16,6 @@ from dashboard.management.storage_options import (
     NOUNS,
     add_storage_options,
     check_storage,
-    confirm_host_key,
     print_public_key,
     read_secret_setting,
     storage_type,
@@ -25,6 +24,7 @@ from dashboard.management.storage_options import (
 from dashboard.resources.storages import STORAGES
 from jobs.admin.storages.providers import detect_provider
 from jobs.management.base import Refused
+from jobs.management.ssh_options import confirm_host_key
 
 
 class Command(SettingsCommand):

@@ -17,6 +17,7 @@ from dashboard.management.base import (
 )
 from dashboard.resources.databases import DATABASES
 from jobs.databases import registration
+from jobs.management import ssh_options
 from jobs.management.arguments import read_url, to_url
 from jobs.management.base import Refused
 from jobs.management.commands.add_database import TLS_FILE_OPTIONS, format_facts
@@ -24,20 +25,24 @@ from jobs.management.secret_input import STDIN, read_secret, read_text
 from jobs.models import Database
 from jobs.models.database import SslMode
 from jobs.pgtools.errors import InvalidConninfo, PgToolsError
+from jobs.util.ssh.address import parse_address
+from jobs.util.ssh.errors import InvalidSshSetting
+from jobs.util.ssh.keys import generate_private_key
 
 TLS_FILES = [setting for setting, _ in TLS_FILE_OPTIONS.values()]
-CONNECTION_SETTINGS = {"url", "sslmode", *TLS_FILES}
+CONNECTION_SETTINGS = {"url", "sslmode", *TLS_FILES, "ssh", "ssh_key", "ssh_host_key"}
 
 
 class Command(EditCommand):
     help = "Change a database. A new connection is tested, and nothing is changed if the test fails."
     resource = DATABASES
-    required = ("url", "url_file")
+    required = ("url", "url_file", "ssh_key")
     unset_example = "time-limit"
 
     def add_arguments(self, parser: CommandParser) -> None:
         super().add_arguments(parser)
         _add_connection_options(parser)
+        _add_tunnel_options(parser)
         add_setting(parser, "--storage", "storage", metavar="NAME", help="the storage for its backups")
         add_setting(
             parser,
@@ -74,23 +79,48 @@ class Command(EditCommand):
 
     def run(self, user: User, given: dict[str, Any], options: Mapping[str, Any]) -> None:
         row = DATABASES.find(user, options["name"])
-        changes = self.changes(row, self._values(given), options)
+        values = self._values(given)
+        if options["generate_ssh_key"]:
+            values["ssh_key"] = generate_private_key()
+        changes = self.changes(row, values, options)
+        self._complete_tunnel(row, changes)
+        untested = options["no_check"] or options["generate_ssh_key"]  # The server lacks a new key.
         if changes.get("client_key") == "":
             changes.setdefault("client_certificate", "")  # They can only be removed together.
         facts = None
         with transaction.atomic():
             row = DATABASES.update(row, changes, by=user)
-            if changes.keys() & CONNECTION_SETTINGS and not options["no_check"]:
-                facts = _check_connection(row)
+            if changes.keys() & CONNECTION_SETTINGS and not untested:
+                facts = _check_connection(self, row)
                 row.refresh_from_db()
         self.report(row, f"Saved the database {row.name}.", options)
         for line in format_facts(facts) if facts and not options["json"] else []:
             self.print_line(line)
+        if options["generate_ssh_key"] and not options["json"]:
+            ssh_options.print_generated_key(self, row)
+
+    def _complete_tunnel(self, row: Database, changes: dict[str, Any]) -> None:
+        """Add a confirmed host key to `changes` if the SSH server is new or its host key was unset."""
+        address = changes.get("ssh", row.ssh)
+        if not address:
+            return
+        if not row.ssh and "ssh_key" not in changes:
+            raise Refused("--ssh needs a key. Pass --ssh-key-file PATH or --generate-ssh-key.")
+        try:
+            is_same_server = parse_address(address).server == row.ssh.rpartition("@")[2]
+        except InvalidSshSetting as error:
+            raise Refused(f"--ssh: {error}") from None
+        if not changes.get("ssh_host_key", is_same_server):
+            changes["ssh_host_key"] = ssh_options.confirm_host_key(self, address)
 
     def _values(self, given: Mapping[str, Any]) -> dict[str, Any]:
         values = dict(given) | {
-            name: read_text(given[name], self.flags[name]) for name in TLS_FILES if name in given
+            name: read_text(given[name], self.flags[name])
+            for name in (*TLS_FILES, "ssh_key")
+            if name in given
         }
+        if not given.get("ssh", "given").strip():  # Probably an unset shell variable.
+            raise Refused("--ssh: The server is empty. To remove the tunnel, pass --unset ssh.")
         if "url_file" in given:
             if "url" in given:
                 raise Refused("Pass either --url or --url-file, not both.")
@@ -109,9 +139,10 @@ class Command(EditCommand):
         return values
 
 
-def _check_connection(row: Database) -> dict[str, Any]:
+def _check_connection(caller: Command, row: Database) -> dict[str, Any]:
     try:
-        return registration.check_connection(row)
+        with ssh_options.suggest_key_line(caller, row):
+            return registration.check_connection(row)
     except PgToolsError as error:
         advice = "Nothing was saved. Fix the cause, or pass --no-check to skip the test."
         raise Refused(f"{str(error).rstrip('.')}. {advice}") from error
@@ -129,6 +160,15 @@ def _add_connection_options(parser: CommandParser) -> None:
     for option, (setting, text) in TLS_FILE_OPTIONS.items():
         add_setting(group, f"--{option.replace('_', '-')}", setting, metavar="PATH", help=text)
     group.add_argument("--no-check", action="store_true", help="skip the connection test")
+
+
+def _add_tunnel_options(parser: CommandParser) -> None:
+    group = parser.add_argument_group("SSH tunnel")
+    add_setting(group, "--ssh", "ssh", metavar="USER@HOST[:PORT]", help=ssh_options.SSH_HELP)
+    key = group.add_mutually_exclusive_group()
+    add_setting(key, "--ssh-key-file", "ssh_key", metavar="PATH", help=ssh_options.KEY_FILE_HELP)
+    key.add_argument("--generate-ssh-key", action="store_true", help=ssh_options.GENERATE_HELP)
+    add_setting(group, "--ssh-host-key", "ssh_host_key", metavar="SHA256:...", help=ssh_options.HOST_KEY_HELP)
 
 
 def _add_discovery_options(parser: CommandParser) -> None:

@@ -15,12 +15,12 @@ from dashboard.management.base import (
 from dashboard.management.storage_options import (
     add_storage_options,
     check_storage,
-    confirm_host_key,
     print_public_key,
     storage_type,
     storage_values,
 )
 from dashboard.resources.storages import STORAGES, TYPES
+from jobs.management.ssh_options import confirm_host_key
 
 UNTESTED_SETTINGS = {"name", "encrypt_to"}  # These do not affect access to the storage.
 

@@ -17,6 +17,7 @@ from django.utils.safestring import SafeString
 
 from jobs.admin.common.secret_inputs import (
     NO_AUTOFILL_ATTRS,
+    WriteOnlyInput,
     WriteOnlyTextarea,
     load_secret,
     password_input,
@@ -51,6 +52,10 @@ class KeptSecret(forms.Widget):
             name,
             store_secret(self.request, value),
         )
+
+
+class KeptInput(KeptSecret, WriteOnlyInput):
+    pass
 
 
 class KeptTextarea(KeptSecret, WriteOnlyTextarea):

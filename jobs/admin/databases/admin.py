@@ -23,12 +23,14 @@ from jobs.admin.common.base import EditableAdmin, current_user
 from jobs.admin.common.bulk_delete import confirm_bulk_delete
 from jobs.admin.common.confirm import Confirmation
 from jobs.admin.common.job_admin import unstarted_jobs
+from jobs.admin.common.secret_inputs import clear_secrets
 from jobs.admin.common.summary import annotate_backups, good_backups, server_facts
 from jobs.admin.common.views import filter_by_ids, ids_url, rows_to_test
 from jobs.admin.databases import actions, forms
 from jobs.admin.databases.forms import DatabaseForm
+from jobs.admin.databases.tunnel_fields import TUNNEL_FIELDS
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.databases.conninfo import FAILURE_KEY, conninfo_for
+from jobs.databases.conninfo import FAILURE_KEY, conninfo_for, tunnel_key_line
 from jobs.history.bulk_delete import Selection
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.models.base import Queue
@@ -43,7 +45,8 @@ ADVANCED_FIELDS: list[Any] = [
     "sslmode", *CERTIFICATE_FIELDS, "max_minutes", "max_rate", "max_parallel", *forms.WATCH_FIELDS,
 ]  # fmt: skip
 VIEW_ONLY_FIELDS: list[Any] = ["name", "server", "sslmode", "storage", "protected", "max_parallel", "watch"]
-RETEST_FIELDS = {"url", *forms.CONNECTION_FIELDS, "sslmode", *CERTIFICATE_FIELDS}
+RETEST_FIELDS = {"url", *forms.CONNECTION_FIELDS, *TUNNEL_FIELDS, "sslmode", *CERTIFICATE_FIELDS}
+TUNNEL_TITLE = "SSH tunnel"
 
 
 @dataclass(frozen=True)
@@ -131,6 +134,7 @@ class DatabaseAdmin(EditableAdmin[Database]):
     fieldsets = [
         (None, {"fields": ["name", "url"]}),
         ("Or enter host, user and password", {"fields": forms.CONNECTION_FIELDS, "classes": ["collapse"]}),
+        (TUNNEL_TITLE, {"fields": TUNNEL_FIELDS, "classes": ["collapse"]}),
         ("Backups", {"fields": ["storage"]}),
         ("Restores", {"fields": ["protected"]}),
         ("Advanced", {"fields": ADVANCED_FIELDS, "classes": ["collapse"]}),
@@ -144,13 +148,18 @@ class DatabaseAdmin(EditableAdmin[Database]):
     ) -> Any:
         if obj is not None and not self.has_change_permission(request, obj):
             kwargs["form"] = ModelForm
-        return super().get_form(request, obj, change, **kwargs)
+        form = super().get_form(request, obj, change, **kwargs)
+        form.request = request  # The class is created for this request.
+        return form
 
     def get_fieldsets(self, request: HttpRequest, obj: Database | None = None) -> Any:
         """Return the fieldsets. Users who cannot edit see the server's address but no credentials."""
-        if obj is None or self.has_change_permission(request, obj):
-            return super().get_fieldsets(request, obj)
-        return [(None, {"fields": VIEW_ONLY_FIELDS})]
+        if obj is not None and not self.has_change_permission(request, obj):
+            return [(None, {"fields": VIEW_ONLY_FIELDS})]
+        expanded = {TUNNEL_TITLE: {"fields": TUNNEL_FIELDS}} if obj and obj.ssh else {}
+        return [
+            (title, expanded.get(str(title), rest)) for title, rest in super().get_fieldsets(request, obj)
+        ]
 
     def save_model(
         self, request: HttpRequest, obj: Database, form: ModelForm[Database], change: bool
@@ -162,7 +171,16 @@ class DatabaseAdmin(EditableAdmin[Database]):
         transaction.on_commit(partial(_show_notes, request, notes))
         for note in form.connection_notes:
             self.message_user(request, note)
-        if RETEST_FIELDS & set(form.changed_data):
+        if any(name.endswith("_kept") for name in request.POST):
+            clear_secrets(request)
+        if form.stored_tunnel["ssh"] and not obj.ssh:
+            messages.warning(
+                request, f"The SSH tunnel was removed. pgbr now connects to {obj.name} directly."
+            )
+        if form.generates_key:
+            notice = f"{obj.name} was saved. Add its public key to the SSH server, then test the connection."
+            self.test_after_save(request, partial(messages.warning, request, notice))
+        elif RETEST_FIELDS & set(form.changed_data):
             self.test_after_save(request, partial(actions.test_connection, request, obj, saved=True))
 
     # Columns
@@ -242,6 +260,7 @@ class DatabaseAdmin(EditableAdmin[Database]):
             "facts": server_facts(row),
             "failure": last_check_failure(row),
             "login": _connection_user(row),
+            "public_key": tunnel_key_line(row),
             "seen": discovery_state(row),
             "recent": backups.defer("log", "manifest")[:MAX_RECENT],
             "good_scope": scope_of(getattr(row, "good_flags", None)),

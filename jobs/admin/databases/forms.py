@@ -1,4 +1,4 @@
-"""The form for a database: its connection and auto-discovery. The URL and client key are write-only."""
+"""The form for a database: its connection and auto-discovery. The URL and keys are write-only."""
 
 from __future__ import annotations
 
@@ -13,17 +13,14 @@ from django.utils.html import format_html
 from django.utils.module_loading import import_string
 
 from jobs.admin.common import formats
-from jobs.admin.common.secret_inputs import (
-    NO_AUTOFILL_ATTRS,
-    WriteOnlyInput,
-    WriteOnlyTextarea,
-    password_input,
-)
+from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
+from jobs.admin.common.ssh_fields import KeptInput, KeptPasswordInput, KeptTextarea
 from jobs.admin.common.views import form_changes
+from jobs.admin.databases.tunnel_fields import TUNNEL_FIELDS, TunnelFields
 from jobs.audit import record_action
 from jobs.catalog.storages import find_default_storage, usable_storages
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.databases.conninfo import conninfo_for, parse_connection, without_marker
 from jobs.databases.discovery import unique_name
 from jobs.databases.needs import update_queued_dumps
 from jobs.databases.registration import set_connection
@@ -61,7 +58,9 @@ WATCH_COLUMNS = ("watch", "watch_include", "watch_exclude", "watch_schedule_id")
 WATCH_FIELDS = ("watch", "include", "exclude", "schedule")
 # Fields whose old and new values are recorded in the audit log. The URL and keys are secret and are left out.
 AUDITED_FIELDS = {"name", "sslmode", "storage", "protected", "max_minutes", "max_rate", "max_parallel"}
-AUDITED_FIELDS |= set(WATCH_FIELDS)
+AUDITED_FIELDS |= {*WATCH_FIELDS, "ssh", "ssh_login", "ssh_host_key"}
+# Stands in for a host key, so that the rest is validated before the SSH server is contacted.
+UNCONFIRMED_HOST_KEY = "SHA256:" + "A" * 43
 
 
 class _AlreadyReported(Exception):
@@ -76,7 +75,7 @@ def _part_field(label: str, help_text: str = "", **attributes: str) -> forms.Cha
 class ConnectionFields(forms.Form):
     connection_notes: tuple[str, ...] = ()  # Remarks about the submitted URL, set by `submitted_url`.
 
-    url = forms.CharField(label="URL", required=False, widget=WriteOnlyInput({"placeholder": EXAMPLE_URL}))
+    url = forms.CharField(label="URL", required=False, widget=KeptInput({"placeholder": EXAMPLE_URL}))
     host = _part_field("Host", "Host name or IP address. You can also paste a full URL here.")
     port = _part_field("Port", inputmode="numeric", placeholder="5432")
     dbname = _part_field("Database", "Database name on the server. Default: the user name.")
@@ -85,7 +84,7 @@ class ConnectionFields(forms.Form):
         label="Password",
         required=False,
         strip=False,
-        widget=password_input(),
+        widget=KeptPasswordInput(),
         help_text="Enter it without percent-encoding. It is stored encrypted and never shown again.",
     )
 
@@ -189,11 +188,11 @@ class WatchFields(forms.Form):
         return columns
 
 
-class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
+class DatabaseForm(DatabaseModelForm, ConnectionFields, TunnelFields, WatchFields):
     owner: User  # The current or future owner of the database, set by the admin class.
     url_required = True  # A database that was imported from a storage has no URL.
 
-    client_key = forms.CharField(label="Client key", required=False, widget=WriteOnlyTextarea())
+    client_key = forms.CharField(label="Client key", required=False, widget=KeptTextarea())
     max_minutes = forms.FloatField(
         label="Time limit (minutes)",
         required=False,
@@ -249,6 +248,14 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         self.fields["client_key"].help_text = STORED_KEY_HELP if self.instance.sealed_client_key else KEY_HELP
         self._set_storage_choices()
         self.init_watch_fields(self.instance, self.owner)
+        self.init_tunnel_fields(self.instance)
+        if (
+            self.data.get("ssh")
+            and not self.data.get("url")
+            and is_connection_string(self.data.get("host", ""))
+        ):
+            # Confirming the host key shows the form again, and the host field would reveal the password.
+            self.data["url"], self.data["host"] = self.data["host"], ""  # type: ignore[index]
         self.initial["max_minutes"] = in_units(self.instance.max_duration, 60)
         limit = self.instance.bandwidth_limit
         self.initial["max_rate"] = limit and Decimal(limit) / MEGABYTE
@@ -284,7 +291,27 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
             if values.get("name") == "":
                 taken = Database.objects.filter(user_id=self.owner.pk).values_list("name", flat=True)
                 values["name"] = unique_name(dbname, set(taken))
+            if connection["ssh"] and not connection["ssh_host_key"] and not self.errors:
+                self.ask_for_host_key(connection["ssh"])
         return values
+
+    def full_clean(self) -> None:
+        super().full_clean()
+        # The admin copies fields to columns of the same name, but only `apply` may change the tunnel.
+        for column, value in self.stored_tunnel.items():
+            setattr(self.instance, column, value)
+        if self.errors:
+            self.forget_unneeded_secrets()
+
+    @property
+    def changes_server(self) -> bool:
+        """Return whether the valid form may lead to another server or role."""
+        return self.has_connection_input() or self.cleaned_data["ssh"] != self.stored_tunnel["ssh"]
+
+    @property
+    def changes_connection(self) -> bool:
+        """Return whether saving the valid form outdates the last connection test."""
+        return self.changes_server or not set(self.changed_data).isdisjoint(TUNNEL_FIELDS)
 
     def apply(self, database: Database) -> None:
         """Copy the values of the form's non-model fields to the database row."""
@@ -294,9 +321,9 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         minutes, rate = self.cleaned_data["max_minutes"], self.cleaned_data["max_rate"]
         database.max_duration = minutes and round(minutes * 60)
         database.bandwidth_limit = rate and round(rate * MEGABYTE)
-        if self.has_connection_input():
+        if self.changes_connection:
             database.facts = database.checked_at = None
-        self._watch_columns = self.apply_watch(database, connection_changed=self.has_connection_input())
+        self._watch_columns = self.apply_watch(database, connection_changed=self.changes_server)
 
     def store(self, database: Database, *, by: User) -> None:
         """Save the row and record that in Activity. Call it after `apply`, in a transaction."""
@@ -306,32 +333,39 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
             return
         with watch_address(database, by):
             database.save(update_fields=self._updated_columns())
-        if self.has_connection_input() or "max_parallel" in self.changed_data:
+        if self.changes_server or "max_parallel" in self.changed_data:
             update_queued_dumps(database)
         record_action(by, "change", database, **form_changes(self, AUDITED_FIELDS))
 
     def _validate_connection(self, connection: dict[str, str]) -> str:
         """Return the database's name on the server, or "" if there is no URL. Raise `InvalidConninfo`."""
         if connection["url"]:
-            return parse_connection(owner=self.owner, **connection).dbname
+            pending = connection["ssh"] and not connection["ssh_host_key"]
+            stand_in = {"ssh_host_key": UNCONFIRMED_HOST_KEY} if pending else {}
+            return parse_connection(owner=self.owner, **(connection | stand_in)).dbname
+        if connection["ssh"]:
+            raise InvalidConninfo("An SSH tunnel needs the URL of the database behind it.")
         validate_pem(connection["ca_certificate"], connection["client_certificate"], connection["client_key"])
         return ""
 
     def _updated_columns(self) -> list[str]:
         """Return the columns to save. Those that workers write are included only for a new connection."""
-        check_columns = ["facts", "checked_at"] if self.has_connection_input() else []
+        check_columns = ["facts", "checked_at"] if self.changes_connection else []
         sealed = ["sealed_url", "sealed_client_key", "max_duration", "bandwidth_limit"]
-        return [*DatabaseForm.Meta.fields, *sealed, *check_columns, *self._watch_columns]
+        tunnel = ["ssh", "ssh_host_key", "sealed_ssh_key"]
+        return [*DatabaseForm.Meta.fields, *sealed, *tunnel, *check_columns, *self._watch_columns]
 
     def _connection_arguments(self, values: dict[str, Any]) -> dict[str, str]:
-        """Return the submitted URL and TLS settings as keyword arguments for `parse_connection`.
+        """Return the submitted URL, TLS and SSH settings as keyword arguments for `parse_connection`.
 
         The stored URL and client key are used if their fields were left empty.
         """
         what = f"the database {self.instance.name!r}"
         stored = "" if values.get("url") else decrypt(self.instance.sealed_url, f"The URL of {what}")
+        stored = without_marker(stored)
         url = self.submitted_url(stored, self.owner) or stored
-        if self.errors.keys() & set(CONNECTION_FIELDS):
+        tunnel = self.tunnel_arguments(self.instance)
+        if self.errors.keys() & {*CONNECTION_FIELDS, *TUNNEL_FIELDS}:
             raise _AlreadyReported
         if not url and self.url_required:
             raise InvalidConninfo(f"Enter a host and user, or a connection URL such as {EXAMPLE_URL}")
@@ -345,6 +379,7 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
             "ca_certificate": values.get("ca_certificate", ""),
             "client_certificate": certificate,
             "client_key": key,
+            **tunnel,
         }
 
     def _error_field(self) -> str | None:

@@ -12,14 +12,19 @@ from django.core.management.base import CommandParser
 from django.db import transaction
 
 from jobs.databases import registration
-from jobs.databases.conninfo import conninfo_for
+from jobs.databases.conninfo import conninfo_for, tunnel_key_line
+from jobs.management import ssh_options
 from jobs.management.arguments import read_url, to_url
 from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
+from jobs.management.secret_input import STDIN, read_text
 from jobs.management.text import format_size, printable
 from jobs.models import Database
 from jobs.models.database import SslMode
 from jobs.pgtools.dump.privileges import privileges_remedy
 from jobs.pgtools.versions import old_version_note
+from jobs.roles import Role, require_role
+from jobs.util.ssh.errors import InvalidSshSetting
+from jobs.util.ssh.keys import generate_private_key, normalize_private_key
 
 TLS_FILE_OPTIONS = {
     "ca_file": ("ca_certificate", "CA certificate (PEM)"),
@@ -44,6 +49,11 @@ class Command(PgbrCommand):
         )
         for option, (_, help_text) in TLS_FILE_OPTIONS.items():
             parser.add_argument(f"--{option.replace('_', '-')}", metavar="PATH", help=help_text)
+        parser.add_argument("--ssh", metavar="USER@HOST[:PORT]", help=ssh_options.SSH_HELP)
+        key = parser.add_mutually_exclusive_group()
+        key.add_argument("--ssh-key-file", metavar="PATH", help=ssh_options.KEY_FILE_HELP)
+        key.add_argument("--generate-ssh-key", action="store_true", help=ssh_options.GENERATE_HELP)
+        parser.add_argument("--ssh-host-key", metavar="SHA256:...", help=ssh_options.HOST_KEY_HELP)
         parser.add_argument("--no-check", action="store_true", help="skip the connection test")
         add_user_option(parser)
         add_json_option(parser)
@@ -57,12 +67,21 @@ class Command(PgbrCommand):
         }
         if options["sslmode"]:
             tls["sslmode"] = options["sslmode"]
+        ssh_key = _ssh_key(options)
         url = self._url(options["url"])
+        if ssh_key:
+            require_role(user, Role.ADMIN)  # Refuse before contacting the server.
+            host_key = options["ssh_host_key"] or ssh_options.confirm_host_key(self, options["ssh"])
+            tls |= {"ssh": options["ssh"], "ssh_key": ssh_key, "ssh_host_key": host_key}
+        untested = options["no_check"] or options["generate_ssh_key"]  # The server lacks a new key.
         # Roll back the registration if the connection test fails.
         with transaction.atomic():
             database = registration.register(user, options["name"], url, by=user, **tls)
-            facts = None if options["no_check"] else registration.check_connection(database)
+            with ssh_options.suggest_key_line(self, database):
+                facts = None if untested else registration.check_connection(database)
         self._report(database, facts, as_json=options["json"])
+        if options["generate_ssh_key"] and not options["json"]:
+            ssh_options.print_generated_key(self, database)
 
     def _url(self, value: str | None) -> str:
         if value:
@@ -73,9 +92,11 @@ class Command(PgbrCommand):
 
     def _report(self, database: Database, facts: Mapping[str, Any] | None, *, as_json: bool) -> None:
         if as_json:
-            self.print_json({"id": str(database.id), "name": database.name, "facts": facts})
+            tunnel = {"authorized_keys_line": tunnel_key_line(database)} if database.ssh else {}
+            self.print_json({"id": str(database.id), "name": database.name, "facts": facts, **tunnel})
             return
-        self.print_line(printable(f"{database.name}: {conninfo_for(database).masked()}"))
+        via = f" via {database.ssh}" if database.ssh else ""
+        self.print_line(printable(f"{database.name}: {conninfo_for(database).masked()}{via}"))
         for line in format_facts(facts) if facts else ["  The connection was not tested."]:
             self.print_line(line)
 
@@ -99,6 +120,25 @@ def _describe_facts(facts: Mapping[str, Any]) -> list[str]:
         *(f"    {privilege}" for privilege in missing),
         f"  {privileges_remedy(missing)}",
     ]
+
+
+def _ssh_key(options: Mapping[str, Any]) -> str:
+    """Return the tunnel's private key, or "" if there is no tunnel. Raise `Refused`."""
+    path = options["ssh_key_file"]
+    if options["ssh"] is None:
+        if path is not None or options["ssh_host_key"] is not None or options["generate_ssh_key"]:
+            raise Refused("An SSH key or host key needs an SSH server. Pass --ssh USER@HOST[:PORT].")
+        return ""
+    if options["generate_ssh_key"]:
+        return generate_private_key()
+    if path is None:
+        raise Refused("--ssh needs a key. Pass --ssh-key-file PATH or --generate-ssh-key.")
+    if path == STDIN == options["url"]:
+        raise Refused("Only one of --url and --ssh-key-file can read stdin. Use a file for the key.")
+    try:
+        return normalize_private_key(read_text(path, "--ssh-key-file"))
+    except InvalidSshSetting as error:
+        raise Refused(f"--ssh-key-file: {error}") from None
 
 
 def _read_file(path: str) -> str:

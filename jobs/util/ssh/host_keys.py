@@ -65,6 +65,11 @@ def scan_host_key(address: SshAddress, seconds: int = CONNECT_SECONDS) -> HostKe
     return _scan(address, seconds, "")[0]
 
 
+def scan_host_keys(address: SshAddress, seconds: int = CONNECT_SECONDS) -> list[HostKey]:
+    """Ask a server for all its host keys, beginning with the preferred one. Raise `SshFailed`."""
+    return _scan(address, seconds, None)
+
+
 def find_host_key(address: SshAddress, fingerprint: str, seconds: int = CONNECT_SECONDS) -> HostKey:
     """Return the key that has `fingerprint`, asking the server if this process has not seen it yet.
 
@@ -103,10 +108,11 @@ def find_program(name: str) -> str:
     return path
 
 
-def _scan(address: SshAddress, seconds: int, wanted: str) -> list[HostKey]:
+def _scan(address: SshAddress, seconds: int, wanted: str | None) -> list[HostKey]:
     """Return at least one key of the server, stopping at the fingerprint `wanted` or, if empty, at any.
 
-    Each type costs a connection without a login, which servers penalize, so they are requested one by one.
+    None returns all. Each type costs a connection without a login, which servers penalize, so they are
+    requested one by one.
     """
     program = find_program("ssh-keyscan")
     reject_metadata_host(address)
