@@ -48,6 +48,7 @@ def test_a_tunnel_from_a_generated_key_to_a_backup(
         page.fill("#id_ssh_host_key", "")
         press(page, "Save")
         expect(page.get_by_text("differs from the key that was confirmed")).to_be_visible()
+        expect(page.get_by_label(f"Trust {sshd.host_key}")).to_be_in_viewport()
         page.get_by_label(f"Trust {sshd.host_key}").check()
         shot(page, "ssh-changed")
         press(page, "Save")

@@ -83,7 +83,7 @@ class HostKeyInput(forms.TextInput):
         if not self.offered:
             return text
         return format_html(
-            '<div class="host-key">{}<label><input type="checkbox" name="{}_confirmed" value="{}">'
+            '<div class="host-key">{}<label><input type="checkbox" name="{}_confirmed" value="{}" autofocus>'
             "<span>Trust <code>{}</code></span></label></div>",
             text,
             name,
