@@ -124,7 +124,9 @@ class _Application:
             row = own_rows(resource.plural, self._user).filter(name=entry.name).first()
             if entry.key not in self._rows and row is not None:
                 self._before[entry.key] = _read_if_possible(entry, row)
-                values = self._keep_tunnel(entry, row, self._keep_encryption(entry, row, values))
+                values = self._keep_encryption(entry, row, values)
+            if row is not None:
+                values = self._keep_tunnel(entry, row, values)
             if row is None:
                 row = resource.create(values, by=self._user)
             elif isinstance(row, Schedule):
@@ -160,10 +162,11 @@ class _Application:
         table = self._document.tables[entry.resource.plural][entry.name]
         if entry.resource.kind != "database" or "ssh" in table or not row.ssh:
             return values
-        self._report.warnings.append(
-            f"{format_key(entry.key)} keeps its SSH tunnel, although the file omits ssh. Add ssh and "
-            'ssh_host_key to the file, or write ssh = "" to connect directly.'
-        )
+        if entry.key not in self._rows:  # A database can be saved twice.
+            self._report.warnings.append(
+                f"{format_key(entry.key)} keeps its SSH tunnel, although the file omits ssh. Add ssh and "
+                'ssh_host_key to the file, or write ssh = "" to connect directly.'
+            )
         omitted = {"ssh", "ssh_host_key"} - table.keys()
         return {name: value for name, value in values.items() if name not in omitted}
 

@@ -24,7 +24,7 @@ from jobs.util.ssh.host_keys import normalize_host_key
 from jobs.util.ssh.keys import generate_private_key, public_key
 from tests.admin.test_database_resource import assert_writes_nothing, limited_to
 from tests.api.conftest import client_for, refusal
-from tests.config.conftest import SHOP, Apply
+from tests.config.conftest import NIGHTLY, SHOP, Apply
 from tests.config.conftest import apply as apply
 from tests.management.conftest import Call
 from tests.management.conftest import call as call
@@ -83,8 +83,8 @@ def test_a_new_password_keeps_the_tunnel(
         call("edit_database", "shop", "--url", "-", "--no-check", stdin=NEW_URL)
     elif way == "file":
         monkeypatch.setenv("SHOP_URL", NEW_URL)
-        said = apply(SHOP)
-        assert "keeps its SSH tunnel" in said.out + said.err
+        said = apply(SHOP + 'discovery.schedule = "nightly"\n' + NIGHTLY)  # This saves the database twice.
+        assert (said.out + said.err).count("keeps its SSH tunnel") == 1
     else:
         set_connection(shop, NEW_URL)
         shop.save()
