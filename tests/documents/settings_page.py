@@ -21,6 +21,7 @@ VALUES = {
     "seconds": "seconds",
     "boolean": "boolean",
     "choice": "choice",
+    "_s3_option": "text",
 }
 READ = re.compile(rf"""\b({"|".join(VALUES)})\(\s*"([A-Z][A-Z0-9_]+)\"""")
 SECTION = re.compile(r"# (.+?) -{3,}")
