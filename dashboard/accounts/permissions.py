@@ -306,7 +306,12 @@ def forbidden_response(request: HttpRequest, user: User, needed: AccessLevel) ->
     if request.path.startswith("/api/") or token_of(user) is not None:
         return json_error(request, 403, "forbidden", refusal_message(user, lacking))
     required, role = "a superuser" if lacking is None else lacking.phrase, role_of(user)
-    context = {"required": required, "role": role.phrase, "may": ROLE_DESCRIPTIONS[role], "lacking": lacking}
+    context: dict[str, Any] = {
+        "required": required,
+        "role": role.phrase,
+        "may": ROLE_DESCRIPTIONS[role],
+        "lacking": lacking,
+    }
     if (team := team_of(user)) is not None:
         context |= {"team": team.name, "may": context["may"].replace("the user's own", "the team's")}
     return render(request, "people/role_needed.html", context, status=403)
