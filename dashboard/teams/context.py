@@ -164,10 +164,10 @@ def _shown_account(request: HttpRequest) -> str | None:
     """Return the id of the account whose page sent the request, if the request says so."""
     if shown := request.headers.get(ACCOUNT_HEADER):
         return shown
-    if request.method == "POST":
-        return request.POST.get(ACCOUNT_FIELD)
-    # EventSource cannot send headers.
-    return request.GET.get(ACCOUNT_FIELD) if request.path.startswith("/api/") else None
+    if request.path.startswith("/api/"):
+        # EventSource cannot send headers, and reading `request.POST` would consume an upload.
+        return request.GET.get(ACCOUNT_FIELD)
+    return request.POST.get(ACCOUNT_FIELD)
 
 
 def _owner_of_subject(request: HttpRequest) -> int | None:
