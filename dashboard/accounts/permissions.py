@@ -313,5 +313,5 @@ def forbidden_response(request: HttpRequest, user: User, needed: AccessLevel) ->
         "lacking": lacking,
     }
     if (team := team_of(user)) is not None:
-        context |= {"team": team.name, "may": context["may"].replace("the user's own", "the team's")}
+        context |= {"team": team.name, "may": ROLE_DESCRIPTIONS[role].replace("the user's own", "the team's")}
     return render(request, "people/role_needed.html", context, status=403)
