@@ -79,5 +79,5 @@ def unpack(backup: BackupJob, folder: Path, keys: tuple[str, ...] = ()) -> list[
     packed = io.BytesIO(b"".join(age.decrypt_stream(chunks, keys) if keys else chunks))
     with tarfile.open(fileobj=zstandard.ZstdDecompressor().stream_reader(packed), mode="r|") as tar:
         tar.extraction_filter = lambda member, _: member
-        tar.extractall(folder)  # noqa: S202  # the test's own server wrote it
+        tar.extractall(folder)  # noqa: S202  # nosec B202  # the test's own server wrote it
         return tar.getnames()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import pickle
+import pickle  # nosec B403  # passes a store to a child process
 import signal
 import subprocess
 import sys

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-import pickle
+import pickle  # nosec B403  # passes a store to a child process
 import shutil
 import subprocess
 import sys
