@@ -35,7 +35,7 @@ _notes: ContextVar[list[str] | None] = ContextVar("pitr_notes", default=None)
 
 @contextmanager
 def collect_notes() -> Iterator[list[str]]:
-    """Yield a list that receives what the user must be told about the changes made in the block.
+    """Yield a list that receives messages for the user about the changes made in the block.
 
     It is complete once their transaction has committed, which may be after the block.
     """

@@ -1,6 +1,6 @@
 """Import of the point-in-time recovery data in a storage, which needs neither the source nor a private key.
 
-A new server is imported disabled, with an id of its own. The instance that wrote its folder may still be
+A new server is imported disabled, with a new id. The instance that wrote its folder may still be
 running, so this one never adds to the folder and deletes nothing in it automatically.
 """
 
@@ -74,7 +74,7 @@ UPDATE pitr_wal_files SET delete_after = now() + %(delay)s WHERE id IN (
 
 @dataclass
 class ServerImport:
-    """What was new of one server. `server` is unsaved if it is new and the import was a dry run."""
+    """The records imported for one server. `server` is unsaved if it is new and the import was a dry run."""
 
     server: PitrServer
     is_new: bool

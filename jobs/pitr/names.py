@@ -105,7 +105,7 @@ class CatalogReader:
             catalog = read_catalog(self._conninfo.replace_database(name), self._folder, oids)
         except PgToolsError as error:
             logger.info("Recovery points may lack table names: %s", error)
-            # pg_hba.conf may reject this database for good, and each attempt is logged on the source.
+            # pg_hba.conf may always reject this database, and each attempt is logged on the source.
             again = isinstance(error, ConnectionFailed) and database_oid in self._failed_until
             self._failed_until[database_oid] = time.monotonic() + (
                 REFRESH_SECONDS if again else RETRY_SECONDS

@@ -26,7 +26,7 @@ MIN_RETAINED_BYTES, MAX_RETAINED_BYTES = 64 * 10**6, 10**15
 
 @dataclass(frozen=True)
 class PitrSettings:
-    """What a user chooses. The fields are those of `PitrServer`.
+    """The user's settings. The fields are those of `PitrServer`.
 
     Without a `storage`, a server keeps the one it has, and a new server gets `default_storage_for` its
     database. An empty `drill_cron` turns scheduled drills off.

@@ -33,7 +33,7 @@ LONGEST_DROP = timedelta(hours=1)  # DROP DATABASE waits for a checkpoint before
 class PointFinder:
     """Turns a receiver's indexed ranges into recovery points. `folder` is private, for connection files.
 
-    It reads the source's catalogs in short sessions of its own, and does without them if that fails.
+    It reads the source's catalogs in separate, short sessions, and does without them if that fails.
     """
 
     def __init__(self, server: PitrServer, conninfo: Conninfo, folder: Path) -> None:

@@ -221,7 +221,7 @@ class Tunnel:
 class _SshProcess:
     """An ssh process and the end of its stderr.
 
-    A thread of its own starts it, because the kernel kills it when that thread exits, and the threads that
+    A dedicated thread starts it, because the kernel kills it when that thread exits, and the threads that
     connect are often short-lived.
     """
 

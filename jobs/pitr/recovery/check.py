@@ -32,7 +32,7 @@ FUTURE_DUMP = Contents("custom", "none", None)
 
 
 def default_mode(facts: TargetFacts, flags: RestoreFlags) -> str:
-    """Return the restore mode to use if none was given, or "" if every mode could lose data for good."""
+    """Return the restore mode to use if none was given, or "" if every mode could lose data permanently."""
     if not facts.exists:
         return "new"
     if flags.restores_tables_in_place:

@@ -123,7 +123,7 @@ class _Dumper:
         self.warnings: list[str] = []
 
     def run(self, key: str, flags: DumpFlags) -> Artifact:
-        # The dump has a control of its own, so that a full disk can stop it without stopping the job.
+        # The dump has a separate control, so that a full disk can stop it without stopping the job.
         own = JobControl()
         dump = Dump(self.source, flags, self.folder, self.environment, own, None)
         try:
