@@ -247,6 +247,12 @@ class Store(ABC):
     def prepare(self) -> None:
         """Create the directory or bucket if it is missing and that is permitted. Otherwise fail early."""
 
+    def require_mounted(self) -> None:  # noqa: B027
+        """Raise `StoreError` if the store is a directory that is missing or empty, like an unmounted disk.
+
+        Call it only if the store should contain files.
+        """
+
     def probe(self, prefix: str = "") -> ProbeResult:
         """Test put, get, list and delete under `prefix`, and report each result separately.
 

@@ -1,5 +1,6 @@
 """Writing WAL on a source, and checking what was stored of it."""
 
+import os
 from itertools import pairwise
 
 import psycopg
@@ -8,6 +9,7 @@ from jobs.pgtools.wal.lsn import parse_lsn, segment_name
 from jobs.pitr import slot
 from jobs.pitr.wal_files import fetch_wal, live_files
 from tests.pitr import sources
+from tests.waiting import until
 
 SEGMENT = 2**24
 
@@ -49,6 +51,20 @@ def stored(server, **filters):
 def assert_continuous(server, timeline=1):
     for before, after in pairwise(stored(server, timeline=timeline)):
         assert before.end_lsn == after.start_lsn
+
+
+def assert_wal_waits_for_the_disk(streamer, source, folder):
+    """Replace the storage's directory with an empty mount point for a while."""
+    disk, owner = folder.rename(folder.with_name("unmounted")), folder.with_name("unmounted").stat()
+    folder.mkdir()
+    os.chown(folder, owner.st_uid, owner.st_gid)
+    commit(source)
+    until(lambda: streamer.step().error or any(folder.iterdir()), "an upload was attempted")
+    assert not any(folder.iterdir())
+    assert "Mount its disk" in streamer.server.error
+    disk.replace(folder)
+    streamer.catch_up()
+    assert_continuous(streamer.server)
 
 
 def assert_same_as_source(server, data, folder):

@@ -5,6 +5,7 @@ import signal
 import threading
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -28,6 +29,7 @@ from tests.pitr.streamed import (
     SEGMENT,
     assert_continuous,
     assert_same_as_source,
+    assert_wal_waits_for_the_disk,
     commit,
     fill_segments,
     remove_old_wal,
@@ -352,3 +354,9 @@ def test_only_samples_of_stored_wal_on_the_same_timeline_count():
 )
 def test_the_end_of_the_wal_excludes_the_next_page_header(insert_lsn, end):
     assert monitor.without_page_header(insert_lsn, SEGMENT) == end
+
+
+def test_wal_is_not_written_under_an_empty_mount_point(server, source):
+    with streaming(server) as streamer:
+        streamer.catch_up()
+        assert_wal_waits_for_the_disk(streamer, source, Path(server.storage.folder))

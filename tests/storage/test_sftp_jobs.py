@@ -31,6 +31,7 @@ from tests.management.conftest import Call
 from tests.management.conftest import call as call
 from tests.pitr import sources
 from tests.pitr.recovering import complete_queued
+from tests.pitr.streamed import assert_wal_waits_for_the_disk
 from tests.pitr.streaming import protect, streaming
 from tests.restore.conftest import Restores, completed
 from tests.restore.conftest import restores as restores
@@ -111,6 +112,7 @@ def test_a_database_is_recovered_from_wal_that_needed_no_further_login(
             conn.execute("DROP TABLE numbers")
             streamer.catch_up()
             assert sftp_server.log.count("Accepted publickey") == logins
+            assert_wal_waits_for_the_disk(streamer, source, sftp_server.home / nas.folder)
         assert sum(path.parent.name == "wal" for path in files(sftp_server, nas)) >= 2
         enqueue_recovery(
             RecoveryOrder(streamer.server, sources.SHOP, moment, None, shop, "new", "copy"), by=root

@@ -164,6 +164,7 @@ class Uploader:
             server.storage, retry_seconds=STORE_RETRY_SECONDS, to_write=True
         )
         try:
+            self._store.require_mounted()  # It has held server.json since the server was enabled.
             if not self._has_history:
                 history = self._spool.history(self.timeline)
                 store_history(server, self._store, self.timeline, history, stop=self._stop)

@@ -159,6 +159,10 @@ class LocalStore(Store):
         with self._folder.root_fd():
             self._folder.require_writable()
 
+    def require_mounted(self) -> None:
+        self._folder.require_local()
+        self._folder.require_mounted()
+
     def _list(self, folder: int, path: str, prefix: str) -> Iterator[ObjectInfo]:
         with self._folder.errors(path, "list files"), os.scandir(folder) as entries:
             found = sorted(e.name + "/" if e.is_dir(follow_symlinks=False) else e.name for e in entries)

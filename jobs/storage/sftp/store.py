@@ -142,6 +142,9 @@ class SftpStore(Store):
 
         directory.run(f"open or create the directory {directory.root or '~'}", "", prepare)
 
+    def require_mounted(self) -> None:
+        self._directory.run(f"open the directory {self._directory.root or '~'}", "", self._require_mounted)
+
     def _require_mounted(self, session: Session) -> None:
         root = self._directory.root or "."
         if session.find(root, follow=True) is None:
