@@ -352,7 +352,7 @@ def _changes(given: Mapping[str, Any], before: Mapping[str, Any]) -> dict[str, A
         own = [name for name in FIELD_NAMES[kind] if name not in ("name", "prefix", *SECRETS)]
         return {name: _default(name) for name in own} | values
     changes = {name: value for name, value in values.items() if value != before[name]}
-    if changes.keys() & {"ssh", "endpoint"}:  # A new server gets only a secret that was given again.
+    if changes.keys() & {"ssh", "endpoint", "account"}:  # A new server gets a secret only if it is repeated.
         changes |= {name: values[name] for name in ("ssh_password", "azure_secret") if name in values}
     return changes
 

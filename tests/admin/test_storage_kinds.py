@@ -112,9 +112,10 @@ def test_a_stored_secret_does_not_follow_to_another_server_or_type(user: User) -
     cases: list[tuple[dict[str, Any], dict[str, Any], dict[str, Any]]] = [
         (SFTP, {"ssh_password": SECRET}, {"ssh": "pgbr@other.test"}),
         (AZURE, {"azure_secret": SAS}, {"endpoint": "https://other.test"}),
+        (AZURE, {"azure_secret": SAS}, {"account": "other"}),
     ]
     for values, secret, move in cases:
-        row = add(values | secret, user, values["type"])
+        row = add(values | secret, user, next(iter(move)))
         with pytest.raises(InvalidValue, match="Enter it again"):
             STORAGES.update(row, move, by=user)
         assert move.items() <= STORAGES.read(STORAGES.update(row, move | secret, by=user)).items()

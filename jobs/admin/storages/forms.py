@@ -5,6 +5,7 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
@@ -44,7 +45,7 @@ from jobs.models.storage import StorageKind
 from jobs.pgtools.connection.tls import validate_pem
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.secrets import decrypt, encrypt
-from jobs.storage.azure.credentials import InvalidSetting, parse_credentials
+from jobs.storage.azure.credentials import Credentials, InvalidSetting, parse_credentials
 from jobs.storage.sftp.transport import is_private_key
 from jobs.util.pasted import remove_invisible
 from jobs.util.ssh.address import parse_address
@@ -427,10 +428,13 @@ class StorageForm(StorageModelForm):
             self.add_error("azure_endpoint", f"The endpoint has more than {MAX_ENDPOINT_CHARS} characters.")
         elif entered:
             self._columns["sealed_secret"] = encrypt(found.secret)
-        elif found.is_sas and found.endpoint != self._stored["endpoint"]:
+        elif found.is_sas and found.url != self._stored_azure_url(found):
             self.add_error(
-                "azure_secret", "The stored token is not sent to another endpoint. Enter it again."
+                "azure_secret", "The stored token is not sent to another account or endpoint. Enter it again."
             )
+
+    def _stored_azure_url(self, found: Credentials) -> str:
+        return replace(found, account=self._stored["access_key_id"], endpoint=self._stored["endpoint"]).url
 
     def apply(self, storage: Storage) -> None:
         """Copy the values of the form's non-model fields to the storage row."""
