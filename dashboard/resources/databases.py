@@ -38,7 +38,7 @@ from jobs.pgtools.connection.tls import validate_pem, without_private_keys
 from jobs.pgtools.connection.user_input import read_connection
 from jobs.pgtools.errors import InvalidConninfo, PgToolsError
 from jobs.pitr.connection_changes import delete_database
-from jobs.roles import Role, require_all_databases, require_role, visible_to
+from jobs.roles import Role, require_all_databases, require_role, token_of, visible_to
 from jobs.secrets import decrypt
 from jobs.services import find_database, find_storage
 from jobs.util.ssh.address import parse_address
@@ -261,6 +261,8 @@ class Databases(Resource[Database]):
             raise InvalidValue("ssh", NEEDS_SERVER)
         if changes:
             form = _validate(row, before, changes)
+            if token_of(by) is not None and "url" not in _normalize(given):
+                _require_same_ssh_server(before["ssh"], form.cleaned_data["ssh"])
             form.apply(row)
             if is_new or _state(row) != before:
                 with name_must_be_free(self.kind):
@@ -375,6 +377,14 @@ def _validate(row: Database, before: Mapping[str, Any], changes: Mapping[str, An
         _blame_certificates(values, changes)
     require_valid(form, SETTING_NAMES | {"ssh_login": "ssh_key"}, default="url")
     return form
+
+
+def _require_same_ssh_server(before: str, after: str) -> None:
+    """Refuse another SSH server, which could pose as PostgreSQL and ask for the stored password."""
+    if after and after.rpartition("@")[2] != before.rpartition("@")[2]:
+        raise InvalidValue(
+            "url", "The stored password is not sent through another SSH server. Give the URL again."
+        )
 
 
 def _blame_certificates(values: Mapping[str, Any], changes: Mapping[str, Any]) -> None:

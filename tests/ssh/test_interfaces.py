@@ -182,6 +182,16 @@ def test_a_limited_token_cannot_change_the_tunnel(shop: Database) -> None:
             DATABASES.update(shop, changes, by=limited_to(shop))
 
 
+def test_a_token_cannot_send_the_stored_password_through_another_server(shop: Database) -> None:
+    api, moved = client_for(shop.user), {"ssh": "me@127.0.0.1:2"}
+    assert api.patch("/databases/shop", {"ssh": "you@127.0.0.1:1"}).status_code == 200
+    assert refusal(api.patch("/databases/shop", moved))[2] == "url"
+    assert api.patch("/databases/shop", {"ssh": ""}).status_code == 200
+    assert refusal(api.patch("/databases/shop", TUNNEL | {"url": " "}))[2] == "url"
+    assert tunnel() is None
+    assert api.patch("/databases/shop", TUNNEL | moved | {"url": URL}).status_code == 200
+
+
 def test_an_undecryptable_key_can_be_replaced(shop: Database, browser: Client) -> None:
     Database.objects.update(sealed_ssh_key="damaged")
     assert "replace the key" in browser.post(page_of(shop), {"name": "shop"}).text
