@@ -211,10 +211,10 @@ class _Application:
                 Change("change" if settings else "adopt", *entry.key, adopted, settings)
             )
         had_key = entry.values.get("ssh_key") or (before or {}).get("ssh")
-        if resource.kind == "database" and after["ssh"] and not had_key:
+        if after.get("ssh_key") and not had_key:
             self._report.warnings.append(
-                f"{format_key(entry.key)} gets a generated SSH key. Add the line on the database's page, or "
-                "authorized_keys_line from list_databases --json, to the SSH server."
+                f"{format_key(entry.key)} gets a generated SSH key. Add the line on the {resource.kind}'s "
+                f"page, or authorized_keys_line from list_{resource.plural} --json, to the SSH server."
             )
         if settings and isinstance(row, Schedule):
             self._report.warnings += [f"{format_key(entry.key)}: {each}" for each in SCHEDULES.warnings(row)]

@@ -19,9 +19,14 @@ from dashboard.config.references import ORDER, own_rows
 from dashboard.config.toml_text import format_table, without_defaults
 from dashboard.resources.pitr import PITR
 from jobs.catalog.storages import usable_storages
+from jobs.roles import team_of
 from pgbr.invocation import command
 
-HEADER = "# pgbr configuration. Apply it with: pgbr apply_config FILE\n"
+HEADER = "# pgbr configuration. Apply it with: pgbr apply_config FILE"
+GENERATED_KEYS = (
+    "An SSH key that pgbr generated cannot be exported, so remove its ssh_key line. This instance then keeps "
+    "the key, and another instance generates a new one."
+)
 Secret = tuple[str, str, str]  # The section, the object's name and the setting.
 
 
@@ -50,8 +55,13 @@ def export_account(user: User) -> Export:
     variables = name_variables(secrets)
     for variable, (section, name, key) in variables.items():
         tables[section, name][key] = {"env": variable}
-    text = "\n".join([HEADER, *(format_table(*key, values) for key, values in tables.items())])
-    return Export(text, {name: format_key(key) for name, key in variables.items()}, list(_omissions(user)))
+    team = team_of(user)
+    header = f"{HEADER} --team {shlex.quote(team.name)}\n" if team else f"{HEADER}\n"
+    text = "\n".join([header, *(format_table(*key, values) for key, values in tables.items())])
+    warnings = list(_omissions(user))
+    if any(key == "ssh_key" for _, _, key in secrets):
+        warnings.append(GENERATED_KEYS)
+    return Export(text, {name: format_key(key) for name, key in variables.items()}, warnings)
 
 
 def name_variables(secrets: Sequence[Secret]) -> dict[str, Secret]:

@@ -30,6 +30,23 @@ azure_secret = {{ env = "SAS_URL" }}
 """
 
 
+def test_a_generated_key_is_announced_once_and_explained_in_an_export(
+    superuser: User, apply: Apply, call: Call
+) -> None:
+    assert "ssh_key" not in call("export_config").err
+    nas = FILE[: FILE.index("[storages.azure]")]
+    (warning,) = apply(nas, "--json").objects[0]["warnings"]
+    assert "storages.nas gets a generated SSH key" in warning
+    assert "authorized_keys_line from list_storages --json" in warning
+    assert any(row.get("authorized_keys_line") for row in call("list_storages", "--json").objects)
+
+    exported = call("export_config")
+    assert "remove its ssh_key line" in exported.err
+    kept = [line for line in exported.out.splitlines() if not line.startswith("ssh_key")]
+    again = apply("\n".join(kept), "--json").objects[0]
+    assert (again["changed"], again["warnings"]) == (False, [])
+
+
 def test_applying_twice_keeps_a_generated_key_and_an_export_rebuilds_all(
     superuser: User, apply: Apply, call: Call, monkeypatch: pytest.MonkeyPatch
 ) -> None:
