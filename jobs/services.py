@@ -5,6 +5,8 @@ Enqueueing runs in the caller's transaction, so a request that is rolled back en
 
 from __future__ import annotations
 
+import shlex
+
 from django.contrib.auth.models import User
 
 from jobs.audit import record_action
@@ -22,7 +24,7 @@ from jobs.queue.enqueue import enqueue, enqueue_many
 from jobs.restore.check import check_restore
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.restore.undo import drop_previous, redo, undo
-from jobs.roles import is_backup_only, is_database_limited, sees_all_users, visible_to
+from jobs.roles import is_backup_only, is_database_limited, sees_all_users, token_of, visible_to
 
 __all__ = [
     "Forbidden",
@@ -66,6 +68,10 @@ def find_database(user: User, name: str) -> Database:
                 f"Several users have a database named {name!r}. Choose the owner with --user or --team."
             )
         found = candidates[0] if candidates else None
+    if found is None and token_of(user) is None:  # A personal token must learn nothing of a team's objects.
+        shared = Database.objects.filter(name=name, user__team__memberships__member_id=user.pk)
+        if team := shared.order_by("user__team__name").values_list("user__team__name", flat=True).first():
+            raise NotFound(f"The database {name!r} belongs to a team. Add --team {shlex.quote(team)}.")
     if found is None:
         names = visible_to(user, Database.objects.order_by("name")).values_list("name", flat=True)
         known = ", ".join(names.distinct()[:10])

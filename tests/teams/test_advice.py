@@ -1,0 +1,39 @@
+"""Messages that lead a member from their personal account to the team."""
+
+from __future__ import annotations
+
+import pytest
+from django.contrib.auth.models import User
+
+from jobs import teams
+from jobs.errors import NotFound
+from jobs.models import ApiToken
+from jobs.models.team import Team
+from jobs.roles import Role, acting_as, set_role
+from jobs.services import find_database
+from tests.admin.conftest import browser
+from tests.management.conftest import Call, call
+from tests.teams.conftest import browser_in, switch, text
+
+__all__ = ["call"]
+
+
+def test_a_teams_file_says_to_apply_it_to_the_team(ops: Team, superuser: User, call: Call) -> None:
+    teams.rename(ops, "Data ops", by=superuser)
+    assert "apply_config FILE --team 'Data ops'\n" in call("export_config", "--team", "Data ops").out
+    assert "apply_config FILE\n" in call("export_config").out
+
+
+@pytest.mark.usefixtures("shared")
+def test_only_a_member_is_told_which_team_has_a_database(bob: User, other_user: User) -> None:
+    with pytest.raises(NotFound, match=r"belongs to a team\. Add --team ops"):
+        find_database(bob, "shop-ops")
+    for outsider in (other_user, acting_as(ApiToken(user=bob, role="viewer"))):
+        with pytest.raises(NotFound, match="There is no database named"):
+            find_database(outsider, "shop-ops")
+
+
+def test_an_empty_overview_says_where_to_get_databases(ops: Team, bob: User) -> None:
+    set_role(bob, Role.VIEWER)
+    assert "Ask an admin of this team" in text(browser_in(ops, bob).get("/admin/"))
+    assert "choose the team in the menu" in text(switch(browser(bob), bob.pk).get("/admin/"))
