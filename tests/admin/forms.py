@@ -5,6 +5,8 @@ from __future__ import annotations
 from html.parser import HTMLParser
 from typing import Any
 
+from dashboard.templatetags.acting import ACCOUNT_FIELD
+
 
 class Form(HTMLParser):
     """The form in a page that has the CSS class `name`."""
@@ -20,9 +22,10 @@ class Form(HTMLParser):
     def sent(self, pressed: str = "", **changed: Any) -> dict[str, Any]:
         """Return the POST data that a browser sends for the button whose value is `pressed`.
 
-        `changed` overrides field values; None omits a field.
+        `changed` overrides field values; None omits a field. The account that the page was shown in is left
+        out, so that a test can submit the form as another user.
         """
-        fields = {name: values for name, values in self.values.items() if values}
+        fields = {name: values for name, values in self.values.items() if values and name != ACCOUNT_FIELD}
         fields |= {name.replace("__", "-"): value for name, value in changed.items()}
         fields = {name: value for name, value in fields.items() if value is not None}
         return fields | ({"step": pressed} if pressed else {})

@@ -1,7 +1,7 @@
 """The lease that gives a server to one WAL receiver at a time.
 
-It is fenced by `claim_id`. A receiver that outlives its lease does no damage: it stores valid WAL under keys
-of its own, and advances the slot only past WAL that is stored.
+It is fenced by `claim_id`. A receiver that outlives its lease does no damage: it stores valid WAL under
+unique keys, and advances the slot only past WAL that is stored.
 """
 
 from __future__ import annotations
