@@ -230,7 +230,7 @@ def test_time_inside_a_drop_database_finds_the_database_intact(shop):
     shop.run("CREATE TEMPORARY TABLE later ()", "postgres")
     at = shop.store()
     # As if the drop, which has already taken effect, had committed only after that other commit.
-    RecoveryPoint.objects.update(time=at + timedelta(seconds=1))
+    RecoveryPoint.objects.filter(pk=shop.point("drop_database").pk).update(time=at + timedelta(seconds=1))
     shop.recover(at)
     assert shop.run(IDS, "copy") == [1, 2]
 

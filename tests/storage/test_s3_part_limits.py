@@ -51,6 +51,7 @@ class Provider:
 def provider(monkeypatch: pytest.MonkeyPatch) -> Provider:
     mock = Provider()
     monkeypatch.setattr("jobs.storage.s3.client.get_client", lambda _: mock)
+    monkeypatch.setattr("jobs.storage.s3.client.instance_credentials_of", lambda _: None)
     monkeypatch.setattr("jobs.storage.s3.writer.part_size", lambda *given: part_size(*given) // MIB)
     return mock
 
