@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -65,8 +66,10 @@ def test_a_server_newer_than_every_client(
     fails: Fail,
     settings: Settings,
     monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
 ) -> None:
     source = make_source(18)
+    settings.PGTOOLS_FOLDER = tmp_path / "pgtools"  # Other tests may have installed 18 in the shared one.
     old = [toolset(14), toolset(16)]
     monkeypatch.setattr("jobs.host.programs.toolsets", lambda: old)
     monkeypatch.setenv("PGBR_CONDA_MIRROR", "file:///nonexistent")

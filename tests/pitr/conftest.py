@@ -1,7 +1,6 @@
 """Source servers that are set up for point-in-time recovery as the manual describes."""
 
 from collections.abc import Callable, Iterator
-from typing import Any
 
 import pytest
 from django.contrib.auth.models import User
@@ -13,16 +12,9 @@ from tests.servers import APP, TestServer
 
 
 @pytest.fixture
-def make_source(settings: Any) -> Iterator[Callable[[int], TestServer]]:
+def make_source() -> Iterator[Callable[[int], TestServer]]:
     with sources.started() as start:
-
-        def make(major: int) -> TestServer:
-            server = start(major)
-            # Otherwise pgbr would download this version again.
-            settings.PGBR_PG_BIN = [*settings.PGBR_PG_BIN, str(server.cluster.tools.bin)]
-            return server
-
-        yield make
+        yield start
 
 
 @pytest.fixture

@@ -1,8 +1,11 @@
 """Dedicated servers to stream from. Each has the database "shop", whose owner may replicate."""
 
+import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 
+import pytest
+from django.conf import settings as django_settings
 from psycopg import sql
 
 from tests import servers
@@ -22,6 +25,19 @@ def configure(server: TestServer, **settings: str) -> None:
 
 
 @contextmanager
+def _programs_of(server: TestServer) -> Iterator[None]:
+    """Let this process and its workers find the server's programs, so that they do not download them."""
+    folder, known = str(server.cluster.tools.bin), django_settings.PGBR_PG_BIN
+    known.append(folder)
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("PGBR_PG_BIN", f"{os.environ['PGBR_PG_BIN']},{folder}")
+            yield
+    finally:
+        known.pop()
+
+
+@contextmanager
 def started() -> Iterator[Callable[[int], TestServer]]:
     """Yield a function that starts a server of a major version. All are discarded on exit."""
     with ExitStack() as stack:
@@ -29,6 +45,7 @@ def started() -> Iterator[Callable[[int], TestServer]]:
         def start(major: int) -> TestServer:
             server = servers.private(major)
             stack.callback(servers.discard, server)
+            stack.enter_context(_programs_of(server))
             configure(server, **SETTINGS)
             server.execute(sql.SQL("ALTER ROLE app REPLICATION CREATEDB"))
             server.create_database(SHOP)
