@@ -119,7 +119,7 @@ def find_named_storage(user: User, name: str) -> Storage:
 def default_source_database(name: str, server: PitrServer, into: Database, user: User) -> str:
     """Return the name on the server of the database to recover, if the user gave only `name`.
 
-    That is the registered database called `name`, or else the one through which the server is reached.
+    This is the registered database `name`. The fallback is the one that connects to the server.
     """
     try:
         return conninfo_for(find_database(user, name)).dbname

@@ -1,4 +1,4 @@
-"""What commands with SSH options share: confirming a host key, and showing the public key."""
+"""Helpers for commands with SSH options: confirming a host key, and showing the public key."""
 
 from __future__ import annotations
 

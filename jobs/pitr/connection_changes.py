@@ -1,4 +1,4 @@
-"""What happens to point-in-time recovery when the database that it connects through is removed or moved.
+"""Updating point-in-time recovery when the database that it connects through is removed or moved.
 
 PITR continues through another database on the server if there is one. Otherwise it is disabled. Rows change
 in the caller's transaction, and servers are contacted only after it has committed.

@@ -78,7 +78,7 @@ def allowed_storages() -> QuerySet[Storage]:
 
 
 def default_storage_for(database: Database) -> Storage:
-    """Return the storage of the database's backups if it is allowed, or else the default storage."""
+    """Return the storage of the database's backups if it is allowed, otherwise the default one."""
     own = allowed_storages().filter(pk=database.storage_id).first() if database.storage_id else None
     return own or default_storage()
 

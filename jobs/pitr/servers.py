@@ -63,7 +63,7 @@ def find_server(name: str, by: User) -> PitrServer:
 
 
 def server_for(database: Database) -> PitrServer | None:
-    """Return the server that a database is on: the enabled one, or else the newest disabled one."""
+    """Return the server that a database is on: the enabled one, otherwise the newest disabled one."""
     servers = list(PitrServer.objects.order_by("-enabled", "-created_at"))
     addresses = addresses_of(database) if servers else set()
     return next((each for each in servers if _is_on(each, database, addresses)), None)

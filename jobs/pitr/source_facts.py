@@ -1,4 +1,4 @@
-"""What point-in-time recovery needs to know about a source server."""
+"""The source server's settings and state, as needed for point-in-time recovery."""
 
 from __future__ import annotations
 

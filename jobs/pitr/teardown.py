@@ -47,7 +47,7 @@ log = logging.getLogger(__name__)
 def disable(server: PitrServer, *, by: User, slot_dropped: bool = False) -> str:
     """Stop streaming and drop the slot. Return the SQL that the user must still run to drop it, or "".
 
-    What is stored stays recoverable. For a disabled server, this tries again to drop the slot, unless
+    Stored data stays recoverable. For a disabled server, this tries again to drop the slot, unless
     `slot_dropped` says that the user has done so. Raise `Forbidden` or `NotFound`.
     """
     require_superuser(by)

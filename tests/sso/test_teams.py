@@ -1,4 +1,4 @@
-"""What groups have granted does not outlast them by accident, and is not lost by accident."""
+"""Roles and memberships from SSO groups end with those groups, and survive unrelated changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What holds for every store, run against a real server of each kind (`BACKENDS` in conftest.py)."""
+"""The `Store` contract, tested against a real server of each kind (`BACKENDS` in conftest.py)."""
 
 from __future__ import annotations
 

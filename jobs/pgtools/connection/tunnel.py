@@ -165,7 +165,7 @@ class Tunnel:
 
     def _log_in(self, seconds: int) -> None:
         for attempt in range(PORT_ATTEMPTS):
-            # The ports stay the same after a loss, because tools may already have been told about them.
+            # The ports stay the same after a loss, because running tools may already use them.
             if attempt or not self.ports:
                 self._reserve_ports()
             forwards = [

@@ -63,7 +63,7 @@ class TableRow(NamedTuple):
 
 @dataclass(frozen=True)
 class Catalog:
-    """What a session saw, by OID. Whatever is missing was dropped before `lsn`."""
+    """A catalog snapshot, by OID. Missing objects were dropped before `lsn`."""
 
     databases: dict[int, DatabaseRow]
     schemas: dict[int, str]

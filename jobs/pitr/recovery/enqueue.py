@@ -72,7 +72,7 @@ class RecoveryOrder:
 
     @property
     def description(self) -> str:
-        """What is recovered, such as "shop, 2025-03-01 14:30:05 UTC"."""
+        """The source database and time, such as "shop, 2025-03-01 14:30:05 UTC"."""
         name = self.source_name or self.server.name
         if self.point is not None:
             return f"{name}, just before {self.point} at {format_time(self.point.time)}"

@@ -47,7 +47,7 @@ class RecoveryTarget:
 
 @dataclass(frozen=True)
 class Route:
-    """What a recovery reads. `base` is the base backup's file, and `before_lsn` limits the replay."""
+    """A recovery's inputs. `base` is the base backup's file, and `before_lsn` limits the replay."""
 
     target: RecoveryTarget
     plan: RecoveryPlan
