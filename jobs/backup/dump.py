@@ -22,10 +22,12 @@ from jobs.backup import packing
 from jobs.backup.sink import READ_BYTES, Sink
 from jobs.crypto import age
 from jobs.databases.dump_errors import add_privilege_advice
+from jobs.databases.rewrite_guard import RewriteGuard
 from jobs.databases.source import SourceDatabase
 from jobs.host import scratch
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.progress import LARGE_OBJECTS, DumpProgress, bytes_per_second, seconds_left
+from jobs.pgtools.dump.table_files import TableFiles
 from jobs.pgtools.errors import DumpTimedOut, ToolFailed
 from jobs.pgtools.programs.process import ToolProcess, spawn
 from jobs.pgtools.undo_names import DUMP_EXCLUSIONS
@@ -47,6 +49,7 @@ class Dump:
 
     `seal_to` lists the public keys to encrypt to; if it is empty, the dump is not encrypted. `snapshot_id`
     names a snapshot that another session exported for pg_dump to use, or is "" to let it take its own.
+    `read_files` lets the `guard` use that session.
     `Dump.snapshot`, which reports progress, may be called from another thread during the run.
     """
 
@@ -64,16 +67,20 @@ class Dump:
     _timed_out: bool = False
     log_tail: LogTail = field(default_factory=LogTail)
     warnings: list[str] = field(default_factory=list)
+    read_files: Callable[[], TableFiles | None] | None = None
 
     def __post_init__(self) -> None:
         codec = self.flags.compression(self.source.toolset)
         self._progress = DumpProgress(self.source.weights, codec, self.flags.jobs)
         self._seen: tuple[int, float] = (0, 0.0)
+        name = self.environment.get("PGAPPNAME", "pgbr")
+        self.guard = RewriteGuard(self.source, self.flags, self.folder, name, self.control)
 
     def run(self, sink: Sink) -> None:
         """Run pg_dump and write its output to `sink`.
 
-        Raise `ToolFailed`, `DumpTimedOut`, `Stopped`, `StoreError` or `JobFailed` if it does not finish.
+        Raise `ToolFailed`, `DumpTimedOut`, `Stopped`, `StoreError` or `JobFailed` if it does not finish,
+        and `RestartDump` if it must run again in a new snapshot.
         """
         self._sink = sink
         if self.flags.format == "directory":
@@ -183,6 +190,7 @@ class Dump:
         )
         try:
             with child, self.control.kill_on_stop(child.kill), self._time_limit(child.kill):
+                self.guard.check(child, None if directory else child.stdout, self.read_files)
                 yield child
         finally:
             self.log = child.log
@@ -227,7 +235,7 @@ class Dump:
                     "busy."
                 ) from error
             self.control.check_tool(error)
-            name = self.environment.get("PGAPPNAME", "pgbr")
+            name = self.guard.application_name
             add_privilege_advice(error, self.source.conninfo, self.flags, self.folder, name)
             raise
         self.control.check()

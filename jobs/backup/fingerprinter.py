@@ -29,6 +29,7 @@ from jobs.pgtools import fingerprint
 from jobs.pgtools.connection.deadline import SessionDeadline, disconnect_session
 from jobs.pgtools.connection.session import Session
 from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.table_files import TableFiles, read_table_files, rewritten_tables
 from jobs.pgtools.errors import PgToolsError, QueryFailed, ToolFailed
 from jobs.pgtools.fingerprint import Fingerprint
 from jobs.pgtools.mask import mask_secrets
@@ -92,6 +93,8 @@ class Fingerprinter:
         self._session: Session | None = None
         self._exported: Future[str] = Future()
         self._read: Future[Fingerprint] = Future()
+        self._files: Future[TableFiles] = Future()
+        self._locked = threading.Event()  # pg_dump holds its locks, or has ended
         self._dumped = threading.Event()
         self._closed = False
         self._started = time.monotonic()
@@ -132,7 +135,7 @@ class Fingerprinter:
         If sharing the snapshot or the second connection makes pg_dump fail, retry without a fingerprint.
         Retry without a snapshot too, because a lock check may briefly have used the last connection slot.
         """
-        dump.snapshot_id = self.snapshot
+        dump.snapshot_id, dump.read_files = self.snapshot, self._current_files
         for pause in RETRY_DELAYS:
             try:
                 dump.run(sink)
@@ -153,6 +156,7 @@ class Fingerprinter:
             return None
         now = time.monotonic()
         self._deadline = now + max((now - self._started) * OVERTIME_RATIO, MIN_OVERTIME_SECONDS)
+        self._locked.set()
         self._dumped.set()
         try:
             return self._wait_for_result()
@@ -163,6 +167,7 @@ class Fingerprinter:
     def close(self) -> None:
         """Stop fingerprinting: cancel any running query and close the connection."""
         self._closed = True
+        self._locked.set()
         self._dumped.set()
         if self._session is None:
             return
@@ -171,6 +176,16 @@ class Fingerprinter:
         else:
             self._cancel(self._session)
         disconnect_session(self._session)
+
+    def _current_files(self) -> TableFiles | None:
+        """Return the tables' files now that pg_dump holds its locks, or None if this session cannot."""
+        self._locked.set()
+        if not self.snapshot:
+            return None
+        try:
+            return self._files.result(SNAPSHOT_TIMEOUT_SECONDS)
+        except Exception:  # noqa: BLE001  # `fingerprint` reports it
+            return None
 
     def _wait_for_result(self) -> Fingerprint:
         with suppress(TimeoutError):
@@ -202,7 +217,7 @@ class Fingerprinter:
             with SessionDeadline(math.inf) as limit, self._open_transaction(limit) as session:
                 self._read.set_result(self._read_fingerprint(session))
         except BaseException as error:  # noqa: BLE001  # re-raised in the job's thread
-            for future in (self._exported, self._read):
+            for future in (self._exported, self._files, self._read):
                 if not future.done():
                     future.set_exception(error)
 
@@ -227,9 +242,15 @@ class Fingerprinter:
         sequences = fingerprint.list_sequences(session, self.flags)
         before = fingerprint.read_sequences(session, sequences)
         self._exported.set_result(str(snapshot))
+        self._locked.wait()
+        files = read_table_files(session, self.flags)
+        self._files.set_result(files)
         found = fingerprint.read_fingerprint(
             session, self.flags, self.level, stop=self._is_past_deadline, sequences=sequences
         )
+        # Once pg_dump has ended, a table can be emptied before it is counted.
+        if changed := rewritten_tables(files, read_table_files(session, self.flags)):
+            raise QueryFailed(f"table {changed[0]} was truncated or rewritten before its rows were counted")
         self._dumped.wait()
         try:
             after = fingerprint.read_sequences(session, sequences)

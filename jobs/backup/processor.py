@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
@@ -30,6 +30,7 @@ from jobs.catalog.storages import (
 from jobs.crypto import age
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for, save_server_facts
+from jobs.databases.rewrite_guard import RestartDump
 from jobs.databases.source import SourceConnection, SourceDatabase, inspect_source
 from jobs.host import scratch
 from jobs.models import BackupCopy, BackupJob, Database, Storage
@@ -213,10 +214,12 @@ def _write_backup(
     )
     try:
         level = fingerprint_level(source, sealed=bool(request.seal_to), flags=request.flags)
-        fingerprinter = Fingerprinter(source, request.flags, connection, control, level)
-        with fingerprinter.running():
-            sink = _stream_dump(job, request, dump, fingerprinter, control, copy)
-            fingerprint = fingerprinter.fingerprint()
+        while True:  # The dump's guard limits the restarts.
+            fingerprinter = Fingerprinter(source, request.flags, connection, control, level)
+            with suppress(RestartDump), fingerprinter.running():
+                sink = _stream_dump(job, request, dump, fingerprinter, control, copy)
+                fingerprint = fingerprinter.fingerprint()
+                break
         control.check()
         warnings += [*dump.warnings, *fingerprinter.warnings]
         content = build_manifest(
@@ -236,7 +239,7 @@ def _write_backup(
         raise JobFailed(str(error), log=dump.log, warnings=warnings) from error
 
     requested_flags = job.payload["flags"]
-    alarm = control.retry_on_outage(
+    alarm = dump.guard.problems() + control.retry_on_outage(
         lambda: detect_anomalies(request.database, requested_flags, sink.meter.bytes, fingerprint)
     )
 

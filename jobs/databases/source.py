@@ -21,6 +21,7 @@ from jobs.pgtools.connection.session import Session, clear_search_path, terminat
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.missing_rows import MissingRows, find_missing_rows
 from jobs.pgtools.dump.selection import require_matches, table_sizes
+from jobs.pgtools.dump.table_files import TableFiles, read_table_files
 from jobs.pgtools.errors import QueryFailed
 from jobs.pgtools.introspect import server
 from jobs.pgtools.introspect.server import ServerFacts
@@ -37,7 +38,8 @@ class SourceDatabase:
     """The inspected source database of a dump.
 
     `weights` maps each table whose rows will be dumped to its size in bytes. It is empty if `counted` is
-    false, which means that the sizes could not be read. `warnings` are saved in the job's history.
+    false, which means that the sizes could not be read. `warnings` are saved in the job's history. `files` is
+    the state that `RewriteGuard` compares with.
     """
 
     conninfo: Conninfo
@@ -47,6 +49,7 @@ class SourceDatabase:
     warnings: list[str]
     counted: bool = True
     missing_rows: MissingRows = field(default_factory=MissingRows)
+    files: TableFiles = field(default_factory=dict)
 
     @property
     def bytes(self) -> int:
@@ -225,4 +228,9 @@ def _describe(connection: Session, conninfo: Conninfo, flags: DumpFlags, read: Q
         # The dump does not need the sizes.
         warnings.append(f"Progress was not estimated because table sizes could not be read. {error}")
         sizes, counted = {}, False
-    return SourceDatabase(conninfo, facts, toolset, sizes, warnings, counted, missing)
+    try:
+        files = read_table_files(connection, flags)
+    except QueryFailed as error:
+        warnings.append(f"A table that was truncated just as the dump started may be empty in it. {error}")
+        files = {}
+    return SourceDatabase(conninfo, facts, toolset, sizes, warnings, counted, missing, files)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -14,10 +14,11 @@ import psycopg
 
 from jobs.backup.globals import dump_globals
 from jobs.databases.dump_errors import add_privilege_advice
+from jobs.databases.rewrite_guard import RestartDump, RewriteGuard
 from jobs.databases.source import SourceDatabase
 from jobs.host import scratch
 from jobs.host.programs import toolsets_for
-from jobs.migrate.dump_options import dump_side_errors
+from jobs.migrate.dump_options import dump_side_errors, prefix_dump_flags
 from jobs.pgtools.archive import limits
 from jobs.pgtools.archive.contents import Contents, inspect_dump
 from jobs.pgtools.archive.toc import parse_toc
@@ -118,7 +119,7 @@ class DumpPipe:
         codec = "lz4:1" if "lz4" in self.source.toolset.compressors else "none"
         flags = replace(self.flags, format="directory", compress=codec, jobs=self._jobs)
         with (
-            self.pg_dump(flags, self._directory) as child,
+            self._dump_rows(flags, self._directory) as child,
             scratch.guard_free_space(self.folder, child.kill),
         ):
             self.wait_for_exit(child)
@@ -137,7 +138,7 @@ class DumpPipe:
             shutil.rmtree(self._directory, ignore_errors=True)
             return
         flags = replace(self.flags, format="custom", compress="none", jobs=1)
-        with self.pg_dump(flags) as child:
+        with self._dump_rows(flags) as child:
             head = _ReplayableStream(_read_stdout(child))
             try:
                 self._read_toc(head.read)
@@ -189,6 +190,20 @@ class DumpPipe:
         finally:
             done.set()
             thread.join()
+
+    @contextmanager
+    def _dump_rows(self, flags: DumpFlags, directory: Path | None = None) -> Iterator[ToolProcess]:
+        """Run pg_dump during the block, restarting it first if a rewritten table would look empty to it."""
+        guard = RewriteGuard(self.source, flags, self.folder, self.application_name, self.control)
+        while True:  # The guard limits the restarts.
+            with suppress(RestartDump), self.pg_dump(flags, directory) as child:
+                guard.check(child, None if directory else child.stdout)
+                if problems := guard.problems():
+                    raise JobFailed(prefix_dump_flags(problems[0]))
+                yield child
+                return
+            if directory:
+                shutil.rmtree(directory, ignore_errors=True)
 
     @contextmanager
     def pg_dump(

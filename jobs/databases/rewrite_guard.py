@@ -1,0 +1,111 @@
+"""Protection against a dump that silently lacks the rows of a table.
+
+pg_dump takes its snapshot first and its locks afterwards. A table that is truncated and reloaded, rewritten
+by ALTER TABLE, or replaced in between looks empty to that snapshot, and pg_dump still succeeds. Locking the
+tables for pg_dump would deadlock with any statement that queues behind those locks. The guard therefore
+compares the tables' files from before the snapshot with those after the locks, and restarts the dump if they
+differ.
+"""
+
+from __future__ import annotations
+
+import logging
+import select
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import IO
+
+import psycopg
+
+from jobs.databases.source import SourceConnection, SourceDatabase
+from jobs.pgtools.connection.deadline import SessionDeadline
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.table_files import TableFiles, read_table_files, rewritten_tables
+from jobs.pgtools.errors import PgToolsError
+from jobs.pgtools.programs.process import ToolProcess
+from jobs.processors.control import JobControl
+from jobs.processors.errors import masked_reason
+
+AFTER_LOCKS = "reading user-defined functions"  # pg_dump's first step after it has locked the tables
+POLL_SECONDS = 0.01
+READ_SECONDS = 60.0
+MAX_RESTARTS = 4
+
+log = logging.getLogger(__name__)
+
+
+class RestartDump(Exception):
+    """The running pg_dump must be stopped and started again. None of its output has been read."""
+
+
+@dataclass
+class RewriteGuard:
+    """The check of one dump across its restarts. `suspects` names the tables that changed in the last."""
+
+    source: SourceDatabase
+    flags: DumpFlags
+    folder: Path
+    application_name: str
+    control: JobControl
+    suspects: list[str] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self._before = self.source.files
+        self._restarts = 0
+
+    def check(
+        self,
+        child: ToolProcess,
+        output: IO[bytes] | None,
+        read_files: Callable[[], TableFiles | None] | None = None,
+    ) -> None:
+        """Wait until pg_dump holds its locks, and raise `RestartDump` if a table changed before that.
+
+        `output` is pg_dump's unread output, if it is streamed. `read_files` can save a connection.
+        """
+        while AFTER_LOCKS not in child.log and child.returncode is None:
+            if select.select([output] if output else [], [], [], POLL_SECONDS)[0]:
+                break
+        if child.returncode or not self._before:
+            return
+        after = read_files() if read_files else None
+        after = self._read_files() if after is None else after
+        changed = rewritten_tables(self._before, after)
+        if changed and self._restarts < MAX_RESTARTS:
+            log.info("%s: restarting the dump, because %s changed", self.application_name, changed[0])
+            child.kill()
+            self._restarts += 1
+            self._before = self._read_files() or after
+            raise RestartDump
+        self.suspects = changed
+
+    def problems(self) -> list[str]:
+        """Return a sentence about the tables whose rows may be missing, if there are any."""
+        if not self.suspects:
+            return []
+        first, *others = self.suspects
+        tables = f"Table {first} and {len(others)} more" if others else f"Table {first}"
+        return [
+            f"{tables} may be empty in the dump: TRUNCATE or ALTER TABLE ran while pg_dump was starting, "
+            f"on all {MAX_RESTARTS + 1} attempts. Try again when no such statement runs, or exclude the rows "
+            "with `--exclude-table-data`."
+        ]
+
+    def _read_files(self) -> TableFiles:
+        """Read the tables' files over a new connection. Return none if the server refuses it."""
+        conninfo = self.source.conninfo
+
+        def read() -> TableFiles:
+            with (
+                SessionDeadline(READ_SECONDS) as limit,
+                SourceConnection(conninfo, self.folder, self.application_name).take(limit) as session,
+            ):
+                return read_table_files(session, self.flags)
+
+        try:
+            return self.control.run_interruptibly(read)
+        except (PgToolsError, psycopg.Error) as error:
+            reason = masked_reason(error, conninfo.secrets)
+            log.warning("%s: no check for rewritten tables: %s", self.application_name, reason)
+            return {}

@@ -1,0 +1,31 @@
+"""The data file of each dumped table, which changes when the table is truncated, rewritten or replaced."""
+
+from __future__ import annotations
+
+from jobs.pgtools.connection.session import Session, decode_name, name_bytes, read_only_transaction
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.selection import FROM, QUALIFIED_NAME, relations_with_rows
+
+TableFiles = dict[str, bytes]
+
+# Both functions ignore the transaction's snapshot. The name shows that another table was renamed into place.
+CURRENT_FILE = name_bytes("concat(pg_relation_filenode(c.oid), ' ', c.oid::regclass)")
+# An open transaction updates its catalog cache only when it takes a lock that it does not hold yet.
+SETUP = "SET LOCAL quote_all_identifiers = off; SELECT FROM pg_catalog.pg_am LIMIT 0"
+
+
+def read_table_files(conn: Session, flags: DumpFlags) -> TableFiles:
+    """Return the current file of each table whose rows are dumped, without locking the tables.
+
+    Within an older snapshot, the result is as recent as the transaction's last new lock. The first call takes
+    one. Raise `QueryFailed` on a database error.
+    """
+    where, values = relations_with_rows(flags)
+    query = f"SELECT {QUALIFIED_NAME}, {CURRENT_FILE} {FROM} WHERE c.relkind = 'r' AND {where}"
+    with read_only_transaction(conn):
+        conn.execute(SETUP)
+        return {decode_name(name): file for name, file in conn.execute(query, values)}
+
+
+def rewritten_tables(before: TableFiles, after: TableFiles) -> list[str]:
+    return sorted(name for name, file in after.items() if before.get(name, file) != file)

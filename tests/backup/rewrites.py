@@ -1,0 +1,41 @@
+"""Statements that make a table look empty to older snapshots, timed to commit while pg_dump waits for it."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import psycopg
+
+from tests.backup.conftest import Source
+from tests.waiting import until
+
+PRICES = "CREATE TABLE prices AS SELECT generate_series(1, 1000) AS n"
+RELOAD = "TRUNCATE prices; INSERT INTO prices SELECT generate_series(1, 1000)"
+REWRITE = "ALTER TABLE prices ALTER n TYPE bigint"
+REPLACE = """CREATE TABLE fresh AS TABLE prices; ALTER TABLE prices RENAME TO old;
+    ALTER TABLE fresh RENAME TO prices"""
+DUMP_WAITS = """SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
+    AND wait_event_type = 'Lock' AND query LIKE 'LOCK TABLE%'"""
+
+
+@contextmanager
+def commit_when_a_dump_waits(source: Source, statement: str) -> Iterator[None]:
+    """Run `statement` now, and commit it once a pg_dump has taken its snapshot and waits for the table."""
+    with psycopg.connect(source.url) as writer, psycopg.connect(source.url, autocommit=True) as watcher:
+        writer.execute(statement.encode())
+        waited = threading.Event()
+
+        def commit() -> None:
+            until(lambda: watcher.execute(DUMP_WAITS).fetchone()[0], "pg_dump waits", seconds=60)
+            writer.commit()
+            waited.set()
+
+        thread = threading.Thread(target=commit)
+        thread.start()
+        try:
+            yield
+        finally:
+            thread.join()
+        assert waited.is_set()

@@ -1,0 +1,84 @@
+"""A table that is reloaded or rewritten while pg_dump starts keeps its rows in the backup."""
+
+from __future__ import annotations
+
+import uuid
+
+import psycopg
+import pytest
+
+from jobs.backup.dump import Dump
+from jobs.databases import rewrite_guard
+from jobs.pgtools import fingerprint
+from tests.backup.conftest import Backups
+from tests.backup.restore_tools import restore
+from tests.backup.rewrites import PRICES, RELOAD, REPLACE, REWRITE, commit_when_a_dump_waits
+from tests.migrate.moves import before, execute
+
+
+def restored_rows(backups: Backups, source, row) -> int:
+    name = f"copy {uuid.uuid4().hex[:8]}"
+    try:
+        restore(source.server, backups.artifact(row), row.storage_key, name, backups.root / name)
+        with psycopg.connect(source.server.superuser_url(name)) as session:
+            return session.execute("SELECT count(*) FROM prices").fetchone()[0]
+    finally:
+        source.server.drop_database(name)
+
+
+@pytest.mark.parametrize(
+    ("major", "statement", "flags", "level"),
+    [
+        (14, RELOAD, {}, "auto"),
+        (18, REWRITE, {"format": "plain"}, "auto"),
+        (17, REPLACE, {"format": "directory", "jobs": 2}, "auto"),
+        (17, REPLACE, {}, "off"),
+        (17, RELOAD, {"format": "tar"}, "off"),
+    ],
+)
+def test_the_dump_restarts(backups, make_source, settings, major, statement, flags, level):
+    settings.FINGERPRINT = level
+    source = make_source(major, PRICES)
+    with commit_when_a_dump_waits(source, statement):
+        row = backups.take(source.url, flags)
+    backups.assert_whole(row)
+    assert restored_rows(backups, source, row) == 1000
+    assert row.alarm is None
+    if level != "off":
+        counts = fingerprint.parse_fingerprint(row.manifest["fingerprint"]).kinds[fingerprint.ROWS]
+        assert counts.named["public.prices"] == "1000"
+
+
+def test_the_dump_restarts_into_s3(backups, make_source, s3_storage):
+    source = make_source(17, PRICES)
+    with commit_when_a_dump_waits(source, RELOAD):
+        row = backups.take(source.url, {}, s3_storage)
+    backups.assert_whole(row)
+    assert restored_rows(backups, source, row) == 1000
+
+
+@pytest.mark.parametrize("excluded", [False, True])
+def test_a_table_that_changes_on_every_attempt_raises_an_alert(backups, make_source, monkeypatch, excluded):
+    source, attempts, run = make_source(17, PRICES), [], Dump.run
+
+    def reload_first(dump, sink):
+        attempts.append(execute(source, RELOAD))
+        run(dump, sink)
+
+    monkeypatch.setattr(Dump, "run", reload_first)
+    row = backups.take(source.url, {"exclude_table_data": ["prices"]} if excluded else {})
+    backups.assert_whole(row)
+    if excluded:
+        assert (len(attempts), row.alarm) == (1, None)
+    else:
+        assert len(attempts) == rewrite_guard.MAX_RESTARTS + 1
+        assert row.alarm[0].startswith("Table public.prices may be empty in the dump")
+
+
+def test_a_reload_after_the_dump_is_not_recorded_as_an_empty_table(backups, make_source, monkeypatch):
+    source = make_source(17, PRICES)
+    before(monkeypatch, fingerprint, "read_fingerprint", lambda *_: execute(source, RELOAD))
+    row = backups.take(source.url, {})
+    assert restored_rows(backups, source, row) == 1000
+    assert not row.manifest.get("fingerprint")
+    assert any("public.prices was truncated or rewritten before" in warning for warning in row.warnings)

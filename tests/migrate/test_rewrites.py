@@ -1,0 +1,43 @@
+"""A table that is reloaded or rewritten while a migration's single pg_dump starts arrives with its rows."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import pytest
+
+from jobs.databases import rewrite_guard
+from jobs.migrate.dump_transfer import DumpPipe
+from jobs.migrate.enqueue import MigrationOrder
+from tests import servers
+from tests.backup.rewrites import PRICES, RELOAD, REWRITE, commit_when_a_dump_waits
+from tests.migrate.moves import before
+from tests.restore.conftest import completed, databases, number
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+
+def migrate_during(restores, source, monkeypatch, statement, *, staged=False):
+    name = restores.name()
+    target = restores.at(source.server, name, servers.SUPERUSER)
+    with ExitStack() as stack:
+        change = commit_when_a_dump_waits(source, statement)
+        before(monkeypatch, DumpPipe, "stage", lambda *_: stack.enter_context(change))
+        return restores.migrate(MigrationOrder(source.url, target, "new", name, {}, {}, staged=staged))
+
+
+@pytest.mark.parametrize(("statement", "staged"), [(REWRITE, False), (RELOAD, True)])
+def test_the_dump_restarts(restores, make_source, monkeypatch, statement, staged):
+    source = make_source(17, PRICES)
+    row = completed(migrate_during(restores, source, monkeypatch, statement, staged=staged))
+    assert number(source.server, row.target_name, "SELECT count(*) FROM prices") == 1000
+
+
+def test_the_migration_fails_when_no_restart_is_left(restores, make_source, monkeypatch):
+    monkeypatch.setattr(rewrite_guard, "MAX_RESTARTS", 0)
+    source = make_source(17, PRICES)
+    row = migrate_during(restores, source, monkeypatch, RELOAD)
+    assert row.status == "failed"
+    assert "Table public.prices may be empty" in row.error
+    assert "`--dump-exclude-table-data`" in row.error
+    assert row.target_name not in databases(source.server)
