@@ -3,18 +3,22 @@
 Retention keeps the newest base backup that is older than `keep_days`, all later ones, and the WAL from there
 on. The days count back from the end of the newest window, so nothing more expires while streaming is broken.
 Nothing of a disabled server is deleted, and nothing while a recovery of the server is queued or running.
+A recovery that is not a job uses `hold_retention` instead.
 """
 
 from __future__ import annotations
 
 import logging
+import threading
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from datetime import datetime, timedelta
 from functools import partial
 
-from django.db import transaction
-from django.db.models import F, Q
+from django.db import Error, transaction
+from django.db.models import F, Q, QuerySet
 from django.db.models.functions import Coalesce, Greatest, Now
 from django.utils import timezone
 
@@ -22,7 +26,7 @@ from jobs.catalog import deletion
 from jobs.catalog.lost_wal import MISSING
 from jobs.catalog.storages import store_for, unreachable_storage_ids
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.db.connections import release_connection
+from jobs.db.connections import describe_outage, release_connection
 from jobs.db.lease import Lease, take_until_round_ends
 from jobs.models import BackupJob
 from jobs.models.base import Queue
@@ -39,6 +43,9 @@ from jobs.util import shutdown
 
 INTERVAL = timedelta(minutes=5)
 LEASE = Lease("pruned_at", timedelta(minutes=10), interval=INTERVAL)
+# A hold is a longer lease on the same column, so workers of the previous version respect it too.
+HOLD = Lease("pruned_at", timedelta(minutes=45), interval=INTERVAL)
+HOLD_RENEWAL_SECONDS = 60.0
 ROUND_SECONDS = 30.0  # After this, other upkeep tasks get to run.
 BATCH_SIZE = 64
 CONCURRENT_DELETES = 8
@@ -59,8 +66,39 @@ def prune_due() -> int:
     for server in take_until_round_ends(partial(LEASE.take_next, due, no_key=True), ROUND_SECONDS):
         deleted += prune(server, until)
         delay = INTERVAL if time.monotonic() < until else timedelta(0)
-        LEASE.retry_later(PitrServer.objects.filter(pk=server.pk), delay)
+        LEASE.retry_later(_unless_held(server), delay)
     return deleted
+
+
+@contextmanager
+def hold_retention(server: PitrServer) -> Iterator[None]:
+    """Keep retention from deleting anything of a server during the block.
+
+    The hold expires instead of being released, because another process may hold it too.
+    """
+    row, done = PitrServer.objects.filter(pk=server.pk), threading.Event()
+
+    def keep_renewing() -> None:
+        while not done.wait(HOLD_RENEWAL_SECONDS):
+            try:
+                with release_connection():
+                    HOLD.renew(row)
+            except Error as error:
+                log.warning("could not postpone the retention of %s: %s", server.name, describe_outage(error))
+
+    HOLD.renew(row)
+    thread = threading.Thread(target=keep_renewing, name="hold-retention", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join(HOLD_RENEWAL_SECONDS)
+
+
+def _unless_held(server: PitrServer) -> QuerySet[PitrServer]:
+    """Match the server unless its lease ends later than one that retention itself could have taken."""
+    return PitrServer.objects.filter(pk=server.pk).exclude(pruned_at__gt=Now() - INTERVAL + LEASE.duration)
 
 
 def prune(server: PitrServer, until: float = float("inf")) -> int:
@@ -83,8 +121,8 @@ def prune(server: PitrServer, until: float = float("inf")) -> int:
 
 
 def _may_delete(server: PitrServer) -> bool:
-    is_enabled = PitrServer.objects.filter(pk=server.pk, enabled=True).exists()
-    return is_enabled and not unfinished_jobs(server).filter(queue=Queue.RESTORE).exists()
+    is_free = _unless_held(server).filter(enabled=True).exists()
+    return is_free and not unfinished_jobs(server).filter(queue=Queue.RESTORE).exists()
 
 
 def _expire(server: PitrServer, chains: list[Chain], *, unanchored: bool) -> None:

@@ -13,6 +13,7 @@ import pytest
 from django.utils import timezone
 
 from jobs.models import ActivityEvent
+from jobs.pitr import retention
 from jobs.pitr.recovery import data_directory
 from pgbr.postgres.os_user import server_account
 from pgbr.postgres.server_tools import ServerTools
@@ -120,7 +121,8 @@ def test_a_failed_write_leaves_no_directory(tmp_path, monkeypatch):
 
 
 def test_refusals_and_failures_leave_the_destination_alone(user, superuser, tmp_path, call):
-    recorded_server(superuser)
+    server = recorded_server(superuser)
+    assert retention._may_delete(server)
     (tmp_path / "mine").write_text("data")
     new, inside = str(tmp_path / "new"), ("--at", "10 minutes ago")
     for arguments, code, text in [
@@ -138,3 +140,4 @@ def test_refusals_and_failures_leave_the_destination_alone(user, superuser, tmp_
         said = call("recover_server", "pg-main", *arguments)
         assert (said.code, text in said.err) == (code, True), said.err
     assert [path.name for path in tmp_path.iterdir()] == ["mine"]
+    assert not retention._may_delete(server)  # The last attempt began to read.

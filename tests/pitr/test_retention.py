@@ -6,13 +6,15 @@ from pathlib import Path
 import pytest
 from django.conf import settings
 from django.contrib.auth.models import User
+from django.db.models import F
 from django.utils import timezone
 
 from jobs.catalog.deletion import delete_due
 from jobs.catalog.lost_wal import mark_lost
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
 from jobs.models.pitr import BaseBackup, PitrServer, RecoveryPoint, WalFile
-from jobs.pitr.retention import prune, prune_due
+from jobs.pitr import retention
+from jobs.pitr.retention import hold_retention, prune, prune_due
 from jobs.pitr.wal_files import live_files
 from jobs.pitr.windows import plan_recovery
 from jobs.storage.base import StoreError
@@ -20,6 +22,7 @@ from jobs.storage.local.store import LocalStore
 from tests import s3server
 from tests.pitr import stored
 from tests.pitr.stored import SEGMENT, day, drop_table, put_base, put_days, put_history, put_wal, spans
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -152,6 +155,35 @@ def test_nothing_is_deleted_during_a_recovery_or_while_disabled(server: PitrServ
     PitrServer.objects.update(enabled=False)
     settle(server)
     assert (prune_due(), stored.stored_keys(server), spans(server)) == (0, before, [(18.5, 30)])
+
+
+def test_a_hold_stops_a_round_that_has_begun_and_then_expires(
+    server: PitrServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put_base(server, 18.5)
+    put_base(server, 21.5)
+    put_days(server, 18, 29)
+
+    def prune_while_held(*arguments: object) -> int:
+        with hold_retention(server):
+            return prune(server)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(retention, "prune", prune_while_held)
+        prune_due()
+    settle(server)
+    assert spans(server) == [(18.5, 30)]
+    PitrServer.objects.update(pruned_at=F("pruned_at") - retention.HOLD.duration)
+    prune_due()
+    assert spans(server) == [(21.5, 30)]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_hold_is_renewed(server: PitrServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retention, "HOLD_RENEWAL_SECONDS", 0.05)
+    with hold_retention(server):
+        PitrServer.objects.update(pruned_at=None)
+        until(PitrServer.objects.filter(pruned_at__gt=timezone.now()).exists, "the hold is renewed")
 
 
 def test_a_pinned_base_backup_stays_and_missing_wal_expires_like_any(server: PitrServer) -> None:

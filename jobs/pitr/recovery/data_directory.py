@@ -23,6 +23,7 @@ from jobs.pitr.recovery.enqueue import plan_when_stored, require_keys
 from jobs.pitr.recovery.replay import Progress, as_recovery_failure, replayed
 from jobs.pitr.recovery.target import RecoveryTarget, Route, plan_route
 from jobs.pitr.recovery.temporary_server import CAPACITIES, SOURCE_SUFFIX, TemporaryServer, format_settings
+from jobs.pitr.retention import hold_retention
 from jobs.pitr.servers import require_superuser
 from jobs.processors.base import HandBack, JobFailed
 from jobs.processors.control import JobControl
@@ -76,7 +77,7 @@ def recover_data_directory(
     require_keys(target.server, plan, target.keys)
     _require_space(path, plan.base.data_bytes)
     control, progress = JobControl(), progress or Progress()
-    with as_recovery_failure(control, progress):
+    with hold_retention(target.server), as_recovery_failure(control, progress):
         try:
             route = plan_route(target)
         except HandBack:
