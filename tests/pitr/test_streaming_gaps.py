@@ -5,9 +5,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from jobs.models import QueuedJob
-from jobs.models.pitr import WalGap
+from jobs.models.pitr import BaseBackup, WalGap
 from jobs.pitr.enable import disable
-from jobs.pitr.streaming import monitor
+from jobs.pitr.streaming import monitor, resume
+from jobs.pitr.streaming.progress import Position
 from jobs.pitr.windows import windows_of
 from tests.pitr.streamed import commit, remove_old_wal, run, stored
 from tests.pitr.streaming import protect, run_base_backups, streaming
@@ -43,8 +44,15 @@ def test_enabling_again_starts_a_window_at_its_first_base_backup(transactional_d
     first, second = windows_of(server)
     assert before in first
     assert after in second
-    assert "recovery was disabled" in WalGap.objects.get().reason
+    assert not WalGap.objects.exists()
     assert not QueuedJob.objects.filter(status="pending").exists()
+
+    # Losing WAL after catching up, or WAL that the new base backup needs, is still a gap.
+    start_lsn = BaseBackup.objects.latest("consistent_at").start_lsn
+    for caught_up_at, next_lsn in ((after, start_lsn), (before, start_lsn + 1)):
+        server.caught_up_at = caught_up_at
+        resume.record_gap(server, Position(1, 0, 0), next_lsn)
+        assert WalGap.objects.all().delete()[0] == 1
 
 
 def test_a_new_tablespace_ends_the_window_until_the_next_base_backup(

@@ -5,10 +5,11 @@ Continuity is judged from the stored files. The slot cannot tell, because a serv
 
 from __future__ import annotations
 
-from django.db.models import QuerySet
+from django.db.models import Max, QuerySet
 
 from jobs.errors import Conflict
-from jobs.models.pitr import PitrServer, WalGap, WalTimeline
+from jobs.models import ActivityEvent
+from jobs.models.pitr import BaseBackup, PitrServer, WalGap, WalTimeline
 from jobs.pgtools.wal.lsn import format_lsn, parse_history
 from jobs.pgtools.wal.receive import SourceIdentity
 from jobs.pitr.base_backup.enqueue import request_base_backup
@@ -22,8 +23,8 @@ WENT_BACK = (
     f"from a snapshot. Recover what you need, then {START_OVER}."
 )
 REMOVED = (
-    "The server removed WAL before pgbr had stored it, because point-in-time recovery was disabled, or the "
-    "replication slot was lost, given up or missing after a failover."
+    "The server removed WAL before pgbr had stored it, because the replication slot was lost, given up "
+    "or missing after a failover."
 )
 NEW_TABLESPACE = (
     "A tablespace was created on the server at {}, and pgbr cannot recover past that. Move its contents to "
@@ -77,8 +78,8 @@ def check_not_reset(
 
 
 def record_gap(server: PitrServer, stored: Position | None, next_lsn: int) -> None:
-    """Record that the WAL between `stored` and `next_lsn` is lost, if there is any."""
-    if stored is not None and next_lsn <= stored.end_lsn:
+    """Record that the WAL between `stored` and `next_lsn` is lost, if any that was wanted is."""
+    if stored is not None and (next_lsn <= stored.end_lsn or _is_pause(server, next_lsn)):
         return
     since = f"from {format_lsn(stored.end_lsn)} " if stored else ""
     _record_once(server, REMOVED, f" The WAL {since}up to {format_lsn(next_lsn)} is missing.")
@@ -92,6 +93,21 @@ def request_base_backup_after_gap(server: PitrServer) -> None:
     """Request a base backup if a gap has left the newest WAL without one."""
     if WalGap.objects.filter(server=server).exists() and lacks_base_backup(server):
         request_base_backup(server, "A gap in the WAL ended the recovery window.")
+
+
+def _is_pause(server: PitrServer, next_lsn: int) -> bool:
+    """Return whether the WAL before `next_lsn` is missing only because PITR was disabled for a while.
+
+    That is so if streaming has not caught up since PITR was enabled again, and no base backup since then
+    needs that WAL. The receiver may have stored some of the pause before the server removed the rest.
+    """
+    events = ActivityEvent.objects.filter(action="enable", object_id=str(server.pk))
+    enabled_at = events.aggregate(last=Max("at"))["last"]
+    if enabled_at is None or (server.caught_up_at and server.caught_up_at >= enabled_at):
+        return False
+    new_bases = BaseBackup.objects.filter(server=server, backup__created_at__gte=enabled_at)
+    was_streamed = live_files(server).filter(created_at__lt=enabled_at).exists()
+    return was_streamed and not new_bases.filter(start_lsn__lt=next_lsn).exists()
 
 
 def _record_once(server: PitrServer, cause: str, detail: str = "") -> None:
