@@ -53,7 +53,7 @@ class RecoveryForm(forms.Form):
         max_length=100,
         widget=forms.TextInput(NO_AUTOFILL_ATTRS),
         help_text="Transactions that committed up to this time are included. "
-        "Examples: “2026-01-31 14:05:30”, “10 minutes ago”.",
+        "Examples: “14:05” (the most recent one), “2026-01-31 14:05:30”, “10 minutes ago”.",
     )
     timezone = forms.CharField(
         label="Time zone",

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,7 @@ from jobs.models.scope_queries import explain_choice, preferred
 from jobs.models.storage import CopyState
 from jobs.pgtools.connection.user_input import read_connection
 from jobs.pgtools.options import AUTO, Field
+from jobs.pitr.recovery.times import format_time, lacks_date, parse_time
 from jobs.services import NotFound, find_database, visible_to
 from pgbr.invocation import command
 
@@ -166,6 +168,14 @@ def _read_logical_line() -> str:
     except UnicodeDecodeError:
         raise Refused("The URL on stdin is not valid UTF-8. Save it as UTF-8.") from None
     return text
+
+
+def read_time(text: str, notify: Callable[[str], object]) -> datetime:
+    """Parse a typed time, and tell the user through `notify` which date it has if they gave none."""
+    moment = parse_time(text)
+    if lacks_date(text):
+        notify(f"{' '.join(text.split())} is read as {format_time(moment)}.")
+    return moment
 
 
 def read_keys(path: str) -> str:

@@ -6,6 +6,7 @@ import shutil
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import timedelta
 from pathlib import Path
 
 import psycopg
@@ -124,6 +125,7 @@ def test_refusals_and_failures_leave_the_destination_alone(user, superuser, tmp_
     server = recorded_server(superuser)
     assert retention._may_delete(server)
     (tmp_path / "mine").write_text("data")
+    recent = timezone.now() - timedelta(minutes=10)
     new, inside = str(tmp_path / "new"), ("--at", "10 minutes ago")
     for arguments, code, text in [
         ((*inside, "--to", str(tmp_path)), 2, "not an empty directory"),
@@ -135,6 +137,7 @@ def test_refusals_and_failures_leave_the_destination_alone(user, superuser, tmp_
         (("--at", "2 hours ago", "--to", new), 2, "outside the recovery window"),
         (("--at", "noon", "--to", new), 2, "not a date"),
         (("--before", "1-2-3", "--to", new), 2, "no recovery point"),
+        (("--at", f"{recent:%R}", "--to", str(tmp_path)), 2, f"is read as {recent:%F %R}:00 UTC."),
         ((*inside, "--to", new), 1, "The recovery failed"),  # The base backup has no file.
     ]:
         said = call("recover_server", "pg-main", *arguments)

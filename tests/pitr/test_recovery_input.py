@@ -9,7 +9,7 @@ import pytest
 
 from jobs.errors import ServiceError
 from jobs.pgtools.errors import DamagedArchive
-from jobs.pitr.recovery import unpack
+from jobs.pitr.recovery import times, unpack
 from jobs.pitr.recovery.times import format_time, parse_time
 from jobs.processors.base import JobFailed
 
@@ -50,6 +50,26 @@ def test_a_displayed_time_can_be_pasted_in_its_zone():
             parse_time(text, BERLIN)
 
 
+def test_a_time_without_a_date_is_the_most_recent_one_in_its_zone(monkeypatch):
+    class Frozen(datetime):
+        @classmethod
+        def now(cls, _):
+            return datetime(2025, 10, 26, 23, 30, tzinfo=UTC)  # Berlin's clocks went back that morning.
+
+    monkeypatch.setattr(times, "datetime", Frozen)
+    for text, expected in [
+        ("0:30", "2025-10-26 23:30:00"),
+        ("00:30:01", "2025-10-25 22:30:01"),
+        ("14:30 CET", "2025-10-26 13:30:00"),
+        ("23:31 UTC", "2025-10-25 23:31:00"),
+        ("08:00 Asia/Tokyo", "2025-10-26 23:00:00"),
+        ("20:00-05", "2025-10-26 01:00:00"),
+    ]:
+        assert format_time(parse_time(text, BERLIN)) == f"{expected} UTC", text
+    with pytest.raises(ServiceError, match="clocks change"):
+        parse_time("02:30", BERLIN)
+
+
 @pytest.mark.parametrize(("text", "seconds"), [("now", 0), ("90s ago", 90), ("2 Hours ago", 7200)])
 def test_relative_times(text, seconds):
     before = datetime.now(UTC)
@@ -59,10 +79,15 @@ def test_relative_times(text, seconds):
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        *((text, "not a date with a time") for text in ("", "2025-03-01", "14:30", "1/3/2025 14:30", "\0")),
+        *(
+            (text, "not a date with a time")
+            for text in ("", "2025-03-01", "14", "25:30", "1/3/2025 14:30", "\0")
+        ),
         ("2025-02-30 10:00", "not a date with a time"),
         ("0001-01-01 00:00+05", "not a date with a time"),
         ("2025-03-01 10:00+25", "not a date with a time"),
+        ("10:00+25", "not a date with a time"),
+        ("02:30 PM", "not a known time zone"),
         ("2025-03-01 10:00 CST", "not a known time zone"),
         ("2025-03-01 02:30 PM", "not a known time zone"),
         ("2025-03-01 10:00 ../x", "not a known time zone"),

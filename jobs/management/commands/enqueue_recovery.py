@@ -13,13 +13,12 @@ from jobs import services
 from jobs.crypto.age import parse_private_keys
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import ServiceError
-from jobs.management.arguments import default_source_database, read_keys
+from jobs.management.arguments import default_source_database, read_keys, read_time
 from jobs.management.base import acting_user
 from jobs.management.target_command import TargetCommand
 from jobs.pgtools.restore.options import RESTORE_FIELDS
 from jobs.pitr.points import find_point
 from jobs.pitr.recovery.enqueue import RecoveryOrder, check_recovery, enqueue_recovery
-from jobs.pitr.recovery.times import parse_time
 from jobs.pitr.servers import find_server
 
 SOURCE_HELP = "The database to take from the server. Default: that of the recovery point, or else of NAME."
@@ -40,7 +39,7 @@ class Command(TargetCommand):
         moment.add_argument(
             "--at",
             metavar="TIME",
-            help='recover every commit up to this time, such as "2025-03-01 14:30:05+01:00" or '
+            help='recover every commit up to this time, such as "14:30", "2025-03-01 14:30:05+01:00" or '
             '"10 minutes ago" (default time zone: UTC)',
         )
         moment.add_argument(
@@ -60,7 +59,7 @@ class Command(TargetCommand):
         user = acting_user(options["user"], options["team"])
         server = find_server(options["name"], user)
         into = services.find_database(user, options["into"])
-        at = parse_time(options["at"]) if options["at"] is not None else None
+        at = read_time(options["at"], self.print_notice) if options["at"] is not None else None
         point = find_point(server, options["before"]) if at is None else None
         flags = self.flags(options)
         source = flags.pop("source_database", "")

@@ -6,10 +6,10 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
+from jobs.management.arguments import read_time
 from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
 from jobs.management.text import format_table, format_time, printable
 from jobs.pitr.points import DEFAULT_LIMIT, list_points, point_as_dict
-from jobs.pitr.recovery.times import parse_time
 from jobs.pitr.servers import find_server
 from jobs.pitr.windows import chains_of, is_recoverable
 
@@ -43,7 +43,7 @@ class Command(PgbrCommand):
         )
         if not 1 <= limit <= MAX_LIMIT:
             raise Refused(f"--limit must be between 1 and {MAX_LIMIT}.")
-        since = None if options["since"] is None else parse_time(options["since"])
+        since = None if options["since"] is None else read_time(options["since"], self.print_notice)
         points, chains = list_points(server, since, limit + 1), chains_of(server)
         rows = []
         for point in points[:limit]:

@@ -9,7 +9,7 @@ from typing import Any
 from django.core.management.base import CommandError, CommandParser
 
 from jobs.crypto.age import parse_private_keys
-from jobs.management.arguments import read_keys, require_text
+from jobs.management.arguments import read_keys, read_time, require_text
 from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
 from jobs.management.text import printable
 from jobs.pgtools.wal.lsn import format_lsn
@@ -18,7 +18,7 @@ from jobs.pitr.recovery.data_directory import DataDirectory, recover_data_direct
 from jobs.pitr.recovery.replay import Progress
 from jobs.pitr.recovery.target import RecoveryTarget
 from jobs.pitr.recovery.temporary_server import SOURCE_SUFFIX
-from jobs.pitr.recovery.times import format_time, parse_time
+from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import find_server
 from jobs.processors.base import JobFailed
 from pgbr.postgres.os_user import can_access
@@ -51,7 +51,7 @@ class Command(PgbrCommand):
         server = find_server(options["name"], user)
         if not require_text(options["to"], "--to"):
             raise Refused("--to must name a directory.")
-        at = None if options["at"] is None else parse_time(options["at"])
+        at = None if options["at"] is None else read_time(options["at"], self.print_notice)
         point = find_point(server, options["before"]) if at is None else None
         keys = parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else ()
         progress = Progress(on_phase=self._show_phase) if options["verbosity"] else None

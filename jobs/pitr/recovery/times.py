@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import UTC, datetime, time, timedelta, tzinfo
 from zoneinfo import ZoneInfo, available_timezones
 
 from jobs.errors import ServiceError
 
 MAX_LENGTH = 100
-EXAMPLES = '"2025-03-01 14:30:05", "2025-03-01T14:30:05.250+01:00" or "10 minutes ago"'
+EXAMPLES = '"14:30", "2025-03-01 14:30:05", "2025-03-01T14:30:05.250+01:00" or "10 minutes ago"'
 ABSOLUTE = re.compile(
-    r"(?P<date>\d{4}-\d\d-\d\d)[T _](?P<hour>\d\d?)(?P<rest>:\d\d(?::\d\d(?:[.,]\d+)?)?) ?(?P<zone>.*)",
+    r"(?:(?P<date>\d{4}-\d\d-\d\d)[T _])?"
+    r"(?P<hour>\d\d?)(?P<rest>:\d\d(?::\d\d(?:[.,]\d+)?)?) ?(?P<zone>.*)",
     re.ASCII | re.IGNORECASE,
 )
 OFFSET = re.compile(r"(?:UTC|GMT)?([+-])(\d\d?)(?::?([0-5]\d))?(?: UTC)?", re.ASCII | re.IGNORECASE)
@@ -28,6 +29,7 @@ def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
 
     ISO 8601, PostgreSQL's output, zone names such as Europe/Berlin, "now" and "5 minutes ago" are accepted.
     So is the abbreviation that `zone` has at that time, because the pages show times with it.
+    A time without a date means the most recent such time in its zone.
     """
     text = " ".join(text.split())
     if text.lower() == "now":
@@ -40,12 +42,15 @@ def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
         raise invalid
     given = found["zone"]
     try:
-        naive = datetime.fromisoformat(f"{found['date']}T{found['hour']:0>2}{found['rest']}")
+        clock, offset = f"{found['hour']:0>2}{found['rest']}", _parse_offset(given)
+        if found["date"]:
+            naive = datetime.fromisoformat(f"{found['date']}T{clock}")
+        else:
+            naive = _most_recent(time.fromisoformat(clock), offset or _zone_or_default(given, zone))
         if not FIRST_YEAR <= naive.year <= LAST_YEAR:
             raise invalid
-        if offset := OFFSET.fullmatch(given):
-            suffix = f"{offset[1]}{offset[2]:0>2}:{offset[3] or '00'}"
-            return datetime.fromisoformat(naive.isoformat() + suffix).astimezone(UTC)
+        if offset:
+            return naive.replace(tzinfo=offset).astimezone(UTC)
     except ValueError:
         raise invalid from None
     readings = (naive.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
@@ -54,10 +59,36 @@ def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
     return _localize(naive, _find_zone(given) if given else zone)
 
 
+def lacks_date(text: str) -> bool:
+    """Return whether `parse_time` has to choose the date of a typed time."""
+    found = ABSOLUTE.fullmatch(" ".join(text.split()))
+    return found is not None and not found["date"]
+
+
 def format_time(moment: datetime, zone: tzinfo = UTC) -> str:
     """Return a time with its zone and any microseconds, such as "2025-03-01 14:30:05.250000 UTC"."""
     local = moment.astimezone(zone)
     return f"{local.replace(tzinfo=None).isoformat(' ')} {local:%Z}"
+
+
+def _parse_offset(text: str) -> tzinfo | None:
+    """Return the zone of an offset such as +01:00, or None. Raise `ValueError` if it is out of range."""
+    found = OFFSET.fullmatch(text)
+    return found and time.fromisoformat(f"00:00{found[1]}{found[2]:0>2}:{found[3] or '00'}").tzinfo
+
+
+def _most_recent(clock: time, zone: tzinfo) -> datetime:
+    """Return the naive date and time at which the clocks in `zone` last showed `clock`."""
+    now = datetime.now(UTC)
+    today = datetime.combine(now.astimezone(zone).date(), clock)
+    return today if today.replace(tzinfo=zone) <= now else today - timedelta(days=1)
+
+
+def _zone_or_default(name: str, default: tzinfo) -> tzinfo:
+    try:
+        return _find_zone(name)
+    except ServiceError:  # It is empty, an abbreviation of the default, or refused later.
+        return default
 
 
 def _find_zone(name: str) -> tzinfo:
