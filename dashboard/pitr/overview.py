@@ -106,7 +106,7 @@ class ServerView:
         )
         end = max(self.latest, timezone.now()) if stopped else self.latest
         length = PERIODS[period][1] or max(end - min(window.start for window in self.windows), MIN_PERIOD)
-        commits = activity(self.server, end - length, end, BUCKETS)
+        commits = activity(self.server, end - length, end, BUCKETS, self.windows)
         events = [Event(row.point.time, str(row.point), row.url) for row in rows]
         spans = [(window.start, window.end) for window in self.windows]
         return window_chart((end - length, end), spans, commits, events)

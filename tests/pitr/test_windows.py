@@ -10,11 +10,12 @@ from django.contrib.auth.models import User
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
+from dashboard.pitr.overview import ServerView
 from jobs.errors import Conflict, ServiceError
 from jobs.models import BackupCopy, BackupJob
 from jobs.models.pitr import PitrServer, WalTimeline
 from jobs.pitr.status import activity, status_of
-from jobs.pitr.windows import RecoveryPlan, lacks_base_backup, plan_recovery
+from jobs.pitr.windows import RecoveryPlan, Window, lacks_base_backup, plan_recovery
 from tests.pitr import stored
 from tests.pitr.stored import SEGMENT, day, drop_table, lsn, put_base, put_days, put_history, put_wal, spans
 
@@ -170,6 +171,17 @@ def test_activity_spreads_commits_and_counts_overlaps_once(server: PitrServer) -
     assert activity(server, day(0), day(5), 5) == [0, 50, 50, 0, 1]
     assert activity(server, day(2), day(4), 2) == [50, 0]
     assert activity(server, day(2), day(2), 2) == [0, 0]
+    windows = [Window(day(2.5), day(2.7)), Window(day(2.8), day(4))]
+    assert activity(server, day(0), day(5), 5, windows) == [0, 0, 20, 0, 0]
+
+
+def test_the_chart_leaves_out_commits_before_the_window(server: PitrServer) -> None:
+    put_wal(server, 1, 2, 2, commits=19200, first_commit_at=day(1))
+    put_base(server, 1.5)
+    server.enabled = False  # The chart then ends with the window.
+    chart = ServerView(server).chart("day", [])
+    assert chart is not None
+    assert min(bar.start for bar in chart.bars) >= day(1.5)
 
 
 def test_the_status_is_json(server: PitrServer) -> None:
