@@ -30,6 +30,7 @@ from jobs.pitr import enable, preflight, slot
 from jobs.pitr.base_backup.enqueue import enqueue_base_backup
 from jobs.pitr.recovery.drill import enqueue_pitr_drill
 from jobs.pitr.servers import server_for
+from jobs.pitr.wal_files import has_failed_over
 from jobs.processors.request_limits import inspection_limit
 from jobs.restore.preflight.finding import Finding
 from schedules.pitr import enable_pitr
@@ -85,6 +86,7 @@ def server_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
         more_points=len(found) > MAX_POINTS,
         chart=view.chart(period, found[:MAX_POINTS]),
         drop_sql=slot.drop_sql(server.slot_name) if server.slot_exists and not server.enabled else "",
+        failover_sql=slot.drop_sql(server.slot_name) if has_failed_over(server) else "",
         has_drill=server.drill_id is not None and RestoreJob.objects.filter(pk=server.drill_id).exists(),
     )
 

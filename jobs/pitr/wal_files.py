@@ -6,6 +6,7 @@ A range is written in the order object, manifest, row, so every row describes a 
 
 from __future__ import annotations
 
+import logging
 import os
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -19,7 +20,7 @@ from typing import IO
 
 import zstandard
 from django.db import transaction
-from django.db.models import Max, Q, QuerySet
+from django.db.models import Max, Min, Q, QuerySet
 from django.db.models.functions import Now
 
 from jobs.catalog.artifact import ArtifactCorrupt
@@ -34,6 +35,7 @@ from jobs.models.pitr import PitrServer, RecoveryPoint, WalFile, WalTimeline
 from jobs.pgtools.archive.decompression import decompress_chunks
 from jobs.pgtools.errors import DamagedArchive
 from jobs.pgtools.wal.lsn import history_name, parse_history, segment_name, segment_start
+from jobs.pitr import slot
 from jobs.pitr.layout import history_key, new_wal_key
 from jobs.pitr.wal_manifest import build_wal_manifest
 from jobs.storage.base import (
@@ -52,6 +54,8 @@ COMPRESSION_LEVEL = 1  # One receiver thread must keep up with a busy server.
 DELETE_DELAY = timedelta(minutes=10)  # for readers that selected a file just before it was superseded
 CONCURRENT_READS = 4
 MAX_MANIFEST_POINTS = 5000  # keeps a manifest below the size that an import reads
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -185,12 +189,27 @@ def store_history(
         known, _ = WalTimeline.objects.get_or_create(
             server=server, timeline=timeline, defaults={"history": content}
         )
+        if live_files(server).filter(timeline__lt=timeline).exists():
+            log.warning("%s is now on timeline %d. %s", server.name, timeline, failover_advice(server))
     if parse_history(known.history) != ancestors:
         raise Conflict(
             f"The server is on timeline {timeline}, but a different timeline {timeline} is already stored "
             f"for {server.name!r}. Disable point-in-time recovery, delete its data and enable it again."
         )
     return known
+
+
+def has_failed_over(server: PitrServer) -> bool:
+    """Return whether the stored WAL spans a promotion. Retention ends that with the old timeline's WAL."""
+    found = live_files(server).aggregate(first=Min("timeline"), last=Max("timeline"))
+    return bool(found["first"] != found["last"])
+
+
+def failover_advice(server: PitrServer) -> str:
+    return (
+        "If the old primary runs again, even as a standby, pgbr's slot on it keeps WAL and can fill its "
+        f"disk. Run this there, not on the current primary: {slot.drop_sql(server.slot_name)}"
+    )
 
 
 def private_keys_for(server: PitrServer) -> list[str]:
@@ -318,7 +337,10 @@ def _write_range(file: WalFile, chunks: Iterator[bytes], folder: Path, segment_b
 
 
 def _copy_from_ancestor(path: Path, segment: IO[bytes], length: int) -> None:
-    """Start a timeline's first segment with the bytes that it shares with the previous timeline."""
+    """Start a timeline's first segment with the bytes that it shares with the previous timeline.
+
+    The uploader stores that segment from its start, but windows also accept one that starts at the switch.
+    """
     ancestors = sorted(other for other in path.parent.glob(f"*{path.name[8:]}") if other < path)
     if ancestors:
         with open(ancestors[-1], "rb") as source:

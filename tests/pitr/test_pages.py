@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import html
+import io
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,6 +12,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 from django.contrib.auth.models import User
+from django.core.management import call_command
 from django.test import Client
 from django.urls import reverse
 from psycopg import sql
@@ -118,6 +120,19 @@ def test_the_servers_page_offers_only_points_inside_a_window(root: Client, serve
     assert f"?before={inside.public_id}" in page.content.decode()
     assert f"?before={lost.public_id}" not in page.content.decode()
     assert "is outside the recovery window" in text(review(root, server, lost))
+
+
+def test_a_failover_shows_the_sql_for_the_old_primary(
+    root: Client, server: PitrServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    statement = f"SELECT pg_drop_replication_slot('{server.slot_name}');"
+    assert "old primary" not in text(root.get(url("server", server)))
+    for _ in range(2):
+        stored.put_history(server, 2, (1, 10))
+    stored.put_wal(server, 10, 11, 11, timeline=2)
+    call_command("pitr_status", server.name, user=server.user.username, stdout=(out := io.StringIO()))
+    for shown in (text(root.get(url("server", server))), out.getvalue(), caplog.text):
+        assert ("old primary" in shown, shown.count(statement)) == (True, 1)
 
 
 def test_the_databases_page_leads_to_its_own_points(root: Client, server: PitrServer) -> None:

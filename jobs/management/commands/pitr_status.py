@@ -15,6 +15,7 @@ from jobs.pitr.problems import problems_of, status_with_problems
 from jobs.pitr.recovery import times
 from jobs.pitr.servers import find_server, require_superuser
 from jobs.pitr.status import PitrStatus, status_of
+from jobs.pitr.wal_files import failover_advice, has_failed_over
 from jobs.util.text import pluralize
 from pgbr.invocation import command
 
@@ -67,6 +68,8 @@ def _describe(status: PitrStatus) -> Iterator[tuple[str, str]]:
     if server.drill_result:
         took = f", took {format_seconds(server.drill_seconds)}" if server.drill_seconds else ""
         yield "last drill", f"{Proof(server.drill_result).label}, {format_time(server.drill_at)}{took}"
+    if has_failed_over(server):
+        yield "failover", failover_advice(server)
     for problem in problems_of(server):
         yield "warning" if problem.is_warning else "problem", f"{problem.title}. {problem.detail}"
         yield "", f"-> {problem.remedy}"
