@@ -17,11 +17,13 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from jobs.pgtools.programs.process import die_with_parent_prefix
 from jobs.util.ssh.client import SshLogin
 from jobs.util.ssh.host_keys import normalize_host_key
-from jobs.util.ssh.keys import generate_private_key, public_key
+from jobs.util.ssh.keys import generate_private_key, normalize_private_key, public_key
 from tests.debian import program
 from tests.workers import descendants
 
@@ -40,6 +42,12 @@ MaxStartups 100
 LogLevel VERBOSE
 Subsystem sftp internal-sftp
 """
+
+
+def users_key(form: PrivateFormat = PrivateFormat.OpenSSH) -> str:
+    """Return a private key that pgbr did not generate, in normal form."""
+    pem = Ed25519PrivateKey.generate().private_bytes(Encoding.PEM, form, NoEncryption())
+    return normalize_private_key(pem.decode())
 
 
 class Sshd:

@@ -20,12 +20,13 @@ from dashboard.config.toml_text import format_table, without_defaults
 from dashboard.resources.pitr import PITR
 from jobs.catalog.storages import usable_storages
 from jobs.roles import team_of
+from jobs.util.ssh.keys import is_generated
 from pgbr.invocation import command
 
 HEADER = "# pgbr configuration. Apply it with: pgbr apply_config FILE"
 GENERATED_KEYS = (
-    "An SSH key that pgbr generated cannot be exported, so remove its ssh_key line. This instance then keeps "
-    "the key, and another instance generates a new one."
+    "The file omits the SSH keys that pgbr generated for {}. This instance keeps them. Another instance "
+    "generates new ones, which you must add to the SSH servers."
 )
 Secret = tuple[str, str, str]  # The section, the object's name and the setting.
 
@@ -43,11 +44,15 @@ def export_account(user: User) -> Export:
     """Return the user's own objects as a file. Equal settings give an equal file on any instance."""
     tables: dict[tuple[str, str], dict[str, Any]] = {}
     secrets: list[Secret] = []
+    generated: list[str] = []
     for resource in ORDER:
         for row in sorted(own_rows(resource.plural, user), key=lambda row: row.name):
             values = without_defaults(resource.settings, resource.read(row))
             del values["name"]
             tables[resource.plural, row.name] = values
+            if "ssh_key" in values and is_generated(values["ssh_key"]):  # Nobody could set its variable.
+                del values["ssh_key"]
+                generated.append(format_key((resource.plural, row.name)))
             if "url" in resource.secrets:
                 values.setdefault("url", "")
             hidden = [key for key in values if key in resource.secrets and values[key] not in PUBLIC_URLS]
@@ -59,8 +64,8 @@ def export_account(user: User) -> Export:
     header = f"{HEADER} --team {shlex.quote(team.name)}\n" if team else f"{HEADER}\n"
     text = "\n".join([header, *(format_table(*key, values) for key, values in tables.items())])
     warnings = list(_omissions(user))
-    if any(key == "ssh_key" for _, _, key in secrets):
-        warnings.append(GENERATED_KEYS)
+    if generated:
+        warnings.append(GENERATED_KEYS.format(", ".join(generated)))
     return Export(text, {name: format_key(key) for name, key in variables.items()}, warnings)
 
 

@@ -11,6 +11,7 @@ from jobs.models import Storage
 from tests.config.conftest import PASSWORD, Apply
 from tests.config.test_export import all_settings
 from tests.management.conftest import Call
+from tests.sshd import users_key
 
 FILE = f"""
 [storages.role]
@@ -41,9 +42,9 @@ def test_a_generated_key_is_announced_once_and_explained_in_an_export(
     assert any(row.get("authorized_keys_line") for row in call("list_storages", "--json").objects)
 
     exported = call("export_config")
-    assert "remove its ssh_key line" in exported.err
-    kept = [line for line in exported.out.splitlines() if not line.startswith("ssh_key")]
-    again = apply("\n".join(kept), "--json").objects[0]
+    assert "omits the SSH keys that pgbr generated for storages.nas." in exported.err
+    assert "_SSH_KEY" not in exported.err
+    again = apply(exported.out, "--json").objects[0]
     assert (again["changed"], again["warnings"]) == (False, [])
 
 
@@ -57,7 +58,8 @@ def test_applying_twice_keeps_a_generated_key_and_an_export_rebuilds_all(
     assert apply(FILE).code == 0
     assert all_settings() == original
 
-    exported = call("export_config").out
+    assert call("edit_storage", "nas", "--ssh-key-file", "-", "--no-check", stdin=users_key()).code == 0
+    original, exported = all_settings(), call("export_config").out
     assert "PRIVATE" not in exported
     for name, secret in (("nas", "ssh_key"), ("azure", "azure_secret")):
         variable = tomllib.loads(exported)["storages"][name][secret]["env"]

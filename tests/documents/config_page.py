@@ -23,7 +23,8 @@ DESCRIPTIONS = {
     "schedules.storages": "Backups are written to the first and copied to the others. Each is a name, or a "
     "table with `name` and its own `keep`. Default: the database's storage.",
     "channels.enabled": "Whether notifications are sent.",
-    "channels.secret": "Signs a webhook's requests. Default: a random secret, which is not shown.",
+    "channels.secret": "Signs a webhook's requests: `whsec_` followed by 24 to 64 random bytes in base64. "
+    "Default: a random secret, which is not shown.",
 }
 
 

@@ -25,7 +25,8 @@ from jobs.util import metadata_guard
 from jobs.util.ssh.address import parse_address
 from jobs.util.ssh.errors import InvalidSshSetting
 from jobs.util.ssh.host_keys import normalize_host_key
-from jobs.util.ssh.keys import generate_private_key, normalize_private_key, public_key
+from jobs.util.ssh.keys import generate_private_key, is_generated, normalize_private_key, public_key
+from tests.sshd import users_key
 
 KEY = generate_private_key()
 FINGERPRINT = normalize_host_key(public_key(KEY))
@@ -82,6 +83,12 @@ def test_the_same_key_always_has_the_same_form() -> None:
         assert normalize_private_key(pasted) == KEY
     other = pkcs8(Ed25519PrivateKey.generate(), NoEncryption())
     assert normalize_private_key(other) == normalize_private_key(normalize_private_key(other))
+
+
+def test_a_users_key_does_not_pass_for_a_generated_one() -> None:
+    assert is_generated(KEY)
+    for other in (users_key(), users_key(PrivateFormat.PKCS8), ENCRYPTED, "damaged"):
+        assert not is_generated(other)
 
 
 def test_an_unusable_key_is_explained() -> None:

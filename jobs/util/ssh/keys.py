@@ -18,6 +18,7 @@ from jobs.util.ssh.errors import InvalidSshSetting
 MAX_KEY_CHARS = 20_000  # An RSA key of 16,384 bits has about 13,000.
 MIN_RSA_BITS = 1024  # OpenSSH's minimum.
 COMMENT = "pgbr"
+CONVERTED_COMMENT = b"converted"  # Inside a user's key, so that it does not pass for a generated one.
 PEM_BLOCK = re.compile(r"-----BEGIN ((?:[A-Z]+ )?PRIVATE KEY)-----(.*?)-----END \1-----", re.DOTALL)
 PUBLIC_KEY = re.compile(r"(?:ssh|ecdsa|sk)-[\w@.-]+\s+AAAA|BEGIN (?:\w+ )?PUBLIC KEY")
 IS_ENCRYPTED = (
@@ -49,7 +50,7 @@ def normalize_private_key(text: str) -> str:
     key = _load(pem)
     # Most versions of ssh read Ed25519 keys only in their own format.
     if label == "PRIVATE KEY" and _public_line(key).startswith("ssh-ed25519"):
-        return _serialize(key)
+        return _serialize(key, CONVERTED_COMMENT)
     return pem
 
 
@@ -58,6 +59,18 @@ def generate_private_key() -> str:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     return _serialize(Ed25519PrivateKey.generate())
+
+
+def is_generated(private_key: str) -> bool:
+    """Return whether pgbr generated a stored key, so that no user has a copy.
+
+    Such a key has no comment, and zeros where ssh-keygen and other programs write random check bytes.
+    """
+    try:
+        key = _load(private_key)
+    except InvalidSshSetting:
+        return False
+    return _public_line(key).startswith("ssh-ed25519") and _serialize(key) == private_key
 
 
 def public_key(private_key: str) -> str:
@@ -135,7 +148,7 @@ def _public_line(key: Any) -> str:
     return str(key.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode())
 
 
-def _serialize(key: Any) -> str:
+def _serialize(key: Any, comment: bytes = b"") -> str:
     """Return an Ed25519 key in OpenSSH's format. Unlike `cryptography`, this adds no random bytes."""
 
     def strings(*values: bytes) -> bytes:
@@ -143,7 +156,7 @@ def _serialize(key: Any) -> str:
 
     point = key.public_key().public_bytes_raw()
     public = strings(b"ssh-ed25519", point)
-    private = bytes(8) + public + strings(key.private_bytes_raw() + point, b"")
+    private = bytes(8) + public + strings(key.private_bytes_raw() + point, comment)
     private += bytes(range(1, 1 + -len(private) % 8))
     blob = b"openssh-key-v1\0" + strings(b"none", b"none", b"") + (1).to_bytes(4) + strings(public, private)
     return _format_pem("OPENSSH PRIVATE KEY", base64.b64encode(blob).decode())
