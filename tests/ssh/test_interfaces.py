@@ -19,6 +19,7 @@ from dashboard.resources.databases import DATABASES
 from jobs.databases.conninfo import conninfo_for, tunnel_key_line
 from jobs.databases.registration import register, set_connection
 from jobs.errors import Forbidden, InvalidValue
+from jobs.health.doctor.connectivity import check_servers
 from jobs.models import ActivityEvent, Database
 from jobs.util.ssh.host_keys import normalize_host_key
 from jobs.util.ssh.keys import generate_private_key, public_key
@@ -28,10 +29,10 @@ from tests.config.conftest import NIGHTLY, SHOP, Apply
 from tests.config.conftest import apply as apply
 from tests.management.conftest import Call
 from tests.management.conftest import call as call
-from tests.sshd import Sshd
+from tests.sshd import Sshd, users_key
 from tests.workers import database_url
 
-KEY = generate_private_key()
+KEY = users_key()
 KEY_TEXT = KEY.splitlines()[3]
 FINGERPRINT = normalize_host_key(public_key(generate_private_key()))
 URL = "postgresql://app:first-secret@db.test/shop"
@@ -151,10 +152,16 @@ def test_export_and_apply_give_the_same_file(
     assert apply(first, "--json").objects[0]["changed"] is False
 
 
-def test_a_file_without_a_key_generates_one_once(superuser: User, apply: Apply) -> None:
+def test_a_file_without_a_key_generates_one_once(
+    superuser: User, apply: Apply, monkeypatch: pytest.MonkeyPatch
+) -> None:
     text = f'{SHOP}ssh = "me@bastion.test:22"\nssh_host_key = "256 {FINGERPRINT} root (ED25519)"\n'
     assert "generated SSH key" in str(apply(text, "--json").objects[0]["warnings"])
     first, again = tunnel(), apply(text, "--json").objects[0]
+    assert (again["changed"], again["warnings"], tunnel()) == (False, [], first)
+
+    monkeypatch.setenv("PGBR_DATABASE_SHOP_URL", DATABASES.read(Database.objects.get())["url"])
+    again = apply(export_account(superuser).text, "--json").objects[0]
     assert (again["changed"], again["warnings"], tunnel()) == (False, [], first)
 
 
@@ -241,8 +248,11 @@ def test_commands_set_up_a_tunnel_and_confirm_a_new_host_key(
     assert answer(monkeypatch, f"{database_url()}\nyes\n", *add).count("Type yes") == 1
     assert Database.objects.get().checked_at
 
-    sshd.authorize(call("edit_database", "shop", "--generate-ssh-key").out.splitlines()[-1])
+    line = call("edit_database", "shop", "--generate-ssh-key").out.splitlines()[-1]
+    assert next(check_servers([])).remedy.endswith(f"authorized_keys of {sshd.address}: {line}")
+    sshd.authorize(line)
     sshd.replace_host_key()
+    assert f"edit_database shop --user {superuser} --unset ssh-host-key`" in next(check_servers([])).remedy
     assert "did not log in" in DATABASES.test(Database.objects.get(), by=superuser)["error"]
     assert sshd.host_key in answer(monkeypatch, "yes\n", "edit_database", "shop", "--unset", "ssh-host-key")
     assert DATABASES.test(Database.objects.get(), by=superuser)["ok"]

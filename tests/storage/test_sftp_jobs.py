@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Iterator
 from pathlib import Path
 from uuid import uuid4
@@ -16,8 +18,10 @@ from jobs.catalog.storages import default_storage
 from jobs.catalog.sweep.task import sweep_storage
 from jobs.crypto import age
 from jobs.databases.registration import register
+from jobs.health.doctor.connectivity import check_ssh_client, check_storages
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery
+from jobs.secrets import encrypt
 from jobs.storage.sftp.pool import POOL
 from tests import sample, servers
 from tests.backup.conftest import Backups, Source
@@ -60,6 +64,28 @@ def numbers() -> Iterator[Source]:
 
 def files(server: Sshd, storage: Storage) -> list[Path]:
     return sorted(path for path in (server.home / storage.folder).rglob("*") if path.is_file())
+
+
+def test_following_the_advice_of_doctor_repairs_a_storage(
+    call: Call, nas: Storage, sftp_server: Sshd
+) -> None:
+    def remedy(**changes: str) -> str:
+        Storage.objects.filter(pk=nas.pk).update(**changes)
+        return next(each.remedy for each in check_storages() if each.subject == "storage 'nas'")
+
+    def edit_command(advice: str) -> list[str]:
+        return shlex.split(re.findall(r"(edit_storage .*?)`", advice)[0])
+
+    assert [each.subject for each in check_ssh_client()] == ["SSH client"]
+    assert call(*edit_command(remedy(sealed_secret="damaged")), "--generate-ssh-key").code == 0
+    sftp_server.authorize(remedy().rpartition(": ")[2])
+    assert remedy() == ""
+    refused = call(*edit_command(remedy(ssh_host_key=f"SHA256:{'A' * 43}")))
+    assert f"pass --ssh-host-key {sftp_server.host_key}" in refused.err
+    (sftp_server.home / nas.folder).chmod(0o500)
+    assert f"rename and delete files in {nas.folder}" in remedy(ssh_host_key=sftp_server.host_key)
+    (sftp_server.home / nas.folder).chmod(0o700)
+    assert "--ssh-password-file -" in remedy(sealed_secret=encrypt("wrong"))
 
 
 def test_an_encrypted_backup_is_imported_restored_and_deleted(

@@ -14,8 +14,10 @@ from jobs.databases import registration
 from jobs.databases.conninfo import conninfo_for
 from jobs.health.doctor.finding import Finding, failed, ok, warning
 from jobs.health.doctor.host import check_free_space
+from jobs.health.doctor.ssh import Advice, lost_sftp_secret_remedy, sftp_advice, tunnel_advice
 from jobs.host.identity import host_of
 from jobs.models import Database, Storage
+from jobs.models.storage import StorageKind
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.privileges import missing_privileges, privileges_remedy
@@ -33,6 +35,7 @@ BUCKET_REMEDY = (
     "Only workers on that host can restore from it. To use a bucket that all hosts can reach, set "
     "STORAGE_BUCKET on each of them."
 )
+CONNECTION_REMEDY = "Fix the connection. Backups fail until it works."
 FULL_CONSEQUENCE = "backups to this storage fail when it is full"
 
 MAX_PRIVILEGES_SHOWN = 5
@@ -47,14 +50,15 @@ def check_storages() -> Iterator[Finding]:
 
 
 def check_ssh_client() -> Iterator[Finding]:
-    """Check that the OpenSSH client is installed, if a database needs it."""
-    if not Database.objects.exclude(ssh="").exists():
+    """Check that the OpenSSH client is installed, if a database or storage needs it."""
+    sftp_storages = Storage.objects.filter(kind=StorageKind.SFTP)
+    if not (Database.objects.exclude(ssh="").exists() or sftp_storages.exists()):
         return
     try:
         find_program("ssh-keyscan")
         yield ok("SSH client", find_program("ssh"))
     except SshFailed as error:
-        yield failed("SSH client", str(error), "Every worker and web server needs it for SSH tunnels.")
+        yield failed("SSH client", str(error), "Every worker and web server needs it for tunnels and SFTP.")
 
 
 def check_servers(tools: Sequence[Toolset]) -> Iterator[Finding]:
@@ -72,25 +76,28 @@ def _prepare_storage_check(row: Storage) -> PreparedCheck:
     if not is_reachable_here(row):
         elsewhere = f"Not checked: it is a directory on the host {host_of(row.home)}."
         return lambda: warning(subject, elsewhere, BUCKET_REMEDY)
-    place = row.ssh or row.endpoint or row.bucket or row.folder or settings.BACKUP_FOLDER
+    is_sftp = row.kind == StorageKind.SFTP
+    place = row.endpoint or row.bucket or row.folder or settings.BACKUP_FOLDER
     remedy = f"Check its settings and {place}."
     try:
         store = store_for(row, retry_seconds=RETRY_SECONDS, to_write=True)
     except CannotDecrypt as error:
-        problem = failed(subject, str(error), remedy)
+        problem = failed(subject, str(error), lost_sftp_secret_remedy(row) if is_sftp else remedy)
         return lambda: problem
     folder = row.folder if row.is_local else ""
-    return lambda: _check_storage(subject, store, row.prefix, remedy, folder)
+    advice = sftp_advice(row) if is_sftp else lambda _: remedy
+    return lambda: _check_storage(subject, store, row.prefix, advice, folder)
 
 
-def _check_storage(subject: str, store: Store, prefix: str, remedy: str, folder: str) -> Finding:
+def _check_storage(subject: str, store: Store, prefix: str, advice: Advice, folder: str) -> Finding:
     try:
         store.prepare()
     except StoreError as error:
-        return failed(subject, str(error), remedy)
+        return failed(subject, str(error), advice(str(error)))
     probe = store.probe(prefix)
     if not probe.usable:
-        return failed(subject, f"{probe.put or probe.get}", remedy)
+        message = f"{probe.put or probe.get}"
+        return failed(subject, message, advice(message))
     errors = {"list": probe.list, "delete": probe.delete}
     if denied := "; cannot ".join(f"{name}: {reason}" for name, reason in errors.items() if reason):
         allow = "Unless this is intended, allow list and delete. Retention and deleting backups need both."
@@ -110,16 +117,17 @@ def _prepare_server_check(row: Database, tools: Sequence[Toolset]) -> PreparedCh
     except (PgToolsError, CannotDecrypt) as error:
         problem = failed(subject, str(error), "Enter its URL again.")
         return lambda: problem
-    return lambda: _check_server(subject, conninfo, tools)
+    advice = tunnel_advice(row, CONNECTION_REMEDY)
+    return lambda: _check_server(subject, conninfo, tools, advice)
 
 
-def _check_server(subject: str, conninfo: Conninfo, tools: Sequence[Toolset]) -> Finding:
+def _check_server(subject: str, conninfo: Conninfo, tools: Sequence[Toolset], advice: Advice) -> Finding:
     try:
         with registration.interactive_session(conninfo) as session:
             version = session.info.server_version
             missing = missing_privileges(session, DumpFlags())
     except PgToolsError as error:
-        return failed(subject, str(error), "Fix the connection. Backups fail until it works.")
+        return failed(subject, str(error), advice(str(error)))
     major = version // 10000
     where = f"PostgreSQL {major}.{version % 10000} at {conninfo.host_label}"
     try:
