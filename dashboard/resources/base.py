@@ -103,7 +103,7 @@ def parse_settings(model: type[Model], values: Mapping[str, Any]) -> Model:
     try:
         return model.model_validate(dict(values))
     except ValidationError as error:
-        problems = error.errors(include_input=False, include_url=False)
+        problems = error.errors(include_url=False)
     # A misspelled setting is also reported as missing, and the misspelling is the cause.
     problem = next((each for each in problems if each["type"] == "extra_forbidden"), problems[0])
     path = problem["loc"]
@@ -113,6 +113,8 @@ def parse_settings(model: type[Model], values: Mapping[str, Any]) -> Model:
     else:
         text = re.sub(r"^(Input|String|List) should", "The value must", problem["msg"])
         message = MESSAGES.get(problem["type"]) or f"{text.removeprefix('Value error, ').rstrip('.')}."
+        if problem["type"] in ("int_type", "float_type", "bool_type") and isinstance(problem["input"], str):
+            message += " Write it without quotes."
     raise InvalidValue(_dotted(path), message)
 
 

@@ -341,7 +341,8 @@ def _changes(given: Mapping[str, Any], before: Mapping[str, Any]) -> dict[str, A
     for name in StorageSettings.model_fields:
         if name not in FIELD_NAMES[kind] and values.pop(name, _default(name)) != _default(name):
             types = " or ".join(each for each in KINDS if name in FIELD_NAMES[each])
-            raise InvalidValue(name, f"This setting applies only to a storage whose type is {types}.")
+            message = f"This setting applies only to a storage whose type is {types}, and `type` is {kind}."
+            raise InvalidValue(name, message)
     if "ssh_key" in values and "ssh_password" in values:
         raise InvalidValue("ssh_password", "Give either a password or `ssh_key`, but not both.")
     if values.get("instance_credentials", before["instance_credentials"]):

@@ -67,6 +67,8 @@ def test_encodings_and_line_endings_give_the_same_result(apply: Apply, example: 
         (SHOP + 'storage = "\\u0000"', "line 3: databases.shop.storage: The text contains a NUL"),
         (SHOP + "storage = \u201cdisk\u201d", "typographic quotes"),
         (SHOP + "concurrency_limit = " + "9" * 30, "line 3: databases.shop.concurrency_limit"),
+        (SHOP + 'concurrency_limit = "7"', "must be a whole number. Write it without quotes."),
+        ('[storages.disk]\ndirectory = "/mnt"', "type is local or sftp, and `type` is s3"),
         (SHOP + "concurrency_limit = " + "9" * 5000, "too many digits"),
         (SHOP + 'discovery.schedule = "none"', "line 3: databases.shop.discovery.schedule: There is no"),
         (SHOP.replace("shop", '" shop"'), "Remove the spaces"),
