@@ -1,1 +1,1 @@
-"""Storage backends behind the `Store` interface: local directories and S3-compatible buckets."""
+"""Storage backends behind the `Store` interface: local directories, S3, Azure Blob Storage and SFTP."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import mmap
 from base64 import b64encode
 from collections.abc import Callable
 from concurrent.futures import Future, wait
@@ -19,12 +18,12 @@ from jobs.storage.base import (
     StopCheck,
     StoreError,
     TokenCallback,
-    Writer,
     ignore_token,
     never_stop,
 )
 from jobs.storage.retry import Retrier
-from jobs.storage.s3.parts import PartBody, PartSender
+from jobs.storage.s3.part_writer import PartWriter
+from jobs.storage.s3.parts import PartBody
 
 if TYPE_CHECKING:
     from azure.storage.blob import BlobClient
@@ -38,7 +37,7 @@ class _OnlyBlocksExist(StoreError):
     """The storage counts a killed writer's uncommitted blocks as a blob. A block list still replaces them."""
 
 
-class AzureWriter(Writer):
+class AzureWriter(PartWriter):
     """A writer for one block blob.
 
     The storage checks each request against its Content-MD5, and `commit` checks the stored size.
@@ -54,94 +53,48 @@ class AzureWriter(Writer):
         stop: StopCheck,
         overwrite: bool = False,
     ) -> None:
+        super().__init__(key, stop)
         self._container = container
-        self._key = key
         self._size_hint = size_hint
         self._on_token = on_token
         self._stop = stop
         self._overwrite = overwrite
         self._nonce = new_token()
-        self._sender = PartSender(self._send_block, stop)
         self._retrier = Retrier(container.retry_seconds, lambda: self._sender.closed or stop())
-        self._blocks = 0  # handed to the sender
-        self._buffer: mmap.mmap | None = None
-        self._view = memoryview(b"")
-        self._filled = 0
         self._confirmed = True  # Every response so far repeated the MD5 of its request.
         self._request: Future[Any] | None = None  # the latest one, apart from blocks
-        self._published = False  # True once publishing was attempted, so the blob may exist.
-        self._finished = False
-        self._clean = True
 
-    def write(self, data: bytes | bytearray | memoryview) -> None:
-        if self._finished:
-            raise ValueError("this object is committed or aborted")
-        rest = memoryview(data).cast("B")
-        while len(rest):
-            if self._filled == len(self._view):
-                self._next_block()
-            taken = rest[: len(self._view) - self._filled]
-            self._view[self._filled : self._filled + len(taken)] = taken
-            self._filled += len(taken)
-            self.size += len(taken)
-            rest = rest[len(taken) :]
-
-    def commit(self) -> None:
-        if self._finished:
-            raise ValueError("this object is committed or aborted")
+    def _complete_upload(self) -> None:
         if not self.token:
             try:
                 self._publish("write the blob", self._put)
             except _OnlyBlocksExist:
-                self._start_blocks()
+                self._start_upload()
         if self.token:
             self._send_buffer()
             self._sender.drain()
             self._publish("complete the upload", self._commit_blocks)
-        self._verify()
-        self._finished = True
-        self._sender.close(0)
-        self._drop_buffer()
 
-    def abort(self) -> bool:
-        if self._finished:
-            return self._clean
-        self._finished = True
-        self._drop_buffer()
+    def _abort_upload(self) -> bool:
         idle = self._sender.close(ABORT_SECONDS / 2) and (self._request is None or self._request.done())
         self._published = self._published and not self.relied_on()
         removal = in_background(self._remove)
         wait([removal], ABORT_SECONDS)
-        self._clean = idle and removal.done() and removal.exception() is None
-        return self._clean
+        return idle and removal.done() and removal.exception() is None
 
-    def _next_block(self) -> None:
-        if self._buffer is not None:
-            if not self.token:
-                self._start_blocks()
-            self._send_buffer()
-        if self._blocks >= MAX_BLOCKS:
+    def _part_size(self, number: int) -> int:
+        if number > MAX_BLOCKS:
             raise StoreError(
                 f"{self._container.describe_location(self._key)}: the file does not fit in Azure's "
                 f"{MAX_BLOCKS:,} blocks. Use a different storage."
             )
-        self._buffer = self._sender.acquire_buffer(block_size(self._blocks + 1, self._size_hint))
-        self._view, self._filled = memoryview(self._buffer), 0
+        return block_size(number, self._size_hint)
 
-    def _start_blocks(self) -> None:
+    def _start_upload(self) -> None:
         self.token = self._nonce
         self._on_token(self.token)
 
-    def _send_buffer(self) -> None:
-        if self._buffer is not None and self._filled:
-            self._sender.submit(self._blocks + 1, self._buffer, self._filled)
-            self._blocks += 1
-        self._drop_buffer()
-
-    def _drop_buffer(self) -> None:
-        self._buffer, self._view, self._filled = None, memoryview(b""), 0
-
-    def _send_block(self, number: int, data: memoryview) -> str:
+    def _send_part(self, number: int, data: memoryview) -> str:
         name, digest = block_id(self.token, number), _md5(data)
 
         def stage(blob: BlobClient) -> None:
@@ -167,16 +120,15 @@ class AzureWriter(Writer):
         from azure.core import MatchConditions
         from azure.storage.blob import BlobBlock
 
-        blocks = [BlobBlock(block_id(self.token, number)) for number in range(1, self._blocks + 1)]
+        blocks = [BlobBlock(block_id(self.token, number)) for number in range(1, self._parts + 1)]
         condition: dict[str, Any] = {} if self._overwrite else {"match_condition": MatchConditions.IfMissing}
         blob.commit_block_list(blocks, **condition, **self._properties())
 
     def _properties(self) -> dict[str, Any]:
         from azure.storage.blob import ContentSettings
 
-        content_type = "application/json" if self._key.endswith(".json") else "application/octet-stream"
         return {
-            "content_settings": ContentSettings(content_type),
+            "content_settings": ContentSettings(self._content_type),
             "metadata": {WRITER_METADATA_KEY: self._nonce},
         }
 
@@ -217,11 +169,7 @@ class AzureWriter(Writer):
             ) from error
         if self._overwrite and found.writer != self._nonce:
             return  # Another writer has already replaced it.
-        if found.size != self.size:
-            raise StoreError(
-                f"{where}: {found.size} bytes are stored but {self.size} were sent. Check the storage and "
-                "run the backup again."
-            )
+        self._require_size(found.size, where)
         self.verified = self._confirmed and found.writer == self._nonce
 
     def _head(self) -> BlobMetadata:

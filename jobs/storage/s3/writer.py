@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import mmap
 import threading
 from base64 import b64encode
 from collections.abc import Callable
@@ -17,14 +16,14 @@ from jobs.storage.base import (
     StopCheck,
     StoreError,
     TokenCallback,
-    Writer,
     ignore_token,
     never_stop,
 )
 from jobs.storage.retry import Retrier
 from jobs.storage.s3.bucket import WRITER_METADATA_KEY, Bucket, ObjectMetadata
 from jobs.storage.s3.errors import MAX_PARTS_SETTING, AccessDenied, NotImplementedByStore, UploadMissing
-from jobs.storage.s3.parts import MAX_PARTS, PartBody, PartSender, part_size
+from jobs.storage.s3.part_writer import PartWriter
+from jobs.storage.s3.parts import MAX_PARTS, PartBody, part_size
 
 if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
@@ -34,7 +33,7 @@ T = TypeVar("T")
 ABORT_SECONDS = 5.0  # A hung storage must not delay a cancellation or shutdown.
 
 
-class S3Writer(Writer):
+class S3Writer(PartWriter):
     """A writer for one S3 object.
 
     The storage verifies each part against its Content-MD5, and `commit` checks the stored size and ETag.
@@ -51,67 +50,31 @@ class S3Writer(Writer):
         overwrite: bool = False,
         max_parts: int = MAX_PARTS,
     ) -> None:
+        super().__init__(key, stop)
         self._bucket = bucket
-        self._key = key
         self._size_hint = size_hint
         self._max_parts = max_parts
         self._on_token = on_token
         self._overwrite = overwrite
         self._nonce = uuid4().hex
-        self._sender = PartSender(self._send_part, stop)
         self._retrier = bucket.create_retrier(lambda: self._sender.closed or stop())
         self._digests: dict[int, bytes] = {}  # MD5 by part number; a single PUT is number 0
-        self._number = 1
-        self._buffer: mmap.mmap | None = None
-        self._view = memoryview(b"")
-        self._filled = 0
-        self._published = False  # True once publishing was attempted, so the object may exist.
-        self._finished = False
-        self._clean = True
 
-    def write(self, data: bytes | bytearray | memoryview) -> None:
-        if self._finished:
-            raise ValueError("this object is committed or aborted")
-        rest = memoryview(data).cast("B")
-        while len(rest):
-            if self._filled == len(self._view):
-                self._next_part()
-            taken = rest[: len(self._view) - self._filled]
-            self._view[self._filled : self._filled + len(taken)] = taken
-            self._filled += len(taken)
-            self.size += len(taken)
-            rest = rest[len(taken) :]
-
-    def commit(self) -> None:
-        if self._finished:
-            raise ValueError("this object is committed or aborted")
+    def _complete_upload(self) -> None:
         if self.token:
             self._send_buffer()
             self._sender.drain()
             self._publish(self._complete)
         else:
             self._publish(self._put)
-        self._verify()
-        self._finished = True
-        self._sender.close(0)
-        self._drop_buffer()
 
-    def abort(self) -> bool:
-        if self._finished:
-            return self._clean
-        self._finished = True
-        self._drop_buffer()
+    def _abort_upload(self) -> bool:
         stopped = self._sender.close(ABORT_SECONDS / 2)
         self._published = self._published and not self.relied_on()
-        self._clean = _run_with_timeout(ABORT_SECONDS, self._remove) and stopped
-        return self._clean
+        return _run_with_timeout(ABORT_SECONDS, self._remove) and stopped
 
-    def _next_part(self) -> None:
-        if self._buffer is not None:
-            if not self.token:
-                self._start_multipart()
-            self._send_buffer()
-        if self._number > self._max_parts:
+    def _part_size(self, number: int) -> int:
+        if number > self._max_parts:
             reason = "is larger than S3 allows (5 TiB)"
             if self._max_parts < MAX_PARTS:
                 reason = (
@@ -119,10 +82,9 @@ class S3Writer(Writer):
                     f"{MAX_PARTS_SETTING}. Otherwise use a different storage"
                 )
             raise StoreError(f"{self._bucket.describe_location(self._key)}: the object {reason}.")
-        self._buffer = self._sender.acquire_buffer(part_size(self._number, self._size_hint, self._max_parts))
-        self._view, self._filled = memoryview(self._buffer), 0
+        return part_size(number, self._size_hint, self._max_parts)
 
-    def _start_multipart(self) -> None:
+    def _start_upload(self) -> None:
         tries = 0
 
         def create() -> str:
@@ -139,15 +101,6 @@ class S3Writer(Writer):
         if tries > 1:  # A lost response may have left an upload whose id is unknown.
             with suppress(StoreError):
                 self._bucket.abort_uploads(self._key, but=self.token)
-
-    def _send_buffer(self) -> None:
-        if self._buffer is not None and self._filled:
-            self._sender.submit(self._number, self._buffer, self._filled)
-            self._number += 1
-        self._drop_buffer()
-
-    def _drop_buffer(self) -> None:
-        self._buffer, self._view, self._filled = None, memoryview(b""), 0
 
     def _send_part(self, number: int, data: memoryview) -> str:
         digest = self._digest(number, data)
@@ -229,11 +182,7 @@ class S3Writer(Writer):
             raise StoreError(
                 f"{where}: the storage accepted the object, but now reports it as missing."
             ) from error
-        if found.size != self.size:
-            raise StoreError(
-                f"{where}: {found.size} bytes are stored but {self.size} were sent. Check the storage and "
-                "run the backup again."
-            )
+        self._require_size(found.size, where)
         if self._bucket.kms_key_id and not found.uses_kms:
             raise StoreError(
                 f"{where}: the storage ignored the KMS key. Remove the key from the storage's settings, and "
@@ -286,8 +235,7 @@ class S3Writer(Writer):
         return self._bucket.object_params(self._key)
 
     def _metadata_params(self) -> Any:
-        content_type = "application/json" if self._key.endswith(".json") else "application/octet-stream"
-        metadata = {"ContentType": content_type, "Metadata": {WRITER_METADATA_KEY: self._nonce}}
+        metadata = {"ContentType": self._content_type, "Metadata": {WRITER_METADATA_KEY: self._nonce}}
         return metadata | self._bucket.write_params()
 
 
