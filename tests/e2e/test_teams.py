@@ -64,9 +64,11 @@ def test_an_operator_restores_a_backup_that_a_teammate_scheduled(
         log_in(admin)
         create_team(admin)
         switch_to(admin, TEAM)
-        for width in (320, 768, 1101, 1280):
+        for width in (320, 768, 900, 1101, 1280):
             admin.set_viewport_size({"width": width, "height": 844})
             shot(admin, "team-header")
+            rows = admin.locator("#sections a").evaluate_all("all => all.map(link => link.offsetTop)")
+            assert width < 768 or len(set(rows)) == 1, width
         admin.goto("/admin/jobs/database/add/")
         other_tab = admin.context.new_page()
         other_tab.goto("/admin/")
