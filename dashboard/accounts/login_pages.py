@@ -32,7 +32,7 @@ def code_page(request: HttpRequest) -> HttpResponse:
             messages.error(request, "Your login has expired. Log in again.")
         return redirect("admin:login")
     user, next_url = pending
-    context: dict[str, Any] = {"account": user}
+    context: dict[str, Any] = {"account": user, "reset_command": second_factor.reset_command(user)}
     status = HTTPStatus.OK
     if request.method == "POST":
         try:

@@ -10,6 +10,7 @@ import hmac
 import math
 import re
 import secrets
+import shlex
 import time
 import unicodedata
 from datetime import timedelta
@@ -28,7 +29,7 @@ from jobs.crypto.fernet import CannotDecrypt
 from jobs.errors import ServiceError
 from jobs.models import SecondFactor
 from jobs.secrets import decrypt, encrypt
-from pgbr.invocation import command
+from pgbr.invocation import public_command
 
 STEP_SECONDS = 30
 RECOVERY_CODE_COUNT = 10
@@ -110,6 +111,12 @@ def recovery_codes_left(factor: SecondFactor) -> int:
     return len(_recovery_codes(factor))
 
 
+def reset_command(user: User) -> str:
+    """Return the command line that removes the user's second factor. It may be shown before login."""
+    name = user.get_username()
+    return public_command(f"reset_2fa --user{'=' if name.startswith('-') else ' '}{shlex.quote(name)}")
+
+
 def verify(user: User, code: str) -> int | None:
     """Use up an app's code or a recovery code. Return the number of recovery codes left if it was one.
 
@@ -125,7 +132,7 @@ def verify(user: User, code: str) -> int | None:
         except CannotDecrypt as error:
             raise CodeRejected(
                 "The code cannot be checked, because ENCRYPTION_KEY lacks the key that encrypted your "
-                f"secret. An administrator must restore that key or run: {command('reset_2fa')} --user NAME"
+                f"secret. An administrator must restore that key or run: {reset_command(user)}"
             ) from error
         except CodeRejected as error:
             rejection = error

@@ -12,6 +12,8 @@ from django.shortcuts import redirect
 from django.template.response import TemplateResponse
 from django.views.decorators.http import require_http_methods
 
+from dashboard.accounts.login_pages import check_code
+from dashboard.accounts.second_factor import CodeRejected
 from jobs.admin.common import formats
 from jobs.admin.common.base import current_user
 from jobs.admin.common.bulk_delete import format_count
@@ -24,7 +26,7 @@ from jobs.history.wipe import (
     remaining_copies,
     wipe_user,
 )
-from jobs.models import ActivityEvent, Upload
+from jobs.models import ActivityEvent, SecondFactor, Upload
 from jobs.pitr.connection_changes import collect_notes, needs_action
 from jobs.services import ServiceError
 
@@ -36,7 +38,8 @@ def wipe(request: HttpRequest) -> HttpResponse:
     """Show the page on which a user deletes all their data, or handle its form.
 
     The page lists what would be deleted and what remains from an earlier deletion. A POST with `step=cancel`
-    cancels the user's jobs. A POST with the username and password deletes everything.
+    cancels the user's jobs. A POST with the username and password deletes everything. A user without a
+    password, as single sign-on creates them, gives a second-factor code instead.
     """
     user = current_user(request)
     wrong = ""
@@ -61,6 +64,7 @@ def _context(request: HttpRequest, user: User) -> dict[str, Any]:
         "nothing": not (_describe_losses(found) or found.unfinished),
         "remains": leftovers_by_storage(user),
         "uploads": Upload.objects.filter(user=user, state="deleting").count(),
+        "proof": _required_proof(user),
         "last": last,
         "behind": last.detail.get(LEFTOVERS_KEY) or [] if last and isinstance(last.detail, dict) else [],
     }
@@ -95,13 +99,29 @@ def _cancel_jobs(request: HttpRequest, user: User) -> None:
     messages.success(request, f"{format_count(count, 'job') or 'No job'} cancelled. {message}")
 
 
-def _confirmation_error(request: HttpRequest, user: User) -> str:
-    """Return an error if the typed username or password is wrong, otherwise "".
+def _required_proof(user: User) -> str:
+    """Return how the user can confirm their identity: "password", "code", or "" if they have neither."""
+    if user.has_usable_password():
+        return "password"
+    return "code" if SecondFactor.objects.filter(user=user).exists() else ""
 
-    A wrong password counts as a failed login.
+
+def _confirmation_error(request: HttpRequest, user: User) -> str:
+    """Return an error if the typed username, password or code is wrong, otherwise "".
+
+    A wrong password counts as a failed login, and a wrong code as it does at login.
     """
+    proof = _required_proof(user)
+    if not proof:
+        return "You have no password or second factor to confirm with. Nothing was deleted."
     if request.POST.get("word", "").strip() != user.get_username():
         return "The username is incorrect. Nothing was deleted."
+    if proof == "code":
+        try:
+            check_code(request, user)
+        except CodeRejected as error:
+            return f"Nothing was deleted. {error}"
+        return ""
     known = authenticate(request, username=user.get_username(), password=request.POST.get("password", ""))
     return "" if known == user else "The password is incorrect. Nothing was deleted."
 

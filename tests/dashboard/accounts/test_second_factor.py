@@ -30,7 +30,7 @@ from dashboard.accounts.login_link import create_login_link
 from jobs import teams, tokens
 from jobs.admin.activity.rows import describe_event
 from jobs.health.doctor.keys import check_keys
-from jobs.models import ActivityEvent, SecondFactor
+from jobs.models import ActivityEvent, Database, SecondFactor
 from jobs.secrets import reencrypt_all
 from tests.abuse.addresses import NOBODY, patterns
 from tests.at_once import at_once
@@ -273,11 +273,37 @@ def test_replacing_codes_and_turning_off_need_a_code(device: Device) -> None:
     assert activity()[-1] == "ada removed the second factor of the user ada"
 
 
+def test_a_user_without_a_password_confirms_deleting_their_data_with_a_code(device: Device) -> None:
+    url, client, ada = reverse("wipe-my-data"), device.client, User.objects.get(username="ada")
+    ada.set_unusable_password()
+    ada.save()
+    session = client.session
+    session[auth.HASH_SESSION_KEY] = ada.get_session_auth_hash()
+    session.save()
+    Database.objects.create(user=ada, name="shop")
+    page = client.get(url).content
+    assert (b'name="code"' in page, b'name="password"' in page) == (True, False)
+    for word, code in (("ada", WRONG), ("ada", ""), ("eve", device.code())):
+        assert client.post(url, {"word": word, "code": code}).status_code == 400
+    assert SecondFactor.objects.get().failures > 0
+    assert Database.objects.exists()
+    assert client.post(url, {"word": "ada", "code": device.code()}).status_code == 302
+    assert not Database.objects.exists()
+
+    SecondFactor.objects.all().delete()
+    Database.objects.create(user=ada, name="shop")
+    page = client.get(url).content
+    assert (SETUP.encode() in page, b'name="word"' in page) == (True, False)
+    assert client.post(url, {"word": "ada", "code": device.code(1), "password": ""}).status_code == 400
+    assert Database.objects.exists()
+
+
 def test_key_rotation_and_a_lost_key(device: Device, settings: Settings) -> None:
     old, new = settings.ENCRYPTION_KEYS, [Fernet.generate_key().decode()]
     settings.ENCRYPTION_KEYS = new
     client = with_password()
-    assert "reset_2fa --user NAME" in submit(client, device.code())
+    assert b"reset_2fa --user ada</code>" in client.get(CODE).content
+    assert "reset_2fa --user ada" in submit(client, device.code())
     assert not is_in(client)
     assert b"Cannot be decrypted" in device.client.get(SETUP).content
     assert "the authenticator secret of user 'ada'" in next(check_keys()).message
