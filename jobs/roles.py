@@ -137,6 +137,18 @@ def is_team_account(user: User) -> bool:
     return user.get_username().startswith(ACCOUNT_PREFIX)
 
 
+def owner_label(account: User | str) -> str:
+    """Return how lists and fields show an account or its username: "ada", or "team Shop"."""
+    name = str(account)
+    return f"team {name.removeprefix(ACCOUNT_PREFIX)}" if name.startswith(ACCOUNT_PREFIX) else name
+
+
+def owner_phrase(account: User | str, *, capital: bool = False) -> str:
+    """Return how a sentence names an account: "ada", or "the team Shop". A username is never capitalized."""
+    name = str(account)
+    return f"{'The' if capital else 'the'} {owner_label(name)}" if name.startswith(ACCOUNT_PREFIX) else name
+
+
 def people() -> models.QuerySet[User]:
     """Return all users except the accounts of teams."""
     return User.objects.exclude(username__startswith=ACCOUNT_PREFIX)

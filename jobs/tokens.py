@@ -25,6 +25,7 @@ from jobs.roles import (
     acting_as,
     acting_in,
     is_team_account,
+    owner_phrase,
     person_of,
     require_role,
     role_in,
@@ -233,7 +234,7 @@ def _validate_databases(owner: User, databases: Iterable[Database]) -> list[Data
     ids = {database.pk for database in databases}
     found = list(visible_to(owner, Database.objects.filter(pk__in=ids).only("name")))
     if not ids or len(found) != len(ids):
-        raise InvalidValue("databases", f"Choose one or more databases that {owner.get_username()} can see.")
+        raise InvalidValue("databases", f"Choose one or more databases that {owner_phrase(owner)} can see.")
     return found
 
 

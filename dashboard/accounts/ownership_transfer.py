@@ -38,6 +38,7 @@ from jobs.roles import (
     Role,
     has_role,
     is_team_account,
+    owner_phrase,
     person_of,
     require_all_databases,
     require_role,
@@ -139,13 +140,13 @@ def handover_blockers(scope: HandoverScope, new: User) -> list[str]:
     """Return one sentence for each reason why the objects cannot be transferred to the user `new`."""
     found = []
     if new.pk == scope.old.pk:
-        found.append(f"{new.get_username()} is already the owner.")
+        found.append(f"{owner_phrase(new, capital=True)} is already the owner.")
     if not new.is_active:
         found.append(f"The user {new.get_username()} is not active.")
     if scope.is_everything and not new.is_superuser and (names := servers_depending_on(scope.old)):
         found.append(
-            f"{scope.old.get_username()} owns the point-in-time recovery of {names}, or its storage. Choose "
-            "a superuser as the new owner."
+            f"{owner_phrase(scope.old, capital=True)} owns the point-in-time recovery of {names}, or its "
+            "storage. Choose a superuser as the new owner."
         )
     if not new.is_superuser:
         found += [
@@ -172,7 +173,7 @@ def _connection_blocker(database: Database, new: User) -> str:
     try:
         conninfo_for(database)
     except InvalidConninfo as error:
-        return f"The connection of {database.name} would not work for {new.get_username()}: {error}"
+        return f"The connection of {database.name} would not work for {owner_phrase(new)}: {error}"
     except CannotDecrypt:  # The connection does not work for the current owner either.
         return ""
     return ""

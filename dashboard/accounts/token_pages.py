@@ -18,14 +18,14 @@ from jobs.admin.common.base import current_user
 from jobs.errors import Conflict, InvalidValue, NotFound
 from jobs.models import ApiToken, Database
 from jobs.models.api import TokenRole
-from jobs.roles import team_of, visible_to
+from jobs.roles import owner_label, team_of, visible_to
 
 
 class DatabasesField(forms.ModelMultipleChoiceField):  # type: ignore[type-arg]
     viewer_id: int | None = None
 
     def label_from_instance(self, obj: Database) -> str:
-        return obj.name if obj.user_id == self.viewer_id else f"{obj.name} ({obj.user.get_username()})"
+        return obj.name if obj.user_id == self.viewer_id else f"{obj.name} ({owner_label(obj.user)})"
 
 
 class TokenForm(forms.Form):

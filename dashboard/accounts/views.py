@@ -32,7 +32,7 @@ from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.audit import record_action
 from jobs.errors import Forbidden
 from jobs.models import Database
-from jobs.roles import ROLE_DESCRIPTIONS, role_of
+from jobs.roles import ROLE_DESCRIPTIONS, owner_phrase, role_of
 from jobs.util.text import format_names
 
 EVERYTHING = "everything"
@@ -58,7 +58,7 @@ def hand_over_view(owner: ModelAdmin[Any], request: HttpRequest, old: User) -> H
         except HandoverBlocked as error:
             messages.error(request, str(error))
             return redirect(request.get_full_path())
-        messages.success(request, f"Ownership was transferred to {new.get_username()}.")
+        messages.success(request, f"Ownership was transferred to {owner_phrase(new)}.")
         return redirect(account_url(new))
 
     return confirm_action(owner, request, _handover_confirmation(scope, new), do, back=back_url)
@@ -92,7 +92,7 @@ def _selection_page(request: HttpRequest, old: User, *, asked: bool) -> HttpResp
         "incomplete": asked,
     }
     response = render_account_page(
-        request, "hand_over.html", f"Transfer ownership from {old.username}", **context
+        request, "hand_over.html", f"Transfer ownership from {owner_phrase(old)}", **context
     )
     response.status_code = 400 if asked else 200
     return response
@@ -100,8 +100,8 @@ def _selection_page(request: HttpRequest, old: User, *, asked: bool) -> HttpResp
 
 def _handover_confirmation(scope: HandoverScope, new: User) -> Confirmation:
     return Confirmation(
-        title=f"Transfer ownership from {scope.old.get_username()} to {new.get_username()}",
-        word=new.get_username(),
+        title=f"Transfer ownership from {owner_phrase(scope.old)} to {owner_phrase(new)}",
+        word=ownership_transfer.account_name(new),
         steps=describe_handover(scope, new),
         kept=describe_unchanged(scope),
         blocked=ownership_transfer.handover_blockers(scope, new),
@@ -114,12 +114,13 @@ def _handover_confirmation(scope: HandoverScope, new: User) -> Confirmation:
 
 def describe_handover(scope: HandoverScope, new: User) -> list[str]:
     """Return sentences that describe the changes an ownership transfer would make."""
-    old, name = scope.old.get_username(), new.get_username()
+    old, name = owner_phrase(scope.old), owner_phrase(new, capital=True)
     changes = ownership_transfer.plan_changes(scope, new)
     counted = [_format_count(kind, count) for kind, count in changes.counts.items() if count]
     names = scope.databases().values_list("name", flat=True)
     subject = f"everything that {old} owns" if scope.is_everything else format_names(names)
-    lines = [f"{name} will own {subject}: {join_with_and(counted)}." if counted else f"{old} owns nothing."]
+    nothing = f"{owner_phrase(scope.old, capital=True)} owns nothing."
+    lines = [f"{name} will own {subject}: {join_with_and(counted)}." if counted else nothing]
     lines += [f"The {kind} {before} will be renamed to {after}." for kind, before, after in changes.renamed]
     lines += [
         f"The storage {storage} also holds other backups of {old}. {name} will get a separate storage entry "
@@ -136,7 +137,7 @@ def describe_handover(scope: HandoverScope, new: User) -> list[str]:
 def describe_unchanged(scope: HandoverScope) -> list[str]:
     if scope.is_everything:
         return ["The transfer is recorded in both users' activity logs."]
-    old = scope.old.get_username()
+    old = owner_phrase(scope.old, capital=True)
     return [
         f"{old} keeps everything else: uploads, other databases and the storages that they use.",
         "The transfer is recorded in both users' activity logs.",
@@ -170,7 +171,7 @@ def delete_account_view(owner: ModelAdmin[Any], request: HttpRequest, user: User
         except HandoverBlocked as error:
             messages.error(request, str(error))
             return redirect(request.get_full_path())
-        suffix = f" Their objects now belong to {new.get_username()}." if new and owns else ""
+        suffix = f" Their objects now belong to {owner_phrase(new)}." if new and owns else ""
         messages.success(request, f"User {user.username} was deleted.{suffix}")
         return redirect("admin:auth_user_changelist")
 

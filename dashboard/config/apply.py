@@ -32,7 +32,7 @@ from jobs.db.sql import fetch_rows
 from jobs.errors import Conflict, Forbidden, InvalidValue, ServiceError
 from jobs.management.base import acting_user
 from jobs.pitr.connection_changes import collect_notes
-from jobs.roles import Role, people, require_role
+from jobs.roles import Role, is_team_account, owner_phrase, people, require_role
 from pgbr.invocation import command
 from schedules.models import Schedule
 
@@ -184,7 +184,8 @@ class _Application:
     def _unknown_database(self, name: str) -> str:
         names = own_rows("databases", self._user).values_list("name", flat=True)
         hint = "".join(f" Did you mean {each!r}?" for each in get_close_matches(name, list(names), n=1))
-        return f"Neither the file nor the user {self._report.user} has a database with this name.{hint}"
+        owner = owner_phrase(self._user) if is_team_account(self._user) else f"the user {self._user}"
+        return f"Neither the file nor {owner} has a database with this name.{hint}"
 
     @contextmanager
     def _collect_errors(self, key: Key) -> Iterator[None]:

@@ -11,6 +11,7 @@ from dashboard.config.document import format_key
 from dashboard.config.retention import ExpiringCopy
 from dashboard.config.toml_text import format_value
 from jobs.management.text import format_time
+from jobs.roles import owner_phrase
 
 SECRET = "(secret)"  # noqa: S105
 MAX_VALUE_CHARS = 200
@@ -89,14 +90,15 @@ class Report:
         yield self._summary()
 
     def _summary(self) -> str:
+        owner = owner_phrase(self.user)
         if not self.changes:
-            return f"No changes: the settings of {self.user} match {self.file}."
+            return f"No changes: the settings of {owner} match {self.file}."
         counts = Counter(change.action for change in self.changes)
         words = {action: each[1 if self.dry_run else 2] for action, each in ACTIONS.items()}
         listed = ", ".join(f"{counts[action]} {word}" for action, word in words.items() if counts[action])
         if self.dry_run:
-            return f"Dry run for {self.user}: {listed}. Nothing was changed."
-        return f"Applied {self.file} for {self.user}: {listed}."
+            return f"Dry run for {owner}: {listed}. Nothing was changed."
+        return f"Applied {self.file} for {owner}: {listed}."
 
 
 def find_differences(

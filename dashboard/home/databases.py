@@ -23,6 +23,7 @@ from jobs.models.history import Proof, Status
 from jobs.models.scope_queries import has_data, preferred_value
 from jobs.models.storage import CopyState
 from jobs.pgtools.dump.scope import Scope, scope_of
+from jobs.roles import owner_label
 from jobs.services import visible_to
 
 MAX_ERROR_CHARS = 400  # Error messages are truncated to this many characters.
@@ -94,7 +95,7 @@ class DatabaseRow:
 
     - `good`: the backup that a restore would use. Full backups are preferred.
     - `run`: the last run that completed or failed.
-    - `owner`: the owner's username, or "" for the viewer's own database.
+    - `owner`: the owner's name, or "" for the viewer's own database.
     - `version_num`: the server's version number, as last seen.
     - `has_url`: false for an imported database that has no URL yet.
     - `drilled`: the newest backup that had a drill (restore test). Full backups are preferred.
@@ -138,7 +139,7 @@ def database_rows(user: User, schedules: Mapping[UUID, ScheduleSummary]) -> list
     """Return a row for each database the user can see, worst state first. Uses two queries."""
     found: list[Any] = list(_annotated_databases(user))
     other_owners = User.objects.filter(pk__in={one.user_id for one in found} - {user.pk})
-    names = dict(other_owners.values_list("pk", "username"))
+    names = {pk: owner_label(name) for pk, name in other_owners.values_list("pk", "username")}
     rows = [
         DatabaseRow(
             one,

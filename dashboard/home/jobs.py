@@ -13,6 +13,7 @@ from jobs.audit import kind_of, migration_name
 from jobs.models import BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.history import Status
 from jobs.processors.summaries import subject_of_row
+from jobs.roles import owner_label
 from jobs.services import visible_to
 from schedules.models import Schedule
 
@@ -78,7 +79,7 @@ def _upcoming_schedules(user: User) -> QuerySet[Schedule]:
 
 
 def job_lines(rows: list[HistoryRow], user: User) -> list[JobLine]:
-    return [JobLine(row, "" if row.user_id == user.pk else row.user.get_username()) for row in rows]
+    return [JobLine(row, "" if row.user_id == user.pk else owner_label(row.user)) for row in rows]
 
 
 def _visible_jobs(user: User, model: type[HistoryRow]) -> QuerySet[HistoryRow]:

@@ -38,6 +38,7 @@ from jobs.notifications.channel_settings import with_last_error
 from jobs.pgtools.dump.scope import Coverage
 from jobs.pgtools.programs.binaries import INSTALLABLE, install_advice
 from jobs.pitr.problems import problems_of
+from jobs.roles import owner_label
 from jobs.services import visible_to
 from pgbr.invocation import command
 from schedules import self_backup
@@ -343,4 +344,4 @@ def _page(model: str, pk: Any) -> LazyUrl:
 
 
 def _owner_label(user: User, owner: User | None) -> str:
-    return "" if owner is None or owner.pk == user.pk else owner.get_username()
+    return "" if owner is None or owner.pk == user.pk else owner_label(owner)

@@ -17,6 +17,7 @@ from django.db.models import QuerySet, Sum
 from dashboard.home import charts
 from dashboard.home.charts import Chart
 from jobs.models import UsageSample
+from jobs.roles import owner_label
 from jobs.services import visible_to
 
 PERIODS = (30, 90)
@@ -100,13 +101,13 @@ def _bar(row: Mapping[str, Any], name: str, owner: str, total: int) -> UsageBar:
 
 
 def _owner_label(row: Mapping[str, Any], user: User) -> str:
-    return "" if row["user_id"] == user.pk else str(row["user__username"])
+    return "" if row["user_id"] == user.pk else owner_label(row["user__username"])
 
 
 def _storage_name_and_owner(row: Mapping[str, Any], user: User) -> tuple[str, str]:
     """Return a storage's name and owner. The owner is "" for shared storages and the user's own."""
     others = row["storage__user"] not in (None, user.pk)
-    return str(row["storage__name"]), str(row["storage__user__username"]) if others else ""
+    return str(row["storage__name"]), owner_label(row["storage__user__username"]) if others else ""
 
 
 def _layer_labels(storages: Sequence[Mapping[str, Any]], user: User) -> dict[UUID, str]:

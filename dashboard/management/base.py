@@ -25,7 +25,7 @@ from jobs.management.base import (
 from jobs.management.secret_input import STDIN
 from jobs.management.text import format_table, printable
 from jobs.pitr.connection_changes import collect_notes
-from jobs.roles import Role, require_role
+from jobs.roles import Role, owner_label, require_role
 from pgbr.invocation import command
 
 SETTING_PREFIX = "set:"  # Followed by a setting's dotted name, this is the `dest` of the option that sets it.
@@ -93,7 +93,7 @@ class ListCommand(ResourceCommand):
         if any(row.user_id not in (None, user.pk) for row, _ in found):
             headers.append("OWNER")
             for line, (row, _) in zip(lines, found, strict=True):
-                line.append(row.user.get_username() if row.user_id else "")
+                line.append(owner_label(row.user) if row.user_id else "")
         if any(row.managed_by for row, _ in found):
             headers.append("MANAGED BY")
             for line, (row, _) in zip(lines, found, strict=True):

@@ -19,6 +19,7 @@ from jobs.errors import InvalidValue
 from jobs.models import Database, NotificationTarget, PitrServer
 from jobs.models.base import Configurable
 from jobs.models.team import Team
+from jobs.roles import owner_phrase
 from jobs.util.text import format_names
 
 
@@ -60,7 +61,7 @@ class Move:
 
     def _key_notes(self) -> Iterator[str]:
         if names := format_names(row.name for row in self.scope.shared_storages() if row.sealed_keys):
-            yield f"{self.new.get_username()} will also get the private keys stored for {names}."
+            yield f"{owner_phrase(self.new, capital=True)} will also get the private keys stored for {names}."
         storages = [row for row in self.scope.used_storages() if row.seal_to]
         ids = [row.pk for row in storages]
         before, after = (
@@ -75,7 +76,7 @@ class Move:
                 )
 
     def _left_behind(self) -> Iterator[str]:
-        scope, name = self.scope, self.new.get_username()
+        scope, name = self.scope, owner_phrase(self.new)
         channels = NotificationTarget.objects.filter(enabled=True)
         if channels.filter(user=scope.old).exists() and not channels.filter(user=self.new).exists():
             yield f"Notification channels do not move, and {name} has none. Add one to hear about failures."

@@ -12,6 +12,7 @@ from jobs.audit import display_name
 from jobs.models import QueuedJob
 from jobs.pgtools.dump.privileges import privileges_remedy
 from jobs.processors.summaries import subject_of_payload
+from jobs.roles import owner_label, owner_phrase
 from pgbr import __version__
 from pgbr.invocation import public_command
 
@@ -26,6 +27,8 @@ for name in FORMATTERS:
     register.filter(name, getattr(formats, name))
 register.filter("about", display_name)
 register.filter("privileges_remedy", lambda found: privileges_remedy(list(map(str, formats.listed(found)))))
+register.filter("owner_label", owner_label)
+register.filter("owner_phrase", owner_phrase)
 register.filter("labels", with_labels)
 register.filter("moving", job_progress)
 register.simple_tag(formats.format_elapsed, name="between")

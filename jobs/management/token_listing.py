@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Any
 
 from jobs.management.text import format_time, printable
+from jobs.roles import owner_label
 
 HEADERS = ("ID", "NAME", "USER", "ROLE", "DATABASES", "STATUS", "LAST USED", "EXPIRES")
 
@@ -18,5 +19,6 @@ def as_json(token: Mapping[str, Any]) -> dict[str, Any]:
 
 def table_cells(token: Mapping[str, Any]) -> list[str]:
     databases = "all" if token["databases"] is None else ", ".join(token["databases"]) or "none left"
-    texts = (token["id"], token["name"], token["user"], token["role"], databases, token["status"])
+    user = owner_label(token["user"])
+    texts = (token["id"], token["name"], user, token["role"], databases, token["status"])
     return [*map(printable, texts), format_time(token["last_used_at"]), format_time(token["expires_at"])]

@@ -17,6 +17,7 @@ from jobs.admin.common import option_form
 from jobs.catalog.storages import usable_storages
 from jobs.models import Database, Storage
 from jobs.pgtools.dump.options import FIELDS
+from jobs.roles import owner_label
 from jobs.services import visible_to
 from schedules.admin.forms import DrillForm, EncryptionForm, NameForm, PingForm, RunOptionsForm
 from schedules.admin.retention import (
@@ -48,7 +49,7 @@ class StorageChoice(StorageField):
 
     def label_from_instance(self, obj: Storage) -> str:
         own = obj.user_id is None or self.viewer_id in (None, obj.user_id)
-        return obj.name if own else f"{obj.name} (owner: {obj.user})"
+        return obj.name if own else f"{obj.name} (owner: {owner_label(str(obj.user))})"
 
 
 class TargetForm(RetentionForm):

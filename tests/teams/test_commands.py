@@ -189,7 +189,7 @@ def test_a_teams_objects_survive_an_export(
 
     assert "Operator role" in apply(exported, *AS_BOB).err
     said = apply(exported, *AS_ADA)
-    assert "for team:ops: 3 adopted" in said.out, said
+    assert "for the team ops: 3 adopted" in said.out, said
 
     assert call("export_config", *AS_BOB).out == exported
     assert ActivityEvent.objects.get(action="apply", owner=ops.account).username == "ada"

@@ -9,6 +9,7 @@ from django.test import Client
 from django.urls import reverse
 
 from dashboard.accounts.sessions import LOGIN_INFO_KEY
+from dashboard.teams.moving import plan_move
 from jobs import teams
 from jobs.models import ActivityEvent, ApiToken, BackupJob, Database
 from jobs.models.team import Team
@@ -129,7 +130,30 @@ def test_a_superuser_in_a_team(ops: Team, root: Client, user: User, belongings_o
     assert ("shop-ops" in page, "shop-ada" in page) == (True, False)
     for url in ("/admin/auth/user/", reverse("pitr-list"), f"{DATABASES}{own.database.pk}/change/"):
         assert root.get(url).status_code == 200
-    assert "team:ops" in text(root.get(DATABASES))
+    assert "team ops" in text(root.get(DATABASES))
+
+
+def test_no_page_shows_the_username_of_a_teams_account(
+    ops: Team, shared: Belongings, root: Client, user: User, belongings_of: MakeBelongings
+) -> None:
+    own = belongings_of(user)
+    plan_move([own.database], ops, by=user).run()
+    root.post(reverse("tokens"), NEW_TOKEN | {"_account": ops.account_id})
+    switch(root, User.objects.get(is_superuser=True).pk)
+    transfer = f"/admin/auth/user/{ops.account_id}/hand-over/"
+    pages = [
+        "/admin/", reverse("tokens"), transfer, f"{transfer}?to={user.pk}&what=everything",
+        f"/admin/auth/user/{user.pk}/hand-over/?to={ops.account_id}&what=everything",
+        f"/admin/jobs/backupjob/{shared.backup.pk}/change/",
+        f"/admin/jobs/queuedjob/{shared.waiting.pk}/change/", "/admin/schedules/schedule/add/",
+        *(f"/admin/jobs/{model}/" for model in ("database", "storage", "backupjob", "activityevent")),
+    ]  # fmt: skip
+    for url in pages:
+        response = root.get(url, follow=True)
+        assert (response.status_code, "team:ops" in text(response)) == (200, False), url
+    root.post(f"{transfer}?to={user.pk}&what=everything", {"word": "ada"})
+    feed = text(root.get("/admin/jobs/activityevent/"))
+    assert ("transferred ownership of the team ops" in feed, "team:ops" in feed) == (True, False)
 
 
 def test_members_see_the_teams_activity(ops: Team, bob: User) -> None:

@@ -75,7 +75,9 @@ def test_a_database_moves_with_all_that_belongs_to_it(
 
 def test_a_taken_name_gets_the_old_owners_name(ops: Team, ada: Belongings, call: Call) -> None:
     Database.objects.create(user=ops.account, name="shop-ada", sealed_url=ada.database.sealed_url)
-    assert "Moved shop-ada (ada) to team:ops." in call("move_database", "shop-ada", *INTO_OPS, "--yes").out
+    assert (
+        "Moved shop-ada (ada) to the team ops." in call("move_database", "shop-ada", *INTO_OPS, "--yes").out
+    )
     Database.objects.create(user=ada.user, name="shop-ada", sealed_url=ada.database.sealed_url)
     said = call("move_database", "shop-ada", "--user", "ada", "--team", "ops", "--to-personal", "--yes")
     assert "Moved shop-ada (ops) to ada." in said.out
@@ -127,7 +129,7 @@ def test_the_user_learns_what_stays_behind(ops: Team, ada: Belongings) -> None:
     NotificationTarget.objects.create(user=ada.user, name="mail", sealed_address=encrypt("a@example.com"))
     Database.objects.update(managed_by="pgbr.toml")
     notes = " ".join(plan_move([ada.database], ops, by=ada.user).describe())
-    for part in ("The private key for store-ada", "team:ops has none", "from pgbr.toml"):
+    for part in ("The private key for store-ada", "the team ops has none", "from pgbr.toml"):
         assert part in notes
 
 
@@ -141,7 +143,7 @@ def test_the_user_learns_what_stays_behind(ops: Team, ada: Belongings) -> None:
 )
 def test_a_superusers_connection_does_not_move(ops: Team, superuser: User, url: str) -> None:
     row = Database.objects.create(user=superuser, name="local", sealed_url=encrypt(url))
-    with pytest.raises(HandoverBlocked, match="would not work for team:ops"):
+    with pytest.raises(HandoverBlocked, match="would not work for the team ops"):
         plan_move([row], ops, by=superuser).run()
 
 
@@ -180,6 +182,7 @@ def test_the_page(ops: Team, ada: Belongings, bob: User) -> None:
     assert list(ada.client.get(url).context["places"].values()) == [ops]
     assert ada.client.post(f"{url}?to={bob.pk}", {"word": "bob"}).status_code == 400
     chosen = f"{url}?to={ops.account_id}&also={crm.pk}&also=rubbish"
+    assert "The team ops will own" in text(ada.client.get(chosen))
     assert ada.client.post(chosen, {"word": "no"}).status_code == 400
     assert owned_by(ops.account) == {}
 

@@ -18,6 +18,7 @@ from jobs.management.base import (
 )
 from jobs.management.text import printable
 from jobs.models import Database
+from jobs.roles import owner_phrase
 
 
 class Command(PgbrCommand):
@@ -52,5 +53,6 @@ class Command(PgbrCommand):
             self.print_json({"moved": is_real, "databases": moved, "owner": owner, "notes": notes})
             return
         names = ", ".join(row.name for row in current)
-        for line in [*notes, f"Moved {names} to {owner}." if is_real else "Dry run: nothing was moved."]:
+        result = f"Moved {names} to {owner_phrase(owner)}." if is_real else "Dry run: nothing was moved."
+        for line in [*notes, result]:
             self.print_line(printable(line))

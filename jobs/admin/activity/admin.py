@@ -29,7 +29,7 @@ from jobs.history.feed.filters import MAX_SEARCHED_ROWS
 from jobs.history.feed.selection import select_by_keys, select_matching
 from jobs.models import ActivityEvent, BackupJob
 from jobs.models.history import Status
-from jobs.roles import Role, has_role, person_of
+from jobs.roles import Role, has_role, owner_label, person_of
 from jobs.services import visible_to
 
 KIND_CHOICES = [
@@ -56,6 +56,11 @@ SEARCH_HELP = (
 )
 
 
+class AccountField(forms.ModelChoiceField):  # type: ignore[type-arg]
+    def label_from_instance(self, obj: User) -> str:
+        return owner_label(obj)
+
+
 class FeedForm(forms.Form):
     """Filters for the activity feed. Every field is optional."""
 
@@ -63,7 +68,7 @@ class FeedForm(forms.Form):
     kind = forms.ChoiceField(label="Type", choices=KIND_CHOICES, required=False)
     status = forms.ChoiceField(label="Status", choices=STATUS_CHOICES, required=False)
     database = forms.CharField(label="Database", required=False, max_length=100)
-    person = forms.ModelChoiceField(
+    person = AccountField(
         User.objects.order_by("username"), label="User", required=False, empty_label="All users"
     )
     period = forms.ChoiceField(label="Period", choices=PERIOD_CHOICES, required=False)

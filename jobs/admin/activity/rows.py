@@ -19,8 +19,10 @@ from jobs.admin.restores.selection import restore_title
 from jobs.audit import migration_name
 from jobs.history.feed import EntryKind, FeedEntry
 from jobs.models.history import DRILL
+from jobs.models.team import ACCOUNT_PREFIX
 from jobs.pgtools.dump.scope import scope_of
 from jobs.processors.summaries import format_problems
+from jobs.roles import owner_label, owner_phrase
 
 # Maps an action to the verb phrase after the user's name. The object follows it, or replaces "{}".
 VERBS = {
@@ -199,7 +201,7 @@ class FeedRow:
     def owner(self) -> str:
         """Return the name of the feed entry's owner, or "" if that is the viewer or the user who acted."""
         owner = self.entry.owner
-        return "" if owner in ("", self.viewer, _text_fact(self.entry.facts, "by")) else owner
+        return "" if owner in ("", self.viewer, _text_fact(self.entry.facts, "by")) else owner_label(owner)
 
     @property
     def day(self) -> str:
@@ -274,6 +276,8 @@ def _describe_object(kind: str, name: str) -> str:
     """Return a phrase such as "the database shop". A bulk action stores a plural and a count: "3 backups"."""
     if kind in ("backup", DRILL):  # These are named after their database.
         return f"the {kind} of {name}"
+    if kind == "user" and name.startswith(ACCOUNT_PREFIX):
+        return owner_phrase(name)
     if not kind.endswith("s"):
         return f"the {kind} {name}"
     if name == "1":
@@ -291,7 +295,7 @@ def event_details(detail: object) -> list[tuple[str, str]]:
     # An encryption event stores its public keys under "to", which other events use for other things.
     labels = {"to": "public keys"} if "private_keys_kept" in found else {}
     lines = [
-        (labels.get(name) or field_label(name), _format_detail(value))
+        (labels.get(name) or field_label(name), _format_detail(name, value))
         for name, value in found.items()
         if name not in UNLISTED_KEYS and value
     ]
@@ -301,7 +305,9 @@ def event_details(detail: object) -> list[tuple[str, str]]:
     return lines
 
 
-def _format_detail(value: object) -> str:
+def _format_detail(name: str, value: object) -> str:
+    if name in ("from", "to") and isinstance(value, str):  # The owners in a transfer.
+        return owner_label(value)
     return ", ".join(map(str, value)) if isinstance(value, list) else str(value)
 
 

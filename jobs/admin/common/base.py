@@ -27,7 +27,7 @@ from jobs.audit import record_action
 from jobs.history.feed.filters import MAX_SEARCHED_ROWS, id_prefix_range
 from jobs.history.feed.selection import search_cutoff
 from jobs.models.base import Configurable
-from jobs.roles import Role
+from jobs.roles import Role, owner_label
 from jobs.services import cancel_job, visible_to
 
 Row = TypeVar("Row", bound=Model)
@@ -108,7 +108,8 @@ class OwnerFilter(admin.RelatedFieldListFilter):
         self.title = "owner"
 
     def field_choices(self, field: Any, request: HttpRequest, model_admin: Any) -> Any:
-        return list(User.objects.order_by("username").values_list("pk", "username")[:MAX_OWNER_CHOICES])
+        found = User.objects.order_by("username").values_list("pk", "username")[:MAX_OWNER_CHOICES]
+        return [(pk, owner_label(name)) for pk, name in found]
 
 
 class IdLookupAdmin(TypedAdmin[Row]):
@@ -273,7 +274,7 @@ class OwnedAdmin(IdLookupAdmin[Row]):
 
     @admin.display(description="owner", ordering="user")
     def owner(self, row: Any) -> str:
-        return row.user.get_username() if row.user_id else "shared"
+        return owner_label(row.user) if row.user_id else "shared"
 
     def get_list_filter(self, request: HttpRequest) -> list[Any]:
         filters: list[Any] = list(super().get_list_filter(request))

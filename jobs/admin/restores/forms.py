@@ -28,6 +28,7 @@ from jobs.models import BackupJob, Database, Upload
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.options import MANUAL, PRESETS, RESTORE_FIELDS, RESTORE_ONLY_OPTIONS
 from jobs.restore.target.names import MAX_NAME_BYTES
+from jobs.roles import owner_label
 from jobs.services import ServiceError
 
 MODE_DESCRIPTIONS = {
@@ -96,7 +97,7 @@ class DatabaseChoice(DatabaseField):
     def label_from_instance(self, obj: Database) -> str:
         facts = obj.facts if isinstance(obj.facts, dict) else {}
         where = f" at {facts['host']}" if facts.get("host") else ""
-        owner = f" (owner: {obj.user})" if self.viewer_id not in (None, obj.user_id) else ""
+        owner = f" (owner: {owner_label(obj.user)})" if self.viewer_id not in (None, obj.user_id) else ""
         return f"{obj.name}{owner}{where}{' (protected)' if obj.protected else ''}"
 
 

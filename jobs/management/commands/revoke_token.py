@@ -12,6 +12,7 @@ from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_opt
 from jobs.management.text import printable
 from jobs.management.token_listing import as_json
 from jobs.models import ApiToken
+from jobs.roles import owner_phrase
 from pgbr.invocation import command
 
 MIN_PREFIX_LENGTH = 8  # A mistyped short name, such as "db", must not match an ID.
@@ -34,7 +35,7 @@ class Command(PgbrCommand):
         if options["json"]:
             self.print_json(as_json(tokens.describe([token])[0]))
         else:
-            self.print_line(printable(f"Revoked the token {token.name} of {token.user.get_username()}."))
+            self.print_line(printable(f"Revoked the token {token.name} of {owner_phrase(token.user)}."))
 
 
 def _find_token(user: User, reference: str) -> ApiToken:
