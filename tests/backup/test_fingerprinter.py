@@ -84,8 +84,11 @@ def test_how_much_is_read_is_a_setting(
     assert row.warnings == []
 
 
-END_READER = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-    WHERE datname = %s AND wait_event_type = 'Lock' AND query LIKE '%%SAVEPOINT one%%'"""
+# The reader is idle until pg_dump holds its locks.
+END_READER = """SELECT pg_terminate_backend(reader.pid) FROM pg_stat_activity reader
+    JOIN pg_stat_activity dump USING (datname, application_name)
+    WHERE datname = %s AND reader.state = 'idle in transaction' AND dump.query LIKE 'LOCK TABLE%%'
+    AND dump.wait_event_type = 'Lock' AND reader.pid <> dump.pid"""
 
 
 def test_a_reader_that_is_cut_off_costs_only_the_fingerprint(
