@@ -9,6 +9,7 @@ import heapq
 import shutil
 import signal
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -65,6 +66,7 @@ class Dump:
     phase: str = "dumping"
     _lock: threading.Lock = field(default_factory=threading.Lock)
     _timed_out: bool = False
+    _deadline: float | None = None
     log_tail: LogTail = field(default_factory=LogTail)
     warnings: list[str] = field(default_factory=list)
     read_files: Callable[[], TableFiles | None] | None = None
@@ -206,7 +208,7 @@ class Dump:
 
     @contextmanager
     def _time_limit(self, kill: Callable[[], None]) -> Iterator[None]:
-        """Call `kill` if the block outlasts the database's maximum backup duration."""
+        """Call `kill` once the database's maximum backup duration has passed since the first attempt."""
         if self.max_duration is None:
             yield
             return
@@ -215,7 +217,8 @@ class Dump:
             self._timed_out = True
             kill()
 
-        timer = threading.Timer(self.max_duration, time_out)
+        self._deadline = self._deadline or time.monotonic() + self.max_duration
+        timer = threading.Timer(self._deadline - time.monotonic(), time_out)
         timer.daemon = True
         timer.start()
         try:

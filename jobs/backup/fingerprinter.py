@@ -15,7 +15,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import psycopg
 from django.conf import settings
@@ -32,6 +32,8 @@ from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.table_files import TableFiles, read_table_files, rewritten_tables
 from jobs.pgtools.errors import PgToolsError, QueryFailed, ToolFailed
 from jobs.pgtools.fingerprint import Fingerprint
+from jobs.pgtools.fingerprint.model import UNREAD
+from jobs.pgtools.fingerprint.reader import MAX_UNREAD_MESSAGES
 from jobs.pgtools.mask import mask_secrets
 from jobs.pgtools.server_errors import SEVERITY
 from jobs.processors.control import JobControl, Stopped
@@ -145,6 +147,7 @@ class Fingerprinter:
                 if self.snapshot:
                     self._abandon(error)
                 dump.snapshot_id = ""
+                dump.guard.may_connect = self.flags.jobs == 1
             else:
                 return
             self.control.wait(pause)
@@ -243,14 +246,16 @@ class Fingerprinter:
         before = fingerprint.read_sequences(session, sequences)
         self._exported.set_result(str(snapshot))
         self._locked.wait()
+        if self._closed:
+            raise QueryFailed("fingerprinting was stopped before it started")
         files = read_table_files(session, self.flags)
         self._files.set_result(files)
         found = fingerprint.read_fingerprint(
             session, self.flags, self.level, stop=self._is_past_deadline, sequences=sequences
         )
         # Once pg_dump has ended, a table can be emptied before it is counted.
-        if changed := rewritten_tables(files, read_table_files(session, self.flags)):
-            raise QueryFailed(f"table {changed[0]} was truncated or rewritten before its rows were counted")
+        for table in rewritten_tables(files, read_table_files(session, self.flags)):
+            found = _without_count(found, table)
         self._dumped.wait()
         try:
             after = fingerprint.read_sequences(session, sequences)
@@ -260,6 +265,18 @@ class Fingerprinter:
 
     def _is_past_deadline(self) -> bool:
         return time.monotonic() > self._deadline
+
+
+def _without_count(found: Fingerprint, table: str) -> Fingerprint:
+    """Mark the rows of `table` as unread. Raise `QueryFailed` if they are only part of a sum."""
+    rows = found.kinds[fingerprint.ROWS]
+    if table not in rows.named:
+        raise QueryFailed(f"table {table} was truncated or rewritten before its rows were counted")
+    if rows.named[table] == UNREAD:
+        return found
+    kinds = {**found.kinds, fingerprint.ROWS: replace(rows, named=rows.named | {table: UNREAD})}
+    reason = f"table {table} was not read: it was truncated, rewritten or dropped"
+    return replace(found, kinds=kinds, unread=(*found.unread, reason)[: MAX_UNREAD_MESSAGES + 1])
 
 
 def _describe_error(error: Exception) -> str:

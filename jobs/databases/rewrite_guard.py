@@ -41,7 +41,10 @@ class RestartDump(Exception):
 
 @dataclass
 class RewriteGuard:
-    """The check of one dump across its restarts. `suspects` names the tables that changed in the last."""
+    """The check of one dump across its restarts. `suspects` names the tables that changed in the last.
+
+    Clear `may_connect` if the guard's connection could take the slot that a worker of pg_dump needs.
+    """
 
     source: SourceDatabase
     flags: DumpFlags
@@ -49,6 +52,7 @@ class RewriteGuard:
     application_name: str
     control: JobControl
     suspects: list[str] = field(default_factory=list)
+    may_connect: bool = True
 
     def __post_init__(self) -> None:
         self._before = self.source.files
@@ -67,9 +71,11 @@ class RewriteGuard:
         while AFTER_LOCKS not in child.log and child.returncode is None:
             if select.select([output] if output else [], [], [], POLL_SECONDS)[0]:
                 break
-        if child.returncode or not self._before:
+        if child.returncode:
             return
-        after = read_files() if read_files else None
+        after = read_files() if read_files else None  # Its session waits for this call.
+        if not self._before:
+            return
         after = self._read_files() if after is None else after
         changed = rewritten_tables(self._before, after)
         if changed and self._restarts < MAX_RESTARTS:
@@ -87,13 +93,16 @@ class RewriteGuard:
         first, *others = self.suspects
         tables = f"Table {first} and {len(others)} more" if others else f"Table {first}"
         return [
-            f"{tables} may be empty in the dump: TRUNCATE or ALTER TABLE ran while pg_dump was starting, "
-            f"on all {MAX_RESTARTS + 1} attempts. Try again when no such statement runs, or exclude the rows "
-            "with `--exclude-table-data`."
+            f"{tables} may be empty in the dump: a statement such as TRUNCATE, ALTER TABLE or VACUUM FULL "
+            f"ran while pg_dump was starting, on all {MAX_RESTARTS + 1} attempts. Try again when no such "
+            "statement runs, or exclude the rows with `--exclude-table-data`."
         ]
 
     def _read_files(self) -> TableFiles:
         """Read the tables' files over a new connection. Return none if the server refuses it."""
+        if not self.may_connect:
+            log.warning("%s: no check for rewritten tables: no connection is free", self.application_name)
+            return {}
         conninfo = self.source.conninfo
 
         def read() -> TableFiles:

@@ -12,6 +12,7 @@ from typing import Any
 
 import psycopg
 
+from jobs.backup.fingerprinter import CONFLICT_ERRORS
 from jobs.backup.globals import dump_globals
 from jobs.databases.dump_errors import add_privilege_advice
 from jobs.databases.rewrite_guard import RestartDump, RewriteGuard
@@ -38,6 +39,7 @@ from jobs.restore.target.destination import Destination
 from jobs.restore.target.sessions import Session
 
 WATCH_SECONDS = 0.5
+RETRY_SECONDS = 0.5  # for the server to notice that connections have closed
 DEFAULT_JOBS = 2
 
 
@@ -118,14 +120,25 @@ class DumpPipe:
         self._loader.phase = "dumping"
         codec = "lz4:1" if "lz4" in self.source.toolset.compressors else "none"
         flags = replace(self.flags, format="directory", compress=codec, jobs=self._jobs)
-        with (
-            self._dump_rows(flags, self._directory) as child,
-            scratch.guard_free_space(self.folder, child.kill),
-        ):
-            self.wait_for_exit(child)
+        try:
+            self._dump_to_directory(flags, may_connect=True)
+        except ToolFailed as error:
+            if not CONFLICT_ERRORS.search(error.log):
+                raise
+            # The guard's connection may have taken the slot of one of pg_dump's workers.
+            shutil.rmtree(self._directory, ignore_errors=True)
+            self.control.wait(RETRY_SECONDS)
+            self._dump_to_directory(flags, may_connect=False)
         self.count = sum(path.stat().st_size for path in self._directory.iterdir())
         with open(self._directory / "toc.dat", "rb") as file:
             self._read_toc(file.read)
+
+    def _dump_to_directory(self, flags: DumpFlags, *, may_connect: bool) -> None:
+        with (
+            self._dump_rows(flags, self._directory, may_connect=may_connect) as child,
+            scratch.guard_free_space(self.folder, child.kill),
+        ):
+            self.wait_for_exit(child)
 
     @limits.lifted()
     def run(self, destination: Destination) -> None:
@@ -192,9 +205,12 @@ class DumpPipe:
             thread.join()
 
     @contextmanager
-    def _dump_rows(self, flags: DumpFlags, directory: Path | None = None) -> Iterator[ToolProcess]:
+    def _dump_rows(
+        self, flags: DumpFlags, directory: Path | None = None, *, may_connect: bool = True
+    ) -> Iterator[ToolProcess]:
         """Run pg_dump during the block, restarting it first if a rewritten table would look empty to it."""
         guard = RewriteGuard(self.source, flags, self.folder, self.application_name, self.control)
+        guard.may_connect = may_connect
         while True:  # The guard limits the restarts.
             with suppress(RestartDump), self.pg_dump(flags, directory) as child:
                 guard.check(child, None if directory else child.stdout)

@@ -7,7 +7,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import psycopg
+import pytest
 
+from jobs.databases import rewrite_guard
 from tests.backup.conftest import Source
 from tests.waiting import until
 
@@ -18,6 +20,22 @@ REPLACE = """CREATE TABLE fresh AS TABLE prices; ALTER TABLE prices RENAME TO ol
     ALTER TABLE fresh RENAME TO prices"""
 DUMP_WAITS = """SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
     AND wait_event_type = 'Lock' AND query LIKE 'LOCK TABLE%'"""
+OTHER_SESSIONS = """SELECT FROM pg_stat_activity WHERE datname = current_database()
+    AND backend_type = 'client backend' AND pid <> pg_backend_pid()"""
+
+
+def leave_no_slot_for_the_guard(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Allow only the connections of a dump with two jobs, and make the guard hold one until that ends."""
+    with psycopg.connect(source.url) as session:  # These delay the workers until the guard has connected.
+        session.execute(";".join(f"CREATE VIEW v{n} AS SELECT 1" for n in range(500)).encode())
+    source.server.execute(f'ALTER DATABASE "{source.name}" CONNECTION LIMIT 3')
+    read = rewrite_guard.read_table_files
+
+    def read_slowly(session, flags):
+        until(lambda: not session.execute(OTHER_SESSIONS).fetchall(), "pg_dump has ended")
+        return read(session, flags)
+
+    monkeypatch.setattr(rewrite_guard, "read_table_files", read_slowly)
 
 
 @contextmanager

@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
+import threading
 import uuid
 
 import psycopg
 import pytest
 
+from jobs.backup import dump as dump_module
 from jobs.backup.dump import Dump
 from jobs.databases import rewrite_guard
 from jobs.pgtools import fingerprint
 from tests.backup.conftest import Backups
 from tests.backup.restore_tools import restore
-from tests.backup.rewrites import PRICES, RELOAD, REPLACE, REWRITE, commit_when_a_dump_waits
+from tests.backup.rewrites import (
+    PRICES,
+    RELOAD,
+    REPLACE,
+    REWRITE,
+    commit_when_a_dump_waits,
+    leave_no_slot_for_the_guard,
+)
 from tests.migrate.moves import before, execute
 
 
@@ -76,9 +85,40 @@ def test_a_table_that_changes_on_every_attempt_raises_an_alert(backups, make_sou
 
 
 def test_a_reload_after_the_dump_is_not_recorded_as_an_empty_table(backups, make_source, monkeypatch):
-    source = make_source(17, PRICES)
+    source = make_source(17, f"{PRICES}; CREATE TABLE calm AS SELECT 1 AS n")
     before(monkeypatch, fingerprint, "read_fingerprint", lambda *_: execute(source, RELOAD))
     row = backups.take(source.url, {})
     assert restored_rows(backups, source, row) == 1000
+    found = fingerprint.parse_fingerprint(row.manifest["fingerprint"])
+    assert found.rows == {"public.calm": 1}
+    assert found.unread == ("table public.prices was not read: it was truncated, rewritten or dropped",)
+
+
+def test_a_reloaded_partition_discards_the_row_counts(backups, make_source, monkeypatch):
+    parent = "CREATE TABLE whole (n int) PARTITION BY LIST (n)"
+    source = make_source(17, f"{PRICES}; {parent}; ALTER TABLE whole ATTACH PARTITION prices DEFAULT")
+    before(monkeypatch, fingerprint, "read_fingerprint", lambda *_: execute(source, RELOAD))
+    row = backups.take(source.url, {})
     assert not row.manifest.get("fingerprint")
     assert any("public.prices was truncated or rewritten before" in warning for warning in row.warnings)
+
+
+def test_a_restart_does_not_reset_the_backup_timeout(backups, make_source, monkeypatch):
+    source, limits, timer = make_source(17, PRICES), [], threading.Timer
+
+    def recorded_timer(seconds, action):
+        if action.__name__ == "time_out":
+            limits.append(seconds)
+        return timer(seconds, action)
+
+    monkeypatch.setattr(dump_module.threading, "Timer", recorded_timer)
+    before(monkeypatch, Dump, "run", lambda *_: execute(source, RELOAD))
+    backups.assert_whole(backups.take(source.url, {}, max_duration=600))
+    first, second = limits
+    assert second < first <= 600
+
+
+def test_the_guard_yields_its_connection_to_a_parallel_dump(backups, make_source, monkeypatch):
+    source = make_source(17, PRICES)
+    leave_no_slot_for_the_guard(source, monkeypatch)
+    backups.assert_whole(backups.take(source.url, {"format": "directory", "jobs": 2}))

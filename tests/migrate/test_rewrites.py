@@ -10,7 +10,13 @@ from jobs.databases import rewrite_guard
 from jobs.migrate.dump_transfer import DumpPipe
 from jobs.migrate.enqueue import MigrationOrder
 from tests import servers
-from tests.backup.rewrites import PRICES, RELOAD, REWRITE, commit_when_a_dump_waits
+from tests.backup.rewrites import (
+    PRICES,
+    RELOAD,
+    REWRITE,
+    commit_when_a_dump_waits,
+    leave_no_slot_for_the_guard,
+)
 from tests.migrate.moves import before
 from tests.restore.conftest import completed, databases, number
 
@@ -31,6 +37,14 @@ def test_the_dump_restarts(restores, make_source, monkeypatch, statement, staged
     source = make_source(17, PRICES)
     row = completed(migrate_during(restores, source, monkeypatch, statement, staged=staged))
     assert number(source.server, row.target_name, "SELECT count(*) FROM prices") == 1000
+
+
+def test_the_guard_yields_its_connection_to_a_staged_dump(restores, make_source, monkeypatch):
+    source, name = make_source(17, PRICES), restores.name()
+    leave_no_slot_for_the_guard(source, monkeypatch)
+    target = restores.at(source.server, name, servers.SUPERUSER)
+    completed(restores.migrate(MigrationOrder(source.url, target, "new", name, {}, {}, staged=True)))
+    assert number(source.server, name, "SELECT count(*) FROM prices") == 1000
 
 
 def test_the_migration_fails_when_no_restart_is_left(restores, make_source, monkeypatch):

@@ -58,6 +58,7 @@ def dump_database(
     with _explained(recovered, name, control):
         unlogged = _prepare(login, folder)
         source = inspect_source(login, DUMP_FLAGS, folder, APPLICATION_NAME, control)
+        source = replace(source, files={})  # Nothing else uses this server, so no dump needs a restart.
         dumper = _Dumper(job, source, folder, control)
         dump_flags = DUMP_FLAGS
         if request is not None and request.flags.selects:
