@@ -37,6 +37,9 @@ def houses(ada: Belongings, eve: Belongings) -> tuple[House, House]:
     return house(ada), house(eve)
 
 
+Ids = dict[str, tuple[list[Any], Any]]
+
+
 def secrets_of(adas: House) -> list[str]:
     """Ids and names that are ada's alone."""
     kinds = [found for key, (found, _) in ids_of(adas).items() if key not in ("user", "workerprocess")]
@@ -73,30 +76,30 @@ def test_no_page_or_answer_of_ones_own_holds_anything_of_anothers(houses: tuple[
     assert seen > 50
 
 
-def questions(adas: House) -> Iterator[tuple[str, str]]:
+def questions(adas: House, known: Ids) -> Iterator[tuple[str, str]]:
     """Query strings with ids of ada's, and the same with nobody's."""
-    ids = {name: str(found[0]) for name, (found, _) in ids_of(adas).items()}
+    ids = {name: str(found[0]) for name, (found, _) in known.items()}
     backup, event, name = ids["backupjob"], ids["activityevent"], adas.ada.database.name
     shared = dict.fromkeys(DATABASES, ids["database"]) | {"schedule": ids["schedule"], "mode": "new"}
     shared |= {"check": "1", "name": "x", "person": ids["user"], "to": ids["user"]}
-    yield _pair(shared | {"like": backup, "ids": f"{ids['database']},{backup},{ids['upload']}"}, adas)
+    yield _pair(shared | {"like": backup, "ids": f"{ids['database']},{backup},{ids['upload']}"}, adas, known)
     chosen = {"chosen": f"backup:{backup}", "all": "yes", "q": backup[:13]}
     place = {"older": f"2030-01-01T00:00:00+00:00~backup~{backup}"}
-    yield _pair(shared | {"like": ids["restorejob"]} | chosen | place, adas)
+    yield _pair(shared | {"like": ids["restorejob"]} | chosen | place, adas, known)
     found = {"q": name, "term": name, "newer": f"2020-01-01T00:00:00+00:00~change~{event}"}
-    yield _pair({"like": ids["migrationjob"]} | found, adas)
+    yield _pair({"like": ids["migrationjob"]} | found, adas, known)
 
 
-def _pair(wanted: dict[str, str], adas: House) -> tuple[str, str]:
+def _pair(wanted: dict[str, str], adas: House, known: Ids) -> tuple[str, str]:
     query = "&".join(f"{name}={value}" for name, value in wanted.items())
-    return query, nobodys(query, adas)
+    return query, nobodys(query, adas, known)
 
 
-def nobodys(text: str, adas: House) -> str:
+def nobodys(text: str, adas: House, known: Ids) -> str:
     """With ids and names that nothing has in place of ada's."""
     for name in (adas.ada.database.name, adas.ada.storage.name):
         text = text.replace(name, "x" * len(name))
-    for found, nobody in ids_of(adas).values():
+    for found, nobody in known.values():
         for each in found:
             if isinstance(each, int):
                 text = re.sub(rf"\b(person|to)={each}\b", rf"\1={NO_NUMBER}", text)
@@ -108,12 +111,13 @@ def nobodys(text: str, adas: House) -> str:
 
 def test_a_parameter_with_anothers_id_is_one_with_nobodys(houses: tuple[House, House]) -> None:
     adas, eves = houses
+    known = ids_of(adas)
     for address in [address for address, _ in pages(eves.client, eves)]:
-        for theirs, of_nobody in questions(adas):
+        for theirs, of_nobody in questions(adas, known):
             one, other = (
                 FRESH.sub("", _told(eves.client, f"{address}?{query}")) for query in (theirs, of_nobody)
             )
-            assert nobodys(one, adas) == nobodys(other, adas), (address, theirs)
+            assert nobodys(one, adas, known) == nobodys(other, adas, known), (address, theirs)
 
 
 def _told(client: Client, url: str) -> str:
