@@ -18,6 +18,8 @@ RELOAD = "TRUNCATE prices; INSERT INTO prices SELECT generate_series(1, 1000)"
 REWRITE = "ALTER TABLE prices ALTER n TYPE bigint"
 REPLACE = """CREATE TABLE fresh AS TABLE prices; ALTER TABLE prices RENAME TO old;
     ALTER TABLE fresh RENAME TO prices"""
+NEW_COLUMN = """ALTER TABLE prices ADD wide bigint; UPDATE prices SET wide = n; ALTER TABLE prices DROP n;
+    ALTER TABLE prices RENAME wide TO n"""
 DUMP_WAITS = """SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
     AND wait_event_type = 'Lock' AND query LIKE 'LOCK TABLE%'"""
 OTHER_SESSIONS = """SELECT FROM pg_stat_activity WHERE datname = current_database()

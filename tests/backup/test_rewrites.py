@@ -15,6 +15,7 @@ from jobs.pgtools import fingerprint
 from tests.backup.conftest import Backups
 from tests.backup.restore_tools import restore
 from tests.backup.rewrites import (
+    NEW_COLUMN,
     PRICES,
     RELOAD,
     REPLACE,
@@ -30,7 +31,7 @@ def restored_rows(backups: Backups, source, row) -> int:
     try:
         restore(source.server, backups.artifact(row), row.storage_key, name, backups.root / name)
         with psycopg.connect(source.server.superuser_url(name)) as session:
-            return session.execute("SELECT count(*) FROM prices").fetchone()[0]
+            return session.execute("SELECT count(n) FROM prices").fetchone()[0]
     finally:
         source.server.drop_database(name)
 
@@ -42,6 +43,9 @@ def restored_rows(backups: Backups, source, row) -> int:
         (18, REWRITE, {"format": "plain"}, "auto"),
         (17, REPLACE, {"format": "directory", "jobs": 2}, "auto"),
         (17, REPLACE, {}, "off"),
+        (14, NEW_COLUMN, {}, "auto"),
+        (18, NEW_COLUMN, {}, "auto"),
+        (17, NEW_COLUMN, {}, "off"),
         (17, RELOAD, {"format": "tar"}, "off"),
     ],
 )

@@ -8,8 +8,10 @@ from jobs.pgtools.dump.selection import FROM, QUALIFIED_NAME, relations_with_row
 
 TableFiles = dict[str, bytes]
 
-# Both functions ignore the transaction's snapshot. The name shows that another table was renamed into place.
-CURRENT_FILE = name_bytes("concat(pg_relation_filenode(c.oid), ' ', c.oid::regclass)")
+# These functions ignore the transaction's snapshot. The name shows that another table was renamed into place.
+# A new column may have taken the name of an old one, and is empty in an older snapshot.
+COLUMNS = "c.relnatts + num_nonnulls(has_column_privilege(c.oid, (c.relnatts + 1)::int2, 'SELECT'))"
+CURRENT_FILE = name_bytes(f"concat_ws(' ', pg_relation_filenode(c.oid), {COLUMNS}, c.oid::regclass)")
 # An open transaction updates its catalog cache only when it takes a lock that it does not hold yet.
 SETUP = "SET LOCAL quote_all_identifiers = off; SELECT FROM pg_catalog.pg_am LIMIT 0"
 
