@@ -195,6 +195,11 @@ def test_tools_skip_a_host_that_is_down(add: Add, restores: Restores, server, ss
         restores.backups.assert_whole(restores.backups.of(add(url=url, ssh_key=sshd.private_key), {}))
 
 
+def cause(row) -> str:
+    """Return a job's error without the line about a lock, which appears only if the lock check has run."""
+    return row.error.partition("\n")[2] if row.error.startswith("Blocked for ") else row.error
+
+
 @pytest.mark.parametrize("end", [kill_clients, Sshd.drop_connections])
 def test_a_lost_tunnel_fails_the_backup(add: Add, restores: Restores, server, sshd: Sshd, end) -> None:
     backups = restores.backups
@@ -206,7 +211,7 @@ def test_a_lost_tunnel_fails_the_backup(add: Add, restores: Restores, server, ss
         thread.join(60)
     row = BackupJob.objects.get(id=job_id)
     assert row.status == "failed"
-    assert row.error.startswith(f"The SSH tunnel through 127.0.0.1:{sshd.port} was lost: "), row.error
+    assert cause(row).startswith(f"The SSH tunnel through 127.0.0.1:{sshd.port} was lost: "), row.error
     assert "Check its log" not in row.error
     assert backups.files() == set()
 
@@ -226,7 +231,7 @@ def test_a_lost_tunnel_leaves_the_target_of_a_restore_as_it_was(
         session.rollback()
     thread.join(60)
     row = RestoreJob.objects.get(id=job_id)
-    assert row.error.startswith("The SSH tunnel through"), row.error
+    assert cause(row).startswith("The SSH tunnel through"), row.error
     assert number(server, name, "SELECT n FROM precious") == 7
     completed(restores.take(add(name), backup, "replace", name))
 
