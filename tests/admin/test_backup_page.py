@@ -31,7 +31,7 @@ def update(ada: Belongings, **columns: Any) -> None:
     BackupJob.objects.filter(pk=ada.backup.pk).update(**columns)
 
 
-def test_the_title_names_the_backup_and_follows_its_drill(ada: Belongings) -> None:
+def test_backup_page_title_shows_database_time_and_drill_status(ada: Belongings) -> None:
     update(ada, started_at="2026-03-04T12:00:05Z")
     assert title(ada).startswith("Backup of shop-ada 2026-03-04 12:00:05 UTC")
     assert "Drill" not in title(ada)
@@ -87,7 +87,7 @@ def test_the_timeline_shows_attempts_and_workers_only_after_a_restart(ada: Belon
     ("name", "words"),
     [("custom", "pg_dump archive in custom format"), ("plain", "SQL script in plain format")],
 )
-def test_the_format_is_explained(ada: Belongings, name: str, words: str) -> None:
+def test_backup_page_explains_the_dump_format(ada: Belongings, name: str, words: str) -> None:
     update(ada, flags={"format": name})
     assert words in page(ada)
 
@@ -96,7 +96,7 @@ def test_a_displayed_command_is_escaped_and_keeps_its_spaces() -> None:
     assert strip_tags(command_words("pg_dump --table=<a>  b")) == "pg_dump --table=&lt;a&gt;  b"
 
 
-def test_the_list_prompts_for_an_action_and_links_to_its_filters(ada: Belongings) -> None:
+def test_backup_list_prompts_for_an_action_and_links_to_its_filters(ada: Belongings) -> None:
     shown = page(ada, LIST)
     assert ">Select an action<" in shown
     assert 'href="#changelist-filter"' in shown

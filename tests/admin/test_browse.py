@@ -27,7 +27,7 @@ def page_of(shop: Shop, url: str, data: dict[str, Any] | None = None) -> str:
     return str(response.content.decode())
 
 
-def test_the_tree_shows_what_is_there(shop: Shop) -> None:
+def test_contents_page_lists_a_backups_schemas_tables_and_other_objects(shop: Shop) -> None:
     page = page_of(shop, shop.contents)
     for shown in ("written by pg_dump 17", "Büro", "items", "1 index, 1 constraint", "1 view", "dear",
                   "1 function", "answer"):  # fmt: skip
@@ -35,14 +35,14 @@ def test_the_tree_shows_what_is_there(shop: Shop) -> None:
     assert "<b>bold" not in page
 
 
-def test_tables_are_found_by_their_name(shop: Shop) -> None:
+def test_contents_page_search_finds_tables_by_name(shop: Shop) -> None:
     page = page_of(shop, f"{shop.contents}?q=ITEM")
     assert 'value="&quot;public&quot;.&quot;items&quot;"' in page
     assert "sel&quot;ect" not in page
     assert "No tables match" in page_of(shop, f"{shop.contents}?q=nothing")
 
 
-def test_what_was_ticked_goes_to_the_restore_and_means_just_that(shop: Shop) -> None:
+def test_tables_selected_on_the_contents_page_are_exactly_those_queued_for_restore(shop: Shop) -> None:
     form = Form(page_of(shop, shop.contents))
     sent = form.sent(tables=[AWKWARD, '"public"."items"'], mode="new")
     wizard = Form(page_of(shop, shop.restore, sent))
@@ -62,7 +62,7 @@ def test_what_was_ticked_goes_to_the_restore_and_means_just_that(shop: Shop) -> 
     assert names == {'sel"ect.*', "items"}
 
 
-def test_a_whole_schema_and_single_tables_go_together(shop: Shop) -> None:
+def test_selected_schema_and_single_tables_are_combined_into_table_patterns(shop: Shop) -> None:
     sent = Form(page_of(shop, shop.contents)).sent(
         tables=['"public"."items"'], schemas=['"Büro"'], mode="existing"
     )
@@ -73,13 +73,13 @@ def test_a_whole_schema_and_single_tables_go_together(shop: Shop) -> None:
     assert (chosen["mode"], chosen["name"]) == (["existing"], [""])
 
 
-def test_nothing_ticked_restores_nothing(shop: Shop) -> None:
+def test_contents_page_requires_at_least_one_selected_table(shop: Shop) -> None:
     page = page_of(shop, shop.restore, Form(page_of(shop, shop.contents)).sent(mode="new"))
     assert "Select at least one table" in page
     assert "Contents of" in page
 
 
-def test_what_cannot_be_read_says_why(shop: Shop, ada: Belongings) -> None:
+def test_contents_page_shows_an_error_for_an_unreadable_backup(shop: Shop, ada: Belongings) -> None:
     for content in (b"GIF89a" * 100, b"PGDMP\x01\x0e"):
         broken = stored_backup(shop.database, ada.storage, content)
         response = shop.client.get(f"/admin/jobs/backupjob/{broken.pk}/contents/")
@@ -87,21 +87,21 @@ def test_what_cannot_be_read_says_why(shop: Shop, ada: Belongings) -> None:
         assert "notice-bad" in response.content.decode()
 
 
-def test_plain_sql_has_no_contents(shop: Shop, ada: Belongings) -> None:
+def test_plain_sql_backup_cannot_be_browsed(shop: Shop, ada: Belongings) -> None:
     plain = stored_backup(shop.database, ada.storage, b"--\n-- PostgreSQL database dump\n--\n\nSELECT 1;\n")
     assert "restored as a whole" in page_of(shop, f"/admin/jobs/backupjob/{plain.pk}/contents/")
     BackupJob.objects.filter(pk=plain.pk).update(flags={"format": "plain"})
     assert "/contents/" not in page_of(shop, f"/admin/jobs/backupjob/{plain.pk}/change/")
 
 
-def test_names_become_patterns_that_mean_them_alone() -> None:
+def test_names_are_quoted_as_literal_patterns_and_suggested_names_are_valid() -> None:
     for name, pattern in (('a"b', '"a""b"'), ("a.b*", '"a.b*"'), ("a\nb", ""), ("", "")):
         assert quote_pattern(name) == pattern
     assert len(suggest_database_name("ü" * 100).encode()) <= 63
     assert suggest_database_name("a\nb").startswith("ab_picked_20")
 
 
-def test_a_page_does_not_grow_without_end(monkeypatch: pytest.MonkeyPatch, shop: Shop) -> None:
+def test_contents_page_limits_the_number_of_tables_shown(monkeypatch: pytest.MonkeyPatch, shop: Shop) -> None:
     monkeypatch.setattr("jobs.admin.restores.browse.MAX_SHOWN", 2)
     page = page_of(shop, shop.contents)
     assert "Only the first 2 tables are shown" in page
@@ -109,7 +109,7 @@ def test_a_page_does_not_grow_without_end(monkeypatch: pytest.MonkeyPatch, shop:
     assert MAX_SHOWN > 1000
 
 
-def test_what_is_ticked_survives_a_search(shop: Shop) -> None:
+def test_contents_page_keeps_the_selection_across_a_search(shop: Shop) -> None:
     first = Form(str(shop.client.get(shop.contents).content.decode()), "tree")
     ticked = first.sent() | {"tables": ['"public"."items"'], "schemas": ['"Büro"']}
     page = shop.client.post(shop.contents, ticked | {"q": "bold"}).content.decode()
@@ -122,7 +122,7 @@ def test_what_is_ticked_survives_a_search(shop: Shop) -> None:
     assert Form(everything, "tree").sent()["tables"] == ['"public"."items"']
 
 
-def test_the_chosen_tables_are_checked_at_once_under_a_name_of_their_own(shop: Shop) -> None:
+def test_selecting_tables_runs_the_restore_checks_with_the_given_new_database_name(shop: Shop) -> None:
     picked = {"step": "pick", "tables": '"public"."items"', "mode": "new", "name": "shop_picked"}
     page = shop.client.post(shop.restore, picked).content.decode()
     form = Form(page)

@@ -57,7 +57,9 @@ def names(ada: Belongings) -> set[str]:
     return {conninfo_for(row).dbname for row in rows}
 
 
-def test_page_lists_what_is_there_and_registers_what_is_chosen(ada: Belongings, main: Database) -> None:
+def test_discovery_page_lists_the_servers_databases_and_adds_the_selected_ones(
+    ada: Belongings, main: Database
+) -> None:
     page = ada.client.get(discover(main)).content.decode()
     assert f"{MARK}crm" in page
     assert "Added as shop-ada" in page
@@ -75,20 +77,20 @@ def test_page_lists_what_is_there_and_registers_what_is_chosen(ada: Belongings, 
         assert b"<script>alert" not in ada.client.get(url).content
 
 
-def test_only_free_ones_can_be_chosen(ada: Belongings, main: Database) -> None:
+def test_discovery_page_offers_only_databases_that_are_not_added_yet(ada: Belongings, main: Database) -> None:
     page = ada.client.get(discover(main)).content.decode()
 
     assert f'value="{MARK}crm"' in page
     assert f'value="{MARK}main"' not in page
 
 
-def test_all_can_be_registered_at_once(ada: Belongings, main: Database) -> None:
+def test_discovery_page_can_add_all_databases_at_once(ada: Belongings, main: Database) -> None:
     ada.client.post(discover(main), {"all": "1"})
     assert {f"{MARK}main", f"{MARK}crm", HOSTILE} <= names(ada)
 
 
 @pytest.mark.parametrize(("sent", "said"), [([], "Select at least one"), (["a\nb"], "line break")])
-def test_what_cannot_be_registered_is_told(
+def test_discovery_page_reports_an_empty_selection_or_an_invalid_name(
     ada: Belongings, main: Database, sent: list[str], said: str
 ) -> None:
     answer = ada.client.post(discover(main), {"names": sent})
@@ -97,14 +99,14 @@ def test_what_cannot_be_registered_is_told(
     assert Database.objects.filter(user=ada.user).count() == 1
 
 
-def test_page_of_a_strangers_connection_is_not_there(
+def test_discovery_page_of_another_users_database_gets_404(
     eve: Belongings, ada: Belongings, main: Database
 ) -> None:
     assert eve.client.get(discover(main)).status_code == 404
     assert eve.client.post(discover(main), {"all": "1"}).status_code == 404
 
 
-def test_hostile_server_holds_no_thread(ada: Belongings, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_discovery_page_times_out_on_a_hung_server(ada: Belongings, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(registration, "MAX_SESSION_SECONDS", 1.0)
     with FakePostgres({}, "hangs") as hostile:
         url = f"postgresql://u:hunter2@127.0.0.1:{hostile.port}/x?sslmode=disable"
@@ -124,7 +126,9 @@ def filled(**changed: Any) -> dict[str, Any]:
     return {"name": "shop-ada", "url": "", "sslmode": "", "_save": "Save"} | changed
 
 
-def test_form_keeps_patterns_and_schedule_and_asks_for_a_look(ada: Belongings, eve: Belongings) -> None:
+def test_saving_auto_discovery_patterns_and_schedule_triggers_a_new_scan(
+    ada: Belongings, eve: Belongings
+) -> None:
     plan = services.Plan(name="nightly", cron_expression="@daily")
     nightly = services.create(ada.database, plan, by=ada.user)
     theirs = services.create(eve.database, plan, by=eve.user)
@@ -143,7 +147,7 @@ def test_form_keeps_patterns_and_schedule_and_asks_for_a_look(ada: Belongings, e
     assert "shop_*\ncrm</textarea>" in page
 
 
-def test_saving_without_a_change_of_the_watch_asks_for_no_look(ada: Belongings) -> None:
+def test_saving_a_database_triggers_auto_discovery_only_after_a_relevant_change(ada: Belongings) -> None:
     Database.objects.filter(pk=ada.database.pk).update(watched_at=Now(), watched={"found": 3}, watch=True)
 
     ada.client.post(change(ada.database), filled(watch="on", protected="on"))
@@ -162,7 +166,7 @@ def test_saving_without_a_change_of_the_watch_asks_for_no_look(ada: Belongings) 
         ({"schedule": str(uuid.uuid4())}, "Select a valid choice"),
     ],
 )
-def test_patterns_and_schedules_that_will_not_do(
+def test_invalid_auto_discovery_patterns_or_schedule_are_refused(
     ada: Belongings, changed: dict[str, Any], reason: str
 ) -> None:
     answer = ada.client.post(change(ada.database), filled(watch="on", **changed))
@@ -171,7 +175,7 @@ def test_patterns_and_schedules_that_will_not_do(
     assert not Database.objects.get(pk=ada.database.pk).watch
 
 
-def test_what_the_last_look_found_is_shown(ada: Belongings) -> None:
+def test_database_page_and_overview_show_the_last_auto_discovery_results(ada: Belongings) -> None:
     seen = {
         "found": 4, "new": ["shop-ada-new"], "vanished": [["crm here", "<crm>"]], "left": ["left alone"],
         "problems": ["odd could not be added: <why>"], "known": [],

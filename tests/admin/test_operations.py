@@ -21,7 +21,7 @@ def test_a_job_shows_its_payload_and_timeline(ada: Belongings) -> None:
 
 
 @pytest.mark.parametrize("payload", [[], "text", {"database_name": 7}, {"flags": "x"}])
-def test_a_payload_of_any_shape_has_a_page(ada: Belongings, payload: Any) -> None:
+def test_pages_render_with_a_malformed_queued_job_payload(ada: Belongings, payload: Any) -> None:
     QueuedJob.objects.filter(pk=ada.waiting.pk).update(payload=payload)
     for url in (
         f"/admin/jobs/queuedjob/{ada.waiting.pk}/change/",
@@ -32,7 +32,7 @@ def test_a_payload_of_any_shape_has_a_page(ada: Belongings, payload: Any) -> Non
         assert ada.client.get(url).status_code == 200, url
 
 
-def test_a_list_of_jobs_is_cancelled_and_the_ended_ones_said(ada: Belongings) -> None:
+def test_bulk_cancel_cancels_queued_jobs_and_reports_finished_ones(ada: Belongings) -> None:
     ended = QueuedJob.objects.create(queue="backup", user=ada.user, status="completed")
     chosen = [ada.waiting.pk, ended.pk]
     page = ada.client.post(
@@ -52,7 +52,7 @@ def test_queue_workers_and_activity_cannot_be_edited(ada: Belongings, root: Clie
         assert client.post(f"/admin/jobs/queuedjob/{ada.waiting.pk}/delete/").status_code == 403
 
 
-def test_a_silent_worker_is_told_from_a_living_one(ada: Belongings) -> None:
+def test_worker_list_marks_a_worker_without_heartbeats_as_unresponsive(ada: Belongings) -> None:
     silent = Now() - timedelta(days=1)
     WorkerProcess.objects.create(name="w1", host="h", pid=1, role="backup")
     WorkerProcess.objects.create(name="w2", host="h", pid=2, role="restore", heartbeat_at=silent)
@@ -61,7 +61,9 @@ def test_a_silent_worker_is_told_from_a_living_one(ada: Belongings) -> None:
     assert page.count("unresponsive") == 1
 
 
-def test_accounts_are_a_superusers_business(ada: Belongings, superuser: User) -> None:
+def test_ordinary_user_cannot_open_user_admin_pages_or_promote_themselves(
+    ada: Belongings, superuser: User
+) -> None:
     for url in ("/admin/auth/user/", "/admin/auth/user/add/", f"/admin/auth/user/{superuser.pk}/change/"):
         assert ada.client.get(url).status_code == 403
     form = {"username": "ada", "is_active": "on", "is_superuser": "on"}
@@ -71,14 +73,14 @@ def test_accounts_are_a_superusers_business(ada: Belongings, superuser: User) ->
     assert "/admin/auth/user/" not in ada.client.get("/admin/settings/").content.decode()
 
 
-def test_an_account_that_owns_something_stays(ada: Belongings, root: Client) -> None:
+def test_user_who_owns_objects_is_not_deleted_without_a_new_owner(ada: Belongings, root: Client) -> None:
     url = f"/admin/auth/user/{ada.user.pk}/delete/"
     page = root.post(url, {"word": "ada"}).content.decode()
     assert "Select a new owner" in page
     assert User.objects.filter(pk=ada.user.pk).exists()
 
 
-def test_an_account_without_belongings_is_deleted_after_its_name_was_typed(user: User, root: Client) -> None:
+def test_user_who_owns_nothing_is_deleted_after_typing_the_username(user: User, root: Client) -> None:
     url = f"/admin/auth/user/{user.pk}/delete/"
     assert root.post(url, {"word": "eve"}).status_code == 400
     root.post(url, {"word": "ada"})
@@ -91,12 +93,12 @@ def test_nobody_deletes_their_own_account(superuser: User, root: Client) -> None
     assert User.objects.filter(pk=superuser.pk).exists()
 
 
-def test_what_people_did_is_listed(ada: Belongings) -> None:
+def test_activity_page_lists_the_users_database(ada: Belongings) -> None:
     page = ada.client.get("/admin/jobs/activityevent/").content.decode()
     assert ada.database.name in page
 
 
-def test_the_queue_tells_a_drill_from_a_restore(ada: Belongings) -> None:
+def test_queue_list_labels_a_drill_as_a_drill(ada: Belongings) -> None:
     QueuedJob.objects.update(queue="restore", payload={"mode": "drill", "database_name": "shop"})
     assert ">Drill</a>" in ada.client.get("/admin/jobs/queuedjob/").content.decode()
 

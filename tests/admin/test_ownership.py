@@ -53,14 +53,16 @@ def names(owned: Belongings) -> list[str]:
     return [owned.database.name, owned.storage.name, str(owned.backup.pk), str(owned.waiting.pk)]
 
 
-def test_pages_of_somebody_else_are_missing(ada: Belongings, eve: Belongings) -> None:
+def test_pages_of_another_users_objects_are_not_found(ada: Belongings, eve: Belongings) -> None:
     for url in urls_of(ada)["get"]:
         response = eve.client.get(url)
         missing = response.status_code == 404 or response.headers.get("Location") == "/admin/"
         assert missing, f"{url}: {response.status_code}"
 
 
-def test_a_missing_object_answers_just_like_somebody_elses(ada: Belongings, eve: Belongings) -> None:
+def test_another_users_object_gets_the_same_status_as_a_missing_object(
+    ada: Belongings, eve: Belongings
+) -> None:
     for url in urls_of(ada)["get"]:
         nobodys = url
         for key in (ada.database.pk, ada.backup.pk, ada.storage.pk, ada.waiting.pk):
@@ -72,7 +74,7 @@ def test_a_missing_object_answers_just_like_somebody_elses(ada: Belongings, eve:
         ), url
 
 
-def test_no_request_changes_what_is_somebody_elses(ada: Belongings, eve: Belongings) -> None:
+def test_posts_cannot_change_another_users_objects(ada: Belongings, eve: Belongings) -> None:
     before, stored = snapshot(), ada.stored()
     form = {"name": "mine now", "word": ada.database.name, "pinned": "yes", "url": "postgresql://a:b@c/d"}
     for url in urls_of(ada)["post"]:
@@ -96,7 +98,7 @@ def test_no_request_changes_what_is_somebody_elses(ada: Belongings, eve: Belongi
         ("queuedjob", "cancel"),
     ],
 )
-def test_list_actions_pass_over_what_is_somebody_elses(
+def test_bulk_actions_ignore_another_users_rows(
     ada: Belongings, eve: Belongings, model: str, action: str
 ) -> None:
     before = snapshot()
@@ -106,12 +108,12 @@ def test_list_actions_pass_over_what_is_somebody_elses(
 
 
 @pytest.mark.parametrize("model", LISTS)
-def test_lists_hold_only_ones_own(ada: Belongings, eve: Belongings, model: str) -> None:
+def test_admin_lists_hide_other_users_objects(ada: Belongings, eve: Belongings, model: str) -> None:
     page = eve.client.get(f"/admin/jobs/{model}/").content.decode()
     assert not [name for name in names(ada) if name in page]
 
 
-def test_the_home_page_holds_only_ones_own(ada: Belongings, eve: Belongings) -> None:
+def test_overview_shows_only_the_users_own_objects(ada: Belongings, eve: Belongings) -> None:
     page = eve.client.get("/admin/").content.decode()
     assert eve.database.name in page
     assert not [name for name in names(ada) if name in page]
@@ -125,7 +127,7 @@ def test_a_superuser_sees_everything_of_everyone(ada: Belongings, eve: Belonging
         assert owned.database.name in root.get("/admin/jobs/database/").content.decode()
 
 
-def test_only_the_storages_one_may_use_are_offered(ada: Belongings, eve: Belongings) -> None:
+def test_forms_do_not_offer_another_users_storage(ada: Belongings, eve: Belongings) -> None:
     for url in ("/admin/jobs/database/add/", f"/admin/jobs/database/{eve.database.pk}/backup/"):
         page = eve.client.get(url).content.decode()
         assert "store-eve" in page, url
@@ -166,7 +168,7 @@ def test_a_post_without_the_csrf_token_does_nothing(ada: Belongings) -> None:
     assert snapshot() == before
 
 
-def test_steps_are_not_taken_by_following_a_link(ada: Belongings) -> None:
+def test_get_requests_to_action_urls_get_405_and_change_nothing(ada: Belongings) -> None:
     before = snapshot()
     for url in (
         f"/admin/jobs/database/{ada.database.pk}/test/",
@@ -178,7 +180,7 @@ def test_steps_are_not_taken_by_following_a_link(ada: Belongings) -> None:
     assert snapshot() == before
 
 
-def test_sealed_values_cannot_be_searched_for(ada: Belongings, root: Client) -> None:
+def test_lists_reject_query_lookups_on_encrypted_columns_and_passwords(ada: Belongings, root: Client) -> None:
     for client in (ada.client, root):
         for url in (
             "/admin/jobs/database/?sealed_url__startswith=g",
@@ -189,7 +191,7 @@ def test_sealed_values_cannot_be_searched_for(ada: Belongings, root: Client) -> 
             assert client.get(url).status_code == 400, url
 
 
-def test_no_page_shows_a_password_or_a_sealed_value(ada: Belongings, root: Client) -> None:
+def test_no_page_shows_a_database_password_or_its_ciphertext(ada: Belongings, root: Client) -> None:
     lists = [f"/admin/jobs/{model}/" for model in LISTS]
     for client in (ada.client, root):
         for url in [*urls_of(ada)["get"], *lists, "/admin/"]:
@@ -199,7 +201,9 @@ def test_no_page_shows_a_password_or_a_sealed_value(ada: Belongings, root: Clien
             assert ada.database.sealed_url.encode() not in body, url
 
 
-def test_new_accounts_need_no_permissions_by_hand(belongings_of: MakeBelongings, db: None) -> None:
+def test_new_user_can_open_all_lists_without_django_permissions(
+    belongings_of: MakeBelongings, db: None
+) -> None:
     fresh = belongings_of(User.objects.create_user("new", password="x", is_staff=True))
     for model in LISTS:
         assert fresh.client.get(f"/admin/jobs/{model}/").status_code == 200

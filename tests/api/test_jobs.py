@@ -33,7 +33,7 @@ def shop(make_database: Callable[..., Database]) -> Database:
     return make_database(URL)
 
 
-def test_a_backup_has_the_json_of_the_command(user: User, shop: Database) -> None:
+def test_api_returns_the_same_json_for_a_new_backup_as_list_jobs(user: User, shop: Database) -> None:
     api = client_for(user, "backup")
     body = {"options": {"exclude_tables": ["logs"]}, "label": "v2", "pin": True, "expire_days": 3}
     response = api.post(BACKUPS, body)
@@ -49,7 +49,9 @@ def test_a_backup_has_the_json_of_the_command(user: User, shop: Database) -> Non
 
 
 @pytest.mark.parametrize("name", ["my shop v1.2", "Größe/数据", "a/backups", "50%?#"])
-def test_any_name_works_in_a_path(api: ApiClient, make_database: Callable[..., Database], name: str) -> None:
+def test_api_paths_accept_database_names_with_special_characters(
+    api: ApiClient, make_database: Callable[..., Database], name: str
+) -> None:
     make_database(URL, name)
     assert api.post(f"/databases/{quote(name, safe='')}/backups").json()["database"] == name
 
@@ -85,7 +87,9 @@ def test_another_account_sees_neither_the_database_nor_the_job(
     assert stranger.get("/jobs").json() == {"items": [], "next": None}
 
 
-def test_pages_do_not_shift_when_jobs_are_added_or_end(api: ApiClient, user: User, enqueue: Enqueue) -> None:
+def test_api_job_pagination_is_stable_when_jobs_are_added_or_end(
+    api: ApiClient, user: User, enqueue: Enqueue
+) -> None:
     same_time = timezone.now() - timedelta(hours=1)
     jobs = [enqueue(payload={"database_name": "shop"}, created_at=same_time) for _ in range(5)]
     seen, cursor = [], ""
@@ -114,7 +118,9 @@ def test_a_queryset_is_paginated(make_database: Callable[..., Database], order: 
     assert second["next"] is None
 
 
-def test_a_key_returns_the_same_job_only_for_the_same_request(api: ApiClient, shop: Database) -> None:
+def test_idempotency_key_returns_the_same_job_only_for_the_same_request(
+    api: ApiClient, shop: Database
+) -> None:
     assert api.post(BACKUPS, {"storage": "nowhere"}, idempotency_key="k").status_code == 422
     first = api.post(BACKUPS, {"label": "a", "pin": True}, idempotency_key="k")
     again = api.post(BACKUPS, b'{"pin":true,"label":"a"}', idempotency_key="k")
@@ -130,7 +136,9 @@ def test_a_key_returns_the_same_job_only_for_the_same_request(api: ApiClient, sh
     assert QueuedJob.objects.count() == 1
 
 
-def test_a_key_belongs_to_one_account_for_a_day(api: ApiClient, shop: Database, superuser: User) -> None:
+def test_idempotency_key_is_scoped_to_one_account_and_expires_after_a_day(
+    api: ApiClient, shop: Database, superuser: User
+) -> None:
     ids = {each.post(BACKUPS, idempotency_key="k").json()["id"] for each in (api, client_for(superuser))}
     IdempotencyKey.objects.update(created_at=timezone.now() - timedelta(hours=24, minutes=1))
     ids.add(api.post(BACKUPS, idempotency_key="k").json()["id"])
@@ -139,7 +147,7 @@ def test_a_key_belongs_to_one_account_for_a_day(api: ApiClient, shop: Database, 
     assert IdempotencyKey.objects.get().user.username == "ada"
 
 
-def test_concurrent_requests_with_one_key_create_one_job(
+def test_concurrent_requests_with_one_idempotency_key_create_one_job(
     transactional_db: None, api: ApiClient, shop: Database
 ) -> None:
     responses = at_once(20, lambda: ApiClient(api.secret).post(BACKUPS, idempotency_key="deploy-7"))

@@ -80,7 +80,7 @@ def test_a_backup_connects_once_for_itself_and_once_for_pg_dump(
     assert not cancelled
 
 
-def test_limited_backups_pass_on_the_connection_of_their_slot(
+def test_consecutive_backups_reuse_the_concurrency_limits_lock_connection(
     backups: Backups, quiet: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     spare = "SELECT pid FROM pg_stat_activity WHERE datname = 'postgres' AND application_name = 'pgbr'"
@@ -100,7 +100,9 @@ def test_limited_backups_pass_on_the_connection_of_their_slot(
 
 
 @pytest.mark.parametrize("major", [min(servers.MAJORS), max(servers.MAJORS)])
-def test_only_kinds_without_objects_are_skipped(make_source: MakeSource, major: int) -> None:
+def test_fingerprint_skips_an_object_kind_only_if_the_database_has_none(
+    make_source: MakeSource, major: int
+) -> None:
     source = make_source(major, TABLE)
     function = "CREATE FUNCTION public.f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN END'"
     with psycopg.connect(source.server.superuser_url(source.name)) as session:
@@ -174,7 +176,9 @@ def test_globals_are_not_shared_between_roles_or_accounts(
 
 
 @pytest.mark.parametrize("major", [min(servers.MAJORS), max(servers.MAJORS)])
-def test_a_plain_login_notices_a_new_role(backups: Backups, make_source: MakeSource, major: int) -> None:
+def test_new_role_appears_in_the_next_backups_globals_for_a_non_superuser(
+    backups: Backups, make_source: MakeSource, major: int
+) -> None:
     source, role = make_source(major, TABLE), f"new_{uuid.uuid4().hex[:8]}"
     backups.take(source.url, {})
     source.server.execute(sql.SQL("CREATE ROLE {}").format(sql.Identifier(role)))
@@ -184,7 +188,7 @@ def test_a_plain_login_notices_a_new_role(backups: Backups, make_source: MakeSou
         source.server.execute(sql.SQL("DROP ROLE {}").format(sql.Identifier(role)))
 
 
-def test_a_kept_connection_that_the_server_closed_is_replaced(
+def test_backup_reconnects_if_the_server_closed_its_reused_connection(
     backups: Backups, quiet: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def disconnect_first(*arguments: Any) -> tuple[bytes, str | None]:

@@ -62,13 +62,15 @@ def cases(major: int) -> list[Case]:
     return [case for case in CASES if all(since[name] <= major for name in case[0])]
 
 
-def test_the_table_below_has_every_option() -> None:
+def test_dump_option_test_cases_cover_every_backup_option() -> None:
     covered = {name for flags in [*NEVER_PLAIN, *(flags for flags, _, _ in CASES)] for name in flags}
     assert covered == {field.name for field in FIELDS}
 
 
 @pytest.mark.parametrize("major", [14, 18])
-def test_every_option_does_in_a_backup_what_it_says(backups: Backups, samples: Samples, major: int) -> None:
+def test_every_backup_option_has_its_effect_on_the_dumped_sql(
+    backups: Backups, samples: Samples, major: int
+) -> None:
     database = backups.register(samples(major).url)
     wrong: list[str] = []
     for flags, present, absent in cases(major):
@@ -82,7 +84,9 @@ def test_every_option_does_in_a_backup_what_it_says(backups: Backups, samples: S
     assert not wrong, "\n".join(wrong)
 
 
-def test_a_superuser_may_dump_as_the_role_it_names(backups: Backups, make_source: MakeSource) -> None:
+def test_role_option_limits_a_superusers_dump_to_that_roles_privileges(
+    backups: Backups, make_source: MakeSource
+) -> None:
     source = make_source(17, "CREATE TABLE hidden (n int); GRANT SELECT ON hidden TO app")
     row = backups.take(source.server.superuser_url(source.name), {"role": "sample reader"})
     assert row.status == "failed"

@@ -111,7 +111,7 @@ def test_a_dump_that_fails_after_a_table_was_stored_leaves_nothing(
     assert (backups.files(), backups.scratch()) == (set(), [])
 
 
-def test_a_file_is_finished_only_once_it_is_closed(tmp_path: Path) -> None:
+def test_directory_dump_file_counts_as_finished_only_once_it_is_closed(tmp_path: Path) -> None:
     path = tmp_path / "1.dat"
     with path.open("wb", buffering=0) as file:
         file.write(b"row")
@@ -123,12 +123,12 @@ def test_a_file_is_finished_only_once_it_is_closed(tmp_path: Path) -> None:
     ("sizes", "jobs"),
     [([], 1), ([1000] * 9, 1), ([9 * GB, GB], 1), ([6 * GB, 4 * GB], 2), ([GB] * 4, 4), ([GB] * 99, 8)],
 )
-def test_the_largest_table_limits_the_jobs(sizes: list[int], jobs: int) -> None:
+def test_largest_table_limits_the_number_of_useful_parallel_dump_jobs(sizes: list[int], jobs: int) -> None:
     assert parallelism.useful_jobs(sizes) == jobs
 
 
 @pytest.mark.parametrize(("major", "limit", "cores", "jobs"), [(17, -1, 3, 3), (14, 9, 8, 2), (17, 4, 8, 1)])
-def test_auto_fits_the_cores_and_the_free_connections(
+def test_jobs_auto_is_limited_by_cpu_cores_and_free_connections(
     backups: Backups,
     make_source: MakeSource,
     monkeypatch: pytest.MonkeyPatch,
@@ -154,7 +154,7 @@ def test_auto_fits_the_cores_and_the_free_connections(
     assert (f"--jobs={jobs}" in page) == (jobs > 1)
 
 
-def test_auto_selects_the_directory_format_unless_another_is_given() -> None:
+def test_jobs_auto_implies_the_directory_format_and_rejects_other_formats() -> None:
     assert DumpFlags.from_dict({"jobs": "auto"}).to_dict() == AUTO
     with pytest.raises(InvalidFlags, match="auto cannot be used with custom"):
         DumpFlags.from_dict({"jobs": "auto", "format": "custom"})
@@ -165,7 +165,7 @@ def test_auto_selects_the_directory_format_unless_another_is_given() -> None:
 
 
 @pytest.mark.parametrize("staged", [False, True])
-def test_auto_is_the_default_of_a_migration(staged: bool) -> None:
+def test_jobs_auto_is_the_default_for_a_migrations_dump(staged: bool) -> None:
     assert migration_dump_flags({"jobs": "auto"}, staged=staged) == migration_dump_flags({}, staged=staged)
 
 

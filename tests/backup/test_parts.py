@@ -27,7 +27,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
     ],
     ids=["custom", "compressed SQL", "SQL", "custom, not compressed"],
 )
-def test_what_is_not_compressed_may_be_larger_than_on_its_server(
+def test_upload_size_hint_is_four_times_the_database_size_for_uncompressed_dumps(
     backups: Backups, shop: Source, folder: Storage, monkeypatch: pytest.MonkeyPatch,
     flags: Mapping[str, Any], times: int,
 ) -> None:  # fmt: skip
@@ -43,7 +43,7 @@ def test_what_is_not_compressed_may_be_larger_than_on_its_server(
     assert hints == [row.manifest["database"]["bytes"] * times]
 
 
-def test_parts_stay_equal_when_the_size_query_times_out(
+def test_multipart_upload_parts_stay_equal_when_the_database_size_is_unknown(
     backups: Backups, shop: Source, folder: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hints, estimate = [], processor.max_dump_size

@@ -53,7 +53,7 @@ def assert_stored_as_recorded(backups: Backups, row: BackupJob) -> None:
 
 
 @pytest.mark.parametrize("major", servers.MAJORS)
-def test_a_custom_backup_of_every_major_restores_alike(
+def test_custom_backup_of_every_major_version_restores_identical_data(
     backups: Backups, samples: Samples, restored: Copy, major: int
 ) -> None:
     source = samples(major)
@@ -79,7 +79,7 @@ FORMATS: list[dict[str, Any]] = [
 
 
 @pytest.mark.parametrize("flags", FORMATS, ids=lambda flags: "-".join(str(value) for value in flags.values()))
-def test_every_format_and_codec_restores_alike(
+def test_backup_in_every_format_and_compression_restores_identical_data(
     backups: Backups, samples: Samples, restored: Copy, flags: dict[str, Any]
 ) -> None:
     source = samples(17)
@@ -89,7 +89,7 @@ def test_every_format_and_codec_restores_alike(
 
 
 @pytest.mark.parametrize("flags", [{"format": "plain", "column_inserts": True}, {"format": "directory"}])
-def test_the_oldest_major_restores_alike_in_other_formats(
+def test_plain_and_directory_backups_of_postgresql_14_restore_identical_data(
     backups: Backups, samples: Samples, restored: Copy, flags: dict[str, Any]
 ) -> None:
     source = samples(14)
@@ -98,7 +98,7 @@ def test_the_oldest_major_restores_alike_in_other_formats(
 
 
 @pytest.mark.parametrize("flags", [{}, {"format": "directory", "jobs": 2}])
-def test_a_bucket_holds_what_is_recorded(
+def test_s3_backup_matches_its_recorded_checksum_and_restores_identical_data(
     backups: Backups, samples: Samples, s3_storage: Storage, restored: Copy, flags: dict[str, Any]
 ) -> None:
     source = samples(17)
@@ -114,7 +114,7 @@ def test_a_directory_backup_is_a_tar_of_bare_names(backups: Backups, samples: Sa
     assert not [name for name in names if "/" in name or name.startswith(".")]
 
 
-def test_names_that_are_not_utf8_are_backed_up_though_they_cannot_be_asked_for(
+def test_sql_ascii_database_with_non_utf8_table_names_is_backed_up(
     backups: Backups, make_source: MakeSource
 ) -> None:
     source = make_source(17)

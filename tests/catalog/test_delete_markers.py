@@ -118,7 +118,7 @@ def test_a_deletion_that_only_adds_a_marker_is_reported(
 
 
 @pytest.mark.parametrize("action", ["ListBucketVersions", "GetObjectVersion"])
-def test_a_key_without_access_to_versions_is_told_what_it_needs(
+def test_scan_names_the_s3_permission_needed_to_read_behind_a_delete_marker(
     locking: Storage, hidden: BackupCopy, finished_backup: FinishedBackup, events: Any, action: str
 ) -> None:
     def deny(params: dict[str, Any], model: Any, **_: Any) -> None:

@@ -78,7 +78,9 @@ SPOILED: dict[str, Callable[[BackupJob], object]] = {
 
 
 @pytest.mark.parametrize("how", SPOILED)
-def test_only_a_usable_full_backup_replaces_the_newest(aged: FinishedBackup, how: str) -> None:
+def test_expired_backup_is_kept_unless_a_newer_usable_full_backup_exists(
+    aged: FinishedBackup, how: str
+) -> None:
     last_good = aged(9)
     SPOILED[how](aged(1, expires_at=None))
     assert last_good not in trashed()
@@ -99,7 +101,9 @@ def test_an_operator_cannot_delete_by_setting_an_expiry(aged: FinishedBackup) ->
     assert BackupJob.objects.values_list("label", "expires_at").get() == ("keep", None)
 
 
-def test_invalid_values_name_their_field_and_defaults_leave_the_payload_alone(database: Database) -> None:
+def test_invalid_backup_label_or_expiry_is_refused_and_defaults_add_no_payload_keys(
+    database: Database,
+) -> None:
     invalid: dict[str, list[Any]] = {
         "label": ["x" * 101, "a\0b", "a\nb", "\udc80", 5],
         "expire_days": [0, -1, 10**30, True, 1.5],

@@ -104,7 +104,7 @@ def scene(request, call, superuser, s3_storage, start_worker):  # noqa: F811
             yield found
 
 
-def test_twenty_random_times(scene):
+def test_pitr_to_twenty_random_times_restores_exactly_the_rows_committed_by_then(scene):
     for _ in range(3):
         scene.catch_up()
     scene.ledger.stop()
@@ -112,7 +112,7 @@ def test_twenty_random_times(scene):
     scene.assert_exact(scene.moment_in(window) for _ in range(20))
 
 
-def test_losing_the_source_and_pgbr_loses_at_most_ten_seconds(scene, settings):
+def test_pitr_after_losing_the_source_and_the_catalog_loses_at_most_ten_seconds(scene, settings):
     scene.ledger.wait_for(scene.random.randrange(1, 1500))
     scene.source.stop("immediate")
     destroyed_at = datetime.now(UTC)
@@ -206,7 +206,7 @@ FAULTS = [
 ]
 
 
-def test_every_advertised_point_recovers_and_every_gap_is_reported(scene):
+def test_pitr_under_faults_recovers_every_advertised_time_and_reports_every_wal_gap(scene):
     moments = []
     for fault in scene.random.sample(FAULTS, len(FAULTS)):
         windows, gaps, began = len(scene.windows()), WalGap.objects.count(), datetime.now(UTC)

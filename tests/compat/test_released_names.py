@@ -20,16 +20,16 @@ def test_a_released_name_can_be_imported(path):
     assert getattr(import_module(module), name) is pkgutil.resolve_name(MOVED.get(path, path))
 
 
-def test_the_table_has_only_released_names():
+def test_table_of_moved_import_paths_has_only_released_paths():
     assert set(MOVED) <= set(RELEASED)
 
 
-def test_other_names_in_an_old_module_are_missing_as_usual():
+def test_importing_an_unknown_name_from_a_moved_module_raises_import_error():
     with pytest.raises(ImportError, match="no_such_name"):
         from jobs.restoring import no_such_name  # noqa: F401
 
 
-def test_an_old_path_works_as_the_first_import_despite_a_leftover_directory(tmp_path):
+def test_old_import_path_works_despite_a_leftover_package_directory(tmp_path):
     (tmp_path / "doctor" / "__pycache__").mkdir(parents=True)  # What `git pull` leaves of a moved package.
     code = (
         "import sys, jobs; jobs.__path__.append(sys.argv[1]);"

@@ -15,7 +15,7 @@ from tests.config.conftest import NIGHTLY, PASSWORD, SHOP, Apply
 from tests.management.conftest import Call
 
 
-def test_keys_are_located_in_every_spelling() -> None:
+def test_line_numbers_of_toml_keys_are_found_in_every_key_syntax() -> None:
     text = '''# [a]
 [a."b.c"]  # x = 1
 text = """
@@ -39,7 +39,9 @@ v = true'''
     assert [lines[*table, "list", 1, "f"], lines["t", 1], lines["t", 1, "u", "v"]] == [9, 12, 14]
 
 
-def test_encodings_and_line_endings_give_the_same_result(apply: Apply, example: str) -> None:
+def test_config_file_gives_the_same_result_in_any_encoding_and_line_ending(
+    apply: Apply, example: str
+) -> None:
     text = example.replace("shop nightly", "nächtlich")
     assert apply(text).code == 0
 
@@ -87,7 +89,9 @@ def test_encodings_and_line_endings_give_the_same_result(apply: Apply, example: 
     ],
     ids=lambda value: repr(value[-30:]),
 )
-def test_an_error_names_its_cause_and_changes_nothing(apply: Apply, text: str | bytes, message: str) -> None:
+def test_invalid_config_file_reports_the_cause_and_changes_nothing(
+    apply: Apply, text: str | bytes, message: str
+) -> None:
     said = apply(text)
 
     assert (said.code, said.out) == (2, "")
@@ -95,7 +99,7 @@ def test_an_error_names_its_cause_and_changes_nothing(apply: Apply, text: str | 
     assert not any(model.objects.exists() for model in (User, Database, ActivityEvent))
 
 
-def test_several_errors_are_reported_without_their_consequences(apply: Apply) -> None:
+def test_all_config_errors_are_reported_together_without_follow_on_errors(apply: Apply) -> None:
     other = NIGHTLY.replace("nightly", "other").replace("shop", "wiki") + 'timezone = "Mars"'
     text = SHOP + 'protectd = true\nsslmode = "yes"\n' + NIGHTLY + SHOP.replace("shop", "wiki") + other
 
@@ -106,18 +110,20 @@ def test_several_errors_are_reported_without_their_consequences(apply: Apply) ->
     ]  # fmt: skip
 
 
-def test_an_empty_file_gets_a_warning(apply: Apply) -> None:
+def test_empty_config_file_gets_a_warning(apply: Apply) -> None:
     assert "pgbr.toml defines nothing" in apply("").err
 
 
-def test_a_missing_file_is_refused(db: None, call: Call, tmp_path: Path) -> None:
+def test_apply_config_rejects_a_missing_file(db: None, call: Call, tmp_path: Path) -> None:
     said = call("apply_config", str(tmp_path / "none.toml"))
 
     assert said.code == 2
     assert "none.toml: The file cannot be read: No such file" in said.err
 
 
-def test_a_file_covers_one_account_of_an_admin(apply: Apply, user: User, superuser: User) -> None:
+def test_config_file_affects_only_one_user_who_must_have_the_admin_role(
+    apply: Apply, user: User, superuser: User
+) -> None:
     assert apply(SHOP, "--user", "ada").code == 0
 
     assert "nor the user root has a database" in apply(NIGHTLY).err
@@ -127,7 +133,9 @@ def test_a_file_covers_one_account_of_an_admin(apply: Apply, user: User, superus
     assert "requires the Admin role" in apply(SHOP, "--user", "ada").err
 
 
-def test_an_unset_secret_that_may_be_omitted_says_so(apply: Apply, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_config_error_for_an_unset_optional_secret_suggests_removing_the_line(
+    apply: Apply, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("HOOK", "https://hooks.test/ops")
     channel = '[channels.ops]\ntype = "webhook"\naddress.env = "HOOK"\n'
 

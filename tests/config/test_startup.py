@@ -29,7 +29,7 @@ def migrated(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Command, "_try_migrate", lambda *_, **__: True)
 
 
-def test_the_first_login_link_is_for_the_owner(file: Path, call: Call) -> None:
+def test_first_login_link_is_for_the_user_that_the_startup_config_created(file: Path, call: Call) -> None:
     said = call("migrate", "--verbosity", "0")
 
     owner = Database.objects.get().user
@@ -38,7 +38,7 @@ def test_the_first_login_link_is_for_the_owner(file: Path, call: Call) -> None:
     assert call("login_link").out.rsplit("/", 2)[0] == create_login_link(owner).rsplit("/", 2)[0]
 
 
-def test_inspecting_migrations_applies_nothing_and_nothing_is_pruned(
+def test_migrate_skips_the_config_file_with_plan_or_check_and_never_prunes(
     file: Path, call: Call, migrated: None
 ) -> None:
     assert call("migrate", "--plan").code == call("migrate", "--check").code == 0
@@ -51,7 +51,9 @@ def test_inspecting_migrations_applies_nothing_and_nothing_is_pruned(
     assert Database.objects.count() == 2
 
 
-def test_a_bad_file_stops_a_new_instance(file: Path, call: Call, migrated: None) -> None:
+def test_invalid_config_file_makes_migrate_fail_on_a_new_instance(
+    file: Path, call: Call, migrated: None
+) -> None:
     file.write_text(SHOP + "protectd = true")
 
     said = call("migrate")
@@ -60,7 +62,7 @@ def test_a_bad_file_stops_a_new_instance(file: Path, call: Call, migrated: None)
     assert "line 3: databases.shop.protectd" in said.err
 
 
-def test_a_bad_file_does_not_stop_backups_but_shows_on_the_overview(
+def test_invalid_config_lets_an_existing_instance_start_and_shows_on_the_overview(
     file: Path, call: Call, migrated: None, client: Client
 ) -> None:
     call("migrate")

@@ -15,7 +15,7 @@ NEW = Fernet.generate_key().decode()
 URL = "postgresql://a:secret@h/d"
 
 
-def test_every_secret_opens_with_the_new_key_alone(
+def test_secrets_decrypt_with_only_the_new_master_key_after_rotation(
     make_database: Callable[..., Database], settings: Settings
 ) -> None:
     database = make_database(URL)
@@ -29,7 +29,7 @@ def test_every_secret_opens_with_the_new_key_alone(
     assert database.sealed_client_key == ""
 
 
-def test_one_secret_that_no_key_opens_leaves_all_as_they_were(
+def test_key_rotation_changes_nothing_if_one_secret_cannot_be_decrypted(
     make_database: Callable[..., Database], settings: Settings
 ) -> None:
     database = make_database(URL)
@@ -43,7 +43,7 @@ def test_one_secret_that_no_key_opens_leaves_all_as_they_were(
     assert database.sealed_url == before
 
 
-def test_no_sealed_column_is_forgotten() -> None:
+def test_key_rotation_covers_every_encrypted_column() -> None:
     sealed = {
         (model, field.name)
         for model in apps.get_models()

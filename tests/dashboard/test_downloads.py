@@ -25,7 +25,7 @@ def body(response: Any) -> bytes:
     return b"".join(response.streaming_content)
 
 
-def test_the_owner_gets_the_artifact_as_it_was_stored(ada: Belongings) -> None:
+def test_owner_downloads_the_exact_backup_file_with_the_right_headers(ada: Belongings) -> None:
     response = ada.client.get(url_of(ada))
     content = body(response)
     assert hashlib.sha256(content).hexdigest() == ada.backup.sha256
@@ -37,7 +37,9 @@ def test_the_owner_gets_the_artifact_as_it_was_stored(ada: Belongings) -> None:
     assert "private" in response.headers["Cache-Control"]
 
 
-def test_others_are_told_that_there_is_nothing(ada: Belongings, eve: Belongings, root: Client) -> None:
+def test_only_the_owner_or_a_superuser_can_download_a_backup(
+    ada: Belongings, eve: Belongings, root: Client
+) -> None:
     assert eve.client.get(url_of(ada)).status_code == 404
     assert root.get(url_of(ada)).status_code == 200
     assert "/admin/login/" in Client().get(url_of(ada)).headers["Location"]
@@ -48,7 +50,9 @@ def test_others_are_told_that_there_is_nothing(ada: Belongings, eve: Belongings,
     ("header", "start", "end"),
     [("bytes=0-9", 0, 10), ("bytes=9990-", 9990, 10000), ("bytes=-5", 9995, 10000)],
 )
-def test_a_range_is_a_part(ada: Belongings, header: str, start: int, end: int) -> None:
+def test_download_with_a_range_header_returns_206_and_those_bytes(
+    ada: Belongings, header: str, start: int, end: int
+) -> None:
     response = ada.client.get(url_of(ada), headers={"range": header})
     assert response.status_code == 206
     assert response.headers["Content-Range"] == f"bytes {start}-{end - 1}/10000"
@@ -56,31 +60,31 @@ def test_a_range_is_a_part(ada: Belongings, header: str, start: int, end: int) -
     assert body(response) == CONTENT[start:end]
 
 
-def test_a_range_beyond_the_end_is_416(ada: Belongings) -> None:
+def test_download_range_beyond_the_end_returns_416(ada: Belongings) -> None:
     response = ada.client.get(url_of(ada), headers={"range": "bytes=10000-"})
     assert (response.status_code, response.headers["Content-Range"]) == (416, "bytes */10000")
 
 
-def test_a_download_is_continued_only_while_the_object_is_the_same(ada: Belongings) -> None:
+def test_download_resumes_only_if_the_if_range_etag_matches(ada: Belongings) -> None:
     headers = {"range": "bytes=5000-", "if-range": f'"{ada.backup.sha256}"'}
     assert ada.client.get(url_of(ada), headers=headers).status_code == 206
     response = ada.client.get(url_of(ada), headers=headers | {"if-range": '"another"'})
     assert (response.status_code, len(body(response))) == (200, 10000)
 
 
-def test_head_has_the_headers_and_no_body(ada: Belongings) -> None:
+def test_head_request_for_a_download_returns_headers_without_a_body(ada: Belongings) -> None:
     response = ada.client.head(url_of(ada))
     assert response.headers["Content-Length"] == "10000"
     assert not response.streaming
 
 
-def test_a_name_that_headers_cannot_hold_is_made_safe(ada: Belongings) -> None:
+def test_download_filename_is_sanitized_for_content_disposition(ada: Belongings) -> None:
     BackupJob.objects.filter(pk=ada.backup.pk).update(database_name='é"\r\nX: y/../z')
     disposition = ada.client.get(url_of(ada)).headers["Content-Disposition"]
     assert disposition.startswith('attachment; filename="e-X-y-..-z_')
 
 
-def test_an_object_that_is_gone_or_changed_is_not_sent_as_if_it_were_good(ada: Belongings) -> None:
+def test_download_of_a_truncated_file_returns_503_and_of_a_missing_file_404(ada: Belongings) -> None:
     path = Path(ada.storage.folder) / ada.copy.storage_key
     path.chmod(0o600)
     path.write_bytes(CONTENT[:-1])
@@ -91,19 +95,19 @@ def test_an_object_that_is_gone_or_changed_is_not_sent_as_if_it_were_good(ada: B
     assert ada.client.get(url_of(ada)).status_code == 404
 
 
-def test_a_backup_without_a_good_copy_is_404(ada: Belongings) -> None:
+def test_download_of_a_backup_without_a_valid_copy_returns_404(ada: Belongings) -> None:
     ada.backup.copies.update(state="failed")
     assert ada.client.get(url_of(ada)).status_code == 404
 
 
-def test_a_storage_that_cannot_be_read_is_503_with_the_reason(ada: Belongings) -> None:
+def test_download_from_an_unreadable_storage_returns_503_with_the_reason(ada: Belongings) -> None:
     Storage.objects.filter(pk=ada.storage.pk).update(kind="s3", sealed_secret="sealed elsewhere")
     response = ada.client.get(url_of(ada))
     assert response.status_code == 503
     assert "cannot be decrypted" in response.content.decode()
 
 
-def test_memory_stays_flat(ada: Belongings) -> None:
+def test_large_download_is_streamed_in_bounded_memory(ada: Belongings) -> None:
     path, size = Path(ada.storage.folder) / ada.copy.storage_key, 300 * MEGABYTE
     path.chmod(0o600)
     with path.open("wb") as file:
@@ -119,7 +123,7 @@ def test_memory_stays_flat(ada: Belongings) -> None:
 
 
 @pytest.mark.parametrize("trouble", ["gone", "cut short", "unreadable"])
-def test_the_next_good_copy_is_sent_when_the_first_does_not_deliver(
+def test_download_falls_back_to_another_copy_if_the_primary_is_unusable(
     ada: Belongings, tmp_path: Path, trouble: str
 ) -> None:
     other = Storage.objects.create(user=ada.user, name="other", kind="folder", folder=str(tmp_path / "other"))
@@ -143,7 +147,9 @@ def test_the_next_good_copy_is_sent_when_the_first_does_not_deliver(
     assert body(response) == CONTENT
 
 
-def test_there_are_not_many_at_once_and_who_ends_makes_room(ada: Belongings, eve: Belongings) -> None:
+def test_concurrent_downloads_are_limited_per_user_and_release_their_slots(
+    ada: Belongings, eve: Belongings
+) -> None:
     under_way = [ada.client.get(url_of(ada)) for _ in range(downloads.MAX_DOWNLOADS_PER_USER)]
     refused = ada.client.get(url_of(ada))
     assert (refused.status_code, refused.headers["Retry-After"]) == (503, "60")

@@ -40,7 +40,7 @@ def jobs(ada: Belongings) -> None:
 
 
 @pytest.mark.usefixtures("jobs")
-def test_all_types_are_listed_newest_first_without_user_actions(ada: Belongings) -> None:
+def test_jobs_page_lists_all_job_types_newest_first_without_audit_log_entries(ada: Belongings) -> None:
     assert titles(ada.client) == [
         "Restore into b", "Drill of a", "Migration old → new", "Drill of crm", "Restore into copy", BACKUP,
         BACKUP,
@@ -51,7 +51,7 @@ def test_all_types_are_listed_newest_first_without_user_actions(ada: Belongings)
 
 
 @pytest.mark.usefixtures("jobs")
-def test_filters(ada: Belongings) -> None:
+def test_jobs_page_filters_by_type_status_and_database(ada: Belongings) -> None:
     expected = {
         "type=backup": [BACKUP, BACKUP],
         "type=restore": ["Restore into b", "Restore into copy"],
@@ -68,18 +68,18 @@ def test_filters(ada: Belongings) -> None:
     assert {query: titles(ada.client, query) for query in expected} == expected
 
 
-def test_errors_name_form_labels_instead_of_flags(ada: Belongings) -> None:
+def test_job_errors_in_the_dashboard_name_form_labels_instead_of_cli_flags(ada: Belongings) -> None:
     RestoreJob.objects.create(user=ada.user, status="failed", error="Retry with `--no-owner`.")
     page = ada.client.get(JOBS).content.decode()
     assert "No owners" in page
     assert "--no-owner" not in page
 
 
-def test_a_database_that_is_not_offered_stays_selected(ada: Belongings) -> None:
+def test_jobs_page_filter_keeps_an_unknown_database_name_selected(ada: Belongings) -> None:
     assert '<option value="gone" selected>' in ada.client.get(f"{JOBS}?database=gone").content.decode()
 
 
-def test_paging_keeps_the_filter(ada: Belongings) -> None:
+def test_jobs_page_pagination_keeps_the_filter(ada: Belongings) -> None:
     RestoreJob.objects.bulk_create(
         RestoreJob(user=ada.user, database_name="x", status="failed", mode=mode)
         for mode in ("drill", "new") * 60
@@ -93,7 +93,9 @@ def test_paging_keeps_the_filter(ada: Belongings) -> None:
     assert ada.client.get(second["newer"]).headers["Location"] == f"{JOBS}?type=drill"
 
 
-def test_users_see_only_their_own(ada: Belongings, eve: Belongings, root: Client) -> None:
+def test_jobs_and_restore_pages_hide_other_users_data_except_from_superusers(
+    ada: Belongings, eve: Belongings, root: Client
+) -> None:
     for url in (JOBS, START_RESTORE):
         assert "shop-ada" not in eve.client.get(url).content.decode()
         assert "shop-ada" in root.get(url).content.decode()
@@ -101,7 +103,9 @@ def test_users_see_only_their_own(ada: Belongings, eve: Belongings, root: Client
 
 
 @pytest.mark.parametrize("url", [JOBS, START_RESTORE])
-def test_the_number_of_queries_is_constant(ada: Belongings, url: str, django_assert_num_queries: Any) -> None:
+def test_jobs_and_restore_pages_use_a_constant_number_of_queries(
+    ada: Belongings, url: str, django_assert_num_queries: Any
+) -> None:
     ada.client.get(url)
     with CaptureQueriesContext(connection) as few:
         ada.client.get(url)

@@ -35,7 +35,7 @@ def use(link: str, client: Client | None = None, password: str = PASSWORD) -> An
     return client.post(page.redirect_chain[-1][0] if page.redirect_chain else path_of(link), form)
 
 
-def test_the_first_link_makes_the_superuser_and_logs_in(db: None) -> None:
+def test_first_login_link_creates_the_superuser_and_logs_in(db: None) -> None:
     link = run()
     admin = User.objects.get()
     assert (admin.username, admin.is_superuser, admin.has_usable_password()) == ("admin", True, False)
@@ -45,14 +45,14 @@ def test_the_first_link_makes_the_superuser_and_logs_in(db: None) -> None:
     assert User.objects.get().check_password(PASSWORD)
 
 
-def test_the_token_is_not_in_the_address_of_the_form(db: None) -> None:
+def test_login_link_redirects_to_a_password_form_url_without_the_token(db: None) -> None:
     link = run()
     page = Client().get(path_of(link), follow=True)
     token = link.rstrip("/").rpartition("/")[2]
     assert token not in page.redirect_chain[-1][0]
 
 
-def test_a_link_works_once(db: None) -> None:
+def test_login_link_works_only_once(db: None) -> None:
     link = run()
     use(link)
     page = Client().get(path_of(link), follow=True)
@@ -61,11 +61,11 @@ def test_a_link_works_once(db: None) -> None:
     assert User.objects.get().check_password(PASSWORD)
 
 
-def test_a_link_is_valid_for_three_days() -> None:
+def test_login_link_lifetime_is_shown_as_three_days() -> None:
     assert format_link_lifetime() == "3 days"
 
 
-def test_a_link_expires(db: None) -> None:
+def test_login_link_expires_after_its_lifetime(db: None) -> None:
     link = run()
     later = datetime.now() + timedelta(seconds=settings.PASSWORD_RESET_TIMEOUT + 60)
     with mock.patch.object(PasswordResetTokenGenerator, "_now", return_value=later):
@@ -79,13 +79,13 @@ def test_a_weak_password_is_refused_with_the_reason(db: None) -> None:
     assert not User.objects.get().has_usable_password()
 
 
-def test_asked_again_before_it_was_used_there_is_one_account(db: None) -> None:
+def test_running_login_link_twice_before_use_creates_only_one_user(db: None) -> None:
     run()
     use(run())
     assert User.objects.count() == 1
 
 
-def test_a_claimed_instance_says_by_whom_and_gives_no_link(db: None) -> None:
+def test_login_link_command_after_setup_names_the_admin_instead_of_giving_a_link(db: None) -> None:
     use(run())
     said = run()
     assert "as admin" in said
@@ -101,7 +101,7 @@ def test_a_named_user_gets_a_reset_link(user: User) -> None:
     assert client.get("/admin/").status_code == 200
 
 
-def test_unknown_and_disabled_users_are_refused(user: User) -> None:
+def test_login_link_is_refused_for_unknown_and_inactive_users(user: User) -> None:
     with pytest.raises(CommandError, match="Users: ada"):
         run("--user", "bob")
     link = run("--user", "ada")
@@ -111,20 +111,20 @@ def test_unknown_and_disabled_users_are_refused(user: User) -> None:
     assert "This link is no longer valid" in Client().get(path_of(link), follow=True).content.decode()
 
 
-def test_an_ordinary_account_called_admin_is_not_raised(db: None) -> None:
+def test_login_link_does_not_promote_an_ordinary_user_named_admin(db: None) -> None:
     User.objects.create_user("admin", password=PASSWORD)
     with pytest.raises(CommandError, match="createsuperuser"):
         run()
     assert not User.objects.filter(is_superuser=True).exists()
 
 
-def test_the_login_page_says_how_to_begin_until_somebody_has(db: None) -> None:
+def test_login_page_mentions_login_link_until_the_first_user_is_set_up(db: None) -> None:
     assert "login_link" in Client().get("/admin/login/").content.decode()
     use(run())
     assert "login_link" not in Client().get("/admin/login/").content.decode()
 
 
-def test_a_wrong_password_is_told_without_words_of_django(user: User) -> None:
+def test_wrong_password_message_does_not_use_djangos_staff_wording(user: User) -> None:
     answer = Client().post("/admin/login/", {"username": user.username, "password": "wrong"})
     assert "Incorrect username or password" in answer.content.decode()
     assert "staff" not in answer.content.decode()

@@ -5,7 +5,7 @@ import gc
 from dashboard.server import memory
 
 
-def test_what_has_been_loaded_is_no_part_of_later_collections() -> None:
+def test_freeze_heap_excludes_loaded_objects_from_garbage_collection() -> None:
     before = gc.get_freeze_count()
     memory.freeze_heap()
     try:

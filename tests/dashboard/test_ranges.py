@@ -24,11 +24,13 @@ from dashboard.views import downloads
         ("bytes=" + "9" * 40 + "-", None),
     ],
 )
-def test_one_part_is_understood(header: str, expected: tuple[int, int] | None) -> None:
+def test_range_header_parses_a_single_byte_range_and_ignores_anything_else(
+    header: str, expected: tuple[int, int] | None
+) -> None:
     assert downloads.parse_range(header, 100) == expected
 
 
 @pytest.mark.parametrize("header", ["bytes=100-", "bytes=100-200", "bytes=-0"])
-def test_what_lies_outside_cannot_be_satisfied(header: str) -> None:
+def test_byte_range_outside_the_file_is_not_satisfiable(header: str) -> None:
     with pytest.raises(downloads.RangeNotSatisfiable):
         downloads.parse_range(header, 100)

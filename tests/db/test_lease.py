@@ -40,7 +40,7 @@ def hours_left(name: str) -> int:
 
 
 @pytest.mark.django_db
-def test_rows_are_taken_in_order_and_again_only_after_their_deadline() -> None:
+def test_rows_are_leased_in_order_and_again_only_after_the_lease_expires() -> None:
     create("b", "a")
     assert [take(), take(), take()] == ["a", "b", None]
     assert hours_left("a") == 1
@@ -49,7 +49,7 @@ def test_rows_are_taken_in_order_and_again_only_after_their_deadline() -> None:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_locked_row_is_skipped() -> None:
+def test_taking_a_lease_skips_a_row_locked_by_another_session() -> None:
     def take_in_other_session() -> str | None:
         try:
             return take()
@@ -63,7 +63,7 @@ def test_a_locked_row_is_skipped() -> None:
 
 
 @pytest.mark.django_db
-def test_nothing_is_written_once_the_fence_no_longer_matches() -> None:
+def test_lease_is_not_renewed_or_postponed_once_its_fencing_condition_fails() -> None:
     create("a")
     LEASE.take_next(due(), prefix="mine")
     fence = Storage.objects.filter(name="a", prefix="mine")
@@ -74,17 +74,17 @@ def test_nothing_is_written_once_the_fence_no_longer_matches() -> None:
 
 
 @pytest.mark.django_db
-def test_the_deadline_of_periodic_work_is_backdated_by_its_interval() -> None:
+def test_lease_deadline_of_periodic_work_is_backdated_by_its_interval() -> None:
     create("a")
     Lease("swept_at", HOUR, interval=24 * HOUR).take_next(due())
     assert hours_left("a") == -23
 
 
-def test_a_round_ends_when_nothing_is_due() -> None:
+def test_lease_loop_ends_when_no_row_is_due() -> None:
     assert list(take_until_round_ends(iter([0, 1, None, 2]).__next__, 60)) == [0, 1]
 
 
-def test_nothing_is_taken_after_the_time_limit_or_during_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lease_loop_stops_at_its_time_limit_or_on_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
     waiting = [1, 2]
     assert list(take_until_round_ends(waiting.pop, 0)) == []
     for _ in take_until_round_ends(waiting.pop, 60):

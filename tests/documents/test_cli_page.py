@@ -9,12 +9,12 @@ from tests.documents.cli_page import PAGE, parser_of, reference, visible_actions
 from tests.documents.generated import BEGIN, END, with_generated
 
 
-def test_the_page_is_current() -> None:
+def test_cli_reference_page_matches_the_argument_parsers() -> None:
     text = PAGE.read_text()
     assert text == with_generated(text, reference()), "run `make docs`"
 
 
-def test_every_command_and_flag_is_listed() -> None:
+def test_cli_reference_lists_every_command_and_flag() -> None:
     text = reference().replace("[no-]", "")
     for name in help_text.LISTED_COMMANDS:
         assert f"### {name}\n" in text
@@ -23,17 +23,17 @@ def test_every_command_and_flag_is_listed() -> None:
         assert [flag for flag in flags if f"`{flag}`" not in text and f"`{flag} " not in text] == [], name
 
 
-def test_aliases_are_not_listed() -> None:
+def test_cli_reference_omits_old_aliases() -> None:
     text = reference()
     assert [name for name in (*help_text.ALIASES, "--accept-errors", "--register") if name in text] == []
 
 
-def test_text_outside_the_markers_is_kept() -> None:
+def test_generating_docs_keeps_the_text_outside_the_markers() -> None:
     page = f"Before\n{BEGIN}\nold\n{END}\nAfter\n"
     assert with_generated(page, "new\n") == f"Before\n{BEGIN}\n\nnew\n\n{END}\nAfter\n"
 
 
 @pytest.mark.parametrize("page", ["", BEGIN, END + BEGIN, (BEGIN + END) * 2])
-def test_a_page_needs_one_pair_of_markers(page: str) -> None:
+def test_generating_docs_requires_exactly_one_pair_of_markers(page: str) -> None:
     with pytest.raises(ValueError, match="must contain"):
         with_generated(page, "new")

@@ -27,12 +27,12 @@ def _broken(page: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("page", pages(), ids=lambda page: page.name)
-def test_links_lead_somewhere(page: Path) -> None:
+def test_documentation_pages_have_no_broken_links_or_anchors(page: Path) -> None:
     assert _broken(page) == []
 
 
 @pytest.mark.parametrize("directory", ["bench", "tests", "tests/abuse"])
-def test_links_in_developer_readmes_lead_somewhere(directory: str) -> None:
+def test_developer_readmes_have_no_broken_links(directory: str) -> None:
     assert _broken(CHECKOUT / directory / "README.md") == []
 
 
@@ -41,6 +41,6 @@ def test_the_readme_has_a_row_for_every_page() -> None:
     assert sorted(table) == sorted(str(page.relative_to(CHECKOUT)) for page in CHECKOUT.glob("docs/*.md"))
 
 
-def test_the_readmes_way_into_the_code_leads_there() -> None:
+def test_source_paths_named_in_the_readme_exist() -> None:
     named = re.findall(r"`((?:jobs|pgbr|docs|tests)/[\w/.]+)`", (CHECKOUT / "README.md").read_text())
     assert [name for name in named if not (CHECKOUT / name).exists()] == []

@@ -26,7 +26,7 @@ from tests.workers import CHECKOUT, process_environment
 PAGE = (CHECKOUT / "docs" / "python-api.md").read_text()
 
 
-def test_the_example_backs_up_and_restores(
+def test_documented_python_api_example_backs_up_and_restores(
     start_worker: StartWorker, make_source: MakeSource, tmp_path: Path
 ) -> None:
     User.objects.create_superuser("admin")
@@ -52,7 +52,7 @@ def test_the_example_backs_up_and_restores(
 
 
 @pytest.mark.parametrize("module", [jobs.services, schedules.services], ids=lambda module: module.__name__)
-def test_the_page_has_every_public_name_with_its_real_arguments(module: ModuleType) -> None:
+def test_python_api_page_lists_every_public_name_with_its_real_arguments(module: ModuleType) -> None:
     assert [name for name in module.__all__ if not re.search(rf"[`.]{name}[`(]", PAGE)] == []
     section = PAGE.partition(f": `{module.__name__}`\n")[2].partition("\n## ")[0]
     calls = re.findall(r"`([a-z_]+)\((.*?)\)`", section)

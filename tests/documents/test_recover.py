@@ -28,7 +28,9 @@ pytestmark = pytest.mark.django_db(transaction=True)
 PAGE = CHECKOUT / "docs" / "encryption.md"
 
 
-def test_three_commands_bring_a_sealed_backup_back(backups: Backups, shop: Source, tmp_path: Path) -> None:
+def test_documented_commands_restore_an_encrypted_backup_without_pgbr(
+    backups: Backups, shop: Source, tmp_path: Path
+) -> None:
     key, folder = age.generate_key(), str(tmp_path / "vault")
     vault = Storage.objects.create(user=backups.user, name="vault", kind="folder", folder=folder)
     set_encryption(vault, [age.public_key(key)], by=backups.user)

@@ -15,10 +15,10 @@ def test_env_example_lists_every_variable_that_is_read() -> None:
     assert [name for name in set(listed) - set(read_by_pgbr()) if name not in compose] == []
 
 
-def test_each_says_what_it_is() -> None:
+def test_every_variable_in_env_example_has_a_description_and_a_section() -> None:
     assert [variable.name for variable in described() if not (variable.words and variable.section)] == []
 
 
-def test_the_page_is_current() -> None:
+def test_configuration_reference_page_matches_env_example() -> None:
     text = PAGE.read_text()
     assert text == with_generated(text, reference()), "run `make docs`"

@@ -28,14 +28,14 @@ def is_current(name: str) -> bool:
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_paths_exist(page: str) -> None:
+def test_source_paths_in_the_developer_docs_exist(page: str) -> None:
     paths = PATH.findall((CHECKOUT / page).read_text())
     assert paths
     assert [path for path in paths if not (CHECKOUT / path).exists()] == []
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_dotted_names_are_current(page: str) -> None:
+def test_dotted_names_in_the_developer_docs_exist_and_are_not_old_aliases(page: str) -> None:
     names = DOTTED.findall((CHECKOUT / page).read_text())
     assert names
     assert [name for name in names if not is_current(name)] == []
@@ -44,7 +44,7 @@ def test_dotted_names_are_current(page: str) -> None:
 @pytest.mark.parametrize(
     "name", ["jobs.missing", "jobs.services.missing", "dashboard.hub", "dashboard.hub.serve"]
 )
-def test_missing_and_old_names_are_rejected(name: str) -> None:
+def test_docs_name_check_rejects_missing_names_and_old_aliases(name: str) -> None:
     assert not is_current(name)
 
 

@@ -114,7 +114,7 @@ def take(drills: Drills, source: Source, **flags: Any) -> BackupJob:
     ],
     ids=["custom", "plain", "schemas", "table", "14"],
 )
-def test_owners_and_privileges_pass_without_gaps(
+def test_drill_restores_and_compares_owners_and_privileges_without_gaps(
     drills: Drills, make_shop: MakeShop, major: int, flags: dict[str, Any]
 ) -> None:
     row = drills.take(take(drills, make_shop(major=major), **flags))
@@ -123,7 +123,7 @@ def test_owners_and_privileges_pass_without_gaps(
 
 
 @pytest.mark.parametrize("format", ["custom", "plain"])
-def test_what_the_dump_lacks_fails_despite_an_unrelated_gap(
+def test_drill_fails_on_privileges_missing_from_the_dump_despite_an_unrelated_gap(
     drills: Drills, make_shop: MakeShop, format: str
 ) -> None:
     source = make_shop(SHOP + EVENT_TRIGGER)
@@ -134,7 +134,7 @@ def test_what_the_dump_lacks_fails_despite_an_unrelated_gap(
     assert [lost for lost in LOST.values() if lost not in str(row.error)] == []
 
 
-def test_the_loading_role_joins_only_stand_ins_and_missing_rights_are_gaps(
+def test_drill_role_joins_only_unprivileged_stand_in_roles_and_denials_are_gaps(
     drills: Drills, make_shop: MakeShop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = make_shop(
@@ -174,7 +174,7 @@ def test_the_loading_role_joins_only_stand_ins_and_missing_rights_are_gaps(
     ],
     ids=["earlier release", "no privileges", "no owners"],
 )
-def test_what_a_backup_does_not_record_is_not_compared(
+def test_drill_does_not_compare_owners_or_privileges_that_the_backup_omits(
     drills: Drills, make_shop: MakeShop, flags: dict[str, Any], compared: str
 ) -> None:
     backup = take(drills, make_shop(), **flags)
@@ -187,7 +187,7 @@ def test_what_a_backup_does_not_record_is_not_compared(
     assert f"{compared} They match" in describe_comparison(row)
 
 
-def test_a_drill_at_a_server_creates_no_roles(drills: Drills, make_shop: MakeShop) -> None:
+def test_drill_on_a_users_server_creates_no_roles_there(drills: Drills, make_shop: MakeShop) -> None:
     restores, server = drills.restores, servers.get(17)
     backup = take(drills, make_shop(SHOP.replace("TO web USING", "USING")))
     at = restores.at(server, restores.name(), servers.SUPERUSER)

@@ -66,7 +66,9 @@ def make_backup(drills: Drills, make_source: MakeSource, monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("format", ["custom", "plain"])
-def test_objects_that_need_icu_are_gaps(drills: Drills, make_backup: MakeBackup, format: str) -> None:
+def test_drill_on_a_server_without_icu_reports_icu_objects_as_gaps(
+    drills: Drills, make_backup: MakeBackup, format: str
+) -> None:
     row = drills.take(make_backup(ICU_COLLATION, format))
     assert (row.status, row.error, row.proof) == ("completed", None, "partly")
     assert "ICU is not supported" in str(row.warnings)
@@ -81,7 +83,7 @@ def test_objects_that_need_icu_are_gaps(drills: Drills, make_backup: MakeBackup,
     ],
     ids=["independent of order", "ordered", "ordered in plain format"],
 )
-def test_a_substituted_database_locale_is_a_gap_if_it_rejects_rows(
+def test_drill_with_a_substitute_locale_has_gaps_only_if_it_rejects_rows(
     drills: Drills, make_backup: MakeBackup, statements: str, format: str, proof: str
 ) -> None:
     row = drills.take(make_backup(statements, format, icu_database=True))
@@ -89,7 +91,9 @@ def test_a_substituted_database_locale_is_a_gap_if_it_rejects_rows(
     assert "lacks the ICU locale en-US" in str(row.warnings)
 
 
-def test_a_backup_of_17_with_icu_passes_without_gaps(drills: Drills, make_source: MakeSource) -> None:
+def test_drill_of_a_postgresql_17_icu_database_passes_without_gaps(
+    drills: Drills, make_source: MakeSource
+) -> None:
     source = make_source(17)
     source.server.drop_database(source.name)
     create = "CREATE DATABASE {} OWNER app TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'en-US'"
@@ -105,14 +109,16 @@ def test_a_backup_of_17_with_icu_passes_without_gaps(drills: Drills, make_source
     assert "ICU" not in str(row.warnings)
 
 
-def test_gaps_do_not_hide_invalid_rows(drills: Drills, make_backup: MakeBackup) -> None:
+def test_drill_with_icu_gaps_still_fails_on_rows_that_violate_a_constraint(
+    drills: Drills, make_backup: MakeBackup
+) -> None:
     row = drills.take(make_backup(INVALID_ROW + ICU_COLLATION, icu_database=True))
     assert (row.status, row.proof) == ("failed", "failed")
     assert "orders_n_check" in str(row.error)
     assert "ICU" not in str(row.error)
 
 
-def test_a_violated_text_constraint_fails_with_the_original_locale(
+def test_drill_in_the_original_locale_fails_on_a_violated_text_constraint(
     drills: Drills, make_backup: MakeBackup
 ) -> None:
     assert drills.take(make_backup(ICU_ORDER)).proof == "failed"
@@ -126,7 +132,7 @@ def test_a_violated_text_constraint_fails_with_the_original_locale(
         'INDEX public.words: text search configuration "pg_catalog.estonian" does not exist',
     ],
 )
-def test_other_missing_features_are_gaps(error: str) -> None:
+def test_drill_counts_missing_xml_lz4_or_text_search_support_as_gaps(error: str) -> None:
     assert (
         evaluate_drill(missing_extensions=[], errors=[error], compared=FingerprintComparison([], [])).proof
         == "partly"
@@ -134,7 +140,7 @@ def test_other_missing_features_are_gaps(error: str) -> None:
 
 
 @pytest.mark.parametrize(("locale_dependent", "proof"), [({"public.words"}, "partly"), (set(), "failed")])
-def test_text_partition_bounds_are_gaps_only_in_another_locale(
+def test_drill_counts_text_partition_bound_errors_as_gaps_only_in_another_locale(
     locale_dependent: set[str], proof: str
 ) -> None:
     error = 'TABLE ATTACH public.late: empty range bound specified for partition "late"'

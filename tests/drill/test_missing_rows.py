@@ -57,7 +57,7 @@ def test_excluding_unlogged_rows_as_advised_gives_a_clean_drill(drills: Drills, 
     assert drills.take(backup).proof == "proven"
 
 
-def test_only_selected_tables_on_a_standby_are_named(
+def test_unlogged_table_warning_names_only_tables_whose_data_a_standby_dump_selects(
     backups: Backups, standby: str, make_source: MakeSource
 ) -> None:
     (warning,) = backups.take(standby, {"exclude_tables": ["carts"]}).warnings

@@ -64,7 +64,7 @@ def create(server: servers.TestServer, statements: str) -> Source:
     [("pgvector", VECTORS, "plain", "30 rows in 1 table"), ("postgis", PLACES, "custom", "1 row in 1 table")],
     ids=["pgvector", "postgis"],
 )
-def test_add_ons_pass_without_gaps(
+def test_drills_of_pgvector_and_postgis_databases_pass_without_gaps(
     drills: Drills, add_on: str, statements: str, format: str, amount: str
 ) -> None:
     with add_ons.private_server(17, add_on) as server:
@@ -75,7 +75,7 @@ def test_add_ons_pass_without_gaps(
 
 
 @pytest.mark.parametrize("format", ["custom", "plain"])
-def test_objects_outside_the_selected_schemas_are_gaps(
+def test_drill_counts_dependencies_outside_the_dumped_schemas_as_gaps(
     drills: Drills, make_source: MakeSource, format: str
 ) -> None:
     source = as_superuser(make_source(17), SUPABASE)
@@ -103,13 +103,15 @@ def german() -> Iterator[Source]:
         yield as_superuser(Source(server, "shop", ""), PRICES)
 
 
-def test_the_locales_of_the_source_are_built(drills: Drills, german: Source, settings: Settings) -> None:
+def test_drill_builds_the_sources_libc_locales_and_passes_without_gaps(
+    drills: Drills, german: Source, settings: Settings
+) -> None:
     settings.FINGERPRINT = "full"
     row = drills.take(drills.restores.backups.take(german.url, {}))
     assert (row.error, row.warnings, row.proof) == (None, [], "proven")
 
 
-def test_a_locale_that_cannot_be_built_is_a_gap(
+def test_drill_passes_with_gaps_if_the_sources_locale_cannot_be_built(
     drills: Drills, german: Source, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(locales, "SOURCES", tmp_path / "nothing")
@@ -119,7 +121,9 @@ def test_a_locale_that_cannot_be_built_is_a_gap(
     assert "Install the package locales" in str(row.warnings)
 
 
-def test_money_in_a_backup_of_an_earlier_release_is_a_gap(drills: Drills, german: Source) -> None:
+def test_drill_has_a_gap_for_money_columns_if_the_backup_lacks_lc_monetary(
+    drills: Drills, german: Source
+) -> None:
     backup = drills.restores.backups.take(german.url, {"format": "plain"})
     del backup.manifest_dict["database"]["lc_monetary"]
     backup.save(update_fields=["manifest"])

@@ -48,7 +48,9 @@ def old(request: pytest.FixtureRequest, make_source: MakeSource) -> Source:
     return make_source(request.param, DDL)
 
 
-def test_an_old_server_is_backed_up_drilled_restored_and_migrated(drills: Drills, old: Source) -> None:
+def test_postgresql_12_and_13_sources_can_be_backed_up_drilled_restored_and_migrated(
+    drills: Drills, old: Source
+) -> None:
     restores, newest = drills.restores, servers.get(18)
     backup = restores.backups.take(old.url, {}, max_parallel=1)
     assert (backup.status, backup.error, backup.warnings) == ("completed", None, [])
@@ -63,7 +65,7 @@ def test_an_old_server_is_backed_up_drilled_restored_and_migrated(drills: Drills
     assert sample.rows(newest, restored) == sample.rows(newest, migrated) == sample.rows(old.server, old.name)
 
 
-def test_an_old_server_is_migrated_in_parallel(restores: Restores, old: Source) -> None:
+def test_postgresql_12_and_13_sources_can_be_migrated_in_parallel(restores: Restores, old: Source) -> None:
     newest, name = servers.get(18), restores.name()
     row = restores.migrate(MigrationOrder(old.url, restores.at(newest, name), "new", name, {}, {"jobs": 2}))
     assert completed(row).log.startswith("pgbr: method: parallel")
@@ -71,7 +73,9 @@ def test_an_old_server_is_migrated_in_parallel(restores: Restores, old: Source) 
 
 
 @pytest.mark.parametrize("mode", ["new", "replace", "existing"])
-def test_an_old_server_is_refused_as_a_target(restores: Restores, old: Source, mode: str) -> None:
+def test_postgresql_12_and_13_are_refused_as_restore_targets(
+    restores: Restores, old: Source, mode: str
+) -> None:
     backup = restores.backups.take(old.url, {})
     row = Failing(restores, old.server).take(
         backup, mode, {}, f"runs PostgreSQL {old.server.major}", "14 or newer"
@@ -79,7 +83,7 @@ def test_an_old_server_is_refused_as_a_target(restores: Restores, old: Source, m
     assert "--" not in row.error
 
 
-def test_adding_an_old_server_says_what_works(
+def test_adding_a_postgresql_12_or_13_database_notes_that_restores_need_14(
     backups: Backups, old: Source, capsys: pytest.CaptureFixture[str]
 ) -> None:
     call_command("add_database", "old", "--url", old.url, "--user", backups.user.username)
@@ -130,7 +134,7 @@ def test_a_backup_in_an_unknown_archive_format_gets_a_warning(
     assert "cannot restore archive format 1.17" in backup.warnings[0]
 
 
-def test_no_message_recommends_a_download_that_pgbr_cannot_do(tmp_path: Path) -> None:
+def test_errors_for_an_unknown_major_version_advise_system_packages_not_a_download(tmp_path: Path) -> None:
     with pytest.raises(NoClientTools, match="postgresql-client-99"):
         install_toolset(99, tmp_path)
     with pytest.raises(ClusterError, match="postgresql-99") as caught:

@@ -45,7 +45,7 @@ SELECT (SELECT "länge" FROM "größe"), (SELECT "wört" = 'süß' FROM "bücher
 
 
 @pytest.mark.parametrize("form", ["custom", "directory", "tar"])
-def test_more_large_objects_than_an_upload_may_have(
+def test_backup_with_more_large_objects_than_the_upload_limit_can_be_restored(
     restores: Restores, make_source: MakeSource, monkeypatch: pytest.MonkeyPatch, form: str
 ) -> None:
     monkeypatch.setattr(toc, "MAX_ENTRIES", 100)
@@ -66,7 +66,7 @@ def test_more_large_objects_than_an_upload_may_have(
     assert number(server, name, "SELECT to_regclass('omitted')") is None
 
 
-def test_a_longer_statement_than_an_upload_may_have(
+def test_statement_over_the_upload_size_limit_restores_from_a_backup_not_an_upload(
     restores: Restores, make_source: MakeSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(buffer, "MAX_STATEMENT_BYTES", 1 << 20)
@@ -80,7 +80,9 @@ def test_a_longer_statement_than_an_upload_may_have(
     assert number(source.server, name, "SELECT length(v) FROM t") == 3_000_000
 
 
-def test_latin_1_names_in_a_sql_ascii_database(drills: Drills, make_source: MakeSource) -> None:
+def test_latin_1_names_in_a_sql_ascii_database_survive_drill_restore_and_migration(
+    drills: Drills, make_source: MakeSource
+) -> None:
     restores, source = drills.restores, make_source(17)
     server = source.server
     server.drop_database(source.name)

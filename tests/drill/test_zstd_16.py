@@ -41,12 +41,12 @@ def zstd_backup(drills, make_source, settings, monkeypatch, tmp_path):
     return backup
 
 
-def test_it_passes_a_drill(drills, zstd_backup):
+def test_zstd_dump_from_postgresql_16_passes_a_drill_when_16_tools_lack_zstd(drills, zstd_backup):
     row = drills.take(zstd_backup)
     assert (row.status, row.error, row.proof) == ("completed", None, "proven")
 
 
-def test_it_is_restored_into_a_16_server(drills, zstd_backup, make_source):
+def test_zstd_dump_restores_into_postgresql_16_when_its_tools_lack_zstd(drills, zstd_backup, make_source):
     target = make_source(16)
     database = drills.restores.backups.register(target.url)
     row = drills.restores.take(database, zstd_backup, "empty", target.name)

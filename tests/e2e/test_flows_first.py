@@ -54,7 +54,7 @@ def add_by_parts(page: Page, shop: Server) -> None:
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(1280, "light"), (390, "dark")])
-def test_first_run(
+def test_first_user_fixes_a_wrong_password_backs_up_and_schedules_in_a_browser(
     site: Site, open_page: OpenPage, start_worker: Any, shop: Server, width: int, scheme: str
 ) -> None:
     page = counting(open_page(width, scheme))
@@ -118,7 +118,7 @@ def test_backing_up_with_options_shows_the_command_before_it_runs(
     assert BackupJob.objects.get().flags == flags
 
 
-def test_the_page_of_a_database_follows_its_backup(
+def test_database_page_shows_its_queued_backup_complete_without_a_reload(
     site: Site, open_page: OpenPage, start_worker: Any, shop: Server
 ) -> None:
     database = registered(shop)

@@ -23,7 +23,9 @@ def answer(route: Route) -> None:
 
 
 @pytest.mark.parametrize("action", ["click", "key"])
-def test_submitting_a_form_waits_for_the_whole_page_and_its_scripts(chromium: Browser, action: str) -> None:
+def test_browser_fixture_waits_for_the_whole_page_and_its_scripts_after_a_submit(
+    chromium: Browser, action: str
+) -> None:
     logged: list[str] = []
     with chromium.new_page() as page:
         page.route("**/*", answer)

@@ -107,7 +107,7 @@ def recover_dropped_table(page: Page) -> None:
     see_completed(page)
 
 
-def test_a_dropped_table_is_recovered_into_the_live_database_and_undone(
+def test_pitr_in_the_browser_recovers_a_dropped_table_in_place_and_can_be_undone(
     open_page: OpenPage, start_worker: StartWorker
 ) -> None:
     root = User.objects.create_superuser("root", password=PASSWORD)

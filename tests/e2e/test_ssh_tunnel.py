@@ -19,7 +19,7 @@ def press(page: Page, name: str) -> None:
     page.get_by_role("button", name=name, exact=True).first.click()
 
 
-def test_a_tunnel_from_a_generated_key_to_a_backup(
+def test_browser_sets_up_an_ssh_tunnel_confirms_a_changed_host_key_and_backs_up(
     sshd: Sshd, open_page: OpenPage, start_worker: StartWorker
 ) -> None:
     User.objects.create_superuser("root", password=PASSWORD)

@@ -54,7 +54,9 @@ def log_in(page: Page, subject: str) -> None:
     authorize(page, subject)
 
 
-def test_single_sign_on(open_page: OpenPage, chromium: Browser, site: Site, provider: Provider) -> None:
+def test_browser_sso_logs_in_links_accounts_and_rejects_replayed_or_foreign_tokens(
+    open_page: OpenPage, chromium: Browser, site: Site, provider: Provider
+) -> None:
     teams.create("Shop", by=User.objects.create_superuser("root", password=PASSWORD))
     page, callbacks = open_page(1280, "light"), list[str]()
     page.on("request", lambda sent: callbacks.append(sent.url) if "/sso/callback/" in sent.url else None)

@@ -13,7 +13,7 @@ from tests.sshd import running_sshd
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(1280, "light"), (390, "dark")])
-def test_presets_fill_in_the_form_and_a_failed_test_shows_one_error(
+def test_provider_presets_fill_in_the_storage_form_and_a_failed_test_shows_one_error(
     site: Site, open_page: OpenPage, width: int, scheme: str
 ) -> None:
     page = open_page(width, scheme)
@@ -61,7 +61,7 @@ def test_presets_fill_in_the_form_and_a_failed_test_shows_one_error(
     shot(page, "storage-failed")
 
 
-def test_each_type_shows_only_its_fields_and_sftp_confirms_the_host_key(
+def test_storage_form_shows_only_each_types_fields_and_confirms_the_sftp_host_key(
     site: Site, open_page: OpenPage
 ) -> None:
     page = open_page(1280, "light")

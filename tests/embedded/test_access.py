@@ -35,7 +35,7 @@ def known(home: Path) -> Connection:
 
 @pytest.mark.parametrize("over", ["socket", "tcp"])
 @pytest.mark.parametrize("user", ["pgbr", "postgres"])
-def test_wrong_and_missing_passwords_are_refused(known: Connection, over: str, user: str) -> None:
+def test_embedded_server_refuses_wrong_and_missing_passwords(known: Connection, over: str, user: str) -> None:
     host = known.host if over == "socket" else "127.0.0.1"
     with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
         connect(known, host=host, user=user, password="wrong", dbname="postgres")
@@ -43,7 +43,9 @@ def test_wrong_and_missing_passwords_are_refused(known: Connection, over: str, u
         connect(known, host=host, user=user, password="", passfile="/dev/null", dbname="postgres")
 
 
-def test_every_rule_of_admission_is_scram(home: Path, known: Connection) -> None:
+def test_embedded_server_uses_scram_for_all_hba_rules_and_stored_passwords(
+    home: Path, known: Connection
+) -> None:
     with connect(server.superuser(home)) as conn:
         methods = conn.execute("SELECT DISTINCT auth_method FROM pg_hba_file_rules").fetchall()
         stored = conn.execute(
@@ -53,7 +55,7 @@ def test_every_rule_of_admission_is_scram(home: Path, known: Connection) -> None
     assert stored == [("SCRAM-SHA-256$",)]
 
 
-def test_only_the_loopback_address_is_listened_on(known: Connection) -> None:
+def test_embedded_server_listens_only_on_the_loopback_address(known: Connection) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         probe.connect(("192.0.2.1", 9))  # sends nothing; tells our own address in the network
         ours = probe.getsockname()[0]
@@ -63,7 +65,9 @@ def test_only_the_loopback_address_is_listened_on(known: Connection) -> None:
         socket.create_connection((ours if ours != "127.0.0.1" else "127.0.0.2", known.port), 5)
 
 
-def test_secrets_and_data_are_for_their_owner_only(home: Path, known: Connection) -> None:
+def test_embedded_servers_secrets_data_and_logs_are_readable_only_by_their_owner(
+    home: Path, known: Connection
+) -> None:
     folder = home / "embedded"
     for name in ("connection.json", "superuser", "lock"):
         assert stat.S_IMODE((folder / name).stat().st_mode) == 0o600
@@ -73,7 +77,7 @@ def test_secrets_and_data_are_for_their_owner_only(home: Path, known: Connection
         assert stat.S_IMODE(log.stat().st_mode) == 0o600
 
 
-def test_passwords_show_neither_in_processes_nor_logs_nor_representations(
+def test_embedded_server_passwords_appear_in_no_command_line_log_or_repr(
     home: Path, known: Connection
 ) -> None:
     secrets = [known.password, (home / "embedded" / "superuser").read_text().strip()]
@@ -84,7 +88,7 @@ def test_passwords_show_neither_in_processes_nor_logs_nor_representations(
     assert not [secret for secret in secrets if secret in seen]
 
 
-def test_server_never_runs_as_root(home: Path, known: Connection) -> None:
+def test_embedded_server_never_runs_as_root(home: Path, known: Connection) -> None:
     owners = {Path(f"/proc/{pid}").stat().st_uid for pid in working_in(home / "embedded" / "data")}
     assert len(owners) == 1
     assert 0 not in owners

@@ -32,7 +32,7 @@ def manage(home: Path, *arguments: str, **environment: str) -> subprocess.Comple
     )
 
 
-def test_command_tells_where_state_lies_starts_and_stops(new_home: Path) -> None:
+def test_embedded_db_command_shows_the_data_directory_and_starts_and_stops(new_home: Path) -> None:
     before = embedded_db(new_home, "status")
     assert "no embedded database yet" in before.stdout
     assert str(new_home / "embedded" / "data") in before.stdout
@@ -48,7 +48,7 @@ def test_command_tells_where_state_lies_starts_and_stops(new_home: Path) -> None
     assert not server.status(new_home).running
 
 
-def test_command_refuses_to_start_beside_a_given_database(new_home: Path) -> None:
+def test_embedded_db_start_is_refused_when_database_url_is_set(new_home: Path) -> None:
     refused = embedded_db(
         new_home, "start", DATABASE_URL="postgresql://a:b@127.0.0.1:9/c", SECRET_KEY="k", ENCRYPTION_KEY="k"
     )
@@ -57,7 +57,7 @@ def test_command_refuses_to_start_beside_a_given_database(new_home: Path) -> Non
     assert not new_home.exists()
 
 
-def test_command_reports_trouble_in_one_line(new_home: Path) -> None:
+def test_embedded_db_start_reports_a_non_empty_data_directory_without_a_traceback(new_home: Path) -> None:
     data = new_home / "embedded" / "data"
     data.mkdir(parents=True)
     (data / "precious").touch()

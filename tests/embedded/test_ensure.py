@@ -23,7 +23,7 @@ from tests.embedded.conftest import (
 pytestmark = pytest.mark.slow
 
 
-def test_first_call_makes_a_database_of_our_own_and_the_next_one_is_quick(new_home: Path) -> None:
+def test_first_ensure_creates_the_embedded_database_and_later_calls_are_fast(new_home: Path) -> None:
     assert server.connection(new_home) is None
     first = server.ensure(new_home)
     assert server.connection(new_home) == first
@@ -36,7 +36,7 @@ def test_first_call_makes_a_database_of_our_own_and_the_next_one_is_quick(new_ho
     assert min(times) < 0.05
 
 
-def test_six_processes_at_once_share_one_server(new_home: Path) -> None:
+def test_six_concurrent_processes_share_one_embedded_server(new_home: Path) -> None:
     processes = [python(ENSURE, new_home) for _ in range(6)]
     ports = {output_of(process) for process in processes}
     known = server.connection(new_home)
@@ -64,14 +64,14 @@ def test_other_roles_cannot_connect_to_the_applications_database(home: Path) -> 
         connect(known, user="sample", password="sample")
 
 
-def test_data_are_synced_to_disk_and_checked(new_home: Path) -> None:
+def test_embedded_server_uses_fsync_data_checksums_utc_and_utf8(new_home: Path) -> None:
     wanted = {"fsync": "on", "data_checksums": "on", "TimeZone": "UTC", "server_encoding": "UTF8"}
     with connect(server.ensure(new_home)) as conn:
         found = {name: (conn.execute(f"SHOW {name}").fetchone() or ("",))[0] for name in wanted}
     assert found == wanted
 
 
-def test_stop_and_start_keep_data_and_port(home: Path) -> None:
+def test_embedded_server_keeps_its_data_and_port_across_a_restart(home: Path) -> None:
     first = server.ensure(home)
     leave_row(first)
     assert server.status(home).running
@@ -83,7 +83,7 @@ def test_stop_and_start_keep_data_and_port(home: Path) -> None:
     assert has_row(first)
 
 
-def test_lost_record_and_lost_superuser_password_are_made_again(home: Path) -> None:
+def test_corrupt_connection_file_and_lost_superuser_password_are_regenerated(home: Path) -> None:
     first = server.ensure(home)
     leave_row(first)
     (home / "embedded" / "connection.json").write_text("{")
@@ -98,7 +98,7 @@ def test_lost_record_and_lost_superuser_password_are_made_again(home: Path) -> N
 
 
 @pytest.mark.parametrize("name", ["it's a home, with spaces", "long/" + "x" * 120])
-def test_homes_with_awkward_and_long_paths(place: Path, name: str) -> None:
+def test_embedded_server_works_in_homes_with_quotes_spaces_and_long_paths(place: Path, name: str) -> None:
     known = server.ensure(place / name)
     assert len(f"{known.host}/.s.PGSQL.{known.port}") <= 107
     leave_row(known)
@@ -106,7 +106,7 @@ def test_homes_with_awkward_and_long_paths(place: Path, name: str) -> None:
     assert has_row(server.ensure(place / name))
 
 
-def test_folder_with_strange_content_is_left_alone(new_home: Path) -> None:
+def test_data_directory_with_foreign_files_is_refused_and_left_unchanged(new_home: Path) -> None:
     data = new_home / "embedded" / "data"
     data.mkdir(parents=True)
     (data / "precious").write_text("mine")
@@ -115,7 +115,7 @@ def test_folder_with_strange_content_is_left_alone(new_home: Path) -> None:
     assert [path.name for path in data.iterdir()] == ["precious"]
 
 
-def test_server_outlives_its_starter_and_holds_nothing_of_it(home: Path) -> None:
+def test_embedded_server_outlives_its_starter_and_inherits_no_pipes_or_locks(home: Path) -> None:
     starter = python(ENSURE, home)
     output_of(starter)  # ends only when no process holds the pipes any more
     assert server.status(home).running
@@ -124,7 +124,7 @@ def test_server_outlives_its_starter_and_holds_nothing_of_it(home: Path) -> None
     assert not [target for target in held if target.endswith(("/lock", "connection.json"))]
 
 
-def test_answer_waits_until_a_recovering_server_takes_connections(home: Path) -> None:
+def test_ensure_waits_until_a_server_in_crash_recovery_accepts_connections(home: Path) -> None:
     known = server.ensure(home)
     with connect(known) as victim, connect(known) as witness:
         kill(victim.info.backend_pid)

@@ -21,14 +21,16 @@ def user_home(tmp_path: Path) -> Path:
     return home
 
 
-def test_everything_that_root_creates_belongs_to_the_owner_of_the_home(user_home: Path) -> None:
+def test_key_files_that_root_creates_belong_to_the_owner_of_pgbr_home(user_home: Path) -> None:
     get_or_create_key(user_home, "secret")
 
     owners = {path.name: path.stat().st_uid for path in user_home.rglob("*")}
     assert owners == {"keys": UID, ".lock": UID, "secret": UID}
 
 
-def test_a_link_to_a_directory_of_another_user_is_refused(user_home: Path, tmp_path: Path) -> None:
+def test_keys_directory_symlinked_to_another_users_directory_is_refused(
+    user_home: Path, tmp_path: Path
+) -> None:
     other = tmp_path / "other"
     other.mkdir()
     (user_home / "keys").symlink_to(other)
@@ -40,7 +42,9 @@ def test_a_link_to_a_directory_of_another_user_is_refused(user_home: Path, tmp_p
     assert list(other.iterdir()) == []
 
 
-def test_a_link_to_a_directory_of_the_same_user_works(user_home: Path, tmp_path: Path) -> None:
+def test_keys_directory_symlinked_to_the_same_users_directory_is_accepted(
+    user_home: Path, tmp_path: Path
+) -> None:
     volume = tmp_path / "volume"
     volume.mkdir()
     os.chown(volume, UID, UID)
@@ -49,7 +53,7 @@ def test_a_link_to_a_directory_of_the_same_user_works(user_home: Path, tmp_path:
     assert get_or_create_key(user_home, "secret") == (volume / "secret").read_text().strip()
 
 
-def test_a_link_in_place_of_the_lock_is_not_followed(user_home: Path, tmp_path: Path) -> None:
+def test_symlink_in_place_of_the_key_lock_file_is_not_followed(user_home: Path, tmp_path: Path) -> None:
     other = tmp_path / "other"
     other.write_text("precious")
     (user_home / "keys").mkdir()

@@ -11,7 +11,9 @@ from pgbr.embedded import swap
 from pgbr.embedded.home import Config
 
 
-def test_each_step_is_synced_before_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_upgrade_fsyncs_each_step_of_the_data_directory_swap_before_the_next(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     config = Config(tmp_path)
     upgrade = swap.upgrade_dir(config)
     for data, major in ((config.data, "14"), (upgrade / "data", "17")):

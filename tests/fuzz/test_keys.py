@@ -21,7 +21,7 @@ moments = st.datetimes(datetime(1000, 1, 1), timezones=st.just(UTC))
 
 @examples(80)
 @given(names, names, moments, st.uuids(), st.uuids(), names)
-def test_keys_are_safe_in_every_storage(
+def test_object_paths_are_ascii_and_traversal_free_for_any_database_name(
     prefix: str, name: str, moment: datetime, job: UUID, claim: UUID, other: str
 ) -> None:
     key = object_key(prefix, name, moment, job, claim, "dump")

@@ -21,7 +21,9 @@ sizes = st.integers(1, 600)
 
 @examples(150)
 @given(values, banners, st.sampled_from(["\n", "\r\n", "\r\r\n"]), codecs, st.booleans(), sizes)
-def test_saving_is_undone(value: str, banner: str, ending: str, codec: str, mark: bool, size: int) -> None:
+def test_normalizing_a_dump_undoes_changed_encoding_line_endings_and_banners(
+    value: str, banner: str, ending: str, codec: str, mark: bool, size: int
+) -> None:
     original = dump(inserts(value))
     assume(codec == "utf-8" or not garbling_code_page(original.replace("\ufeff", "")))
     file = ("\ufeff" * mark + (banner + original).replace("\n", ending)).encode(codec)
@@ -39,7 +41,7 @@ def test_saving_is_undone(value: str, banner: str, ending: str, codec: str, mark
     ).map(b"".join),
     sizes,
 )
-def test_any_text_is_read_or_refused_alike_in_any_chunks(file: bytes, size: int) -> None:
+def test_text_dump_is_loaded_or_rejected_the_same_way_for_any_chunk_size(file: bytes, size: int) -> None:
     def outcome(size: int) -> object:
         try:
             return load(file, size)

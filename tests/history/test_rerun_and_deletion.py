@@ -66,7 +66,7 @@ def test_a_rerun_into_a_storage_that_is_gone_says_so(database: Database, nas: St
         rerun_job(old, by=database.user)
 
 
-def test_what_cannot_run_again_is_refused(database: Database) -> None:
+def test_rerun_is_refused_for_unfinished_jobs_and_removed_databases(database: Database) -> None:
     running = ended(database, status="failed")
     BackupJob.objects.filter(id=running).update(status="running")
     with pytest.raises(ServiceError, match=r"has not finished\. Cancel it"):
@@ -80,7 +80,7 @@ def test_what_cannot_run_again_is_refused(database: Database) -> None:
         rerun_job(old, by=database.user)
 
 
-def test_cancelling_what_has_ended_says_how_it_ended(database: Database) -> None:
+def test_cancelling_a_finished_job_raises_an_error_with_its_final_status(database: Database) -> None:
     job_id = ended(database)
     with pytest.raises(ServiceError, match=f"Job {job_id} has already finished with status failed"):
         services.cancel_job(job_id, by=database.user)

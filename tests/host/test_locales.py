@@ -49,14 +49,14 @@ def test_a_locale_with_a_modifier_is_built_even_if_the_cache_is_unusable(tmp_pat
     assert run_in_locale(["locale", "charmap"], "de_DE@euro", tmp_path / "built") == "ISO-8859-15\n"
 
 
-def test_names_without_sources_are_reported_and_write_nothing(tmp_path):
+def test_unknown_or_malformed_locale_names_are_reported_and_write_no_files(tmp_path):
     names = {"xx_XX.UTF-8", "en_US.none", "../en_US", "--help", "en_US\0", "x" * 300, "English_Canada.1252"}
     assert locales.provide(names, tmp_path / "built", tmp_path / "cache") == names
     assert list(tmp_path.iterdir()) == []
     assert "has no definition of xx_XX.UTF-8" in locales.advice("xx_XX.UTF-8")
 
 
-def test_a_host_without_the_sources_is_told_the_package(tmp_path, monkeypatch):
+def test_host_without_locale_sources_is_advised_to_install_the_locales_package(tmp_path, monkeypatch):
     monkeypatch.setattr(locales, "SOURCES", tmp_path)
     assert locales.provide(["sv_SE.UTF-8"], tmp_path / "built", tmp_path / "cache") == {"sv_SE.UTF-8"}
     assert "Install the package locales" in locales.advice("sv_SE.UTF-8")

@@ -35,14 +35,14 @@ def parser_of(name: str) -> CommandParser:
 
 
 @pytest.mark.parametrize(("former", "current"), COMMANDS.items())
-def test_a_former_command_is_the_current_one(former: str, current: str) -> None:
+def test_old_command_name_is_a_hidden_alias_of_the_current_command(former: str, current: str) -> None:
     assert type(load_command_class("jobs", former)) is type(load_command_class("jobs", current))
     assert help_text.exists(former)
     assert former not in help_text.overview()
     assert current in help_text.overview()
 
 
-def test_a_former_command_runs_from_the_shell(manage: Call, superuser) -> None:
+def test_old_command_name_and_flag_still_work_from_the_shell(manage: Call, superuser) -> None:
     storage = Storage.objects.create(
         user=superuser, name="nas", kind="folder", folder="/srv/nas", seal_to="age1" + "q" * 58
     )
@@ -68,7 +68,7 @@ def test_a_former_flag_means_the_same_and_is_hidden(line: str, former: str, curr
 
 
 @pytest.mark.parametrize("line", ["discover main --register crm --all", "encrypt_storage --stop --new-key"])
-def test_a_former_flag_excludes_what_the_current_one_does(line: str) -> None:
+def test_old_flag_has_the_same_mutual_exclusions_as_the_current_flag(line: str) -> None:
     name, *words = line.split()
 
     with pytest.raises(CommandError, match="not allowed with"):

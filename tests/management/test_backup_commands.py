@@ -39,7 +39,7 @@ def out(tmp_path: Path) -> Path:
     return tmp_path / "out"
 
 
-def test_list_filters_cover_queued_and_stored_backups(
+def test_list_backups_filters_apply_to_queued_and_stored_backups(
     call: Call, backup: BackupJob, finished_backup: FinishedBackup, other_user: User
 ) -> None:
     finished_backup(label="gone", trashed_at=timezone.now())
@@ -61,7 +61,9 @@ def test_list_filters_cover_queued_and_stored_backups(
     assert "is still queued" in call("pin_backup", queued["id"][:8]).err
 
 
-def test_pin_edit_delete_and_undelete(call: Call, backup: BackupJob) -> None:
+def test_commands_pin_edit_trash_undelete_and_permanently_delete_a_backup(
+    call: Call, backup: BackupJob
+) -> None:
     def run(name: str, *arguments: str) -> dict[str, Any]:
         (printed,) = call(name, str(backup.id)[:8], *arguments, "--json").objects
         return printed
@@ -95,7 +97,7 @@ def test_permanent_deletion_needs_confirmation_and_reports_what_remains(
     assert (said.code, said.objects[0]["deleted"], "object lock" in said.err) == (1, False, True)
 
 
-def test_a_download_is_private_recorded_and_overwrites_nothing(
+def test_download_backup_writes_mode_600_is_audited_and_needs_force_to_overwrite(
     call: Call, backup: BackupJob, out: Path
 ) -> None:
     (printed,) = call("download_backup", "latest:shop", "-o", str(out), "--json").objects
@@ -123,7 +125,9 @@ def test_a_download_is_private_recorded_and_overwrites_nothing(
     assert (path.read_bytes(), "age --decrypt" in said.err) == (CONTENT, True)
 
 
-def test_a_corrupt_copy_is_never_delivered(call: Call, backup: BackupJob, out: Path, tmp_path: Path) -> None:
+def test_download_backup_rejects_a_corrupt_copy_and_falls_back_to_an_intact_one(
+    call: Call, backup: BackupJob, out: Path, tmp_path: Path
+) -> None:
     first = backup.copies.get()
     Path(first.storage.folder, first.storage_key).write_bytes(CONTENT.lower())
     said = call("download_backup", str(backup.id), "-o", str(out / "shop.dump"))
@@ -143,7 +147,9 @@ def test_a_corrupt_copy_is_never_delivered(call: Call, backup: BackupJob, out: P
 
 
 @pytest.mark.django_db(transaction=True)  # Waiting resets a connection that is in a transaction.
-def test_a_prefix_is_unique_among_what_the_user_sees(call: Call, user: User, other_user: User) -> None:
+def test_job_id_prefix_must_be_unique_only_among_the_jobs_visible_to_the_user(
+    call: Call, user: User, other_user: User
+) -> None:
     mine, theirs = (uuid.UUID(f"abcd{digit}".ljust(32, "0")) for digit in "12")
     BackupJob.objects.create(id=mine, user=user, database_name="shop", status="cancelled")
     MigrationJob.objects.create(id=theirs, user=other_user, status="completed", log="pgbr: method: parallel")
@@ -184,7 +190,7 @@ def test_a_rerun_repeats_label_pin_and_expiry(call: Call, backup: BackupJob) -> 
         assert [payload.get(name) for name in ("label", "pin", "expire_days")] == expected
 
 
-def test_the_dashboard_takes_shows_and_finds_labels(
+def test_dashboard_sets_escapes_and_searches_backup_labels(
     client: Client, backup: BackupJob, superuser: User
 ) -> None:
     client.force_login(superuser)
@@ -205,7 +211,9 @@ def test_the_dashboard_takes_shows_and_finds_labels(
     assert "<dd>&lt;b&gt;next" in client.get(f"{listing}{job.id}/change/", follow=True).content.decode()
 
 
-def test_the_list_tells_a_trashed_copy_from_a_trashed_backup(call: Call, backup: BackupJob) -> None:
+def test_list_backups_distinguishes_a_trashed_copy_from_a_trashed_backup(
+    call: Call, backup: BackupJob
+) -> None:
     backup.copies.update(delete_after=timezone.now() + timedelta(days=1))
     for arguments in ([], ["--trash"]):
         assert "a copy is in trash until" in call("list_backups", *arguments).out
@@ -215,7 +223,7 @@ def test_the_list_tells_a_trashed_copy_from_a_trashed_backup(call: Call, backup:
     assert "  in trash until" in call("list_backups", "--trash").out
 
 
-def test_deleting_names_the_alert_that_pinned_a_backup(
+def test_delete_backup_error_names_the_anomaly_alert_that_pinned_the_backup(
     call: Call, backup: BackupJob, finished_backup: FinishedBackup
 ) -> None:
     alerted = finished_backup(alarm=["It shrank."], alarm_holds=backup.id)

@@ -35,7 +35,7 @@ def main(superuser: User, server: servers.TestServer) -> Database:
     return registration.register(superuser, "main", server.url(f"{MARK}main"), by=superuser)
 
 
-def test_lists_what_is_there_and_what_is_registered(call: Call, main: Database) -> None:
+def test_discover_lists_a_servers_databases_and_marks_those_already_added(call: Call, main: Database) -> None:
     said = call("discover", "main")
 
     lines = {line.split()[0]: line for line in said.out.splitlines() if line.startswith(MARK)}
@@ -47,7 +47,7 @@ def test_lists_what_is_there_and_what_is_registered(call: Call, main: Database) 
     assert Database.objects.count() == 1
 
 
-def test_json_is_one_object_a_database(call: Call, main: Database) -> None:
+def test_discover_json_prints_one_object_per_database(call: Call, main: Database) -> None:
     found = {one["name"]: one for one in call("discover", "main", "--json").objects}
 
     crm = found[f"{MARK}crm"]
@@ -57,7 +57,7 @@ def test_json_is_one_object_a_database(call: Call, main: Database) -> None:
     assert found[f"{MARK}locked"]["size"] is None
 
 
-def test_registers_the_named_ones_once(call: Call, main: Database) -> None:
+def test_discover_add_registers_each_named_database_only_once(call: Call, main: Database) -> None:
     said = call("discover", "main", "--add", f"{MARK}crm", f"{MARK}main", "--json")
 
     row = Database.objects.get(name=f"main-{MARK}crm")
@@ -68,7 +68,7 @@ def test_registers_the_named_ones_once(call: Call, main: Database) -> None:
     assert "already added" in again.out
 
 
-def test_all_means_all_that_the_login_can_use(call: Call, main: Database) -> None:
+def test_discover_all_adds_only_databases_that_the_role_can_connect_to(call: Call, main: Database) -> None:
     said = call("discover", "main", "--all")
 
     assert said.code == 0
@@ -81,7 +81,7 @@ def test_all_means_all_that_the_login_can_use(call: Call, main: Database) -> Non
     [("nowhere", "has no database"), (f"{MARK}locked", "CONNECT privilege")],
     ids=["nowhere", "locked"],
 )
-def test_what_is_not_there_or_not_usable_is_refused(
+def test_discover_add_adds_nothing_if_one_database_is_missing_or_inaccessible(
     call: Call, main: Database, name: str, expected: str
 ) -> None:
     said = call("discover", "main", "--add", f"{MARK}crm", name)
@@ -91,14 +91,16 @@ def test_what_is_not_there_or_not_usable_is_refused(
     assert Database.objects.count() == 1
 
 
-def test_unknown_connection_and_other_peoples_are_refused(call: Call, main: Database, user: User) -> None:
+def test_discover_rejects_an_unknown_database_and_another_users_database(
+    call: Call, main: Database, user: User
+) -> None:
     assert call("discover", "nowhere").code == 2
     said = call("discover", "main", "--user", user.username)
     assert said.code == 2
     assert "There is no database named 'main'" in said.err
 
 
-def test_control_characters_do_not_reach_the_terminal(
+def test_discover_escapes_control_characters_in_database_names(
     call: Call, main: Database, server: servers.TestServer
 ) -> None:
     server.create_database(f"{MARK}\x1b[31m")

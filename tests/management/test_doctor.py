@@ -28,7 +28,7 @@ def failures(said: Said) -> list[str]:
     return [finding["check"] for finding in said.objects if finding["status"] == "failed"]
 
 
-def test_a_healthy_instance_passes(call: Call, shop: str) -> None:
+def test_doctor_passes_on_a_healthy_instance(call: Call, shop: str) -> None:
     said = call("doctor", "--json")
 
     assert said.code == 0, failures(said)
@@ -38,7 +38,7 @@ def test_a_healthy_instance_passes(call: Call, shop: str) -> None:
     assert found(said, "migrations")["status"] == "ok"
 
 
-def test_missing_security_fixes_are_told_and_fail_nothing(
+def test_doctor_warns_of_missing_security_fixes_but_exits_with_0(
     call: Call, shop: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jobs.health.doctor.host.FIXED_IN", {17: 99})
@@ -47,7 +47,9 @@ def test_missing_security_fixes_are_told_and_fail_nothing(
     assert (said.code, found(said, "security fixes")["status"]) == (0, "warning")
 
 
-def test_every_failure_has_a_remedy(call: Call, superuser: User, settings: Settings, tmp_path: Path) -> None:
+def test_doctor_suggests_a_fix_for_each_failed_check(
+    call: Call, superuser: User, settings: Settings, tmp_path: Path
+) -> None:
     settings.PGBR_PG_BIN = [str(tmp_path / "nothing")]
     settings.BACKUP_FOLDER = Path("/proc/pgbr")
 
@@ -59,7 +61,9 @@ def test_every_failure_has_a_remedy(call: Call, superuser: User, settings: Setti
     assert str(tmp_path / "nothing") in json.dumps(said.objects)
 
 
-def test_a_server_that_does_not_answer_is_named(call: Call, make_database: Callable[..., Any]) -> None:
+def test_doctor_fails_for_an_unreachable_database_without_showing_its_password(
+    call: Call, make_database: Callable[..., Any]
+) -> None:
     make_database(f"postgresql://u:s3cret-pw@127.0.0.1:{free_port()}/x", "away")
 
     said = call("doctor", "--json")
@@ -69,7 +73,9 @@ def test_a_server_that_does_not_answer_is_named(call: Call, make_database: Calla
     assert "s3cret-pw" not in said.out
 
 
-def test_secrets_that_no_key_opens_are_named(call: Call, shop: str, settings: Settings) -> None:
+def test_doctor_names_the_secrets_that_the_master_key_cannot_decrypt(
+    call: Call, shop: str, settings: Settings
+) -> None:
     settings.ENCRYPTION_KEYS = [Fernet.generate_key().decode()]
 
     said = call("doctor", "--json")
@@ -79,7 +85,9 @@ def test_secrets_that_no_key_opens_are_named(call: Call, shop: str, settings: Se
     assert "ENCRYPTION_KEY" in found(said, "keys")["remedy"]
 
 
-def test_jobs_that_nobody_takes_are_trouble(call: Call, superuser: User, enqueue: Enqueue) -> None:
+def test_doctor_fails_if_jobs_are_queued_and_no_worker_serves_their_queue(
+    call: Call, superuser: User, enqueue: Enqueue
+) -> None:
     assert found(call("doctor", "--json"), "worker (backup)")["status"] == "warning"
     enqueue()
     assert found(call("doctor", "--json"), "worker (backup)")["status"] == "failed"
@@ -87,7 +95,7 @@ def test_jobs_that_nobody_takes_are_trouble(call: Call, superuser: User, enqueue
     assert found(call("doctor", "--json"), "worker (backup)")["status"] == "ok"
 
 
-def test_a_storage_without_its_bucket_is_trouble(call: Call, s3_storage: Storage) -> None:
+def test_doctor_fails_for_an_s3_storage_without_its_secret_key(call: Call, s3_storage: Storage) -> None:
     assert found(call("doctor", "--json"), "storage 'bucket'")["status"] == "ok"
     Storage.objects.filter(id=s3_storage.id).update(sealed_secret="")
 
@@ -96,7 +104,7 @@ def test_a_storage_without_its_bucket_is_trouble(call: Call, s3_storage: Storage
     assert (said.code, failures(said)) == (1, ["storage 'bucket'"])
 
 
-def test_a_database_of_its_own_that_is_away_is_one_finding(manage: Call) -> None:
+def test_doctor_reports_an_unreachable_metadata_database_as_a_single_failure(manage: Call) -> None:
     said = manage("doctor", "--json", DATABASE_URL=f"postgres://u:s3cret-pw@127.0.0.1:{free_port()}/x")
 
     assert (said.code, failures(said)) == (1, ["database"])
@@ -104,7 +112,7 @@ def test_a_database_of_its_own_that_is_away_is_one_finding(manage: Call) -> None
     assert "s3cret-pw" not in said.out + said.err
 
 
-def test_people_get_words(call: Call, shop: str) -> None:
+def test_doctor_prints_readable_text_without_the_json_flag(call: Call, shop: str) -> None:
     said = call("doctor")
 
     assert "ok     migrations: all applied" in said.out

@@ -47,7 +47,7 @@ def notified(user: User, job_id: str) -> tuple[dict[str, Any], str]:
     ], message.format_text(facts, row.at, "")
 
 
-def test_failed_statements_and_the_target_are_in_every_view(
+def test_cli_notifications_and_pages_show_a_restores_target_and_failed_statements(
     call: Call, superuser: User, make_target: MakeTarget, start_worker: StartWorker
 ) -> None:
     shop = make_target("shop", f"{DDL}; {UNRESTORABLE}")
@@ -82,7 +82,7 @@ def test_failed_statements_and_the_target_are_in_every_view(
             assert target in page, url
 
 
-def test_drills_report_their_result(
+def test_drill_results_appear_in_the_cli_webhook_and_schedule_health(
     call: Call, superuser: User, make_target: MakeTarget, start_worker: StartWorker
 ) -> None:
     shop = make_target("shop", DDL)

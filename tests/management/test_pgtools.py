@@ -3,7 +3,7 @@ from __future__ import annotations
 from tests.management.conftest import Call
 
 
-def test_list_shows_what_jobs_choose_from(call: Call) -> None:
+def test_pgtools_list_shows_installed_client_tools_and_their_compression_methods(call: Call) -> None:
     builds = [
         tools for tools in call("pgtools", "list", "--json").objects if "conda-forge" in tools["folder"]
     ]
@@ -13,7 +13,7 @@ def test_list_shows_what_jobs_choose_from(call: Call) -> None:
     assert builds[0]["folder"] in call("pgtools", "list").out
 
 
-def test_a_major_that_cannot_be_had_is_refused(call: Call) -> None:
+def test_pgtools_install_rejects_an_unsupported_major_version(call: Call) -> None:
     said = call("pgtools", "install", "9")
 
     assert said.code == 2

@@ -100,7 +100,7 @@ def small(make_source: MakeSource) -> Source:
 
 
 @pytest.mark.parametrize("major", [14, 17])
-def test_every_kind_of_object_arrives_by_default(
+def test_migration_is_parallel_by_default_and_copies_every_kind_of_object(
     restores: Restores, samples: Callable[[int], Source], monkeypatch: pytest.MonkeyPatch, major: int
 ) -> None:
     monkeypatch.setattr(parallel_plan, "MIN_BYTES", 0)
@@ -111,7 +111,9 @@ def test_every_kind_of_object_arrives_by_default(
     assert not restores.backups.scratch()
 
 
-def test_the_result_equals_that_of_a_single_pipe(restores: Restores, make_source: MakeSource) -> None:
+def test_parallel_migration_gives_the_same_schema_and_rows_as_a_single_pipe(
+    restores: Restores, make_source: MakeSource
+) -> None:
     source = make_source(17, TABLES + ORDER_MATTERS)
     execute(source, EVENT_TRIGGER)
     single = in_one_pipe(migrate(restores, source, jobs=1), "one job was requested")
@@ -128,7 +130,7 @@ def test_the_result_equals_that_of_a_single_pipe(restores: Restores, make_source
     assert number(source.server, owned, "SELECT count(*) FROM pg_event_trigger") == 0
 
 
-def test_independent_materialized_views_are_refreshed(restores: Restores, make_source: MakeSource) -> None:
+def test_parallel_migration_refreshes_materialized_views(restores: Restores, make_source: MakeSource) -> None:
     views = "CREATE MATERIALIZED VIEW z AS TABLE a; CREATE MATERIALIZED VIEW y AS TABLE z"
     source = make_source(17, TABLES + views)
     same(source.server, source, in_parallel(migrate(restores, source)))
@@ -142,7 +144,7 @@ def test_independent_materialized_views_are_refreshed(restores: Restores, make_s
         ({}, {"exclude_tables": ["a"]}, {"b": 2000}),
     ],
 )
-def test_selections_apply_to_every_stream(
+def test_parallel_migration_applies_table_filters_to_every_stream(
     restores: Restores, small: Source, dump: dict[str, Any], flags: dict[str, Any], rows: dict[str, int]
 ) -> None:
     name = in_parallel(migrate(restores, small, dump, **flags))
@@ -150,7 +152,7 @@ def test_selections_apply_to_every_stream(
     assert {one: number(small.server, name, f"SELECT count(*) FROM {one}") for one in tables} == rows
 
 
-def test_names_that_are_not_utf8_are_copied(restores: Restores) -> None:
+def test_parallel_migration_copies_tables_whose_names_are_not_utf8(restores: Restores) -> None:
     server, name = servers.get(17), restores.name()
     restores.made.append((server, name))
     create = sql.SQL("CREATE DATABASE {} TEMPLATE template0 ENCODING SQL_ASCII LOCALE 'C'")
@@ -163,7 +165,7 @@ def test_names_that_are_not_utf8_are_copied(restores: Restores) -> None:
     assert number(server, in_parallel(migrate(restores, source)), "SELECT count(*) FROM v") == 3000
 
 
-def test_extension_tables_are_locked_and_copied_once(
+def test_parallel_migration_copies_extension_tables_once_and_fails_on_waiting_ddl(
     restores: Restores, make_source: MakeSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, role = make_source(18, TABLES), f"extender_{uuid.uuid4().hex[:8]}"
@@ -209,7 +211,7 @@ def test_extension_tables_are_locked_and_copied_once(
             execute(source, f"DROP ROLE {role}")
 
 
-def test_changes_after_the_snapshot_are_not_copied(
+def test_parallel_migration_does_not_copy_changes_made_after_its_snapshot(
     restores: Restores, make_source: MakeSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = make_source(17, f"{TABLES} SELECT lo_from_bytea(77, 'old')")
@@ -232,7 +234,7 @@ def test_changes_after_the_snapshot_are_not_copied(
     assert number(source.server, name, "SELECT nextval('a_id_seq')") > 3000
 
 
-def test_ddl_that_blocks_the_start_of_the_streams_goes_first(
+def test_parallel_migration_falls_back_to_a_single_pipe_when_queued_ddl_blocks_it(
     restores: Restores, make_source: MakeSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = make_source(17, TABLES)
@@ -245,7 +247,7 @@ def test_ddl_that_blocks_the_start_of_the_streams_goes_first(
 @pytest.mark.parametrize(
     "change", ["TRUNCATE b; INSERT INTO b VALUES (1)", "DROP TABLE b", "CREATE TABLE c AS TABLE a"]
 )
-def test_ddl_just_before_the_locks_is_part_of_the_snapshot(
+def test_parallel_migration_includes_ddl_committed_just_before_it_locks_the_tables(
     restores: Restores, make_source: MakeSource, monkeypatch: pytest.MonkeyPatch, change: str
 ) -> None:
     source = make_source(17, TABLES)
@@ -261,7 +263,7 @@ def test_ddl_just_before_the_locks_is_part_of_the_snapshot(
     same(source.server, source, in_parallel(migrate(restores, source)))
 
 
-def test_a_pattern_that_selects_other_tables_is_noticed(
+def test_migration_uses_a_single_pipe_if_a_stream_pattern_selects_the_wrong_tables(
     restores: Restores, small: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transfer, "_patterns", lambda _: ("public.?",))
@@ -272,13 +274,13 @@ def test_a_pattern_that_selects_other_tables_is_noticed(
     ("flags", "reason"),
     [({"jobs": 0}, "the database is small"), ({"accept_errors": True}, "continues after errors")],
 )
-def test_the_log_says_why_a_single_pipe_ran(
+def test_migration_log_says_why_a_single_pipe_ran_instead_of_parallel_streams(
     restores: Restores, small: Source, flags: dict[str, Any], reason: str
 ) -> None:
     same(small.server, small, in_one_pipe(migrate(restores, small, **flags), reason))
 
 
-def test_a_source_with_few_connections_gets_a_single_pipe(
+def test_migration_uses_a_single_pipe_if_the_source_has_few_free_connections(
     restores: Restores, make_source: MakeSource
 ) -> None:
     source = make_source(17, TABLES)
@@ -286,7 +288,7 @@ def test_a_source_with_few_connections_gets_a_single_pipe(
     in_one_pipe(migrate(restores, source, url=source.url), "too few free connections")
 
 
-def test_a_check_that_reads_another_table_gets_a_single_pipe(
+def test_migration_uses_a_single_pipe_if_a_check_constraint_reads_another_table(
     restores: Restores, make_source: MakeSource
 ) -> None:
     check = """CREATE FUNCTION known(int) RETURNS bool LANGUAGE plpgsql STABLE AS
@@ -300,7 +302,7 @@ def test_a_check_that_reads_another_table_gets_a_single_pipe(
     [(14, "GENERATED ALWAYS AS (look(id)) STORED"), (17, "GENERATED ALWAYS AS (look(id)) STORED"),
      (17, "DEFAULT look(1) CHECK (look(id) IS NOT NULL)")],
 )  # fmt: skip
-def test_an_immutable_function_that_reads_another_table_gets_a_single_pipe(
+def test_migration_uses_a_single_pipe_if_an_immutable_function_reads_another_table(
     restores: Restores, make_source: MakeSource, major: int, column: str
 ) -> None:
     reader = f"""CREATE FUNCTION look(int) RETURNS text LANGUAGE plpgsql IMMUTABLE AS
@@ -311,7 +313,7 @@ def test_an_immutable_function_that_reads_another_table_gets_a_single_pipe(
 
 
 @pytest.mark.parametrize("jobs", [0, 4])
-def test_a_target_with_few_connections_gets_a_single_pipe(
+def test_migration_uses_a_single_pipe_if_the_target_has_few_free_connections(
     restores: Restores, small: Source, monkeypatch: pytest.MonkeyPatch, jobs: int
 ) -> None:
     monkeypatch.setattr(parallel_plan, "MIN_BYTES", 0)
@@ -328,7 +330,7 @@ def test_a_target_with_few_connections_gets_a_single_pipe(
 
 
 @pytest.mark.parametrize("major", [14, 17])
-def test_many_large_objects_keep_their_privileges_and_comments(
+def test_parallel_migration_keeps_privileges_and_comments_of_many_large_objects(
     restores: Restores, make_source: MakeSource, major: int
 ) -> None:
     objects = """DO $$ BEGIN FOR n IN 5000..5600 LOOP
@@ -344,7 +346,7 @@ def test_many_large_objects_keep_their_privileges_and_comments(
     assert number(source.server, name, listed) == number(source.server, source.name, listed)
 
 
-def test_jobs_give_up_the_transaction_only_for_a_temporary_database(
+def test_migration_into_an_existing_database_is_parallel_only_if_empty_and_requested(
     restores: Restores, small: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(parallel_plan, "MIN_BYTES", 0)

@@ -91,7 +91,7 @@ def require_nothing_running(server: servers.TestServer, job: uuid.UUID) -> None:
         ("rest", "--use-list", "pg_restore"),
     ],
 )
-def test_an_interruption_leaves_nothing(
+def test_interrupted_parallel_migration_leaves_the_target_unchanged_and_cleans_up(
     restores: Restores, source: Source, monkeypatch: pytest.MonkeyPatch, step: str, victim: str, words: str
 ) -> None:
     server, transfers = source.server, list[Transfer]()
@@ -137,7 +137,7 @@ def small(make_source: MakeSource) -> Source:
 
 
 @pytest.mark.parametrize("step", ["locks", "dumps", "list-0", "list-4", "list-5", "analyze", "swap"])
-def test_cancelling_at_a_short_step_leaves_nothing(
+def test_parallel_migration_cancelled_at_any_short_step_leaves_the_target_unchanged(
     restores: Restores, small: Source, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     """The lists are those of the definitions, of the rest, and of the materialized views."""
@@ -186,7 +186,7 @@ def test_cancelling_at_a_short_step_leaves_nothing(
      "migrate.transfer.Transfer._finish", "list-3", "list-4", "list-5",
      "restore.analyze._analyze_in_parallel", "restore.target.destination._swap"],
 )  # fmt: skip
-def test_another_worker_repeats_the_migration_of_a_killed_one(
+def test_parallel_migration_of_a_killed_worker_is_rerun_by_another_worker(
     restores: Restores, shop: Source, small: Source, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     """The lists hold the indexes, the rest and the materialized views."""

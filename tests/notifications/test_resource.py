@@ -22,11 +22,13 @@ from tests.schedules.monitor import Monitor
 HOOK = {"name": "ops", "type": "webhook", "address": "https://example.com/hunter2"}
 
 
-def test_the_schema_lists_every_type_and_event() -> None:
+def test_channel_schema_lists_every_channel_type_and_event() -> None:
     assert (list(get_args(ChannelType)), list(get_args(Event))) == (Channel.values, EventKind.values)
 
 
-def test_every_setting_survives_a_round_trip(user: User, make_schedule: MakeSchedule) -> None:
+def test_channel_recreated_from_its_settings_has_the_same_settings(
+    user: User, make_schedule: MakeSchedule
+) -> None:
     make_schedule("nightly")
     given = {
         "enabled": False,
@@ -46,7 +48,7 @@ def test_every_setting_survives_a_round_trip(user: User, make_schedule: MakeSche
     assert CHANNELS.generated_secret(second) == ""
 
 
-def test_a_channel_stays_limited_after_its_subjects_are_deleted(user: User, database: Database) -> None:
+def test_channel_filter_does_not_widen_when_its_databases_are_deleted(user: User, database: Database) -> None:
     first = CHANNELS.create(HOOK | {"databases": ["shop"]}, by=user)
     database.delete()
     assert CHANNELS.update(first, {"name": "renamed", "databases": []}, by=user).chosen == first.chosen
@@ -60,7 +62,9 @@ def test_a_channel_stays_limited_after_its_subjects_are_deleted(user: User, data
     assert CHANNELS.update(second, {"limit_if_empty": False}, by=user).chosen == []
 
 
-def test_repeating_an_update_writes_nothing_and_keeps_the_secret(user: User, database: Database) -> None:
+def test_repeating_a_channel_update_writes_nothing_and_keeps_the_secret(
+    user: User, database: Database
+) -> None:
     row = CHANNELS.create(HOOK, by=user)
     changes = HOOK | {"secret": "", "events": ["success", "failed", "failed"], "databases": ["shop", "shop"]}
     changed = CHANNELS.update(row, changes, by=user)
@@ -71,7 +75,9 @@ def test_repeating_an_update_writes_nothing_and_keeps_the_secret(user: User, dat
     assert not [each for each in queries if each["sql"].startswith(("UPDATE", "INSERT", "DELETE"))]
 
 
-def test_a_new_address_is_untested_and_secret(user: User, make_target: MakeTarget, sink: Monitor) -> None:
+def test_changing_a_channel_url_resets_its_test_state_and_does_not_reveal_the_url(
+    user: User, make_target: MakeTarget, sink: Monitor
+) -> None:
     row = make_target()
     CHANNELS.test(row, by=user)
     assert sink.paths == ["/ops"]
@@ -84,7 +90,7 @@ def test_a_new_address_is_untested_and_secret(user: User, make_target: MakeTarge
     assert "hunter2" not in json.dumps(described)
 
 
-def test_an_undecryptable_address_can_be_replaced(user: User, make_target: MakeTarget) -> None:
+def test_undecryptable_channel_url_can_be_replaced(user: User, make_target: MakeTarget) -> None:
     row = make_target(sealed_address="from another key")
     assert CHANNELS.describe(row)["destination"].startswith("unreadable")
     with pytest.raises(Conflict):
@@ -92,7 +98,9 @@ def test_an_undecryptable_address_can_be_replaced(user: User, make_target: MakeT
     assert CHANNELS.read(CHANNELS.update(row, HOOK, by=user))["address"] == HOOK["address"]
 
 
-def test_invalid_settings_are_named(user: User, make_target: MakeTarget, settings: Any) -> None:
+def test_invalid_channel_settings_are_refused_with_the_field_name(
+    user: User, make_target: MakeTarget, settings: Any
+) -> None:
     row, settings.EMAIL_HOST = make_target("taken"), ""
     cases: list[tuple[dict[str, Any], str, str]] = [
         ({"name": "taken"}, "name", "already exists"),
@@ -117,7 +125,9 @@ def test_invalid_settings_are_named(user: User, make_target: MakeTarget, setting
     assert NotificationTarget.objects.count() == 1
 
 
-def test_changes_need_the_admin_role_and_ownership(user: User, other_user: User, database: Database) -> None:
+def test_changing_channels_requires_the_admin_role_and_ownership(
+    user: User, other_user: User, database: Database
+) -> None:
     row = CHANNELS.create(HOOK, by=user)
     with pytest.raises(NotFound):
         CHANNELS.delete(row, by=other_user)

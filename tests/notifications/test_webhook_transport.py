@@ -111,7 +111,7 @@ def secure_sink(
         yield monitor
 
 
-def test_http_webhook_is_tunnelled_to_the_checked_address(
+def test_http_webhook_is_tunnelled_through_the_proxy_to_the_validated_ip_address(
     proxy: Proxy, sink: Monitor, port: int, send: Send
 ) -> None:
     send(f"http://hooks.test:{port}/ops")
@@ -129,7 +129,7 @@ def test_https_webhook_reaches_a_name_that_only_the_proxy_resolves(
     assert (proxy.targets, secure_sink.paths) == ([f"hooks.test:{proxy.upstream}"], ["/ops"])
 
 
-def test_tunnel_to_a_server_with_another_name_gets_no_request(
+def test_proxied_webhook_is_not_sent_if_the_certificate_names_another_host(
     proxy: Proxy, secure_sink: Monitor, send: Send
 ) -> None:
     with pytest.raises(RequestFailed, match="certificate verify failed"):
@@ -137,7 +137,7 @@ def test_tunnel_to_a_server_with_another_name_gets_no_request(
     assert secure_sink.calls == []
 
 
-def test_http_name_that_cannot_be_checked_is_not_given_to_the_proxy(
+def test_http_webhook_to_an_unresolvable_host_fails_without_reaching_the_proxy(
     proxy: Proxy, port: int, send: Send
 ) -> None:
     with pytest.raises(RequestFailed, match="unknown name"):
@@ -146,7 +146,7 @@ def test_http_name_that_cannot_be_checked_is_not_given_to_the_proxy(
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
-def test_forbidden_address_is_not_given_to_the_proxy(
+def test_webhook_to_a_forbidden_address_fails_without_reaching_the_proxy(
     proxy: Proxy, port: int, send: Send, monkeypatch: pytest.MonkeyPatch, scheme: str
 ) -> None:
     monkeypatch.setattr(http, "is_metadata_address", lambda address: address == "127.0.0.1")
@@ -156,7 +156,7 @@ def test_forbidden_address_is_not_given_to_the_proxy(
 
 
 @pytest.mark.parametrize("proxied", [True, False])
-def test_redirect_target_is_checked_again(
+def test_webhook_redirect_to_a_forbidden_address_is_refused(
     proxy: Proxy, sink: Monitor, send: Send, monkeypatch: pytest.MonkeyPatch, proxied: bool
 ) -> None:
     monkeypatch.setenv("NO_PROXY", "" if proxied else "127.0.0.1")
@@ -183,7 +183,7 @@ def test_health_check_ping_uses_the_proxy(proxy: Proxy, sink: Monitor, port: int
     assert (proxy.targets, sink.paths) == ([f"127.0.0.1:{port}"], ["/ping"])
 
 
-def test_standard_proxy_variables_are_ignored(
+def test_webhooks_ignore_the_standard_proxy_environment_variables(
     proxy: Proxy, sink: Monitor, send: Send, settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings.WEBHOOK_PROXY = ""

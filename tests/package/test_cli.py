@@ -54,7 +54,7 @@ def test_unlisted_django_commands_are_still_accepted():
 
 
 @pytest.mark.parametrize("arguments", [["--version"], ["version"], ["list_jobs", "--version"]])
-def test_version_is_that_of_pgbr(manage, arguments):
+def test_version_option_and_command_print_pgbrs_version(manage, arguments):
     assert manage(*arguments).stdout == f"pgbr {__version__}\n"
 
 
@@ -74,7 +74,7 @@ def test_an_unknown_command_gets_a_suggestion(manage, typed, meant):
     assert f"Did you mean {meant}?\nRun `python manage.py --help`" in done.stderr
 
 
-def test_messages_name_the_command_as_it_was_typed(manage):
+def test_usage_text_shows_the_command_as_it_was_invoked(manage):
     python = os.path.relpath(sys.executable, CHECKOUT)
 
     assert f"Usage: {python} manage.py COMMAND" in manage(python=python).stdout
@@ -102,7 +102,7 @@ def test_pages_name_the_command_without_absolute_paths(monkeypatch, typed, shown
     assert f"<code>{shown} doctor</code>" in render_to_string("500.html")
 
 
-def test_no_message_assumes_a_checkout():
+def test_no_message_hardcodes_manage_py_or_make_commands():
     assumes = re.compile(r"manage\.py \w|`make (run|demo|setup)`")
     found = [
         str(path) for path in (CHECKOUT / "templates").rglob("*.html") if assumes.search(path.read_text())
@@ -126,7 +126,7 @@ def test_doctor_reports_the_version():
     assert (first.subject, first.message) == ("version", f"pgbr {__version__}")
 
 
-def test_a_refusal_keeps_its_released_prefix(capsys, transactional_db):
+def test_refused_command_prints_its_error_with_the_prefix_refused(capsys, transactional_db):
     """Django prints the name of the exception's class, and scripts may match it."""
 
     class Command(PgbrCommand):

@@ -125,7 +125,7 @@ def installed(wheel):
     shutil.rmtree(root)
 
 
-def test_the_command_knows_its_version_and_its_name(installed):
+def test_installed_command_prints_its_version_and_the_name_it_was_invoked_by(installed):
     assert installed.output("pgbr", "--version") == f"pgbr {__version__}\n"
     assert "Usage: pgbr COMMAND" in installed.output("pgbr", "--help")
     assert "Usage: ../venv/bin/pgbr COMMAND" in installed.output("../venv/bin/pgbr", "--help")
@@ -175,7 +175,7 @@ def test_settings_follow_pgbr_home_and_xdg_data_home(installed):
         assert output.split() == [f"{other}/pgbr", "http://other.test"]
 
 
-def test_an_editable_install_is_a_checkout(tmp_path):
+def test_editable_install_is_treated_as_a_checkout_and_uses_its_templates(tmp_path):
     venvs.create_with_dependencies(tmp_path)
     venvs.install(tmp_path, "--no-deps", "--offline", "--no-build-isolation", "--editable", CHECKOUT)
     code = "from pgbr import paths; print(paths.INSTALLED, paths.TEMPLATES)"

@@ -48,7 +48,9 @@ def load(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Load:
         *("STORAGE_BUCKET=b\r\n".encode(name) for name in ("utf-16", "utf-16-le", "utf-16-be", "utf-32")),
     ],
 )
-def test_a_line_is_read(load: Load, content: str | bytes) -> None:
+def test_env_file_accepts_varied_quoting_spacing_comments_and_encodings(
+    load: Load, content: str | bytes
+) -> None:
     assert load(content)["ENVIRONMENT_STORAGE"]["bucket"] == "b"
     assert env_file.WARNINGS == []
 
@@ -69,7 +71,9 @@ def test_a_line_is_read(load: Load, content: str | bytes) -> None:
         ("METRICS_TOKEN=s3cret\0", None, "cannot be read"),
     ],
 )
-def test_a_doubtful_line_is_reported_by_number(load: Load, line: str, value: str | None, says: str) -> None:
+def test_ambiguous_env_file_line_gets_a_warning_with_its_number_but_not_its_value(
+    load: Load, line: str, value: str | None, says: str
+) -> None:
     load(f"# settings\n{line}\n")
     assert os.environ.get(line.partition("=")[0]) == value
     assert "TRASH_DAYS" not in os.environ
@@ -97,7 +101,7 @@ def test_a_doubtful_line_is_reported_by_number(load: Load, line: str, value: str
         f"DATABASE_URL = soon\nSECRET_KEY=s\nENCRYPTION_KEY={KEY}",
     ],
 )
-def test_an_unusable_line_that_was_skipped_before_does_not_stop_pgbr(load: Load, line: str) -> None:
+def test_invalid_env_file_line_that_older_releases_ignored_is_only_a_warning(load: Load, line: str) -> None:
     settings = load(f"TRASH_DAYS=3\n{line}")
     assert (settings["TRASH_DAYS"], settings["EMBEDDED_DATABASE"]) == (3, True)
     (warning,) = env_file.WARNINGS
@@ -105,24 +109,24 @@ def test_an_unusable_line_that_was_skipped_before_does_not_stop_pgbr(load: Load,
     assert "soon" not in warning
 
 
-def test_an_invalid_value_on_an_ordinary_line_still_stops_pgbr(load: Load) -> None:
+def test_invalid_value_on_a_standard_env_file_line_is_an_error(load: Load) -> None:
     with pytest.raises(ImproperlyConfigured, match="TRASH_DAYS"):
         load("TRASH_DAYS=soon")
 
 
-def test_a_newly_read_key_keeps_the_generated_one_for_decryption(load: Load) -> None:
+def test_formerly_ignored_encryption_key_line_keeps_the_generated_key_for_decryption(load: Load) -> None:
     (generated,) = load("")["ENCRYPTION_KEYS"]
     assert load(f"ENCRYPTION_KEY = {KEY}")["ENCRYPTION_KEYS"] == [KEY, generated]
 
 
-def test_a_newly_read_line_does_not_discard_the_keys_in_use(load: Load) -> None:
+def test_formerly_ignored_env_file_line_does_not_discard_the_keys_in_use(load: Load) -> None:
     new = "B" + KEY[1:]
     settings = load(f"ENCRYPTION_KEY={KEY}\nENCRYPTION_KEY = {new}\nSECRET_KEY=s\nSECRET_KEY =")
     assert (settings["ENCRYPTION_KEYS"][:2], settings["SECRET_KEY"]) == ([new, KEY], "s")
 
 
 @pytest.mark.parametrize("in_use", [True, False])
-def test_a_newly_read_line_does_not_switch_to_another_instance(
+def test_formerly_ignored_env_file_line_does_not_switch_a_used_home_or_database(
     load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, in_use: bool
 ) -> None:
     del os.environ["PGBR_HOME"]
@@ -135,13 +139,13 @@ def test_a_newly_read_line_does_not_switch_to_another_instance(
     assert len(env_file.WARNINGS) == 2 * in_use
 
 
-def test_a_value_in_an_unknown_encoding_is_refused(load: Load) -> None:
+def test_env_file_value_that_is_not_utf8_is_refused_with_its_line_number(load: Load) -> None:
     with pytest.raises(ImproperlyConfigured, match=r"\.env is not valid UTF-8 in line 2"):
         load(b"\nSTORAGE_PREFIX=gr\xf6\xdfe")
 
 
 @pytest.mark.parametrize("command", ["check", "doctor"])
-def test_warnings_appear_at_startup_and_in_doctor(tmp_path: Path, command: str) -> None:
+def test_env_file_warnings_appear_at_startup_and_in_doctor(tmp_path: Path, command: str) -> None:
     (tmp_path / ".env").write_text("STORAGE_BUCKET = b\nMETRICS_TOKEN s3cret\n", encoding="utf-16")
     variables = {
         "PGBR_ENV_FILE": str(tmp_path / ".env"),

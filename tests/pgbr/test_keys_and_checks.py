@@ -20,14 +20,14 @@ def _make(home: Path, name: str) -> str:
     return keys.get_or_create_key(home, name)
 
 
-def test_processes_that_start_at_once_agree_on_one_key(tmp_path: Path) -> None:
+def test_concurrent_processes_get_the_same_generated_encryption_key(tmp_path: Path) -> None:
     with multiprocessing.get_context("fork").Pool(6) as pool:
         made = pool.starmap(_make, [(tmp_path / "home", "encryption")] * 24, chunksize=1)
     assert len(set(made)) == 1
     Fernet(made[0])
 
 
-def test_keys_are_for_the_owners_eyes_and_stay(tmp_path: Path) -> None:
+def test_generated_key_files_are_reused_and_readable_only_by_their_owner(tmp_path: Path) -> None:
     secret = keys.get_or_create_key(tmp_path, "secret")
     assert len(secret) >= 50
     assert keys.get_or_create_key(tmp_path, "secret") == secret
@@ -38,7 +38,7 @@ def test_keys_are_for_the_owners_eyes_and_stay(tmp_path: Path) -> None:
     assert stat.S_IMODE((tmp_path / "keys").stat().st_mode) == 0o700
 
 
-def test_what_a_killed_process_left_half_written_does_not_become_the_key(tmp_path: Path) -> None:
+def test_key_generation_ignores_a_half_written_key_file(tmp_path: Path) -> None:
     (tmp_path / "keys").mkdir()
     (tmp_path / "keys" / "encryption.new").write_text("half a k")
     Fernet(keys.get_or_create_key(tmp_path, "encryption"))
@@ -51,7 +51,7 @@ def told(found: list[CheckMessage]) -> list[tuple[str | None, str, str]]:
     return [(message.id, message.msg, message.hint or "") for message in found]
 
 
-def test_missing_keys_are_told_with_the_command_that_makes_them(settings: Settings) -> None:
+def test_missing_encryption_key_error_gives_a_working_command_to_generate_one(settings: Settings) -> None:
     settings.SECRET_KEY, settings.ENCRYPTION_KEYS = "x", []
     [(number, message, hint)] = told(checks.check_keys())
     assert (number, message) == ("pgbr.E002", "ENCRYPTION_KEY is required when DATABASE_URL is set.")
@@ -62,7 +62,7 @@ def test_missing_keys_are_told_with_the_command_that_makes_them(settings: Settin
     assert checks.check_keys() == []
 
 
-def test_a_command_without_keys_beside_a_database_url_names_both_and_does_not_start(tmp_path: Path) -> None:
+def test_database_url_without_secret_key_and_encryption_key_fails_and_names_both(tmp_path: Path) -> None:
     told = subprocess.run(
         [sys.executable, "manage.py", "check"],
         cwd=CHECKOUT,
@@ -86,7 +86,7 @@ def test_a_command_without_keys_beside_a_database_url_names_both_and_does_not_st
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_key_that_is_none_is_told_by_its_place_and_not_shown(settings: Settings) -> None:
+def test_invalid_encryption_key_is_reported_by_position_without_its_value(settings: Settings) -> None:
     settings.ENCRYPTION_KEYS = [Fernet.generate_key().decode(), "s3cret-but-wrong"]
     [(number, message, _)] = told(checks.check_keys())
     assert number == "pgbr.E003"
@@ -94,11 +94,11 @@ def test_a_key_that_is_none_is_told_by_its_place_and_not_shown(settings: Setting
     assert "s3cret" not in message
 
 
-def test_good_settings_have_nothing_to_tell(settings: Settings) -> None:
+def test_valid_settings_pass_the_key_timing_and_storage_checks(settings: Settings) -> None:
     assert checks.check_keys() == checks.check_timings() == checks.check_storage() == []
 
 
-def test_timings_that_would_take_healthy_jobs_away_are_refused(settings: Settings) -> None:
+def test_stale_seconds_too_close_to_heartbeat_seconds_fails_the_system_check(settings: Settings) -> None:
     settings.HEARTBEAT_SECONDS, settings.STALE_SECONDS = 15, 20
     [(number, message, _)] = told(checks.check_timings())
     assert number == "pgbr.E004"
@@ -106,14 +106,14 @@ def test_timings_that_would_take_healthy_jobs_away_are_refused(settings: Setting
     assert "HEARTBEAT_SECONDS (15)" in message
 
 
-def test_a_bucket_without_keys_is_refused(settings: Settings) -> None:
+def test_bucket_without_a_secret_access_key_fails_the_system_check(settings: Settings) -> None:
     settings.ENVIRONMENT_STORAGE = {"access_key_id": "k", "secret_access_key": ""}
     [(number, _, hint)] = told(checks.check_storage())
     assert number == "pgbr.E005"
     assert "_FILE" in hint
 
 
-def test_plain_http_to_the_outside_is_a_warning_on_deployment(settings: Settings) -> None:
+def test_public_base_url_without_https_causes_a_deployment_warning(settings: Settings) -> None:
     settings.BASE_URL = "http://pgbr.example.com"
     assert told(checks.check_base_url())[0][0] == "pgbr.W001"
     settings.BASE_URL = "https://pgbr.example.com"

@@ -45,13 +45,15 @@ def archive(definition: str) -> DatabaseSettings:
         ),
     ],
 )
-def test_an_archives_statement_is_rebuilt_for_the_target(written: str, expected: str) -> None:
+def test_database_settings_and_grants_in_an_archive_are_rebuilt_for_the_target(
+    written: str, expected: str
+) -> None:
     found = archive(written)
     assert (statements(found), found.complete) == ([expected], True)
 
 
 @pytest.mark.parametrize("written", ["DROP DATABASE other;", "GRANT boss TO eve;", "ALTER DATABASE;"])
-def test_other_statements_are_not_run_and_are_reported(written: str) -> None:
+def test_unexpected_sql_in_database_properties_is_dropped_and_marked_incomplete(written: str) -> None:
     found = archive(written)
     assert (statements(found), found.complete) == ([], False)
 
@@ -67,5 +69,7 @@ def test_other_statements_are_not_run_and_are_reported(written: str) -> None:
         ({"settings": [1], "role_settings": {"eve": 2}, "privileges": "all"}, []),
     ],
 )
-def test_a_manifests_values_stay_text(section: dict[str, Any], expected: list[str]) -> None:
+def test_database_settings_from_a_manifest_are_quoted_and_malformed_ones_ignored(
+    section: dict[str, Any], expected: list[str]
+) -> None:
     assert statements(from_manifest({"owner": "ada", **section})) == expected

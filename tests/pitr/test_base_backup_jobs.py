@@ -88,14 +88,14 @@ def end_next_job(status):
     return QueuedJob.objects.latest("completed_at").completed_at
 
 
-def test_concurrent_requests_share_one_job(transactional_db, server):
+def test_concurrent_base_backup_requests_share_one_job(transactional_db, server):
     assert len(set(at_once(4, lambda: request_base_backup(server, "A gap.")))) == 1
     assert TimelineLine.objects.get().detail == "A gap."
     (running,) = claim("backup", 5, "tests")
     assert enqueue_base_backup(server, by=server.user) == running.id
 
 
-def test_failures_are_retried_after_a_growing_pause(server):
+def test_failed_base_backups_are_retried_with_increasing_backoff(server):
     request_base_backup(server, "first")
     for pause in (*RETRY_PAUSES, RETRY_PAUSES[-1]):
         failed_at = end_next_job("failed")
@@ -107,7 +107,7 @@ def test_failures_are_retried_after_a_growing_pause(server):
     assert QueuedJob.objects.filter(status="pending", run_at__lte=Now(), last_error=None).exists()
 
 
-def test_user_skips_the_pause_after_a_cancellation(server):
+def test_manual_base_backup_skips_the_backoff_after_a_cancelled_one(server):
     cancel_job(request_base_backup(server, "first"), by=server.user)
     retry = request_base_backup(server, "again")
     due = QueuedJob.objects.filter(id=retry, run_at__lte=Now())
@@ -120,14 +120,14 @@ def test_user_skips_the_pause_after_a_cancellation(server):
 
 
 @pytest.mark.parametrize("state", [{"enabled": False}, {"database": None}, {"system_identifier": ""}])
-def test_server_that_is_not_ready_takes_none(server, state):
+def test_base_backup_is_refused_for_a_disabled_or_unchecked_pitr_server(server, state):
     PitrServer.objects.update(**state)
     assert request_base_backup(server, "due") is None
     with pytest.raises(Conflict, match=r"is disabled|has not passed"):
         enqueue_base_backup(server, by=server.user)
 
 
-def test_command_needs_a_superuser(server, user):
+def test_enqueue_base_backup_requires_a_superuser_and_queues_one_job(server, user):
     with pytest.raises(Refused, match="requires a superuser"):
         run_command("enqueue_base_backup", "shop", "--user", "ada")
     with pytest.raises(Forbidden):
@@ -147,7 +147,7 @@ def test_rerun_takes_another_base_backup(server, base):
         rerun_job(base.id, by=server.user)
 
 
-def test_it_is_never_restored_as_a_dump(server, base):
+def test_base_backup_cannot_be_restored_drilled_or_browsed_as_a_dump(server, base):
     order = RestoreOrder(server.database, "new", "copy", backup=base)
     for attempt in (
         lambda: enqueue_restore(order, by=server.user),
@@ -159,7 +159,7 @@ def test_it_is_never_restored_as_a_dump(server, base):
             attempt()
 
 
-def test_it_never_counts_as_a_backup_of_a_database(server, base):
+def test_base_backup_does_not_count_as_a_backup_of_the_database_with_the_same_name(server, base):
     with pytest.raises(NotFound):
         find_backup(server.user, "latest:shop")
     assert not matching_backups(server.user, database="shop").exists()
@@ -171,7 +171,7 @@ def test_it_never_counts_as_a_backup_of_a_database(server, base):
     assert delete_selection(chosen, by=server.user).last_good == ["shop"]
 
 
-def test_only_an_unlimited_superuser_sees_it(server, base):
+def test_base_backups_are_hidden_from_non_superusers_and_limited_tokens(server, base):
     owner = server.user
     enqueue_base_backup(server, by=owner)
 
@@ -187,7 +187,7 @@ def test_only_an_unlimited_superuser_sees_it(server, base):
     assert read_page(owner, FeedFilter(), size=10).entries == []
 
 
-def test_limited_token_gets_no_events_about_it(server):
+def test_viewer_token_gets_no_live_events_about_base_backups(server):
     job_id = enqueue_base_backup(server, by=server.user)
     messages = [StreamMessage("1", JobEvent("backup", "progress", str(job_id)))]
     for role, expected in (("viewer", []), ("admin", messages)):
@@ -195,7 +195,7 @@ def test_limited_token_gets_no_events_about_it(server):
         assert TokenFilter(acting_as(token), token).apply(messages) == expected
 
 
-def test_it_cannot_be_deleted_pinned_or_expired_while_intact(server, base):
+def test_intact_base_backup_cannot_be_deleted_pinned_or_expired_manually(server, base):
     by = server.user
     for attempt in (
         lambda: trash.move_to_trash(base, by=by),
@@ -211,7 +211,7 @@ def test_it_cannot_be_deleted_pinned_or_expired_while_intact(server, base):
     trash.move_to_trash(base, by=by)
 
 
-def test_verification_checks_only_its_checksum(server, base, tmp_path):
+def test_verifying_a_base_backup_checks_only_its_checksum(server, base, tmp_path):
     assert verify_copy(base.copies.get()) == VerifyResult("")
     (tmp_path / base.storage_key).chmod(0o600)
     (tmp_path / base.storage_key).write_bytes(CONTENT.upper())
@@ -219,7 +219,7 @@ def test_verification_checks_only_its_checksum(server, base, tmp_path):
     assert base.copies.get().state == "failed"
 
 
-def test_pages_offer_only_what_applies(server, base, client):
+def test_base_backup_pages_offer_rerun_but_no_restore_drill_pin_or_delete(server, base, client):
     client.force_login(server.user)
 
     def url(action):
@@ -238,7 +238,7 @@ def test_pages_offer_only_what_applies(server, base, client):
         assert "is a base backup" in client.get(url(action), follow=True).text
 
 
-def test_progress_names_its_phases(server):
+def test_base_backup_progress_shows_the_checkpoint_and_copying_phases(server):
     enqueue_base_backup(server, by=server.user)
     QueuedJob.objects.update(run_at=Now() - timedelta(minutes=1))
     (job,) = claim("backup", 1, "tests")

@@ -58,7 +58,7 @@ def started(pg_ctl, path):
         tools.run("pg_ctl", "-D", path, "-m", "immediate", "stop", account=server_account())
 
 
-def test_the_directory_is_at_the_point_and_neither_archives_nor_subscribes(
+def test_recovered_data_directory_is_at_the_target_with_archiving_and_subscribers_off(
     transactional_db, source, superuser, tmp_path, destination, call
 ):
     archived = source.cluster.log / "archived.txt"
@@ -105,7 +105,7 @@ def test_the_directory_is_at_the_point_and_neither_archives_nor_subscribes(
     assert ActivityEvent.objects.filter(action="recover server", object_name="main").count() == 1
 
 
-def test_a_failed_write_leaves_no_directory(tmp_path, monkeypatch):
+def test_full_disk_while_writing_a_recovered_data_directory_leaves_no_directory(tmp_path, monkeypatch):
     class Server:
         data = tmp_path / "data"
 
@@ -121,7 +121,7 @@ def test_a_failed_write_leaves_no_directory(tmp_path, monkeypatch):
     assert not (tmp_path / "new").exists()
 
 
-def test_refusals_and_failures_leave_the_destination_alone(user, superuser, tmp_path, call):
+def test_refused_or_failed_recover_server_leaves_the_destination_unchanged(user, superuser, tmp_path, call):
     server = recorded_server(superuser)
     assert retention._may_delete(server)
     (tmp_path / "mine").write_text("data")

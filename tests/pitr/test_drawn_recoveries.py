@@ -28,12 +28,12 @@ class DrawnSource(Protected):
         self.follower.lsn -= self.follower.lsn % self.follower.size
 
 
-def test_at_most_ten_of_a_hundred_draws_lack_a_build_feature():
+def test_at_most_10_of_100_random_server_configs_need_a_missing_build_feature():
     assert 0 < sum(draws.draw(seed).lacks_feature for seed in range(100)) <= 10
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_recovery_returns_the_same_binary_values(
+def test_recovery_of_a_server_with_random_settings_returns_identical_binary_values(
     seed, transactional_db, superuser, tmp_path, settings, monkeypatch
 ):
     print(drawn := draws.draw(seed))  # pytest shows it after a failure.

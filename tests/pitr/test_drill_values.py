@@ -84,7 +84,7 @@ def drill(shop):
     return row
 
 
-def test_a_sample_of_every_kind_of_table_is_compared_without_superuser_rights(shop):
+def test_pitr_drill_compares_sample_rows_of_every_kind_of_table_as_a_non_superuser(shop):
     shop.run(AWKWARD)
     shop.run(UNTRUSTED)
     shop.admin("ALTER DATABASE shop SET array_nulls = off")
@@ -102,7 +102,7 @@ def test_a_sample_of_every_kind_of_table_is_compared_without_superuser_rights(sh
     assert status_with_problems(shop.server)["tested"]
 
 
-def test_a_load_under_the_sources_lc_monetary_fails_the_drill(shop, monkeypatch):
+def test_pitr_drill_fails_if_lc_monetary_makes_money_values_load_incorrectly(shop, monkeypatch):
     monkeypatch.setattr(FormatCheck, "_loadable", lambda _self, _written, source: source)
     shop.source.create_database("german")
     shop.admin(f"ALTER DATABASE german SET lc_monetary = '{GERMAN}'")
@@ -121,7 +121,7 @@ def test_a_load_under_the_sources_lc_monetary_fails_the_drill(shop, monkeypatch)
     assert not status_with_problems(shop.server)["tested"]
 
 
-def test_what_the_worker_cannot_load_is_named_and_not_counted(shop, monkeypatch):
+def test_pitr_drill_passes_with_gaps_and_names_tables_and_locales_it_cannot_test(shop, monkeypatch):
     shop.admin(
         """CREATE EXTENSION file_fdw;
         CREATE FUNCTION size(text) RETURNS int IMMUTABLE LANGUAGE internal AS 'textlen';

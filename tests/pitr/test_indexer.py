@@ -61,7 +61,7 @@ def switch(conn: psycopg.Connection) -> None:
     conn.execute("SELECT pg_switch_wal()")
 
 
-def test_each_commit_is_counted_once_wherever_ranges_end(source, conn, tmp_path):
+def test_wal_indexer_counts_each_commit_once_regardless_of_range_boundaries(source, conn, tmp_path):
     follower = Follower(source, tmp_path, SEGMENT)
     times = [commit(conn) for _ in range(8)]
     conn.execute("BEGIN; INSERT INTO ledger VALUES (2); ROLLBACK")
@@ -76,7 +76,7 @@ def test_each_commit_is_counted_once_wherever_ranges_end(source, conn, tmp_path)
     assert ranges[-1].records_end_lsn == ranges[-1].end_lsn
 
 
-def test_record_that_spans_segments_is_not_whole_until_its_end(source, conn, tmp_path):
+def test_wal_record_that_spans_segments_is_indexed_only_once_its_end_arrives(source, conn, tmp_path):
     switch(conn)
     follower = Follower(source, tmp_path, SEGMENT)
     conn.execute("SELECT pg_logical_emit_message(true, 'long', repeat('x', %s))", [2 * SEGMENT])
@@ -91,7 +91,7 @@ def test_record_that_spans_segments_is_not_whole_until_its_end(source, conn, tmp
     assert len(list((tmp_path / "index").iterdir())) == 1
 
 
-def test_open_segment_is_indexed_up_to_its_last_whole_record(source, conn, tmp_path):
+def test_partial_wal_segment_is_indexed_up_to_its_last_complete_record(source, conn, tmp_path):
     switch(conn)
     follower = Follower(source, tmp_path, SEGMENT)
     start, partial = segment_start(follower.lsn, SEGMENT), tmp_path / "open.partial"
@@ -115,7 +115,7 @@ def test_open_segment_is_indexed_up_to_its_last_whole_record(source, conn, tmp_p
     assert index(ends[1], ends[1]).end_lsn == ends[1]
 
 
-def test_text_that_resembles_a_record_is_ignored(source, conn, tmp_path):
+def test_wal_indexer_ignores_user_text_that_imitates_a_pg_waldump_line(source, conn, tmp_path):
     switch(conn)
     follower = Follower(source, tmp_path, SEGMENT)
     line = (
@@ -159,7 +159,7 @@ class Archive:
         )
 
 
-def test_time_after_the_last_commit_is_reachable_and_one_before_the_backup_is_refused(source, conn, tmp_path):
+def test_target_time_maps_to_the_last_commit_before_it_unless_before_the_base_backup(source, conn, tmp_path):
     archive = Archive(source, conn, tmp_path)
     first, first_end = commit(conn), flushed_lsn(source)
     switch(conn)
@@ -183,7 +183,7 @@ def test_time_after_the_last_commit_is_reachable_and_one_before_the_backup_is_re
 
 
 @pytest.mark.parametrize("fault", ["missing", "damaged"])
-def test_gap_fails_instead_of_ending_recovery_early(source, conn, tmp_path, fault):
+def test_missing_or_corrupt_wal_segment_fails_instead_of_ending_recovery_early(source, conn, tmp_path, fault):
     archive = Archive(source, conn, tmp_path)
     commit(conn)
     commit(conn)
@@ -203,7 +203,7 @@ def test_gap_fails_instead_of_ending_recovery_early(source, conn, tmp_path, faul
         archive.stop(at=last)
 
 
-def test_drop_database_stops_before_the_database_is_marked_invalid(source, conn, tmp_path):
+def test_drop_database_recovery_point_is_where_the_database_is_marked_invalid(source, conn, tmp_path):
     conn.execute("CREATE DATABASE doomed")
     follower = Follower(source, tmp_path, SEGMENT)
     conn.execute("VACUUM FREEZE ledger")  # This also updates pg_database in place.
@@ -218,7 +218,7 @@ def test_drop_database_stops_before_the_database_is_marked_invalid(source, conn,
     assert (drop.name, drop.lsn) == ("doomed", parse_lsn(marked.split("lsn: ")[1].split(",")[0]))
 
 
-def test_commit_with_an_earlier_time_does_not_pull_in_a_later_one(tmp_path):
+def test_recovery_stops_at_the_first_commit_past_the_target_despite_unordered_times(tmp_path):
     class Scan:
         def records(self):
             for number, second in enumerate((2, 1, 4, 3), 1):

@@ -29,7 +29,7 @@ def advised_time(error):
 
 
 @pytest.mark.slow
-def test_latest_has_the_last_commit_of_a_running_source_in_every_interface(
+def test_recovery_to_latest_includes_the_last_commit_and_works_in_cli_api_and_form(
     transactional_db, superuser, source, shop, call, client, monkeypatch
 ):
     run(source, "CREATE TABLE orders (id int)", "ALTER TABLE orders OWNER TO app")
@@ -72,7 +72,7 @@ def test_latest_has_the_last_commit_of_a_running_source_in_every_interface(
     assert "does not stream the server" in page
 
 
-def test_latest_is_refused_if_a_gap_precedes_the_newest_wal(superuser):
+def test_recovery_to_latest_is_refused_if_a_gap_precedes_the_newest_wal(superuser):
     server = recorded_server(superuser, enabled=False)
     end = WalFile.objects.get().complete_until
     record_segment(server, 3)
@@ -81,7 +81,7 @@ def test_latest_is_refused_if_a_gap_precedes_the_newest_wal(superuser):
     assert resolve_time(server, advised_time(refusal.value)).at == end
 
 
-def test_latest_is_refused_if_a_base_backup_is_newer_than_the_wal(superuser):
+def test_recovery_to_latest_is_refused_if_a_base_backup_is_newer_than_the_wal(superuser):
     server, other = recorded_server(superuser, enabled=False), recorded_server(superuser, "other")
     later = {"consistent_at": timezone.now(), "start_lsn": 5 * SEGMENT, "end_lsn": 5 * SEGMENT + 100}
     BaseBackup.objects.filter(server=other).update(server=server, **later)
@@ -90,14 +90,14 @@ def test_latest_is_refused_if_a_base_backup_is_newer_than_the_wal(superuser):
     assert plan_recovery(server, at=resolve_time(server, advised_time(refusal.value)).at)
 
 
-def test_latest_of_a_lost_source_warns_of_wal_that_was_lost_after_it(superuser):
+def test_recovery_to_latest_warns_of_an_unreachable_source_and_a_later_wal_gap(superuser):
     server = recorded_server(superuser)
     WalGap.objects.create(server=server, reason="A file is corrupt.", detected_at=timezone.now())
     (warning,) = resolve_time(server, "latest").warnings
     assert ("cannot be reached" in warning, warning.endswith("A file is corrupt.")) == (True, True)
 
 
-def test_latest_reads_all_wal_even_if_its_times_precede_the_base_backup_or_go_back(superuser):
+def test_recovery_to_latest_plans_all_wal_even_if_its_timestamps_go_backwards(superuser):
     server = recorded_server(superuser, enabled=False)
     last = record_segment(server, 2)
     for files in (WalFile.objects.filter(pk=last.pk), WalFile.objects.all()):
@@ -105,7 +105,7 @@ def test_latest_reads_all_wal_even_if_its_times_precede_the_base_backup_or_go_ba
         assert plan_recovery(server, at=resolve_time(server, "latest").at).files[-1] == last
 
 
-def test_latest_needs_a_window(superuser):
+def test_recovery_to_latest_is_refused_without_a_recovery_window(superuser):
     server = recorded_server(superuser, enabled=False)
     WalFile.objects.all().delete()
     with pytest.raises(Conflict, match="no recovery window"):

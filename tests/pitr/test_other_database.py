@@ -17,7 +17,7 @@ def source():
         yield server
 
 
-def test_a_dropped_database_replaces_another_only_if_that_is_named(
+def test_recovering_a_dropped_database_over_another_requires_an_explicit_target_name(
     transactional_db, source, superuser, tmp_path
 ):
     shop, api = Protected(source, superuser, tmp_path), client_for(superuser)

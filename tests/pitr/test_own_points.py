@@ -23,7 +23,7 @@ TEMPORARY = temporary_database_name(uuid4(), uuid4())
 
 
 @pytest.mark.slow
-def test_a_young_table_is_recovered_and_the_recoveries_leave_no_points(
+def test_short_lived_table_is_recovered_and_pgbrs_own_drops_add_no_recovery_points(
     transactional_db, shop, source, superuser
 ):
     def run(*statements):
@@ -54,7 +54,7 @@ def test_a_young_table_is_recovered_and_the_recoveries_leave_no_points(
     assert list(RecoveryPoint.objects.all()) == [point]
 
 
-def test_stored_points_of_pgbrs_objects_are_not_listed(superuser, client):
+def test_recovery_points_for_pgbrs_own_temporary_and_undo_objects_are_not_listed(superuser, client):
     server, now = recorded_server(superuser), timezone.now()
     own = [
         ("shop", UNDO),

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.slow
 MONTH = timedelta(days=30)
 
 
-def test_what_retention_keeps_is_recovered_without_the_source_and_the_metadata(
+def test_pitr_data_left_by_retention_is_recovered_after_losing_source_and_metadata(
     transactional_db, make_source, source, shop, superuser, tmp_path
 ):
     key, storage = age.generate_key(), stored.folder_storage(tmp_path / "storage")

@@ -40,7 +40,7 @@ def shop(transactional_db, source, superuser, tmp_path) -> Protected:
     return protected
 
 
-def test_table_returns_despite_the_lock_of_its_drop_and_others_keep_later_rows(shop, call):
+def test_dropped_or_truncated_table_is_recovered_and_other_tables_keep_later_rows(shop, call):
     # The statements differ only in the recovery point and in whether the table must be created.
     statement, kind = ("DROP TABLE", "drop_table") if shop.source.major % 4 else ("TRUNCATE", "truncate")
     before = datetime.now(UTC)
@@ -66,7 +66,7 @@ def test_table_returns_despite_the_lock_of_its_drop_and_others_keep_later_rows(s
     assert shop.run("SELECT to_regclass('orders') IS NULL" if kind == "drop_table" else NOTES) in ([True], [])
 
 
-def test_dropped_database_returns_although_the_drop_precedes_its_commit(shop, call):
+def test_dropped_database_is_recovered_with_a_warning_about_unlogged_tables(shop, call):
     shop.source.drop_database("shop")
     shop.store()
 
@@ -100,7 +100,7 @@ def test_a_parallel_restore_adds_no_recovery_points(shop):
     assert [str(point) for point in RecoveryPoint.objects.all()] == ["TRUNCATE public.orders"]
 
 
-def test_a_temporary_database_adds_no_recovery_points(shop):
+def test_truncate_and_drop_of_pgbrs_temporary_database_add_no_recovery_points(shop):
     shop.store()
     RecoveryPoint.objects.all().delete()  # The first segment has the drops of earlier tests.
     name = temporary_database_name(uuid4(), uuid4())
@@ -113,7 +113,7 @@ def test_a_temporary_database_adds_no_recovery_points(shop):
     assert not RecoveryPoint.objects.exists()
 
 
-def test_a_point_in_another_database_does_not_replace_the_connection_by_default(shop, call):
+def test_recovery_point_in_another_database_requires_an_explicit_target_name(shop, call):
     shop.source.create_database("crm")
     shop.source.drop_database("crm")
     shop.store()
@@ -132,7 +132,7 @@ def test_a_point_in_another_database_does_not_replace_the_connection_by_default(
     assert call(*command, "--as", "crm").code == 0
 
 
-def test_a_missing_table_suggests_an_earlier_time(shop):
+def test_recovering_a_table_that_was_already_dropped_suggests_an_earlier_time(shop):
     shop.run("DROP TABLE orders")
     row = shop.attempt(shop.store(), "shop", mode="existing", flags={"tables": ["orders"]})
     assert "an earlier time" in row.error

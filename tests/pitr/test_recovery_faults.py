@@ -68,7 +68,7 @@ def stored_path(key: str) -> Path:
     return Path(settings.BACKUP_FOLDER, key)
 
 
-def test_time_is_exact_to_the_microsecond_and_wal_is_fetched_as_replay_needs_it(shop, call, monkeypatch):
+def test_recovery_time_is_exact_to_the_microsecond_and_wal_is_fetched_on_demand(shop, call, monkeypatch):
     for number in range(3, 8):
         shop.admin("SELECT pg_switch_wal()")
         shop.run(f"INSERT INTO orders VALUES ({number})")
@@ -96,7 +96,7 @@ def test_time_is_exact_to_the_microsecond_and_wal_is_fetched_as_replay_needs_it(
     assert datetime.fromisoformat(row.recovery["last_commit_at"]) == last_commit
 
 
-def test_requests_are_refused_before_a_job_exists(shop, call, user):
+def test_invalid_or_unconfirmed_recovery_requests_are_refused_without_queueing_a_job(shop, call, user):
     shop.run("CREATE UNLOGGED TABLE cache (id int)")
     end = str(shop.store())
     early = str(BaseBackup.objects.get().consistent_at - timedelta(microseconds=1))
@@ -124,7 +124,7 @@ def test_requests_are_refused_before_a_job_exists(shop, call, user):
     assert not QueuedJob.objects.filter(queue="restore").exists()
 
 
-def test_recent_time_waits_for_its_wal_and_replacing_survives_a_retry(shop, monkeypatch):
+def test_recovery_waits_for_recent_wal_and_a_retry_does_not_swap_databases_again(shop, monkeypatch):
     shop.store()
     shop.run("INSERT INTO orders VALUES (3)")
     at = now()
@@ -153,7 +153,7 @@ def test_recent_time_waits_for_its_wal_and_replacing_survives_a_retry(shop, monk
         rerun_job(row.id, by=shop.user)
 
 
-def test_source_configuration_roles_locales_and_prepared_locks_do_not_matter(unsaved):
+def test_recovery_works_despite_unusual_source_config_roles_locales_and_prepared_locks(unsaved):
     shop, marker = unsaved, unsaved.source.cluster.data.parent / "ran"
     shop.admin(f"ALTER SYSTEM SET recovery_end_command = 'touch {marker}'")
     shop.admin("ALTER SYSTEM SET shared_preload_libraries = absent")
@@ -188,7 +188,7 @@ def test_source_configuration_roles_locales_and_prepared_locks_do_not_matter(uns
     assert not marker.exists()
 
 
-def test_missing_extension_is_named_and_unlogged_tables_keep_their_live_rows(shop):
+def test_recovery_names_a_missing_extension_and_keeps_live_rows_of_unlogged_tables(shop):
     shop.admin(
         "CREATE EXTENSION ltree; CREATE TABLE paths AS SELECT 'a.b'::ltree AS path;"
         "UPDATE pg_proc SET probin = '$libdir/absent' WHERE probin = '$libdir/ltree'"
@@ -226,7 +226,7 @@ def test_encrypted_recovery_creates_missing_roles_and_is_hidden_from_the_targets
     assert (row.user, QueuedJob.objects.get(id=row.id).sealed_key) == (shop.user, "")
 
 
-def test_time_inside_a_drop_database_finds_the_database_intact(shop):
+def test_recovery_to_a_time_during_drop_database_returns_the_intact_database(shop):
     shop.source.drop_database("shop")
     shop.run("CREATE TEMPORARY TABLE later ()", "postgres")
     at = shop.store()
@@ -239,7 +239,7 @@ def test_time_inside_a_drop_database_finds_the_database_intact(shop):
     assert 'no database "shop" at that moment' in shop.attempt(at, "other").error
 
 
-def test_lost_wal_or_a_corrupt_base_backup_fails_instead_of_ending_early(shop, monkeypatch):
+def test_recovery_with_lost_wal_or_a_corrupt_base_backup_fails_instead_of_ending_early(shop, monkeypatch):
     for number in (3, 4, 5):
         shop.admin("SELECT pg_switch_wal()")
         shop.run(f"INSERT INTO orders VALUES ({number})")
@@ -320,7 +320,7 @@ def server_pid() -> int | None:
     return next((each.pid for each in found if each), None)
 
 
-def test_killed_worker_leaves_no_server(shop, start_worker):
+def test_worker_killed_during_a_recovery_leaves_no_temporary_server_or_directory(shop, start_worker):
     shop.enqueue(shop.store())
     shop.server.enabled = False
     shop.server.save()

@@ -27,7 +27,7 @@ def shop(transactional_db, superuser, tmp_path, settings):
         yield Protected(source, superuser, tmp_path)
 
 
-def test_the_locale_of_the_server_the_database_or_the_role_changes_no_value(shop, superuser):
+def test_recovery_keeps_money_values_under_server_database_or_role_lc_monetary(shop, superuser):
     source = shop.source
     source.create_database("yen")
     shop.admin(f"ALTER DATABASE yen SET lc_monetary = '{JAPANESE}'")
@@ -60,7 +60,7 @@ def test_the_locale_of_the_server_the_database_or_the_role_changes_no_value(shop
     assert shop.run("SELECT '12,50'::money::numeric::text", "euro_copy") == ["12.50"]
 
 
-def test_a_check_that_needs_the_fraction_digits_of_the_source_fails_and_the_advice_works(shop):
+def test_check_constraint_that_depends_on_lc_monetary_fails_recovery_with_working_advice(shop):
     shop.admin(f"ALTER DATABASE shop SET lc_monetary = '{JAPANESE}'")
     shop.run(
         "CREATE TABLE prices (price money CHECK (price::numeric >= 50)); INSERT INTO prices VALUES (1999)"

@@ -36,7 +36,7 @@ def saved(server):
     return row.recovery_settings
 
 
-def test_the_command_adds_keeps_and_removes_them(server, call):
+def test_enable_pitr_adds_keeps_and_removes_recovery_settings(server, call):
     def change(*arguments):
         return call("enable_pitr", "shop", *arguments, *([] if server.enabled else ["--no-enable"]))
 
@@ -52,7 +52,7 @@ def test_the_command_adds_keeps_and_removes_them(server, call):
     assert saved(server) == PRELOAD
 
 
-def test_the_api_replaces_them(server, superuser):
+def test_api_patch_replaces_recovery_settings_and_refuses_invalid_ones(server, superuser):
     api, path = client_for(superuser), "/pitr/servers/shop"
     api.patch(path, {"recovery_settings": {"work_mem": "8MB"}})
     assert api.patch(path, {"recovery_settings": PRELOAD}).json()["recovery_settings"] == PRELOAD
@@ -62,7 +62,7 @@ def test_the_api_replaces_them(server, superuser):
     assert saved(server) == PRELOAD
 
 
-def test_the_form_shows_them_as_it_reads_them(server, superuser, client):
+def test_recovery_settings_round_trip_through_the_pitr_settings_form(server, superuser, client):
     client.force_login(superuser)
     url = reverse("pitr-settings", args=[server.pk])
     assert url in client.get(server_path(server)).text
@@ -80,7 +80,7 @@ def test_the_form_shows_them_as_it_reads_them(server, superuser, client):
     assert saved(server) == wanted
 
 
-def test_a_file_sets_exports_and_removes_them(superuser, apply, call):
+def test_config_file_sets_exports_and_removes_recovery_settings(superuser, apply, call):
     line = 'recovery_settings = { shared_preload_libraries = "a, b", "x.y" = "1" }\n'
     assert apply(f"{SHOP}[pitr.shop]\n{line}").code == 0
     assert PitrServer.objects.get().recovery_settings == PRELOAD | {"x.y": "1"}
@@ -92,7 +92,7 @@ def test_a_file_sets_exports_and_removes_them(superuser, apply, call):
     assert "recovery_settings" not in call("export_config").out
 
 
-def test_an_import_takes_none_from_the_storage_and_its_server_accepts_them(superuser, tmp_path, call):
+def test_import_ignores_recovery_settings_in_the_storage_but_they_can_be_set_later(superuser, tmp_path, call):
     storage = stored.folder_storage(tmp_path)
     server = stored.make_server(superuser, storage)
     write_description(server)

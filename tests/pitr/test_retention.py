@@ -54,7 +54,9 @@ def add_job(server: PitrServer, queue: str) -> QueuedJob:
     return QueuedJob.objects.create(user=server.user, queue=queue, payload={"pitr_server_id": str(server.pk)})
 
 
-def test_the_newest_base_backup_before_the_cutoff_stays_with_all_later_wal(server: PitrServer) -> None:
+def test_retention_keeps_the_newest_base_backup_before_the_cutoff_and_all_later_wal(
+    server: PitrServer,
+) -> None:
     put_base(server, 18.5)
     kept = [put_base(server, 21.5, start=20.5), put_base(server, 27.5)]
     put_days(server, 18, 29)
@@ -73,7 +75,7 @@ def test_the_newest_base_backup_before_the_cutoff_stays_with_all_later_wal(serve
     assert stored.stored_keys(server) == {f"{key}{end}" for key in recorded for end in ("", ".json")}
 
 
-def test_nothing_more_expires_while_streaming_is_broken(server: PitrServer) -> None:
+def test_retention_keeps_the_last_recovery_window_while_wal_streaming_is_broken(server: PitrServer) -> None:
     for at in (1.5, 2.5, 9.5):
         put_base(server, at)
     put_days(server, 1, 9)
@@ -82,7 +84,9 @@ def test_nothing_more_expires_while_streaming_is_broken(server: PitrServer) -> N
     assert spans(server) == [(2.5, 10)]
 
 
-def test_a_window_before_a_gap_stays_until_a_newer_one_is_old_enough(server: PitrServer) -> None:
+def test_retention_keeps_the_window_before_a_wal_gap_until_a_newer_one_is_old_enough(
+    server: PitrServer,
+) -> None:
     put_base(server, 1.5)
     put_days(server, 1, 2)
     put_base(server, 25.5)
@@ -94,7 +98,7 @@ def test_a_window_before_a_gap_stays_until_a_newer_one_is_old_enough(server: Pit
     assert (spans(server), segments(server)[0]) == ([(25.5, 30)], 25)
 
 
-def test_a_damaged_base_backup_never_displaces_an_intact_one(server: PitrServer) -> None:
+def test_retention_keeps_an_intact_base_backup_when_the_newer_one_is_corrupt(server: PitrServer) -> None:
     put_base(server, 19.5)
     BackupCopy.objects.filter(backup=put_base(server, 21.5).backup).update(state="failed")
     put_days(server, 19, 29)
@@ -102,7 +106,9 @@ def test_a_damaged_base_backup_never_displaces_an_intact_one(server: PitrServer)
     assert spans(server) == [(19.5, 30)]
 
 
-def test_wal_stays_for_a_missing_base_backup_and_a_new_one_is_requested(server: PitrServer) -> None:
+def test_retention_keeps_the_wal_of_a_missing_base_backup_and_requests_a_new_backup(
+    server: PitrServer,
+) -> None:
     server.database = Database.objects.create(user=server.user, name="shop")
     server.save()
     put_base(server, 19.5)
@@ -116,7 +122,9 @@ def test_wal_stays_for_a_missing_base_backup_and_a_new_one_is_requested(server: 
     assert spans(server) == [(19.5, 30)]
 
 
-def test_a_branch_keeps_the_base_backup_that_it_shares(server: PitrServer) -> None:
+def test_retention_keeps_a_parent_timelines_base_backup_while_a_new_timeline_needs_it(
+    server: PitrServer,
+) -> None:
     put_base(server, 1.5)
     put_base(server, 3.5)  # on the abandoned branch
     put_days(server, 1, 4)
@@ -144,7 +152,9 @@ def test_wal_without_a_base_backup_expires_unless_one_is_running(server: PitrSer
     assert segments(server) == [3], "the receiver resumes from the newest segment"
 
 
-def test_nothing_is_deleted_during_a_recovery_or_while_disabled(server: PitrServer) -> None:
+def test_wal_retention_deletes_nothing_during_a_recovery_or_while_pitr_is_disabled(
+    server: PitrServer,
+) -> None:
     put_base(server, 18.5)
     put_base(server, 21.5)
     put_wal(server, 18, 18.5, 18.5)
@@ -157,7 +167,7 @@ def test_nothing_is_deleted_during_a_recovery_or_while_disabled(server: PitrServ
     assert (prune_due(), stored.stored_keys(server), spans(server)) == (0, before, [(18.5, 30)])
 
 
-def test_a_hold_stops_a_round_that_has_begun_and_then_expires(
+def test_retention_hold_blocks_wal_pruning_already_in_progress_until_it_expires(
     server: PitrServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put_base(server, 18.5)
@@ -179,14 +189,16 @@ def test_a_hold_stops_a_round_that_has_begun_and_then_expires(
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_hold_is_renewed(server: PitrServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wal_retention_hold_is_renewed_while_it_is_held(
+    server: PitrServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(retention, "HOLD_RENEWAL_SECONDS", 0.05)
     with hold_retention(server):
         PitrServer.objects.update(pruned_at=None)
         until(PitrServer.objects.filter(pruned_at__gt=timezone.now()).exists, "the hold is renewed")
 
 
-def test_a_pinned_base_backup_stays_and_missing_wal_expires_like_any(server: PitrServer) -> None:
+def test_retention_keeps_a_pinned_base_backup_and_expires_missing_wal_normally(server: PitrServer) -> None:
     BackupJob.objects.filter(id=put_base(server, 18.5).backup_id).update(pinned=True)
     put_base(server, 21.5)
     files = put_days(server, 18, 29)
@@ -196,7 +208,7 @@ def test_a_pinned_base_backup_stays_and_missing_wal_expires_like_any(server: Pit
     assert (BaseBackup.objects.count(), segments(server)) == (2, list(range(21, 30)))
 
 
-def test_upkeep_deletes_superseded_parts_after_a_delay(server: PitrServer) -> None:
+def test_upkeep_deletes_superseded_partial_wal_files_after_a_delay(server: PitrServer) -> None:
     assert "jobs.pitr.retention.prune_due" in {path for path, _, _ in settings.UPKEEP_DUTIES}
     put_wal(server, 1, 1.5, 29)
     whole = put_wal(server, 1, 2, 30)
@@ -208,7 +220,7 @@ def test_upkeep_deletes_superseded_parts_after_a_delay(server: PitrServer) -> No
 
 
 @pytest.mark.parametrize("transient", [False, True])
-def test_a_failed_deletion_keeps_its_row_and_is_retried(
+def test_failed_wal_file_deletion_keeps_its_record_and_is_retried(
     server: PitrServer, monkeypatch: pytest.MonkeyPatch, transient: bool
 ) -> None:
     def refuse(self: LocalStore, key: str) -> None:
@@ -226,7 +238,9 @@ def test_a_failed_deletion_keeps_its_row_and_is_retried(
     assert prune(server) == 1
 
 
-def test_locked_objects_wait_for_the_end_of_their_lock(superuser: User, s3_storage: Storage) -> None:
+def test_wal_and_base_backups_under_s3_object_lock_are_kept_until_the_lock_expires(
+    superuser: User, s3_storage: Storage
+) -> None:
     client, s3_storage.bucket = s3server.shared().client(), f"{s3_storage.bucket}-locked"
     client.create_bucket(Bucket=s3_storage.bucket, ObjectLockEnabledForBucket=True)
     rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 3}}

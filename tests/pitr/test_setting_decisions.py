@@ -74,7 +74,7 @@ def decisions(name: str) -> list[str]:
 
 @pytest.mark.majors
 @pytest.mark.parametrize("major", servers.MAJORS)
-def test_every_relevant_setting_has_exactly_one_decision(major, tmp_path):
+def test_each_postgresql_setting_is_copied_derived_fixed_or_irrelevant_for_recovery(major, tmp_path):
     with psycopg.connect(servers.get(major).superuser_url()) as conn:
         categories = dict(conn.execute(QUERY).fetchall())
         recorded = read_source_settings(conn)

@@ -15,7 +15,7 @@ from tests.pitr.streaming import protect, streaming
 
 @pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
-def test_a_slot_that_others_keep_dropping_is_reported_with_the_patroni_entry(source, shop, superuser):
+def test_repeatedly_dropped_slot_is_reported_with_a_patroni_ignore_slots_hint(source, shop, superuser):
     server = protect(shop, superuser)
 
     def lose_slot():
@@ -43,7 +43,7 @@ def test_a_slot_that_others_keep_dropping_is_reported_with_the_patroni_entry(sou
     assert [one.subject for one in pitr_problems()] == [f"pitr slot_dropped {server.pk}"]
 
 
-def test_failovers_and_old_losses_are_not_a_problem():
+def test_slot_losses_from_failovers_or_days_ago_are_not_reported():
     def describe(losses):
         return slot_losses.describe(PitrServer(slot_losses=losses))
 

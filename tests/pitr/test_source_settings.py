@@ -16,7 +16,7 @@ CONTROL_DATA = {
 }
 
 
-def test_only_server_wide_values_are_recorded(source):
+def test_recorded_source_settings_exclude_database_role_and_session_overrides(source):
     query(source, "ALTER DATABASE shop SET bytea_output = escape")
     query(source, "ALTER ROLE app SET IntervalStyle = iso_8601")
     query(source, "ALTER ROLE app IN DATABASE shop SET wal_compression = lz4")
@@ -31,7 +31,7 @@ def test_only_server_wide_values_are_recorded(source):
     assert not hidden & found.keys()
 
 
-def test_configuration_files_fill_in_what_the_manifest_lacks(tmp_path):
+def test_source_settings_missing_from_the_manifest_are_read_from_postgresql_conf(tmp_path):
     (tmp_path / "postgresql.conf").write_text(
         "lc_monetary = 'de_DE.UTF-8'\t# locale\ndatestyle = 'iso, dmy'\n#xmloption = document\n"
         "bytea_output escape\ntimezone = 'UTC'\nprimary_conninfo = 'password=secret'\n"
@@ -55,7 +55,7 @@ def test_configuration_files_fill_in_what_the_manifest_lacks(tmp_path):
         {"wal_level": "minimal", "wal_segment_size": "1", "max_replication_slots": "1'\nport = '1"},
     ],
 )
-def test_untrusted_settings_do_not_change_the_configuration(tmp_path, recorded):
+def test_invalid_or_malicious_recorded_settings_do_not_affect_the_recovery_config(tmp_path, recorded):
     def configurations(values):
         source = settings.settings_of_source(tmp_path, CONTROL_DATA, values, values)
         return settings.temporary_settings(17, source, {}), settings.service_settings(
@@ -85,7 +85,7 @@ def test_untrusted_settings_do_not_change_the_configuration(tmp_path, recorded):
         {"work_mem": 1},
     ],
 )
-def test_recovery_settings_cannot_lift_the_isolation_or_move_the_target(values):
+def test_recovery_settings_that_expose_the_server_or_change_the_target_are_refused(values):
     with pytest.raises(ServiceError):
         settings.validate_recovery_settings(values)
 

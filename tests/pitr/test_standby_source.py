@@ -62,7 +62,7 @@ def assert_current_after_a_commit(streamer, source):
     until(is_current, "new commits count as stored")
 
 
-def test_a_standby_that_stalls_or_disconnects_is_reported_and_never_counts_as_current(
+def test_stalled_or_disconnected_standby_is_reported_and_does_not_extend_the_window(
     source, standby, superuser, monkeypatch
 ):
     monkeypatch.setattr(problems, "MAX_LAG", timedelta(seconds=2))

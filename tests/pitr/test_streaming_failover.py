@@ -61,7 +61,7 @@ def clone(source):
     cluster.stop("immediate")
 
 
-def test_a_promotion_is_followed_and_the_slot_is_created_again(
+def test_wal_streaming_follows_a_promoted_standby_and_recreates_the_slot_there(
     transactional_db, source, clone, proxy, proxied, superuser, tmp_path
 ):
     (clone.data / "standby.signal").touch()
@@ -99,7 +99,7 @@ def test_a_promotion_is_followed_and_the_slot_is_created_again(
     assert not WalGap.objects.exists()
 
 
-def test_another_cluster_at_the_same_address_is_refused_and_gets_no_slot(
+def test_wal_streaming_refuses_another_cluster_at_the_same_address_and_creates_no_slot(
     make_source, proxy, proxied, superuser
 ):
     server = enable(proxied, PitrSettings(), by=superuser)

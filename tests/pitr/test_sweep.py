@@ -39,7 +39,7 @@ def orphan(server: PitrServer, start: float, end: float, *, old: bool = True) ->
     return file.storage_key
 
 
-def test_recorded_files_are_not_orphans(server: PitrServer) -> None:
+def test_storage_scan_does_not_report_known_wal_and_base_backup_files_as_orphans(server: PitrServer) -> None:
     put_base(server, 1.5)
     put_wal(server, 1, 1.5, 1.5)
     put_days(server, 1, 2)
@@ -49,7 +49,9 @@ def test_recorded_files_are_not_orphans(server: PitrServer) -> None:
     assert (report.known.count, report.foreign.count, report.strays.count, report.error) == (10, 0, 0, None)
 
 
-def test_a_dead_receiver_s_files_are_deleted_only_if_they_add_nothing(server: PitrServer) -> None:
+def test_storage_scan_deletes_orphaned_wal_files_only_if_they_are_old_and_redundant(
+    server: PitrServer,
+) -> None:
     expired, repeated, unique = orphan(server, 1, 2), orphan(server, 2.25, 2.75), orphan(server, 3, 4)
     young = orphan(server, 2, 2.5, old=False)
     put_wal(server, 2, 2.5, 2.5)
@@ -67,7 +69,7 @@ def test_a_dead_receiver_s_files_are_deleted_only_if_they_add_nothing(server: Pi
     assert not part.exists()
 
 
-def test_an_unknown_server_s_folder_is_reported_once_and_kept(server: PitrServer) -> None:
+def test_storage_scan_reports_an_unknown_pitr_directory_once_and_keeps_it(server: PitrServer) -> None:
     put_days(server, 1, 3)
     before = stored.stored_keys(server)
     PitrServer.objects.all().delete()
@@ -96,7 +98,7 @@ def test_a_truncated_wal_file_ends_the_window(server: PitrServer) -> None:
     assert (sweep_storage(server.storage).lost.count, spans(server)) == (1, [(1.5, 3)])
 
 
-def test_usage_includes_wal_for_superusers(server: PitrServer, user: User) -> None:
+def test_storage_usage_includes_wal_only_for_superusers(server: PitrServer, user: User) -> None:
     base = put_base(server, 1.5)
     put_days(server, 1, 2)
     total = (base.backup.size or 0) + sum(WalFile.objects.values_list("size", flat=True))

@@ -28,7 +28,7 @@ TARGET = {"mode": "new", "target_name": "copy", "flags": {}}
         ("migration", {"source_database_id": MISSING, "target_database_id": MISSING, **TARGET}, "source"),
     ],
 )
-def test_a_payload_without_a_name_is_reported_by_id(
+def test_job_for_a_removed_database_reports_its_id_if_the_payload_has_no_name(
     enqueue: Enqueue, queue: str, payload: dict[str, Any], label: str
 ) -> None:
     enqueue(queue, payload)

@@ -16,7 +16,7 @@ from tests.conftest import Enqueue
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-def test_a_waiting_job_is_cancelled_at_once_with_its_history(enqueue: Enqueue) -> None:
+def test_queued_job_is_cancelled_immediately_and_gets_a_cancelled_history_row(enqueue: Enqueue) -> None:
     job = enqueue(payload={"database_name": "shop"})
     assert cancel(job.id, "by ada") == "cancelled"
     row = BackupJob.objects.get(id=job.id)
@@ -28,7 +28,7 @@ def test_a_waiting_job_is_cancelled_at_once_with_its_history(enqueue: Enqueue) -
     assert claim("backup", 1, "w") == []
 
 
-def test_a_running_job_is_asked_to_end_through_the_heartbeat(enqueue: Enqueue) -> None:
+def test_cancel_request_reaches_a_running_job_through_its_heartbeat(enqueue: Enqueue) -> None:
     enqueue()
     (job,) = claim("backup", 1, "w")
     assert send_heartbeats([job.claim_id]) == {job.claim_id: False}
@@ -37,13 +37,13 @@ def test_a_running_job_is_asked_to_end_through_the_heartbeat(enqueue: Enqueue) -
     assert TimelineLine.objects.filter(job_id=job.id, event="cancel_requested").count() == 1
 
 
-def test_cancelling_what_ended_or_never_was_changes_nothing(enqueue: Enqueue) -> None:
+def test_cancelling_a_finished_or_unknown_job_does_nothing(enqueue: Enqueue) -> None:
     job = enqueue(status="completed")
     assert cancel(job.id, "late") == ""
     assert cancel(uuid.uuid4(), "nobody") == ""
 
 
-def test_purge_removes_only_what_finished_long_ago_and_keeps_the_history(enqueue: Enqueue) -> None:
+def test_queue_purge_deletes_only_old_finished_jobs_and_keeps_their_history(enqueue: Enqueue) -> None:
     old, fresh = timezone.now() - timedelta(days=8), timezone.now() - timedelta(days=6)
     gone = enqueue(status="failed", completed_at=old)
     BackupJob.objects.create(id=gone.id, user=gone.user, database_name="shop", status="failed")

@@ -28,7 +28,7 @@ def test_a_request_that_is_rolled_back_enqueues_nothing(enqueue: Enqueue) -> Non
     assert QueuedJob.objects.count() == 0
 
 
-def test_one_notification_a_statement_however_many_rows(enqueue: Enqueue) -> None:
+def test_bulk_enqueue_sends_one_pg_notify_per_statement(enqueue: Enqueue) -> None:
     user = enqueue().user
     with psycopg.connect(database_url(), autocommit=True) as listening:
         listening.execute("LISTEN pgbr_jobs")
@@ -44,7 +44,9 @@ def test_the_database_refuses_unknown_queues_and_statuses(enqueue: Enqueue) -> N
             enqueue(**columns)
 
 
-def test_a_listener_hears_says_when_it_may_have_missed_something_and_comes_back(enqueue: Enqueue) -> None:
+def test_queue_listener_gets_notifies_and_reports_possible_misses_after_reconnecting(
+    enqueue: Enqueue,
+) -> None:
     listener = Listener("pgbr_jobs")
     assert listener.poll() == ([], True)
     enqueue()

@@ -31,7 +31,7 @@ def both(job: Job) -> tuple[str, str]:
     return QueuedJob.objects.get(id=job.id).status, BackupJob.objects.get(id=job.id).status
 
 
-def test_the_history_row_is_there_before_the_work(job: Job, user: User) -> None:
+def test_started_job_has_a_running_history_row_with_its_payload_fields(job: Job, user: User) -> None:
     finish.start(job)
     row = BackupJob.objects.get(id=job.id)
     assert (row.status, row.user, row.database_name, row.flags) == (
@@ -43,14 +43,14 @@ def test_the_history_row_is_there_before_the_work(job: Job, user: User) -> None:
     assert row.started_at is not None
 
 
-def test_completion_writes_both_rows(job: Job) -> None:
+def test_completing_a_job_updates_its_queue_row_and_history_row(job: Job) -> None:
     finish.start(job)
     finish.complete(job, **STORED)
     assert both(job) == ("completed", "completed")
     assert BackupJob.objects.get(id=job.id).completed_at is not None
 
 
-def test_failure_writes_both_rows_and_the_reason(job: Job) -> None:
+def test_failing_a_job_stores_the_error_in_its_queue_row_and_history_row(job: Job) -> None:
     finish.start(job)
     finish.fail(job, "the disk is full", log="pg_dump: …")
     assert both(job) == ("failed", "failed")
@@ -61,7 +61,7 @@ def test_failure_writes_both_rows_and_the_reason(job: Job) -> None:
     )
 
 
-def test_a_failure_with_attempts_left_waits_longer_each_time(enqueue: Enqueue) -> None:
+def test_failed_job_is_retried_with_growing_backoff_until_max_attempts(enqueue: Enqueue) -> None:
     row = enqueue(max_attempts=3)
     waits = []
     for _ in range(2):
@@ -78,7 +78,7 @@ def test_a_failure_with_attempts_left_waits_longer_each_time(enqueue: Enqueue) -
     assert QueuedJob.objects.get(id=row.id).status == "failed"
 
 
-def test_handing_back_refunds_the_attempt_and_resets_the_history(job: Job) -> None:
+def test_requeueing_a_job_refunds_the_attempt_and_resets_its_history_row(job: Job) -> None:
     finish.start(job)
     finish.save_progress(job, progress={"share": 0.5})
     finish.requeue(job, "shutting down")
@@ -90,7 +90,7 @@ def test_handing_back_refunds_the_attempt_and_resets_the_history(job: Job) -> No
     assert BackupJob.objects.filter(id=job.id).count() == 1
 
 
-def test_nothing_can_be_written_without_the_claim(job: Job) -> None:
+def test_job_updates_with_the_wrong_claim_id_raise_claim_lost_and_change_nothing(job: Job) -> None:
     finish.start(job)
     stranger = replace(job, claim_id=uuid.uuid4())
     writes: tuple[Callable[[], None], ...] = (
@@ -109,7 +109,7 @@ def test_nothing_can_be_written_without_the_claim(job: Job) -> None:
     assert send_heartbeats([stranger.claim_id]) == {}
 
 
-def test_a_verdict_repeated_after_a_lost_answer_is_recognised(job: Job) -> None:
+def test_completing_a_job_twice_raises_already_ended_and_logs_one_event(job: Job) -> None:
     finish.start(job)
     finish.complete(job, **STORED)
     with pytest.raises(AlreadyEnded):
@@ -117,14 +117,14 @@ def test_a_verdict_repeated_after_a_lost_answer_is_recognised(job: Job) -> None:
     assert TimelineLine.objects.filter(job_id=job.id, event="completed").count() == 1
 
 
-def test_a_verdict_that_cannot_be_written_leaves_both_rows_as_they_were(job: Job) -> None:
+def test_constraint_violation_on_job_completion_rolls_back_queue_and_history_rows(job: Job) -> None:
     finish.start(job)
     with pytest.raises(Exception, match="backup_jobs_completed_is_stored"):
         finish.complete(job)
     assert both(job) == ("active", "running")
 
 
-def test_a_payload_of_any_shape_still_gets_its_history(enqueue: Enqueue) -> None:
+def test_job_with_a_malformed_payload_still_gets_a_failed_history_row(enqueue: Enqueue) -> None:
     for payload in ([1, 2], "text", {"database_id": 7, "flags": "x", "database_name": ["a"]}, {}):
         row = enqueue(queue="restore", payload=payload)
         (job,) = claim("restore", 1, "w")
@@ -132,7 +132,7 @@ def test_a_payload_of_any_shape_still_gets_its_history(enqueue: Enqueue) -> None
         assert RestoreJob.objects.get(id=row.id).status == "failed"
 
 
-def test_the_owner_is_told_of_start_and_end_with_ids_only(job: Job, user: User) -> None:
+def test_job_start_and_failure_send_notify_events_with_ids_but_no_error_text(job: Job, user: User) -> None:
     with psycopg.connect(database_url(), autocommit=True) as listening:
         listening.execute("LISTEN pgbr_events")
         finish.start(job)

@@ -102,7 +102,7 @@ def test_the_reaper_skips_a_locked_history_row(enqueue: Enqueue, stalls: int) ->
     assert reap.reap_stale() == 1
 
 
-def test_a_full_batch_of_locked_rows_does_not_hide_the_next_batch(
+def test_reaper_continues_to_the_next_batch_when_a_whole_batch_of_jobs_is_locked(
     enqueue: Enqueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(reap, "BATCH_SIZE", 2)
@@ -214,7 +214,7 @@ def test_a_locked_process_row_stops_neither_the_reaper_nor_the_queue_loop(enqueu
     assert process._failures == 0
 
 
-def test_removing_dead_processes_skips_a_locked_row() -> None:
+def test_purging_dead_worker_records_skips_a_locked_row() -> None:
     long_ago = timezone.now() - timedelta(days=1)
     kept, _ = (
         WorkerProcess.objects.create(name=name, host="h", pid=1, role="backup", heartbeat_at=long_ago)

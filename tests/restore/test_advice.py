@@ -54,7 +54,9 @@ def small_server() -> Iterator[servers.TestServer]:
         (["--data-only"], "duplicate key"),
     ],
 )
-def test_conflicts_with_the_target(cli: Cli, options: list[str], error: str) -> None:
+def test_restore_that_conflicts_with_existing_objects_or_rows_gives_working_advice(
+    cli: Cli, options: list[str], error: str
+) -> None:
     backup = cli.backup(cli.target(ORDERS))
     target = cli.target(ORDERS + OTHER + "INSERT INTO orders VALUES (3); CREATE VIEW v AS TABLE orders")
     before, name = target.rows(), cli.new_name(target)
@@ -67,7 +69,7 @@ def test_conflicts_with_the_target(cli: Cli, options: list[str], error: str) -> 
     assert target.rows() == WITH_OTHER
 
 
-def test_a_data_only_source_needs_definitions_first(cli: Cli) -> None:
+def test_data_only_restore_into_a_missing_database_advises_restoring_the_schema_first(cli: Cli) -> None:
     source, target = cli.target(ORDERS), cli.target(None)
     rows = cli.backup(source, data_only=True)
 
@@ -78,7 +80,7 @@ def test_a_data_only_source_needs_definitions_first(cli: Cli) -> None:
     assert target.rows() == RESTORED
 
 
-def test_rows_for_a_missing_table(cli: Cli) -> None:
+def test_data_only_restore_of_a_missing_table_advises_restoring_its_definition_too(cli: Cli) -> None:
     backup, target = cli.backup(cli.target(ORDERS)), cli.target(OTHER)
     options = (EXISTING, "--table=orders")
     assert_advises(cli.fails(backup, target, *options, "--data-only"), "restore the definitions too")
@@ -86,7 +88,7 @@ def test_rows_for_a_missing_table(cli: Cli) -> None:
     assert target.rows() == WITH_OTHER
 
 
-def test_foreign_key_violations(cli: Cli) -> None:
+def test_foreign_key_violation_in_a_restore_advises_table_order_or_disable_triggers(cli: Cli) -> None:
     tables = "CREATE TABLE z (n int PRIMARY KEY); CREATE TABLE a (n int REFERENCES z);"
     source = cli.target(tables + "INSERT INTO z VALUES (1); INSERT INTO a VALUES (1)")
     backup, target, options = cli.backup(source), cli.target(tables), (EXISTING, "--data-only")
@@ -108,7 +110,9 @@ def test_foreign_key_violations(cli: Cli) -> None:
         ("ALTER TABLE orders OWNER TO postgres", "--clean", "Connect as its owner"),
     ],
 )
-def test_a_table_that_refuses_the_restore(cli: Cli, change: str, option: str, advice: str) -> None:
+def test_restore_failing_on_a_check_constraint_or_ownership_advises_a_new_database(
+    cli: Cli, change: str, option: str, advice: str
+) -> None:
     backup, target = cli.backup(cli.target(ORDERS)), cli.target(ORDERS)
     target.execute(change)
     before, name = target.rows(), cli.new_name(target)
@@ -127,21 +131,23 @@ def test_a_table_that_refuses_the_restore(cli: Cli, change: str, option: str, ad
         "ALTER DEFAULT PRIVILEGES FOR ROLE postgres GRANT SELECT ON TABLES TO app;",
     ],
 )
-def test_owners_and_privileges_in_a_script(cli: Cli, statement: str) -> None:
+def test_owner_or_grant_error_in_a_script_advises_no_owner_and_no_privileges(
+    cli: Cli, statement: str
+) -> None:
     script, target = cli.file((ORDERS + statement).encode()), cli.target(OTHER)
     assert_advises(cli.fails(script, target, EXISTING), " ".join(WITHOUT_OWNERS))
     cli.succeeds(script, target, EXISTING, *WITHOUT_OWNERS)
     assert target.rows() == WITH_OTHER
 
 
-def test_an_owner_that_may_not_create_in_the_schema(cli: Cli) -> None:
+def test_restore_advises_no_owner_when_the_owner_lacks_create_on_the_schema(cli: Cli) -> None:
     script, target = cli.file(f"{ORDERS} ALTER TABLE orders OWNER TO app;".encode()), cli.target(None)
     assert_advises(cli.fails(script, target), "permission denied for schema public", "--no-owner")
     cli.succeeds(script, target, "--no-owner")
     assert target.rows() == RESTORED
 
 
-def test_an_owner_that_the_role_may_not_assign(cli: Cli) -> None:
+def test_restore_advises_no_owner_when_the_role_cannot_assign_the_dumps_owner(cli: Cli) -> None:
     source, target = cli.target(ORDERS, user=servers.SUPERUSER), cli.target("")
     source.execute("ALTER TABLE orders OWNER TO postgres")
     backup = cli.backup(source)
@@ -150,7 +156,9 @@ def test_an_owner_that_the_role_may_not_assign(cli: Cli) -> None:
     assert target.rows() == RESTORED
 
 
-def test_missing_roles_and_tablespaces(cli: Cli, small_server: servers.TestServer) -> None:
+def test_restore_with_missing_roles_and_tablespaces_is_refused_with_working_advice(
+    cli: Cli, small_server: servers.TestServer
+) -> None:
     source = cli.target(ORDERS, small_server, servers.SUPERUSER)
     source.execute("CREATE TABLESPACE elsewhere LOCATION ''")
     source.execute("CREATE ROLE departed; ALTER TABLE orders OWNER TO departed, SET TABLESPACE elsewhere")
@@ -170,7 +178,7 @@ def test_missing_roles_and_tablespaces(cli: Cli, small_server: servers.TestServe
 
 
 @pytest.mark.parametrize("format", ["custom", "plain"])
-def test_an_extension_that_needs_a_superuser(cli: Cli, format: str) -> None:
+def test_restore_of_a_superuser_only_extension_fails_with_working_advice(cli: Cli, format: str) -> None:
     source, target = cli.target(ORDERS), cli.target("")
     source.execute("CREATE EXTENSION pageinspect")
     backup = cli.backup(source, format=format)
@@ -188,7 +196,9 @@ def test_an_extension_that_needs_a_superuser(cli: Cli, format: str) -> None:
     assert target.rows() == RESTORED
 
 
-def test_too_many_locks_for_one_transaction(cli: Cli, small_server: servers.TestServer) -> None:
+def test_restore_that_exceeds_the_lock_table_advises_no_single_transaction(
+    cli: Cli, small_server: servers.TestServer
+) -> None:
     source = cli.target(ORDERS + "".join(f"CREATE TABLE t{n} (t text PRIMARY KEY);" for n in range(450)))
     archive, script = cli.backup(source), cli.backup(source, format="plain")
     first, second = cli.target("", small_server), cli.target("", small_server)
@@ -201,7 +211,7 @@ def test_too_many_locks_for_one_transaction(cli: Cli, small_server: servers.Test
         assert target.rows() == source.rows()
 
 
-def test_characters_that_the_target_cannot_store(cli: Cli) -> None:
+def test_restore_of_characters_outside_the_targets_encoding_advises_a_new_database(cli: Cli) -> None:
     source, target = cli.target("CREATE TABLE prices AS SELECT '€' AS sign"), cli.target(None)
     create = "CREATE DATABASE {} OWNER app TEMPLATE template0 ENCODING 'LATIN1' LOCALE 'C'"
     target.server.execute(sql.SQL(create).format(sql.Identifier(target.name)))
@@ -215,7 +225,7 @@ def test_characters_that_the_target_cannot_store(cli: Cli) -> None:
 
 
 @pytest.mark.parametrize("mode", ["new", "empty"])
-def test_a_mode_that_does_not_fit_the_target(cli: Cli, mode: str) -> None:
+def test_mode_new_or_empty_on_a_populated_target_is_refused_with_working_advice(cli: Cli, mode: str) -> None:
     backup, target = cli.backup(cli.target(ORDERS)), cli.target(OTHER)
     before, name = target.rows(), cli.new_name(target)
 
@@ -228,14 +238,14 @@ def test_a_mode_that_does_not_fit_the_target(cli: Cli, mode: str) -> None:
     assert (target.rows(), target.rows(row.kept_name or "")) == (RESTORED, before)
 
 
-def test_a_missing_database(cli: Cli) -> None:
+def test_mode_empty_on_a_missing_database_is_refused_and_advises_mode_new(cli: Cli) -> None:
     backup, target = cli.backup(cli.target(ORDERS)), cli.target(None)
     assert_advises(cli.refused(backup, target, "--mode=empty"), "--mode new")
     cli.succeeds(backup, target, "--mode=new")
     assert target.rows() == RESTORED
 
 
-def test_existing_without_a_selection(cli: Cli) -> None:
+def test_mode_existing_without_table_or_clean_is_refused_and_advises_them(cli: Cli) -> None:
     backup = cli.backup(cli.target(ORDERS))
     for option in ("--table=orders", "--clean"):
         target = cli.target(ORDERS + OTHER)
@@ -244,7 +254,7 @@ def test_existing_without_a_selection(cli: Cli) -> None:
         assert target.rows() == WITH_OTHER
 
 
-def test_a_role_that_may_not_create_databases(cli: Cli) -> None:
+def test_restore_by_a_role_without_createdb_advises_mode_empty(cli: Cli) -> None:
     backup, missing = cli.backup(cli.target(ORDERS)), cli.target(None, user=servers.APP)
     assert_advises(cli.refused(backup, missing), "--mode empty --single-transaction")
     missing.server.create_database(missing.name)
@@ -253,7 +263,7 @@ def test_a_role_that_may_not_create_databases(cli: Cli) -> None:
 
 
 @pytest.mark.majors
-def test_a_server_older_than_the_dump(cli: Cli) -> None:
+def test_restore_into_an_older_server_is_refused_and_advises_continue_on_error(cli: Cli) -> None:
     backup = cli.backup(cli.target(ORDERS))
     target = cli.target("", servers.get(14))
     assert_advises(cli.refused(backup, target), "--continue-on-error")
@@ -265,14 +275,18 @@ def test_a_server_older_than_the_dump(cli: Cli) -> None:
     ("format", "option", "advice"),
     [("custom", "--create", "Omit this option"), ("tar", "--jobs=2", "one job only")],
 )
-def test_an_option_that_does_not_apply(cli: Cli, format: str, option: str, advice: str) -> None:
+def test_restore_option_unsupported_by_the_mode_or_format_is_refused_with_advice(
+    cli: Cli, format: str, option: str, advice: str
+) -> None:
     backup, target = cli.backup(cli.target(ORDERS), format=format), cli.target("")
     assert_advises(cli.refused(backup, target, "--mode=empty", option), advice)
     cli.succeeds(backup, target, "--mode=empty")
     assert target.rows() == RESTORED
 
 
-def test_too_little_space_for_parallel_jobs(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_parallel_restore_without_enough_disk_space_advises_jobs_1(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
     backup, target = cli.backup(cli.target(ORDERS)), cli.target(ORDERS)
     monkeypatch.setattr(prepare, "_staging_bytes", lambda _: 2**60)
     assert_advises(cli.refused(backup, target, EXISTING, "--clean", "--jobs=2"), "--jobs 1")

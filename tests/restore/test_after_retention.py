@@ -15,7 +15,9 @@ from tests.restore.conftest import Restores, completed, number
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-def test_after_ten_failed_runs_the_newest_good_one_comes_back(restores: Restores, shop: Source) -> None:
+def test_retention_keeps_the_newest_successful_backup_restorable_after_ten_failed_runs(
+    restores: Restores, shop: Source
+) -> None:
     older, newest = (restores.backups.take(shop.url, {}, name=name) for name in ("older", "newest"))
     assert newest.database is not None
     user, server = restores.backups.user, servers.get(17)

@@ -61,7 +61,7 @@ def test_clean_without_if_exists_restores_into_a_database_without_the_objects(cl
         assert target.rows() == source.rows()
 
 
-def test_other_errors_of_a_drop_still_fail_the_restore(cli: Cli) -> None:
+def test_script_restore_still_fails_on_a_blocked_drop_or_a_handwritten_missing_drop(cli: Cli) -> None:
     backup = cli.backup(cli.target(SCHEMA), format="plain", clean=True)
     target = cli.target(SCHEMA + "CREATE VIEW newer AS SELECT * FROM notes")
     assert "other objects depend on it" in cli.fails(backup, target, "--mode=existing")

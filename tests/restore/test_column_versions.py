@@ -44,7 +44,7 @@ def assert_restored(name: str) -> None:
     [("custom", "new", {"jobs": 2}), ("plain", "new", {}), ("custom", "existing", {"tables": ["t"]})],
     ids=["archive", "script", "table"],
 )
-def test_a_restore_omits_only_that_option(
+def test_restore_omits_the_pg_attver_column_option_and_keeps_the_others(
     restores: Restores, source: str, dump_format: str, mode: str, flags: dict[str, Any]
 ) -> None:
     server, backup = servers.get(17), restores.backups.take(source, {"format": dump_format})
@@ -53,7 +53,9 @@ def test_a_restore_omits_only_that_option(
     assert_restored(name)
 
 
-def test_a_migration_omits_only_that_option(restores: Restores, source: str) -> None:
+def test_migration_omits_the_pg_attver_column_option_and_keeps_the_others(
+    restores: Restores, source: str
+) -> None:
     name = restores.name()
     target = restores.at(servers.get(17), name)
     completed(restores.migrate(MigrationOrder(source, target, "new", name, {}, {"jobs": 2})))

@@ -35,7 +35,9 @@ def members_of(packed: bytes, prefix: str = "") -> list[tuple[str, bytes]]:
         return [(prefix + member.name, file.extractfile(member).read()) for member in file]
 
 
-def test_every_kind_of_container_is_restored(restores: Restores, failing: Failing, source: Source) -> None:
+def test_dumps_uploaded_in_zip_and_compressed_tar_files_are_restored(
+    restores: Restores, failing: Failing, source: Source
+) -> None:
     plain, custom = dumped(restores, source, "plain"), dumped(restores, source, "custom")
     directory = members_of(dumped(restores, source, "directory"), "var/backups/shop/")
     for content in (
@@ -52,7 +54,7 @@ def test_every_kind_of_container_is_restored(restores: Restores, failing: Failin
         assert number(failing.server, name, "SELECT count(*) FROM orders") == ROWS
 
 
-def test_a_second_dump_at_the_end_changes_nothing(
+def test_second_dump_at_the_end_of_an_upload_fails_the_restore_and_changes_nothing(
     restores: Restores, failing: Failing, source: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(expansion, "LOOK_AHEAD_BYTES", 0)

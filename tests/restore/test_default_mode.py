@@ -33,7 +33,7 @@ RESET ALL;
     ],
     ids=["comments", "roles"],
 )
-def test_a_file_that_creates_nothing_does_not_replace_the_database(
+def test_uploaded_script_without_tables_does_not_replace_a_database_by_default(
     cli: Cli, script: bytes, reason: str, advice: str
 ) -> None:
     target, file = cli.target(LIVE), cli.file(script)
@@ -57,7 +57,7 @@ def test_a_file_that_creates_nothing_does_not_replace_the_database(
     ],
     ids=["schema", "table"],
 )
-def test_a_partial_source_is_refused_and_restores_into_a_new_database(
+def test_partial_dump_does_not_replace_a_database_by_default_but_restores_to_a_new_one(
     cli: Cli, kind: str, flags: dict[str, Any], option: str, restored: dict[str, list[str]]
 ) -> None:
     source, target = cli.target(SOURCE), cli.target(LIVE)
@@ -73,7 +73,9 @@ def test_a_partial_source_is_refused_and_restores_into_a_new_database(
 
 
 @pytest.mark.parametrize("kind", ["custom", "plain", "migration"])
-def test_a_data_only_source_is_appended_only_on_request(cli: Cli, kind: str) -> None:
+def test_data_only_dump_is_appended_to_populated_tables_only_with_an_explicit_mode(
+    cli: Cli, kind: str
+) -> None:
     source, target = cli.target(SOURCE), cli.target(LIVE)
     given = source if kind == "migration" else cli.file(cli.backup(source, format=kind, data_only=True))
     options = ["--dump-data-only"] if kind == "migration" else []
@@ -86,7 +88,7 @@ def test_a_data_only_source_is_appended_only_on_request(cli: Cli, kind: str) -> 
     assert target.rows() == BOTH_ROWS
 
 
-def test_rows_are_loaded_into_empty_tables_by_default(cli: Cli) -> None:
+def test_data_only_restore_into_empty_tables_defaults_to_mode_existing(cli: Cli) -> None:
     source = cli.target(SOURCE)
     for backup, options in ((cli.backup(source, data_only=True), []), (cli.backup(source), ["--data-only"])):
         target = cli.target(TABLES)
@@ -95,7 +97,7 @@ def test_rows_are_loaded_into_empty_tables_by_default(cli: Cli) -> None:
         assert target.rows() == source.rows()
 
 
-def test_a_migration_of_selected_tables_has_a_default_only_if_the_target_lacks_them(cli: Cli) -> None:
+def test_migration_of_selected_tables_has_a_default_mode_only_if_the_target_lacks_them(cli: Cli) -> None:
     source, target = cli.target(SOURCE), cli.target(LIVE)
     assert "select only part of the source" in cli.refused(source, target, "--table=orders")
 
@@ -117,7 +119,7 @@ def test_a_table_whose_rows_were_not_dumped_is_not_emptied_by_default(cli: Cli) 
     assert "does not include the rows of public.orders" in refusal
 
 
-def test_clean_needs_an_explicit_mode(cli: Cli) -> None:
+def test_restore_with_clean_requires_an_explicit_mode(cli: Cli) -> None:
     source, target = cli.target(SOURCE), cli.target(LIVE + "CREATE TABLE newer AS SELECT 2")
     backup = cli.backup(source)
     assert "--mode existing --clean" in cli.refused(backup, target, "--clean")
@@ -125,14 +127,14 @@ def test_clean_needs_an_explicit_mode(cli: Cli) -> None:
     assert target.rows() == source.rows() | {"public.newer": ["(2)"]}
 
 
-def test_an_older_complete_dump_still_replaces_by_default(cli: Cli) -> None:
+def test_full_dump_replaces_the_target_by_default_and_warns_of_tables_it_lacks(cli: Cli) -> None:
     source, target = cli.target(SOURCE), cli.target(LIVE + "CREATE TABLE newer AS SELECT 2")
     warnings = cli.succeeds(cli.file(cli.backup(source)), target)
     assert target.rows() == source.rows()
     assert "public.newer" in str(warnings)
 
 
-def test_a_table_restore_that_accepts_errors_is_told_to_omit_that_option(cli: Cli) -> None:
+def test_table_restore_with_continue_on_error_is_refused_and_advises_omitting_it(cli: Cli) -> None:
     backup, target = cli.backup(cli.target(SOURCE)), cli.target(LIVE)
     refusal = cli.refused(backup, target, "--table=orders", "--continue-on-error")
     assert "Omit `--continue-on-error`" in refusal
@@ -141,7 +143,7 @@ def test_a_table_restore_that_accepts_errors_is_told_to_omit_that_option(cli: Cl
     assert target.rows() == LIVE_ROWS | {"public.orders": ["(1)"]}
 
 
-def test_a_backup_taken_after_the_accident_points_to_an_earlier_one(cli: Cli) -> None:
+def test_preflight_suggests_an_earlier_backup_if_the_table_is_empty_in_the_chosen_one(cli: Cli) -> None:
     target = cli.target(SOURCE + "INSERT INTO orders SELECT generate_series(2, 5000)")
     earlier = cli.backup(target)
     target.execute("DELETE FROM orders")

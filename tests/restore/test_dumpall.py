@@ -62,7 +62,9 @@ def origin(name: str) -> str:
 
 
 @pytest.mark.parametrize("size", [1, 7, 4096, 1 << 20])
-def test_listing_and_cutting_do_not_depend_on_chunk_boundaries(dumps: dict[str, bytes], size: int) -> None:
+def test_listing_and_extracting_pg_dumpall_databases_works_at_any_chunk_size(
+    dumps: dict[str, bytes], size: int
+) -> None:
     def chunks() -> Iterator[bytes]:
         return (dumps["all"][at : at + size] for at in range(0, len(dumps["all"]), size))
 
@@ -76,7 +78,7 @@ def test_listing_and_cutting_do_not_depend_on_chunk_boundaries(dumps: dict[str, 
     ("kind", "name"),
     [("all", ODD), ("all", "postgres"), ("all", "western"), ("clean", "postgres"), ("clean", ODD)],
 )
-def test_the_chosen_database_is_restored_alone(
+def test_only_the_selected_database_of_a_pg_dumpall_file_is_restored(
     cli: Cli, dumps: dict[str, bytes], kind: str, name: str
 ) -> None:
     target = cli.target(None)
@@ -86,21 +88,23 @@ def test_the_chosen_database_is_restored_alone(
     assert "Tablespaces and other roles are not restored" in " ".join(warnings)
 
 
-def test_the_only_database_with_objects_needs_no_choice(cli: Cli, dumps: dict[str, bytes]) -> None:
+def test_pg_dumpall_file_with_one_nonempty_database_needs_no_source_database_option(
+    cli: Cli, dumps: dict[str, bytes]
+) -> None:
     target = cli.target(None)
     cli.succeeds(cli.file(dumps["one"]), target, "--preset", "other")
     assert origin(target.name) == "western é"
 
 
 @pytest.mark.parametrize("options", [(), ("--source-database", "shop")])
-def test_a_missing_or_wrong_choice_lists_the_databases(
+def test_missing_or_wrong_source_database_is_refused_with_the_pg_dumpall_database_list(
     cli: Cli, dumps: dict[str, bytes], options: tuple[str, ...]
 ) -> None:
     message = cli.refused(cli.file(dumps["all"]), cli.target(None), *options)
     assert f"one of: large, {ODD}, postgres and western" in message
 
 
-def test_a_file_that_was_too_large_to_list_fails_before_the_first_database_takes_effect(
+def test_multi_database_pg_dumpall_restore_fails_if_listing_its_databases_timed_out(
     cli: Cli, dumps: dict[str, bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def time_out(chunks: Iterator[bytes]) -> list[str]:
@@ -111,7 +115,7 @@ def test_a_file_that_was_too_large_to_list_fails_before_the_first_database_takes
     assert "several databases" in error
 
 
-def test_a_truncated_file_restores_only_a_complete_database_by_name(
+def test_truncated_pg_dumpall_file_restores_only_a_complete_database_selected_by_name(
     cli: Cli, dumps: dict[str, bytes]
 ) -> None:
     whole, target = dumps["all"], cli.target(None)
@@ -122,17 +126,19 @@ def test_a_truncated_file_restores_only_a_complete_database_by_name(
     cli.succeeds(after, target, "--source-database", "large", "--preset", "other")
 
 
-def test_a_file_with_roles_only_is_refused(cli: Cli, dumps: dict[str, bytes]) -> None:
+def test_upload_of_a_globals_only_pg_dumpall_file_is_refused(cli: Cli, dumps: dict[str, bytes]) -> None:
     with pytest.raises(NotADump, match="run it with psql"):
         cli.restores.upload(dumps["roles"])
 
 
-def test_the_option_is_refused_for_other_files(cli: Cli) -> None:
+def test_source_database_option_is_refused_for_a_file_not_from_pg_dumpall(cli: Cli) -> None:
     message = cli.refused(cli.file(b"CREATE TABLE t ();"), cli.target(None), "--source-database", "shop")
     assert "applies only to a pg_dumpall file" in message
 
 
-def test_the_restore_page_offers_the_databases(cli: Cli, dumps: dict[str, bytes], user: User) -> None:
+def test_restore_page_offers_the_databases_of_an_uploaded_pg_dumpall_file(
+    cli: Cli, dumps: dict[str, bytes], user: User
+) -> None:
     upload, target, client = cli.restores.upload(dumps["all"]), cli.target("SELECT 1"), Client()
     client.force_login(user)
     url = f"/admin/jobs/upload/{upload.pk}/restore/"

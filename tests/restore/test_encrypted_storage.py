@@ -64,7 +64,7 @@ def notes(make_source: MakeSource) -> Source:
     return make_source(17, SCRIPT.decode())
 
 
-def test_older_unencrypted_backups_are_skipped_with_a_reason(
+def test_unencrypted_backups_are_not_copied_to_an_encrypted_storage_and_pages_say_why(
     backups: Backups, notes: Source, tmp_path: Path
 ) -> None:
     user = backups.user
@@ -124,7 +124,7 @@ def restore_upload(restores: Restores, upload: Upload, *keys: str) -> str:
 
 
 @pytest.mark.parametrize("format", ["custom", "directory", "plain"])
-def test_an_upload_is_encrypted_and_restores_without_a_key(
+def test_upload_to_an_encrypted_storage_is_encrypted_and_restores_without_a_user_key(
     restores: Restores, backups: Backups, notes: Source, format: str
 ) -> None:
     backup = backups.take(notes.url, {"format": format, "no_owner": True})
@@ -161,7 +161,7 @@ def test_an_upload_restores_after_the_master_key_is_rotated(restores: Restores, 
     assert restore_upload(restores, upload) == "confidential"
 
 
-def test_an_encrypted_file_is_stored_unchanged(restores: Restores, user: User) -> None:
+def test_already_encrypted_upload_is_not_encrypted_again(restores: Restores, user: User) -> None:
     storage, key = encrypt_default_storage(), age.generate_key()
     content = age.encrypt_bytes(SCRIPT, [age.public_key(key)])
     upload = uploads_store.receive_upload(user, "notes.sql.age", (bytes([byte]) for byte in content))
@@ -178,7 +178,7 @@ def test_an_encrypted_file_is_stored_unchanged(restores: Restores, user: User) -
     ],
     ids=["truncated", "empty", "not a dump"],
 )
-def test_a_rejected_upload_leaves_nothing(
+def test_rejected_upload_to_an_encrypted_storage_leaves_no_file_or_record(
     backups: Backups, content: bytes, expected: int | None, error: type[Exception]
 ) -> None:
     encrypt_default_storage()

@@ -43,7 +43,7 @@ def german() -> Iterator[servers.TestServer]:
         yield server
 
 
-def test_a_backup_gives_up_its_fingerprint_for_a_connection_slot(
+def test_backup_at_the_connection_limit_of_a_german_server_succeeds_with_a_warning(
     cli: Cli, german: servers.TestServer
 ) -> None:
     source = cli.target(ORDERS, german)
@@ -51,7 +51,9 @@ def test_a_backup_gives_up_its_fingerprint_for_a_connection_slot(
     assert "zu viele Verbindungen" in " ".join(cli.backup(source).warnings)
 
 
-def test_a_backup_names_the_privilege_that_it_lacks(cli: Cli, german: servers.TestServer) -> None:
+def test_failed_backup_on_a_german_server_names_the_missing_privilege(
+    cli: Cli, german: servers.TestServer
+) -> None:
     source = cli.target(ORDERS, german)
     source.execute("CREATE TABLE secret (n int)")
     error = cli.restores.backups.of(source.registration, {}).error or ""
@@ -77,7 +79,7 @@ def test_pg_read_all_data_is_not_recommended_for_a_large_object(
     ("dbname", "password", "advice"),
     [("postgres", "wrong", "user and password"), ("absent", servers.PASSWORDS["app"], "database exists")],
 )
-def test_a_failed_login(
+def test_failed_login_on_a_german_server_gets_advice_for_its_cause(
     german: servers.TestServer, tmp_path: Path, dbname: str, password: str, advice: str
 ) -> None:
     with pytest.raises(ConnectionFailed, match=f"(fehlgeschlagen|existiert nicht).*{advice}"):
@@ -101,7 +103,9 @@ def test_pg_restore_errors_are_diagnosed_from_the_catalogs(cli: Cli, german: ser
         assert error.endswith("The transaction was rolled back. The target is unchanged.")
 
 
-def test_script_errors_are_advised_by_their_sqlstate(cli: Cli, german: servers.TestServer) -> None:
+def test_sql_script_errors_on_a_german_server_get_advice_by_sqlstate(
+    cli: Cli, german: servers.TestServer
+) -> None:
     target = cli.target(None, german)
     for statement, advice in [
         ("ALTER TABLE orders OWNER TO postgres;", "`--no-owner --no-privileges`"),
@@ -114,7 +118,9 @@ def test_script_errors_are_advised_by_their_sqlstate(cli: Cli, german: servers.T
 
 
 @pytest.mark.parametrize("language", ["english", "german"])
-def test_a_policy_for_a_missing_role(cli: Cli, german: servers.TestServer, language: str) -> None:
+def test_policy_for_a_missing_role_fails_the_restore_with_advice_in_any_language(
+    cli: Cli, german: servers.TestServer, language: str
+) -> None:
     target = cli.target(None, german if language == "german" else None)
     script = cli.file(f'{ORDERS} CREATE POLICY readers ON orders TO "web user" USING (true);'.encode())
     error = cli.fails(script, target, "--preset=other")
@@ -125,7 +131,7 @@ def test_a_policy_for_a_missing_role(cli: Cli, german: servers.TestServer, langu
 
 
 @pytest.mark.parametrize(("format", "options"), [("custom", ["--jobs=2"]), ("plain", [])])
-def test_a_function_that_needs_a_search_path(
+def test_restore_error_on_a_german_server_advises_setting_the_functions_search_path(
     cli: Cli, german: servers.TestServer, format: str, options: list[str]
 ) -> None:
     source, target = cli.target(COUNTS, german), cli.target(None, german)
@@ -146,7 +152,7 @@ def test_a_function_that_needs_a_search_path(
     ],
     ids=["needs a superuser", "cancelled", "invalid row"],
 )
-def test_a_drill_blames_the_backup_only_for_its_own_faults(
+def test_drill_on_a_german_server_marks_the_backup_failed_only_for_invalid_data(
     cli: Cli, german: servers.TestServer, statements: str, status: str, proof: str | None
 ) -> None:
     source = cli.target("", german, servers.SUPERUSER)

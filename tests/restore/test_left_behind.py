@@ -38,7 +38,9 @@ def server() -> Iterator[servers.TestServer]:
     servers.discard(private)
 
 
-def test_subscriptions_and_slots_are_reported_before_and_after(cli: Cli, server: servers.TestServer) -> None:
+def test_replace_warns_of_subscriptions_and_slots_left_in_the_previous_database(
+    cli: Cli, server: servers.TestServer
+) -> None:
     target = cli.target(ORDERS, server)
     backup = cli.backup(target)
     for name in ("feed", "paused"):
@@ -64,7 +66,9 @@ def test_subscriptions_and_slots_are_reported_before_and_after(cli: Cli, server:
     assert "Replication" not in in_place
 
 
-def test_the_tablespace_is_kept_once_the_role_may_use_it(cli: Cli, server: servers.TestServer) -> None:
+def test_replace_keeps_the_targets_tablespace_after_the_advised_grant(
+    cli: Cli, server: servers.TestServer
+) -> None:
     server.execute(sql.SQL("CREATE TABLESPACE fast LOCATION ''"))
     target = cli.target(ORDERS, server)
     backup = cli.backup(target)

@@ -68,13 +68,15 @@ def test_a_missing_database_locale_stops_the_check_and_its_advice_works(
     assert [f"the source has {LOCALE}" in warning for warning in row.warnings] == [True]
 
 
-def test_a_migrations_check_reports_the_locale(restores: Restores, localized: servers.TestServer) -> None:
+def test_migration_preflight_refuses_a_locale_that_the_target_lacks(
+    restores: Restores, localized: servers.TestServer
+) -> None:
     url = source(restores, localized, TABLE, f"LOCALE '{LOCALE}'")
     order = MigrationOrder(url, servers.get(17).superuser_url(), "new", restores.name())
     assert f"lacks the locale {LOCALE}" in check_migration(order, by=restores.backups.user).refusal
 
 
-def test_a_provider_that_the_server_lacks_is_reported(
+def test_preflight_refuses_a_locale_provider_that_the_target_lacks(
     restores: Restores, localized: servers.TestServer
 ) -> None:
     url = source(restores, localized, TABLE, "LOCALE_PROVIDER builtin BUILTIN_LOCALE 'C.UTF-8'")
@@ -83,7 +85,9 @@ def test_a_provider_that_the_server_lacks_is_reported(
     assert "lacks the builtin locale C.UTF-8" in result.refusal
 
 
-def test_icu_is_accepted_where_the_server_has_it(restores: Restores, localized: servers.TestServer) -> None:
+def test_preflight_accepts_icu_locales_that_the_target_has(
+    restores: Restores, localized: servers.TestServer
+) -> None:
     statements = """CREATE COLLATION ci (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
         CREATE TABLE t (a text COLLATE "de-x-icu", b text COLLATE ci, c text COLLATE "C", money int)"""
     url = source(restores, localized, statements, "LOCALE_PROVIDER icu ICU_LOCALE 'de-DE'", money=LOCALE)

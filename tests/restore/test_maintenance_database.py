@@ -70,7 +70,7 @@ def locked(url: str, name: str, folder: Path, job_id: uuid.UUID | None = None) -
     ("name", "role", "other"),
     [("postgres", "postgres", ""), ("doapp", "doadmin", "defaultdb"), ("doapp", "doadmin", "reports")],
 )
-def test_a_replace_with_undo_and_redo_works_through_another_database(
+def test_replace_undo_and_redo_work_with_a_maintenance_database_other_than_postgres(
     restores: Restores, server: servers.TestServer, name: str, role: str, other: str
 ) -> None:
     for one in {name, other} - {"postgres", ""}:
@@ -92,7 +92,9 @@ def test_a_replace_with_undo_and_redo_works_through_another_database(
     assert databases(server) == {"postgres", "template0", "template1", name, other} - {""}
 
 
-def test_a_migration_replaces_postgres(restores: Restores, server: servers.TestServer) -> None:
+def test_migration_can_replace_the_database_named_postgres(
+    restores: Restores, server: servers.TestServer
+) -> None:
     source = server.create_database("source")
     server.execute(sql.SQL("CREATE TABLE t AS SELECT 1 AS n; GRANT SELECT ON t TO app"), "source")
     server.execute(sql.SQL("CREATE TABLE t AS SELECT 2 AS n"))
@@ -100,7 +102,7 @@ def test_a_migration_replaces_postgres(restores: Restores, server: servers.TestS
     assert number(server, "postgres", VALUE) == 1
 
 
-def test_a_role_without_another_database_is_told_a_mode_that_works(
+def test_role_without_a_maintenance_database_is_advised_to_restore_with_clean(
     restores: Restores, server: servers.TestServer
 ) -> None:
     server.create_database("own", "single")
@@ -128,7 +130,7 @@ def test_jobs_in_different_maintenance_databases_exclude_each_other(
         pass
 
 
-def test_replacing_postgres_and_the_jobs_that_lock_in_it_do_not_disturb_each_other(
+def test_replacing_the_postgres_database_waits_for_its_locks_and_diverts_new_ones(
     restores: Restores, server: servers.TestServer, tmp_path: Path
 ) -> None:
     url = server.superuser_url()

@@ -92,7 +92,9 @@ def assert_names(text: str, *names: str) -> None:
 @pytest.mark.parametrize(
     ("kind", "existing"), [("custom", None), ("plain", None), ("plain", ""), ("migration", "")]
 )
-def test_the_preset_skips_and_names_what_needs_a_superuser(cli: Cli, kind: str, existing: str | None) -> None:
+def test_managed_preset_skips_and_lists_objects_that_need_a_superuser(
+    cli: Cli, kind: str, existing: str | None
+) -> None:
     source, target = source_with(cli, RESERVED), cli.target(existing)
     source.execute("CREATE SUBSCRIPTION feed CONNECTION '' PUBLICATION p WITH (connect = false)")
     try:
@@ -115,7 +117,7 @@ def test_the_preset_skips_and_names_what_needs_a_superuser(cli: Cli, kind: str, 
     assert number(target.server, target.name, KEPT)
 
 
-def test_without_the_preset_the_job_fails_before_it_loads_rows(cli: Cli) -> None:
+def test_superuser_only_object_fails_the_restore_early_without_the_managed_preset(cli: Cli) -> None:
     backup, target = cli.backup(source_with(cli, "CREATE PUBLICATION p FOR ALL TABLES")), cli.target("")
     error = cli.fails(backup, target, "--no-owner")
     assert_names(error, "publication p", "`--preset managed`", "The target is unchanged.")
@@ -130,7 +132,7 @@ def test_privileges_on_a_skipped_extension_are_skipped_with_it(cli: Cli) -> None
 
 
 @pytest.mark.parametrize("format", ["custom", "plain"])
-def test_a_table_that_needs_a_refused_object_fails_the_restore(cli: Cli, format: str) -> None:
+def test_table_that_depends_on_a_skipped_superuser_extension_fails_the_restore(cli: Cli, format: str) -> None:
     tables = "CREATE EXTENSION pg_buffercache; CREATE TABLE pages (page pg_buffercache)"
     backup, target = cli.backup(source_with(cli, tables), format=format), cli.target("")
 
@@ -155,20 +157,24 @@ def test_a_table_that_needs_a_refused_object_fails_the_restore(cli: Cli, format:
         ("CREATE DOMAIN d AS int; ALTER DOMAIN d ADD CHECK (pg_buffercache_pages() IS NULL)", "buffercache"),
     ],
 )
-def test_a_skip_does_not_hide_a_lost_privilege_or_constraint(cli: Cli, statement: str, named: str) -> None:
+def test_skipping_superuser_objects_still_fails_on_a_lost_grant_owner_or_constraint(
+    cli: Cli, statement: str, named: str
+) -> None:
     script = cli.file(f"CREATE EXTENSION pg_buffercache;\n{ORDERS}\n{statement};\n".encode())
     error = cli.fails(script, cli.target(None), "--skip-superuser-objects")
     assert named in error
     assert ("probably needs" in error) == (named != "absent")
 
 
-def test_a_superuser_installs_extensions_only_once(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restore_as_superuser_does_not_probe_extensions_with_a_trial_install(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
     source = source_with(cli, "CREATE EXTENSION tcn; CREATE PUBLICATION p FOR ALL TABLES")
     monkeypatch.delattr(superuser, "_is_extension_refused")
     cli.succeeds(cli.backup(source), cli.target(None, user=servers.SUPERUSER))
 
 
-def test_rows_of_an_extension_and_triggers_on_tables_are_not_skipped(cli: Cli) -> None:
+def test_managed_preset_fails_rather_than_skip_extension_rows_or_table_triggers(cli: Cli) -> None:
     source = source_with(
         cli,
         """CREATE EXTENSION moddatetime;
@@ -181,7 +187,9 @@ def test_rows_of_an_extension_and_triggers_on_tables_are_not_skipped(cli: Cli) -
     assert_names(error, "table data public.jobs", "trigger public.orders touch", "extension moddatetime")
 
 
-def test_what_the_provider_allows_is_restored(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_managed_preset_restores_superuser_objects_that_the_provider_permits(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The role acts as a superuser but does not appear to be one, as with rds_superuser or supautils."""
     source, target = source_with(cli, RESERVED), cli.target(None, user=servers.SUPERUSER)
     monkeypatch.setattr(superuser, "IS_SUPERUSER", "SELECT false")
@@ -196,7 +204,7 @@ def test_what_the_provider_allows_is_restored(cli: Cli, monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("format", ["custom", "plain"])
-def test_an_extension_of_another_provider_is_skipped(cli: Cli, format: str) -> None:
+def test_managed_preset_skips_an_extension_that_the_target_does_not_offer(cli: Cli, format: str) -> None:
     rename = "CREATE EXTENSION tcn; UPDATE pg_extension SET extname = 'provider' WHERE extname = 'tcn'"
     backup, target = cli.backup(source_with(cli, rename), format=format), cli.target(None)
     if format == "custom":
@@ -217,12 +225,14 @@ def test_an_extension_of_another_provider_is_skipped(cli: Cli, format: str) -> N
         ("CREATE TYPE t AS (n int)", None),
     ],
 )
-def test_statements_that_need_a_superuser(statement: str, label: str | None) -> None:
+def test_sql_statements_that_need_a_superuser_are_recognized_and_labelled(
+    statement: str, label: str | None
+) -> None:
     found = superuser_object(statement.encode())
     assert (found and found.label) == label
 
 
-def test_a_resumed_job_does_not_miss_what_was_skipped(cli: Cli) -> None:
+def test_resumed_restore_completes_with_a_warning_when_skipped_objects_are_absent(cli: Cli) -> None:
     view = "CREATE EXTENSION pg_buffercache; CREATE VIEW pages AS TABLE pg_buffercache"
     backup, target = cli.backup(source_with(cli, view)), cli.target("")
     cli.succeeds(backup, target, MANAGED)

@@ -58,7 +58,9 @@ def test_functions_that_a_restore_can_run_cause_no_warning(cli: Cli, statements:
 
 
 @pytest.mark.parametrize(("major", "statements", "name"), OBSTACLES.values(), ids=OBSTACLES)
-def test_the_two_steps_restore_what_one_cannot(cli: Cli, major: int, statements: str, name: str) -> None:
+def test_advised_two_step_restore_works_when_a_function_makes_a_normal_restore_fail(
+    cli: Cli, major: int, statements: str, name: str
+) -> None:
     server = servers.get(major)
     source, target = cli.target(statements, server), cli.target("", server)
     backup, advice = cli.backup(source), Advice.TWO_STEPS

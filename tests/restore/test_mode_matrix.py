@@ -103,7 +103,9 @@ def outcome(cli: Cli, backup: BackupJob, target: Target, options: list[str], *, 
 
 @pytest.mark.parametrize("selection", SELECTIONS)
 @pytest.mark.parametrize("scope", SCOPES)
-def test_no_table_is_lost_unless_the_check_named_it(cli: Cli, scope: str, selection: str) -> None:
+def test_no_restore_mode_loses_a_table_that_the_preflight_check_did_not_list(
+    cli: Cli, scope: str, selection: str
+) -> None:
     backup = cli.backup(cli.target(schema(TABLES[:3], 1)), **SCOPES[scope])
     partial = scope not in ("full", "omits") or selection != "all"
     found = []

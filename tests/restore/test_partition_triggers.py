@@ -27,7 +27,9 @@ NOT_VALID = "ALTER TABLE p ADD CHECK (note <> 'original') NOT VALID;"
     [PARTITIONED + TRIGGER, PARTITIONED + NOT_VALID, f"CREATE TABLE p (note text); {CHILDREN} {NOT_VALID}"],
     ids=["trigger", "constraint", "inherited constraint"],
 )
-def test_a_parallel_restore_or_migration_keeps_the_rows(cli: Cli, statements: str) -> None:
+def test_parallel_restore_keeps_rows_despite_parent_triggers_or_not_valid_constraints(
+    cli: Cli, statements: str
+) -> None:
     source = cli.target(statements)
     backup = cli.backup(source)
 

@@ -103,7 +103,7 @@ def cron(two_servers: tuple[servers.TestServer, servers.TestServer], restores: R
     return Cron(*two_servers, restores)
 
 
-def test_jobs_stay_active_when_a_database_replaces_its_source(cron: Cron) -> None:
+def test_pg_cron_jobs_stay_active_when_a_restore_replaces_the_source_database(cron: Cron) -> None:
     backup, home, user = cron.backup(), cron.home, cron.restores.backups.user
     run(home, "app", "DELETE FROM t; SELECT cron.unschedule('paused')")
     row = completed(cron.restore(backup, home, "replace", "app"))
@@ -130,7 +130,7 @@ def test_jobs_stay_active_when_a_database_replaces_its_source(cron: Cron) -> Non
     ],
     ids=["custom", "directory", "plain"],
 )
-def test_a_copy_under_another_name_has_inactive_jobs(
+def test_pg_cron_jobs_are_inactive_after_a_restore_under_another_name(
     cron: Cron, dump_flags: dict[str, Any], schema: str
 ) -> None:
     row = completed(cron.restore(cron.backup(schema, **dump_flags), cron.home, "new", cron.restores.name()))
@@ -141,7 +141,9 @@ def test_a_copy_under_another_name_has_inactive_jobs(
 @pytest.mark.parametrize(
     ("dump_format", "mode"), [("custom", "replace"), ("tar", "empty"), ("plain", "empty")]
 )
-def test_jobs_are_inactive_on_another_server(cron: Cron, dump_format: str, mode: str) -> None:
+def test_pg_cron_jobs_are_inactive_after_a_restore_on_another_server(
+    cron: Cron, dump_format: str, mode: str
+) -> None:
     backup, name = cron.backup(format=dump_format), cron.restores.target(cron.other, name="app")
     assert_inactive_until_activated(completed(cron.restore(backup, cron.other, mode, name)), cron.other)
 
@@ -149,7 +151,7 @@ def test_jobs_are_inactive_on_another_server(cron: Cron, dump_format: str, mode:
 @pytest.mark.parametrize(
     ("mode", "staged", "jobs"), [("empty", False, 0), ("new", False, 3), ("new", True, 2)]
 )
-def test_migrated_jobs_are_inactive(cron: Cron, mode: str, staged: bool, jobs: int) -> None:
+def test_pg_cron_jobs_are_inactive_after_a_migration(cron: Cron, mode: str, staged: bool, jobs: int) -> None:
     cron.restores.made.append((cron.other, "app"))
     if mode == "empty":
         cron.other.create_database("app")
@@ -159,7 +161,7 @@ def test_migrated_jobs_are_inactive(cron: Cron, mode: str, staged: bool, jobs: i
     assert_inactive_until_activated(completed(cron.restores.migrate(order)), cron.other)
 
 
-def test_an_existing_database_keeps_its_own_jobs_and_never_sees_the_others_active(cron: Cron) -> None:
+def test_restore_keeps_the_targets_pg_cron_jobs_and_commits_restored_ones_as_inactive(cron: Cron) -> None:
     backup, other = cron.backup(format="plain"), cron.other
     run(
         other,
@@ -176,7 +178,7 @@ def test_an_existing_database_keeps_its_own_jobs_and_never_sees_the_others_activ
     assert number(other, "app", JOBS) == INACTIVE | {"own": True}
 
 
-def test_an_empty_database_of_another_name_is_refused_and_the_advice_works(cron: Cron) -> None:
+def test_pg_cron_restore_into_an_empty_non_cron_database_is_refused_but_replace_works(cron: Cron) -> None:
     backup, name = cron.backup(), cron.restores.target(cron.home)
     assert "Use `--mode replace`" in cron.blockers(backup, cron.home, "empty", name)
     assert_inactive_until_activated(completed(cron.restore(backup, cron.home, "replace", name)), cron.home)
@@ -194,7 +196,7 @@ def test_a_server_without_pg_cron_is_refused_and_the_advice_works(
     assert any("cron.job" in warning or "jobs of pg_cron" in warning for warning in row.warnings)
 
 
-def test_clean_keeps_jobs_active_only_in_their_source(cron: Cron) -> None:
+def test_clean_restore_keeps_pg_cron_jobs_active_only_in_the_source_database(cron: Cron) -> None:
     backup = cron.backup()
     completed(cron.restore(backup, cron.home, "existing", "app", clean=True))
     assert number(cron.home, "app", JOBS) == AS_IN_SOURCE
@@ -203,7 +205,7 @@ def test_clean_keeps_jobs_active_only_in_their_source(cron: Cron) -> None:
     assert_inactive_until_activated(row, cron.other)
 
 
-def test_only_a_leftover_of_pgbr_is_dropped_to_free_the_accepted_name(cron: Cron) -> None:
+def test_database_with_the_pg_cron_staging_name_is_dropped_only_if_pgbr_created_it(cron: Cron) -> None:
     backup, name = cron.backup(), cron.restores.name()
     taken = cron.restores.target(cron.home, name=pg_cron.ACCEPTED_NAME)
     assert "Rename or drop that database" in (cron.restore(backup, cron.home, "new", name).error or "")
@@ -213,7 +215,7 @@ def test_only_a_leftover_of_pgbr_is_dropped_to_free_the_accepted_name(cron: Cron
     assert_inactive_until_activated(completed(cron.restore(backup, cron.home, "new", name)), cron.home)
 
 
-def test_a_job_whose_role_is_missing_is_reported(cron: Cron) -> None:
+def test_restore_warns_of_a_pg_cron_job_whose_role_is_missing(cron: Cron) -> None:
     url = cron.source()
     run(cron.home, "app", "CREATE ROLE reports; UPDATE cron.job SET username = 'reports'")
     row = completed(

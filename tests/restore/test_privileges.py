@@ -104,7 +104,7 @@ def test_clean_keeps_the_grants_and_the_providers_default_privileges(cli: Cli, a
     assert (ask(live, ACCESS), ask(live, DEFAULT_ACL)) == before
 
 
-def test_the_targets_defaults_neither_add_to_nor_take_from_a_complete_restore(cli: Cli, api: str) -> None:
+def test_target_default_privileges_do_not_change_the_grants_of_a_full_restore(cli: Cli, api: str) -> None:
     source = cli.target("")
     source.execute(f"{OBJECTS.format(api=api)} CREATE FUNCTION open() RETURNS int RETURN 1;")
     source.execute("ALTER FUNCTION open OWNER TO restorer")
@@ -135,7 +135,9 @@ def test_a_restore_without_privileges_says_who_gains_access(cli: Cli, api: str, 
 
 
 @pytest.mark.parametrize("kind", ["backup", "script"])
-def test_a_source_that_records_no_privileges_gets_the_defaults(cli: Cli, api: str, kind: str) -> None:
+def test_dump_made_without_privileges_gets_the_targets_default_privileges(
+    cli: Cli, api: str, kind: str
+) -> None:
     table, target = "CREATE TABLE t (n int);", project(cli, api)
     given = (
         cli.file(table.encode()) if kind == "script" else cli.backup(cli.target(table), no_privileges=True)
@@ -147,7 +149,9 @@ def test_a_source_that_records_no_privileges_gets_the_defaults(cli: Cli, api: st
     assert "apply to the restored objects" in warnings
 
 
-def test_a_source_without_any_grants_does_not_get_the_defaults(cli: Cli, api: str) -> None:
+def test_dump_of_a_table_with_no_grants_does_not_get_the_targets_default_privileges(
+    cli: Cli, api: str
+) -> None:
     backup, target = cli.backup(cli.target("CREATE TABLE t (n int)")), project(cli, api)
     cli.succeeds(backup, target, MANAGED)
     assert ask(target, ACCESS) == []
@@ -175,7 +179,9 @@ def test_grants_to_a_missing_role_are_listed_and_the_others_restored(cli: Cli, a
     assert gone in forecast or format == "plain"
 
 
-def test_without_one_transaction_the_check_warns_and_its_statements_work(cli: Cli, api: str) -> None:
+def test_parallel_in_place_restore_preflight_gives_working_sql_for_default_privileges(
+    cli: Cli, api: str
+) -> None:
     live = project(cli, api, OBJECTS)
     backup, before = cli.backup(live), (ask(live, ACCESS), ask(live, DEFAULT_ACL))
     options = (MANAGED, *CLEAN, "--jobs=2")
@@ -193,7 +199,7 @@ def test_without_one_transaction_the_check_warns_and_its_statements_work(cli: Cl
     assert (ask(live, ACCESS), ask(live, DEFAULT_ACL)) == before
 
 
-def test_a_failed_restore_leaves_the_default_privileges(cli: Cli, api: str) -> None:
+def test_failed_restore_leaves_the_targets_default_privileges_unchanged(cli: Cli, api: str) -> None:
     target = project(cli, api)
     defaults = ask(target, DEFAULT_ACL)
     dump = cli.restores.backups.artifact(cli.backup(cli.target(""), format="plain", compress="none"))
@@ -224,7 +230,9 @@ def test_a_table_restored_in_place_and_its_function_get_their_own_privileges(cli
         (["REVOKE ALL ON TABLE t FROM PUBLIC", "REVOKE ALL ON SCHEMA s FROM PUBLIC"], set()),
     ],
 )
-def test_objects_that_become_open_without_privileges(statements: list[str], opened: set[str]) -> None:
+def test_skipped_revokes_identify_the_objects_that_become_usable_by_public(
+    statements: list[str], opened: set[str]
+) -> None:
     grants = OptionalGrants(restores_all=False)
     assert not any(grants.accepts(statement.encode()) for statement in statements)
     assert grants.opened == opened

@@ -49,7 +49,9 @@ def first_advice(check: dict[str, Any]) -> list[str]:
     [("custom", ""), ("plain", ""), ("custom", "CREATE TABLE orders (n int)"), ("migration", ORDERS)],
     ids=["archive-fresh", "script-fresh", "archive-filled", "migration-filled"],
 )
-def test_the_first_advice_works_and_leaves_the_providers_objects(cli: Cli, kind: str, existing: str) -> None:
+def test_first_preflight_advice_restores_into_heroku_and_keeps_the_providers_objects(
+    cli: Cli, kind: str, existing: str
+) -> None:
     source, target = heroku(cli, ORDERS), heroku(cli, existing)
     given: Target | BackupJob = source if kind == "migration" else cli.backup(source, format=kind)
     before = number(target.server, target.name, PROVIDER_OIDS)
@@ -64,7 +66,7 @@ def test_the_first_advice_works_and_leaves_the_providers_objects(cli: Cli, kind:
 @pytest.mark.parametrize(
     "flags", [{"format": "plain", "clean": True}, {"schemas": ["public"]}], ids=["script", "archive"]
 )
-def test_dropping_objects_spares_the_providers(cli: Cli, flags: dict[str, Any]) -> None:
+def test_clean_restore_does_not_drop_the_cloud_providers_objects(cli: Cli, flags: dict[str, Any]) -> None:
     live = heroku(cli, ORDERS)
     backup, rows = cli.backup(live, **flags), live.rows()
     before = number(live.server, live.name, PROVIDER_OIDS)

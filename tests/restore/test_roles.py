@@ -139,7 +139,7 @@ def dump_of(
 
 
 @pytest.mark.parametrize("kind", ["custom", "plain", "dumpall", "migration"])
-def test_one_restore_on_an_empty_server_lets_the_application_log_in(
+def test_restore_that_creates_missing_roles_lets_the_application_log_in(
     cli: Cli, source: TestServer, empty: TestServer, kind: str
 ) -> None:
     dump, target = dump_of(cli, source, "shop", kind), cli.target(None, empty, SUPERUSER)
@@ -169,7 +169,7 @@ def test_a_script_can_be_restored_without_its_roles(
     assert (target.rows(), role_names(empty)) == ({"public.orders": ["(1)"]}, set())
 
 
-def test_the_job_finds_the_roles_of_a_long_script_that_recorded_none(
+def test_restore_creates_the_roles_of_a_script_too_long_for_the_preflight_scan(
     cli: Cli, source: TestServer, empty: TestServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(role_sources, "SCAN_SECONDS", -1)
@@ -204,7 +204,7 @@ def test_missing_logins_are_named_and_existing_roles_are_not_altered(
     assert findings_text(cli.check(dump, cli.target(None, empty, SUPERUSER)), "warn") == ""
 
 
-def test_control_of_the_server_is_printed_instead_of_granted(
+def test_superuser_level_privileges_of_created_roles_are_printed_as_sql_not_granted(
     cli: Cli, source: TestServer, empty: TestServer
 ) -> None:
     run(empty, "CREATE ROLE shell IN ROLE pg_execute_server_program; CREATE ROLE ops IN ROLE shell")
@@ -221,7 +221,7 @@ def test_control_of_the_server_is_printed_instead_of_granted(
 
 
 @pytest.mark.parametrize("empty", [15, 17], indirect=True)
-def test_a_role_with_createrole_restores_the_application(
+def test_non_superuser_with_createrole_restores_a_database_and_its_missing_roles(
     cli: Cli, source: TestServer, empty: TestServer
 ) -> None:
     dump, target = dump_of(cli, source, "shop"), cli.target(None, empty)
@@ -299,7 +299,7 @@ def test_an_uploaded_script_that_fails_on_the_owner_of_an_event_trigger_gets_adv
     cli.succeeds(script, target)
 
 
-def test_a_table_restore_creates_only_the_roles_of_what_it_recreates(
+def test_table_restore_creates_only_the_roles_that_recreated_objects_need(
     cli: Cli, source: TestServer, empty: TestServer
 ) -> None:
     dump = dump_of(cli, source, "shop")
@@ -312,7 +312,7 @@ def test_a_table_restore_creates_only_the_roles_of_what_it_recreates(
     assert role_names(empty) == SHOP_ROLES - {"bi", "db_owner", "tuned"}
 
 
-def test_a_connection_lost_among_the_roles_leaves_none_half_made(
+def test_connection_loss_while_creating_roles_rolls_back_all_of_them(
     cli: Cli, source: TestServer, empty: TestServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     dump, target = dump_of(cli, source, "shop"), cli.target(None, empty, SUPERUSER)
@@ -345,7 +345,7 @@ def test_a_failed_restore_says_which_roles_remain(cli: Cli, source: TestServer, 
     assert_application_works(target)
 
 
-def test_the_form_offers_to_create_roles_outside_advanced(
+def test_restore_and_migration_forms_show_missing_roles_above_the_advanced_section(
     cli: Cli, source: TestServer, client: Client
 ) -> None:
     dump = dump_of(cli, source, "shop", "plain")

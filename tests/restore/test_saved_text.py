@@ -41,7 +41,7 @@ def redirected(name: str, folder: Path, options: list[str]) -> bytes:
 
 
 @pytest.mark.parametrize("how", SAVED)
-def test_the_rows_are_restored_and_the_change_is_reported(
+def test_dump_altered_by_a_shell_terminal_or_editor_restores_with_a_warning(
     restores: Restores, tmp_path: Path, how: str
 ) -> None:
     options, save, words = SAVED[how]
@@ -53,14 +53,16 @@ def test_the_rows_are_restored_and_the_change_is_reported(
     assert words in " ".join(row.warnings)
 
 
-def test_an_archive_whose_offsets_may_count_messages_is_refused(restores: Restores, tmp_path: Path) -> None:
+def test_custom_archive_with_offsets_is_refused_if_pg_dump_messages_precede_it(
+    restores: Restores, tmp_path: Path
+) -> None:
     source, file = restores.target(servers.get(17), NOTES), tmp_path / "dump"
     redirected(source, tmp_path, ["--format=custom", f"--file={file}"])
     with pytest.raises(UnknownContent, match="Messages precede the dump"):
         inspect(WARNING + file.read_bytes())
 
 
-def test_doubts_far_down_reach_the_job(restores: Restores) -> None:
+def test_encoding_problems_late_in_a_script_become_restore_warnings(restores: Restores) -> None:
     server, name = servers.get(17), restores.name()
     upload = restores.upload(dump(FILLER + copy("Zoë"), "LATIN1").encode() + BOM + inserts("x").encode())
     warnings = " ".join(completed(restores.take(restores.at(server, name), upload, "new", name)).warnings)
@@ -68,6 +70,6 @@ def test_doubts_far_down_reach_the_job(restores: Restores) -> None:
     assert "byte order mark" in warnings
 
 
-def test_a_failed_dump_leaves_the_target_unchanged(failing: Failing) -> None:
+def test_script_ending_in_a_pg_dump_error_fails_and_leaves_the_target_unchanged(failing: Failing) -> None:
     content = dump(FILLER).partition("\\.")[0] + "pg_dump: error: query failed\n"
     failing.take(failing.restores.upload(content.encode()), "replace", {}, "pg_dump: error: query failed")

@@ -26,7 +26,7 @@ def unusual(restores: Restores, statements: str = "") -> str:
     return restores.target(servers.get(17), settings + statements, name)
 
 
-def test_a_table_is_backed_up_restored_and_undone(restores: Restores) -> None:
+def test_backup_table_restore_and_undo_work_with_unusual_database_settings(restores: Restores) -> None:
     server = servers.get(17)
     name = unusual(restores, "CREATE TABLE orders AS SELECT pi() AS f, date '2026-02-03' AS day")
     backup = restores.backups.take(server.url(name), {})
@@ -46,7 +46,9 @@ def test_a_script_is_read_with_the_settings_of_its_database(restores: Restores) 
     assert number(server, name, "SELECT moment FROM t") == "03/04/2024 10:00:00 +0545"
 
 
-def test_own_sessions_read_values_alike_with_and_without_pinning(restores: Restores, tmp_path) -> None:
+def test_pgbr_sessions_read_values_correctly_despite_unusual_database_settings(
+    restores: Restores, tmp_path
+) -> None:
     conninfo = Conninfo.parse(servers.get(17).url(unusual(restores)))
     query = "SELECT timestamptz '2026-02-03 04:05Z', pi(), interval '-1 day +2 hours', quote_ident('a')"
     expected = ["2026-02-03 04:05:00+00:00", "3.141592653589793", "-1 day, 2:00:00", "a"]

@@ -111,7 +111,7 @@ def pg_dump(server: servers.TestServer, *options: str, name: str = "shop") -> by
         ("plain", "empty", {}),
     ],
 )
-def test_the_application_finds_its_settings_and_grants(
+def test_database_settings_and_grants_are_restored_in_every_mode(
     restores: Restores, server: servers.TestServer, format_: str, mode: str, flags: dict[str, Any]
 ) -> None:
     name = restores.name() if mode == "new" else create(restores, server, "" if mode == "empty" else FILLED)
@@ -120,7 +120,7 @@ def test_the_application_finds_its_settings_and_grants(
     assert [warning for warning in row.warnings if " run: " in warning] == []
 
 
-def test_a_migration_into_an_empty_database_brings_them(
+def test_migration_into_an_empty_database_copies_database_settings_and_grants(
     restores: Restores, server: servers.TestServer
 ) -> None:
     name = create(restores, server)
@@ -166,7 +166,7 @@ def test_a_replaced_database_keeps_its_own_grants(restores: Restores, server: se
     assert as_application(server, name) == AS_IN_SOURCE
 
 
-def test_refused_statements_are_listed_before_and_after(
+def test_settings_the_role_may_not_apply_are_listed_in_preflight_and_in_job_warnings(
     restores: Restores, server: servers.TestServer
 ) -> None:
     backup, name = back_up(restores, server), create(restores, server)
@@ -183,7 +183,7 @@ def test_refused_statements_are_listed_before_and_after(
     assert as_application(server, name) == AS_IN_SOURCE
 
 
-def test_a_role_that_does_not_own_the_target_reports_its_grants(
+def test_restore_by_a_non_owner_lists_sql_for_database_grants_it_could_not_apply(
     restores: Restores, server: servers.TestServer
 ) -> None:
     name = create(
@@ -197,7 +197,9 @@ def test_a_role_that_does_not_own_the_target_reports_its_grants(
     assert as_application(server, name) == AS_IN_SOURCE
 
 
-def test_a_missing_roles_statements_are_listed(restores: Restores, server: servers.TestServer) -> None:
+def test_settings_of_a_missing_role_are_listed_as_sql_to_run_later(
+    restores: Restores, server: servers.TestServer
+) -> None:
     source = create(restores, server, "CREATE ROLE gone; ALTER ROLE gone IN DATABASE THIS SET jit = off")
     backup, name = back_up(restores, server, source), create(restores, server)
     run(server, source, "DROP ROLE gone")
@@ -219,7 +221,7 @@ def test_a_missing_roles_statements_are_listed(restores: Restores, server: serve
         ({}, "new", {"no_privileges": True}, True),
     ],
 )
-def test_nobody_is_locked_out_and_a_wider_database_is_reported(
+def test_restore_locks_no_role_out_and_warns_if_connect_is_wider_than_in_the_source(
     restores: Restores, server: servers.TestServer,
     dump: dict[str, Any], mode: str, flags: dict[str, Any], connects: bool,
 ) -> None:  # fmt: skip
@@ -258,7 +260,7 @@ def test_a_library_that_the_server_lacks_is_not_preloaded(
         ({}, "existing", {"schemas": ['"My app"']}, True),
     ],
 )
-def test_a_part_of_a_database_changes_no_settings(
+def test_partial_restore_changes_no_database_settings(
     restores: Restores, server: servers.TestServer,
     dump: dict[str, Any], mode: str, flags: dict[str, Any], listed: bool,
 ) -> None:  # fmt: skip
@@ -268,7 +270,7 @@ def test_a_part_of_a_database_changes_no_settings(
     assert any("search_path" in warning for warning in row.warnings) is listed
 
 
-def test_a_restore_that_resumes_after_its_commit_applies_them(
+def test_restore_resumed_after_its_commit_applies_the_database_settings(
     restores: Restores, server: servers.TestServer
 ) -> None:
     name = create(restores, server)
@@ -284,7 +286,7 @@ def test_a_restore_that_resumes_after_its_commit_applies_them(
 
 
 @pytest.mark.parametrize("encoding", ["LATIN1", "SQL_ASCII"])
-def test_values_keep_their_bytes_in_other_encodings(
+def test_database_setting_values_keep_their_bytes_in_non_utf8_encodings(
     restores: Restores, server: servers.TestServer, encoding: str
 ) -> None:
     name = restores.name()
@@ -309,7 +311,7 @@ def test_warnings_omit_the_value_of_a_secret_setting(restores: Restores, server:
         assert "of the source'" not in text
 
 
-def test_the_mode_new_leads_to_the_mode_empty_for_a_database_created_beforehand(
+def test_mode_new_on_a_precreated_database_advises_mode_empty_which_works(
     restores: Restores, server: servers.TestServer
 ) -> None:
     backup, name = back_up(restores, server), create(restores, server)

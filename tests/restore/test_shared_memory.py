@@ -44,7 +44,7 @@ def server() -> Iterator[servers.TestServer]:
 
 
 @pytest.mark.parametrize(("format_", "mode"), [("custom", "new"), ("custom", "empty"), ("plain", "new")])
-def test_a_restore_builds_the_index(
+def test_restore_builds_a_pgvector_index_with_64_mb_of_shared_memory(
     restores: Restores, server: servers.TestServer, format_: str, mode: str
 ) -> None:
     backup = restores.backups.take(server.superuser_url("vectors"), {"format": format_})
@@ -54,7 +54,9 @@ def test_a_restore_builds_the_index(
 
 
 @pytest.mark.parametrize("jobs", [1, 2])
-def test_a_migration_builds_the_index(restores: Restores, server: servers.TestServer, jobs: int) -> None:
+def test_migration_builds_a_pgvector_index_with_64_mb_of_shared_memory(
+    restores: Restores, server: servers.TestServer, jobs: int
+) -> None:
     name = restores.name()
     source, target = server.superuser_url("vectors"), server.superuser_url()
     completed(restores.migrate(MigrationOrder(source, target, "new", name, restore_flags={"jobs": jobs})))
@@ -62,7 +64,7 @@ def test_a_migration_builds_the_index(restores: Restores, server: servers.TestSe
 
 
 @pytest.mark.parametrize("format_", ["custom", "plain"])
-def test_the_error_for_the_users_own_setting_names_shared_memory(
+def test_restore_error_blames_dev_shm_when_the_users_maintenance_work_mem_is_too_high(
     restores: Restores, server: servers.TestServer, format_: str
 ) -> None:
     backup = restores.backups.take(server.superuser_url("vectors"), {"format": format_})

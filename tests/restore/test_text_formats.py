@@ -100,14 +100,14 @@ def without_record(backup: BackupJob) -> BackupJob:
     ],
     ids=["parallel", "directly", "script that reconnects"],
 )
-def test_a_restore_is_exact(
+def test_restore_keeps_exact_values_despite_different_locale_and_format_settings(
     restores: Restores, localized: servers.TestServer, kinds: str, dump: dict, mode: str, flags: dict
 ) -> None:
     _, url = restore(restores, localized, restores.backups.take(kinds, dump), mode, **flags)
     assert_same(url, kinds)
 
 
-def test_a_table_restore_its_undo_and_its_redo_are_exact(
+def test_table_restore_undo_and_redo_keep_exact_values_despite_locale_settings(
     restores: Restores, localized: servers.TestServer
 ) -> None:
     name = restores.target(localized, f"{NESTED}; CREATE TABLE lists AS SELECT '{{NULL}}'::text[]")
@@ -128,7 +128,7 @@ def test_a_table_restore_its_undo_and_its_redo_are_exact(
 @pytest.mark.parametrize(
     ("staged", "jobs", "method"), [(False, 1, "a single pipe"), (False, 2, "parallel"), (True, 2, "staged")]
 )
-def test_a_migration_is_exact_on_a_server_without_the_locale(
+def test_migration_keeps_exact_values_when_the_target_lacks_the_monetary_locale(
     restores: Restores, kinds: str, staged: bool, jobs: int, method: str
 ) -> None:
     server, name = servers.get(17), restores.name()
@@ -142,7 +142,7 @@ def test_a_migration_is_exact_on_a_server_without_the_locale(
 
 
 @pytest.mark.parametrize(("mode", "flags"), [("new", {}), ("empty", {"single_transaction": True})])
-def test_a_restore_through_a_pooler_is_exact(
+def test_restore_through_a_pooler_keeps_exact_values_despite_format_settings(
     restores: Restores, localized: servers.TestServer, kinds: str, pooler: int, mode: str, flags: dict
 ) -> None:
     name = f"pooled_{mode}"
@@ -152,7 +152,7 @@ def test_a_restore_through_a_pooler_is_exact(
     assert_same(localized.url(name), kinds)
 
 
-def test_a_migration_from_a_pooler_uses_the_format_of_the_source(
+def test_migration_from_a_pooler_keeps_exact_values_despite_format_settings(
     restores: Restores, localized: servers.TestServer, kinds: str, pooler: int
 ) -> None:
     name = restores.name()
@@ -162,7 +162,7 @@ def test_a_migration_from_a_pooler_uses_the_format_of_the_source(
     assert_same(localized.url(name), kinds)
 
 
-def test_a_migration_computes_in_the_format_of_the_source_and_reports_other_fraction_digits(
+def test_migration_uses_the_sources_lc_monetary_and_warns_of_other_fraction_digits(
     restores: Restores, localized: servers.TestServer
 ) -> None:
     statements = """CREATE TABLE prices (price money CHECK (price::numeric >= 50));
@@ -186,7 +186,7 @@ def test_a_missing_locale_stops_a_restore_of_money(
     failing.take(backup, "new", {}, f"Install {ARGENTINE}")
 
 
-def test_money_late_in_a_script_is_reported_by_the_job(
+def test_restore_warns_of_a_missing_locale_for_a_money_column_late_in_a_script(
     restores: Restores, localized: servers.TestServer
 ) -> None:
     padding = f"CREATE TABLE a (); COMMENT ON TABLE a IS '{'x' * 70_000}'"
@@ -198,14 +198,16 @@ def test_money_late_in_a_script_is_reported_by_the_job(
         assert (f"lacks the locale {ARGENTINE}" in str(row.warnings)) == is_reported
 
 
-def test_money_in_the_same_format_needs_no_locale(restores: Restores, localized: servers.TestServer) -> None:
+def test_money_restores_without_the_source_locale_if_the_target_format_is_the_same(
+    restores: Restores, localized: servers.TestServer
+) -> None:
     original = source(restores, localized, PRICES, "en_US.UTF-8")
     row, url = restore(restores, servers.get(17), restores.backups.take(original, {}))
     assert row.warnings == []
     assert binary_values(url, "prices") == binary_values(original, "prices")
 
 
-def test_a_dump_without_a_record_is_read_in_the_format_of_the_target_with_a_warning(
+def test_dump_without_recorded_lc_monetary_uses_the_targets_format_with_a_warning(
     restores: Restores, localized: servers.TestServer
 ) -> None:
     original = source(restores, localized, PRICES, BRITISH)
@@ -216,7 +218,7 @@ def test_a_dump_without_a_record_is_read_in_the_format_of_the_target_with_a_warn
         assert ["does not record the lc_monetary" in one for one in row.warnings] == [True]
 
 
-def test_a_dump_without_a_record_is_read_with_the_setting_of_its_database(
+def test_dump_without_recorded_lc_monetary_uses_its_dumped_database_setting(
     restores: Restores, localized: servers.TestServer
 ) -> None:
     name = restores.target(localized, PRICES)

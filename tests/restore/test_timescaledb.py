@@ -118,7 +118,9 @@ def test_hypertables_work_after_a_migration(timescale: Timescale, staged: bool, 
     timescale.assert_restored(name)
 
 
-def test_workers_are_started_after_a_replace_an_undo_and_a_redo(timescale: Timescale) -> None:
+def test_timescaledb_background_workers_start_after_a_replace_an_undo_and_a_redo(
+    timescale: Timescale,
+) -> None:
     name, user = timescale.source(), timescale.restores.backups.user
     backup, stop = timescale.backup(name), "SELECT _timescaledb_functions.stop_background_workers()"
     timescale.run(name, f"DELETE FROM metrics; {stop}")  # TimescaleDB stops them when a database is renamed.
@@ -132,14 +134,16 @@ def test_workers_are_started_after_a_replace_an_undo_and_a_redo(timescale: Times
     timescale.assert_restored(name)
 
 
-def test_the_restoring_setting_of_the_source_is_not_copied(timescale: Timescale) -> None:
+def test_timescaledb_restoring_setting_of_the_source_is_not_restored(timescale: Timescale) -> None:
     source, name = timescale.source(), timescale.target("new")
     timescale.run(source, "SELECT timescaledb_pre_restore()")
     completed(timescale.restore(timescale.backup(source), "new", name))
     timescale.assert_restored(name)
 
 
-def test_a_failure_leaves_an_existing_database_in_service(timescale: Timescale) -> None:
+def test_failed_restore_ends_timescaledb_restoring_mode_and_restarts_its_workers(
+    timescale: Timescale,
+) -> None:
     backup, name = timescale.backup(timescale.source(), format="plain"), timescale.target("existing")
     timescale.run(name, "CREATE EXTENSION timescaledb; CREATE TABLE metrics ()")
     row = timescale.restore(backup, "existing", name, single_transaction=False)
@@ -147,7 +151,9 @@ def test_a_failure_leaves_an_existing_database_in_service(timescale: Timescale) 
     timescale.assert_in_service(name)
 
 
-def test_a_cancellation_leaves_an_existing_database_in_service(timescale: Timescale) -> None:
+def test_cancelled_restore_ends_timescaledb_restoring_mode_and_restarts_its_workers(
+    timescale: Timescale,
+) -> None:
     restores, server, name = timescale.restores, timescale.server, timescale.target("existing")
     timescale.run(name, "CREATE EXTENSION timescaledb")
     script = restores.upload(b"CREATE EXTENSION IF NOT EXISTS timescaledb;\nSELECT pg_sleep(600);\n")
@@ -166,7 +172,7 @@ def test_a_cancellation_leaves_an_existing_database_in_service(timescale: Timesc
     timescale.assert_in_service(name)
 
 
-def test_the_next_worker_starts_the_workers_after_a_swap(
+def test_restore_resumed_after_the_swap_starts_timescaledb_background_workers(
     timescale: Timescale, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     name = timescale.target("new")
@@ -180,7 +186,7 @@ def test_the_next_worker_starts_the_workers_after_a_swap(
     timescale.assert_restored(name)
 
 
-def test_a_target_with_hypertables_is_refused_and_the_advice_works(timescale: Timescale) -> None:
+def test_restore_into_existing_hypertables_is_refused_and_replace_mode_works(timescale: Timescale) -> None:
     name = timescale.source()
     backup = timescale.backup(name)
     assert "already has hypertables" in (text := timescale.blockers(backup, "existing", name, clean=True))
@@ -188,7 +194,7 @@ def test_a_target_with_hypertables_is_refused_and_the_advice_works(timescale: Ti
     completed(timescale.restore(backup, "replace", name))
 
 
-def test_the_version_of_the_source_is_created(timescale: Timescale) -> None:
+def test_restore_creates_the_timescaledb_version_of_the_source(timescale: Timescale) -> None:
     backup, name = timescale.backup(timescale.source(OLD_VERSION)), timescale.target("empty")
     timescale.run(name, "CREATE EXTENSION timescaledb")
     assert "`--mode replace`" in timescale.blockers(backup, "empty", name)
@@ -197,14 +203,16 @@ def test_the_version_of_the_source_is_created(timescale: Timescale) -> None:
     timescale.assert_restored(name)
 
 
-def test_the_check_names_a_version_that_the_server_lacks(timescale: Timescale) -> None:
+def test_preflight_check_names_the_timescaledb_version_that_the_target_lacks(timescale: Timescale) -> None:
     source = timescale.source()
     timescale.run(source, "UPDATE pg_extension SET extversion = '1.7.5' WHERE extname = 'timescaledb'")
     text = timescale.blockers(timescale.backup(source), "new", timescale.target("new"))
     assert "Install the package of TimescaleDB 1.7.5" in text
 
 
-def test_an_upload_of_another_version_fails_and_the_advice_works(timescale: Timescale) -> None:
+def test_upload_of_another_timescaledb_version_restores_only_once_that_is_created(
+    timescale: Timescale,
+) -> None:
     restores, name = timescale.restores, timescale.target("new")
     upload = restores.upload(restores.backups.artifact(timescale.backup(timescale.source(OLD_VERSION))))
     error = timescale.restore(upload, "new", name).error or ""

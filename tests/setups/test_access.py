@@ -12,6 +12,8 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("setup", ACCESS, ids=str)
-def test_the_application_works_after_each_operation(setup: Setup, commands: Commands) -> None:
+def test_application_roles_and_privileges_survive_each_kind_of_restore_and_migration(
+    setup: Setup, commands: Commands
+) -> None:
     faults = run_operations(setup, commands)
     assert not faults, faults

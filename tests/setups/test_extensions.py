@@ -12,6 +12,8 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("setup", EXTENSIONS, ids=str)
-def test_the_application_works_after_each_operation(setup: Setup, commands: Commands) -> None:
+def test_database_with_an_extension_or_locale_survives_each_restore_and_migration(
+    setup: Setup, commands: Commands
+) -> None:
     faults = run_operations(setup, commands)
     assert not faults, faults

@@ -52,7 +52,7 @@ def judged() -> Iterator[tuple[Place, Judge]]:
 
 
 @pytest.mark.parametrize(("damage", "repair", "judges"), DAMAGE.values(), ids=DAMAGE)
-def test_damage_is_reported_until_it_is_repaired(
+def test_database_comparison_helper_reports_each_difference_until_it_is_reverted(
     judged: tuple[Place, Judge], damage: str, repair: str, judges: set[str]
 ) -> None:
     source, judge = judged

@@ -12,6 +12,8 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("setup", SCHEMAS, ids=str)
-def test_the_application_works_after_each_operation(setup: Setup, commands: Commands) -> None:
+def test_schema_with_difficult_dependencies_survives_each_restore_and_migration(
+    setup: Setup, commands: Commands
+) -> None:
     faults = run_operations(setup, commands)
     assert not faults, faults

@@ -54,7 +54,7 @@ def imitate(sso: Sso, monkeypatch: pytest.MonkeyPatch) -> Imitate:
         (OTHER, True, "no verified email address"),
     ],
 )
-def test_xms_edov_verifies_an_address_only_for_entra(
+def test_sso_xms_edov_claim_verifies_an_email_address_only_for_microsoft_entra(
     sso: Sso, imitate: Imitate, issuer: str, verified: object, refusal: str
 ) -> None:
     imitate(issuer)
@@ -66,7 +66,9 @@ def test_xms_edov_verifies_an_address_only_for_entra(
         assert sso.user == User.objects.get(email="ada@example.com")
 
 
-def test_refusal_for_authentik_names_the_scope_mapping(sso: Sso, imitate: Imitate) -> None:
+def test_sso_refusal_of_an_unverified_authentik_email_suggests_a_scope_mapping(
+    sso: Sso, imitate: Imitate
+) -> None:
     imitate(AUTHENTIK)
     sso.assert_refused(sso.log_in(email_verified=False), "email scope mapping that returns email_verified")
     sso.log_in(email_verified=True)
@@ -82,7 +84,7 @@ def test_refusal_for_authentik_names_the_scope_mapping(sso: Sso, imitate: Imitat
         ({"username": "lovelace", "email": "al@example.com"}, {"preferred_username": "al@example.com"}),
     ],
 )
-def test_deactivated_user_cannot_sign_up_with_an_unverified_address(
+def test_deactivated_user_cannot_sign_up_again_by_sso_with_an_unverified_email(
     sso: Sso, local: dict[str, Any], claims: dict[str, Any]
 ) -> None:
     sso.configure(allowed_groups=("dba",))
@@ -95,7 +97,7 @@ def test_deactivated_user_cannot_sign_up_with_an_unverified_address(
     assert sso.user
 
 
-def test_deactivated_user_cannot_sign_up_with_a_new_subject(sso: Sso) -> None:
+def test_deactivated_user_cannot_sign_up_again_with_a_new_oidc_subject(sso: Sso) -> None:
     sso.log_in()
     User.objects.filter(username="ada").update(is_active=False)
     sso.assert_refused(sso.log_in("s-new", preferred_username="lovelace"), "A deactivated user")
@@ -113,7 +115,7 @@ def test_deactivated_user_cannot_sign_up_with_a_new_subject(sso: Sso) -> None:
         (OTHER, {"hd": "example.com", "email": "ada@second.invalid"}, "email domain is not in"),
     ],
 )
-def test_hd_decides_the_domain_only_for_google(
+def test_sso_allowed_domain_check_uses_the_hd_claim_only_for_google(
     sso: Sso, imitate: Imitate, issuer: str, claims: dict[str, Any], refusal: str
 ) -> None:
     imitate(issuer)
@@ -126,7 +128,7 @@ def test_hd_decides_the_domain_only_for_google(
 
 
 @pytest.mark.parametrize("overage", [{"_claim_names": {"groups": "src1"}}, {"hasgroups": True}])
-def test_group_overage_is_named_as_the_cause(
+def test_sso_reports_when_entra_omits_groups_from_the_token_due_to_overage(
     sso: Sso, imitate: Imitate, overage: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     cause = "left the groups out of the token"
@@ -176,7 +178,7 @@ def test_only_a_top_level_keycloak_group_matches_without_its_path(
         ({"sub": "other"}, "another subject"),
     ],
 )
-def test_signed_user_information_is_verified_and_used(
+def test_signed_oidc_userinfo_response_is_verified_and_its_claims_are_used(
     sso: Sso, changes: dict[str, Any], refusal: str
 ) -> None:
     sso.configure(allowed_domains=(), allowed_groups=("dba",))
@@ -189,12 +191,12 @@ def test_signed_user_information_is_verified_and_used(
         assert str(sso.user) == "ada"
 
 
-def test_user_information_with_a_wrong_signature_is_refused(sso: Sso) -> None:
+def test_oidc_userinfo_response_with_a_wrong_signature_is_refused(sso: Sso) -> None:
     sso.provider.encode_user_info = lambda body: sso.provider.sign(body).rpartition(".")[0] + ".AAAA"
     sso.assert_refused(sso.log_in(), "user information is not signed with one of the provider's keys")
 
 
-def test_encryption_is_named_as_the_cause(sso: Sso) -> None:
+def test_encrypted_id_token_or_userinfo_is_refused_with_encryption_as_the_reason(sso: Sso) -> None:
     sso.provider.encode_user_info = lambda _: "a.b.c.d.e"
     sso.assert_refused(sso.log_in(), "user information is encrypted")
     sso.provider.edits["/oauth2/token"] = lambda body: body.update(id_token="a.b.c.d.e")
@@ -232,7 +234,9 @@ def test_client_secret_may_contain_reserved_characters(
         ("Ed448", ed448.Ed448PrivateKey.generate),
     ],
 )
-def test_edwards_curve_signatures_are_verified(sso: Sso, algorithm: str, generate: Callable[[], Any]) -> None:
+def test_id_token_signatures_with_ed25519_and_ed448_are_verified(
+    sso: Sso, algorithm: str, generate: Callable[[], Any]
+) -> None:
     sso.provider.algorithm, sso.provider.signing_key = algorithm, generate()
     public = OKPAlgorithm.to_jwk(sso.provider.signing_key.public_key(), as_dict=True)
     sso.provider.edits["/jwks"] = lambda body: body["keys"].append(public)

@@ -29,24 +29,24 @@ def submit(sso: Sso, team: Team, **form: str) -> str:
     return browser(sso.root).post(url, {"username": "ada", **form}, follow=True).text
 
 
-def test_submitting_the_same_role_does_not_make_a_membership_permanent(sso: Sso, shop: Team) -> None:
+def test_resubmitting_the_same_role_keeps_a_team_membership_tied_to_sso_groups(sso: Sso, shop: Team) -> None:
     submit(sso, shop, step="role", role="operator")
     sso.log_in(groups=[])
     assert not Membership.objects.exists()
 
 
-def test_the_page_says_how_a_change_relates_to_the_groups(sso: Sso, shop: Team) -> None:
+def test_team_page_explains_the_effect_of_editing_a_membership_from_sso_groups(sso: Sso, shop: Team) -> None:
     assert "add them again at their next login" in submit(sso, shop, step="remove")
     sso.log_in(groups=["dev"])
     assert "no longer follows" in submit(sso, shop, step="role", role="viewer")
 
 
-def test_activity_records_that_a_membership_became_permanent(sso: Sso, shop: Team) -> None:
+def test_audit_log_records_that_a_team_membership_no_longer_follows_sso_groups(sso: Sso, shop: Team) -> None:
     teams.set_member(shop, User.objects.get(username="ada"), "operator", by=sso.root)
     assert ActivityEvent.objects.get(action="change member").detail["follows_groups"] == "no"
 
 
-def test_a_rename_cannot_cut_a_team_off_from_its_groups(sso: Sso, shop: Team) -> None:
+def test_team_rename_is_refused_if_it_would_break_an_sso_group_mapping(sso: Sso, shop: Team) -> None:
     with pytest.raises(Conflict, match="OIDC_GROUP_TEAMS"):
         teams.rename(shop, "Store", by=sso.root)
     teams.rename(shop, "SHOP", by=sso.root)
@@ -60,7 +60,9 @@ def test_a_rename_cannot_cut_a_team_off_from_its_groups(sso: Sso, shop: Team) ->
     ("ending", "group", "left"),
     [("unlink", "dba", Role.OPERATOR), ("refusal", "dba", Role.OPERATOR), ("unlink", "audit", Role.VIEWER)],
 )
-def test_a_role_from_groups_ends_with_single_sign_on(sso: Sso, ending: str, group: str, left: Role) -> None:
+def test_role_elevated_by_sso_groups_is_revoked_on_unlink_or_refused_login(
+    sso: Sso, ending: str, group: str, left: Role
+) -> None:
     sso.configure(default_role="operator", roles=(RoleRule("dba", "admin"), RoleRule("audit", "viewer")))
     sso.log_in(groups=[group])
     ada = User.objects.get(username="ada")

@@ -28,7 +28,7 @@ def memberships() -> dict[str, str]:
     return dict(Membership.objects.values_list("team__name", "role"))
 
 
-def test_new_user_is_a_viewer_without_a_password(sso: Sso) -> None:
+def test_sso_sign_up_creates_a_viewer_without_a_password(sso: Sso) -> None:
     sso.log_in(email="Ada@EXAMPLE.com", email_verified="true")
     user = sso.user
     assert user is not None
@@ -37,12 +37,12 @@ def test_new_user_is_a_viewer_without_a_password(sso: Sso) -> None:
     assert ActivityEvent.objects.get(action="sign up").user == user
 
 
-def test_sign_up_is_closed_without_a_rule(sso: Sso) -> None:
+def test_sso_sign_up_is_refused_without_allowed_domains_or_groups(sso: Sso) -> None:
     sso.configure(allowed_domains=(), teams=(TeamRule("dba", "Shop", "admin"),))
     sso.assert_refused(sso.log_in(groups=["dba"]), "sign-up is closed")
 
 
-def test_sign_up_waits_for_the_first_superuser(sso: Sso) -> None:
+def test_sso_sign_up_is_refused_until_a_superuser_exists(sso: Sso) -> None:
     sso.root.delete()
     sso.assert_refused(sso.log_in(), "no superuser yet")
 
@@ -60,14 +60,14 @@ def test_sign_up_waits_for_the_first_superuser(sso: Sso) -> None:
         {"email": ["ada@example.com"]},
     ],
 )
-def test_domain_rule_needs_a_verified_address_in_exactly_that_domain(
+def test_sso_allowed_domain_requires_a_verified_email_in_exactly_that_domain(
     sso: Sso, claims: dict[str, Any]
 ) -> None:
     sso.assert_refused(sso.log_in(**claims), "Access is denied")
     assert User.objects.count() == 1
 
 
-def test_verification_of_one_address_does_not_cover_another(sso: Sso) -> None:
+def test_sso_does_not_apply_one_emails_verified_flag_to_a_different_email(sso: Sso) -> None:
     sso.provider.token_claims = {"email": "ada@example.com", "email_verified": None}
     sso.assert_refused(sso.log_in(email="ada@other.invalid"), "domain is not in")
 
@@ -84,13 +84,15 @@ def test_verification_of_one_address_does_not_cover_another(sso: Sso) -> None:
         ("realm_access.roles", {"realm_access": 7}, False),
     ],
 )
-def test_group_rule(sso: Sso, claim: str, claims: dict[str, Any], allowed: bool) -> None:
+def test_sso_sign_up_by_group_requires_an_exact_match_in_the_configured_claim(
+    sso: Sso, claim: str, claims: dict[str, Any], allowed: bool
+) -> None:
     sso.configure(allowed_groups=("dba",), groups_claim=claim)
     assert sso.log_in(email_verified=False, **claims).status_code == (302 if allowed else 403)
     assert list(User.objects.filter(username="ada").values_list("email", flat=True)) == [""] * allowed
 
 
-def test_subject_alone_selects_the_user(sso: Sso) -> None:
+def test_sso_identifies_a_user_by_oidc_subject_not_by_username_or_email(sso: Sso) -> None:
     subject = "s" * 255
     sso.log_in(subject)
     first = sso.user
@@ -126,13 +128,13 @@ def test_same_subject_at_another_issuer_is_another_person(sso: Sso) -> None:
         (None, "ada@example.com"),
     ],
 )
-def test_new_user_gets_a_free_and_valid_name(sso: Sso, wanted: str | None, given: str) -> None:
+def test_sso_sign_up_derives_a_unique_and_valid_username(sso: Sso, wanted: str | None, given: str) -> None:
     teams.create("Shop", by=sso.root)
     sso.log_in(preferred_username=wanted)
     assert str(sso.user) == given
 
 
-def test_email_address_never_selects_a_local_user(sso: Sso) -> None:
+def test_sso_login_never_takes_over_a_local_user_with_the_same_email(sso: Sso) -> None:
     local_user(email="ADA@example.com")
     sso.assert_refused(sso.log_in(), "link single sign-on under Your account")
     sso.configure(allowed_groups=("dba",))
@@ -140,7 +142,7 @@ def test_email_address_never_selects_a_local_user(sso: Sso) -> None:
     assert str(sso.user) == "ada"
 
 
-def test_inactive_user_is_refused_and_gains_nothing(sso: Sso) -> None:
+def test_sso_login_of_an_inactive_user_is_refused_and_grants_no_membership(sso: Sso) -> None:
     sso.log_in()
     teams.create("Shop", by=sso.root)
     sso.configure(teams=(TeamRule("dba", "Shop", "admin"),))
@@ -150,7 +152,7 @@ def test_inactive_user_is_refused_and_gains_nothing(sso: Sso) -> None:
     assert "inactive" in answer.text
 
 
-def test_user_who_no_longer_meets_the_rules_loses_sessions_and_teams(sso: Sso) -> None:
+def test_sso_user_who_left_the_allowed_group_loses_sessions_and_teams_at_login(sso: Sso) -> None:
     teams.create("Shop", by=sso.root)
     sso.configure(allowed_domains=(), allowed_groups=("staff",), teams=(TeamRule("dba", "Shop", "admin"),))
     sso.log_in(groups=["staff", "dba"])
@@ -175,7 +177,7 @@ def test_memberships_follow_groups_except_those_set_by_an_admin(sso: Sso) -> Non
     assert memberships() == {"Billing": "operator"}
 
 
-def test_role_follows_groups_only_if_they_are_mapped(sso: Sso) -> None:
+def test_sso_login_updates_the_users_role_only_if_group_roles_are_configured(sso: Sso) -> None:
     def role_after_login(*groups: str) -> Role:
         sso.log_in(groups=groups)
         return role_of(User.objects.get(username="ada"))
@@ -202,13 +204,13 @@ def test_second_factor_is_needed_after_single_sign_on(sso: Sso) -> None:
     assert str(sso.user) == "ada"
 
 
-def test_required_second_factor_confines_a_new_user(sso: Sso) -> None:
+def test_new_sso_user_is_redirected_to_2fa_setup_when_2fa_is_required(sso: Sso) -> None:
     sso.settings.REQUIRE_2FA = True
     sso.log_in()
     assert sso.client.get("/admin/").headers["Location"] == reverse("2fa")
 
 
-def test_local_user_links_and_unlinks(sso: Sso) -> None:
+def test_local_user_can_link_and_unlink_an_sso_identity(sso: Sso) -> None:
     user = local_user()
     teams.create("Shop", by=sso.root)
     sso.configure(allowed_domains=(), roles=(RoleRule("dba", "viewer"),))
@@ -223,7 +225,7 @@ def test_local_user_links_and_unlinks(sso: Sso) -> None:
     assert ActivityEvent.objects.filter(user=user, action__in=["link sso", "unlink sso"]).count() == 2
 
 
-def test_linking_inside_a_team_links_the_person(sso: Sso) -> None:
+def test_linking_sso_while_switched_to_a_team_links_the_user_not_the_team(sso: Sso) -> None:
     team = teams.create("Shop", by=sso.root)
     url = sso.start_link(sso.root)
     sso.client.post(reverse("switch-team"), {"to": team.account_id})
@@ -232,14 +234,14 @@ def test_linking_inside_a_team_links_the_person(sso: Sso) -> None:
     assert SocialAccount.objects.get().user == sso.root
 
 
-def test_linking_needs_the_password_and_counts_wrong_ones(sso: Sso) -> None:
+def test_linking_sso_with_a_wrong_password_is_refused_and_counts_as_a_failed_login(sso: Sso) -> None:
     sso.start_link(local_user())
     answer = sso.client.post("/admin/account/sso/link/", {"password": "wrong"}, follow=True)
     assert "Incorrect password" in answer.text
     assert AccessAttempt.objects.get().failures_since_start == 1
 
 
-def test_linking_is_refused(sso: Sso) -> None:
+def test_sso_link_is_refused_for_a_taken_denied_or_second_identity_or_ended_session(sso: Sso) -> None:
     user = local_user()
     sso.log_in()
     assert "already logs in as another user" in sso.link(user).text
@@ -256,14 +258,14 @@ def test_linking_is_refused(sso: Sso) -> None:
     assert SocialAccount.objects.filter(user=user).count() == 1
 
 
-def test_user_without_a_password_cannot_unlink(sso: Sso) -> None:
+def test_user_without_a_password_cannot_unlink_sso(sso: Sso) -> None:
     sso.log_in()
     assert "Change password" not in sso.client.get("/admin/account/").text
     assert "You have no password" in sso.client.post("/admin/account/sso/unlink/").text
     assert SocialAccount.objects.exists()
 
 
-def test_superuser_sees_the_link_as_text(sso: Sso) -> None:
+def test_user_admin_page_html_escapes_the_linked_sso_email(sso: Sso) -> None:
     sso.log_in(email="<b>@example.com")
     page = f"/admin/auth/user/{User.objects.get(username='ada').pk}/change/"
     sso.client.force_login(sso.root, "django.contrib.auth.backends.ModelBackend")

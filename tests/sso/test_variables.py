@@ -16,7 +16,9 @@ def read(monkeypatch: pytest.MonkeyPatch, **variables: str) -> oidc.OidcSettings
     return oidc.read()
 
 
-def test_pasted_values(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_oidc_environment_variables_are_parsed_and_normalized(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     (tmp_path / "secret").write_bytes(b"\xef\xbb\xbfs3cret\r\n")
     found = read(
         monkeypatch,
@@ -58,7 +60,9 @@ def test_pasted_values(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
         ("GROUP_TEAMS", "Shop:admin", "GROUP=TEAM:ROLE"),
     ],
 )
-def test_wrong_value_is_named(monkeypatch: pytest.MonkeyPatch, name: str, value: str, expected: str) -> None:
+def test_invalid_oidc_variable_is_refused_with_its_name_in_the_error(
+    monkeypatch: pytest.MonkeyPatch, name: str, value: str, expected: str
+) -> None:
     with pytest.raises(ImproperlyConfigured, match=expected) as refused:
         read(monkeypatch, **{name: value})
     assert f"OIDC_{name}" in str(refused.value)

@@ -37,7 +37,9 @@ TYPED = {"account": "acme", "container": "backups", "endpoint": "", "secret": KE
         ({"endpoint": f"{CHINA}/backups/"}, CHINA, KEY),
     ],
 )
-def test_what_the_portal_shows_can_be_pasted(given: dict[str, str], endpoint: str, secret: str) -> None:
+def test_keys_sas_urls_and_connection_strings_pasted_from_azure_portal_are_parsed(
+    given: dict[str, str], endpoint: str, secret: str
+) -> None:
     found = parse_credentials(**(TYPED | given))
     assert found == Credentials("acme", "backups", endpoint, secret)
     assert found.is_sas == (secret == SAS)
@@ -66,7 +68,9 @@ def test_what_the_portal_shows_can_be_pasted(given: dict[str, str], endpoint: st
         ({"endpoint": "https://me:pw@localhost"}, "endpoint", "password"),
     ],
 )
-def test_a_bad_setting_is_named_but_not_repeated(given: dict[str, str], setting: str, words: str) -> None:
+def test_invalid_azure_setting_error_names_the_setting_without_leaking_the_secret(
+    given: dict[str, str], setting: str, words: str
+) -> None:
     with pytest.raises(InvalidSetting, match=words) as raised:
         parse_credentials(**(TYPED | given))
     assert raised.value.setting == setting
@@ -75,7 +79,7 @@ def test_a_bad_setting_is_named_but_not_repeated(given: dict[str, str], setting:
 
 
 @pytest.mark.parametrize("hint", [None, 1, 200 * 10**9, 20 * 10**12, 10**16])
-def test_blocks_cover_the_expected_size_and_far_more(hint: int | None) -> None:
+def test_azure_block_sizes_fit_the_size_hint_and_7_tib_within_the_block_limits(hint: int | None) -> None:
     sizes = [block_size(number, hint) for number in range(1, MAX_BLOCKS + 1)]
     assert max(sizes) <= MAX_BLOCK_BYTES
     assert sum(sizes[:PLANNED_BLOCKS]) >= min(hint or 0, PLANNED_BLOCKS * MAX_BLOCK_BYTES)
@@ -83,7 +87,7 @@ def test_blocks_cover_the_expected_size_and_far_more(hint: int | None) -> None:
     assert block_size(PLANNED_BLOCKS, 160 * 10**9) == 4 * MIB
 
 
-def test_a_missing_library_is_reported_with_the_install_command(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_azure_library_is_reported_with_the_install_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "azure.core.exceptions", None)
     store = AzureStore(account="acme", container="backups", secret=KEY, endpoint=LOCAL)
     for use in (store.prepare, lambda: store.put_bytes("a", b"a"), lambda: list(store.read("a"))):
@@ -92,7 +96,7 @@ def test_a_missing_library_is_reported_with_the_install_command(monkeypatch: pyt
         assert not raised.value.transient
 
 
-def test_the_library_is_not_loaded_before_the_first_request() -> None:
+def test_importing_the_azure_store_module_does_not_import_the_azure_sdk() -> None:
     code = (
         "import sys, jobs.storage.azure.store; sys.exit('azure' in sys.modules or 'requests' in sys.modules)"
     )

@@ -41,7 +41,7 @@ def assert_discarded(store: Store, writer: Writer) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, PART - 1, PART, PART + 1, 3 * PART + 5])
-def test_what_was_written_is_what_is_read(store: Store, size: int) -> None:
+def test_stored_object_reads_back_with_the_same_content_and_size(store: Store, size: int) -> None:
     data = content(size)
     save(store, KEY, data)
     assert sha(fetch(store, KEY)) == sha(data)
@@ -62,7 +62,7 @@ def test_writer_counts_bytes_and_copies_the_callers_buffer(store: Store) -> None
 
 
 @pytest.mark.parametrize("size", [10, 2 * PART + 10])
-def test_nothing_is_visible_before_commit_nor_after_leaving_without(store: Store, size: int) -> None:
+def test_uncommitted_upload_is_never_visible_in_the_store(store: Store, size: int) -> None:
     with store.writer(KEY) as writer:
         writer.write(content(size))
         assert list(store.list()) == []
@@ -72,7 +72,7 @@ def test_nothing_is_visible_before_commit_nor_after_leaving_without(store: Store
         fetch(store, KEY)
 
 
-def test_a_kill_during_an_upload_leaves_nothing_visible_and_the_key_free(store: Store) -> None:
+def test_killed_upload_leaves_no_visible_object_and_its_path_can_be_reused(store: Store) -> None:
     argv = [sys.executable, "-c", KILLED_WRITER, KEY]
     killed = subprocess.run(argv, input=pickle.dumps(store), stdout=subprocess.PIPE, check=False)
     assert killed.returncode == -signal.SIGKILL
@@ -87,7 +87,7 @@ def test_a_kill_during_an_upload_leaves_nothing_visible_and_the_key_free(store: 
     assert fetch(store, KEY) == b"second attempt"
 
 
-def test_an_exception_in_the_block_aborts(store: Store) -> None:
+def test_exception_inside_a_store_writer_context_aborts_the_upload(store: Store) -> None:
     def fail() -> None:
         with store.writer(KEY) as writer:
             writer.write(b"half")
@@ -99,14 +99,14 @@ def test_an_exception_in_the_block_aborts(store: Store) -> None:
 
 
 @pytest.mark.parametrize("size", [10, PART + 10])
-def test_an_object_is_never_overwritten(store: Store, size: int) -> None:
+def test_store_writer_refuses_to_overwrite_an_existing_object(store: Store, size: int) -> None:
     save(store, KEY, b"first")
     with pytest.raises(AlreadyExists, match="never overwrites"):
         save(store, KEY, content(size))
     assert fetch(store, KEY) == b"first"
 
 
-def test_of_concurrent_writers_of_one_key_one_wins(store: Store) -> None:
+def test_exactly_one_of_several_concurrent_uploads_to_the_same_path_succeeds(store: Store) -> None:
     barrier = threading.Barrier(4)
     # SeaweedFS looks for the object and makes it in two steps: commits in the same instant may all pass.
     turn = threading.Lock() if isinstance(store, S3Store) else nullcontext()
@@ -135,7 +135,7 @@ def test_of_concurrent_writers_of_one_key_one_wins(store: Store) -> None:
     assert fetch(store, KEY) == content(PART + 1, winners[0])
 
 
-def test_ranges_are_half_open_and_end_with_the_object(store: Store) -> None:
+def test_store_range_reads_are_half_open_and_clamped_to_the_object_size(store: Store) -> None:
     data = content(3_000_000)
     save(store, KEY, data)
     assert fetch(store, KEY, 10, 20) == data[10:20]
@@ -156,7 +156,7 @@ def test_delete_is_idempotent_and_touches_only_its_object(store: Store) -> None:
     assert sorted(info.key for info in store.list()) == [KEY + ".json", "db/other.dump"]
 
 
-def test_list_is_by_prefix(store: Store) -> None:
+def test_store_listing_returns_only_objects_with_the_given_prefix(store: Store) -> None:
     keys = ["a-b/1.dump", "a/1.dump", "a/1.dump.json", "a/deep/2.dump", "b/1.dump"]
     for key in reversed(keys):
         store.put_bytes(key, key.encode())
@@ -206,7 +206,7 @@ def test_discard_stale_removes_only_old_unfinished_writes_in_the_folder(store: S
     assert {info.key for info in store.list()} == {"wal/finished", "wal/young", "wall/other"}
 
 
-def test_writer_refuses_use_after_its_end(store: Store) -> None:
+def test_store_writer_refuses_writes_and_commits_after_it_has_committed(store: Store) -> None:
     with store.writer(KEY) as writer:
         writer.commit()
     uses: list[Callable[[], None]] = [lambda: writer.write(b"more"), writer.commit]
@@ -216,7 +216,7 @@ def test_writer_refuses_use_after_its_end(store: Store) -> None:
     assert store.stat(KEY).size == 0
 
 
-def test_probe_of_a_good_store_passes_and_leaves_nothing(store: Store) -> None:
+def test_probe_of_a_working_store_passes_and_leaves_no_objects(store: Store) -> None:
     for prefix in ("", "some/where"):
         probe = store.probe(prefix)
         assert (probe.put, probe.get, probe.list, probe.delete) == (None, None, None, None)
@@ -224,5 +224,5 @@ def test_probe_of_a_good_store_passes_and_leaves_nothing(store: Store) -> None:
     assert list(store.list()) == []
 
 
-def test_prepare_twice_is_fine(store: Store) -> None:
+def test_preparing_a_store_is_idempotent(store: Store) -> None:
     store.prepare()

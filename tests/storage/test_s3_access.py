@@ -25,7 +25,7 @@ KEY = "db/one.dump"
         (Identity("pgbr-nobody", "not-the-secret"), "access key ID is unknown"),
     ],
 )
-def test_wrong_credentials_fail_at_once_with_advice(
+def test_wrong_s3_credentials_are_a_permanent_error_with_advice_and_without_the_secret(
     weed: S3Server, bucket: str, who: Identity, advice: str
 ) -> None:
     store = s3_store(weed, bucket, who=who)
@@ -53,7 +53,7 @@ def test_a_missing_bucket_is_created(weed: S3Server) -> None:
     assert weed.keys("test-made-by-prepare") == [KEY]
 
 
-def test_a_missing_bucket_that_may_not_be_created_is_told(weed: S3Server) -> None:
+def test_missing_bucket_that_cannot_be_created_raises_an_error_with_advice(weed: S3Server) -> None:
     store = s3_store(weed, "test-not-there", who=NO_CREATE)
     with pytest.raises(
         StoreError, match=r"test-not-there: the bucket does not exist, .* not allowed to create it"
@@ -77,12 +77,14 @@ def test_a_missing_bucket_that_may_not_be_created_is_told(weed: S3Server) -> Non
         list(store.list(""))
 
 
-def test_a_bucket_that_exists_needs_no_right_to_create_it(weed: S3Server, bucket: str) -> None:
+def test_existing_bucket_is_usable_without_the_create_bucket_permission(weed: S3Server, bucket: str) -> None:
     for who in (NO_CREATE, PUT_ONLY):
         s3_store(weed, bucket, who=who).prepare()
 
 
-def test_probe_reports_a_key_that_may_not_delete_and_calls_it_usable(weed: S3Server, bucket: str) -> None:
+def test_s3_probe_reports_a_missing_delete_permission_but_rates_the_storage_usable(
+    weed: S3Server, bucket: str
+) -> None:
     store = s3_store(weed, bucket, who=NO_DELETE)
     for _ in range(2):
         probe = store.probe("team")
@@ -93,21 +95,25 @@ def test_probe_reports_a_key_that_may_not_delete_and_calls_it_usable(weed: S3Ser
     assert weed.keys(bucket) == ["team/.pgbr-probe"]
 
 
-def test_probe_reports_each_permission_by_itself(weed: S3Server, bucket: str) -> None:
+def test_s3_probe_reports_put_get_list_and_delete_permissions_separately(weed: S3Server, bucket: str) -> None:
     probe = s3_store(weed, bucket, who=PUT_ONLY).probe()
     assert probe.put is None
     assert all("AccessDenied" in str(verdict) for verdict in (probe.get, probe.list, probe.delete))
     assert not probe.usable
 
 
-def test_a_key_that_may_not_delete_can_still_abort_its_upload(weed: S3Server, bucket: str) -> None:
+def test_s3_access_key_without_delete_permission_can_abort_its_multipart_upload(
+    weed: S3Server, bucket: str
+) -> None:
     with s3_store(weed, bucket, who=NO_DELETE).writer(KEY) as writer:
         writer.write(content(PART + 1))
         assert writer.abort() is True
     assert weed.open_uploads(bucket) == []
 
 
-def test_a_missing_object_is_told_from_a_missing_right(weed: S3Server, bucket: str) -> None:
+def test_missing_s3_object_and_missing_read_permission_raise_different_errors(
+    weed: S3Server, bucket: str
+) -> None:
     with pytest.raises(ObjectMissing, match=f"{bucket}, key {KEY}"):
         fetch(s3_store(weed, bucket), KEY)
     with pytest.raises(StoreError, match="lacks this permission") as caught:
@@ -118,27 +124,25 @@ def test_a_missing_object_is_told_from_a_missing_right(weed: S3Server, bucket: s
 @pytest.mark.parametrize(
     "endpoint", ["s3.example.com", "ftp://s3.example.com", "https://user:secret@s3.example.com", "https://"]
 )
-def test_an_endpoint_that_cannot_be_used_is_refused_without_repeating_it(
-    weed: S3Server, endpoint: str
-) -> None:
+def test_invalid_s3_endpoint_is_rejected_without_echoing_its_password(weed: S3Server, endpoint: str) -> None:
     with pytest.raises(StoreError, match="endpoint must") as caught:
         s3_store(weed, "bucket", endpoint=endpoint)
     assert "secret" not in str(caught.value)
 
 
-def test_a_bucket_name_that_is_none_is_refused(weed: S3Server) -> None:
+def test_invalid_bucket_name_is_rejected(weed: S3Server) -> None:
     with pytest.raises(StoreError, match="bucket name"):
         s3_store(weed, "not a bucket").prepare()
 
 
-def test_https_to_a_server_without_tls_fails_at_once(weed: S3Server, bucket: str) -> None:
+def test_https_to_an_s3_server_without_tls_is_a_permanent_error(weed: S3Server, bucket: str) -> None:
     store = s3_store(weed, bucket, endpoint=weed.endpoint.replace("http:", "https:"))
     with pytest.raises(StoreError, match="TLS failed") as caught:
         store.prepare()
     assert not caught.value.transient
 
 
-def test_the_accounts_own_settings_change_nothing(
+def test_s3_client_ignores_aws_profile_and_endpoint_environment_variables(
     weed: S3Server, bucket: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("AWS_PROFILE", "no-such-profile")
@@ -150,7 +154,7 @@ def test_the_accounts_own_settings_change_nothing(
     monkeypatch.setattr(client, "_clients", {})
 
 
-def test_clients_are_shared_by_parameters_and_not_over_a_fork(weed: S3Server, bucket: str) -> None:
+def test_s3_clients_are_cached_by_parameters_and_recreated_after_a_fork(weed: S3Server, bucket: str) -> None:
     store = s3_store(weed, bucket)
     parameters = store._bucket._parameters
     mine = client.get_client(parameters)
@@ -164,6 +168,6 @@ def test_clients_are_shared_by_parameters_and_not_over_a_fork(weed: S3Server, bu
     assert fetch(store, KEY) == b"x"
 
 
-def test_representations_hide_the_secret(weed: S3Server, bucket: str) -> None:
+def test_repr_of_s3_store_and_client_parameters_omits_the_secret_key(weed: S3Server, bucket: str) -> None:
     store: S3Store = s3_store(weed, bucket)
     assert weed.secret_key not in repr(store) + repr(store._bucket._parameters)

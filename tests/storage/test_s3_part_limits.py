@@ -81,17 +81,19 @@ def test_a_backup_fits_in_1000_equal_parts(
 
 
 @pytest.mark.parametrize("hint", [None, 100])
-def test_parts_grow_within_the_limit_if_the_size_is_unknown(provider: Provider, hint: int | None) -> None:
+def test_s3_upload_of_unknown_or_underestimated_size_stays_within_the_part_limit(
+    provider: Provider, hint: int | None
+) -> None:
     upload(100_000, hint=hint, max_parts=1000)
     assert sum(provider.sizes.values()) == 100_000
 
 
-def test_a_rejected_part_number_names_the_setting(provider: Provider) -> None:
+def test_error_for_a_rejected_s3_part_number_names_the_max_parts_setting(provider: Provider) -> None:
     with pytest.raises(StoreError, match=f"between 1 and 1000.*{SETTING}") as caught:
         upload(40_000, hint=40_000)
     assert not caught.value.transient
 
 
-def test_reaching_the_configured_limit_names_the_setting(provider: Provider) -> None:
+def test_error_for_an_upload_that_exceeds_max_parts_names_the_setting(provider: Provider) -> None:
     with pytest.raises(StoreError, match=f"does not fit in 100 parts.*{SETTING}"):
         upload(100_000, hint=None, max_parts=100)

@@ -107,7 +107,7 @@ def test_an_encrypted_backup_is_imported_restored_and_deleted(
     assert files(sftp_server, nas) == []
 
 
-def test_backups_are_copied_both_ways_and_a_scan_finds_a_lost_file(
+def test_backups_are_copied_to_and_from_sftp_and_a_scan_finds_a_missing_file(
     backups: Backups, nas: Storage, numbers: Source, sftp_server: Sshd
 ) -> None:
     database, local = backups.register(numbers.url), default_storage()
@@ -121,7 +121,7 @@ def test_backups_are_copied_both_ways_and_a_scan_finds_a_lost_file(
     assert BackupCopy.objects.get(state="failed").id == there.id
 
 
-def test_a_database_is_recovered_from_wal_that_needed_no_further_login(
+def test_wal_is_archived_to_sftp_without_new_logins_and_point_in_time_recovery_works(
     root: User, nas: Storage, sftp_server: Sshd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jobs.storage.sftp.pool.IDLE_SECONDS", 600)

@@ -42,7 +42,7 @@ def test_every_command_that_acts_as_a_user_accepts_a_team() -> None:
 
 
 @pytest.mark.django_db(transaction=True)  # Waiting for a job closes the connection.
-def test_a_command_has_the_members_role_and_name(
+def test_command_with_team_option_uses_the_members_role_and_logs_their_name(
     ops: Team, shared: Belongings, user: User, other_user: User, belongings_of: MakeBelongings, call: Call
 ) -> None:
     belongings_of(user)
@@ -71,7 +71,7 @@ def test_a_command_has_the_members_role_and_name(
         assert (said.code, reason in said.err) == (2, True), said
 
 
-def test_commands_add_objects_to_the_team(ops: Team, call: Call) -> None:
+def test_database_and_schedule_added_with_team_option_belong_to_the_team(ops: Team, call: Call) -> None:
     url = "postgresql://app:secret@db.example.com/shop"
     for said in (
         call("add_database", "shop", "--url", "-", "--no-check", *AS_ADA, stdin=url),
@@ -85,7 +85,9 @@ def test_commands_add_objects_to_the_team(ops: Team, call: Call) -> None:
     assert row.user == row.schedules.get().user == ops.account
 
 
-def test_managing_a_team_with_commands(superuser: User, user: User, bob: User, call: Call) -> None:
+def test_commands_create_and_rename_a_team_and_manage_members_subject_to_roles(
+    superuser: User, user: User, bob: User, call: Call
+) -> None:
     assert "No teams yet" in call("list_teams").out
     assert call("add_team", "dev", "--user", "ada").code == 2
     assert "no user named 'zoe'" in call("add_team", "dev", "--admin", "zoe").err
@@ -116,7 +118,9 @@ def test_deleting_a_team_needs_a_new_owner(ops: Team, shared: Belongings, user: 
     assert (Team.objects.count(), Database.objects.get().user) == (0, user)
 
 
-def test_managing_a_team_through_the_api(superuser: User, user: User, bob: User) -> None:
+def test_api_creates_and_deletes_a_team_and_manages_members_subject_to_roles(
+    superuser: User, user: User, bob: User
+) -> None:
     root, ada, path = client_for(superuser), client_for(user), "/teams/a/b"
     unknown = root.post("/teams", {"name": "a/b", "members": {"zoe": "admin"}})
     assert refusal(unknown) == (422, "invalid_value", "members")
@@ -135,7 +139,9 @@ def test_managing_a_team_through_the_api(superuser: User, user: User, bob: User)
     assert root.delete(f"{path}?confirm=a/b").status_code == 204
 
 
-def test_a_file_defines_teams(superuser: User, user: User, bob: User, other_user: User, apply: Apply) -> None:
+def test_apply_config_creates_teams_and_syncs_members_but_keeps_sso_members(
+    superuser: User, user: User, bob: User, other_user: User, apply: Apply
+) -> None:
     first = '[teams.ops]\nmembers = { bob = "viewer", ada = "admin", zoe = "admin" }\n'
     assert apply(first, "--dry-run").code == Team.objects.count() == 0
     assert "teams.ops.members.zoe was skipped" in apply(first).err
@@ -157,7 +163,9 @@ def test_a_file_defines_teams(superuser: User, user: User, bob: User, other_user
         assert "Only a superuser can define teams" in apply(first, *arguments).err
 
 
-def test_pruning_keeps_a_team_that_owns_something(superuser: User, apply: Apply) -> None:
+def test_apply_config_prune_deletes_empty_teams_but_keeps_a_team_that_owns_objects(
+    superuser: User, apply: Apply
+) -> None:
     apply("[teams.ops]\n[teams.empty]\n[teams.dev]\n")
     assert apply(SHOP, "--team", "ops").code == 0
     said = apply("[teams.dev]\n", "--prune")
@@ -166,7 +174,9 @@ def test_pruning_keeps_a_team_that_owns_something(superuser: User, apply: Apply)
     assert Database.objects.exists()
 
 
-def test_teams_survive_an_export(ops: Team, shared: Belongings, apply: Apply, call: Call) -> None:
+def test_teams_and_members_round_trip_through_export_config_and_apply_config(
+    ops: Team, shared: Belongings, apply: Apply, call: Call
+) -> None:
     exported = call("export_config")
     assert 'members = { ada = "admin", bob = "operator" }' in exported.out
     assert "export_config --team ops" in exported.err
@@ -176,7 +186,7 @@ def test_teams_survive_an_export(ops: Team, shared: Belongings, apply: Apply, ca
     assert call("export_config").out == exported.out
 
 
-def test_a_teams_objects_survive_an_export(
+def test_team_objects_round_trip_through_export_config_and_apply_config(
     ops: Team, superuser: User, apply: Apply, call: Call, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The team has a local directory, which it could not have added itself."""

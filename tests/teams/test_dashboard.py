@@ -23,7 +23,7 @@ PASSWORD = "correct horse battery"
 NEW_TOKEN = {"name": "deploy", "role": "viewer"}
 
 
-def test_a_member_who_owns_nothing_lands_in_the_team(
+def test_member_without_personal_objects_starts_in_the_team_after_login(
     user: User, bob: User, other_user: User, belongings_of: MakeBelongings
 ) -> None:
     assert "shop-ops" in text(browser(bob).get("/admin/"))
@@ -32,7 +32,9 @@ def test_a_member_who_owns_nothing_lands_in_the_team(
     assert "team-switcher" not in text(browser(other_user).get("/admin/"))
 
 
-def test_switching(ops: Team, bob: User, other_user: User) -> None:
+def test_team_switcher_changes_the_listed_databases_and_refuses_non_members(
+    ops: Team, bob: User, other_user: User
+) -> None:
     client = switch(browser(bob), bob.pk)
     assert "shop-ops" not in text(client.get(DATABASES))
     form = {"to": ops.account_id, "section": "admin:jobs_database_changelist"}
@@ -41,7 +43,7 @@ def test_switching(ops: Team, bob: User, other_user: User) -> None:
         assert browser(other_user).post(reverse("switch-team"), {"to": account}).status_code == 403
 
 
-def test_switching_does_not_extend_the_session(ops: Team, bob: User) -> None:
+def test_switching_teams_does_not_extend_the_login_session(ops: Team, bob: User) -> None:
     client = browser(bob)
     session = client.session
     began = Session.objects.get(pk=session.session_key).expire_date.replace(year=2001, day=1)
@@ -51,7 +53,7 @@ def test_switching_does_not_extend_the_session(ops: Team, bob: User) -> None:
     assert Session.objects.get(pk=session.session_key).expire_date.year == 2001
 
 
-def test_a_link_leads_into_its_team_and_back(
+def test_opening_a_link_switches_to_the_team_or_personal_account_that_owns_the_object(
     shared: Belongings, user: User, belongings_of: MakeBelongings
 ) -> None:
     own = belongings_of(user)
@@ -69,7 +71,7 @@ def test_a_link_leads_into_its_team_and_back(
     assert "shop-ops" not in text(own.client.get(DATABASES))
 
 
-def test_a_form_goes_to_the_account_it_was_opened_in(ops: Team, bob: User) -> None:
+def test_form_submits_to_the_account_it_was_opened_in_even_after_a_team_switch(ops: Team, bob: User) -> None:
     client, url = browser(bob), reverse("tokens")
     for opened, current in ((ops.account_id, bob.pk), (bob.pk, ops.account_id)):
         field = form_account(switch(client, opened).get(url))
@@ -78,7 +80,9 @@ def test_a_form_goes_to_the_account_it_was_opened_in(ops: Team, bob: User) -> No
         ApiToken.objects.all().delete()
 
 
-def test_the_result_of_a_form_is_shown_in_its_team(ops: Team, shared: Belongings, user: User) -> None:
+def test_submitting_a_form_opened_in_a_team_switches_the_browser_back_to_that_team(
+    ops: Team, shared: Belongings, user: User
+) -> None:
     client = browser(user)
     field = form_account(client.get(f"{DATABASES}add/"))
     switch(client, user.pk).post(reverse("nightly-schedule", args=[shared.database.pk]), field)
@@ -86,13 +90,15 @@ def test_the_result_of_a_form_is_shown_in_its_team(ops: Team, shared: Belongings
     assert "shop-ops" in text(client.get(DATABASES))
 
 
-def test_a_live_refresh_stays_in_its_team_without_switching(ops: Team, bob: User) -> None:
+def test_live_refresh_shows_its_pages_team_without_switching_the_sessions_account(
+    ops: Team, bob: User
+) -> None:
     client = switch(browser(bob), bob.pk)
     assert "shop-ops" in text(client.get(DATABASES, headers={"X-Pgbr-Account": str(ops.account_id)}))
     assert "shop-ops" not in text(client.get(DATABASES))
 
 
-def test_role_changes_and_removal_apply_to_the_next_request(
+def test_team_role_change_and_member_removal_take_effect_on_the_next_request(
     ops: Team, shared: Belongings, user: User, bob: User
 ) -> None:
     client, other_browser = browser_in(ops, bob), browser_in(ops, bob)
@@ -109,7 +115,9 @@ def test_role_changes_and_removal_apply_to_the_next_request(
     assert not BackupJob.objects.filter(pinned=True).exists()
 
 
-def test_personal_pages_concern_the_person(ops: Team, user: User, belongings_of: MakeBelongings) -> None:
+def test_password_session_and_delete_data_pages_act_on_the_user_not_the_current_team(
+    ops: Team, user: User, belongings_of: MakeBelongings
+) -> None:
     client, elsewhere = switch(belongings_of(user).client, ops.account_id), browser(user)
     assert "<h2>ada</h2>" in text(client.get(reverse("account")))
     client.post(reverse("end-other-sessions"))
@@ -124,7 +132,9 @@ def test_personal_pages_concern_the_person(ops: Team, user: User, belongings_of:
     assert "shop-ops" in text(client.get(DATABASES))
 
 
-def test_a_superuser_in_a_team(ops: Team, root: Client, user: User, belongings_of: MakeBelongings) -> None:
+def test_superuser_in_a_team_lists_only_its_databases_but_can_open_superuser_pages(
+    ops: Team, root: Client, user: User, belongings_of: MakeBelongings
+) -> None:
     own = belongings_of(user)
     page = text(switch(root, ops.account_id).get(DATABASES))
     assert ("shop-ops" in page, "shop-ada" in page) == (True, False)
@@ -162,7 +172,9 @@ def test_members_see_the_teams_activity(ops: Team, bob: User) -> None:
     assert "added a member" not in text(switch(browser(bob), bob.pk).get(url))
 
 
-def test_creating_a_team(root: Client, user: User) -> None:
+def test_teams_page_lets_only_a_superuser_create_a_team_and_validates_the_form(
+    root: Client, user: User
+) -> None:
     url = reverse("teams")
     assert browser(user).post(url, {"name": "data"}).status_code == 403
     for form in ({"name": "OPS"}, {"name": "a\0"}, {"name": "data", "admin": "nobody"}):
@@ -172,7 +184,9 @@ def test_creating_a_team(root: Client, user: User) -> None:
     assert teams.role_in(user, Team.objects.exclude(name="ops").get()) is not None
 
 
-def test_managing_members(ops: Team, user: User, bob: User, other_user: User) -> None:
+def test_team_page_lets_only_admins_add_and_remove_members_and_change_roles(
+    ops: Team, user: User, bob: User, other_user: User
+) -> None:
     url, client = reverse("team", args=[ops.pk]), browser(user)
     eve = {"username": "eve", "role": "viewer"}
     assert browser(other_user).get(url).status_code == 404

@@ -11,7 +11,7 @@ from jobs.models.team import Team
 from jobs.processors.request_limits import TooManyRequests
 
 
-def test_a_member_does_not_use_up_a_teammates_uploads(ops: Team, user: User, bob: User) -> None:
+def test_concurrent_upload_limit_is_counted_per_user_not_per_team(ops: Team, user: User, bob: User) -> None:
     ada = teams.acting_in(user, ops)
     with upload_limit.acquire(ada), upload_limit.acquire(ada):
         with upload_limit.acquire(teams.acting_in(bob, ops)):

@@ -145,7 +145,7 @@ def finished(job_id: uuid.UUID) -> BackupJob:
 
 
 @pytest.mark.parametrize("level", ["server", "database"])
-def test_every_connection_moves_and_no_job_fails(
+def test_metadata_failover_moves_all_connections_to_the_new_primary_and_fails_no_job(
     pair: Pair, level: str, start_worker: StartWorker, slow_backup: StartBackup, user: User, tmp_path: Path
 ) -> None:
     defaults = {"HEARTBEAT_SECONDS": 15, "STALE_SECONDS": 90, "POLL_SECONDS": 5}
@@ -207,7 +207,7 @@ def test_a_job_claimed_on_the_new_primary_never_reads_from_the_old_one(
 
 
 @pytest.mark.parametrize("level", READ_ONLY_STATEMENTS)
-def test_a_connection_in_constant_use_moves_between_transactions(pair: Pair, level: str) -> None:
+def test_busy_metadata_connection_switches_to_the_new_primary_after_failover(pair: Pair, level: str) -> None:
     def port() -> int:
         with connections.shared_connection():
             return int(fetch_rows("SELECT inet_server_port() AS port", {})[0]["port"])
@@ -218,7 +218,7 @@ def test_a_connection_in_constant_use_moves_between_transactions(pair: Pair, lev
     until(lambda: port() == pair.standby.port, "it reads from the new primary", seconds=FAILOVER_SECONDS)
 
 
-def test_jobs_wait_while_there_is_no_writable_server(
+def test_backup_waits_while_the_metadata_db_is_read_only_and_completes_after_failover(
     pair: Pair, start_worker: StartWorker, slow_backup: StartBackup
 ) -> None:
     worker = start_worker("--queue", "backup", DATABASE_URL=pair.url)
@@ -232,7 +232,7 @@ def test_jobs_wait_while_there_is_no_writable_server(
     assert backup.queued.stalls == 0
 
 
-def test_a_connection_option_that_overrides_a_read_only_role_keeps_the_connection(pair: Pair) -> None:
+def test_connection_that_overrides_its_roles_read_only_default_counts_as_writable(pair: Pair) -> None:
     options = "-c default_transaction_read_only=off"
     with psycopg.connect(pair.url, autocommit=True) as plain:
         assert not base.is_read_only(plain)

@@ -51,7 +51,7 @@ def wait_until_completed(job: QueuedJob) -> None:
     until(QueuedJob.objects.filter(id=job.id, status="completed").exists, "the job completes", seconds=40)
 
 
-def test_a_process_that_hangs_in_its_first_connection_is_replaced(
+def test_queue_process_that_hangs_while_connecting_at_startup_is_killed_and_replaced(
     start: Start, hang_file: Path, enqueue: Enqueue
 ) -> None:
     hang_file.touch()
@@ -62,7 +62,7 @@ def test_a_process_that_hangs_in_its_first_connection_is_replaced(
     assert "killed the backup process because it does not start" in worker.text()
 
 
-def test_a_process_that_hangs_later_is_replaced_after_its_jobs_have_ended(
+def test_queue_process_that_hangs_on_reconnect_is_replaced_after_its_jobs_finish(
     start: Start, hang_file: Path, enqueue: Enqueue
 ) -> None:
     worker = start("--queue", "backup")
@@ -98,7 +98,7 @@ def test_status_is_503_while_a_queue_has_no_ready_process(start: Start, hang_fil
     until(lambda: client.get("/api/status").status_code == 200, "a replacement is ready")
 
 
-def test_a_process_that_cannot_claim_does_not_register() -> None:
+def test_queue_process_does_not_register_as_a_worker_until_it_can_claim_jobs() -> None:
     process = QueueProcess(ProcessIdentity(new_process_name("backup"), "backup", concurrency=1))
     execute("ALTER TABLE job_timeline RENAME TO unavailable", {})
     try:
@@ -111,7 +111,7 @@ def test_a_process_that_cannot_claim_does_not_register() -> None:
     assert WorkerProcess.objects.exists()
 
 
-def test_a_replacement_that_never_finishes_a_turn_does_not_count_as_a_heartbeat() -> None:
+def test_restarted_process_counts_as_alive_only_after_its_first_loop_iteration() -> None:
     liveness = Liveness()
     last = liveness.last_beat
     liveness.reset()

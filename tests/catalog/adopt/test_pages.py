@@ -21,7 +21,7 @@ def adopted(backups: Backups, shop: Source, nas: Storage, disaster: Lose, root: 
     return Database.objects.get()
 
 
-def test_every_page_answers(backups: Backups, adopted: Database) -> None:
+def test_pages_render_for_an_imported_database_without_a_url(backups: Backups, adopted: Database) -> None:
     client, backup = browser(backups.user), BackupJob.objects.get()
     for url in (
         "/admin/",
@@ -39,13 +39,13 @@ def test_every_page_answers(backups: Backups, adopted: Database) -> None:
         assert answer.status_code == 200, url
 
 
-def test_the_first_page_says_what_is_missing(backups: Backups, adopted: Database) -> None:
+def test_overview_warns_that_an_imported_database_has_no_url(backups: Backups, adopted: Database) -> None:
     page = browser(backups.user).get("/admin/").content.decode()
     assert "has no connection URL" in page
     assert f"/admin/jobs/database/{adopted.pk}/change/" in page
 
 
-def test_its_timeline_says_where_it_came_from(backups: Backups, adopted: Database) -> None:
+def test_imported_backups_timeline_names_its_source_storage(backups: Backups, adopted: Database) -> None:
     page = browser(backups.user).get(f"/admin/jobs/backupjob/{BackupJob.objects.get().pk}/change/")
     assert "<strong>Imported</strong>" in page.content.decode()
     assert "from nas" in page.content.decode()

@@ -67,7 +67,7 @@ def new_instance(database: Callable[[], str], s3_storage: Storage, tmp_path: Pat
     }
 
 
-def test_from_the_bucket_and_the_page_every_backup_is_listed_and_one_restored(
+def test_disaster_recovery_guide_imports_and_restores_backups_from_a_bucket_alone(
     backups: Backups, shop: Source, make_source: Callable[..., Source], s3_storage: Storage,
     new_instance: dict[str, str], database: Callable[[], str], start_worker: StartWorker,
 ) -> None:  # fmt: skip

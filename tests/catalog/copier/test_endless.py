@@ -17,7 +17,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 
 @pytest.mark.parametrize("ending", [".dump", ".globals.sql"])
-def test_a_source_is_read_no_further_than_it_can_be_long(
+def test_copying_stops_reading_a_source_that_exceeds_its_expected_size(
     stored: MakeBackup, nas: Storage, monkeypatch: pytest.MonkeyPatch, ending: str
 ) -> None:
     planned(stored(), nas)

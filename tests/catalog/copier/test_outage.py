@@ -91,7 +91,7 @@ def restored(restores: Restores, backup: BackupJob, source: Source) -> None:
     assert sample.rows(server, name) == sample.rows(source.server, source.name)
 
 
-def test_an_hour_without_the_second_storage(
+def test_copies_catch_up_and_restore_after_an_hours_outage_of_the_second_storage(
     backups: Backups,
     schedule: Schedule,
     nas: Storage,

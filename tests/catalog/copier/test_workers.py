@@ -31,7 +31,7 @@ def stopped_in_the_middle(worker: RunningWorker, proxy: Proxy, copy: BackupCopy)
     assert worker.process.poll() is None
 
 
-def test_killed_in_the_middle_another_worker_makes_the_copy_after_the_lease(
+def test_copy_of_a_killed_worker_is_finished_by_another_after_the_lease_expires(
     stored: MakeBackup, s3_storage: Storage, start_worker: StartWorker
 ) -> None:
     weed = s3server.shared()
@@ -60,7 +60,7 @@ def test_killed_in_the_middle_another_worker_makes_the_copy_after_the_lease(
     assert BackupJob.objects.get(id=backup.id).status == "completed"
 
 
-def test_sigterm_gives_the_copy_back_and_leaves_nothing(
+def test_sigterm_releases_a_copy_in_progress_and_aborts_its_upload(
     stored: MakeBackup, s3_storage: Storage, start_worker: StartWorker
 ) -> None:
     weed = s3server.shared()

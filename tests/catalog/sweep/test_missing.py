@@ -29,7 +29,7 @@ def state(copy: BackupCopy) -> tuple[str, bool]:
     return copy.state, bool(copy.error)
 
 
-def test_a_copy_whose_object_is_gone_is_no_good_until_it_is_back(nas: Storage) -> None:
+def test_storage_scan_marks_a_copy_failed_until_its_missing_file_returns(nas: Storage) -> None:
     whole, lost = copy_of(put(nas)), copy_of(put(nas))
     path = Path(nas.folder) / lost.storage_key
     path.rename(path.with_suffix(".away"))
@@ -49,7 +49,7 @@ def test_a_copy_marked_missing_by_an_earlier_version_is_found_again(nas: Storage
     assert state(copy) == ("good", False)
 
 
-def test_a_copy_that_is_shorter_than_it_was_is_no_good(nas: Storage) -> None:
+def test_storage_scan_marks_a_truncated_copy_failed(nas: Storage) -> None:
     copy = copy_of(put(nas))
     (Path(nas.folder) / copy.storage_key).write_bytes(CONTENT[:-1])
     sweep_storage(nas)
@@ -57,7 +57,7 @@ def test_a_copy_that_is_shorter_than_it_was_is_no_good(nas: Storage) -> None:
     assert f"{len(CONTENT) - 1} bytes, but" in str(copy.error)
 
 
-def test_a_storage_that_is_away_loses_nothing(nas: Storage) -> None:
+def test_scan_of_an_unmounted_storage_marks_no_copies_missing(nas: Storage) -> None:
     copy = copy_of(put(nas))
     shutil.move(nas.folder, f"{nas.folder}-unmounted")
     swept = sweep_storage(nas)
@@ -65,7 +65,7 @@ def test_a_storage_that_is_away_loses_nothing(nas: Storage) -> None:
     assert (state(copy), swept.lost.count) == (("good", False), 0)
 
 
-def test_where_nothing_may_be_listed_each_copy_is_asked_for(
+def test_storage_scan_checks_each_copy_individually_if_listing_is_denied(
     s3_storage: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     whole, lost = copy_of(put(s3_storage)), copy_of(put(s3_storage))
@@ -95,7 +95,7 @@ def refuse(*_: object) -> None:
     raise StoreError("Access denied.")
 
 
-def test_each_storage_is_swept_once_a_day_by_one_worker(nas: Storage) -> None:
+def test_each_storage_is_scanned_once_a_day_or_on_request(nas: Storage) -> None:
     assert sweep_due() >= 1
     assert sweep_due() == 0
     Storage.objects.update(swept_at=F("swept_at") - timedelta(days=1))
@@ -104,7 +104,7 @@ def test_each_storage_is_swept_once_a_day_by_one_worker(nas: Storage) -> None:
     assert sweep_due() == 1
 
 
-def test_after_trouble_it_is_swept_again_within_the_hour(nas: Storage) -> None:
+def test_failed_storage_scan_is_retried_after_an_hour(nas: Storage) -> None:
     Storage.objects.update(swept_at=Now())
     Path(nas.folder).rmdir()
     sweep_storage(nas)
@@ -113,7 +113,9 @@ def test_after_trouble_it_is_swept_again_within_the_hour(nas: Storage) -> None:
     assert sweep_due() == 1
 
 
-def test_the_folder_of_a_new_instance_is_no_trouble(user: User, settings: Settings, tmp_path: Path) -> None:
+def test_missing_default_directory_is_a_scan_error_only_if_it_had_backups(
+    user: User, settings: Settings, tmp_path: Path
+) -> None:
     settings.BACKUP_FOLDER = tmp_path / "backups"
     storage = default_storage()
     assert sweep_storage(storage).error is None

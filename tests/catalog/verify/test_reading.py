@@ -34,7 +34,7 @@ def old(copy: BackupCopy) -> BackupCopy:
     return copy
 
 
-def test_a_whole_one_is_verified(old: BackupCopy) -> None:
+def test_intact_copy_passes_verification_and_the_time_is_recorded(old: BackupCopy) -> None:
     read: list[int] = []
     verdict = verify_copy(old, read=read.append)
     assert (verdict.problem, verdict.tables, read[-1]) == ("", 1, old.size)
@@ -50,7 +50,7 @@ def cut(copy: BackupCopy) -> None:
 
 
 @pytest.mark.parametrize(("damage", "said"), [(flip, "checksum mismatch"), (cut, "were stored")])
-def test_a_damaged_one_is_restored_from_no_more(
+def test_verification_marks_a_corrupt_or_truncated_copy_failed(
     old: BackupCopy, damage: Callable[[BackupCopy], None], said: str
 ) -> None:
     damage(old)
@@ -59,7 +59,7 @@ def test_a_damaged_one_is_restored_from_no_more(
     assert (old.state, said in (old.error or "")) == ("failed", True)
 
 
-def test_it_is_made_anew_from_a_good_one(old: BackupCopy, tmp_path: Path) -> None:
+def test_copy_that_failed_verification_is_repaired_from_a_valid_copy(old: BackupCopy, tmp_path: Path) -> None:
     nas = Storage.objects.create(
         user=old.backup.user, name="nas", kind="folder", folder=str(tmp_path / "nas")
     )
@@ -75,7 +75,7 @@ def test_it_is_made_anew_from_a_good_one(old: BackupCopy, tmp_path: Path) -> Non
     assert (old.state, verify_copy(old).problem) == ("good", "")
 
 
-def test_one_that_is_gone_is_found_lost_by_the_sweep(old: BackupCopy) -> None:
+def test_file_missing_at_verification_is_marked_failed_by_the_next_storage_scan(old: BackupCopy) -> None:
     sweep_due()
     file_of(old).unlink()
     problem = verify_copy(old).problem
@@ -86,7 +86,7 @@ def test_one_that_is_gone_is_found_lost_by_the_sweep(old: BackupCopy) -> None:
     assert (old.state, "missing" in (old.error or "")) == ("failed", True)
 
 
-def test_as_stored_is_not_enough_when_nothing_can_be_read_from_it(old: BackupCopy) -> None:
+def test_verification_reports_an_unreadable_archive_despite_a_matching_checksum(old: BackupCopy) -> None:
     """As a defect of the tool that wrote it would leave it."""
     content = b"PGDMP" + bytes(5000)
     file_of(old).write_bytes(content)
@@ -100,7 +100,9 @@ def test_as_stored_is_not_enough_when_nothing_can_be_read_from_it(old: BackupCop
 
 
 @pytest.mark.parametrize("roles", [b"", b"CREATE ROLE eve SUPERUSER;"])
-def test_roles_that_were_changed_are_told_and_the_dump_stays_at_hand(old: BackupCopy, roles: bytes) -> None:
+def test_verification_reports_modified_globals_and_keeps_the_dump_usable(
+    old: BackupCopy, roles: bytes
+) -> None:
     beside = Path(globals_key(str(file_of(old))))
     beside.unlink()
     beside.write_bytes(roles)
@@ -109,7 +111,7 @@ def test_roles_that_were_changed_are_told_and_the_dump_stays_at_hand(old: Backup
     assert (old.state, "globals file" in old.verify_error) == ("good", True)
 
 
-def test_to_be_stopped_at_any_point_says_nothing_about_it(old: BackupCopy) -> None:
+def test_interrupted_verification_records_no_result_and_stays_due(old: BackupCopy) -> None:
     for times in count():
         answers = chain(repeat(False, times), repeat(True))
         try:
@@ -121,7 +123,7 @@ def test_to_be_stopped_at_any_point_says_nothing_about_it(old: BackupCopy) -> No
     assert (verdict.problem, verdict.tables) == ("", 1)
 
 
-def test_one_that_is_deleted_meanwhile_is_no_trouble(old: BackupCopy) -> None:
+def test_copy_deleted_during_verification_gets_no_verification_error(old: BackupCopy) -> None:
     file_of(old).unlink()
     BackupCopy.objects.filter(id=old.id).update(state="deleting")
     assert verify_copy(old).problem == "The copy was deleted during verification."
@@ -129,7 +131,9 @@ def test_one_that_is_deleted_meanwhile_is_no_trouble(old: BackupCopy) -> None:
     assert (old.state, old.verify_error) == ("deleting", "")
 
 
-def test_a_sealed_one_is_compared_and_listed_only_with_a_key(backups: Backups, shop: Source) -> None:
+def test_verification_checksums_an_encrypted_copy_and_lists_it_only_with_its_key(
+    backups: Backups, shop: Source
+) -> None:
     private = age.generate_key()
     vault = Storage.objects.create(
         user=backups.user, name="vault", kind="folder", folder=str(backups.root / "vault"),

@@ -43,7 +43,7 @@ def page(client: Client) -> str:
     return client.get("/admin/").content.decode()
 
 
-def test_a_new_account_is_offered_only_the_steps_it_can_start(client: Client) -> None:
+def test_setup_checklist_links_only_the_steps_that_a_new_user_can_start(client: Client) -> None:
     assert done(client) == []
     assert [bool(step.url) for step in steps(client)] == [True, False, False, True, True]
     assert all(client.get(step.url).status_code == 200 for step in steps(client) if step.url)
@@ -70,7 +70,7 @@ def test_steps_are_ticked_off_until_the_checklist_disappears(
     assert 'data-live="first"' in page(client), "a live update must be able to remove it"
 
 
-def test_disabled_schedules_and_channels_do_not_count(
+def test_disabled_schedules_and_channels_complete_no_setup_checklist_step(
     client: Client, shop: Database, new_plan: MakePlan
 ) -> None:
     new_plan(shop, enabled=False)
@@ -79,7 +79,7 @@ def test_disabled_schedules_and_channels_do_not_count(
     assert all("is disabled" in steps(client)[number].text for number in (SCHEDULE, NOTIFICATIONS))
 
 
-def test_a_storage_counts_if_it_is_remote_working_and_in_use(
+def test_checklist_storage_step_needs_a_remote_working_storage_that_is_in_use(
     client: Client, shop: Database, away: Storage, new_plan: MakePlan
 ) -> None:
     assert (steps(client)[STORAGE].done, steps(client)[STORAGE].button) == (False, "Select storage")
@@ -92,7 +92,7 @@ def test_a_storage_counts_if_it_is_remote_working_and_in_use(
     assert f"{away.name} is on the pgbr host" in steps(client)[STORAGE].text
 
 
-def test_other_users_objects_neither_count_nor_appear(
+def test_setup_checklist_ignores_other_users_objects(
     shop: Database, other_user: User, new_plan: MakePlan
 ) -> None:
     private = Storage.objects.create(user=shop.user, name="private", endpoint="https://s3.example.test")
@@ -103,20 +103,20 @@ def test_other_users_objects_neither_count_nor_appear(
     assert [step.button for step in steps(other)] == ["Add database", "", "", "Add storage", "Add channel"]
 
 
-def test_the_metadata_database_completes_no_step(
+def test_metadata_database_completes_no_setup_checklist_step(
     client: Client, new_database: MakeDatabase, new_plan: MakePlan
 ) -> None:
     new_plan(new_database("pgbr-itself", id=REGISTRATION_ID, created_at=ago(minutes=5)))
     assert done(client) == []
 
 
-def test_an_imported_database_needs_a_url_first(client: Client, shop: Database) -> None:
+def test_setup_checklist_asks_for_the_url_of_an_imported_database(client: Client, shop: Database) -> None:
     Database.objects.update(sealed_url="")
     assert done(client) == []
     assert [step.button for step in steps(client)[:STORAGE]] == ["Enter URL", "", ""]
 
 
-def test_dismissing_lasts_beyond_the_session_and_affects_one_user(
+def test_dismissing_the_checklist_outlasts_the_session_and_affects_one_user(
     client: Client, user: User, other_user: User
 ) -> None:
     assert client.get(reverse("dismiss-checklist")).status_code == 405

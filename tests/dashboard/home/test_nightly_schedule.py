@@ -44,13 +44,13 @@ def test_one_click_creates_a_nightly_schedule_and_a_second_changes_nothing(ada: 
 
 
 @pytest.mark.django_db(transaction=True)
-def test_concurrent_requests_create_one_schedule(ada: Belongings) -> None:
+def test_concurrent_requests_for_a_nightly_schedule_create_only_one(ada: Belongings) -> None:
     results = at_once(4, lambda: nightly.ensure_schedule(ada.database, "UTC", by=ada.user)[1])
     assert sorted(results) == [False, False, False, True]
     assert Schedule.objects.count() == 1
 
 
-def test_an_unknown_time_zone_and_a_taken_name_are_replaced(ada: Belongings) -> None:
+def test_nightly_schedule_falls_back_to_utc_and_adds_a_suffix_to_a_taken_name(ada: Belongings) -> None:
     other = Database.objects.create(user=ada.user, name="other")
     taken = services.create(other, Plan(f"nightly {ada.database.name}", "@daily"), by=ada.user)
     schedule, _ = nightly.ensure_schedule(ada.database, "localtime", by=ada.user)
@@ -58,7 +58,7 @@ def test_an_unknown_time_zone_and_a_taken_name_are_replaced(ada: Belongings) -> 
 
 
 @pytest.mark.parametrize(("private_key", "drill_days"), [("", None), ("stored", 7)])
-def test_drills_are_enabled_only_if_pgbr_can_decrypt(
+def test_nightly_schedule_enables_drills_only_if_pgbr_can_decrypt_the_backups(
     ada: Belongings, private_key: str, drill_days: int | None
 ) -> None:
     Storage.objects.filter(pk=ada.storage.pk).update(seal_to="age1example", sealed_keys=private_key)

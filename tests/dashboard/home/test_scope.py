@@ -60,7 +60,7 @@ def test_restore_buttons_lead_to_the_newest_full_backup(
     assert "The newest full backup</a>" in wizard
 
 
-def test_every_list_of_backups_shows_the_scope(
+def test_every_page_that_lists_a_partial_backup_shows_which_objects_it_covers(
     client: Client, shop: Database, new_run: MakeRun, new_plan: MakePlan
 ) -> None:
     schedule = new_plan(shop)
@@ -86,7 +86,7 @@ def test_schema_only_backups_do_not_make_a_database_good(
     assert gauges() == {"has_good_backup": 0, "has_full_backup": 0, "disproven": 0, "failing": 0}
 
 
-def test_a_selective_backup_counts_only_without_a_full_one(
+def test_metrics_use_a_partial_backup_only_while_there_is_no_full_backup(
     client: Client, shop: Database, new_run: MakeRun
 ) -> None:
     new_run(shop, at=ago(hours=2), flags={"schemas": ["public"]}, size=10, proof="proven")

@@ -85,7 +85,7 @@ def test_an_unusable_url_is_refused_without_showing_any_of_it(text: str, complai
 
 
 @pytest.mark.parametrize("option", FOR_SUPERUSERS)
-def test_options_that_lend_out_the_worker_are_for_trusted_owners(option: str) -> None:
+def test_url_options_that_use_the_workers_files_are_only_for_superusers(option: str) -> None:
     with pytest.raises(
         InvalidConninfo, match=f"{option.partition('=')[0]}, because it uses the worker's files"
     ):
@@ -95,7 +95,7 @@ def test_options_that_lend_out_the_worker_are_for_trusted_owners(option: str) ->
 
 
 @pytest.mark.parametrize("text", SOCKETS)
-def test_unix_sockets_are_for_trusted_owners(text: str) -> None:
+def test_unix_socket_urls_are_only_for_superusers(text: str) -> None:
     with pytest.raises(InvalidConninfo, match="Only superusers can use a Unix socket"):
         url.parse_url(text, trusted=False)
     assert "u" in url.parse_url(text, trusted=True)["user"]
@@ -116,7 +116,7 @@ def test_labels_and_masked_urls_show_everything_but_the_password(text: str, labe
     assert (conninfo.host_label, conninfo.masked()) == (label, masked)
 
 
-def test_no_repr_shows_a_secret() -> None:
+def test_conninfo_repr_does_not_show_the_password() -> None:
     conninfo = Conninfo.parse("postgresql://u:s3cret@h/d")
     assert "s3cret" not in repr(conninfo) + repr(conninfo.replace_database("e"))
     assert conninfo.replace_database("e").password == "s3cret"

@@ -28,7 +28,7 @@ def place(request: pytest.FixtureRequest, make_place: MakePlace) -> Place:
     return make_place(request.param)
 
 
-def test_every_format_of_every_major_writes_what_its_name_says(place: Place) -> None:
+def test_pg_dump_writes_the_requested_format_on_every_major_version(place: Place) -> None:
     assert place.dump({})[0].startswith(b"PGDMP")
     assert place.dump({"format": "tar"})[0].startswith(b"toc.dat")
     for compress in ("", "none", "gzip:1"):
@@ -37,7 +37,7 @@ def test_every_format_of_every_major_writes_what_its_name_says(place: Place) -> 
     assert (next(place.folder.glob("d-*")) / "toc.dat").is_file()
 
 
-def test_zstd_is_written_where_the_tools_have_it_and_refused_where_not(place: Place) -> None:
+def test_zstd_dump_works_if_pg_dump_supports_it_and_is_refused_otherwise(place: Place) -> None:
     flags = {"format": "plain", "compress": "zstd:3"}
     if place.server.major >= 17:  # conda-forge builds older versions without zstd
         assert place.dump(flags)[0].startswith(MAGIC["zstd:3"])
@@ -46,7 +46,7 @@ def test_zstd_is_written_where_the_tools_have_it_and_refused_where_not(place: Pl
             place.dump(flags)
 
 
-def test_pg_dump_of_every_major_takes_every_option_it_is_said_to_know(place: Place) -> None:
+def test_each_pg_dump_version_accepts_all_options_that_pgbr_offers_for_it(place: Place) -> None:
     known = [field for field in FIELDS if field.since <= place.server.major]
     switches = {field.name: True for field in known if field.kind == "switch"}
     for excluded in ("data_only", "schema_only", "disable_triggers"):
@@ -56,7 +56,7 @@ def test_pg_dump_of_every_major_takes_every_option_it_is_said_to_know(place: Pla
     place.dump({"schemas": ["public"], "extensions": ["plpgsql"], "schema_only": True})
 
 
-def test_options_of_newer_tools_are_refused_by_name(place: Place) -> None:
+def test_option_that_needs_a_newer_pg_dump_is_refused_with_the_required_version(place: Place) -> None:
     for field in FIELDS:
         if field.since > place.server.major:
             value: Any = True if field.kind == "switch" else ["plpgsql"]
@@ -64,7 +64,7 @@ def test_options_of_newer_tools_are_refused_by_name(place: Place) -> None:
                 DumpFlags.from_dict({field.name: value}).argv(place.toolset)
 
 
-def test_globals_are_dumped_without_passwords_by_who_may_not_read_them(place: Place) -> None:
+def test_globals_dump_omits_role_passwords_for_a_non_superuser(place: Place) -> None:
     plain, _ = place.run(globals_argv(place.toolset, place.name, role_passwords=False))
     assert b"CREATE ROLE app" in plain
     assert b"SCRAM" not in plain
@@ -85,7 +85,7 @@ def test_a_failed_dump_says_why_without_the_password(shop: Place) -> None:
         shop.dump({}, shop.conninfo.replace_database("gone"))
 
 
-def test_a_dump_that_waits_for_a_lock_gives_up_in_time(shop: Place) -> None:
+def test_dump_blocked_by_a_lock_fails_after_lock_wait_timeout(shop: Place) -> None:
     with shop.connect() as holder, holder.transaction():
         holder.execute("LOCK TABLE orders IN ACCESS EXCLUSIVE MODE")
         with pytest.raises(ToolFailed, match=r"LOCK TABLE.*Another session holds a lock"):

@@ -94,9 +94,7 @@ ARGV: list[tuple[dict[str, Any], Toolset, list[str]]] = [
 
 
 @pytest.mark.parametrize(("values", "problems"), REFUSED)
-def test_what_pg_dump_would_trip_over_is_refused_naming_every_problem(
-    values: Any, problems: list[str]
-) -> None:
+def test_invalid_dump_options_are_refused_with_every_problem_listed(values: Any, problems: list[str]) -> None:
     with pytest.raises(InvalidFlags) as caught:
         DumpFlags.from_dict(values)
     assert len(caught.value.problems) == len(problems)
@@ -104,7 +102,7 @@ def test_what_pg_dump_would_trip_over_is_refused_naming_every_problem(
         assert any(problem in found for found in caught.value.problems)
 
 
-def test_what_is_refused_is_told_shortly_however_much_was_given() -> None:
+def test_error_for_thousands_of_invalid_dump_options_is_bounded_in_length() -> None:
     with pytest.raises(InvalidFlags) as refused:
         DumpFlags.from_dict({"x" * 1_000_000: 1} | {f"nonsense{n}": 1 for n in range(10_000)})
     assert len(refused.value.problems) == 21
@@ -112,14 +110,14 @@ def test_what_is_refused_is_told_shortly_however_much_was_given() -> None:
 
 
 @pytest.mark.parametrize(("values", "toolset", "expected"), ARGV)
-def test_options_become_arguments_of_the_tools_at_hand(
+def test_dump_options_become_the_right_arguments_for_each_pg_dump_version(
     values: dict[str, Any], toolset: Toolset, expected: list[str]
 ) -> None:
     command = DumpFlags.from_dict(values).argv(toolset)
     assert command == [str(toolset.bin / "pg_dump"), *BASE, *expected]
 
 
-def test_a_directory_dump_names_its_directory() -> None:
+def test_directory_format_requires_an_output_path_and_passes_it_to_pg_dump() -> None:
     flags = DumpFlags.from_dict({"format": "directory", "jobs": 4})
     command = flags.argv(NEW, Path("/scratch/dump"))
     assert command[-3:] == ["--lock-wait-timeout=60000", "--file=/scratch/dump", "--no-sync"]
@@ -141,7 +139,9 @@ def test_a_directory_dump_names_its_directory() -> None:
         ({"format": "plain", "compress": "zstd"}, "sql.zst"),
     ],
 )
-def test_the_extension_tells_what_the_artifact_is(values: dict[str, Any], extension: str) -> None:
+def test_backup_file_extension_follows_the_format_and_compression(
+    values: dict[str, Any], extension: str
+) -> None:
     assert DumpFlags.from_dict(values).extension() == extension
 
 
@@ -157,12 +157,14 @@ def test_the_extension_tells_what_the_artifact_is(values: dict[str, Any], extens
         ({"large_objects": False}, True, False),
     ],
 )
-def test_flags_know_what_they_leave_out(values: dict[str, Any], rows: bool, large_objects: bool) -> None:
+def test_dump_flags_report_whether_rows_and_large_objects_are_included(
+    values: dict[str, Any], rows: bool, large_objects: bool
+) -> None:
     flags = DumpFlags.from_dict(values)
     assert (flags.dumps_rows(), flags.dumps_large_objects()) == (rows, large_objects)
 
 
-def test_only_what_differs_is_stored_and_read_back() -> None:
+def test_dump_flags_serialize_only_non_default_values_and_round_trip() -> None:
     values = {"format": "plain", "tables": ["a", "b"], "large_objects": False, "lock_wait_timeout": 5}
     flags = DumpFlags.from_dict({**values, "clean": False, "jobs": 1})
     assert flags.to_dict() == values
@@ -170,13 +172,13 @@ def test_only_what_differs_is_stored_and_read_back() -> None:
     assert DumpFlags().to_dict() == {}
 
 
-def test_words_name_every_choice() -> None:
+def test_dump_flags_description_lists_every_selected_option() -> None:
     flags = DumpFlags.from_dict({"compress": "zstd:9", "tables": ["a", "b"], "large_objects": False})
     assert flags.describe() == (
         "custom format, compressed with zstd:9, include tables: a b, without large objects"
     )
 
 
-def test_every_field_has_words_for_a_form_and_a_place_in_the_flags() -> None:
+def test_every_dump_option_has_a_label_help_text_and_flags_attribute() -> None:
     assert [field.name for field in FIELDS if not (field.label and field.help and field.option)] == []
     assert {field.name for field in FIELDS} == {field.name for field in fields(DumpFlags)} - {"children"}

@@ -37,11 +37,11 @@ MB = 1 << 20
         ("", None),
     ],
 )
-def test_lines_are_read(line: str, event: object) -> None:
+def test_pg_dump_verbose_lines_are_parsed_into_progress_events(line: str, event: object) -> None:
     assert parse_progress_line(line) == event
 
 
-def test_tables_count_by_their_size() -> None:
+def test_dump_progress_weights_tables_by_size() -> None:
     dump = DumpProgress({"public.big": 90 * MB, "public.small": 10 * MB}, "none")
     assert dump.share() == 0
     assert dump.feed('pg_dump: dumping contents of table "public.big"')
@@ -51,7 +51,7 @@ def test_tables_count_by_their_size() -> None:
     assert (dump.tables_done, dump.tables_total, dump.step) == (1, 2, "dumping public.small")
 
 
-def test_within_a_table_bytes_move_the_share_and_never_finish_it() -> None:
+def test_dump_progress_within_a_table_follows_bytes_but_stays_below_100_percent() -> None:
     dump = DumpProgress({"a.only": 100 * MB}, "none")
     dump.feed('pg_dump: dumping contents of table "a.only"')
     dump.advance(40 * MB)
@@ -60,7 +60,7 @@ def test_within_a_table_bytes_move_the_share_and_never_finish_it() -> None:
     assert 0.9 < dump.share() < 1
 
 
-def test_what_the_first_tables_compressed_to_tells_the_next() -> None:
+def test_dump_progress_uses_the_compression_ratio_of_earlier_tables() -> None:
     dump = DumpProgress({"a.first": 100 * MB, "a.second": 100 * MB}, "zstd:3")
     dump.feed('pg_dump: dumping contents of table "a.first"')
     dump.advance(10 * MB)
@@ -69,7 +69,7 @@ def test_what_the_first_tables_compressed_to_tells_the_next() -> None:
     assert dump.share() == pytest.approx(0.75, abs=0.01)
 
 
-def test_tables_in_parallel_finish_by_name() -> None:
+def test_parallel_dump_progress_matches_finished_items_to_tables_by_name() -> None:
     dump = DumpProgress({"a.x": 50 * MB, "b.y": 30 * MB, "b.z": 20 * MB}, "zstd:3", jobs=2)
     dump.feed('pg_dump: dumping contents of table "a.x"')
     dump.feed('pg_dump: dumping contents of table "b.y"')
@@ -82,7 +82,7 @@ def test_tables_in_parallel_finish_by_name() -> None:
     assert dump.share() == pytest.approx(0.8, abs=0.001)
 
 
-def test_the_share_never_falls_and_is_never_full_before_the_end() -> None:
+def test_dump_progress_never_decreases_or_reaches_100_percent_early() -> None:
     chance = random.Random(3)  # noqa: S311
     weights = {f"s.t{n}": chance.choice([0, 1000, MB, 50 * MB]) for n in range(40)}
     dump = DumpProgress(weights, "zstd:3")
@@ -107,7 +107,9 @@ def test_a_dump_of_no_tables_has_no_progress_and_no_error() -> None:
 @pytest.mark.parametrize(
     ("share", "elapsed", "left"), [(0.5, 10, 10.0), (0.25, 60, 180.0), (0.001, 60, None), (0.5, 0.2, None)]
 )
-def test_time_left_follows_from_share_and_time(share: float, elapsed: float, left: float | None) -> None:
+def test_remaining_time_is_estimated_from_progress_and_elapsed_time(
+    share: float, elapsed: float, left: float | None
+) -> None:
     assert progress.seconds_left(share, elapsed) == left
 
 
@@ -118,7 +120,9 @@ def test_rate_is_bytes_over_time() -> None:
 
 
 @pytest.mark.parametrize("values", [{}, {"format": "directory", "jobs": 3}])
-def test_a_real_dump_is_almost_done_when_its_log_ends(shop: Place, values: dict[str, object]) -> None:
+def test_progress_exceeds_90_percent_at_the_end_of_a_real_pg_dump_log(
+    shop: Place, values: dict[str, object]
+) -> None:
     flags = DumpFlags.from_dict(values)
     with shop.connect() as conn:
         dump = DumpProgress(selection.table_sizes(conn, flags), flags.compression(shop.toolset), flags.jobs)

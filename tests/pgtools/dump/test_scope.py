@@ -41,11 +41,13 @@ CASES: list[tuple[Any, str]] = [
 
 
 @pytest.mark.parametrize(("flags", "description"), CASES)
-def test_scope_is_derived_from_the_flags(flags: Any, description: str) -> None:
+def test_backup_scope_such_as_full_or_schema_only_is_derived_from_dump_flags(
+    flags: Any, description: str
+) -> None:
     assert scope_of(flags).description == description
 
 
-def test_sql_conditions_agree_with_the_derived_scope(user: User) -> None:
+def test_sql_filter_for_backup_scope_agrees_with_the_scope_computed_in_python(user: User) -> None:
     rows = [BackupJob.objects.create(user=user, flags=flags) for flags, _ in CASES]
     for coverage in Coverage:
         expected = {row for row in rows if row.scope.coverage >= coverage}

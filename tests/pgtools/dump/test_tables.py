@@ -50,12 +50,16 @@ SELECTIONS: list[dict[str, Any]] = [
         ("ÄÖ", ("^(ÄÖ)$",)),
     ],
 )
-def test_patterns_are_read_as_psql_reads_them(pattern: str, regexes: tuple[str, ...]) -> None:
+def test_dump_name_patterns_are_converted_to_regexes_as_in_psql(
+    pattern: str, regexes: tuple[str, ...]
+) -> None:
     assert to_regexes(pattern) == regexes
 
 
 @pytest.mark.parametrize("values", SELECTIONS)
-def test_the_tables_expected_are_those_that_pg_dump_dumps(shop: Place, values: dict[str, Any]) -> None:
+def test_predicted_table_list_matches_the_tables_that_pg_dump_dumps(
+    shop: Place, values: dict[str, Any]
+) -> None:
     _, log = shop.dump(values)
     dumped = {
         event.table for event in map(parse_progress_line, log.splitlines()) if isinstance(event, TableStarted)
@@ -64,7 +68,7 @@ def test_the_tables_expected_are_those_that_pg_dump_dumps(shop: Place, values: d
         assert selection.table_sizes(conn, DumpFlags.from_dict(values)).keys() == dumped
 
 
-def test_sizes_count_rows_and_not_indexes(shop: Place) -> None:
+def test_table_size_estimates_exclude_indexes(shop: Place) -> None:
     with shop.connect() as conn:
         sizes = selection.table_sizes(conn, DumpFlags())
         row = conn.execute("SELECT pg_table_size('orders')").fetchone()
@@ -74,7 +78,7 @@ def test_sizes_count_rows_and_not_indexes(shop: Place) -> None:
     assert sizes[LARGE_OBJECTS] > 0
 
 
-def test_a_locked_table_does_not_hold_up_the_sizes(shop: Place) -> None:
+def test_table_size_estimates_are_not_blocked_by_a_locked_table(shop: Place) -> None:
     with shop.connect() as holder, shop.connect() as conn, holder.transaction():
         holder.execute("LOCK TABLE orders IN ACCESS EXCLUSIVE MODE")
         assert "public.orders" in selection.table_sizes(conn, DumpFlags())
@@ -89,7 +93,7 @@ def test_a_locked_table_does_not_hold_up_the_sizes(shop: Place) -> None:
         ({"extensions": ["nope"]}, "extensions 'nope'"),
     ],
 )
-def test_a_pattern_that_matches_nothing_is_named_and_pg_dump_agrees(
+def test_unmatched_include_pattern_is_refused_by_both_pgbr_and_pg_dump(
     shop: Place, values: dict[str, Any], named: str
 ) -> None:
     with shop.connect() as conn, pytest.raises(UnmatchedPattern, match=re.escape(named)):
@@ -106,7 +110,9 @@ def test_a_pattern_that_matches_nothing_is_named_and_pg_dump_agrees(
         {"extensions": ["plpgsql"]},
     ],
 )
-def test_views_sequences_schemas_and_extensions_match(shop: Place, values: dict[str, Any]) -> None:
+def test_dump_include_patterns_match_views_sequences_schemas_and_extensions(
+    shop: Place, values: dict[str, Any]
+) -> None:
     with shop.connect() as conn:
         assert selection.require_matches(conn, DumpFlags.from_dict(values)) == []
     shop.dump(values)

@@ -43,7 +43,7 @@ def run(place: Place, statement: str, role: str) -> None:
     place.server.execute(sql.SQL(statement).format(role=sql.Identifier(role)), place.name)
 
 
-def test_a_server_of_every_major_tells_what_a_manifest_needs(place: Place) -> None:
+def test_server_inspection_returns_version_size_settings_and_extensions(place: Place) -> None:
     run(place, "ALTER DATABASE {role} SET work_mem = '5MB'", place.name)
     with place.connect() as conn:
         facts = server.inspect_server(conn)
@@ -57,7 +57,7 @@ def test_a_server_of_every_major_tells_what_a_manifest_needs(place: Place) -> No
     assert facts.extensions == {"plpgsql": "1.0"}
 
 
-def test_the_owner_and_a_superuser_lack_nothing(place: Place) -> None:
+def test_database_owner_and_superuser_have_no_missing_dump_privileges(place: Place) -> None:
     assert missing(place, place.conninfo) == []
     superuser = place.as_user(servers.SUPERUSER)
     assert missing(place, superuser) == []
@@ -65,7 +65,9 @@ def test_the_owner_and_a_superuser_lack_nothing(place: Place) -> None:
         assert server.inspect_server(conn).reads_role_passwords
 
 
-def test_what_is_missing_is_listed_until_the_dump_succeeds(place: Place, reader: Conninfo) -> None:
+def test_missing_dump_privileges_are_listed_and_granting_them_makes_pg_dump_succeed(
+    place: Place, reader: Conninfo
+) -> None:
     found = missing(place, reader)
     assert found == [
         'USAGE on schema "Old Stuff"',
@@ -92,7 +94,9 @@ def test_what_is_missing_is_listed_until_the_dump_succeeds(place: Place, reader:
     place.dump({"large_objects": False}, reader)
 
 
-def test_row_security_that_would_stop_the_dump_is_named(place: Place, reader: Conninfo) -> None:
+def test_row_security_that_would_fail_the_dump_is_reported_as_missing_bypassrls(
+    place: Place, reader: Conninfo
+) -> None:
     for objects in ("SCHEMA", "ALL TABLES IN SCHEMA", "ALL SEQUENCES IN SCHEMA"):
         run(place, f'GRANT ALL ON {objects} "Old Stuff", audit, public TO {{role}}', reader.user)
     run(place, "ALTER TABLE customers ENABLE ROW LEVEL SECURITY", reader.user)
@@ -106,7 +110,7 @@ def test_row_security_that_would_stop_the_dump_is_named(place: Place, reader: Co
     run(place, "ALTER TABLE customers DISABLE ROW LEVEL SECURITY", reader.user)
 
 
-def test_a_session_that_breaks_is_a_failure_with_the_database_named(shop: Place) -> None:
+def test_lost_connection_during_server_inspection_fails_with_the_database_name(shop: Place) -> None:
     with shop.connect() as conn:
         row = conn.execute("SELECT pg_backend_pid()").fetchone()
         assert row is not None

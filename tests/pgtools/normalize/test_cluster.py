@@ -26,34 +26,34 @@ def selected(file: bytes, name: str) -> str:
 
 
 @pytest.mark.parametrize("appended", [dump(FIRST), database("shop", FIRST)], ids=["unnamed", "named"])
-def test_a_dump_appended_to_the_roles_is_restored(appended: str) -> None:
+def test_dump_appended_to_a_roles_only_pg_dumpall_file_is_extracted(appended: str) -> None:
     assert FIRST in selected((cluster() + appended).encode(), "")
 
 
 @pytest.mark.parametrize("name", ["", "shop"])
-def test_every_script_of_a_database_is_restored(name: str) -> None:
+def test_concatenated_pg_dumpall_files_yield_all_scripts_of_a_database_in_order(name: str) -> None:
     file = cluster(database("shop", FIRST)) + cluster(database("shop", SECOND))
     script = selected(file.encode(), name)
     assert script.index(FIRST) < script.index(SECOND)
 
 
-def test_an_appended_dump_is_not_overlooked() -> None:
+def test_dump_appended_to_a_pg_dumpall_file_counts_as_a_second_database_to_choose() -> None:
     with pytest.raises(UnknownContent, match="one of: shop and unnamed"):
         selected((cluster(database("shop", FIRST)) + dump(SECOND)).encode(), "")
 
 
-def test_the_end_of_the_roles_does_not_hide_a_truncation() -> None:
+def test_truncated_pg_dumpall_file_is_detected_after_a_complete_roles_dump() -> None:
     file = cluster() + cluster(database("shop", FIRST))[:-40]
     with pytest.raises(UnknownContent, match="truncated"):
         selected(file.encode(), "")
 
 
-def test_a_converted_file_in_a_zip_file() -> None:
+def test_zipped_pg_dumpall_file_with_crlf_yields_the_same_script_as_the_original() -> None:
     file = cluster(database("blog", FIRST), database("shop", SECOND)).encode()
     assert selected(zipped([("all.sql", crlf(file))]), "shop") == selected(file, "shop")
 
 
-def test_inspection_ends_with_a_small_database() -> None:
+def test_pg_dumpall_inspection_stops_reading_after_the_selected_database() -> None:
     file = cluster(database("blog", FIRST), database("shop", FILLER)).encode()
     unread = pieces(file, 4096)
 

@@ -58,7 +58,7 @@ SAVED = {
 
 
 @pytest.mark.parametrize("how", SAVED)
-def test_a_saved_dump_loads_like_the_original_with_a_warning(how: str) -> None:
+def test_dump_altered_by_a_shell_or_editor_loads_like_the_original_with_a_warning(how: str) -> None:
     file, words = SAVED[how]
     loaded = load(file)
     assert loaded.sent == load(PLAIN).sent
@@ -71,7 +71,7 @@ def test_a_saved_dump_loads_like_the_original_with_a_warning(how: str) -> None:
     [crlf(SCRIPT), SCRIPT.replace(b"\n", b"\r"), WARNING + SCRIPT, b"\x1b[0m" + SCRIPT, BOM + BOM + SCRIPT],
     ids=range(5),
 )
-def test_a_script_needs_no_header(file: bytes) -> None:
+def test_sql_script_without_a_pg_dump_header_is_normalized_too(file: bytes) -> None:
     assert load(file).sent == SCRIPT
 
 
@@ -80,25 +80,25 @@ def test_a_script_needs_no_header(file: bytes) -> None:
     ["a\r\nb;\r\n", "a\rb", "\ufeffa\n\ufeffb", "\x1b[0m", "├⌐", "a\nPassword: \nb", "see pg_dump: error: x"],
     ids=ascii,
 )
-def test_values_stay_as_they_are(value: str) -> None:
+def test_upload_normalization_keeps_control_characters_and_messages_in_sql_values(value: str) -> None:
     loaded = load(dump(inserts(value)).encode())
     assert loaded.sent.endswith(inserts(value).encode())
     assert loaded.warnings == ""
 
 
-def test_a_converted_dump_keeps_the_carriage_returns_of_its_values() -> None:
+def test_undoing_crlf_conversion_keeps_carriage_returns_that_belong_to_values() -> None:
     assert load(crlf(dump(inserts("a\r\nb")).encode())).sent.endswith(inserts("a\r\nb").encode())
 
 
-def test_every_dump_in_a_unicode_file_is_declared_as_utf8() -> None:
+def test_client_encoding_is_rewritten_to_utf8_for_every_dump_in_a_file_with_a_bom() -> None:
     assert load(BOM + dump(BODY, "LATIN1").encode() * 2).sent == load(PLAIN * 2).sent
 
 
-def test_a_single_line_keeps_its_carriage_return() -> None:
+def test_one_line_script_keeps_a_carriage_return_inside_a_string() -> None:
     assert load(b"SELECT 'a\rb';").sent == b"SELECT 'a\rb';\n"
 
 
-def test_conversion_ends_where_another_file_was_appended() -> None:
+def test_crlf_conversion_stops_where_a_file_with_lf_endings_was_appended() -> None:
     appended = inserts("a\nb", "c\r\nd").encode()
     assert load(crlf(PLAIN) + appended).sent == load(PLAIN).sent + appended
 
@@ -116,7 +116,7 @@ DOUBTFUL = {
 
 
 @pytest.mark.parametrize("how", DOUBTFUL)
-def test_doubtful_text_is_unchanged_and_named(how: str) -> None:
+def test_ambiguous_encoding_or_line_endings_are_left_unchanged_with_a_warning(how: str) -> None:
     file, kept, words = DOUBTFUL[how]
     loaded = load(file)
     assert kept.encode() in loaded.sent
@@ -134,13 +134,13 @@ def test_doubtful_text_is_unchanged_and_named(how: str) -> None:
     ],
     ids=range(5),
 )
-def test_a_declared_encoding_is_left_to_the_server(file: bytes) -> None:
+def test_script_in_its_declared_non_utf8_encoding_is_sent_unconverted(file: bytes) -> None:
     loaded = load(file)
     assert b"Zo\xeb" in loaded.sent
     assert (b"UTF8" in loaded.sent, loaded.warnings) == (False, "")
 
 
-def test_comments_may_have_any_encoding() -> None:
+def test_invalid_utf8_in_sql_comments_is_accepted() -> None:
     assert load("-- Größe\n/* é */ SELECT 1;".encode("cp1252")).sent == b"SELECT 1;\n"
 
 
@@ -183,7 +183,7 @@ REFUSED_AT_UPLOAD = {
 
 
 @pytest.mark.parametrize("how", REFUSED_AT_UPLOAD)
-def test_the_upload_is_refused_with_the_cause(how: str) -> None:
+def test_failed_garbled_or_non_postgresql_dump_is_refused_at_upload_with_the_cause(how: str) -> None:
     file, words = REFUSED_AT_UPLOAD[how]
     with pytest.raises(UnknownContent, match=words):
         inspect(file)
@@ -200,27 +200,27 @@ REFUSED_LATER = {
 
 
 @pytest.mark.parametrize("how", REFUSED_LATER)
-def test_damage_far_down_fails_the_load(how: str) -> None:
+def test_corruption_beyond_the_part_inspected_at_upload_fails_the_script_load(how: str) -> None:
     file, words = REFUSED_LATER[how]
     inspect(file)
     with pytest.raises(PgToolsError, match=words):
         load(file)
 
 
-def test_other_dialects_in_comments_and_values_do_not_count() -> None:
+def test_other_sql_dialects_in_comments_or_values_do_not_get_an_upload_refused() -> None:
     script = "-- phpMyAdmin SQL Dump\n/*\nSET SQL_MODE = 1;\n*/\n" + inserts("\nPRAGMA x;\nUSE [a]")
     assert inspect(script.encode()).format == "plain"
 
 
 @pytest.mark.parametrize("shift", range(-20, 4))
-def test_lines_longer_than_a_block_are_converted(shift: int) -> None:
+def test_upload_normalization_handles_lines_that_span_read_blocks(shift: int) -> None:
     row = "x" * (BLOCK_BYTES + shift - 4) + "🙂"
     original = dump(copy(row, row)).encode()
     assert load(crlf(crlf(original))).sent == load(original).sent
     assert load(VERBOSE + original.replace(b"x\xf0", b"x" + PROGRESS + b"\xf0")).sent == load(original).sent
 
 
-def test_a_backup_is_never_normalized() -> None:
+def test_encoding_and_line_endings_of_a_backup_are_never_normalized() -> None:
     file = crlf(dump(BODY, "LATIN1").encode())
     contents = inspect_dump(lambda _: iter([file]), len(file))
     assert (contents.layers, contents.reviewed) == ((), False)

@@ -22,7 +22,9 @@ HAVE = [fake(15, 3), fake(17, 1, "old"), fake(17, 9, "new"), fake(17, 9, "same")
 @pytest.mark.parametrize(
     ("server", "path"), [(15, "/15/bin"), (17, "/new/bin"), (16, "/new/bin"), (18, "/18/bin"), (9, "/15/bin")]
 )
-def test_the_servers_own_major_is_chosen_else_the_next_newer(server: int, path: str) -> None:
+def test_client_tools_of_the_servers_major_version_are_chosen_or_else_the_next_newer(
+    server: int, path: str
+) -> None:
     assert str(binaries.choose_toolset(server, HAVE).bin) == path
 
 
@@ -34,7 +36,7 @@ def test_older_tools_are_never_chosen_and_the_error_says_what_to_install() -> No
 
 
 @pytest.mark.parametrize("major", servers.MAJORS)
-def test_tools_know_their_version_and_codecs(major: int) -> None:
+def test_installed_client_tools_report_their_version_and_compression_methods(major: int) -> None:
     found = toolset(major)
     assert (found.major, found.version[0]) == (major, major)
     assert found.compressors == ({"none", "gzip"} if major < 17 else {"none", "gzip", "lz4", "zstd"})
@@ -47,7 +49,7 @@ def script(folder: Path, name: str, text: str) -> None:
     (folder / name).chmod(0o755)
 
 
-def test_a_build_without_zstd_is_found_out(tmp_path: Path) -> None:
+def test_pg_dump_built_without_zstd_is_detected(tmp_path: Path) -> None:
     for name in TOOLS:
         script(tmp_path, name, "exit 1")
     answer = (
@@ -62,7 +64,7 @@ def test_a_build_without_zstd_is_found_out(tmp_path: Path) -> None:
     assert found.compressors == {"none", "gzip", "lz4"}
 
 
-def test_a_tree_fetched_by_an_earlier_release_is_used_with_its_libraries(tmp_path: Path) -> None:
+def test_client_tools_downloaded_by_an_earlier_release_are_used_with_their_libraries(tmp_path: Path) -> None:
     tree = tmp_path / "16"
     (tree / "bin").mkdir(parents=True)
     (tree / "lib").mkdir()
@@ -74,7 +76,7 @@ def test_a_tree_fetched_by_an_earlier_release_is_used_with_its_libraries(tmp_pat
     assert list(found.environment().values()) == [str(tree / "lib")]
 
 
-def test_folders_without_working_tools_are_passed_over_and_say_why(tmp_path: Path) -> None:
+def test_directory_without_working_client_tools_is_skipped_and_probing_says_why(tmp_path: Path) -> None:
     with pytest.raises(NoClientTools, match="pg_dump is missing or not executable"):
         binaries.probe_toolset(tmp_path)
     for name in TOOLS:
@@ -84,7 +86,7 @@ def test_folders_without_working_tools_are_passed_over_and_say_why(tmp_path: Pat
     assert tmp_path not in {found.bin for found in binaries.discover_toolsets([tmp_path])}
 
 
-def test_debians_wrapper_is_not_taken_for_a_tool(tmp_path: Path) -> None:
+def test_debians_pg_wrapper_is_not_accepted_as_a_client_tool(tmp_path: Path) -> None:
     script(tmp_path, "pg_wrapper", "echo 'pg_dump (PostgreSQL) 99.0'")
     for name in TOOLS:
         (tmp_path / name).symlink_to(tmp_path / "pg_wrapper")
@@ -92,7 +94,7 @@ def test_debians_wrapper_is_not_taken_for_a_tool(tmp_path: Path) -> None:
         binaries.probe_toolset(tmp_path)
 
 
-def test_discovery_sees_extra_folders_path_and_installed_trees(
+def test_client_tools_are_found_in_configured_directories_path_and_downloads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     extra, on_path, installed = toolset(14).bin, toolset(16).bin, tmp_path / "installed"
@@ -106,7 +108,7 @@ def test_discovery_sees_extra_folders_path_and_installed_trees(
     assert found.count(extra) == 1
 
 
-def test_a_tool_that_was_replaced_is_asked_again(tmp_path: Path) -> None:
+def test_version_of_pg_dump_is_probed_again_after_the_binary_is_replaced(tmp_path: Path) -> None:
     for name in TOOLS:
         script(tmp_path, name, "echo 'pg_dump (PostgreSQL) 15.1'")
     assert binaries.probe_toolset(tmp_path).version == (15, 1)
@@ -115,7 +117,9 @@ def test_a_tool_that_was_replaced_is_asked_again(tmp_path: Path) -> None:
     assert binaries.probe_toolset(tmp_path).version == (15, 2)
 
 
-def test_installing_again_downloads_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_installing_client_tools_again_downloads_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     installed = toolset(17)
     monkeypatch.setattr(sys, "executable", "/bin/false")
     assert binaries.install_toolset(17, servers.cache()) == installed

@@ -32,7 +32,7 @@ ALL = [tools(14), tools(16, 1), tools(16, 4), tools(17), tools(18, 0, frozenset(
         (14, 18, "gzip", (18, 0)),
     ],
 )
-def test_the_least_client_that_reads_the_archive_and_fits_the_server(
+def test_oldest_pg_restore_major_that_supports_the_archive_and_the_server_is_chosen(
     reader: int, target: int, codec: str, expected: tuple[int, int]
 ) -> None:
     assert choose_client(reader, target, ALL, codec).version == expected
@@ -47,14 +47,16 @@ def test_the_least_client_that_reads_the_archive_and_fits_the_server(
         (14, 14, "none", [], "client tools found: none"),
     ],
 )  # fmt: skip
-def test_without_a_client_it_says_which_to_install(
+def test_error_for_no_suitable_pg_restore_says_which_version_is_needed(
     reader: int, target: int, codec: str, found: list[Toolset], message: str
 ) -> None:
     with pytest.raises(NoClientTools, match=message):
         choose_client(reader, target, found, codec)
 
 
-def test_clients_that_set_what_an_older_server_does_not_know(make_place: MakePlace) -> None:
+def test_pg_restore_that_sets_transaction_timeout_needs_a_script_for_older_servers(
+    make_place: MakePlace,
+) -> None:
     place = make_place(14, "CREATE TABLE t (a int)")
     archive = place.folder / "t.dump"
     archive.write_bytes(place.dump({"schema_only": True})[0])

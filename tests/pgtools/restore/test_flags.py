@@ -104,7 +104,7 @@ ONE_TRANSACTION: list[tuple[dict[str, Any], str, bool]] = [
 
 
 @pytest.mark.parametrize(("values", "problems"), REFUSED)
-def test_what_pg_restore_would_trip_over_is_refused_naming_every_problem(
+def test_invalid_restore_options_are_refused_with_every_problem_listed(
     values: Any, problems: list[str]
 ) -> None:
     with pytest.raises(InvalidFlags) as caught:
@@ -115,17 +115,19 @@ def test_what_pg_restore_would_trip_over_is_refused_naming_every_problem(
 
 
 @pytest.mark.parametrize(("values", "how", "expected"), ARGV)
-def test_options_become_arguments(values: dict[str, Any], how: dict[str, Any], expected: list[str]) -> None:
+def test_restore_options_become_pg_restore_arguments(
+    values: dict[str, Any], how: dict[str, Any], expected: list[str]
+) -> None:
     given: dict[str, Any] = {"source": None, "format": "custom", "dbname": "shop", **how}
     assert RestoreFlags.from_dict(values).argv(NEW, **given) == [*BASE, *expected]
 
 
-def test_parallel_jobs_without_a_file_are_a_mistake_of_the_caller() -> None:
+def test_parallel_pg_restore_without_a_file_on_disk_raises_value_error() -> None:
     with pytest.raises(ValueError, match="on disk"):
         RestoreFlags().argv(NEW, source=None, format="custom", dbname="shop", jobs=2)
 
 
-def test_what_the_tools_are_too_old_for_is_named() -> None:
+def test_option_that_needs_a_newer_pg_restore_is_refused_with_the_required_version() -> None:
     with pytest.raises(InvalidFlags, match=r"`--no-policies` needs pg_restore 18 .* 17\.11"):
         RestoreFlags(no_policies=True).argv(NEW, source=None, format="custom", dbname="shop")
 
@@ -141,7 +143,7 @@ def test_pg_restore_knows_every_option(major: int, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("values", "mode", "problems"), MODE_PROBLEMS)
-def test_options_that_do_not_go_with_the_way_to_restore_are_named(
+def test_options_incompatible_with_the_restore_mode_are_reported(
     values: dict[str, Any], mode: str, problems: list[str]
 ) -> None:
     found = mode_problems(RestoreFlags.from_dict(values), mode)
@@ -149,7 +151,7 @@ def test_options_that_do_not_go_with_the_way_to_restore_are_named(
     assert all(problem in text for problem, text in zip(problems, found, strict=True))
 
 
-def test_a_script_decides_itself_what_it_drops_and_loads() -> None:
+def test_plain_sql_dump_needs_no_extra_options_in_any_restore_mode() -> None:
     assert [mode_problems(RestoreFlags(), mode, plain=True) for mode in MODES] == [[]] * 4
 
 
@@ -166,7 +168,7 @@ def test_a_script_decides_itself_what_it_drops_and_loads() -> None:
         ("custom", {"jobs": 2}, []),
     ],
 )
-def test_options_that_the_format_cannot_do_are_named(
+def test_restore_options_unsupported_by_the_dump_format_are_reported(
     format: str, values: dict[str, Any], named: list[str]
 ) -> None:
     contents: Any = SimpleNamespace(format=format)
@@ -175,13 +177,13 @@ def test_options_that_the_format_cannot_do_are_named(
 
 
 @pytest.mark.parametrize(("values", "mode", "expected"), ONE_TRANSACTION)
-def test_a_database_that_was_there_before_is_restored_all_or_nothing(
+def test_restore_into_an_existing_database_uses_a_single_transaction_by_default(
     values: dict[str, Any], mode: str, expected: bool
 ) -> None:
     assert RestoreFlags.from_dict(values).in_one_transaction(mode) is expected
 
 
-def test_only_what_differs_is_stored_and_read_back() -> None:
+def test_restore_flags_serialize_only_non_default_values_and_round_trip() -> None:
     values = {"analyze": False, "tables": ["a", "b"], "single_transaction": False, "keep_days": 0}
     flags = RestoreFlags.from_dict({**values, "clean": False, "exit_on_error": True})
     assert flags.to_dict() == values
@@ -189,7 +191,7 @@ def test_only_what_differs_is_stored_and_read_back() -> None:
     assert RestoreFlags().to_dict() == {}
 
 
-def test_words_name_every_choice() -> None:
+def test_restore_flags_description_lists_every_selected_option() -> None:
     flags = RestoreFlags.from_dict(
         {"analyze": False, "exit_on_error": False, "keep_days": 3, "tables": ["a", "b"], "no_owner": True}
     )
@@ -200,12 +202,12 @@ def test_words_name_every_choice() -> None:
     assert RestoreFlags().describe() == ""
 
 
-def test_every_field_has_words_for_a_form_and_a_place_in_the_flags() -> None:
+def test_every_restore_option_has_a_label_help_text_and_flags_attribute() -> None:
     assert [field.name for field in RESTORE_FIELDS if not (field.label and field.help)] == []
     assert [field.name for field in RESTORE_FIELDS] == [field.name for field in fields(RestoreFlags)]
 
 
-def test_presets_are_valid_and_have_labels() -> None:
+def test_restore_option_presets_are_valid_and_have_labels() -> None:
     assert PRESETS.keys() == PRESET_LABELS.keys()
     for values in PRESETS.values():
         assert RestoreFlags.from_dict(values).to_dict() == values

@@ -33,7 +33,7 @@ def restore(place: Place, path: Path, jobs: int) -> str:
 
 
 @pytest.mark.parametrize("jobs", [1, 3])
-def test_a_restore_is_followed_to_its_end(
+def test_progress_of_a_real_pg_restore_rises_steadily_and_covers_every_table(
     source: tuple[Place, Path, Contents], make_place: MakePlace, jobs: int
 ) -> None:
     place, path, contents = source
@@ -67,7 +67,7 @@ TOC = Toc(
 )  # fmt: skip
 
 
-def test_what_is_streamed_counts_by_its_bytes_until_the_last_row() -> None:
+def test_streamed_restore_progress_follows_bytes_during_the_data_section() -> None:
     progress = RestoreProgress(TOC, 1000)
     progress.feed('pg_restore: processing data for table "public.a"')
     assert progress.share() == pytest.approx(0.05)
@@ -79,13 +79,13 @@ def test_what_is_streamed_counts_by_its_bytes_until_the_last_row() -> None:
     assert progress.step == "creating index public.b_i"
 
 
-def test_tables_weigh_by_size_where_sizes_are_known() -> None:
+def test_restore_progress_weights_tables_by_size_when_sizes_are_known() -> None:
     progress = RestoreProgress(TOC, None, {3: 10**9, 4: 0})
     progress.feed('pg_restore: processing data for table "public.b"')
     assert progress.share() == pytest.approx(0.70, abs=0.001)
 
 
-def test_plain_sql_counts_by_its_bytes_alone() -> None:
+def test_plain_sql_restore_progress_follows_the_bytes_read() -> None:
     progress = RestoreProgress(None, 1000)
     progress.advance(250)
     assert progress.share() == 0.25
@@ -94,7 +94,7 @@ def test_plain_sql_counts_by_its_bytes_alone() -> None:
     assert RestoreProgress(None).share() == 0.0
 
 
-def test_lines_of_parallel_helpers_that_got_mixed_up_are_understood() -> None:
+def test_progress_is_parsed_from_interleaved_lines_of_parallel_pg_restore_workers() -> None:
     progress = RestoreProgress(TOC)
     for line in (
         "pg_restore: entering main parallel loop",
@@ -107,7 +107,7 @@ def test_lines_of_parallel_helpers_that_got_mixed_up_are_understood() -> None:
     assert list(progress.current) == ["public.b"]
 
 
-def test_what_says_nothing_about_progress_changes_nothing() -> None:
+def test_unrelated_pg_restore_log_lines_do_not_change_progress() -> None:
     progress = RestoreProgress(TOC)
     for line in (
         "Command was: CREATE TABLE",

@@ -37,20 +37,20 @@ def sent(text: str, **options: object) -> str | None:
         ("CREATE TABLE database (n int)", "CREATE TABLE database (n int)"),
     ],
 )
-def test_what_is_said_of_the_scripts_database_is_said_of_the_target(
+def test_database_level_statements_in_a_script_are_retargeted_or_skipped(
     written: str, expected: str | None
 ) -> None:
     assert sent(written) == expected
 
 
-def test_the_targets_name_needs_no_encoding() -> None:
+def test_non_ascii_target_database_name_is_written_with_unicode_escapes() -> None:
     assert (
         sent("ALTER DATABASE s SET x TO 1", target='a"ü\\')
         == 'ALTER DATABASE U&"a""\\+0000fc\\\\" SET x TO 1'
     )
 
 
-def test_a_script_is_about_one_database() -> None:
+def test_script_that_refers_to_two_databases_or_renames_one_is_refused() -> None:
     one = policy()
     one.filter_statement(Statement(1, b'CREATE DATABASE "Shop"'))
     one.connect(Connect(2, "Shop"))
@@ -76,7 +76,7 @@ def test_a_script_is_about_one_database() -> None:
         "COPY t FROM",
     ],
 )
-def test_copies_with_programs_and_files_of_the_server_are_refused(written: str) -> None:
+def test_copy_with_a_program_server_file_or_stdout_is_refused_in_a_script(written: str) -> None:
     with pytest.raises(ScriptError, match="Line 7: COPY"):
         sent(written)
 
@@ -96,19 +96,19 @@ def test_copies_with_programs_and_files_of_the_server_are_refused(written: str) 
         ("PREPARE a AS SELECT 1", True),
     ],
 )
-def test_a_single_transaction_contains_the_scripts_own(written: str, is_sent: bool) -> None:
+def test_single_transaction_mode_skips_the_scripts_begin_and_commit(written: str, is_sent: bool) -> None:
     assert sent(written, single=True) == (written if is_sent else None)
     assert sent(written) == written
 
 
 @pytest.mark.parametrize("written", ["ROLLBACK", "abort", "ROLLBACK AND CHAIN", "PREPARE TRANSACTION 'a'"])
-def test_a_single_transaction_cannot_be_undone_by_the_script(written: str) -> None:
+def test_single_transaction_mode_refuses_rollback_and_prepare_transaction(written: str) -> None:
     with pytest.raises(ScriptError, match=r"Line 7: .* `--no-single-transaction`"):
         sent(written, single=True)
     assert sent(written) == written
 
 
-def test_settings_that_the_server_lacks_are_left_out() -> None:
+def test_set_statements_for_parameters_unknown_to_the_server_are_skipped() -> None:
     assert sent("SET transaction_timeout = 0") is None
     assert sent("SET SESSION Transaction_Timeout TO 0") is None
     assert sent("SET statement_timeout = 0") == "SET statement_timeout = 0"
@@ -130,13 +130,15 @@ def test_settings_that_the_server_lacks_are_left_out() -> None:
         ("no_policies", "ALTER TABLE t ENABLE ROW LEVEL SECURITY"),
     ],
 )
-def test_options_leave_statements_out(option: str, written: str) -> None:
+def test_no_owner_and_similar_options_each_skip_their_own_script_statements(
+    option: str, written: str
+) -> None:
     assert sent(written, skip=frozenset({option})) is None
     others = frozenset(OMITTED_STATEMENTS) - {option, "no_comments"}
     assert sent(written, skip=others) == written
 
 
-def test_options_leave_nothing_else_out() -> None:
+def test_no_owner_does_not_skip_statements_that_merely_contain_the_word_owner() -> None:
     for text in (
         "CREATE TABLE t (owner text)",
         "ALTER TABLE t ADD COLUMN owner text",

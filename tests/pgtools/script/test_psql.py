@@ -39,7 +39,7 @@ def target(target: Target) -> Iterator[Target]:
         r"\conninfo", r"\encoding", r"\o", "\\dt\r",
     ],
 )  # fmt: skip
-def test_a_command_that_only_prints_is_skipped(command: str) -> None:
+def test_harmless_psql_meta_commands_such_as_echo_are_skipped(command: str) -> None:
     found = [item for item in Scanner([f"{command}\nSELECT 1;".encode()]) if isinstance(item, Statement)]
     assert found == [Statement(2, b"SELECT 1")]
 
@@ -61,7 +61,9 @@ def test_a_command_that_only_prints_is_skipped(command: str) -> None:
         (r"SELECT 1 \echo a", "A semicolon is missing"),
     ],
 )
-def test_a_command_that_would_lose_its_meaning_is_refused_by_name(command: str, words: str) -> None:
+def test_psql_meta_command_that_cannot_be_safely_skipped_is_refused_with_the_reason(
+    command: str, words: str
+) -> None:
     with pytest.raises(ScriptError, match=words):
         list(Scanner([command.encode()]))
 
@@ -74,11 +76,11 @@ def test_a_command_that_would_lose_its_meaning_is_refused_by_name(command: str, 
         ("dbname=shop", "shop"), ("postgresql:///shop", "shop"), ("café", "café"),
     ],
 )  # fmt: skip
-def test_spellings_of_connect(arguments: str, name: str) -> None:
+def test_psql_connect_database_name_is_parsed_in_every_syntax(arguments: str, name: str) -> None:
     assert list(Scanner([f"\\c {arguments}\n".encode()])) == [Connect(1, name)]
 
 
-def test_commands_that_send_statements_or_end_the_script(target: Target) -> None:
+def test_psql_g_encoding_copy_and_quit_commands_are_honored(target: Target) -> None:
     script = f"{TABLE}INSERT INTO t VALUES ('a') \\g\n"
     script += "\\encoding LATIN1\n\\copy t from stdin with csv;\né\n\\.\n\\q\n"
     chunks = iter([script.encode("latin-1"), *[b"DROP TABLE t;\n" * 100] * 9])
@@ -87,14 +89,16 @@ def test_commands_that_send_statements_or_end_the_script(target: Target) -> None
     assert list(chunks) == []
 
 
-def test_on_error_stop_overrides_accepted_errors_while_it_is_set(target: Target) -> None:
+def test_on_error_stop_overrides_continue_on_error_while_it_is_set(target: Target) -> None:
     script = "\\set ON_ERROR_STOP on\n\\unset ON_ERROR_STOP\nSELECT a;\n\\set ON_ERROR_STOP 1\nSELECT b;\n"
     with pytest.raises(ScriptFailed, match=r"^line 5: .* sets ON_ERROR_STOP"):
         target.load(script, single_transaction=False, accept_errors=True)
 
 
 @pytest.mark.parametrize("single", [True, False])
-def test_connect_begins_a_new_session(target: Target, single: bool) -> None:
+def test_psql_connect_resets_session_state_and_applies_database_settings(
+    target: Target, single: bool
+) -> None:
     script = f"""
         ALTER DATABASE shop SET datestyle = 'ISO, DMY';
         ALTER DATABASE shop SET default_transaction_read_only = on;
@@ -113,7 +117,7 @@ def test_connect_begins_a_new_session(target: Target, single: bool) -> None:
 
 
 @pytest.mark.parametrize("single", [True, False])
-def test_connect_does_not_commit_what_psql_would_roll_back(target: Target, single: bool) -> None:
+def test_psql_connect_inside_an_open_transaction_is_refused(target: Target, single: bool) -> None:
     with pytest.raises(ScriptError, match=r"Line 3: .* COMMIT is missing"):
         target.load(f"BEGIN;\n{TABLE}\\c\n", single_transaction=single)
 
@@ -142,7 +146,7 @@ def truncations(script: str) -> list[str]:
     return [item.place for item in whole]
 
 
-def test_each_of_several_dumps_must_be_complete() -> None:
+def test_truncation_is_detected_in_any_of_several_concatenated_plain_dumps() -> None:
     whole, cut = dump(TABLE), HEADER + TABLE
     assert truncations(whole * 3 + "SELECT 1;\n" * 500) == []
     assert truncations(cut + whole) == truncations(whole + cut + whole) == ["start of the next dump"]
@@ -152,7 +156,7 @@ def test_each_of_several_dumps_must_be_complete() -> None:
     assert truncations(in_data) == ["\\unrestrict with the key of another dump"]
 
 
-def test_the_comments_of_a_dump_mean_nothing_in_its_data() -> None:
+def test_truncation_check_ignores_pg_dump_header_and_footer_text_inside_data() -> None:
     assert truncations(dump(f"COPY t FROM stdin;\n{HEADER}\\.\nSELECT '{HEADER}';\n/*\n{HEADER}*/")) == []
     assert truncations(f"{HEADER}COPY t FROM stdin;\n{FOOTER}\\.\n") == ["end of the file"]
 
@@ -165,7 +169,7 @@ def test_an_error_in_a_statement_that_runs_into_the_next_dump_names_the_truncati
         target.load(HEADER + cut + dump(f"{TABLE}COPY t FROM stdin;\n\\.\n"))
 
 
-def test_an_empty_database_has_nothing_to_drop(target: Target) -> None:
+def test_script_dropping_missing_objects_in_an_empty_target_only_gets_notices(target: Target) -> None:
     kinds = ["VIEW v", "TYPE y", "SCHEMA s", "FUNCTION f(int, int)", "TRIGGER g ON u", "EXTENSION citext"]
     drops = "".join(f"drop {kind};\n" for kind in kinds)
     done = target.load(f"ALTER TABLE t DROP CONSTRAINT k;\n{drops}{TABLE}{drops}", empty_target=True)
@@ -190,17 +194,19 @@ def test_an_empty_database_has_nothing_to_drop(target: Target) -> None:
         ("SET client_encoding = 'LATIN1';", None),
     ],
 )
-def test_the_encoding_and_locale_of_a_script(script: str, expected: tuple[str, ...] | None) -> None:
+def test_database_encoding_and_locale_are_derived_from_a_sql_script(
+    script: str, expected: tuple[str, ...] | None
+) -> None:
     assert script_properties(script.encode()) == (expected and DatabaseProperties(*expected))
 
 
-def test_a_target_that_differs_from_create_database_is_reported(target: Target) -> None:
+def test_warning_when_the_target_differs_from_the_scripts_create_database_options(target: Target) -> None:
     assert target.load("CREATE DATABASE s TEMPLATE template0 ENCODING 'utf-8';").notices == []
     (warning,) = target.load("CREATE DATABASE s ENCODING 'WIN1252' TEMPLATE base;").notices
     assert "nothing from the template base, encoding UTF8 instead of WIN1252" in warning
 
 
-def test_sql_ascii_puts_no_invalid_bytes_into_another_encoding(target: Target) -> None:
+def test_sql_ascii_script_with_invalid_bytes_fails_on_a_utf8_target(target: Target) -> None:
     script = f"SET client_encoding = 'SQL_ASCII';\n{TABLE}COPY t FROM stdin;\né\n\\.\n"
     with pytest.raises(ScriptFailed, match="The script is in SQL_ASCII"):
         target.load(script.encode("latin-1"))

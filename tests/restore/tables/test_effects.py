@@ -11,7 +11,9 @@ from tests.servers import APP, RESTORER, SUPERUSER
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
-def test_sequences_catch_up_and_never_move_backwards(make_live: MakeLive) -> None:
+def test_in_place_table_restore_and_undo_advance_sequences_but_never_move_them_back(
+    make_live: MakeLive,
+) -> None:
     live = make_live(
         """CREATE SEQUENCE down INCREMENT -1;
         CREATE TABLE t (a serial, b int GENERATED ALWAYS AS IDENTITY, c int DEFAULT nextval('down'), n int);
@@ -37,7 +39,9 @@ def test_sequences_catch_up_and_never_move_backwards(make_live: MakeLive) -> Non
     assert live.ask("SELECT count(*) FROM t") == [7]
 
 
-def test_objects_dropped_from_an_existing_table_return_only_with_clean(make_live: MakeLive) -> None:
+def test_dropped_indexes_views_and_keys_of_an_existing_table_are_restored_only_by_clean(
+    make_live: MakeLive,
+) -> None:
     live = make_live(f"{ORDERS} CREATE INDEX by_note ON orders (note); CREATE VIEW v AS TABLE orders")
     original = live.state()
     live.run("DROP INDEX by_note; DROP VIEW v; ALTER TABLE items DROP CONSTRAINT items_order_id_fkey")
@@ -104,7 +108,7 @@ def test_the_owner_of_one_table_restores_it_among_the_tables_of_other_roles(make
     assert (live.state(), live.undo_tables()) == (before, [])
 
 
-def test_a_reader_with_an_older_snapshot_never_sees_an_empty_table(make_live: MakeLive) -> None:
+def test_older_snapshot_still_sees_the_old_rows_after_an_in_place_table_restore(make_live: MakeLive) -> None:
     live = make_live()
     live.run("DELETE FROM orders WHERE id > 3")
 
@@ -135,7 +139,9 @@ def test_tables_keep_their_owner_when_another_role_restores_them(make_live: Make
 
 
 @pytest.mark.parametrize(("encoding", "table"), [("SQL_ASCII", "t"), ("LATIN1", "größe")])
-def test_text_survives_in_a_database_that_is_not_utf8(make_live: MakeLive, encoding: str, table: str) -> None:
+def test_in_place_table_restore_and_undo_preserve_text_in_a_non_utf8_database(
+    make_live: MakeLive, encoding: str, table: str
+) -> None:
     live = make_live("SELECT 1")
     live.server.drop_database(live.name)
     create = (

@@ -49,7 +49,7 @@ def restore_undo_and_redo(live: Live, tables: list[str], original: object) -> No
 
 
 @pytest.mark.parametrize(("major", "tables"), CASES, ids=IDS)
-def test_a_damaged_table_gets_its_rows_back_and_nothing_else_changes(
+def test_in_place_restore_returns_a_modified_tables_rows_and_changes_nothing_else(
     make_live: MakeLive, major: int, tables: list[str]
 ) -> None:
     live = make_live(STORE, major)
@@ -63,7 +63,7 @@ def test_a_damaged_table_gets_its_rows_back_and_nothing_else_changes(
 
 
 @pytest.mark.parametrize(("major", "tables"), CASES, ids=IDS)
-def test_a_dropped_table_returns_with_what_the_cascade_took(
+def test_dropped_table_is_restored_with_the_objects_that_cascade_dropped(
     make_live: MakeLive, major: int, tables: list[str]
 ) -> None:
     live = make_live(STORE, major)
@@ -93,7 +93,7 @@ def test_tables_that_reference_each_other_are_restored_together(make_live: MakeL
     ],
     ids=lambda flags: "-".join(flags),
 )
-def test_every_way_of_dumping_rows_can_be_restored_in_place(
+def test_in_place_table_restore_works_from_insert_style_tar_and_directory_dumps(
     make_live: MakeLive, flags: dict[str, object]
 ) -> None:
     live = make_live(STORE, flags=flags)

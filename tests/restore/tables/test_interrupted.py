@@ -52,7 +52,7 @@ def notes(live: Live) -> list[str]:
     return list(live.ask("SELECT DISTINCT left(note, 5) FROM orders"))
 
 
-def test_a_worker_killed_midway_loses_nothing_and_the_next_one_completes_the_restore(
+def test_in_place_restore_of_a_killed_worker_rolls_back_and_another_worker_completes_it(
     live: Live, start_worker: StartWorker, tool_folders: list[str]
 ) -> None:
     damaged = live.state()
@@ -70,7 +70,7 @@ def test_a_worker_killed_midway_loses_nothing_and_the_next_one_completes_the_res
     assert live.state() == damaged
 
 
-def test_a_cancelled_restore_changes_nothing(live: Live) -> None:
+def test_cancelled_in_place_table_restore_changes_nothing(live: Live) -> None:
     damaged = live.state()
     with gate_closed(live):
         job = live.order(*WAIT)
@@ -117,7 +117,7 @@ def test_a_restore_that_is_requeued_after_its_commit_is_not_repeated(
     assert notes(live) == ["damag"]
 
 
-def test_a_commit_whose_answer_was_lost_is_found_and_can_be_undone(
+def test_table_restore_whose_commit_response_was_lost_is_reconciled_and_can_be_undone(
     live: Live, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with failing_after_commit(monkeypatch, psycopg.OperationalError("server closed the connection")):

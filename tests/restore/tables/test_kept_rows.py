@@ -30,7 +30,9 @@ def without_create_on_database(live: Live) -> None:
 
 
 @pytest.mark.parametrize("own_schema", [True, False])
-def test_only_the_owner_reads_the_previous_rows(make_live: MakeLive, own_schema: bool) -> None:
+def test_rows_kept_for_undoing_a_table_restore_are_readable_only_by_the_owner(
+    make_live: MakeLive, own_schema: bool
+) -> None:
     live = make_live(
         f"""{ORDERS} ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC;
         ALTER DEFAULT PRIVILEGES GRANT USAGE ON SCHEMAS TO PUBLIC"""
@@ -49,7 +51,7 @@ def test_only_the_owner_reads_the_previous_rows(make_live: MakeLive, own_schema:
 
 
 @pytest.mark.parametrize(("own_schema", "major"), [(True, 17), (False, 14)])
-def test_backups_and_migrations_leave_the_previous_rows_out(
+def test_backups_and_migrations_exclude_the_rows_kept_for_undoing_a_table_restore(
     make_live: MakeLive, own_schema: bool, major: int
 ) -> None:
     live = make_live(major=major)
@@ -72,7 +74,7 @@ def test_backups_and_migrations_leave_the_previous_rows_out(
         assert number(live.server, name, "SELECT count(*) FROM orders") == 5
 
 
-def test_the_previous_rows_expire_after_keep_days(make_live: MakeLive) -> None:
+def test_rows_kept_for_undoing_a_table_restore_expire_after_keep_days(make_live: MakeLive) -> None:
     live = make_live()
     original = live.state()
     row, _ = restored(live, "--keep-days=2")

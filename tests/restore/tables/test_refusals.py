@@ -45,7 +45,9 @@ def refused(live: Live, *arguments: str) -> str:
     ],
     ids=["damaged", "dropped", "not valid"],
 )
-def test_newer_rows_of_another_table_are_not_orphaned(make_live: MakeLive, accident: str) -> None:
+def test_table_restore_fails_rather_than_orphan_newer_rows_of_a_referencing_table(
+    make_live: MakeLive, accident: str
+) -> None:
     live = make_live()
     original = live.rows()
     live.run(NEW_ORDER + accident)
@@ -62,14 +64,16 @@ def test_newer_rows_of_another_table_are_not_orphaned(make_live: MakeLive, accid
     assert live.rows().items() >= original.items()
 
 
-def test_rows_whose_parent_is_gone_are_not_restored(make_live: MakeLive) -> None:
+def test_table_restore_fails_if_its_rows_reference_deleted_parent_rows(make_live: MakeLive) -> None:
     live = make_live()
     live.run("DELETE FROM orders WHERE id = 2")
 
     assert "(order_id)=(2) is not present" in failed(live, "--table=items")
 
 
-def test_changed_columns_are_named_and_the_table_is_restored_under_another_name(make_live: MakeLive) -> None:
+def test_table_with_changed_columns_is_refused_in_place_but_restores_under_a_new_name(
+    make_live: MakeLive,
+) -> None:
     live = make_live(
         """CREATE TYPE mood AS ENUM ('calm');
         CREATE TABLE t (id int PRIMARY KEY, price numeric(6, 2), mood mood,
@@ -114,13 +118,13 @@ def test_with_clean_a_table_with_changed_columns_is_still_dropped_and_recreated(
         (["--table=orders", "--as-table=copy", "--mode=replace"], "Use `--mode existing`"),
     ],
 )
-def test_another_name_that_cannot_work_is_refused(
+def test_restore_refuses_an_existing_invalid_or_misused_as_table_name(
     make_live: MakeLive, arguments: list[str], fact: str
 ) -> None:
     assert fact in refused(make_live(), *arguments)
 
 
-def test_a_lock_timeout_changes_nothing(make_live: MakeLive) -> None:
+def test_lock_timeout_fails_an_in_place_table_restore_and_changes_nothing(make_live: MakeLive) -> None:
     live = make_live()
     original = live.rows()
     live.run("UPDATE orders SET note = NULL")
@@ -136,7 +140,7 @@ def test_a_lock_timeout_changes_nothing(make_live: MakeLive) -> None:
     assert live.rows() == original
 
 
-def test_a_table_of_another_role_is_refused_until_its_role_is_granted(make_live: MakeLive) -> None:
+def test_restoring_another_roles_table_is_refused_until_that_role_is_granted(make_live: MakeLive) -> None:
     live = make_live()
     role = f'"{live.name}"'
     live.run(f"CREATE ROLE {role} LOGIN PASSWORD 'secret'; DELETE FROM items", SUPERUSER)
@@ -151,7 +155,9 @@ def test_a_table_of_another_role_is_refused_until_its_role_is_granted(make_live:
     live.run(f"DROP OWNED BY {role} CASCADE; DROP ROLE {role}", SUPERUSER)
 
 
-def test_a_renamed_table_still_holds_the_names_of_its_indexes(make_live: MakeLive) -> None:
+def test_table_restore_is_refused_while_a_renamed_table_still_uses_its_index_names(
+    make_live: MakeLive,
+) -> None:
     live = make_live("CREATE TABLE t (n int PRIMARY KEY); INSERT INTO t VALUES (1)")
     live.run("ALTER TABLE t RENAME TO broken")
 
@@ -162,7 +168,7 @@ def test_a_renamed_table_still_holds_the_names_of_its_indexes(make_live: MakeLiv
     assert live.ask("SELECT n FROM t UNION ALL SELECT n FROM broken") == [1, 1]
 
 
-def test_a_detached_partition_is_not_overwritten(make_live: MakeLive) -> None:
+def test_table_restore_refuses_to_overwrite_a_detached_partition(make_live: MakeLive) -> None:
     live = make_live(EVENTS)
     live.run("ALTER TABLE events DETACH PARTITION early; INSERT INTO early VALUES (3); DELETE FROM events")
 
@@ -174,7 +180,7 @@ def test_a_detached_partition_is_not_overwritten(make_live: MakeLive) -> None:
     assert (live.ask("SELECT n FROM events"), live.ask("SELECT n FROM early")) == ([11, 12], [1, 2, 3])
 
 
-def test_a_partition_needs_its_parent(make_live: MakeLive) -> None:
+def test_restoring_a_partition_is_refused_if_its_dropped_parent_is_not_selected(make_live: MakeLive) -> None:
     live = make_live(EVENTS + ORDERS)
     live.run("DROP TABLE events")
 
@@ -184,7 +190,7 @@ def test_a_partition_needs_its_parent(make_live: MakeLive) -> None:
     assert live.ask("SELECT count(*) FROM events") == [4]
 
 
-def test_rows_that_the_backup_left_out_are_not_deleted(make_live: MakeLive) -> None:
+def test_table_restore_keeps_live_rows_of_tables_whose_data_the_backup_excluded(make_live: MakeLive) -> None:
     live = make_live(EVENTS + ORDERS, flags={"exclude_table_data": ["items", "early"]})
     live.run("DELETE FROM events WHERE n IN (1, 11)")
 
@@ -195,7 +201,7 @@ def test_rows_that_the_backup_left_out_are_not_deleted(make_live: MakeLive) -> N
     assert "does not include the rows of public.early" in str(row.warnings)
 
 
-def test_a_partition_that_is_newer_than_the_backup_is_named_before_it_is_emptied(make_live: MakeLive) -> None:
+def test_table_restore_warns_that_it_empties_a_partition_newer_than_the_backup(make_live: MakeLive) -> None:
     live = make_live(EVENTS)
     live.run("CREATE TABLE newer PARTITION OF events DEFAULT; INSERT INTO events VALUES (99)")
 
@@ -228,7 +234,9 @@ def test_clean_is_refused_for_changed_columns_if_the_table_cannot_be_dropped(mak
     assert '"extra" was added' in refused(live, "--table=orders", "--clean")
 
 
-def test_undo_names_a_newer_view_on_a_recreated_table(make_live: MakeLive) -> None:
+def test_undo_is_refused_and_names_a_newer_view_that_depends_on_the_restored_table(
+    make_live: MakeLive,
+) -> None:
     live = make_live()
     live.run("DROP TABLE items")
     row = live.restore("--table=items")
@@ -242,7 +250,7 @@ def test_undo_names_a_newer_view_on_a_recreated_table(make_live: MakeLive) -> No
     live.undo(row)
 
 
-def test_an_owner_who_may_create_no_tables_is_told_what_to_grant(make_live: MakeLive) -> None:
+def test_table_restore_without_create_privilege_is_refused_with_a_working_grant(make_live: MakeLive) -> None:
     live = make_live()
     live.run(f'DELETE FROM items; ALTER DATABASE "{live.name}" OWNER TO {SUPERUSER}', SUPERUSER)
 

@@ -29,7 +29,9 @@ def publisher(monkeypatch: pytest.MonkeyPatch) -> Iterator[servers.TestServer]:
     servers.discard(server)
 
 
-def test_a_subscriber_to_all_tables_keeps_up(publisher: servers.TestServer, make_live: MakeLive) -> None:
+def test_logical_subscriber_to_all_tables_follows_an_in_place_restore_and_its_undo(
+    publisher: servers.TestServer, make_live: MakeLive
+) -> None:
     live = make_live(TABLES)
     original = live.rows()
     replica = replace(live, name="replica")

@@ -65,7 +65,7 @@ def test_enabling_encryption_without_a_stored_key_warns_about_drills(ada: Belong
     assert "drills" in storage_page(ada, "forget_keys")
 
 
-def test_a_stored_key_for_earlier_recipients_does_not_count(ada: Belongings) -> None:
+def test_storage_page_warns_about_drills_if_the_stored_key_is_for_old_recipients(ada: Belongings) -> None:
     set_encryption(ada.storage, [PUBLIC], [KEY], by=ada.user)
     set_encryption(ada.storage, [age.public_key(age.generate_key())], by=ada.user)
     assert NO_KEY in storage_page(ada)
@@ -80,7 +80,9 @@ def test_a_schedule_shows_the_encryption_of_the_default_storage(ada: Belongings)
 
 
 @pytest.mark.parametrize("keep", [False, True])
-def test_commands_warn_unless_the_key_is_stored(ada: Belongings, call: Call, keep: bool) -> None:
+def test_commands_warn_that_drills_will_fail_unless_the_decryption_key_is_stored(
+    ada: Belongings, call: Call, keep: bool
+) -> None:
     user, name = ("--user", ada.user.username), ada.storage.name
     said = call("encrypt_storage", name, "--key-file", "-", *user, *["--keep"] * keep, stdin=KEY)
     assert (said.code, NO_KEY in said.err) == (0, not keep)

@@ -39,7 +39,9 @@ def reading(ada: Belongings, **fields: Any) -> str:
         ("", "custom"),
     ],
 )
-def test_an_expression_opens_as_the_preset_that_says_the_very_same(expression: str, preset: str) -> None:
+def test_form_shows_a_cron_expression_as_a_preset_only_if_it_round_trips_exactly(
+    expression: str, preset: str
+) -> None:
     initial = initial_from_expression(expression, "UTC")
     assert initial["preset"] == preset
     form = TimingForm(initial=initial).as_bound()
@@ -47,7 +49,7 @@ def test_an_expression_opens_as_the_preset_that_says_the_very_same(expression: s
         assert form.cleaned_data["expression"] == expression
 
 
-def test_the_reading_says_words_runs_and_warnings(ada: Belongings) -> None:
+def test_cron_preview_shows_a_description_the_next_runs_and_warnings(ada: Belongings) -> None:
     text = reading(ada, **DAILY)
     assert "At 02:30" in text
     assert ">(Europe/Berlin)<" in text
@@ -59,7 +61,7 @@ def test_the_reading_says_words_runs_and_warnings(ada: Belongings) -> None:
     assert text.startswith("\n") or "<html" not in text, "a piece of a page"
 
 
-def test_the_reading_says_what_is_wrong_and_where(ada: Belongings) -> None:
+def test_cron_preview_reports_each_error_with_its_field(ada: Belongings) -> None:
     assert "Cron expression: " in reading(ada, preset="custom", cron="0 0 31 2 *", timezone="UTC")
     assert "Time zone: 'Berlin' is not a known time zone" in reading(ada, **DAILY | {"timezone": "Berlin"})
     assert "Time of day: Enter a time such as 03:30" in reading(ada, **DAILY | {"time": "later"})
@@ -67,7 +69,9 @@ def test_the_reading_says_what_is_wrong_and_where(ada: Belongings) -> None:
 
 
 @pytest.mark.parametrize("hostile", ["<script>alert(1)</script>", "\0", "é" * 300, "9" * 200])
-def test_nothing_that_is_typed_breaks_the_reading(ada: Belongings, hostile: str) -> None:
+def test_cron_preview_handles_hostile_input_without_an_error_or_script_injection(
+    ada: Belongings, hostile: str
+) -> None:
     for field in ("preset", "cron", "timezone", "minute", "time", "weekdays", "day"):
         given = {"preset": "custom", "cron": "0 0 * * *", "timezone": "UTC"} | {field: hostile}
         response = ada.client.get(READING, given)
@@ -75,7 +79,7 @@ def test_nothing_that_is_typed_breaks_the_reading(ada: Belongings, hostile: str)
         assert "<script>" not in response.content.decode(), field
 
 
-def test_without_a_script_check_shows_the_same_and_keeps_what_was_typed(ada: Belongings) -> None:
+def test_check_button_previews_the_timing_without_javascript_and_keeps_the_input(ada: Belongings) -> None:
     form = form_of(ada, ADD)
     sent = form.sent("check", name="", preset="weekly", weekdays=["2", "4"], time="05:10", keep_last="3")
     response = ada.client.post(ADD, sent)
@@ -90,7 +94,9 @@ def test_without_a_script_check_shows_the_same_and_keeps_what_was_typed(ada: Bel
     assert "Cron expression:" in wrong.content.decode()
 
 
-def test_only_an_untouched_new_form_takes_the_zone_of_the_browser(ada: Belongings, nightly: Schedule) -> None:
+def test_only_an_untouched_new_schedule_form_takes_the_browsers_time_zone(
+    ada: Belongings, nightly: Schedule
+) -> None:
     def asks(url: str) -> bool:
         return "data-new" in ada.client.get(url).content.decode()
 
@@ -100,7 +106,7 @@ def test_only_an_untouched_new_form_takes_the_zone_of_the_browser(ada: Belonging
     assert "data-new" not in ada.client.post(ADD, form_of(ada, ADD).sent("check")).content.decode()
 
 
-def test_the_editor_reads_pasted_timings(ada: Belongings) -> None:
+def test_schedule_form_normalizes_a_pasted_cron_expression_and_time_zone(ada: Belongings) -> None:
     form = TimingForm({"preset": "custom", "cron": '"0 3 ? * Monday"', "timezone": "america/new york"})
     assert form.is_valid()
     assert form.cleaned_data["expression"] == "0 3 * * mon"

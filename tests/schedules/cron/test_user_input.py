@@ -22,13 +22,13 @@ from schedules.cron.user_input import read_timing, read_zone
         ("Daily", "@daily"),
     ],
 )
-def test_an_expression_is_stored_in_standard_form(typed: str, stored: str) -> None:
+def test_typed_cron_expression_is_normalized_to_standard_form(typed: str, stored: str) -> None:
     assert read_timing(typed, None) == (stored, "UTC")
 
 
 @pytest.mark.parametrize("zone", [None, "europe/berlin"])
 @pytest.mark.parametrize("prefix", ["CRON_TZ=Europe/Berlin", 'TZ="Europe/Berlin"'])
-def test_a_prefix_sets_the_zone(prefix: str, zone: str | None) -> None:
+def test_cron_tz_prefix_sets_the_time_zone(prefix: str, zone: str | None) -> None:
     assert read_timing(f"{prefix} 0 3 * * *", zone) == ("0 3 * * *", "Europe/Berlin")
 
 
@@ -45,7 +45,9 @@ def test_a_prefix_sets_the_zone(prefix: str, zone: str | None) -> None:
         ("every day at 3 in the morning", "five fields are required"),
     ],
 )
-def test_an_unclear_expression_is_refused(typed: str, says: str) -> None:
+def test_ambiguous_cron_input_is_rejected_with_advice_and_without_echoing_secrets(
+    typed: str, says: str
+) -> None:
     with pytest.raises(cron.CronError, match=says) as caught:
         read_timing(typed, "UTC")
     assert "s3cret" not in str(caught.value)
@@ -61,7 +63,7 @@ def test_an_unclear_expression_is_refused(typed: str, says: str) -> None:
         ("etc/gmt-2", "Etc/GMT-2"),
     ],
 )
-def test_a_zone_is_found_however_it_is_spelled(typed: str, name: str) -> None:
+def test_time_zone_lookup_ignores_case_spaces_and_quotes(typed: str, name: str) -> None:
     assert read_zone(typed) == name
 
 
@@ -78,11 +80,11 @@ def test_a_zone_is_found_however_it_is_spelled(typed: str, name: str) -> None:
         ("New York", r"did you mean America/New_York\?"),
     ],
 )
-def test_no_zone_with_another_offset_is_suggested(typed: str, says: str) -> None:
+def test_unknown_time_zone_error_never_suggests_a_zone_with_another_offset(typed: str, says: str) -> None:
     with pytest.raises(cron.CronError, match=says):
         read_zone(typed)
 
 
-def test_a_zone_with_a_reversed_sign_gets_a_warning() -> None:
+def test_etc_gmt_time_zone_gets_a_warning_about_its_reversed_sign() -> None:
     (warning,) = cron.warnings("@daily", "Etc/GMT+2")
     assert "is UTC-2" in warning

@@ -30,7 +30,7 @@ def made(
 Made = tuple[Schedule, list[BackupJob]]
 
 
-def test_a_dry_run_tells_all_and_deletes_nothing(call: Call, made: Made) -> None:
+def test_prune_dry_run_lists_each_decision_and_deletes_nothing(call: Call, made: Made) -> None:
     said = call("prune", "--dry-run")
     assert said.code == 0
     lines = said.out.splitlines()
@@ -41,7 +41,7 @@ def test_a_dry_run_tells_all_and_deletes_nothing(call: Call, made: Made) -> None
     assert len(remaining()) == 3
 
 
-def test_a_dry_run_as_json(call: Call, made: Made) -> None:
+def test_prune_dry_run_prints_each_decision_as_json(call: Call, made: Made) -> None:
     schedule, backups = made
     kept, gone, failed = [json.loads(line) for line in call("prune", "--dry-run", "--json").out.splitlines()]
     assert (kept["backup"], kept["delete"]) == (str(backups[0].id), False)
@@ -50,7 +50,7 @@ def test_a_dry_run_as_json(call: Call, made: Made) -> None:
     assert failed == {"schedule": schedule.name, "failed_runs": 1, "delete": True}
 
 
-def test_it_prunes_those_of_the_user_or_the_one_that_is_named(
+def test_prune_command_is_limited_to_the_given_user_or_schedule(
     call: Call, made: Made, make_schedule: MakeSchedule, backup: Backup, other_user: User
 ) -> None:
     other = make_schedule("other", keep_last=1)
@@ -66,7 +66,7 @@ def test_it_prunes_those_of_the_user_or_the_one_that_is_named(
     assert call("prune", "--schedule", "nothing").code == 2
 
 
-def test_trouble_is_told_and_ends_it_with_1(call: Call, made: Made) -> None:
+def test_prune_command_reports_an_invalid_time_zone_and_exits_with_status_1(call: Call, made: Made) -> None:
     Schedule.objects.update(timezone="Mars/Base")
     for arguments in (["prune"], ["prune", "--dry-run"]):
         said = call(*arguments)

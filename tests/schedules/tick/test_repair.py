@@ -14,7 +14,7 @@ from tests.schedules.conftest import RARELY, MakeSchedule, ago, clock, next_of
 pytestmark = pytest.mark.django_db
 
 
-def test_a_clock_that_was_ahead_has_cost_one_slot_and_not_a_year_of_them(make_schedule: MakeSchedule) -> None:
+def test_next_run_time_set_a_year_ahead_by_a_wrong_clock_is_repaired(make_schedule: MakeSchedule) -> None:
     ahead = cron.next_run("@daily", "Europe/Berlin", clock() + timedelta(days=366))
     schedule = make_schedule(cron_expression="@daily", timezone="Europe/Berlin", next_run_at=ahead)
     assert repair_next_runs() == 1
@@ -23,7 +23,9 @@ def test_a_clock_that_was_ahead_has_cost_one_slot_and_not_a_year_of_them(make_sc
     assert "schedules.tick.repair_next_runs" in {path for path, _, _ in settings.UPKEEP_DUTIES}
 
 
-def test_what_is_due_or_off_or_broken_or_was_made_due_earlier_stays(make_schedule: MakeSchedule) -> None:
+def test_next_run_repair_skips_due_new_disabled_invalid_and_early_schedules(
+    make_schedule: MakeSchedule,
+) -> None:
     year, soon = clock() + timedelta(days=366), clock() + timedelta(seconds=50)
     make_schedule("due", "@hourly", next_run_at=ago(seconds=9))
     make_schedule("new", "@hourly")
@@ -35,7 +37,7 @@ def test_what_is_due_or_off_or_broken_or_was_made_due_earlier_stays(make_schedul
     assert set(Schedule.objects.values_list("name", "next_run_at")) == before
 
 
-def test_who_saves_a_schedule_meanwhile_is_not_written_over(
+def test_next_run_repair_does_not_overwrite_a_concurrent_schedule_edit(
     make_schedule: MakeSchedule, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     schedule = make_schedule(cron_expression="@hourly", next_run_at=clock() + timedelta(days=366))
