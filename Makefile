@@ -2,7 +2,8 @@
 #
 #   make demo         Back up, restore and compare a sample database
 #   make run          Run the web server and one worker at http://127.0.0.1:8000
-#   make test         Run the tests, except slow and browser tests
+#   make test         Run the quick tests (TIER=ci runs the tests of CI)
+#   make test-all     Run every tier, including the exhaustive sweeps and long runs (over an hour)
 #   make test-slow    Run the slow tests
 #   make e2e          Run the browser tests
 #   make check        Check style, types, imports, migrations and security
@@ -27,8 +28,17 @@ SOURCES := pgbr jobs schedules dashboard tests bench manage.py gunicorn.conf.py 
 # Tests wait for servers and workers more than they compute.
 TEST_PROCESSES ?= 4
 E2E_PROCESSES ?= 3
+# The marker expression of each tier. See tests/README.md.
+TIER = quick
+MARKERS_quick := not exhaustive and not slow and not e2e
+MARKERS_ci := not exhaustive
+MARKERS_all := not chaos
+# A test that runs longer than this prints every thread's traceback and fails.
+TEST_TIMEOUT_SECONDS ?= $(if $(filter all,$(TIER)),1500,600)
+# Otherwise every test process compiles the tests again.
+unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup setup-dev run demo docs test test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries matrix chaos chaos-more soak fuzz bench bench-full bench-guard clean
+.PHONY: help setup setup-dev run demo docs test test-all test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries matrix chaos chaos-more soak fuzz bench bench-full bench-guard clean
 .DEFAULT_GOAL := help
 
 help:
@@ -71,13 +81,16 @@ demo: setup
 
 # Development --------------------------------------------------------------------------------------
 
-# ALL=1 adds the slow tests and the browser tests to the same run, as CI does.
 test: setup-dev
-	$(PY) -m pytest -n $(TEST_PROCESSES) --dist loadfile $(if $(ALL),,-m "not e2e and not slow") $(PYTEST_ARGS)
+	$(PY) -m pytest -n $(TEST_PROCESSES) --dist loadfile -m "$(or $(MARKERS_$(TIER)),$(error TIER must be quick, ci or all))" \
+	  -o faulthandler_timeout=$(TEST_TIMEOUT_SECONDS) -o faulthandler_exit_on_timeout=true $(PYTEST_ARGS)
 
-# Slow tests kill workers and servers, measure memory, and simulate years of schedules.
+test-all:
+	$(MAKE) test TIER=all
+
+# Slow tests run many jobs, kill workers and servers, measure memory, and simulate years of schedules.
 test-slow: setup-dev
-	$(PY) -m pytest -n $(TEST_PROCESSES) --dist loadfile -m slow $(PYTEST_ARGS)
+	$(PY) -m pytest -n $(TEST_PROCESSES) --dist loadfile -m "(slow or exhaustive) and not e2e" $(PYTEST_ARGS)
 
 e2e: setup-dev
 	$(PY) -m pytest -n $(E2E_PROCESSES) --dist loadfile tests/e2e -m e2e $(PYTEST_ARGS)
@@ -139,7 +152,7 @@ soak: SECONDS = 1800
 soak: setup-dev
 	$(PY) -m bench.soak --seconds $(SECONDS)
 
-# The property tests of make test, which share SECONDS, and about five minutes of generated API requests.
+# The property tests, which share SECONDS, and about five minutes of generated API requests.
 # To select some: make fuzz PYTEST_ARGS="-k urls".
 fuzz: setup-dev
 	FUZZ_SECONDS=$(or $(SECONDS),600) $(PY) -m pytest tests/fuzz tests/api/test_schemathesis.py -s $(PYTEST_ARGS)

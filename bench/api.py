@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from bench.house import TIMINGS  # Sets up Django for the imports below.
+from bench.installation import TIMINGS  # Sets up Django for the imports below.
 
 # isort: split
 

@@ -8,8 +8,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from statistics import median
 
+from bench.backup_methods import Run
 from bench.processes import MB
-from bench.ways import Run
 from jobs.pgtools.errors import InvalidFlags
 
 LINES = (
@@ -59,7 +59,7 @@ class Ratio:
     from_enqueueing: float
 
 
-def rounds_of(ways: Mapping[str, Callable[[], Run]], rounds: int) -> dict[str, list[Run]]:
+def run_rounds(ways: Mapping[str, Callable[[], Run]], rounds: int) -> dict[str, list[Run]]:
     """Run each method once per round, print each run, and return the runs by method.
 
     Every second round reverses the order. A method that fails is reported and left out of the result, so that

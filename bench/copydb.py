@@ -14,7 +14,7 @@ from functools import partial
 
 import bench.disk  # noqa: F401
 from bench import data
-from bench.house import house
+from bench.installation import house
 from bench.methods import COMPARISONS, Comparison, Subject, add_options
 from bench.processes import MB, own_processes
 from bench.report import Section, conclude

@@ -13,7 +13,7 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db import connection, transaction
 
-from bench.crowd_sql import EVERYTHING
+from bench.crowd_sql import ALL_STATEMENTS, EXPIRED_RUNS
 from jobs.catalog.storages import default_storage
 from jobs.models import Database, Storage, WorkerProcess
 from jobs.models.storage import StorageKind
@@ -61,13 +61,19 @@ def make(size: Size = Size()) -> Crowd:
         "remote": _remote().id,
     }
     with connection.cursor() as cursor:
-        for statement in EVERYTHING:
+        for statement in ALL_STATEMENTS:
             cursor.execute(statement, parameters)
         cursor.execute("DROP TABLE crowd")
     return crowd
 
 
-def settle() -> None:
+def add_expired_runs(nights: int) -> None:
+    """Give every database one expired run for each of the last `nights` nights."""
+    with connection.cursor() as cursor:
+        cursor.execute(EXPIRED_RUNS, {"nights": nights})
+
+
+def vacuum_analyze() -> None:
     """Vacuum and analyze the tables, as autovacuum soon would. Call this outside a transaction."""
     with connection.cursor() as cursor:
         cursor.execute("VACUUM ANALYZE")

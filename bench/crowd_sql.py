@@ -56,7 +56,7 @@ FROM (
 ORDER BY at
 """
 
-FIRST_COPIES = """
+PRIMARY_COPIES = """
 INSERT INTO backup_copies (id, backup_id, storage_id, state, is_first, storage_key, upload_token, size,
     sha256, has_globals, attempts, created_at, completed_at)
 SELECT gen_random_uuid(), id, %(local)s, 'good', true, storage_key, '', size, sha256, true, 0, started_at,
@@ -65,7 +65,7 @@ FROM backup_jobs WHERE status = 'completed' ORDER BY created_at
 """
 
 # Two databases in three also have remote copies. Some of the newest copies are waiting for a retry.
-FURTHER_COPIES = """
+ADDITIONAL_COPIES = """
 INSERT INTO backup_copies (id, backup_id, storage_id, state, is_first, storage_key, upload_token, size,
     sha256, has_globals, attempts, error, next_attempt_at, created_at, completed_at)
 SELECT gen_random_uuid(), backup.id, %(remote)s, CASE WHEN behind THEN 'failed' ELSE 'good' END, false,
@@ -171,7 +171,34 @@ FROM crowd CROSS JOIN generate_series(0, 89) AS back
     CROSS JOIN unnest(ARRAY[%(local)s, %(remote)s]::uuid[]) AS storage
 """
 
-EVERYTHING = (
-    DATABASES, SCHEDULES, BACKUPS, FIRST_COPIES, FURTHER_COPIES, RESTORES, MIGRATIONS, QUEUE, WAITING,
+ALL_STATEMENTS = (
+    DATABASES, SCHEDULES, BACKUPS, PRIMARY_COPIES, ADDITIONAL_COPIES, RESTORES, MIGRATIONS, QUEUE, WAITING,
     RUNNING, TIMELINE, ACTIVITY, USAGE,
 )  # fmt: skip
+
+# One run a night for each database, back from today. 3% failed, and one in seven was drilled.
+EXPIRED_RUNS = """
+INSERT INTO backup_jobs (id, user_id, created_at, status, flags, log, warnings, error, started_at,
+    completed_at, database_id, database_name, schedule_id, slot, storage_key, size, sha256, late, pinned,
+    trash_reason, expired_at, was_offsite, proof, proof_at, restore_seconds)
+SELECT gen_random_uuid(), user_id, at, CASE WHEN good THEN 'completed' ELSE 'failed' END,
+    '{"format": "custom", "compress": "zstd:3"}', '', '[]',
+    CASE WHEN NOT good THEN repeat('The connection to the server was lost. ', 7) END,
+    at + interval '1 second', at + interval '1 minute', id, name, schedule_id,
+    CASE WHEN schedule_id IS NOT NULL THEN at END,
+    CASE WHEN good THEN format('%%s/20260101T023000Z_%%s_0123abcd-4567.dump', name, name) END,
+    CASE WHEN good THEN 1000000 + night END, CASE WHEN good THEN repeat('0123456789abcdef', 4) END,
+    false, false, '', now(), good, CASE WHEN drilled THEN 'proven' END,
+    CASE WHEN drilled THEN at + interval '1 hour' END, CASE WHEN drilled THEN 40 END
+FROM (
+    SELECT known.*, night, now() - make_interval(days => night, secs => number) AS at,
+        mod(night + number, 33) <> 0 AS good, mod(night + number, 33) <> 0 AND mod(night, 7) = 0 AS drilled
+    FROM (
+        SELECT database.id, database.user_id, database.name, schedule.id AS schedule_id,
+            row_number() OVER (ORDER BY database.name) AS number
+        FROM databases AS database
+        LEFT JOIN backup_schedules AS schedule ON schedule.database_id = database.id
+    ) AS known CROSS JOIN generate_series(1, %(nights)s) AS night
+) AS made
+ORDER BY at
+"""

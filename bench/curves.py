@@ -87,7 +87,7 @@ def decades(values: Sequence[float]) -> tuple[int, int]:
     return low, max(high, low + 1)
 
 
-def apart(wanted: Sequence[float], least: float, lowest: float) -> list[float]:
+def spread_labels(wanted: Sequence[float], least: float, lowest: float) -> list[float]:
     """Return label positions that are close to `wanted` but do not overlap.
 
     Labels keep their order, are at least `least` apart, and are moved up so that none is below `lowest`, as
@@ -143,7 +143,7 @@ def _panel(panel: Panel) -> Iterator[str]:
     yield f'<text class="title" x="{LEFT}" y="24">{escape(panel.title)}</text>'
     yield from _axes(panel, across, up)
     ends = [up(line.points[-1][1]) for line in panel.lines]
-    labels = apart(ends, LINE_HEIGHT, HEIGHT - BOTTOM)
+    labels = spread_labels(ends, LINE_HEIGHT, HEIGHT - BOTTOM)
     for style, (line, label) in enumerate(zip(panel.lines, labels, strict=True)):
         places = [(across(x), up(y)) for x, y in line.points]
         yield from _line(line.name, style, places, label)

@@ -240,6 +240,22 @@ def api(result: Result) -> list[str]:
     ]
 
 
+def history(result: Result) -> list[str]:
+    facts = result["facts"]
+    rows = [
+        [row["what"], f"{row['without']:.0f} ms", f"{row['with expired']:.0f} ms", _ratio(row)]
+        for row in _rows(result, "Expired runs")
+    ]
+    return [
+        f"Two installations had {facts['databases']} databases and {facts['backups']:,} stored backups, and "
+        f"one also had {facts['expired']:,} [expired runs](history.md). They took turns for "
+        f"{facts['rounds']} rounds. The retention task pruned {facts['pruned']} schedules.",
+        markdown(["Task", "Without", "With expired runs", "Ratio"], rows),
+        f"After a vacuum, an expired run took {facts['heap_bytes'] + facts['index_bytes']} bytes: "
+        f"{facts['heap_bytes']} in the table and {facts['index_bytes']} in its indexes.",
+    ]
+
+
 def archives(result: Result) -> list[str]:
     costs = _rows(result, "Tables of contents")
     rows = [
@@ -269,6 +285,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "memory": ("Memory during jobs", memory),
     "queue": ("Queue throughput", queue),
     "scale": ("Large installations", scale),
+    "history": ("Expired runs", history),
     "archive": ("Large archives", archives),
     "tick": ("Scheduler", schedules),
     "live": ("Live updates", live),

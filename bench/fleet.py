@@ -22,12 +22,12 @@ from psycopg import sql
 
 import bench.disk  # noqa: F401
 from bench import data
-from bench.compare import LINES, rounds_of, summary
-from bench.house import House, house  # Sets up Django for the imports below.
+from bench.backup_methods import Run, server_cpu_seconds, timed
+from bench.compare import LINES, run_rounds, summary
+from bench.installation import Installation, house  # Sets up Django for the imports below.
 from bench.methods import COMPARISONS, ZSTD, add_options, compared
 from bench.processes import cpu, own_processes
 from bench.report import Aim, Section, at_most, conclude
-from bench.ways import Run, served, timed
 
 from django.db import transaction  # isort: skip
 from django.utils import timezone  # isort: skip
@@ -60,7 +60,7 @@ class Fleet:
     gap: float | None
 
 
-def create(place: House, count: int) -> list[Database]:
+def create(place: Installation, count: int) -> list[Database]:
     """Create and register `count` copies of one small database."""
     data.small_tables(place.server.create_database("pattern"), count=TABLES, rows=ROWS)
     names = [f"small_{number}" for number in range(count)]
@@ -71,7 +71,7 @@ def create(place: House, count: int) -> list[Database]:
     return [register(place.user, name, place.server.url(name), by=place.user) for name in names]
 
 
-def bare_loop(place: House, databases: Sequence[Database], at_once: int) -> Run:
+def bare_loop(place: Installation, databases: Sequence[Database], at_once: int) -> Run:
     folder = place.scratch / "loop"
     folder.mkdir()
     dump = [str(place.toolset.tool("pg_dump")), "-Fc", *ZSTD, "-f", f"{folder}/{{}}.dump", "{}"]
@@ -89,12 +89,12 @@ def bare_loop(place: House, databases: Sequence[Database], at_once: int) -> Run:
         shutil.rmtree(folder)
 
 
-def back_up(place: House, databases: Sequence[Database], limit: int | None) -> Run:
+def back_up(place: Installation, databases: Sequence[Database], limit: int | None) -> Run:
     """Enqueue a backup of each database in one transaction, and time them from its commit."""
     Database.objects.update(max_parallel=limit)
     for database in databases:
         database.refresh_from_db()
-    sessions, server = _sessions(place), served(place)
+    sessions, server = _sessions(place), server_cpu_seconds(place)
     with place.worker() as worker:
         pids = own_processes(worker.pid)
         before = cpu(pids)
@@ -108,22 +108,22 @@ def back_up(place: House, databases: Sequence[Database], limit: int | None) -> R
     spans = sorted((row.started_at, row.completed_at) for row in rows if row.started_at and row.completed_at)
     seconds = (max(end for _, end in spans) - start).total_seconds()
     stored = sum(row.size or 0 for row in rows)
-    run = Run(seconds, seconds, spent.own, spent.tools, served(place) - server, stored)
+    run = Run(seconds, seconds, spent.own, spent.tools, server_cpu_seconds(place) - server, stored)
     gaps = [(begin - end).total_seconds() for (_, end), (begin, _) in pairwise(spans)]
     opened = _sessions(place) - sessions - 1  # One of them read the counter.
     return replace(run, connections=opened / len(rows), gap=max(gaps, default=0.0))
 
 
-def _sessions(place: House) -> int:
+def _sessions(place: Installation) -> int:
     """Return the number of sessions that the server has had, in all its databases."""
-    served(place)  # A session may not be counted until it ends.
+    server_cpu_seconds(place)  # A session may not be counted until it ends.
     with psycopg.connect(place.server.superuser_url()) as connection:
         row = connection.execute("SELECT sum(sessions) FROM pg_stat_database").fetchone()
     return int(row[0]) if row else 0
 
 
 def measure(
-    place: House, databases: Sequence[Database], limit: int | None, rounds: int
+    place: Installation, databases: Sequence[Database], limit: int | None, rounds: int
 ) -> tuple[Fleet, Section] | None:
     """Return the comparison and the CPU times of both methods, or None if one of them failed."""
     at_once = limit or SLOTS
@@ -133,7 +133,7 @@ def measure(
         "xargs": partial(bare_loop, place, databases, at_once),
         "pgbr": partial(back_up, place, databases, limit),
     }
-    found = rounds_of(turns, rounds)
+    found = run_rounds(turns, rounds)
     if len(found) < len(turns):
         return None
     bare, ours = ([run.seconds for run in found[way]] for way in turns)

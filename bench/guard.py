@@ -17,11 +17,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from bench.arrivals import bare_restore, restore
-from bench.house import House, house
+from bench.backup_methods import Run, bare_file, bare_s3, pgbr
+from bench.installation import Installation, house
 from bench.memory import back_up_together
-from bench.processes import at_rest, own_processes, watched
-from bench.ways import Run, bare_file, bare_s3, pgbr
+from bench.processes import own_processes, stable_memory, watched
+from bench.restore_methods import bare_restore, restore
 from jobs.models import Storage
 
 TIMES = 2.0  # The allowed duration, as a multiple of that of the PostgreSQL tool alone.
@@ -47,7 +47,7 @@ class Idle:
     megabytes: float
 
 
-def checks(place: House, idle: Idle, rounds: int) -> list[Check]:
+def checks(place: Installation, idle: Idle, rounds: int) -> list[Check]:
     """Return the checks in the order in which they must run.
 
     Memory growth caused by one check also counts in the later ones. A check that does not use `place` can go
@@ -55,11 +55,14 @@ def checks(place: House, idle: Idle, rounds: int) -> list[Check]:
     """
     best = partial(fastest, rounds)
     return [
-        Check("memory growth in MB, backups to a directory", lambda: grown(place, idle, place.folder, 60.0)),
-        Check("memory growth in MB, backups to S3", lambda: grown(place, idle, place.bucket, 200.0)),
-        Check("backup to a directory / pg_dump to a file", lambda: to_folder(place, best)),
-        Check("backup to S3 / pg_dump to upload_fileobj", lambda: to_s3(place, best)),
-        Check("restore / pg_restore", lambda: restored(place, best)),
+        Check(
+            "memory growth in MB, backups to a directory",
+            lambda: memory_growth(place, idle, place.folder, 60.0),
+        ),
+        Check("memory growth in MB, backups to S3", lambda: memory_growth(place, idle, place.bucket, 200.0)),
+        Check("backup to a directory / pg_dump to a file", lambda: directory_backup_ratio(place, best)),
+        Check("backup to S3 / pg_dump to upload_fileobj", lambda: s3_backup_ratio(place, best)),
+        Check("restore / pg_restore", lambda: restore_ratio(place, best)),
     ]
 
 
@@ -71,31 +74,31 @@ def fastest(rounds: int, way: Callable[[], Run]) -> float:
     return min(way().seconds for _ in range(rounds))
 
 
-def to_folder(place: House, best: Best) -> tuple[float, float]:
+def directory_backup_ratio(place: Installation, best: Best) -> tuple[float, float]:
     ours = best(lambda: pgbr(place, place.folder, []))
-    return beside(place, best, ours, best(lambda: bare_file(place, *DUMP)))
+    return ratio_and_limit(place, best, ours, best(lambda: bare_file(place, *DUMP)))
 
 
-def to_s3(place: House, best: Best) -> tuple[float, float]:
+def s3_backup_ratio(place: Installation, best: Best) -> tuple[float, float]:
     ours = best(lambda: pgbr(place, place.bucket, []))
-    return beside(place, best, ours, best(lambda: bare_s3(place, *DUMP)))
+    return ratio_and_limit(place, best, ours, best(lambda: bare_s3(place, *DUMP)))
 
 
-def restored(place: House, best: Best) -> tuple[float, float]:
+def restore_ratio(place: Installation, best: Best) -> tuple[float, float]:
     _, backup = place.back_up(place.folder)
     ours = best(lambda: restore(place, backup, {"jobs": 1}, []))
     bare = best(lambda: bare_restore(place, backup))
     place.delete(backup)
-    return beside(place, best, ours, bare)
+    return ratio_and_limit(place, best, ours, bare)
 
 
-def beside(place: House, best: Best, ours: float, bare: float) -> tuple[float, float]:
+def ratio_and_limit(place: Installation, best: Best, ours: float, bare: float) -> tuple[float, float]:
     """Return the ratio of the durations `ours` and `bare` (in seconds), and the limit for it."""
     start = best(lambda: bare_file(place, "-Fc", "--schema-only"))
     return ours / bare, TIMES + STARTS * start / bare
 
 
-def grown(place: House, idle: Idle, storage: Storage, limit: float) -> tuple[float, float]:
+def memory_growth(place: Installation, idle: Idle, storage: Storage, limit: float) -> tuple[float, float]:
     """Return the worker's memory growth (MB) with all its slots running backups, and `limit`."""
     with watched(idle.pids) as watch:
         back_up_together(place, storage)
@@ -112,7 +115,7 @@ def main() -> None:
     exceeded = []
     with house(17, given.size) as place, place.worker() as worker:
         pids = own_processes(worker.pid)
-        for check in checks(place, Idle(pids, at_rest(pids).total), given.rounds):
+        for check in checks(place, Idle(pids, stable_memory(pids).total), given.rounds):
             started = time.monotonic()
             value, limit = check.measure()
             verdict = "ok" if value <= limit else "EXCEEDED"

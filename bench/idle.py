@@ -22,16 +22,16 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.endings import end_gently
 from bench.processes import MB, cpu, memory
 from bench.report import Section, add_json_option, at_most, conclude
+from bench.termination import exit_on_sigterm
 from pgbr.postgres.free_port import free_port
 from tests.waiting import until
 from tests.workers import CHECKOUT, descendants
 
 MEMORY, CPU = 350.0, 1.0  # The targets, in MB and percent of one core.
-SETTLED = 30.0  # Seconds to wait for startup activity to finish.
-EACH = 1.0  # Seconds between samples.
+SETTLE_SECONDS = 30.0  # Seconds to wait for startup activity to finish.
+SAMPLE_SECONDS = 1.0  # Seconds between samples.
 
 
 @dataclass(frozen=True)
@@ -109,22 +109,27 @@ def instance() -> Iterator[Instance]:
 
 
 def measure(running: Instance, seconds: float) -> list[Idle]:
-    time.sleep(SETTLED)
+    time.sleep(SETTLE_SECONDS)
     parts = running.groups()
-    before = {name: _spent(pids) for name, pids in parts.items()}
+    before = {name: _cpu_seconds(pids) for name, pids in parts.items()}
     most = dict.fromkeys(parts, 0.0)
     end = time.monotonic() + seconds
     while time.monotonic() < end:
         for name, pids in parts.items():
             most[name] = max(most[name], memory(pids).total)
-        time.sleep(EACH)
+        time.sleep(SAMPLE_SECONDS)
     return [
-        Idle(name, len(pids), round(most[name], 1), round((_spent(pids) - before[name]) / seconds * 100, 2))
+        Idle(
+            name,
+            len(pids),
+            round(most[name], 1),
+            round((_cpu_seconds(pids) - before[name]) / seconds * 100, 2),
+        )
         for name, pids in parts.items()
     ]
 
 
-def _spent(pids: list[int]) -> float:
+def _cpu_seconds(pids: list[int]) -> float:
     """Return the CPU seconds used by these processes and their terminated children."""
     both = cpu(pids)
     return both.own + both.tools
@@ -137,7 +142,7 @@ def main() -> None:
     )
     add_json_option(parser)
     given = parser.parse_args()
-    end_gently()
+    exit_on_sigterm()
     with instance() as running:
         found = measure(running, given.seconds)
     total, share = sum(one.MB for one in found), sum(one.cpu for one in found)

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from bench.house import TIMINGS  # Sets up Django for the imports below.
+from bench.installation import TIMINGS  # Sets up Django for the imports below.
 
 # isort: split
 
@@ -27,7 +27,7 @@ from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.db import transaction
 
-from bench.processes import at_rest, own_processes
+from bench.processes import own_processes, stable_memory
 from bench.report import Section, add_json_option, at_most, conclude
 from jobs.db.sql import execute
 from jobs.queue import sql
@@ -36,8 +36,8 @@ from tests.listeners import Listeners
 from tests.waiting import until
 from tests.website import Website, credentials
 
-LATEST = 500.0  # The target for the 95th percentile, in milliseconds.
-GIVEN_BACK_SECONDS = 15.0  # The web process releases unused memory after it has been idle for a while.
+MAX_P95_MS = 500.0  # The target for the 95th percentile, in milliseconds.
+MEMORY_RELEASE_SECONDS = 15.0  # The web process releases unused memory after it has been idle for a while.
 
 
 @dataclass(frozen=True)
@@ -80,9 +80,9 @@ def _measure(website: Website, user: User, clients: int, events: int) -> Live:
             pages.add(website.port, headers)
         pages.until_all_listen(seconds=120)
         full, many = _cost(website)
-        took = [found for _ in range(events) for found in _told(pages, user)]
+        took = [found for _ in range(events) for found in _event_latencies(pages, user)]
     until(lambda: _threads(website) <= few + 16, "the threads end", seconds=60)
-    after, left = _cost(website, GIVEN_BACK_SECONDS)
+    after, left = _cost(website, MEMORY_RELEASE_SECONDS)
     p = statistics.quantiles(took, n=100, method="inclusive")
     return Live(
         clients=clients,
@@ -96,7 +96,7 @@ def _measure(website: Website, user: User, clients: int, events: int) -> Live:
     )
 
 
-def _told(pages: Listeners, user: User) -> list[float]:
+def _event_latencies(pages: Listeners, user: User) -> list[float]:
     """Send one event and return its latency in milliseconds for each client that received it."""
     mark = str(uuid.uuid4())
     payload = json.dumps({"queue": "backup", "event": "completed", "id": mark, "user": user.pk})
@@ -108,7 +108,7 @@ def _told(pages: Listeners, user: User) -> list[float]:
 
 def _cost(website: Website, seconds: float = 1.0) -> tuple[float, int]:
     """Return the web process's memory (MB, 10**6 bytes) and threads once stable for `seconds`."""
-    return at_rest([_worker(website)], seconds=seconds).total, _threads(website)
+    return stable_memory([_worker(website)], seconds=seconds).total, _threads(website)
 
 
 def _worker(website: Website) -> int:
@@ -139,7 +139,10 @@ def main() -> None:
     aims = [
         at_most("live updates: events lost", sum(one.lost for one in found), 0),
         at_most(
-            "live updates: p95 latency from COMMIT to the page", max(one.p95 for one in found), LATEST, " ms"
+            "live updates: p95 latency from COMMIT to the page",
+            max(one.p95 for one in found),
+            MAX_P95_MS,
+            " ms",
         ),
     ]
     section = Section("Event delivery to open pages", found, note)

@@ -16,17 +16,17 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from bench import arrivals
-from bench.house import House, house
-from bench.processes import MB, Memory, at_rest, own_processes, watched
+from bench import restore_methods
+from bench.backup_methods import PARALLEL
+from bench.installation import Installation, house
+from bench.processes import MB, Memory, own_processes, stable_memory, watched
 from bench.report import Section, add_json_option, at_most, conclude
-from bench.ways import PARALLEL
 from jobs.models import BackupJob, Storage
 
 # Growth limits in MB, for one job of any kind and for as many concurrent backups as a worker has slots.
 LIMIT = 60.0
-TOGETHER = 5
-LIMITS_TOGETHER = {"a directory": 60.0, "S3": 200.0}
+CONCURRENT_JOBS = 5
+CONCURRENT_LIMITS = {"a directory": 60.0, "S3": 200.0}
 
 
 @dataclass(frozen=True)
@@ -47,19 +47,19 @@ class Growth:
     after: float
 
 
-def measure(place: House, target: str, work: Callable[[], int]) -> Growth:
+def measure(place: Installation, target: str, work: Callable[[], int]) -> Growth:
     """Measure the memory use of a new worker while `work` runs.
 
     `work` must run its jobs through the queue and return the number of bytes stored or transferred.
     """
     with place.worker() as worker:
         pids = own_processes(worker.pid)
-        idle = at_rest(pids)
+        idle = stable_memory(pids)
         start = time.monotonic()
         with watched(pids) as watch:
             stored = work()
         seconds = time.monotonic() - start
-        after = at_rest(pids)
+        after = stable_memory(pids)
     print(f"{target}: {watch.highest.total - idle.total:+.1f} MB in {seconds:.1f} s", flush=True)
     return Growth(
         target=target,
@@ -74,41 +74,43 @@ def measure(place: House, target: str, work: Callable[[], int]) -> Growth:
     )
 
 
-def back_up(place: House, storage: Storage, flags: Mapping[str, Any] | None = None) -> int:
+def back_up(place: Installation, storage: Storage, flags: Mapping[str, Any] | None = None) -> int:
     _, row = place.back_up(storage, flags)
     place.delete(row)
     return row.size or 0
 
 
-def together(place: House) -> Iterator[Growth]:
+def concurrent_backups(place: Installation) -> Iterator[Growth]:
     for name, storage in _storages(place).items():
         yield measure(
-            place, f"{TOGETHER} concurrent backups to {name}", partial(back_up_together, place, storage)
+            place,
+            f"{CONCURRENT_JOBS} concurrent backups to {name}",
+            partial(back_up_together, place, storage),
         )
 
 
-def back_up_together(place: House, storage: Storage) -> int:
-    rows = [row for _, row in place.back_up_together(storage, TOGETHER)]
+def back_up_together(place: Installation, storage: Storage) -> int:
+    rows = [row for _, row in place.back_up_together(storage, CONCURRENT_JOBS)]
     for row in rows:
         place.delete(row)
     return sum(row.size or 0 for row in rows)
 
 
-def _storages(place: House) -> dict[str, Storage]:
+def _storages(place: Installation) -> dict[str, Storage]:
     return {"a directory": place.folder, "S3": place.bucket}
 
 
-def backups(place: House) -> Iterator[Growth]:
+def backups(place: Installation) -> Iterator[Growth]:
     for name, storage in _storages(place).items():
         yield measure(place, f"backup to {name}", partial(back_up, place, storage))
 
 
-def parallel_backups(place: House) -> Iterator[Growth]:
+def parallel_backups(place: Installation) -> Iterator[Growth]:
     for name, storage in _storages(place).items():
         yield measure(place, f"parallel backup to {name}", partial(back_up, place, storage, PARALLEL))
 
 
-def restores(place: House) -> Iterator[Growth]:
+def restores(place: Installation) -> Iterator[Growth]:
     for name, storage in _storages(place).items():
         with place.worker():
             _, row = place.back_up(storage)
@@ -117,15 +119,20 @@ def restores(place: House) -> Iterator[Growth]:
         place.delete(row)
 
 
-def migrations(place: House) -> Iterator[Growth]:
-    yield measure(place, "parallel migration", lambda: arrivals.migration(place, []).stored)
+def migrations(place: Installation) -> Iterator[Growth]:
+    yield measure(place, "parallel migration", lambda: restore_methods.migration(place, []).stored)
 
 
-ALONE = {"backup": backups, "parallel": parallel_backups, "restore": restores, "migration": migrations}
+SINGLE_JOB_WORKLOADS = {
+    "backup": backups,
+    "parallel": parallel_backups,
+    "restore": restores,
+    "migration": migrations,
+}
 
 
-def restored(place: House, row: BackupJob, flags: Mapping[str, Any]) -> int:
-    return arrivals.restore(place, row, flags, []).stored
+def restored(place: Installation, row: BackupJob, flags: Mapping[str, Any]) -> int:
+    return restore_methods.restore(place, row, flags, []).stored
 
 
 def _peak(memory: Memory) -> float:
@@ -138,25 +145,30 @@ def main() -> None:
     parser.add_argument(
         "--major", type=int, default=17, help="PostgreSQL major version (default: %(default)s)"
     )
-    methods = [*ALONE, "concurrent"]
+    methods = [*SINGLE_JOB_WORKLOADS, "concurrent"]
     parser.add_argument(
         "--methods", nargs="+", choices=methods, default=methods, help="workloads to run (default: all)"
     )
     add_json_option(parser)
     given = parser.parse_args()
     with house(given.major, given.size) as place:
-        alone = [one for name, run in ALONE.items() if name in given.methods for one in run(place)]
-        crowded = list(together(place)) if "concurrent" in given.methods else []
+        alone = [
+            one for name, run in SINGLE_JOB_WORKLOADS.items() if name in given.methods for one in run(place)
+        ]
+        crowded = list(concurrent_backups(place)) if "concurrent" in given.methods else []
         size = round(place.size / MB)
     aims = [at_most(f"memory: growth during a {one.target}", one.growth, LIMIT, " MB") for one in alone]
-    for one, (name, limit) in zip(crowded, LIMITS_TOGETHER.items(), strict=False):
+    for one, (name, limit) in zip(crowded, CONCURRENT_LIMITS.items(), strict=False):
         aims.append(
             at_most(
-                f"memory: growth during {TOGETHER} concurrent backups to {name}", one.growth, limit, " MB"
+                f"memory: growth during {CONCURRENT_JOBS} concurrent backups to {name}",
+                one.growth,
+                limit,
+                " MB",
             )
         )
     note = "MB, excluding the client tools. `peak` counts shared pages in full."
-    sections = [Section("One job", alone, note), Section(f"{TOGETHER} concurrent backups", crowded)]
+    sections = [Section("One job", alone, note), Section(f"{CONCURRENT_JOBS} concurrent backups", crowded)]
     conclude("memory", sections, aims, given.json, database=f"{size} MB")
 
 

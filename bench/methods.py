@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from statistics import median
 
-from bench import arrivals, ways
-from bench.compare import LINES, rounds_of, summary
-from bench.house import House
+from bench import backup_methods, restore_methods
+from bench.backup_methods import Run
+from bench.compare import LINES, run_rounds, summary
+from bench.installation import Installation
 from bench.processes import TICK
 from bench.report import Aim, Section, add_json_option, at_most
-from bench.ways import Run
 from jobs.models import BackupJob
 
 ZSTD = ("-Z", "zstd:3")
@@ -26,7 +26,7 @@ GROWTH = "The time at the largest size divided by that at the smallest, for pgbr
 class Subject:
     """A source database, and the processes of the worker that runs pgbr's jobs."""
 
-    place: House
+    place: Installation
     pids: Sequence[int]
 
     @cached_property
@@ -44,23 +44,28 @@ class Method:
 
 
 METHODS = {
-    "pg_dump": Method("`pg_dump -Fc -Z zstd:3`", lambda on: ways.bare_file(on.place, "-Fc", *ZSTD)),
-    "backup": Method("pgbr backup", lambda on: ways.pgbr(on.place, on.place.folder, on.pids)),
+    "pg_dump": Method("`pg_dump -Fc -Z zstd:3`", lambda on: backup_methods.bare_file(on.place, "-Fc", *ZSTD)),
+    "backup": Method("pgbr backup", lambda on: backup_methods.pgbr(on.place, on.place.folder, on.pids)),
     "parallel": Method(
-        "pgbr backup, `--jobs auto`", lambda on: ways.pgbr(on.place, on.place.folder, on.pids, ways.PARALLEL)
+        "pgbr backup, `--jobs auto`",
+        lambda on: backup_methods.pgbr(on.place, on.place.folder, on.pids, backup_methods.PARALLEL),
     ),
-    "pg_dump-j2": Method("`pg_dump -Fd -j2 -Z zstd:3`", lambda on: ways.bare_directory(on.place, 2, *ZSTD)),
-    "gzip": Method("`pg_dump -Fc -Z 9`", lambda on: ways.bare_file(on.place, "-Fc", "-Z", "9")),
-    "pg_dump-s3": Method("`pg_dump` piped to boto3", lambda on: ways.bare_s3(on.place, "-Fc", *ZSTD)),
-    "s3": Method("pgbr backup to S3", lambda on: ways.pgbr(on.place, on.place.bucket, on.pids)),
-    "pg_restore": Method("`pg_restore`", lambda on: arrivals.bare_restore(on.place, on.backup)),
-    "restore": Method("pgbr restore", lambda on: arrivals.restore(on.place, on.backup, {}, on.pids)),
+    "pg_dump-j2": Method(
+        "`pg_dump -Fd -j2 -Z zstd:3`", lambda on: backup_methods.bare_directory(on.place, 2, *ZSTD)
+    ),
+    "gzip": Method("`pg_dump -Fc -Z 9`", lambda on: backup_methods.bare_file(on.place, "-Fc", "-Z", "9")),
+    "pg_dump-s3": Method(
+        "`pg_dump` piped to boto3", lambda on: backup_methods.bare_s3(on.place, "-Fc", *ZSTD)
+    ),
+    "s3": Method("pgbr backup to S3", lambda on: backup_methods.pgbr(on.place, on.place.bucket, on.pids)),
+    "pg_restore": Method("`pg_restore`", lambda on: restore_methods.bare_restore(on.place, on.backup)),
+    "restore": Method("pgbr restore", lambda on: restore_methods.restore(on.place, on.backup, {}, on.pids)),
     "pg_restore-j4": Method(
-        "`pg_restore -j4`, tuned", lambda on: arrivals.bare_restore(on.place, on.backup, tuned=True)
+        "`pg_restore -j4`, tuned", lambda on: restore_methods.bare_restore(on.place, on.backup, tuned=True)
     ),
-    "pipe": Method("`pg_dump | pg_restore`", lambda on: arrivals.bare_migration(on.place)),
-    "pgcopydb": Method("`pgcopydb clone`", lambda on: arrivals.copydb(on.place)),
-    "migration": Method("pgbr migration", lambda on: arrivals.migration(on.place, on.pids)),
+    "pipe": Method("`pg_dump | pg_restore`", lambda on: restore_methods.bare_migration(on.place)),
+    "pgcopydb": Method("`pgcopydb clone`", lambda on: restore_methods.copydb(on.place)),
+    "migration": Method("pgbr migration", lambda on: restore_methods.migration(on.place, on.pids)),
 }
 # pgbr's default operations, each with the command that people would type instead.
 DEFAULTS = {"backup": "pg_dump", "restore": "pg_restore", "migration": "pipe"}
@@ -116,7 +121,7 @@ class Comparison:
         needed = {*chosen, *(self.baselines[name] for name in chosen)}
         print(f"-- {size}", flush=True)
         turns = {name: partial(method.run, subject) for name, method in METHODS.items() if name in needed}
-        self.runs[size] = rounds_of(turns, rounds)
+        self.runs[size] = run_rounds(turns, rounds)
         self.failed += [f"{name} at {size}" for name in turns if name not in self.runs[size]]
 
     def row(self, size: str, name: str, *, source_cpu: bool = False) -> Compared | None:

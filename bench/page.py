@@ -30,10 +30,12 @@ def write(results: Path, page: Path = PAGE) -> None:
         for file in (results / f"{one.name}.json" for one in SUITE)
         if file.exists()
     ]
-    page.write_text(between_marks(page.read_text(encoding="utf-8"), rendered(found)), encoding="utf-8")
+    page.write_text(
+        replace_between_markers(page.read_text(encoding="utf-8"), rendered(found)), encoding="utf-8"
+    )
 
 
-def between_marks(text: str, new: str) -> str:
+def replace_between_markers(text: str, new: str) -> str:
     """Return `text` with everything between the two markers replaced by `new`."""
     before, begin, rest = text.partition(BEGIN)
     _, end, after = rest.partition(END)

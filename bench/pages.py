@@ -13,7 +13,7 @@ import statistics
 import time
 from dataclasses import dataclass
 
-import bench.house  # noqa: F401  # Sets up Django for the imports below.
+import bench.installation  # noqa: F401  # Sets up Django for the imports below.
 
 # isort: split
 
@@ -106,7 +106,7 @@ def main() -> None:
     given = parser.parse_args()
     call_command("migrate", verbosity=0)
     made = crowd.make(crowd.Size(databases=given.databases, history=given.history))
-    crowd.settle()
+    crowd.vacuum_analyze()
     accounts = {"superuser": made.superuser, "ordinary": made.ordinary}
     found = [
         measure(page, address, account, user, given.rounds)

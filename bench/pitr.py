@@ -20,11 +20,11 @@ import psycopg
 from psycopg import sql
 
 import bench.disk  # noqa: F401
-from bench.compare import RATIOS, ratio, rounds_of, summary
-from bench.house import LONGEST_JOB, House, house
+from bench.backup_methods import Run
+from bench.compare import RATIOS, ratio, run_rounds, summary
+from bench.installation import LONGEST_JOB, Installation, house
 from bench.processes import GROWTH_LIMIT, MB, cpu, memory, own_processes
 from bench.report import Aim, Section, add_json_option, at_most, conclude
-from bench.ways import Run
 from jobs.catalog.storages import store_for
 from jobs.models.pitr import PitrServer, WalFile, WalGap
 from jobs.pgtools.wal.basebackup import ZSTD_LEVEL, ZSTD_THREADS, basebackup_argv
@@ -68,7 +68,7 @@ class Idle:
     hourly: float
 
 
-def base_backup(place: House, server: PitrServer, worker: int) -> Run:
+def base_backup(place: Installation, server: PitrServer, worker: int) -> Run:
     before = cpu(own_processes(worker))
     queued, row = place.completed(enqueue_base_backup(server, by=place.user))
     spent = cpu(own_processes(worker)).since(before)
@@ -79,7 +79,7 @@ def base_backup(place: House, server: PitrServer, worker: int) -> Run:
     return Run(seconds, waited, spent.own, spent.tools, 0.0, row.size or 0)
 
 
-def bare_base_backup(place: House) -> Run:
+def bare_base_backup(place: Installation) -> Run:
     """Time the plain tools with pgbr's options, and sync the file to disk as pgbr does."""
     zstd = shutil.which("zstd") or shutil.which("zstd", path=place.toolset.bin)
     if zstd is None:
@@ -99,7 +99,7 @@ def bare_base_backup(place: House) -> Run:
     return Run(seconds, seconds, 0.0, cpu([os.getpid()]).since(before).tools, 0.0, size)
 
 
-def stream(place: House, worker: int, seconds: int, tps_without: float) -> Streaming:
+def stream(place: Installation, worker: int, seconds: int, tps_without: float) -> Streaming:
     """Run pgbench, and measure how long each sampled WAL position takes to reach the storage."""
     _wait_until_stored(place)
     pids = own_processes(worker)
@@ -133,7 +133,7 @@ def stream(place: House, worker: int, seconds: int, tps_without: float) -> Strea
     )
 
 
-def idle(place: House, server: PitrServer, seconds: int) -> Idle:
+def idle(place: Installation, server: PitrServer, seconds: int) -> Idle:
     """Count the objects that appear in the storage, including manifests, while nobody writes."""
     # Otherwise autovacuum would do this meanwhile. The second pass cleans up the old statistics.
     for database in ("source", "postgres", "template1"):
@@ -154,7 +154,7 @@ def _objects(server: PitrServer) -> dict[str, int]:
     return {each.key: each.size for each in store_for(server.storage).list(server.folder)}
 
 
-def _connect(place: House) -> psycopg.Connection:
+def _connect(place: Installation) -> psycopg.Connection:
     return psycopg.connect(place.server.superuser_url(), autocommit=True)
 
 
@@ -167,7 +167,7 @@ def _stored_lsn() -> int:
     return WalFile.objects.order_by("-end_lsn").values_list("end_lsn", flat=True).first() or 0
 
 
-def _wait_until_stored(place: House) -> None:
+def _wait_until_stored(place: Installation) -> None:
     """Wait for the receiver, so that its work does not slow down the next measurement."""
     with _connect(place) as conn:
         conn.execute("SELECT pg_logical_emit_message(true, 'bench', '')")  # flushes up to a record's end
@@ -175,12 +175,12 @@ def _wait_until_stored(place: House) -> None:
     until(lambda: _stored_lsn() >= lsn, "the WAL is stored", seconds=LONGEST_JOB)
 
 
-def _start_pgbench(place: House, seconds: int) -> subprocess.Popen[str]:
+def _start_pgbench(place: Installation, seconds: int) -> subprocess.Popen[str]:
     argv = [_pgbench(place), f"--client={CLIENTS}", "--jobs=2", "--no-vacuum", f"--time={seconds}"]
     return subprocess.Popen(argv, env=place.environment, stdout=subprocess.PIPE, text=True)
 
 
-def _pgbench(place: House) -> str:
+def _pgbench(place: Installation) -> str:
     return str(place.toolset.bin / "pgbench")
 
 
@@ -191,7 +191,7 @@ def _tps(pgbench: subprocess.Popen[str]) -> float:
     return float(found[1])
 
 
-def measure(place: House, given: argparse.Namespace) -> tuple[dict[str, list[Run]], Streaming, Idle]:
+def measure(place: Installation, given: argparse.Namespace) -> tuple[dict[str, list[Run]], Streaming, Idle]:
     place.server.execute(sql.SQL("ALTER SYSTEM SET max_slot_wal_keep_size = '8GB'"))
     place.server.execute(sql.SQL("SELECT pg_reload_conf()"))
     initialize = [_pgbench(place), "--initialize", "--quiet", f"--scale={SCALE}"]
@@ -204,7 +204,7 @@ def measure(place: House, given: argparse.Namespace) -> tuple[dict[str, list[Run
         until(lambda: not unfinished_base_backup(server), "the first base backup ends", seconds=LONGEST_JOB)
         _wait_until_stored(place)
         ways = {OURS: partial(base_backup, place, server, worker.pid), BARE: partial(bare_base_backup, place)}
-        found = rounds_of(ways, given.rounds)
+        found = run_rounds(ways, given.rounds)
         if len(found) < len(ways):
             raise SystemExit("A method failed.")
         streaming = stream(place, worker.pid, given.seconds, tps_without)

@@ -78,7 +78,7 @@ def cpu(pids: Iterable[int]) -> Cpu:
     return Cpu(own, tools)
 
 
-def at_rest(pids: Sequence[int], *, seconds: float = 1.0, tolerance: float = 0.5) -> Memory:
+def stable_memory(pids: Sequence[int], *, seconds: float = 1.0, tolerance: float = 0.5) -> Memory:
     """Return the memory use once its total has stayed within `tolerance` MB for `seconds`."""
     last, since = memory(pids), time.monotonic()
     while time.monotonic() - since < seconds:

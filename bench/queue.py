@@ -18,7 +18,6 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.endings import end_gently
 from bench.queues.server import durable
 from bench.queues.systems import (
     BARE,
@@ -27,10 +26,11 @@ from bench.queues.systems import (
     PGQUEUER,
     PROCRASTINATE,
     SYSTEMS,
-    Place,
+    QueueUnderTest,
     rivals,
 )
 from bench.report import Aim, Section, add_json_option, at_least, at_most, conclude
+from bench.termination import exit_on_sigterm
 from tests.servers import cache
 
 MEMORY = Path("/dev/shm")
@@ -66,7 +66,7 @@ class Start:
 Rates = dict[tuple[str, int], list[float]]  # One rate per round, by system and number of processes.
 
 
-def throughput(place: Place, processes: int, jobs: int) -> float:
+def throughput(place: QueueUnderTest, processes: int, jobs: int) -> float:
     """Return jobs per second, measured from the start of the first job until the queue is empty."""
     with place.workers(processes):
         place.run("fill", str(jobs))
@@ -74,23 +74,23 @@ def throughput(place: Place, processes: int, jobs: int) -> float:
         return jobs / (place.drained() - began) * 1e9
 
 
-def latency(place: Place, pings: int) -> Start:
+def latency(place: QueueUnderTest, pings: int) -> Start:
     with place.workers(1), place.pinger() as pinger:
         for _ in range(10):
             place.ping(pinger)
         both = [place.ping(pinger) for _ in range(pings)]
     called, returned = ([one[which] for one in both] for which in (0, 1))
-    return Start(place.system.name, *_told(called), *_told(returned))
+    return Start(place.system.name, *_percentiles(called), *_percentiles(returned))
 
 
-def _told(taken: list[float]) -> tuple[float, float]:
+def _percentiles(taken: list[float]) -> tuple[float, float]:
     """Return the 50th and 99th percentiles."""
     cuts = statistics.quantiles(taken, n=100, method="inclusive")
     return round(cuts[49], 1), round(cuts[98], 1)
 
 
 @contextmanager
-def places(major: int, parent: Path) -> Iterator[dict[str, Place]]:
+def places(major: int, parent: Path) -> Iterator[dict[str, QueueUnderTest]]:
     """Start a server in a subdirectory of `parent` and set up a database for each queue system."""
     packages = rivals(cache() / "bench-rivals")
     with ExitStack() as stack:
@@ -100,12 +100,12 @@ def places(major: int, parent: Path) -> Iterator[dict[str, Place]]:
         for number, system in enumerate(SYSTEMS):
             server.execute(f"CREATE DATABASE bench_{number}")
             url = server.url(f"bench_{number}")
-            found[system.name] = Place(system, url, home / str(number), packages)
+            found[system.name] = QueueUnderTest(system, url, home / str(number), packages)
             found[system.name].run("setup")
         yield found
 
 
-def take_turns(found: dict[str, Place], rounds: int, jobs: int, several: Sequence[int]) -> Rates:
+def measure_rates(found: dict[str, QueueUnderTest], rounds: int, jobs: int, several: Sequence[int]) -> Rates:
     rates: Rates = {(system.name, processes): [] for system in SYSTEMS for processes in several}
     for number in range(rounds):
         for system in SYSTEMS if number % 2 == 0 else reversed(SYSTEMS):
@@ -165,14 +165,14 @@ def main() -> None:
     )
     add_json_option(parser)
     given = parser.parse_args()
-    end_gently()
+    exit_on_sigterm()
     sections: list[Section] = []
     reached: list[Aim] = []
     for where, parent in (("disk", Path(tempfile.gettempdir())), ("memory", MEMORY)):
         if not parent.is_dir():
             continue  # Only Linux has this in-memory file system.
         with places(given.major, parent) as found:
-            rates = take_turns(found, given.rounds, given.jobs, given.processes)
+            rates = measure_rates(found, given.rounds, given.jobs, given.processes)
             starts = [latency(place, given.pings) for place in found.values()]
         sections.append(Section(f"Jobs per second, {where}", summary(rates), NOTE))
         sections.append(Section(f"Start latency, {where}", starts, "Milliseconds."))

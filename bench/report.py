@@ -53,15 +53,15 @@ class Aim:
 
 def at_most(what: str, value: float, limit: float, unit: str = "", detail: str = "") -> Aim:
     """Compare `value` with an upper limit. `detail`, such as the spread, is shown after the value."""
-    return Aim(what, f"<= {limit:g}{unit}", _told(value, unit, detail), value <= limit)
+    return Aim(what, f"<= {limit:g}{unit}", _format_value(value, unit, detail), value <= limit)
 
 
 def at_least(what: str, value: float, limit: float, unit: str = "", detail: str = "") -> Aim:
     """Compare `value` with a lower limit. `detail`, such as the spread, is shown after the value."""
-    return Aim(what, f">= {limit:g}{unit}", _told(value, unit, detail), value >= limit)
+    return Aim(what, f">= {limit:g}{unit}", _format_value(value, unit, detail), value >= limit)
 
 
-def _told(value: float, unit: str, detail: str) -> str:
+def _format_value(value: float, unit: str, detail: str) -> str:
     return f"{round(value, 3):g}{unit}{f' ({detail})' if detail else ''}"
 
 

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench import scale_places  # Sets up Django for the imports below.
+from bench import scale_databases  # Sets up Django for the imports below.
 
 # isort: split
 
@@ -27,14 +27,14 @@ from bench import curves, pages, scale_queue, scale_tick, scale_workers
 from bench.curves import Line, Panel
 from bench.pages import Timed
 from bench.report import Aim, Section, add_json_option, at_most, conclude
-from bench.scale_places import Place, inside
+from bench.scale_databases import SizedDatabase, connected_to
 from bench.scale_queue import Timings
 from tests.waiting import until
 
 BEGAN = time.monotonic()
 SIZES = (1_000, 10_000, 100_000, 1_000_000)
 CLAIM_AIM, TICK_AIM, PAGE_AIM = 2.0, 300.0, 300.0
-MEANT = 10_000  # The number of schedules that the tick target applies to.
+TARGET_SCHEDULES = 10_000  # The number of schedules that the tick target applies to.
 GROWING = ("home", "backupjob list", "queuedjob list", "activityevent list", "schedule list")
 IMAGE = "growth.svg"  # Relative to bench/results.
 
@@ -54,7 +54,7 @@ class Cost:
 
 
 @dataclass(frozen=True)
-class Grown:
+class GrowthPoint:
     """A point on a growth curve: the median duration at `size` rows of the kind named in `by`."""
 
     what: str
@@ -64,16 +64,16 @@ class Grown:
 
 
 @dataclass
-class Found:
+class Measurements:
     """All measurements of one run."""
 
-    places: Sequence[Place]
+    places: Sequence[SizedDatabase]
     queue: Timings
     read: dict[int, dict[str, int]]
     tick: Timings
     schedules: Sequence[int]
     pages: dict[int, list[Timed]]
-    workers: list[scale_workers.Together]
+    workers: list[scale_workers.WorkersResult]
 
     @property
     def largest(self) -> int:
@@ -84,7 +84,7 @@ class Found:
         return self.places[-2].size
 
 
-def look_at_pages(places: Sequence[Place], rounds: int) -> dict[int, list[Timed]]:
+def measure_pages(places: Sequence[SizedDatabase], rounds: int) -> dict[int, list[Timed]]:
     """Time the pages at each size.
 
     The two largest sizes cover every page, so that their query counts can be compared. The others cover only
@@ -96,7 +96,7 @@ def look_at_pages(places: Sequence[Place], rounds: int) -> dict[int, list[Timed]
             continue
         accounts = {"superuser": place.crowd.superuser, "ordinary": place.crowd.ordinary}
         all_of_them = place in places[-2:]
-        with inside(place.name):
+        with connected_to(place.name):
             found[place.size] = [
                 pages.measure(name, address, account, user, rounds)
                 for name, address in pages.addresses().items()
@@ -106,7 +106,7 @@ def look_at_pages(places: Sequence[Place], rounds: int) -> dict[int, list[Timed]
     return found
 
 
-def costs(found: Found) -> list[Cost]:
+def costs(found: Measurements) -> list[Cost]:
     return [
         Cost(
             what,
@@ -120,7 +120,7 @@ def costs(found: Found) -> list[Cost]:
     ]
 
 
-def ticks(found: Found) -> list[Cost]:
+def ticks(found: Measurements) -> list[Cost]:
     return [
         Cost(what, count, round(found.tick.median(what, count), 1), round(found.tick.p99(what, count), 1), "")
         for what in (scale_tick.SOME, scale_tick.NONE)
@@ -128,24 +128,24 @@ def ticks(found: Found) -> list[Cost]:
     ]
 
 
-def aims(found: Found) -> list[Aim]:
+def aims(found: Measurements) -> list[Aim]:
     return [_claims(found), _ticks(found), *_pages(found), *_workers(found)]
 
 
-def _claims(found: Found) -> Aim:
+def _claims(found: Measurements) -> Aim:
     few, many = (found.queue.p99(scale_queue.CLAIM, size) for size in (0, found.largest))
     what = f"claim with {found.largest:,} finished rows under load: p99 relative to an empty table"
     return at_most(what, many / few, CLAIM_AIM, "x", f"{many:.1f} ms / {few:.1f} ms")
 
 
-def _ticks(found: Found) -> Aim:
-    count = MEANT if MEANT in found.schedules else found.schedules[-1]
+def _ticks(found: Measurements) -> Aim:
+    count = TARGET_SCHEDULES if TARGET_SCHEDULES in found.schedules else found.schedules[-1]
     what = f"tick with {count:,} schedules of which {scale_tick.DUE} are due, median"
     median, p99 = (of(scale_tick.SOME, count) for of in (found.tick.median, found.tick.p99))
     return at_most(what, median, TICK_AIM, " ms", f"p99 {p99:.0f} ms")
 
 
-def _pages(found: Found) -> list[Aim]:
+def _pages(found: Measurements) -> list[Aim]:
     many, few = found.pages[found.largest], found.pages[found.tenth]
     home = max((one for one in many if one.page == "home"), key=lambda one: one.median)
     slowest = max(many, key=lambda one: one.median)
@@ -168,14 +168,14 @@ def _pages(found: Found) -> list[Aim]:
     ]
 
 
-def _workers(found: Found) -> list[Aim]:
+def _workers(found: Measurements) -> list[Aim]:
     return [
         at_most(f"{one.workers} workers, {one.jobs} jobs: lost or run twice", one.lost + one.twice, 0)
         for one in found.workers
     ]
 
 
-def panels(found: Found) -> list[Panel]:
+def panels(found: Measurements) -> list[Panel]:
     queue = [
         Line(what, [(p.size, found.queue.median(what, p.size)) for p in found.places if p.size])
         for what in scale_queue.STEPS
@@ -198,7 +198,7 @@ def _median(found: Sequence[Timed], name: str) -> float:
     return next(one.median for one in found if one.page == name and one.account == "superuser")
 
 
-def sections(found: Found) -> list[Section]:
+def sections(found: Measurements) -> list[Section]:
     return [
         Section("Queue operations under load", costs(found), QUEUE_NOTE),
         Section("Scheduler", ticks(found), "Milliseconds per tick. `size` is the number of schedules."),
@@ -211,7 +211,7 @@ def sections(found: Found) -> list[Section]:
 def _growth(drawn: Sequence[Panel]) -> Section:
     """Return the growth curves as a table, with the image as its note."""
     rows = [
-        Grown(line.name, panel.rows, round(size), round(taken, 2))
+        GrowthPoint(line.name, panel.rows, round(size), round(taken, 2))
         for panel in drawn
         for line in panel.lines
         for size, taken in line.points
@@ -252,7 +252,7 @@ def parser() -> argparse.ArgumentParser:
         "--schedules",
         type=int,
         nargs="+",
-        default=[1000, MEANT, 100_000],
+        default=[1000, TARGET_SCHEDULES, 100_000],
         metavar="N",
         help="numbers of schedules",
     )
@@ -261,34 +261,34 @@ def parser() -> argparse.ArgumentParser:
     return options
 
 
-def measure(given: argparse.Namespace) -> Found:
+def measure(given: argparse.Namespace) -> Measurements:
     call_command("migrate", verbosity=0)
     places = []
     for size in (0, *sorted(given.sizes)):
-        _say(f"creating {size:,} rows")
-        places.append(scale_places.make(size, given.databases))
-    _say("measuring pages")
-    seen = look_at_pages(places, given.pages)
+        _log_step(f"creating {size:,} rows")
+        places.append(scale_databases.make(size, given.databases))
+    _log_step("measuring pages")
+    seen = measure_pages(places, given.pages)
     until(
         lambda: scale_queue.uptime() > scale_queue.STALE, "the server has been up long enough for the reaper"
     )
-    _say("measuring the queue")
+    _log_step("measuring the queue")
     for place in places:
-        with inside(place.name):
-            scale_places.wear(place.database, given.wear)
+        with connected_to(place.name):
+            scale_databases.wear(place.database, given.wear)
     queue = scale_queue.measure(places, given.rounds, given.times)
     read = {place.size: scale_queue.pages_read(place) for place in places}
-    _say("measuring the scheduler")
+    _log_step("measuring the scheduler")
     tick = scale_tick.measure(places[-1], given.schedules, given.ticks)
-    _say("measuring workers")
+    _log_step("measuring workers")
     workers = [
         scale_workers.real(places[-1], given.workers, given.jobs, given.pings),
         scale_workers.simulated(places[-1], given.simulated, given.jobs),
     ]
-    return Found(places, queue, read, tick, given.schedules, seen, workers)
+    return Measurements(places, queue, read, tick, given.schedules, seen, workers)
 
 
-def _say(what: str) -> None:
+def _log_step(what: str) -> None:
     print(f"{time.monotonic() - BEGAN:.0f} s: {what}", file=sys.stderr, flush=True)
 
 

@@ -26,7 +26,7 @@ from jobs.queue.heartbeat import send_heartbeats  # noqa: E402
 from jobs.services import enqueue_many, plan_backup  # noqa: E402
 from tests.processors_for_tests import STORED  # noqa: E402
 
-EACH = 0.25  # Seconds between iterations.
+INTERVAL_SECONDS = 0.25  # Seconds between iterations.
 JOBS = 5  # Jobs per iteration.
 
 
@@ -47,7 +47,7 @@ def main() -> None:
         began = time.monotonic()
         if database is not None:
             turn(database, f"churn {os.getpid()}")
-        left = max(0.0, EACH - (time.monotonic() - began)) if database else None
+        left = max(0.0, INTERVAL_SECONDS - (time.monotonic() - began)) if database else None
         if select.select([sys.stdin.fileno()], [], [], left)[0]:
             told = os.read(sys.stdin.fileno(), 1000).decode()
             if not told:

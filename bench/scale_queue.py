@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from bench.scale_places import Place, inside  # Sets up Django for the imports below.
+from bench.scale_databases import SizedDatabase, connected_to  # Sets up Django for the imports below.
 
 # isort: split
 
@@ -77,7 +77,7 @@ class Churn:
         ]
 
     @contextmanager
-    def within(self, place: Place) -> Iterator[None]:
+    def within(self, place: SizedDatabase) -> Iterator[None]:
         self._tell(place.name)
         yield
         self._tell("")
@@ -97,7 +97,7 @@ class Churn:
                 raise SystemExit("A load generator process exited early.")
 
 
-def measure(places: Sequence[Place], rounds: int, times: int) -> Timings:
+def measure(places: Sequence[SizedDatabase], rounds: int, times: int) -> Timings:
     """Time every queue operation in every database.
 
     Each round repeats the operations `times` times in the smallest and largest database, and a quarter as
@@ -108,7 +108,7 @@ def measure(places: Sequence[Place], rounds: int, times: int) -> Timings:
     try:
         for number in range(rounds):
             for place in places if number % 2 == 0 else reversed(places):
-                with inside(place.name), churn.within(place), override_settings(STALE_SECONDS=STALE):
+                with connected_to(place.name), churn.within(place), override_settings(STALE_SECONDS=STALE):
                     for turn in range((times if place.size in ends else times // 4) + 1):
                         # The first iteration is discarded because it includes connecting and planning.
                         _once(place, found if turn else Timings())
@@ -117,7 +117,7 @@ def measure(places: Sequence[Place], rounds: int, times: int) -> Timings:
     return found
 
 
-def _once(place: Place, found: Timings) -> None:
+def _once(place: SizedDatabase, found: Timings) -> None:
     """Time each operation once, enqueueing as many jobs as are claimed so that it can be repeated."""
     size = place.size
     with found.timed(ENQUEUE, size):
@@ -137,9 +137,9 @@ def _once(place: Place, found: Timings) -> None:
     execute(scale_sql.AGED, {"ids": [job.id for job in jobs]})
 
 
-def pages_read(place: Place) -> dict[str, int]:
+def pages_read(place: SizedDatabase) -> dict[str, int]:
     """Return the number of 8 kB pages that each statement reads, a cost unaffected by other load."""
-    with inside(place.name):
+    with connected_to(place.name):
         enqueue_many([plan_backup(place.database, {}) for _ in range(2 * JOBS)])
         return _pages_read()
 

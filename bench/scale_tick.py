@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bench.scale_places import Place, inside, more_schedules
+from bench.scale_databases import SizedDatabase, connected_to, more_schedules
 from bench.scale_queue import Timings
 
 # isort: split
@@ -16,14 +16,14 @@ DUE = 100
 SOME, NONE = f"tick, {DUE} due", "tick, none due"
 
 
-def measure(place: Place, counts: list[int], rounds: int) -> Timings:
+def measure(place: SizedDatabase, counts: list[int], rounds: int) -> Timings:
     """Time ticks for each number of schedules in `counts`. Each round makes different ones due."""
     found = Timings()
-    with inside(place.name):
+    with connected_to(place.name):
         for count in counts:
             more_schedules(count)
             tick()  # Warm up, and fire the generated schedules that are overdue.
-            _forget_jobs()
+            _delete_scheduled_jobs()
             for turn in range(rounds):
                 execute(scale_sql.DUE, {"count": DUE, "turn": f"{count} {turn}"})
                 with found.timed(SOME, count):
@@ -32,10 +32,10 @@ def measure(place: Place, counts: list[int], rounds: int) -> Timings:
                     raise SystemExit(f"Only {queued} of {DUE} due schedules enqueued a job.")
                 with found.timed(NONE, count):
                     tick()
-                _forget_jobs()
+                _delete_scheduled_jobs()
     return found
 
 
-def _forget_jobs() -> None:
+def _delete_scheduled_jobs() -> None:
     """Delete the queued jobs of schedules, which would make those schedules skip their next run."""
     QueuedJob.objects.filter(status="pending", slot__isnull=False).delete()

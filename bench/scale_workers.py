@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from bench.house import ROLES, TIMINGS
-from bench.scale_places import Place, inside
+from bench.installation import ROLES, TIMINGS
+from bench.scale_databases import SizedDatabase, connected_to
 
 # isort: split
 
@@ -27,13 +27,13 @@ from jobs.services import enqueue_backup
 from tests.waiting import until
 from tests.workers import CHECKOUT, RunningWorker, process_environment
 
-LONGEST = 1800.0  # The timeout for all jobs together, in seconds.
+TIMEOUT_SECONDS = 1800.0  # The timeout for all jobs together, in seconds.
 PAUSE = 0.05  # Seconds between the single jobs that are sent to idle workers.
 PROCESSES = 4  # The simulated workers are spread over this many processes.
 
 
 @dataclass(frozen=True)
-class Together:
+class WorkersResult:
     """The results of one run with many workers.
 
     `connections` is the highest number observed. `claim_p50` and `claim_p99` are in milliseconds. For real
@@ -51,9 +51,9 @@ class Together:
     lost: int
 
 
-def real(place: Place, count: int, jobs: int, pings: int) -> Together:
+def real(place: SizedDatabase, count: int, jobs: int, pings: int) -> WorkersResult:
     """Run `count` real workers on `jobs` queued no-op jobs, then on `pings` single jobs."""
-    with inside(place.name), _pool(jobs), _running(count):
+    with connected_to(place.name), _pool(jobs), _running(count):
         until(
             lambda: WorkerProcess.objects.count() == count * len(ROLES), "the workers register", seconds=600
         )
@@ -61,11 +61,11 @@ def real(place: Place, count: int, jobs: int, pings: int) -> Together:
         most = _until_done()
         counted = _counted()
         waits = _pings(place, pings)
-        return Together(f"{count} real", *counted[:2], most, *_told(waits), *counted[2:])
+        return WorkersResult(f"{count} real", *counted[:2], most, *_percentiles(waits), *counted[2:])
 
 
-def simulated(place: Place, count: int, jobs: int) -> Together:
-    with inside(place.name), _pool(jobs):
+def simulated(place: SizedDatabase, count: int, jobs: int) -> WorkersResult:
+    with connected_to(place.name), _pool(jobs):
         command = [sys.executable, "-m", "bench.scale_simulated", str(count // PROCESSES)]
         env = process_environment(DJANGO_SETTINGS_MODULE="pgbr.settings")
         processes = [
@@ -83,11 +83,15 @@ def simulated(place: Place, count: int, jobs: int) -> Together:
             assert process.stdin is not None
             process.stdin.write("\n")
             process.stdin.flush()
-        told = [process.communicate(timeout=LONGEST)[0] for process in processes]
+        told = [process.communicate(timeout=TIMEOUT_SECONDS)[0] for process in processes]
         took = [taken for each in told for taken in json.loads(each)]
         counted = _counted()
-        return Together(
-            f"{count // PROCESSES * PROCESSES} simulated", *counted[:2], most, *_told(took), *counted[2:]
+        return WorkersResult(
+            f"{count // PROCESSES * PROCESSES} simulated",
+            *counted[:2],
+            most,
+            *_percentiles(took),
+            *counted[2:],
         )
 
 
@@ -134,7 +138,7 @@ def _until_done() -> int:
         most = max(most, _connections())
         return bool(fetch_rows(scale_sql.LEFT, {})[0]["n"] == 0)
 
-    until(look, "all jobs end", seconds=LONGEST)
+    until(look, "all jobs end", seconds=TIMEOUT_SECONDS)
     return most
 
 
@@ -145,7 +149,7 @@ def _counted() -> tuple[int, int, int, int]:
     return speed["jobs"], round(speed["jobs"] / speed["seconds"]), twice, lost
 
 
-def _pings(place: Place, count: int) -> list[float]:
+def _pings(place: SizedDatabase, count: int) -> list[float]:
     ids = []
     for _ in range(count):
         ids.append(enqueue_backup(place.database, {}, by=place.user))
@@ -159,7 +163,7 @@ def _connections() -> int:
     return int(fetch_rows(scale_sql.CONNECTIONS, {})[0]["n"])
 
 
-def _told(taken: list[float]) -> tuple[float, float]:
+def _percentiles(taken: list[float]) -> tuple[float, float]:
     """Return the 50th and 99th percentiles."""
     cuts = statistics.quantiles(taken, n=100, method="inclusive")
     return round(cuts[49], 1), round(cuts[98], 1)

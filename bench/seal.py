@@ -13,12 +13,12 @@ from collections.abc import Callable
 from functools import partial
 from statistics import median
 
-from bench.arrivals import restore
-from bench.compare import LINES, RATIOS, ratio, rounds_of, summary
-from bench.house import House, house
+from bench.backup_methods import Run, pgbr
+from bench.compare import LINES, RATIOS, ratio, run_rounds, summary
+from bench.installation import Installation, house
 from bench.processes import MB, own_processes
 from bench.report import Section, add_json_option, at_least, conclude
-from bench.ways import Run, pgbr
+from bench.restore_methods import restore
 from jobs.catalog.encryption import set_encryption
 from jobs.crypto import age
 from jobs.models import Storage
@@ -27,7 +27,7 @@ AIM = 0.8  # The target, relative to the throughput without encryption.
 PLAIN = {"compress": "none"}
 
 
-def ways_of(place: House, vault: Storage, pids: list[int]) -> dict[str, Callable[[], Run]]:
+def compared_methods(place: Installation, vault: Storage, pids: list[int]) -> dict[str, Callable[[], Run]]:
     """Return the methods by name, with each encrypted one followed by its unencrypted baseline."""
     backups = {storage: place.back_up(storage)[1] for storage in (vault, place.folder)}
     return {
@@ -53,8 +53,8 @@ def main() -> None:
         folder, key = str(place.scratch / "vault"), age.generate_key()
         vault = Storage.objects.create(user=place.user, name="vault", kind="folder", folder=folder)
         set_encryption(vault, [age.public_key(key)], [key], by=place.user)
-        ways = ways_of(place, vault, own_processes(worker.pid))
-        found = rounds_of(ways, given.rounds)
+        ways = compared_methods(place, vault, own_processes(worker.pid))
+        found = run_rounds(ways, given.rounds)
         if len(found) < len(ways):
             raise SystemExit("A method failed.")
         facts = {"database": f"{place.size / MB:.0f} MB", "rounds": given.rounds}

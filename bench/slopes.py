@@ -6,15 +6,15 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from statistics import fmean, median
 
-PER = 600.0  # Seconds. Slopes are reported per ten minutes.
+SLOPE_SECONDS = 600.0  # Seconds. Slopes are reported per ten minutes.
 SHARE = 10  # The start and end values are the medians of the first and last 1/SHARE of the points.
-FEWEST = 12
+MIN_POINTS = 12
 
 Point = tuple[float, float]  # (seconds, value)
 
 
 @dataclass(frozen=True)
-class Course:
+class Trend:
     """The trend of a time series. All slopes are per ten minutes.
 
     `slope` is the least-squares slope, and `late` is the slope of the second half alone. `step` is the height
@@ -39,14 +39,14 @@ class Course:
         return f"grows: {self.late:+.2f} in the last half"
 
 
-def course(points: Sequence[Point]) -> Course:
-    """Return the trend of the points. Raise `ValueError` if there are fewer than `FEWEST`."""
-    if len(points) < FEWEST:
+def fit_trend(points: Sequence[Point]) -> Trend:
+    """Return the trend of the points. Raise `ValueError` if there are fewer than `MIN_POINTS`."""
+    if len(points) < MIN_POINTS:
         raise ValueError(f"{len(points)} samples are too few to distinguish a trend from noise")
     values = [value for _, value in points]
     few = max(1, len(values) // SHARE)
     step, at, beside = _step(points)
-    return Course(
+    return Trend(
         start=median(values[:few]),
         end=median(values[-few:]),
         slope=slope(points),
@@ -65,7 +65,7 @@ def floor(points: Sequence[Point], count: int) -> list[Point]:
 
 def slope(points: Sequence[Point]) -> float:
     """Return the least-squares slope per ten minutes."""
-    return _slope(points)[0] * PER
+    return _slope(points)[0] * SLOPE_SECONDS
 
 
 def _slope(points: Iterable[Point]) -> tuple[float, float]:
@@ -84,7 +84,7 @@ def _step(points: Sequence[Point]) -> tuple[float, float, float]:
     for place in range(least, len(points) - least):
         rise, height = _with_step(points[:place], points[place:])
         flat = [(when, value - height * (number >= place)) for number, (when, value) in enumerate(points)]
-        found = min(found, (_slope(flat)[1], height, points[place][0], rise * PER))
+        found = min(found, (_slope(flat)[1], height, points[place][0], rise * SLOPE_SECONDS))
     return found[1:]
 
 

@@ -22,18 +22,18 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 
-from bench.house import ROLES, TIMINGS, House, house  # Sets up Django for the imports below.
+from bench.installation import ROLES, TIMINGS, Installation, house  # Sets up Django for the imports below.
 
 # isort: split
 
 from django.db import connection
 
-from bench.looks import FIGURES, Looks
 from bench.processes import own_processes
 from bench.report import Aim, Section, add_json_option, at_least, conclude
-from bench.slopes import Course, course, floor
-from bench.states import State, grown, states
-from bench.trickle import Trickle
+from bench.sampling import FIGURES, Sampler
+from bench.slopes import Trend, fit_trend, floor
+from bench.soak_load import LoadGenerator
+from bench.states import State, describe_growth, states
 from jobs.models import QueuedJob, WorkerProcess
 from tests.census import FOLDER
 from tests.waiting import until
@@ -47,10 +47,10 @@ LIMITS = {"rss": 1.0, "descriptors": 1.0, "threads": 1.0, "connections": 1.0}  #
 IN_FLIGHT = {"descriptors": 6, "threads": 6, "connections": 6}
 WARM = 1 / 3  # The initial fraction of the run that is ignored.
 # The fraction of the run after which the first snapshot is taken. Its side effects are over by `WARM`.
-ASKED = 1 / 4
-SHORTEST = 300.0
+FIRST_SNAPSHOT_AT = 1 / 4
+MIN_SECONDS = 300.0
 # The minimum backups per second. The load generator skips backups while too many jobs are unfinished.
-ASKED_RATE = 0.9
+MIN_BACKUP_RATE = 0.9
 FLAT = "flat"
 
 
@@ -70,7 +70,7 @@ class Growth:
 class Soak:
     """The workers and web server under test, with snapshots of their resource usage."""
 
-    def __init__(self, place: House, stack: ExitStack, trace: bool) -> None:
+    def __init__(self, place: Installation, stack: ExitStack, trace: bool) -> None:
         self.place = place
         self.folder = place.scratch / "census"
         self.folder.mkdir()
@@ -99,36 +99,36 @@ class Soak:
         return worker
 
 
-def measure(soak: Soak, seconds: float) -> tuple[Looks, dict[str, list[str]], Trickle]:
+def measure(soak: Soak, seconds: float) -> tuple[Sampler, dict[str, list[str]], LoadGenerator]:
     """Run the load and return the samples, what grew in each process, and the load generator.
 
     Growth is relative to the first snapshot.
     """
-    trickle = Trickle(soak.place, soak.website)
+    trickle = LoadGenerator(soak.place, soak.website)
     trickle.warm_up()
     print(f"Warm-up finished. Measuring for {seconds:.0f} s.", flush=True)
-    looks, asked = Looks(soak.pids, int(connection.settings_dict["PORT"])), list[dict[str, State]]()
-    asking = threading.Timer(seconds * ASKED, lambda: asked.append(soak.states()))
+    looks, asked = Sampler(soak.pids, int(connection.settings_dict["PORT"])), list[dict[str, State]]()
+    asking = threading.Timer(seconds * FIRST_SNAPSHOT_AT, lambda: asked.append(soak.states()))
     asking.start()
     looks.start()
     trickle.run(seconds)
     looks.stop()
     asking.join()
     before, after = asked[0], soak.states()
-    return looks, {name: grown(before[name], after[name]) for name in soak.pids}, trickle
+    return looks, {name: describe_growth(before[name], after[name]) for name in soak.pids}, trickle
 
 
-def courses(looks: Looks, seconds: float) -> dict[str, dict[str, Course]]:
+def process_trends(looks: Sampler, seconds: float) -> dict[str, dict[str, Trend]]:
     """Return the trend of each metric for each process, ignoring the warm-up period."""
     found = {}
     for name, points in looks.found.items():
         late = [(at, look) for at, look in points if at >= seconds * WARM]
         values = {figure: [(at, float(getattr(look, figure))) for at, look in late] for figure in FIGURES}
-        found[name] = {each: course(floor(values[each], IN_FLIGHT.get(each, 1))) for each in FIGURES}
+        found[name] = {each: fit_trend(floor(values[each], IN_FLIGHT.get(each, 1))) for each in FIGURES}
     return found
 
 
-def judged(name: str, seen: Mapping[str, Course]) -> Growth:
+def evaluate_growth(name: str, seen: Mapping[str, Trend]) -> Growth:
     too_much = [
         f"{figure} {seen[figure].described(limit)}"
         for figure, limit in LIMITS.items()
@@ -145,11 +145,11 @@ def judged(name: str, seen: Mapping[str, Course]) -> Growth:
     )
 
 
-def _shown(seen: Course, digits: int) -> str:
+def _shown(seen: Trend, digits: int) -> str:
     return f"{seen.start:.{digits}f} → {seen.end:.{digits}f}, {seen.slope:+.2f}"
 
 
-def _restarted(soak: Soak, looks: Looks) -> list[str]:
+def _restarted(soak: Soak, looks: Sampler) -> list[str]:
     """Return the names of the processes that did not survive the whole run."""
     full = max(len(points) for points in looks.found.values())
     return [name for name in soak.pids if len(looks.found.get(name, ())) < full - 1]
@@ -163,21 +163,21 @@ def main() -> None:
     parser.add_argument("--trace", action="store_true", help="trace allocations, which slows the run")
     add_json_option(parser)
     given = parser.parse_args()
-    if given.seconds < SHORTEST:
-        parser.error(f"--seconds must be at least {SHORTEST:.0f} to distinguish a trend from noise")
+    if given.seconds < MIN_SECONDS:
+        parser.error(f"--seconds must be at least {MIN_SECONDS:.0f} to distinguish a trend from noise")
     with ExitStack() as stack:
         place = stack.enter_context(house(17, 1))
         soak = Soak(place, stack, given.trace)
         looks, more, trickle = measure(soak, given.seconds)
         outcome, gone = trickle.outcome(), _restarted(soak, looks)
         failed = Counter(QueuedJob.objects.exclude(status="completed").values_list("queue", "last_error"))
-    found = [judged(name, seen) for name, seen in courses(looks, given.seconds).items()]
+    found = [evaluate_growth(name, seen) for name, seen in process_trends(looks, given.seconds).items()]
     rate = trickle.done["backups"] / given.seconds
     print(f"\n{rate:.2f} backups per second. Backups are deferred if the machine cannot keep up.")
     print(f"Requested: {dict(trickle.done)}. Jobs: {outcome}. Events received: {trickle.heard}.")
     for growth in found:
         if growth.verdict != FLAT or given.trace:
-            print(f"\n{growth.process}, since {given.seconds * ASKED:.0f} s:")
+            print(f"\n{growth.process}, since {given.seconds * FIRST_SNAPSHOT_AT:.0f} s:")
             print("  " + "\n  ".join(more[growth.process]))
     troubles = [f"{count} x {queue}: {error}" for (queue, error), count in failed.items()]
     troubles += [f"{name} exited during the run" for name in gone]
@@ -186,7 +186,7 @@ def main() -> None:
         "\n" + ("\n".join(["MISSED:", *troubles]) if troubles else "No process grew, and all jobs completed.")
     )
     aims = [
-        at_least("soak: backups per second", rate, ASKED_RATE),
+        at_least("soak: backups per second", rate, MIN_BACKUP_RATE),
         Aim("soak: process growth", "none", "; ".join(troubles) or "none", not troubles),
     ]
     note = "Start → end, and the slope per ten minutes by least squares."

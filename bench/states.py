@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bench.looks import descriptors
 from bench.processes import MB
+from bench.sampling import descriptors
 from tests.census import SIGNAL
 from tests.waiting import until
 
-MOST = 12  # The maximum number of items listed per category.
+MAX_LISTED = 12  # The maximum number of items listed per category.
 # The alignment of glibc's malloc arenas and the size of a thread's stack, in bytes.
 ARENA, STACK = 64 << 20, 8 << 20
 
@@ -39,27 +39,27 @@ class State:
 
 def states(pids: Mapping[str, int], folder: Path) -> dict[str, State]:
     """Return a snapshot of each process. Those that handle the signal write details to `folder`."""
-    asked = {pid for pid in pids.values() if _answers(pid)}
+    asked = {pid for pid in pids.values() if _handles_census_signal(pid)}
     for pid in asked:
         os.kill(pid, SIGNAL)
     return {name: _state(pid, folder, asked=pid in asked) for name, pid in pids.items()}
 
 
-def grown(before: State, after: State) -> list[str]:
+def describe_growth(before: State, after: State) -> list[str]:
     """Return lines of text that describe what grew between two snapshots."""
     lines = [
-        "mapped, MB: " + _more(before.mapped, after.mapped, MB, 0.05),
-        "descriptors: " + _more(before.kinds, after.kinds, 1, 1),
+        "mapped, MB: " + _format_increases(before.mapped, after.mapped, MB, 0.05),
+        "descriptors: " + _format_increases(before.kinds, after.kinds, 1, 1),
     ]
     if before.census and after.census:
         old, new = before.census, after.census
         lines += [
-            "objects: " + _more(Counter(old["objects"]), Counter(new["objects"]), 1, 20),
+            "objects: " + _format_increases(Counter(old["objects"]), Counter(new["objects"]), 1, 20),
             f"Python blocks: {old['blocks']} → {new['blocks']}; glibc: {old['malloc']} → {new['malloc']}",
             f"threads: {old['threads']} → {new['threads']}",
         ]
     if before.trace and after.trace:
-        for each in after.trace.compare_to(before.trace, "traceback")[:MOST]:
+        for each in after.trace.compare_to(before.trace, "traceback")[:MAX_LISTED]:
             lines += [f"{each.size_diff / 1000:+.0f} kB in {each.count_diff:+d}", *each.traceback.format()]
     return lines
 
@@ -77,7 +77,7 @@ def _state(pid: int, folder: Path, *, asked: bool) -> State:
     return state
 
 
-def _answers(pid: int) -> bool:
+def _handles_census_signal(pid: int) -> bool:
     """Return whether the process has a handler for the census signal, which would otherwise kill it."""
     mask = re.search(r"^SigCgt:\s+([0-9a-f]+)", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
     return mask is not None and bool(int(mask[1], 16) >> (SIGNAL - 1) & 1)
@@ -104,7 +104,7 @@ def _kinds(pid: int) -> Counter[str]:
     return Counter(target.partition(":[")[0] for target in descriptors(pid))
 
 
-def _more(before: Counter[str], after: Counter[str], unit: float, least: float) -> str:
+def _format_increases(before: Counter[str], after: Counter[str], unit: float, least: float) -> str:
     by = {name: (after[name] - before[name]) / unit for name in after}
-    most = sorted(by.items(), key=lambda pair: -pair[1])[:MOST]
+    most = sorted(by.items(), key=lambda pair: -pair[1])[:MAX_LISTED]
     return ", ".join(f"{name} {more:+.4g}" for name, more in most if more >= least) or "no growth"

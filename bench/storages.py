@@ -17,12 +17,12 @@ from functools import partial
 from typing import IO
 
 import bench.disk  # noqa: F401
-from bench.compare import LINES, RATIOS, ratio, rounds_of, summary
-from bench.house import House, house
+from bench.backup_methods import Run, pgbr, timed
+from bench.compare import LINES, RATIOS, ratio, run_rounds, summary
+from bench.installation import Installation, house
 from bench.memory import LIMIT, back_up, measure
 from bench.processes import MB, own_processes
 from bench.report import Section, add_json_option, at_most, conclude
-from bench.ways import Run, pgbr, timed
 from jobs.models import Storage
 from jobs.models.storage import StorageKind
 from jobs.secrets import encrypt
@@ -39,7 +39,7 @@ BARE_NAME = "bare.dump"
 Target = tuple[Storage, Callable[[], Run]]  # a storage, and a timed plain upload to its server
 
 
-def dump_into(place: House, upload: Callable[[IO[bytes]], int]) -> Run:
+def dump_into(place: Installation, upload: Callable[[IO[bytes]], int]) -> Run:
     """Time pg_dump piped into `upload`, which returns the number of bytes stored."""
 
     def work() -> int:
@@ -55,7 +55,7 @@ def dump_into(place: House, upload: Callable[[IO[bytes]], int]) -> Run:
 
 
 @contextmanager
-def azure(place: House) -> Iterator[Target]:
+def azure(place: Installation) -> Iterator[Target]:
     """The baseline is the library's own `upload_blob`, with as many threads as pgbr uses."""
     server = azurite.shared()
     storage = Storage.objects.create(name="azure", **server.columns())
@@ -74,7 +74,7 @@ def azure(place: House) -> Iterator[Target]:
 
 
 @contextmanager
-def sftp(place: House) -> Iterator[Target]:
+def sftp(place: Installation) -> Iterator[Target]:
     """The baseline is `ssh cat`, because the `sftp` program cannot read a pipe. Both sync the file."""
     with running_sshd() as server:
         storage = Storage.objects.create(
@@ -122,7 +122,7 @@ def main() -> None:
                 growths.append(measure(place, ours, partial(back_up, place, storage, FLAGS)))
                 with place.worker() as worker:
                     backup = partial(pgbr, place, storage, own_processes(worker.pid), FLAGS)
-                    found = rounds_of({baseline: bare, ours: backup}, given.rounds)
+                    found = run_rounds({baseline: bare, ours: backup}, given.rounds)
             if found.keys() != {baseline, ours}:
                 raise SystemExit(f"The comparison for {label} failed.")
             lines += [summary(way, runs) for way, runs in found.items()]

@@ -49,6 +49,7 @@ SUITE = (
         "Schedules",
         quick=("--cases", "distinct expressions, three workers", "a year of missed runs"),
     ),
+    Bench("history", "bench.history", "Expired runs", full=("--rounds", "15")),
     Bench("archive", "bench.archive", "Large archives", full=("--tables", "300000")),
     Bench("live", "bench.live", "Live updates", quick=("--clients", "50", "500", "--events", "20")),
     Bench("api", "bench.api", "Waiting API clients", full=("--rounds", "15")),

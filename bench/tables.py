@@ -12,7 +12,7 @@ from functools import partial
 
 import bench.disk  # noqa: F401
 from bench import data
-from bench.house import house
+from bench.installation import house
 from bench.methods import COMPARISONS, DEFAULTS, GROWTH, Comparison, Subject, add_options
 from bench.processes import own_processes
 from bench.report import Section, conclude

@@ -18,7 +18,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from bench.house import TIMINGS  # Sets up Django for the imports below.
+from bench.installation import TIMINGS  # Sets up Django for the imports below.
 
 # isort: split
 
@@ -27,7 +27,7 @@ from django.core.management import call_command
 from django.db.models import Max, Min
 from django.db.models.functions import Now
 
-from bench.processes import at_rest, own_processes, watched
+from bench.processes import own_processes, stable_memory, watched
 from bench.report import Section, add_json_option, at_most, conclude
 from jobs.models import Database, QueuedJob, WorkerProcess
 from schedules.models import Schedule
@@ -36,13 +36,13 @@ from tests.workers import RunningWorker
 
 GROWTH_LIMIT = 60.0  # MB, for all processes of a worker together.
 # The maximum seconds between heartbeats, which are due every 15. This is a third of the heartbeat timeout.
-LATEST = 30.0
+MAX_HEARTBEAT_GAP = 30.0
 ZONES = ("UTC", "Europe/Berlin", "America/New_York", "Asia/Kolkata", "Australia/Lord_Howe")
 BATCH = 1000
 
 
 @dataclass(frozen=True)
-class Ticked:
+class CaseResult:
     """The results of one case.
 
     `seconds` is the time from the first job to the last, including the pauses between ticks. `growth` is the
@@ -57,7 +57,7 @@ class Ticked:
     longest_gap: float
 
 
-class Pulse:
+class HeartbeatTracker:
     """A tracker of the longest gap between two heartbeats of any one upkeep process."""
 
     def __init__(self) -> None:
@@ -98,13 +98,13 @@ CASES: Mapping[str, tuple[Any, timedelta, int]] = {
 }
 
 
-def measure(database: Database, name: str, count: int) -> Ticked:
+def measure(database: Database, name: str, count: int) -> CaseResult:
     timing, missed_for, number = CASES[name]
     _schedules(database, count, timing)
     with workers(number) as running:
         pids = [own_processes(worker.pid) for worker in running]
-        idle = [at_rest(of_one).total for of_one in pids]
-        pulse = Pulse()
+        idle = [stable_memory(of_one).total for of_one in pids]
+        pulse = HeartbeatTracker()
         until(lambda: pulse.look() >= number, "every worker has sent a heartbeat", seconds=60)
         with ExitStack() as stack:
             watches = [stack.enter_context(watched(of_one)) for of_one in pids]
@@ -114,7 +114,7 @@ def measure(database: Database, name: str, count: int) -> Ticked:
             seen = pulse.beats
             until(lambda: pulse.look() >= seen + number, "the workers send another heartbeat", seconds=60)
     growth = max(watch.highest.total - before for watch, before in zip(watches, idle, strict=True))
-    return Ticked(
+    return CaseResult(
         schedules=name,
         workers=number,
         seconds=round((times["last"] - times["first"]).total_seconds(), 1),
@@ -179,7 +179,10 @@ def main() -> None:
     what = f"{given.schedules:,} simultaneously due schedules"
     aims = [
         at_most(
-            f"{what}: longest gap between heartbeats", max(one.longest_gap for one in found), LATEST, " s"
+            f"{what}: longest gap between heartbeats",
+            max(one.longest_gap for one in found),
+            MAX_HEARTBEAT_GAP,
+            " s",
         ),
         at_most(f"{what}: growth", max(one.growth for one in found), GROWTH_LIMIT, " MB"),
     ]

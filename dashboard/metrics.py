@@ -10,7 +10,7 @@ backups count only if the database has no full one.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -26,15 +26,18 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from dashboard import queries
-from jobs.admin.common.summary import drilled_backups, finished_backups, good_backups
-from jobs.health.problems import is_usable, worker_states
+from jobs.catalog.backup_queries import drilled_backups, finished_backups, good_backups
+from jobs.catalog.directory_reports import reporting_workers, reports_of
+from jobs.catalog.disk_space import last_space
+from jobs.health.problem_kinds import PITR_KINDS
+from jobs.health.problems import Problem, Scope, find_problems, is_usable
+from jobs.health.storage_forecast import sas_expiry_of
 from jobs.models import (
     BackupJob,
     Database,
     NotificationTarget,
     PitrServer,
     QueuedJob,
-    Storage,
     TimelineLine,
     UsageSample,
 )
@@ -44,7 +47,6 @@ from jobs.models.queue import IN_QUEUE, UNCHECKED, QueueStatus
 from jobs.models.scope_queries import has_data, is_full, preferred_value
 from jobs.models.worker import UPKEEP
 from jobs.notifications.channel_settings import with_last_error
-from jobs.pitr.problems import Kind, problems_of
 from jobs.pitr.windows import usable_bases, windows_of
 from pgbr.version import fingerprint
 from schedules.health import health_by_schedule, lagging_copies
@@ -268,7 +270,7 @@ def _schedule_metrics() -> Iterable[Metric]:
     return gauges
 
 
-def _storage_metrics() -> Iterable[Metric]:
+def _storage_metrics(scope: Scope) -> Iterable[Metric]:
     """Return the storage metrics, using four queries."""
     gauges = Gauges(
         ["storage", "owner"],
@@ -277,16 +279,34 @@ def _storage_metrics() -> Iterable[Metric]:
         storage_used_bytes="Total size of the stored backups, sampled every few minutes.",
         storage_copies="Number of stored backup files, sampled every few minutes.",
         storage_copies_lagging="Copies that failed or are missing 15 minutes after their backup started.",
+        storage_free_bytes="Free space on a local storage's disk, as a worker measured it.",
+        storage_size_bytes="Total size of a local storage's disk.",
+        storage_needed_bytes="Free space that the next backups to a local storage's disk need.",
+        storage_space_low="1 if a local storage is running out of space, otherwise 0.",
+        storage_directory_wrong="1 if a worker does not see a local storage's directory, otherwise 0.",
+        storage_sas_expiry_timestamp_seconds="Time at which an Azure storage's SAS token expires.",
     )
     used = _usage_by_storage()
     late = dict(lagging_copies().order_by().values_list("storage_id").annotate(number=Count("*")))
-    everything = list(Storage.objects.select_related("user").order_by("name", "user_id"))
-    default = queries.pick_default_storage(everything)
-    for storage in everything:
+    default = queries.pick_default_storage(scope.all_storages)
+    workers = reporting_workers()
+    for storage in scope.all_storages:
         usable = is_usable(storage) if default else None
         stored, copies = used.get(storage.pk, (0, 0))
+        labels = [storage.name, storage.user.username if storage.user else ""]
+        if (space := last_space(storage)) and space.is_current:
+            gauges.add(
+                labels,
+                storage_free_bytes=space.free,
+                storage_size_bytes=space.total,
+                storage_needed_bytes=space.needed,
+                storage_space_low=space.is_low,
+            )
+        errors = [error for _, error in reports_of(storage, workers)]
         gauges.add(
-            [storage.name, storage.user.username if storage.user else ""],
+            labels,
+            storage_directory_wrong=any(errors) if errors else None,
+            storage_sas_expiry_timestamp_seconds=sas_expiry_of(storage),
             storage_usable=usable,
             storage_tested_timestamp_seconds=storage.tested_at,
             storage_used_bytes=stored,
@@ -305,11 +325,10 @@ def _usage_by_storage() -> dict[UUID, tuple[int, int]]:
     return {pk: (stored, number) for pk, stored, number in rows.annotate(Sum("bytes"), Sum("copies"))}
 
 
-def _worker_metrics() -> Iterable[Metric]:
-    """Return the worker metrics, using one query."""
+def _worker_metrics(scope: Scope) -> Iterable[Metric]:
     alive = Gauges(["role"], workers="Live worker processes, by queue. The upkeep role runs schedules.")
     slots = Gauges(["queue"], worker_slots="Number of jobs that the live workers can run concurrently.")
-    working = [process for process in worker_states() if process.is_live]
+    working = [process for process in scope.workers if process.is_live]
     counted = Counter(process.role for process in working)
     for role in (*settings.PROCESSORS, UPKEEP):
         alive.add([role], workers=counted[role])
@@ -318,7 +337,14 @@ def _worker_metrics() -> Iterable[Metric]:
     return [*alive, *slots]
 
 
-def _pitr_metrics() -> Iterable[Metric]:
+def _problem_metrics(found: Iterable[Problem]) -> Iterable[Metric]:
+    gauges = Gauges(["kind", "level"], problems="Number of current problems. Absent if there are none.")
+    for kind, number in Counter(problem.kind for problem in found).items():
+        gauges.add([kind.key, kind.label.lower()], problems=number)
+    return gauges
+
+
+def _pitr_metrics(found: Sequence[Problem]) -> Iterable[Metric]:
     """Return the metrics of point-in-time recovery, using one query if no server has it."""
     gauges = Gauges(
         ["server"],
@@ -354,9 +380,9 @@ def _pitr_metrics() -> Iterable[Metric]:
                 pitr_lag_bytes=server.lag_bytes,
                 pitr_retained_bytes=server.retained_bytes,
             )
-        found = {problem.kind for problem in problems_of(server)}
-        for kind in Kind:
-            problems.add([server.name, kind.value], pitr_problem=kind in found)
+        present = {problem.kind for problem in found if problem.name == server.name}
+        for name, kind in PITR_KINDS.items():
+            problems.add([server.name, name.value], pitr_problem=kind in present)
     return [*gauges, *problems]
 
 
@@ -365,15 +391,18 @@ def collect_metrics() -> Iterator[Metric]:
     build = Gauges(["code"], build_info="Always 1. The label identifies the running build.")
     build.add([fingerprint()], build_info=1)
     yield from build
+    scope = Scope()
+    found = find_problems(scope)
+    yield from _problem_metrics(found)
     yield from _database_metrics()
     yield from _schedule_metrics()
     yield from _queue_metrics()
     yield from _last_day_metrics()
     yield from _requeue_metrics()
-    yield from _worker_metrics()
-    yield from _storage_metrics()
+    yield from _worker_metrics(scope)
+    yield from _storage_metrics(scope)
     yield from _notification_metrics()
-    yield from _pitr_metrics()
+    yield from _pitr_metrics(found)
 
 
 def render_metrics() -> bytes:

@@ -51,6 +51,7 @@ SECTIONS: dict[Page, tuple[Page, ...]] = {
     Page("Jobs", "job-list", related=("start-restore", "admin:jobs_queuedjob_change")): (
         _model_list("Restores", "jobs_restorejob"),
         _model_list("Migrations", "jobs_migrationjob"),
+        Page("Report", "report"),
     ),
     _model_list("Activity", "jobs_activityevent"): (),
     Page("Settings", "settings"): (

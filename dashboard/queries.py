@@ -5,15 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from django.conf import settings
-from django.contrib.auth.models import User
-from django.db.models import QuerySet
 
-from jobs.catalog.storages import usable_storages
 from jobs.health.problems import WorkerState
 from jobs.host.identity import home_name
 from jobs.models import Storage
 from jobs.models.storage import Origin
-from jobs.roles import is_backup_only, is_database_limited, sees_all_users
 
 
 def workers_per_queue(found: Iterable[WorkerState]) -> dict[str, dict[str, int]]:
@@ -34,10 +30,3 @@ def pick_default_storage(storages: Iterable[Storage]) -> Storage | None:
     local = (storage for storage in storages if storage.home in ("", home_name()))
     origins = {storage.origin: storage for storage in local}
     return origins.get(Origin.ENVIRONMENT) or origins.get(Origin.BUILT_IN)
-
-
-def visible_storages(user: User | None) -> QuerySet[Storage]:
-    """Return the storages the user may use, or all for a superuser or a monitoring token (None)."""
-    if user is not None and (is_database_limited(user) or is_backup_only(user)):
-        return Storage.objects.none()
-    return Storage.objects.all() if user is None or sees_all_users(user) else usable_storages(user)

@@ -7,6 +7,7 @@ from dashboard.accounts.sso import views as sso
 from dashboard.teams import views as teams
 from dashboard.teams.move_page import move_database
 from dashboard.views import downloads, events, health, home, job_list, job_summary, settings, uploads, wipe
+from dashboard.views.report import report_page
 
 guarded = admin.site.admin_view
 
@@ -34,6 +35,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("databases/<uuid:database_id>/days/", home.backups_of_day, name="days"),
     path("databases/<uuid:database_id>/days/<str:day>/", home.backups_of_day, name="day"),
     path("admin/jobs/all/", guarded(job_list.job_list), name="job-list"),
+    path("admin/jobs/report/", guarded(report_page), name="report"),
     path("admin/jobs/restore/", guarded(job_list.start_restore), name="start-restore"),
     path("admin/pitr/", include("dashboard.pitr.urls")),
     path("admin/settings/", guarded(settings.settings_page), name="settings"),

@@ -12,7 +12,6 @@ from django.contrib.auth.models import User
 from django.db import models
 
 from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, RestoreJob
-from jobs.models.history import DRILL
 from jobs.roles import person_of
 
 MAX_VALUE_LENGTH = 200  # Characters kept of a field's old and new values.
@@ -129,13 +128,6 @@ def object_type_of(model: models.Model | type[models.Model]) -> str:
     """Return the `object_type` that audit log entries store for a model."""
     name = str(model._meta.verbose_name)
     return STORED_TYPES.get(name, name)
-
-
-def kind_of(subject: models.Model) -> str:
-    """Return the kind of an object in a word, such as "backup", "restore" or "drill"."""
-    if isinstance(subject, RestoreJob) and subject.is_drill:
-        return DRILL
-    return str(subject._meta.verbose_name)
 
 
 def payload_name(queue: str, payload: Any) -> str:

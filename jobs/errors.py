@@ -9,6 +9,14 @@ class NotFound(ServiceError):
     """The object does not exist or belongs to another user. The two cases look the same."""
 
 
+class AmbiguousName(NotFound):
+    """Several users have an object of this name. `problem` is the message without its advice."""
+
+    def __init__(self, problem: str, advice: str) -> None:
+        super().__init__(f"{problem} {advice}")
+        self.problem = problem
+
+
 class Forbidden(ServiceError):
     """The user may see the object, but their role does not permit the action."""
 

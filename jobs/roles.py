@@ -18,6 +18,7 @@ from django.db import models
 from django.db.models import Q
 
 from jobs.errors import Forbidden, NotFound
+from jobs.kinds import PITR_KEY
 from jobs.models.api import ApiToken, TokenRole
 from jobs.models.base import Queue
 from jobs.models.history import BASE_BACKUPS
@@ -64,13 +65,14 @@ DATABASE_COLUMNS = {
     "jobs.RestoreJob": ("database_id",),
     "jobs.MigrationJob": ("source_database_id", "target_database_id"),
     "schedules.Schedule": ("database_id",),
+    "schedules.SkippedSlot": ("database_id",),
 }
 # By model label: the only rows that a token with the backup role can see.
 BACKUP_ROLE_ROWS = {"jobs.Database": Q(), "jobs.BackupJob": Q(), "jobs.QueuedJob": Q(queue=Queue.BACKUP)}
 # By model label: the jobs of PITR, which exposes a whole server. Owning one is not enough to see it.
 SUPERUSER_ROWS = {
     "jobs.BackupJob": BASE_BACKUPS,
-    "jobs.QueuedJob": Q(payload__has_key="pitr_server_id"),
+    "jobs.QueuedJob": Q(payload__has_key=PITR_KEY),
     "jobs.RestoreJob": Q(recovery__isnull=False),
 }
 

@@ -12,9 +12,10 @@ from django.contrib.auth.models import User
 from jobs.audit import record_action
 from jobs.backup.enqueue import backup_at_once, enqueue_backup, plan_backup
 from jobs.catalog.storages import usable_storages
-from jobs.databases.registration import check_connection, register, set_connection
+from jobs.databases.conninfo import set_connection
+from jobs.databases.registration import check_connection, register
 from jobs.drill.enqueue import enqueue_drill
-from jobs.errors import Forbidden, NotFound, ServiceError
+from jobs.errors import AmbiguousName, Forbidden, NotFound, ServiceError
 from jobs.history.cancel import cancel_job
 from jobs.history.rerun import rerun_job
 from jobs.migrate.check import check_migration
@@ -64,8 +65,8 @@ def find_database(user: User, name: str) -> Database:
     if found is None and sees_all_users(user):
         candidates = list(named[:2])
         if len(candidates) > 1:
-            raise NotFound(
-                f"Several users have a database named {name!r}. Choose the owner with --user or --team."
+            raise AmbiguousName(
+                f"Several users have a database named {name!r}.", "Choose the owner with --user or --team."
             )
         found = candidates[0] if candidates else None
     if found is None and token_of(user) is None:  # A personal token must learn nothing of a team's objects.

@@ -13,7 +13,7 @@ from django.db.models import ProtectedError, QuerySet
 from django.db.models.functions import Now
 
 from jobs.audit import describe_changes, record_event
-from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound
+from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound, ServiceError
 from jobs.models import ApiToken
 from jobs.models.team import ACCOUNT_PREFIX, MemberRole, Membership, Team
 from jobs.roles import (
@@ -28,11 +28,12 @@ from jobs.roles import (
     team_of,
     token_of,
 )
+from pgbr.invocation import command
 
 __all__ = [
-    "acting_in", "create", "delete", "find", "find_person", "is_team_account", "may_manage", "members",
-    "people", "person_of", "remove_member", "rename", "require_admin", "role_in", "set_member", "team_of",
-    "teams_needing", "visible_teams",
+    "acting_in", "acting_user", "create", "delete", "find", "find_person", "is_team_account", "may_manage",
+    "members", "people", "person_of", "remove_member", "rename", "require_admin", "role_in", "set_member",
+    "team_of", "teams_needing", "visible_teams",
 ]  # fmt: skip
 
 MAX_NAME_LENGTH = 100
@@ -62,6 +63,28 @@ def find_person(username: str) -> User:
     if found is None:
         raise NotFound(f"There is no user named {name!r}. A superuser can add one under Settings > Users.")
     return found
+
+
+def acting_user(name: str | None, team: str | None = None) -> User:
+    """Return the user on whose behalf a command runs: the one called `name`, or the first superuser.
+
+    That is the oldest active one, so that adding another does not change what scripts do. With `team`, return
+    that team's account with the user's role in it. Raise `NotFound`, `Forbidden` or `ServiceError`.
+    """
+    if team is not None:  # An empty name, as from an unset variable, must not widen the command's reach.
+        person = acting_user(name)
+        return acting_in(person, find(team, by=person))
+    if name:
+        found = people().filter(username=name).first()
+        if found is None:
+            hint = " To act in a team, use --team." if name.startswith(ACCOUNT_PREFIX) else ""
+            raise NotFound(f"There is no user named {name!r}.{hint}")
+        return found
+    if first := User.objects.filter(is_superuser=True, is_active=True).order_by("pk").first():
+        return first
+    raise ServiceError(
+        f"There is no superuser yet. Create one with `{command('login_link')}`, or pass --user."
+    )
 
 
 def members(team: Team) -> QuerySet[Membership]:

@@ -12,7 +12,7 @@ import ipaddress
 import os
 import re
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 from urllib.parse import unquote, urlsplit
@@ -34,6 +34,12 @@ EMAIL_URL_FORMAT = (
 )
 # Maps a URL scheme to (default port, use STARTTLS, use implicit TLS).
 SMTP_SCHEMES = {"smtp": (25, False, False), "smtp+tls": (587, True, False), "smtp+ssl": (465, False, True)}
+# The names of syslog and other logging libraries, and Python's numbers.
+LOG_LEVEL_ALIASES = {
+    "trace": "debug", "verbose": "debug", "notice": "info", "information": "info", "warn": "warning",
+    "err": "error", "crit": "critical", "fatal": "critical",
+    "10": "debug", "20": "info", "30": "warning", "40": "error", "50": "critical",
+}  # fmt: skip
 # Maps each variable from a .env line that earlier versions skipped to (its location, the value they used).
 NEWLY_READ: dict[str, tuple[str, str]] = {}
 USE_ANYWAY = "To apply it, write it as NAME=value without spaces, in UTF-8 without a byte order mark"
@@ -158,11 +164,21 @@ def boolean(name: str, default: bool = False) -> bool:
 
 
 @_or_ignore_line()
-def choice(name: str, default: str, choices: Sequence[str]) -> str:
+def choice(name: str, default: str, choices: Sequence[str], aliases: Mapping[str, str] | None = None) -> str:
+    """Return one of `choices`, given in any case. `aliases` maps other accepted spellings to choices."""
     given = text(name, default).lower()
+    given = (aliases or {}).get(given, given)
     if given not in choices:
         raise ImproperlyConfigured(f"{name}={given!r} must be one of {', '.join(choices)}.")
     return given
+
+
+def log_level() -> str:
+    return choice("LOG_LEVEL", "info", ["debug", "info", "warning", "error", "critical"], LOG_LEVEL_ALIASES)
+
+
+def log_format() -> str:
+    return choice("LOG_FORMAT", "text", ["text", "json"], {"plain": "text", "console": "text"})
 
 
 def _parse_number(

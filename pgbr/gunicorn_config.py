@@ -11,7 +11,7 @@ LISTEN connection and event counter.
 
 from typing import Any
 
-from pgbr import web_sizing
+from pgbr import env, web_sizing
 
 bind = "127.0.0.1:8000"
 worker_class = "dashboard.server.worker.Worker"
@@ -22,10 +22,14 @@ timeout = 60
 graceful_timeout = 20
 control_socket_disable = True  # pgbr does not use the control socket.
 wsgi_app = "pgbr.wsgi:application"
+logger_class = "pgbr.gunicorn_logger.Logger"
+# At debug level, Gunicorn prints its whole configuration, including the values of --env.
+loglevel = "info" if env.log_level() == "debug" else env.log_level()
+env.log_format()  # Report an invalid value here, where Gunicorn shows no traceback.
 
 
 def on_starting(_: Any) -> None:
-    from pgbr import allocator, env
+    from pgbr import allocator
     from pgbr.embedded import server
 
     allocator.limit_malloc_arenas()

@@ -23,6 +23,7 @@ GROUPS = {
         "delete_storage": "Remove an unused storage from pgbr",
         "encrypt_storage": "Encrypt new backups in a storage, or generate a key",
         "import_storage": "Import existing backups from a storage",
+        "declare_lost": "Stop using a lost storage or host, or reverse that",
         "abandon_deletions": "Abandon the pending deletions of a lost storage",
     },
     "Backup and restore": {
@@ -76,6 +77,7 @@ GROUPS = {
         "wait_job": "Wait for a job and print its result",
         "cancel_job": "Cancel a queued or running job",
         "rerun_job": "Run a job again",
+        "report": "Report the backups and drills of a period",
     },
     "Users": {
         "login_link": "Print a one-time link that sets a password and logs in",

@@ -1,31 +1,63 @@
-"""Log formatting with one line per event.
+"""Log formatting with one line per event, as text or as JSON.
 
-A line has the time, level, logger and message, followed by job=, queue=, attempt= and worker= if known. Line
-breaks and other control characters are escaped and traceback lines are indented, so untrusted input cannot
-forge a log line.
+A text line has the time, level, logger and message, followed by the known `FIELDS` as name=value. Line breaks
+and other control characters are escaped and traceback lines are indented, so untrusted input cannot forge a
+log line. This module does not import Django, because the launcher and the installer of programs use it.
 """
 
 from __future__ import annotations
 
+import json
 import logging
+import os
+import re
+import sys
+import threading
+from datetime import UTC, datetime
 from typing import Any
 
-FIELDS = ("job", "queue", "attempt", "worker")
+FIELDS = (
+    "job", "queue", "attempt", "worker", "kind", "database", "source", "target", "schedule", "schedule_id",
+    "size", "duration",
+)  # fmt: skip
+OWN_LOGGERS = ("pgbr", "jobs", "schedules", "dashboard")
+# Django, Gunicorn and HTTP libraries log URLs without knowing that they can hold credentials.
+_URL_SECRETS = re.compile(
+    r"""(/login/[\w-]+/)[\w-]{20,}
+      | (://[^\s/:@]*:)[^\s/]+(?=@)
+      | ([?&](?:code|state|sig|[\w-]{0,20}(?:token|signature|credential|password))=)[^\s&"']+""",
+    re.VERBOSE | re.IGNORECASE,
+)
+_NEEDS_QUOTES = re.compile(r'[\s"=\\]|^$')
+
+log = logging.getLogger(__name__)
 
 
 class KeyValueFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
-        record.message = record.getMessage()
+        record.message = _mask_urls(record.getMessage())
         record.asctime = self.formatTime(record, self.datefmt)
-        line = escape_controls(self.formatMessage(record))
-        known = [(name, getattr(record, name, None)) for name in FIELDS]
-        line += "".join(
-            f" {name}={escape_controls(str(value))}" for name, value in known if value is not None
-        )
-        if record.exc_info and record.exc_info[0] is not None:
-            traceback = self.formatException(record.exc_info)
-            line += "".join(f"\n    {escape_controls(part)}" for part in traceback.split("\n"))
-        return line
+        line = self.formatMessage(record)
+        line += "".join(f" {name}={_quote(str(value))}" for name, value in _fields(record).items())
+        traceback = _traceback(self, record)
+        return "\n    ".join(map(escape_controls, [line, *(traceback.split("\n") if traceback else ())]))
+
+
+class JsonFormatter(logging.Formatter):
+    """Formats a record as one JSON object in ASCII, so that no character can be taken for a line break."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        entry = {
+            "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
+            "level": record.levelname,
+            "logger": record.name,
+            "message": _mask_urls(record.getMessage()),
+            "pid": record.process,
+            **_fields(record),
+        }
+        if traceback := _traceback(self, record):
+            entry["traceback"] = traceback
+        return json.dumps({name: _json_value(value) for name, value in entry.items()})
 
 
 def escape_controls(text: str) -> str:
@@ -33,17 +65,85 @@ def escape_controls(text: str) -> str:
     return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in text)
 
 
-LOGGING: dict[str, Any] = {
-    "version": 1,
-    "disable_existing_loggers": False,
-    "formatters": {
-        "lines": {
-            "()": "pgbr.logs.KeyValueFormatter",
-            "format": "%(asctime)s %(levelname)s %(name)s %(message)s",
-            "datefmt": "%Y-%m-%dT%H:%M:%S%z",
-        }
-    },
-    "handlers": {"stderr": {"class": "logging.StreamHandler", "formatter": "lines"}},
-    "root": {"handlers": ["stderr"], "level": "WARNING"},
-    "loggers": {name: {"level": "INFO"} for name in ("pgbr", "jobs", "schedules", "dashboard")},
-}
+def _fields(record: logging.LogRecord) -> dict[str, Any]:
+    return {name: value for name in FIELDS if (value := getattr(record, name, None)) is not None}
+
+
+def _traceback(formatter: logging.Formatter, record: logging.LogRecord) -> str:
+    if record.exc_info and record.exc_info[0] is not None:
+        return _mask_urls(formatter.formatException(record.exc_info))
+    return ""
+
+
+def _mask_urls(text: str) -> str:
+    return _URL_SECRETS.sub(lambda found: f"{found[1] or found[2] or found[3]}...", text)
+
+
+def _quote(value: str) -> str:
+    """Quote a field's value if it could be read as several fields."""
+    if not _NEEDS_QUOTES.search(value):
+        return value
+    return '"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+def _json_value(value: object) -> object:
+    """Return a number as it is and anything else as text. Strict parsers reject lone surrogates."""
+    return value if isinstance(value, int | float) else str(value).encode(errors="backslashreplace").decode()
+
+
+def is_json() -> bool:
+    """Return whether LOG_FORMAT asks for JSON. `pgbr.env.log_format` rejects invalid values at startup."""
+    return os.environ.get("LOG_FORMAT", "").strip().lower() == "json"
+
+
+def notice(text: str, level: int = logging.WARNING) -> None:
+    """Print a message for the operator on standard error, as a JSON line if the log is JSON.
+
+    This is for code that also runs without configured logging.
+    """
+    if is_json():
+        text = JsonFormatter().format(logging.LogRecord("pgbr", level, "", 0, text.strip(), None, None))
+    sys.stderr.write(f"{text}\n")
+    sys.stderr.flush()
+
+
+def build_config(level: str = "info", log_format: str = "text") -> dict[str, Any]:
+    """Return the `dictConfig` for a LOG_LEVEL and a LOG_FORMAT.
+
+    Only pgbr's own loggers go below WARNING. The libraries' debug output has keys, signed URLs and SQL.
+    """
+    own = logging.getLevelNamesMapping()[level.upper()]
+    formatter = "json" if log_format == "json" else "lines"
+    return {
+        "version": 1,
+        "disable_existing_loggers": False,
+        "formatters": {
+            "lines": {
+                "()": "pgbr.logs.KeyValueFormatter",
+                "format": "%(asctime)s %(levelname)s %(name)s %(message)s",
+                "datefmt": "%Y-%m-%dT%H:%M:%S%z",
+            },
+            "json": {"()": "pgbr.logs.JsonFormatter"},
+        },
+        "handlers": {"stderr": {"class": "logging.StreamHandler", "formatter": formatter, "level": own}},
+        "root": {"handlers": ["stderr"], "level": max(own, logging.WARNING)},
+        # Naming Django's logger removes its own handler, which would repeat each line as text with DEBUG.
+        "loggers": {name: {"level": own} for name in OWN_LOGGERS} | {"django": {"level": logging.INFO}},
+    }
+
+
+def configure(config: dict[str, Any]) -> None:
+    """Set up logging (Django's LOGGING_CONFIG). A JSON log also gets what Python would print as text."""
+    from logging.config import dictConfig  # It imports much that the launcher does not need.
+
+    dictConfig(config)
+    if is_json():
+        logging.captureWarnings(True)
+        sys.excepthook = lambda _kind, error, _traceback: _log_uncaught(error)
+        sys.unraisablehook = lambda failure: _log_uncaught(failure.exc_value)
+        threading.excepthook = lambda failure: _log_uncaught(failure.exc_value)
+
+
+def _log_uncaught(error: BaseException | None) -> None:
+    if not isinstance(error, SystemExit):
+        log.critical("uncaught exception", exc_info=error)

@@ -6,14 +6,15 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from pgbr import env, keys, oidc, paths, web_sizing
+from pgbr import env, keys, logs, oidc, paths, web_sizing
 from pgbr.embedded import server
-from pgbr.logs import LOGGING as LOGGING
 
 BASE_DIR = paths.ROOT
 PGBR_HOME = env.home()
 PGBR_CONFIG = env.text("PGBR_CONFIG")
 DEBUG = env.boolean("DEBUG")
+LOGGING = logs.build_config(env.log_level(), env.log_format())
+LOGGING_CONFIG = "pgbr.logs.configure"
 
 
 # Metadata database: external or embedded -----------------------------------------------------------
@@ -229,28 +230,21 @@ DRILL_MAX_BYTES = env.integer("DRILL_MAX_BYTES", 100 * 2**30, minimum=2**28)
 TRASH_DAYS = env.integer("TRASH_DAYS", 7, minimum=0, maximum=3650)
 VERIFY_DAYS = env.integer("VERIFY_DAYS", 30, minimum=0, maximum=3650)
 
-# Maps each queue to the dotted path of its processor.
-PROCESSORS = {
-    "backup": "jobs.backup.processor.BackupProcessor",
-    "restore": "jobs.drill.processor.RestoresProcessor",
-    "migration": "jobs.migrate.processor.MigrationProcessor",
-}
-PITR_PROCESSORS = {
-    "backup": "jobs.pitr.base_backup.processor.BaseBackupProcessor",
-    "restore": "jobs.pitr.recovery.drill_processor.PitrRestoresProcessor",
-}
+# Maps each queue to the dotted path of its processor. `jobs.kinds` names the code for each kind of job.
+PROCESSORS = dict.fromkeys(["backup", "restore", "migration"], "jobs.processors.base.KindProcessor")
 # Maintenance tasks, as (dotted path of a function without arguments, thread name, interval in seconds). Tasks
 # with the same thread name share one thread.
 UPKEEP_DUTIES = [
     ("jobs.queue.reap.reap_stale", "fast", HEARTBEAT_SECONDS),
     ("schedules.tick.tick", "fast", TICK_SECONDS),
     ("jobs.catalog.storages.sync_from_settings", "slow", 3600.0),
+    ("jobs.catalog.hosts.record_sightings", "slow", 60.0),
     ("jobs.queue.purge.purge_finished", "slow", 3600.0),
     ("jobs.catalog.copies.sweep_unfinished", "slow", 60.0),
     ("jobs.restore.undo.drop_expired", "slow", 3600.0),
     ("jobs.restore.reconcile.reconcile_finished_jobs", "slow", 300.0),
     ("jobs.restore.reconcile.reconcile_interrupted_undos", "slow", 60.0),
-    ("schedules.copies.plan_missing_copies", "slow", 30.0),
+    ("schedules.copies.plan_missing_copies", "planning", 30.0),
     ("jobs.host.scratch.sweep_orphans", "slow", 60.0),
     ("jobs.catalog.uploads.store.purge_expired", "slow", 300.0),
     ("jobs.catalog.deletion.delete_due", "slow", 60.0),
@@ -259,16 +253,16 @@ UPKEEP_DUTIES = [
     ("jobs.history.wipe.delete_wiped_storages", "slow", 300.0),
     ("schedules.prune.task.prune_due", "slow", 60.0),
     ("jobs.pitr.retention.prune_due", "slow", 60.0),
-    ("schedules.drills.enqueue_due_drills", "slow", 60.0),
-    ("schedules.pitr.fire_due", "slow", 60.0),
+    ("schedules.drills.enqueue_due_drills", "planning", 60.0),
+    ("schedules.pitr.fire_due", "fast", 60.0),
     ("jobs.pitr.connection_changes.reconnect_orphans", "slow", 300.0),
-    ("jobs.worker.registry.report_host_facts", "slow", 30.0),
+    ("jobs.worker.registry.report_host_facts", "disks", 30.0),
+    ("jobs.catalog.disk_space.record_space", "disks", 60.0),
     ("jobs.worker.registry.purge_dead", "slow", 600.0),
     ("dashboard.accounts.sessions.purge_expired", "slow", 3600.0),
     ("dashboard.api.idempotency.purge_expired", "slow", 3600.0),
     ("schedules.pings.purge_old_pings", "slow", 3600.0),
-    ("schedules.tick.purge_old_skips", "slow", 3600.0),
-    ("schedules.tick.repair_next_runs", "slow", 600.0),
+    ("schedules.tick.repair_next_runs", "planning", 600.0),
     ("jobs.catalog.usage.sample_usage", "slow", 600.0),
     ("jobs.catalog.sweep.task.sweep_due", "sweeps", 300.0),
     ("jobs.pitr.teardown.finish_teardowns", "slow", 60.0),
@@ -281,24 +275,30 @@ UPKEEP_DUTIES = [
     ("jobs.notifications.outbox.send_due", "pings", 5.0),
     ("jobs.notifications.outbox.purge_old", "slow", 3600.0),
     ("schedules.auto_discovery.scan_due_servers", "watch", 300.0),
+    ("jobs.catalog.sweep.recheck.recheck_due", "watch", 2 * HEARTBEAT_SECONDS),
 ]
-# Dotted paths of functions that detect ongoing problems to notify users about. Each returns
-# `jobs.notifications.problems.Problem` objects.
-NOTIFIED_TROUBLES = [
-    "jobs.health.problems.worker_problems",
-    "jobs.health.problems.storage_problems",
-    "jobs.health.problems.alarm_problems",
-    "jobs.health.problems.detect_corrupt_copies",
-    "jobs.health.pitr.pitr_problems",
-    "schedules.problems.detect_problems",
+# Dotted paths of the functions that yield `jobs.notifications.problems.Alert` objects for ongoing problems.
+NOTIFIED_TROUBLES = ["jobs.health.problems.current_alerts"]
+# Dotted paths of the functions that detect problems, likely root causes first. See `jobs.health.problems`.
+PROBLEM_DETECTORS = [
+    "jobs.health.detectors.worker_problems",
+    "jobs.health.detectors.storage_problems",
+    "jobs.health.storage_forecast.risk_problems",
+    "jobs.health.lost.loss_problems",
+    "schedules.problems.schedule_problems",
+    "jobs.health.pitr.server_problems",
+    "jobs.health.detectors.anomaly_problems",
+    "jobs.health.detectors.corrupt_copy_problems",
+    "schedules.problems.self_backup_problems",
 ]
 # The dotted path of a function that returns (id, name) pairs for a user's schedules.
 SCHEDULE_CHOICES = "schedules.auto_discovery.template_choices"
+# The dotted path of the function that decides what follows a scheduled backup's transient failure.
+AFTER_TRANSIENT_FAILURE = "schedules.reruns.after_transient_failure"
 # The dotted path of the function with which `migrate` applies PGBR_CONFIG.
 APPLY_CONFIG = "dashboard.config.startup.apply_at_startup"
 # Dotted paths of additional `doctor` checks from outside the jobs app. Each returns findings.
 DOCTOR_CHECKS = [
     "schedules.doctor.check_schedules",
-    "schedules.doctor.check_self_backup",
     "dashboard.accounts.sso.doctor.check_sso",
 ]

@@ -21,7 +21,8 @@ from django.db.models.functions import Now
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases import discovery
 from jobs.databases.conninfo import conninfo_for
-from jobs.databases.discovery import DiscoveredDatabase, Registrar, ServerListing, unique_name
+from jobs.databases.discovery import DiscoveredDatabase, Registrar, ServerListing
+from jobs.databases.editing import unique_name
 from jobs.db.connections import is_outage
 from jobs.db.lease import Lease, take_until_round_ends
 from jobs.db.sql import sanitize_text

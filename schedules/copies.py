@@ -4,7 +4,8 @@ A copy is planned only if that storage's retention policy would keep it. Plannin
 state, so a storage that is added later also receives older backups, and one that was unreachable for a long
 time receives only those still worth keeping. `jobs.catalog.copier` makes the copies.
 
-Unencrypted backups are never planned for an encrypted storage.
+Unencrypted backups are never planned for an encrypted storage. A storage that is declared lost is neither a
+target nor a source.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from django.utils import timezone
 
 from jobs.backup.anomalies import open_alarms
 from jobs.catalog import deletion
+from jobs.catalog.survivors import not_lost
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.history import Status
 from jobs.models.storage import ENCRYPTED, CopyState
@@ -114,8 +116,8 @@ def _count_present() -> Subquery:
 def drop_unwanted_copies() -> None:
     """Drop planned copies that should no longer be made.
 
-    These are copies to a storage that was removed from the schedule, and unencrypted copies to a storage that
-    is now encrypted.
+    These are copies to a storage that was removed from the schedule, unencrypted copies to a storage that
+    is now encrypted, and copies whose target or only source is declared lost.
     """
     schedule = Schedule.objects.filter(id=OuterRef("backup__schedule_id"))
     named = ScheduleStorage.objects.filter(
@@ -124,6 +126,11 @@ def drop_unwanted_copies() -> None:
     _drop_planned(BackupCopy.objects.filter(UNCLAIMED, Exists(schedule), ~Exists(named)))
     encrypted = Storage.objects.exclude(seal_to="")
     _drop_planned(BackupCopy.objects.filter(UNCLAIMED, ~ENCRYPTED, storage__in=encrypted))
+    lost = Storage.objects.filter(lost_at__isnull=False)
+    BackupCopy.objects.filter(UNCLAIMED, storage__in=lost, begun_at=None).delete()
+    sources = BackupCopy.objects.filter(backup_id=OuterRef("backup_id"), state=CopyState.GOOD)
+    stranded = Exists(sources.filter(storage__in=lost)) & ~Exists(sources.filter(not_lost()))
+    _drop_planned(BackupCopy.objects.filter(UNCLAIMED, stranded))
 
 
 def _drop_planned(idle: QuerySet[BackupCopy]) -> None:
@@ -140,7 +147,7 @@ def _incomplete_targets() -> QuerySet[ScheduleStorage]:
     pending = BackupCopy.objects.filter(
         UNCLAIMED, backup__schedule_id=OuterRef("schedule_id"), storage_id=OuterRef("storage_id")
     )
-    return ScheduleStorage.objects.filter(Exists(_missing_for_outer_target()) | Exists(pending))
+    return ScheduleStorage.objects.filter(not_lost(), Exists(_missing_for_outer_target()) | Exists(pending))
 
 
 def _missing_for_outer_target() -> QuerySet[BackupJob]:
@@ -153,7 +160,7 @@ def _backups_without_copy(storage_id: Any) -> QuerySet[BackupJob]:
     copies = BackupCopy.objects.filter(backup_id=OuterRef("pk"))
     return BackupJob.objects.filter(
         ~Exists(copies.filter(storage_id=storage_id)),
-        Exists(copies.filter(state=CopyState.GOOD)),
+        Exists(copies.filter(not_lost(), state=CopyState.GOOD)),
         ENCRYPTED | Exists(Storage.objects.filter(id=storage_id, seal_to="")),
         status=Status.COMPLETED,
         trashed_at=None,

@@ -8,11 +8,11 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
+from jobs.catalog.survivors import has_survivor
 from jobs.drill.enqueue import request_drill
 from jobs.models import BackupJob, QueuedJob, RestoreJob
 from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
-from jobs.models.storage import CopyState
 from jobs.services import ServiceError
 from schedules.models import Schedule
 
@@ -51,7 +51,7 @@ def _enqueue_if_due(schedule_id: UUID) -> bool:
     if not is_drill_due(schedule, new.count(), newest.completed_at):
         return False
     try:
-        job_id = request_drill(newest, by=schedule.user, scheduled=True)
+        job_id = request_drill(newest, by=schedule.user, scheduled=True, schedule_name=schedule.name)
     except ServiceError:  # The backup is being deleted.
         return False
     # The schedule's health keeps showing the last result until the new drill has one.
@@ -68,7 +68,7 @@ def _enqueue_if_due(schedule_id: UUID) -> bool:
 def _backups_since_drill(schedule: Schedule) -> QuerySet[BackupJob]:
     """Return the schedule's good backups that are newer than the last drilled one."""
     own = BackupJob.objects.filter(schedule_id=schedule.id, database_id=schedule.database_id, trashed_at=None)
-    good = own.filter(status=Status.COMPLETED, copies__state=CopyState.GOOD).distinct().only("completed_at")
+    good = own.filter(has_survivor(), status=Status.COMPLETED).only("completed_at")
     return good.filter(completed_at__gt=schedule.drilled_at) if schedule.drilled_at else good
 
 

@@ -5,8 +5,8 @@ processed (no worker is ticking, or the schedule is broken), or its run has been
 worker takes it, or other jobs come first). A running backup is never overdue, however long it takes.
 
 A backup in the trash does not count as the last success, but it does end a series of failures. The same
-applies to a backup that covers less than the schedule's current options, such as a schema-only backup of a
-full schedule.
+applies to a backup with no surviving copy, and to one that covers less than the schedule's current options,
+such as a schema-only backup of a full schedule.
 """
 
 from __future__ import annotations
@@ -20,11 +20,13 @@ from uuid import UUID
 from django.db.models import Case, Count, Exists, OuterRef, Q, QuerySet, Subquery, Value, When
 from django.db.models.functions import Coalesce, JSONObject, Left, Now
 
+from jobs.catalog.survivors import not_lost, only_in, uncounted_storages
 from jobs.models import BackupCopy, BackupJob, QueuedJob, RestoreJob
 from jobs.models.history import Proof, Status
 from jobs.models.queue import QueueStatus
 from jobs.models.scope_queries import has_data, is_full
 from jobs.models.storage import CopyState
+from jobs.queue.job import RERUN_KEY
 from schedules.models import Schedule
 from schedules.tick import MISSED_AFTER
 
@@ -104,9 +106,7 @@ def schedules_with_problems(schedules: QuerySet[Schedule]) -> list[tuple[Schedul
     the last finished run is read.
     """
     lagging = _count_lagging(schedules)
-    pending = QueuedJob.objects.filter(
-        status=QueueStatus.PENDING, schedule_id__isnull=False, created_at__lt=Now() - MAX_QUEUE_WAIT
-    )
+    pending = _queued_too_long().filter(schedule_id__isnull=False)
     overdue = Q(is_past_due=True) | Q(pk__in=pending.values("schedule_id"))
     rows = _annotate_health(schedules).filter(
         Q(broken__gt="")
@@ -117,6 +117,13 @@ def schedules_with_problems(schedules: QuerySet[Schedule]) -> list[tuple[Schedul
         | Q(failed_drill__has_key="id")
     )
     return [(row, _health_from_row(vars(row), lagging.get(row.pk, 0))) for row in rows]
+
+
+def _queued_too_long() -> QuerySet[QueuedJob]:
+    """Return the jobs queued for over MAX_QUEUE_WAIT. A re-run's wait begins when it is due."""
+    cutoff = Now() - MAX_QUEUE_WAIT
+    pending = QueuedJob.objects.filter(status=QueueStatus.PENDING, created_at__lt=cutoff)
+    return pending.exclude(payload__has_key=RERUN_KEY, slot__gte=cutoff)
 
 
 def _health_from_row(row: Mapping[str, Any], copies_lagging: int) -> ScheduleHealth:
@@ -157,7 +164,7 @@ def _annotate_health(schedules: QuerySet[Schedule]) -> QuerySet[Any]:
     ended = BackupJob.objects.filter(schedule_id=OuterRef("id"), completed_at__isnull=False)
     runs = ended.order_by("-completed_at")
     good = runs.filter(status=Status.COMPLETED)
-    untrashed = good.filter(trashed_at__isnull=True)
+    untrashed = good.filter(~only_in(uncounted_storages()), trashed_at__isnull=True)
     queued = QueuedJob.objects.filter(schedule_id=OuterRef("id"))
     pending = queued.filter(status=QueueStatus.PENDING)
     good_since = Coalesce(Subquery(good.values("completed_at")[:1]), _EPOCH)
@@ -175,7 +182,7 @@ def _annotate_health(schedules: QuerySet[Schedule]) -> QuerySet[Any]:
         ),
         is_active=Exists(queued.filter(status=QueueStatus.ACTIVE)),
         is_queued=Exists(pending),
-        queued_too_long=Exists(pending.filter(created_at__lt=Now() - MAX_QUEUE_WAIT)),
+        queued_too_long=Exists(_queued_too_long().filter(schedule_id=OuterRef("id"))),
         is_past_due=Coalesce(Q(next_run_at__lt=Now() - MISSED_AFTER), False),
     )
 
@@ -225,6 +232,7 @@ def lagging_copies() -> QuerySet[BackupCopy]:
     """Return the copies of good backups that have failed or are still missing after MAX_COPY_LAG."""
     return BackupCopy.objects.filter(
         Q(error__isnull=False) | Q(created_at__lt=Now() - MAX_COPY_LAG),
+        not_lost(),
         state__in=[CopyState.WRITING, CopyState.FAILED],
         backup__status=Status.COMPLETED,
         backup__trashed_at__isnull=True,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from django.conf import settings
 from django.core.validators import MinValueValidator
 from django.db import models
 from django.db.models import Q
@@ -50,10 +51,16 @@ class Schedule(Owned, Keeping, Configurable):
         choices=[("allow", "allowed"), ("skip", "skipped")],
         default="allow",
     )
+    rerun_failed = models.PositiveIntegerField(
+        default=0,
+        db_default=0,
+        blank=True,
+        help_text="How often to re-run a backup after a transient failure.",
+    )
     broken = models.TextField(null=True, editable=False, help_text="Why the schedule cannot run.")
 
     keep_failed = models.PositiveIntegerField(
-        null=True, blank=True, help_text="Failed and cancelled runs to keep in the history. Default: all."
+        null=True, blank=True, help_text="Failed and cancelled runs whose logs are kept. Default: all."
     )
     pruned_at = models.DateTimeField(null=True, editable=False, help_text="When retention was last applied.")
     retention_error = models.TextField(null=True, editable=False)
@@ -119,8 +126,8 @@ class Schedule(Owned, Keeping, Configurable):
 class ScheduleStorage(Keeping):
     """A storage that receives a schedule's backups.
 
-    The dump is written to position 0 and copied to the others later. A storage without retention rules of its
-    own uses the schedule's.
+    The dump is written to the first one that works, by position, and copied to the others later. A storage
+    without retention rules of its own uses the schedule's.
     """
 
     schedule = models.ForeignKey(Schedule, on_delete=models.DO_NOTHING)
@@ -140,9 +147,24 @@ class ScheduleStorage(Keeping):
 
 
 class SkippedSlot(models.Model):
-    """A scheduled run that was skipped, with the reason."""
+    """A scheduled run that was skipped, or a series of runs missed during downtime, with the reason.
 
-    schedule = models.ForeignKey(Schedule, on_delete=models.DO_NOTHING)
+    It is permanent history. A trigger copies the owner, database and timing from the schedule, so that the
+    row outlives both the schedule and the database.
+    """
+
+    schedule = models.ForeignKey(Schedule, null=True, on_delete=models.DO_NOTHING)
+    # These have no constraints, whose locks would make the tick wait for a database that is being edited.
+    user = models.ForeignKey(
+        settings.AUTH_USER_MODEL, null=True, on_delete=models.CASCADE, db_constraint=False, related_name="+"
+    )
+    database = models.ForeignKey(
+        Database, null=True, on_delete=models.DO_NOTHING, db_constraint=False, related_name="skips"
+    )
+    database_name = models.CharField(max_length=100, default="", db_default="")
+    cron_expression = models.CharField(max_length=200, default="", db_default="")
+    timezone = models.CharField(max_length=100, default="", db_default="")
+    first_slot = models.DateTimeField(null=True, help_text="All runs from this one to `slot` were missed.")
     slot = models.DateTimeField()
     reason = models.TextField()
     backup = models.ForeignKey(BackupJob, null=True, on_delete=models.SET_NULL, related_name="+")

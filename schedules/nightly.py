@@ -6,7 +6,7 @@ from django.contrib.auth.models import User
 from django.db import transaction
 
 from jobs.catalog.storages import default_storage
-from jobs.databases.discovery import unique_name
+from jobs.databases.editing import unique_name
 from jobs.errors import NotFound
 from jobs.models import Database
 from jobs.roles import Role, require_role, visible_to

@@ -21,6 +21,7 @@ from django.db.models import Q
 from jobs.db.outbox import SKIPPED_SHUTDOWN, Outbox, send_grouped
 from jobs.db.sql import execute, fetch_rows
 from jobs.models import BackupJob
+from jobs.processors.summaries import shorten_error
 from jobs.util import shutdown
 from jobs.util.http import RequestFailed, RequestTimeout, post_text
 from jobs.util.text import format_bytes, format_duration
@@ -207,7 +208,9 @@ def ping_message(kind: str, schedule: Schedule, backup: BackupJob | None) -> str
         return f"Backup of {name} has started."
     if kind == PingKind.FAILURE:
         status = backup.status if backup else "failed"
-        return f"Backup of {name}: {status}. {(backup and backup.error) or ''}".strip()[:MAX_MESSAGE_CHARS]
+        return shorten_error(
+            f"Backup of {name}: {status}. {(backup and backup.error) or ''}".strip(), MAX_MESSAGE_CHARS
+        )
     return f"Backup of {name} completed{_size_and_duration(backup)}."
 
 
@@ -277,7 +280,7 @@ def _lease() -> list[dict[str, Any]]:
 def _build_requests(leased: Sequence[dict[str, Any]]) -> list[PingRequest]:
     """Return the requests for leased pings. A ping whose URL has been removed is marked as failed instead."""
     schedules = Schedule.objects.in_bulk({row["schedule_id"] for row in leased})
-    backups = BackupJob.objects.defer("log", "manifest").in_bulk({row["backup_id"] for row in leased})
+    backups = BackupJob.with_expired.defer("log", "manifest").in_bulk({row["backup_id"] for row in leased})
     requests = []
     for row in leased:
         schedule = schedules.get(row["schedule_id"])

@@ -1,25 +1,39 @@
-"""Detection of schedule problems, based on `schedules.health`.
-
-The Overview, /api/status and doctor present these results in their own words. `detect_problems` presents them
-as notifications.
-"""
+"""Detection of schedule problems, based on `schedules.health`."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime
+from functools import partial
 from uuid import UUID
 
-from jobs.health.problems import last_test_error
+from django.urls import reverse
+from django.utils import timezone
+
+from jobs.health import problem_kinds as kinds
+from jobs.health.problems import Problem, Scope, admin_path, alerts_of, last_test_error
 from jobs.models import Storage
-from jobs.models.notification import EventKind
-from jobs.notifications.message import Message
-from jobs.notifications.problems import Problem
+from jobs.util.text import format_utc
+from pgbr.invocation import command
+from schedules import self_backup
 from schedules.health import MAX_QUEUE_WAIT, ScheduleHealth, schedules_with_problems
 from schedules.models import Schedule, ScheduleStorage
 from schedules.tick import MISSED_AFTER
 
-LOADED_FIELDS = ("name", "user", "database", "enabled", "broken", "retention_error", "next_run_at")
+LOADED_FIELDS = (
+    "name",
+    "user",
+    "database",
+    "enabled",
+    "broken",
+    "retention_error",
+    "next_run_at",
+    "last_slot",
+)
+CHECK_QUEUE_ADVICE = (
+    f"Check that a worker is running (`{command('runworker')}`) and inspect the queue "
+    f"(`{command('list_jobs')}`)."
+)
 
 
 def blocking_error(schedule: Schedule) -> str | None:
@@ -62,37 +76,65 @@ def unusable_storages() -> dict[UUID, list[Storage]]:
     return found
 
 
-def detect_problems() -> Iterator[Problem]:
-    """Yield a problem to notify about for each broken or overdue schedule, and for late copies.
+def unhealthy_schedules(scope: Scope) -> list[tuple[Schedule, ScheduleHealth]]:
+    """Return the schedules that have problems, each with its health. Uses two queries."""
+    rows = scope.visible(Schedule.objects.select_related("database")).order_by("name")
+    return schedules_with_problems(rows.only(*LOADED_FIELDS, "database__name"))
 
-    This covers all users. Notifications of failed runs come from the job history instead.
+
+def schedule_problems(scope: Scope) -> Iterator[Problem]:
+    for schedule, health in scope.load(unhealthy_schedules):
+        yield from problems_of(schedule, health)
+
+
+detect_problems = partial(alerts_of, "schedules.problems.schedule_problems")  # A released name.
+
+
+def problems_of(schedule: Schedule, health: ScheduleHealth) -> Iterator[Problem]:
+    """Yield the problems of one schedule. Failed runs and drills are notified from the job history."""
+    database, about = schedule.database.name, (schedule.pk, schedule.database_id)
+    problem = partial(
+        Problem, name=schedule.name, url=admin_path("schedules/schedule", schedule.pk), key=str(schedule.pk),
+        facts={"database": database, "schedule": schedule.name}, user_id=schedule.user_id, about=about,
+    )  # fmt: skip
+    if error := blocking_error(schedule):
+        yield problem(kinds.SCHEDULE_BROKEN, detail=error)
+    elif health.overdue:
+        due = overdue_since(schedule, timezone.now())
+        detail = "The run has been queued for over an hour."
+        if due and health.last_status != "pending":
+            detail = f"The run was due at {format_utc(due)} and has not started."
+        yield problem(kinds.SCHEDULE_OVERDUE, detail=detail, since=due, doctor_advice=CHECK_QUEUE_ADVICE)
+    if schedule.enabled and health.failures:
+        detail = (
+            "Its last run failed." if health.failures == 1 else f"{health.failures} runs failed in a row."
+        )
+        remedy = f"Check the log of the last run, then back up {database!r} again."
+        yield problem(kinds.SCHEDULE_FAILING, detail=detail, since=health.last_success, doctor_advice=remedy)
+    if schedule.enabled and (drill := health.failed_drill):
+        remedy = "Fix the cause, run the schedule again and drill the new backup."
+        if drill.backup_id and not drill.backup_failed:
+            remedy = f"Fix the cause, then run `{command('drill')} {drill.backup_id}`."
+        yield problem(
+            kinds.SCHEDULE_DRILL_FAILED, url=admin_path("jobs/restorejob", drill.id), since=drill.at,
+            detail=f"The last {drill.label}: {drill.error}", doctor_advice=remedy,
+            about=(*about, drill.backup_id) if drill.backup_id else about,
+        )  # fmt: skip
+    if number := health.copies_lagging:
+        detail = "1 copy is affected." if number == 1 else f"{number} copies are affected."
+        yield problem(kinds.COPIES_LAGGING, detail=detail)
+    if schedule.retention_error:
+        yield problem(kinds.RETENTION_FAILED, detail=schedule.retention_error)
+
+
+def self_backup_problems(scope: Scope) -> Iterator[Problem]:
+    """Yield a problem if backups are scheduled, but none of pgbr's own metadata database.
+
+    Only superusers see it, because only they can fix it.
     """
-    rows = Schedule.objects.select_related("database").only(*LOADED_FIELDS, "database__name")
-    for schedule, health in schedules_with_problems(rows):
-        name = f"{schedule.name} ({schedule.database.name})"
-        if error := blocking_error(schedule):
-            title, resolved = f"Schedule {name} cannot run", f"Schedule {name} can run again"
-            yield _build_problem(schedule, "broken", title, error, resolved)
-        elif health.overdue:
-            title, resolved = f"Schedule {name} is overdue", f"Schedule {name} is no longer overdue"
-            yield _build_problem(schedule, "overdue", title, _overdue_detail(schedule, health), resolved)
-        if health.copies_lagging:
-            title = f"Copies of schedule {name} are lagging"
-            resolved = f"Copies of schedule {name} are up to date"
-            detail = f"Copies missing from additional storages: {health.copies_lagging}."
-            yield _build_problem(schedule, "copies", title, detail, resolved, EventKind.STORAGE)
-
-
-def _build_problem(
-    schedule: Schedule, key: str, title: str, detail: str, resolved: str, kind: EventKind = EventKind.OVERDUE
-) -> Problem:
-    path = f"/admin/schedules/schedule/{schedule.pk}/change/"
-    message = Message(title, detail, path, database=schedule.database.name, schedule=schedule.name)
-    about = (schedule.pk, schedule.database_id)
-    return Problem(f"{key} {schedule.pk}", kind, message, resolved, schedule.user_id, about)
-
-
-def _overdue_detail(schedule: Schedule, health: ScheduleHealth) -> str:
-    if health.last_status == "pending":
-        return "The run has been queued for over an hour."
-    return f"The run was due at {schedule.next_run_at:%Y-%m-%d %H:%M} UTC and has not started."
+    if scope.is_superuser and self_backup.is_missing():
+        yield Problem(
+            kinds.NO_SELF_BACKUP, "The metadata database", "/admin/schedules/schedule/",
+            doctor_advice=f"Add a schedule with `{command('add_self_backup')}`.",
+            post_url=reverse("self-backup") if scope.viewer else "",  # Workers do not load the URLs.
+        )  # fmt: skip

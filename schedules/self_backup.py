@@ -9,7 +9,7 @@ from django.db import transaction
 
 from jobs.audit import record_action
 from jobs.databases import metadata_database, registration
-from jobs.databases.discovery import unique_name
+from jobs.databases.editing import unique_name
 from jobs.databases.metadata_database import own_identity
 from jobs.errors import Forbidden
 from jobs.models import Database, Storage

@@ -17,12 +17,14 @@ from django.contrib.auth.models import User
 from django.db import IntegrityError, transaction
 
 from jobs.audit import describe_changes, record_action
+from jobs.backup.enqueue import primary_storage
 from jobs.db.sql import fetch_rows
 from jobs.errors import InvalidValue
 from jobs.models import Database
+from jobs.queue.cancel import cancel_reruns
 from jobs.roles import Role, is_database_limited, require_all_databases, require_role, sees_all_users
 from jobs.services import NotFound, ServiceError, enqueue_backup, visible_to
-from schedules import cron, pings, spec, tick
+from schedules import cron, pings, reruns, spec, tick
 from schedules.models import Schedule, ScheduleStorage
 from schedules.prune import task
 from schedules.prune.policies import StoragePolicies
@@ -38,7 +40,7 @@ TIMING_FIELDS = ("cron_expression", "timezone", "enabled")
 # The fields whose old and new values go into the activity log. Ping URLs are secrets and are left out.
 LOGGED_FIELDS = (
     "name", "flags", "skip_missed", "overlap", "keep_failed", "seal_to", "drill_every", "drill_days",
-    "keep_proven", *TIMING_FIELDS, *vars(Policy()),
+    "keep_proven", "rerun_failed", *TIMING_FIELDS, *vars(Policy()),
 )  # fmt: skip
 
 
@@ -118,6 +120,7 @@ def update(schedule: Schedule, plan: Plan, *, by: User) -> Schedule:
     pings.skip_past_events(row.id, before=row, after=plan)
     record_action(by, "change", row, **describe_changes(changed, vars(row), columns, shown=LOGGED_FIELDS))
     saved = Schedule.objects.select_related("database", "user").get(id=row.id)
+    reruns.apply_settings(saved)
     if (new := _effective_policies(saved)) != old:
         task.apply_policy_change(saved, old, new)
     return saved
@@ -136,6 +139,7 @@ def set_enabled(schedule: Schedule, enabled: bool, *, by: User) -> Schedule:
         row.next_run_at = _next_run_time(timing)
         _update_columns(row, {"enabled": enabled, "next_run_at": row.next_run_at, "broken": None})
         row.enabled, row.broken = enabled, None
+        reruns.apply_settings(row)
         record_action(by, "enable" if enabled else "disable", row)
     return row
 
@@ -153,6 +157,7 @@ def delete(schedule: Schedule, *, by: User) -> None:
     row = get_locked(schedule, by)
     _protect_discovery(row, by)
     record_action(by, "delete", row, database=row.database.name)
+    cancel_reruns([row.id], "The schedule was deleted.")
     row.delete()
 
 
@@ -169,9 +174,10 @@ def run_now(schedule: Schedule, *, by: User) -> UUID:
         row.database,
         row.flags,
         by=by,
-        storage=next(iter(storages), None),
+        storage=primary_storage(storages),
         seal_to=spec.encryption_recipients(row, storages),
         schedule_id=row.id,
+        schedule_name=row.name,
     )
     record_action(by, "run", row, job=str(job_id))
     return job_id

@@ -19,6 +19,7 @@ from schedules.models import Schedule
 from schedules.retention import Policy
 
 MAX_COUNT = 100_000  # The limit for any count: far more than one backup a day for a lifetime.
+MAX_RERUNS = 10
 MAX_BYTES = 2**63 - 1
 MAX_NAME_CHARS, MAX_URL_CHARS, MAX_STORAGES = 100, 2000, 20
 OVERLAP_CHOICES = tuple(value for value, _ in Schedule._meta.get_field("overlap").choices or ())
@@ -40,10 +41,11 @@ class Plan:
 
     - `storages`: the dump is written to the first and copied to the others. If empty, the database's storage
       is used.
-    - `keep_failed`: how many failed and cancelled runs stay in the history, or None for all.
+    - `keep_failed`: how many failed and cancelled runs keep their logs, or None for all.
     - `drill_every`, `drill_days`: run a drill every N backups or every N days.
     - `keep_proven`: retention keeps the newest backup that passed a drill.
     - `seal_to`: public age keys to encrypt to, one per line.
+    - `rerun_failed`: how many times a backup is run again after transient failures.
     """
 
     name: str
@@ -63,6 +65,7 @@ class Plan:
     ping_start_url: str = ""
     ping_success_url: str = ""
     ping_failure_url: str = ""
+    rerun_failed: int = 0
 
 
 def plan_of(schedule: Schedule) -> Plan:
@@ -128,6 +131,7 @@ def validate_plan(plan: Plan, database: Database) -> dict[str, Any]:
         "enabled": plan.enabled,
         "skip_missed": plan.skip_missed,
         "overlap": plan.overlap,
+        "rerun_failed": _validate_int("rerun_failed", plan.rerun_failed, minimum=0, maximum=MAX_RERUNS),
         "keep_failed": _validate_int("keep_failed", plan.keep_failed, minimum=0),
         "drill_every": _validate_int("drill_every", plan.drill_every, minimum=1),
         "drill_days": _validate_int("drill_days", plan.drill_days, minimum=1),

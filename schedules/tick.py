@@ -4,9 +4,9 @@ An advisory lock lets only one worker tick at a time, and a unique key on the sl
 duplicates. Each batch is a separate transaction. After a few seconds the remainder is left for the next tick,
 because the tick shares its thread with the heartbeat.
 
-Two slower upkeep tasks accompany it. `repair_next_runs` corrects a `next_run_at` that is too late, which the
+A slower upkeep task accompanies it. `repair_next_runs` corrects a `next_run_at` that is too late, which the
 tick would never notice: a clock that briefly ran ahead skips every run until that time, and new time zone
-rules can move a run earlier. `purge_old_skips` deletes old records of skipped runs.
+rules can move a run earlier.
 
 A slot is a scheduled run time. All times come from the database clock.
 """
@@ -28,11 +28,14 @@ from django.db import transaction
 from django.db.models import Q, QuerySet
 from django.db.utils import OperationalError
 
+from jobs.backup.enqueue import primary_storage
 from jobs.db.locks import is_lock_timeout, lock_timeout
 from jobs.db.sql import execute, fetch_rows, sanitize_text
 from jobs.models import QueuedJob, Storage
 from jobs.pgtools.errors import InvalidFlags
+from jobs.queue.cancel import cancel_reruns
 from jobs.services import ServiceError, enqueue_many, plan_backup
+from jobs.util.text import format_utc
 from schedules import cron
 from schedules.models import Schedule, ScheduleStorage
 from schedules.spec import encryption_recipients
@@ -41,11 +44,10 @@ from schedules.spec import encryption_recipients
 MISSED_AFTER = timedelta(minutes=5)
 LOCK_KEY = 0x70676272_7469636B  # The bytes of "pgbrtick".
 BATCH = 500
-SKIP_KEEP_DAYS, PURGE_BATCH = 90, 1000
 TIMING_FIELDS = ("id", "cron_expression", "timezone", "next_run_at")
 LOADED_FIELDS = (
     "id", "user_id", "database__id", "database__user_id", "database__name", "cron_expression", "timezone",
-    "flags", "next_run_at", "skip_missed", "overlap", "broken", "seal_to",
+    "name", "flags", "next_run_at", "skip_missed", "overlap", "broken", "seal_to",
     # For the concurrency limit:
     "database__max_parallel", "database__sealed_url", "database__sslmode", "database__ca_certificate",
     "database__client_certificate", "database__sealed_client_key", "database__user__is_superuser",
@@ -69,11 +71,11 @@ ORDER BY schedule_id, created_at DESC
 # until the commit so that it cannot be deleted meanwhile. If that row is already locked, the skip is recorded
 # without the link.
 RECORD_SKIPS = """
-INSERT INTO backup_schedule_skips (schedule_id, slot, reason, backup_id)
-SELECT skip.schedule_id, skip.slot, skip.reason,
+INSERT INTO backup_schedule_skips (schedule_id, first_slot, slot, reason, backup_id)
+SELECT skip.schedule_id, skip.first_slot, skip.slot, skip.reason,
        (SELECT id FROM backup_jobs WHERE id = skip.backup_id FOR KEY SHARE SKIP LOCKED)
 FROM jsonb_to_recordset(%(skips)s::jsonb)
-    AS skip (schedule_id uuid, slot timestamptz, reason text, backup_id uuid)
+    AS skip (schedule_id uuid, first_slot timestamptz, slot timestamptz, reason text, backup_id uuid)
 WHERE NOT EXISTS (
         SELECT FROM job_queue AS job WHERE job.schedule_id = skip.schedule_id AND job.slot = skip.slot
     )
@@ -96,17 +98,6 @@ WHERE schedule.id = results.id
     AND (results.next_run_at IS NOT NULL OR schedule.broken IS DISTINCT FROM results.broken)
 """
 
-PURGE_SKIPS = """
-DELETE FROM backup_schedule_skips
-WHERE id = ANY(ARRAY(
-    SELECT id FROM backup_schedule_skips
-    WHERE slot < now() - make_interval(days => %(days)s)
-    ORDER BY id
-    LIMIT %(batch)s
-    FOR UPDATE SKIP LOCKED
-))
-"""
-
 log = logging.getLogger(__name__)
 
 
@@ -116,7 +107,8 @@ class TickDecision:
 
     `next_run_at` is None to leave it unchanged. For a due `slot`, either `job` is the job to enqueue or
     `skip_reason` says why it is skipped. `blocked_by` is the id of the unfinished job that caused the skip.
-    `broken` is the error that keeps the schedule from running at all.
+    `missed` has the first and last of the earlier runs that are not caught up. `broken` is the error that
+    keeps the schedule from running at all.
     """
 
     schedule_id: UUID
@@ -125,6 +117,7 @@ class TickDecision:
     job: QueuedJob | None = None
     skip_reason: str = ""
     blocked_by: UUID | None = None
+    missed: tuple[datetime, datetime] | None = None
     broken: str | None = None
 
     def skipped_for_overlap(self, job_id: UUID, status: str) -> TickDecision:
@@ -137,8 +130,8 @@ class TickDecision:
 def decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) -> TickDecision:
     """Decide whether a due schedule enqueues a backup, skips the run or only gets its next run time.
 
-    The dump goes to the first of `storages`, or to the database's storage if there are none. This never
-    raises: an error affects only its own schedule and is returned as `broken`.
+    The dump goes to the first of `storages` that is not lost, or to the database's storage if there are none.
+    This never raises: an error affects only its own schedule and is returned as `broken`.
     """
     try:
         return _decide_run(schedule, storages, now)
@@ -151,7 +144,8 @@ def decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) -
         return TickDecision(schedule.id, broken=sanitize_text(reason))
 
 
-def _decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) -> TickDecision:
+def plan_run(schedule: Schedule, storages: Sequence[Storage]) -> QueuedJob:
+    """Return an unsaved backup job with the schedule's settings. Raise `InvalidFlags` or `ServiceError`."""
     if schedule.user_id != schedule.database.user_id:
         raise ServiceError(
             f"The database {schedule.database.name!r} now belongs to another user, who must add a new "
@@ -160,10 +154,16 @@ def _decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) 
     job = plan_backup(
         schedule.database,
         schedule.flags,
-        storage=next(iter(storages), None),
+        storage=primary_storage(storages),
         seal_to=encryption_recipients(schedule, storages),
         schedule_id=schedule.id,
     )
+    job.payload["schedule_name"] = schedule.name
+    return job
+
+
+def _decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) -> TickDecision:
+    job = plan_run(schedule, storages)
     due = schedule.next_run_at
     slot, after = _due_and_next(schedule.cron_expression, schedule.timezone, due, now)
     if due is None or due > now:
@@ -171,7 +171,12 @@ def _decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) 
     decision = TickDecision(schedule.id, next_run_at=after, slot=slot)
     late = now - slot > MISSED_AFTER
     if late and schedule.skip_missed:
-        return replace(decision, skip_reason=_missed_reason(slot, due))
+        return replace(decision, missed=(due, slot))
+    if due < slot:
+        last = cron.previous_run(
+            schedule.cron_expression, schedule.timezone, slot - timedelta(seconds=1), due
+        )
+        decision = replace(decision, missed=(due, last or due))
     job.slot = slot
     if late:
         job.payload["late"] = True
@@ -192,9 +197,16 @@ def _due_and_next(
     return cron.previous_run(expression, timezone, now, due) or due, after
 
 
-def _missed_reason(slot: datetime, due: datetime) -> str:
+def _missed_runs(schedule_id: UUID, first: datetime, last: datetime) -> dict[str, object]:
+    """Return the row for `RECORD_SKIPS` that stands for all runs from `first` to `last`."""
     reason = f"Missed: no worker picked up the run within {MISSED_AFTER.total_seconds() / 60:.0f} minutes."
-    return f"{reason} All runs since {due:%Y-%m-%d %H:%M} UTC were missed." if due < slot else reason
+    row: dict[str, object] = {"schedule_id": schedule_id, "slot": last, "reason": reason}
+    if first < last:
+        row |= {
+            "first_slot": first,
+            "reason": f"{reason} All runs since {format_utc(first)} were missed.",
+        }
+    return row
 
 
 @lock_timeout()
@@ -271,6 +283,7 @@ def _run_batch(choose: Callable[[datetime], QuerySet[Schedule]]) -> tuple[int, i
     for schedule, decision in zip(found, decisions, strict=True):
         if decision.broken and decision.broken != schedule.broken:
             log.warning("schedule %s cannot run: %s", schedule.id, decision.broken)
+    cancel_reruns([each.schedule_id for each in decisions if each.job], "The schedule's next run was due.")
     return len(found), _save_decisions(_skip_overlapping(found, decisions))
 
 
@@ -304,7 +317,8 @@ def _save_decisions(decisions: Sequence[TickDecision]) -> int:
     """Save the jobs, skipped runs and next run times, and return the number of jobs enqueued."""
     planned = [each.job for each in decisions if each.job]
     queued = enqueue_many(planned, "by its schedule") if planned else set()
-    skips = [
+    skips = [_missed_runs(d.schedule_id, *d.missed) for d in decisions if d.missed]
+    skips += [
         {"schedule_id": d.schedule_id, "slot": d.slot, "reason": d.skip_reason, "backup_id": d.blocked_by}
         for d in decisions
         if d.skip_reason
@@ -343,10 +357,5 @@ def repair_next_runs() -> int:
 
 
 def purge_old_skips() -> int:
-    """Delete skipped run records older than 90 days and return how many. This is an upkeep task."""
-    purged = 0
-    while True:
-        batch = execute(PURGE_SKIPS, {"days": SKIP_KEEP_DAYS, "batch": PURGE_BATCH})
-        purged += batch
-        if batch < PURGE_BATCH:
-            return purged
+    """Do nothing, because skipped runs are permanent history. Settings of earlier releases name this task."""
+    return 0

@@ -20,7 +20,7 @@ from jobs.models import Database, QueuedJob, Storage
 from jobs.models.activity import TimelineEvent
 from jobs.queue.history import record_event
 from jobs.secrets import encrypt
-from tests import s3server, scheduling
+from tests import s3server, scheduling, tiers
 from tests import servers as test_servers
 from tests.database import django_db_setup as django_db_setup
 from tests.environment import STATE
@@ -41,7 +41,9 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> scheduling.G
     return scheduling.GroupScheduling(config, log) if config.getvalue("dist") == "loadfile" else None
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+@pytest.hookimpl(tryfirst=True)  # The markers must be set before `-m` is applied.
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    tiers.mark(config, items)
     scheduling.sort_longest_first(items)
 
 

@@ -1,15 +1,20 @@
 """Creates and resets the metadata database cheaply.
 
-The migrations run once per test run, into a template that each pytest process clones. After a transactional
-test, rows are deleted. Django would truncate every table and recreate all permissions, which takes about a
-hundred times as long.
+Each pytest process clones a template. The template is loaded from a dump that is cached between runs, so the
+migrations run only after they have changed. After a transactional test, rows are deleted. Django would
+truncate every table and recreate all permissions, which takes about a hundred times as long.
 """
 
 from __future__ import annotations
 
+import os
+import subprocess
 from collections.abc import Iterator
+from hashlib import sha256
+from pathlib import Path
 
 import pytest
+from django.apps import apps
 from django.conf import settings
 from django.core.management import call_command
 from django.db import connection, transaction
@@ -19,7 +24,8 @@ from pytest_django.plugin import DjangoDbBlocker
 from jobs.catalog import storages
 from jobs.queue import metadata_restore
 from tests import servers
-from tests.environment import HOME, STATE
+from tests.environment import CHECKOUT, HOME, STATE
+from tests.workers import database_url
 
 TEMPLATE = "test_template"
 # Only `migrate` writes to these.
@@ -57,6 +63,35 @@ def _execute(statement: str) -> None:
         cursor.execute(statement)
 
 
+def _schema_key() -> str:
+    """Return a hash of all that `migrate` depends on. It also creates each model's permissions."""
+    files = [CHECKOUT / "requirements.txt"]
+    for app in apps.get_app_configs():
+        files += sorted(Path(app.path).glob("migrations/*.py"))
+    models = [
+        (model._meta.label, model._meta.default_permissions, model._meta.permissions)
+        for model in apps.get_models()
+    ]
+    return sha256(repr((models, [file.read_bytes() for file in files])).encode()).hexdigest()[:12]
+
+
+def _run_client(program: str, *arguments: str | Path) -> None:
+    path = Path(os.environ["PGBR_PG_BIN"]) / program
+    subprocess.run([path, "--dbname", database_url(), *arguments], check=True)
+
+
+def _create_schema() -> None:
+    """Load the cached dump into the current database, or run the migrations and cache the result."""
+    dump = servers.cache() / f"metadata-{_schema_key()}.dump"
+    with servers.locked(servers.cache() / "metadata.lock"):
+        if dump.exists():
+            _run_client("pg_restore", "--single-transaction", dump)
+        else:
+            call_command("migrate", verbosity=0, skip_checks=True)
+            _run_client("pg_dump", "--format=custom", "--file", dump.with_suffix(".part"))
+            dump.with_suffix(".part").rename(dump)
+
+
 @pytest.fixture(scope="session")
 def django_db_setup(django_test_environment: None, django_db_blocker: DjangoDbBlocker) -> Iterator[None]:
     """Replace pytest-django's fixture. The databases go away with the run's server."""
@@ -68,7 +103,7 @@ def django_db_setup(django_test_environment: None, django_db_blocker: DjangoDbBl
                 _execute(f"DROP DATABASE IF EXISTS {TEMPLATE}")
                 _execute(f"CREATE DATABASE {TEMPLATE}")
                 _use(TEMPLATE)
-                call_command("migrate", verbosity=0, skip_checks=True)
+                _create_schema()
                 _use(original)
                 migrated.touch()
             _execute(f"CREATE DATABASE {own} TEMPLATE {TEMPLATE}")

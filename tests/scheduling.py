@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from xdist.scheduler import LoadFileScheduling
+from xdist.workermanage import WorkerController
 
 DURATIONS = Path(__file__).with_name("durations.json")
 SHARED_FIXTURES = ["tests/scale"]  # Folders whose fixtures are too expensive to build in several processes.
@@ -30,3 +31,16 @@ def sort_longest_first(items: list[pytest.Item]) -> None:
 class GroupScheduling(LoadFileScheduling):
     def _split_scope(self, nodeid: str) -> str:
         return group(nodeid)
+
+    def remove_node(self, node: WorkerController) -> str | None:
+        """Return the test that ended the process, if any, and requeue only the tests after it.
+
+        pytest-xdist would run that test again, so a test that hangs would time out many times.
+        """
+        groups = self.assigned_work[node]
+        pending = (name for tests in groups.values() for name, done in tests.items() if not done)
+        if crashed := next(pending, None):
+            groups[group(crashed)][crashed] = True
+        self.assigned_work[node] = {name: tests for name, tests in groups.items() if not all(tests.values())}
+        super().remove_node(node)
+        return crashed

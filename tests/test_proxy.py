@@ -1,4 +1,4 @@
-"""The proxy of the tests does to others what it is told to."""
+"""The fault-injecting TCP proxy that other tests use produces each requested fault."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 2000\r\n\r\n"
 
 
 class Echo:
-    """Sends back what comes; `heard` is what came, `ended` how many said goodbye."""
+    """An echo server. `heard` holds the received bytes, and `ended` counts closed connections."""
 
     def __init__(self) -> None:
         self.heard, self.ended = b"", 0
@@ -59,7 +59,7 @@ def client(proxy: Proxy) -> Iterator[socket.socket]:
         yield sock
 
 
-def test_what_goes_up_a_half_open_connection_vanishes_a_goodbye_too(
+def test_half_open_fault_proxy_drops_client_data_and_the_close_until_healed(
     echo: Echo, proxy: Proxy, client: socket.socket
 ) -> None:
     proxy.swallow(upwards=True)
@@ -72,7 +72,7 @@ def test_what_goes_up_a_half_open_connection_vanishes_a_goodbye_too(
     until(lambda: echo.ended, "the server learns of it in the end")
 
 
-def test_what_goes_down_a_half_open_connection_vanishes(
+def test_half_open_fault_proxy_forwards_requests_but_drops_responses(
     echo: Echo, proxy: Proxy, client: socket.socket
 ) -> None:
     proxy.swallow(upwards=False)
@@ -83,7 +83,9 @@ def test_what_goes_down_a_half_open_connection_vanishes(
     assert client.recv(100) == b""
 
 
-def test_a_request_body_breaks_in_its_middle(echo: Echo, proxy: Proxy, client: socket.socket) -> None:
+def test_fault_proxy_cuts_the_connection_halfway_through_a_request_body(
+    echo: Echo, proxy: Proxy, client: socket.socket
+) -> None:
     proxy.halve(upwards=True)
     client.sendall(REQUEST + BODY)
     until(lambda: echo.ended, "the connection is broken")
@@ -91,14 +93,16 @@ def test_a_request_body_breaks_in_its_middle(echo: Echo, proxy: Proxy, client: s
     assert proxy.bites["halve"] == 1
 
 
-def test_a_response_body_breaks_in_its_middle(proxy: Proxy, client: socket.socket) -> None:
+def test_fault_proxy_cuts_the_connection_halfway_through_a_response_body(
+    proxy: Proxy, client: socket.socket
+) -> None:
     proxy.halve(upwards=False)
     client.sendall(ANSWER + BODY)
-    assert _all_of(client) == ANSWER + BODY[:1000]
+    assert _read_until_closed(client) == ANSWER + BODY[:1000]
     assert proxy.bites["halve"] == 1
 
 
-def test_bytes_trickle_until_it_is_healed(proxy: Proxy, client: socket.socket) -> None:
+def test_fault_proxy_forwards_one_byte_at_a_time_until_healed(proxy: Proxy, client: socket.socket) -> None:
     proxy.trickle(20)
     client.sendall(b"0123456789")
     assert client.recv(100) == b"0"
@@ -110,16 +114,16 @@ def test_bytes_trickle_until_it_is_healed(proxy: Proxy, client: socket.socket) -
 
 
 @pytest.mark.parametrize("status", [500, 503])
-def test_requests_are_answered_in_place_of_the_server(
+def test_fault_proxy_returns_an_http_error_without_forwarding_the_request(
     echo: Echo, proxy: Proxy, client: socket.socket, status: int
 ) -> None:
     proxy.answer(status)
     client.sendall(REQUEST)
-    assert _all_of(client).startswith(b"HTTP/1.1 %d " % status)
+    assert _read_until_closed(client).startswith(b"HTTP/1.1 %d " % status)
     assert echo.heard == b"hello"
 
 
-def test_new_connections_are_welcome_after_a_refusal(proxy: Proxy, client: socket.socket) -> None:
+def test_fault_proxy_refuses_connections_until_healed(proxy: Proxy, client: socket.socket) -> None:
     proxy.refuse()
     assert client.recv(100) == b""
     with pytest.raises(ConnectionRefusedError):
@@ -128,7 +132,7 @@ def test_new_connections_are_welcome_after_a_refusal(proxy: Proxy, client: socke
     socket.create_connection(("127.0.0.1", proxy.port), timeout=60).close()
 
 
-def _all_of(client: socket.socket) -> bytes:
+def _read_until_closed(client: socket.socket) -> bytes:
     found = b""
     while data := client.recv(65536):
         found += data

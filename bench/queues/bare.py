@@ -9,7 +9,7 @@ import os
 
 import psycopg
 
-from bench.queues.wire import CONCURRENCY, URL, body, pings, verb
+from bench.queues.wire import CONCURRENCY, URL, body, parse_command, pings
 
 SETUP = """
 CREATE TABLE bare (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, state text NOT NULL DEFAULT 'pending');
@@ -37,7 +37,7 @@ def work(connection: psycopg.Connection[tuple[int]]) -> None:
 
 
 def main() -> None:
-    order, count = verb()
+    order, count = parse_command()
     with psycopg.connect(os.environ[URL], autocommit=True) as connection:
         if order == "setup":
             connection.execute(SETUP)

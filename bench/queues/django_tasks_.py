@@ -8,7 +8,7 @@ import django
 from django.conf import settings
 from psycopg.conninfo import conninfo_to_dict
 
-from bench.queues.wire import URL, body, pings, verb
+from bench.queues.wire import URL, body, parse_command, pings
 
 given = conninfo_to_dict(os.environ[URL])
 settings.configure(
@@ -39,7 +39,7 @@ def noop() -> None:
 
 
 def main() -> None:
-    order, count = verb()
+    order, count = parse_command()
     if order == "setup":
         call_command("migrate", verbosity=0)
     elif order == "fill":

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from bench.queues.wire import CONCURRENCY, URL, pings, verb
+from bench.queues.wire import CONCURRENCY, URL, parse_command, pings
 
 os.environ["DATABASE_URL"] = os.environ[URL]
 os.environ["DJANGO_SETTINGS_MODULE"] = "bench.queues.settings"
@@ -27,7 +27,7 @@ def enqueue() -> None:
 
 
 def main() -> None:
-    order, count = verb()
+    order, count = parse_command()
     if order == "setup":
         call_command("migrate", verbosity=0)
         Database.objects.create(user=User.objects.create_superuser("bench"), name="shop")

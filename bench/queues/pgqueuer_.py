@@ -14,7 +14,7 @@ from pgqueuer import PgQueuer
 from pgqueuer.models import Job
 from pgqueuer.queries import Queries
 
-from bench.queues.wire import CONCURRENCY, URL, body, pings, verb
+from bench.queues.wire import CONCURRENCY, URL, body, parse_command, pings
 
 
 async def connected() -> PgQueuer:
@@ -43,7 +43,7 @@ async def work() -> None:
 
 
 def main() -> None:
-    order, count = verb()
+    order, count = parse_command()
     if order == "ping":
         with asyncio.Runner() as runner:
             queries = Queries(runner.run(connected()).connection)

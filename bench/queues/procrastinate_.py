@@ -8,7 +8,7 @@ import os
 
 from procrastinate import App, PsycopgConnector, SyncPsycopgConnector
 
-from bench.queues.wire import CONCURRENCY, URL, body, pings, verb
+from bench.queues.wire import CONCURRENCY, URL, body, parse_command, pings
 
 # Silence the warning about an app defined in __main__. It does not apply, because the task has an explicit
 # name.
@@ -32,7 +32,7 @@ async def work() -> None:
 
 
 def main() -> None:
-    order, count = verb()
+    order, count = parse_command()
     if order == "fill":
         asyncio.run(fill(count))
     elif order == "work":

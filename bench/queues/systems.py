@@ -20,7 +20,7 @@ from bench.queues.wire import SOCKET, URL
 
 HERE = Path(__file__).parent
 CHECKOUT = HERE.parent.parent
-PATIENCE = 120.0  # The timeout for every wait, in seconds.
+TIMEOUT_SECONDS = 120.0  # The timeout for every wait, in seconds.
 PING_PAUSE = 0.03  # Longer than `wire.PAUSE`, so that every job reports its start.
 KEYS = {"SECRET_KEY": secrets.token_urlsafe(50), "ENCRYPTION_KEY": secrets.token_urlsafe(32) + "="}
 
@@ -57,7 +57,7 @@ SYSTEMS = (OURS, PROCRASTINATE, PGQUEUER, DJANGO_TASKS, BARE)
 
 
 @dataclass
-class Place:
+class QueueUnderTest:
     """A queue system with its own database. Jobs report their start time to the socket `ears`."""
 
     system: System
@@ -71,13 +71,13 @@ class Place:
         self.home.mkdir(exist_ok=True)
         self.ears = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self.ears.bind(str(self.home / "ears"))
-        self.ears.settimeout(PATIENCE)
+        self.ears.settimeout(TIMEOUT_SECONDS)
         inherited = {name: os.environ[name] for name in ("PATH", "HOME", "LANG") if name in os.environ}
         own = {URL: self.url, SOCKET: str(self.home / "ears"), "PGBR_HOME": str(self.home)}
         self._environment = inherited | KEYS | own | {"PYTHONPATH": str(CHECKOUT)}
 
     def run(self, *order: str) -> None:
-        subprocess.run(self._command(*order), env=self._environment, check=True, timeout=PATIENCE)
+        subprocess.run(self._command(*order), env=self._environment, check=True, timeout=TIMEOUT_SECONDS)
 
     @contextmanager
     def workers(self, count: int) -> Iterator[None]:
@@ -94,7 +94,7 @@ class Place:
             for process in running:
                 process.send_signal(signal.SIGTERM)
             for process in running:
-                process.wait(PATIENCE)
+                process.wait(TIMEOUT_SECONDS)
 
     @contextmanager
     def pinger(self) -> Iterator[subprocess.Popen[str]]:
@@ -126,7 +126,7 @@ class Place:
 
     def drained(self) -> int:
         """Poll every 20 ms until all jobs have finished, and return the monotonic time in ns."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         with psycopg.connect(self.url, autocommit=True) as connection:
             while self._has_open_jobs(connection):
                 if time.monotonic() > deadline:
@@ -143,7 +143,7 @@ class Place:
             while True:
                 self.ears.recv(100)
         except BlockingIOError:
-            self.ears.settimeout(PATIENCE)
+            self.ears.settimeout(TIMEOUT_SECONDS)
 
     def _warm_up(self, running: list[subprocess.Popen[bytes]]) -> None:
         """Run two batches of jobs, so that one-time initialization is not measured."""

@@ -40,6 +40,6 @@ def pings(enqueue: Callable[[], object]) -> None:
         print(began, time.monotonic_ns(), flush=True)
 
 
-def verb() -> tuple[str, int]:
+def parse_command() -> tuple[str, int]:
     """Return the command and its count from the command line. The count defaults to 0."""
     return sys.argv[1], int(sys.argv[2]) if len(sys.argv) > 2 else 0

@@ -125,7 +125,7 @@ class AccountAdmin(IdLookupAdmin[User]):
         guarded = self.admin_site.admin_view
         return [
             path(f"{one}/link/", guarded(require_POST(self.link_view)), name="auth_user_link"),
-            path(f"{one}/hand-over/", guarded(self.hand_over_view), name="auth_user_hand_over"),
+            path(f"{one}/hand-over/", guarded(self.transfer_ownership_view), name="auth_user_hand_over"),
             *super().get_urls(),
         ]
 
@@ -146,10 +146,10 @@ class AccountAdmin(IdLookupAdmin[User]):
         link = {"link": create_login_link(user), "lifetime": format_link_lifetime(), "account": user}
         return views.render_account_page(request, "link.html", title, opts=self.opts, **link)
 
-    def hand_over_view(self, request: HttpRequest, object_id: int) -> HttpResponseBase:
+    def transfer_ownership_view(self, request: HttpRequest, object_id: int) -> HttpResponseBase:
         team = Team.objects.filter(account_id=object_id).first() if request.user.is_superuser else None
         old = team.account if team else self._get_user_or_404(request, object_id)
-        return views.hand_over_view(self, request, old)
+        return views.transfer_ownership_view(self, request, old)
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
         return views.delete_account_view(self, request, self._get_user_or_404(request, object_id))

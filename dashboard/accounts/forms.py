@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django import forms
 from django.contrib.admin.forms import AdminAuthenticationForm
@@ -10,6 +10,7 @@ from django.contrib.auth.hashers import UNUSABLE_PASSWORD_PREFIX
 from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
 
+from jobs.admin.common.base import TypedModelForm
 from jobs.pitr.servers import servers_depending_on
 from jobs.roles import ROLE_DESCRIPTIONS, Role
 
@@ -20,13 +21,7 @@ LAST_SUPERUSER_ERROR = (
 INVALID_LOGIN_ERROR = "Incorrect username or password. Both are case-sensitive."
 
 
-if TYPE_CHECKING:
-    BaseForm = forms.ModelForm[User]
-else:
-    BaseForm = forms.ModelForm
-
-
-class AccountForm(BaseForm):
+class AccountForm(TypedModelForm[User]):
     role = forms.ChoiceField(
         choices=[(role.group, f"{role.group.capitalize()}: can {ROLE_DESCRIPTIONS[role]}") for role in Role],
         widget=forms.RadioSelect,

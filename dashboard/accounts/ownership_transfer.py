@@ -20,7 +20,7 @@ from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import QuerySet
 
-from dashboard.accounts.transfer_scope import HandoverScope
+from dashboard.accounts.transfer_scope import TransferScope
 from jobs.audit import record_event
 from jobs.catalog.storages import stored_private_keys
 from jobs.crypto.fernet import CannotDecrypt
@@ -46,8 +46,10 @@ from jobs.roles import (
     token_of,
 )
 from jobs.secrets import encrypt
+from jobs.util.text import format_names, join_names, pluralize
 from schedules.models import ScheduleStorage
 
+NO_INTERRUPTION_NOTE = "Schedules and running jobs continue, and no backup files are changed."
 MAX_LOGGED_NAMES = 50
 MAX_NAME_CHARS = 100
 LOCATION_FIELDS = (
@@ -57,7 +59,7 @@ LOCATION_FIELDS = (
 
 
 @dataclass
-class HandoverChanges:
+class TransferChanges:
     """The actual or previewed changes of an ownership transfer.
 
     - `counts`: the number of objects of each kind.
@@ -72,29 +74,29 @@ class HandoverChanges:
     unwatched: list[str] = field(default_factory=list)
 
 
-class HandoverBlocked(ServiceError):
+class TransferBlocked(ServiceError):
     """The ownership transfer is blocked, and nothing was changed."""
 
 
 @transaction.atomic
-def transfer_ownership(scope: HandoverScope, new: User, *, by: User) -> HandoverChanges:
+def transfer_ownership(scope: TransferScope, new: User, *, by: User) -> TransferChanges:
     """Transfer the objects in `scope` to the user `new`, and record it in both users' activity.
 
-    Raises `Forbidden` or `HandoverBlocked`.
+    Raises `Forbidden` or `TransferBlocked`.
     """
     require_permission(scope, new, by)
     users = User.objects.select_for_update(no_key=True).filter(pk__in=[scope.old.pk, new.pk])
     if len(users.order_by("pk")) != 2:
-        raise HandoverBlocked("The current and new owner must be two different, existing users.")
-    if blocked := handover_blockers(scope, new):
-        raise HandoverBlocked(" ".join(blocked))
+        raise TransferBlocked("The current and new owner must be two different, existing users.")
+    if blocked := transfer_blockers(scope, new):
+        raise TransferBlocked(" ".join(blocked))
     databases = list(scope.databases().order_by("name"))
     changes = apply_changes(scope, new)
-    _record_handover(scope, new, by, databases, changes)
+    _record_transfer(scope, new, by, databases, changes)
     return changes
 
 
-def require_permission(scope: HandoverScope, new: User, by: User) -> None:
+def require_permission(scope: TransferScope, new: User, by: User) -> None:
     """Raise `Forbidden` unless `by` is a superuser, or moves databases between accounts they administer."""
     if by.is_superuser and by.is_active:
         return
@@ -128,15 +130,15 @@ def account_name(account: User) -> str:
 
 
 def owns_anything(user: User) -> bool:
-    scope = HandoverScope(user)
+    scope = TransferScope(user)
     rows = (
         scope.databases(), scope.schedules(), scope.backups(), scope.restores(), scope.migrations(),
-        scope.uploads(), scope.jobs(), scope.pitr_servers(),
+        scope.uploads(), scope.jobs(), scope.pitr_servers(), scope.expired_runs(),
     )  # fmt: skip
     return any(each.exists() for each in rows) or bool(scope.exclusive_storages())
 
 
-def handover_blockers(scope: HandoverScope, new: User) -> list[str]:
+def transfer_blockers(scope: TransferScope, new: User) -> list[str]:
     """Return one sentence for each reason why the objects cannot be transferred to the user `new`."""
     found = []
     if new.pk == scope.old.pk:
@@ -179,8 +181,8 @@ def _connection_blocker(database: Database, new: User) -> str:
     return ""
 
 
-def _record_handover(
-    scope: HandoverScope, new: User, by: User, databases: list[Database], changes: HandoverChanges
+def _record_transfer(
+    scope: TransferScope, new: User, by: User, databases: list[Database], changes: TransferChanges
 ) -> None:
     """Record an ownership transfer in the activity logs of both the old and the new owner."""
     names = {"from": scope.old.get_username(), "to": new.get_username()}
@@ -201,13 +203,15 @@ def _record_handover(
             )
 
 
-def plan_changes(scope: HandoverScope, new: User) -> HandoverChanges:
+def plan_changes(scope: TransferScope, new: User) -> TransferChanges:
     """Return the changes that an ownership transfer would make, without making them."""
     rows: list[QuerySet[Any]] = [
         scope.databases(), scope.schedules(), scope.backups(), scope.restores(), scope.migrations(),
         scope.uploads(),
     ]  # fmt: skip
-    found = HandoverChanges(counts={str(each.model._meta.verbose_name_plural): each.count() for each in rows})
+    found = TransferChanges(counts={str(each.model._meta.verbose_name_plural): each.count() for each in rows})
+    if expired := scope.expired_runs().count():
+        found.counts["expired runs"] = expired
     if servers := scope.pitr_servers().count():
         found.counts["PITR servers"] = servers
     moving = scope.exclusive_storages()
@@ -220,7 +224,7 @@ def plan_changes(scope: HandoverScope, new: User) -> HandoverChanges:
     return found
 
 
-def apply_changes(scope: HandoverScope, new: User) -> HandoverChanges:
+def apply_changes(scope: TransferScope, new: User) -> TransferChanges:
     """Make the user `new` the owner of every object in an ownership transfer, and return the changes.
 
     Rows are locked in the same order as the scheduler tick and the workers lock them.
@@ -239,6 +243,8 @@ def apply_changes(scope: HandoverScope, new: User) -> HandoverChanges:
     forget_needs(scope.jobs())  # Otherwise one account would see exactly when the other's job ends.
     for rows in (scope.jobs(), scope.backups(), scope.restores(), scope.migrations(), scope.uploads()):
         rows.update(user=new)
+    scope.skips().update(user=new)
+    scope.expired_runs().update(user=new)  # After the backups, of which one may have just expired.
     scope.pitr_servers().update(user=new, managed_by="")
     _limit_api_access(scope.old, databases, jobs)
     _reassign(schedules, scope.old, new)
@@ -300,7 +306,7 @@ def _reassign(rows: list[Any], old: User, new: User) -> None:
             manager.filter(pk=pk).update(**changes, name=name)
 
 
-def _split_discoveries(scope: HandoverScope) -> list[Database]:
+def _split_discoveries(scope: TransferScope) -> list[Database]:
     """Return auto-discovery connections that a transfer would separate from their template schedule."""
     if scope.is_everything:
         return []
@@ -313,7 +319,7 @@ def _split_discoveries(scope: HandoverScope) -> list[Database]:
 # Storages
 
 
-def _transfer_storages(scope: HandoverScope, new: User) -> None:
+def _transfer_storages(scope: TransferScope, new: User) -> None:
     """Give the new owner the storages that the transferred objects use.
 
     If the old owner still needs a storage, the new owner gets a separate entry for the same location.
@@ -351,7 +357,7 @@ def _share_private_keys(source: Storage, target: Storage) -> None:
             Storage.objects.filter(pk=target.pk).update(sealed_keys=encrypt("\n".join(keys)))
 
 
-def _repoint_storage(scope: HandoverScope, row: Storage, replacement: Storage) -> None:
+def _repoint_storage(scope: TransferScope, row: Storage, replacement: Storage) -> None:
     BackupCopy.objects.filter(backup__in=scope.backups(), storage=row).update(storage=replacement)
     ScheduleStorage.objects.filter(schedule__in=scope.schedules(), storage=row).update(storage=replacement)
     scope.databases().filter(storage=row).update(storage=replacement)
@@ -360,7 +366,7 @@ def _repoint_storage(scope: HandoverScope, row: Storage, replacement: Storage) -
         QueuedJob.objects.filter(id=job.id).update(payload=job.payload | {"storage_id": str(replacement.pk)})
 
 
-def _transfer_samples(scope: HandoverScope, new: User) -> None:
+def _transfer_samples(scope: TransferScope, new: User) -> None:
     """Move storage usage samples to the new owner.
 
     A sample is merged with the new owner's sample for the same day, storage and database name, if there is
@@ -380,3 +386,27 @@ def _transfer_samples(scope: HandoverScope, new: User) -> None:
 
 def _sample_key(row: UsageSample) -> tuple[Any, UUID, str]:
     return row.day, row.storage_id, row.database_name
+
+
+def describe_transfer(scope: TransferScope, new: User) -> list[str]:
+    """Return sentences that describe the changes an ownership transfer would make."""
+    old, name = owner_phrase(scope.old), owner_phrase(new, capital=True)
+    changes = plan_changes(scope, new)
+    counted = [
+        pluralize(count, kind.removesuffix("s"), kind) for kind, count in changes.counts.items() if count
+    ]
+    names = scope.databases().values_list("name", flat=True)
+    subject = f"everything that {old} owns" if scope.is_everything else format_names(names)
+    nothing = f"{owner_phrase(scope.old, capital=True)} owns nothing."
+    lines = [f"{name} will own {subject}: {join_names(counted, len(counted))}." if counted else nothing]
+    lines += [f"The {kind} {before} will be renamed to {after}." for kind, before, after in changes.renamed]
+    lines += [
+        f"The storage {storage} also holds other backups of {old}. {name} will get a separate storage entry "
+        "for the same location. It uses the same credentials, which are never displayed."
+        for storage in changes.shared
+    ]
+    lines += [
+        f"Databases discovered through {database} will no longer get a schedule automatically."
+        for database in changes.unwatched
+    ]
+    return [*lines, NO_INTERRUPTION_NOTE] if counted else lines

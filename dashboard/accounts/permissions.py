@@ -89,7 +89,7 @@ URL_RULES: dict[str, AccessRule] = {
     # The Overview and Django's built-in views
     **dict.fromkeys(("admin:index", "admin:app_list", "admin:autocomplete", "admin:jsi18n"), VIEW),
     # The Jobs and Settings pages
-    **dict.fromkeys(("job-list", "settings"), VIEW),
+    **dict.fromkeys(("job-list", "report", "settings"), VIEW),
     "start-restore": OPERATE,
     "dismiss-checklist": ANYBODY,
     # Databases
@@ -123,6 +123,7 @@ URL_RULES: dict[str, AccessRule] = {
     # Storages
     **_model_rules("jobs_storage", VIEW, *READ_VIEWS),
     **_model_rules("jobs_storage", OPERATE, "test"),
+    **_model_rules("jobs_storage", ADMINISTER, "lost", "undo_lost"),
     **_model_rules("jobs_storage", ADMINISTER, "add", "delete", "sweep", "give_up", "seal", "forget_keys"),
     # Notifications
     **_model_rules("jobs_notificationtarget", VIEW, *READ_VIEWS),
@@ -152,6 +153,7 @@ URL_RULES: dict[str, AccessRule] = {
     **dict.fromkeys(("events", "job"), WATCH),
     # The HTTP API: one `_api_rules` entry for each operation
     **_api_rules("GET", "watch", "list-jobs", "get-job"),
+    **_api_rules("GET", Role.VIEWER, "get-report"),
     **_api_rules("POST", "back up", "start-backup"),
     **_api_rules("GET", "watch", "list-backups", "get-backup"),
     **_api_rules("PATCH", Role.OPERATOR, "edit-backup"),
@@ -168,6 +170,7 @@ URL_RULES: dict[str, AccessRule] = {
     **_api_rules("PATCH", Role.ADMIN, *(f"update-{kind}" for kind in RESOURCE_KINDS)),
     **_api_rules("DELETE", Role.ADMIN, *(f"delete-{kind}" for kind in RESOURCE_KINDS)),
     **_api_rules("POST", Role.OPERATOR, "test-database", "test-storage", "test-channel", "run-schedule"),
+    **_api_rules("POST", Role.ADMIN, "declare-lost", "undo-lost"),
     **_api_rules("GET", Role.VIEWER, "list-teams", "get-team"),
     **_api_rules("POST", "superuser", "create-team"),
     **_api_rules("PATCH", Role.ADMIN, "update-team"),

@@ -77,7 +77,11 @@ def enable(user: User, secret: str, code: str, *, session_key: str | None) -> li
     if step is None:
         raise CodeRejected(INCORRECT)
     codes = _new_recovery_codes()
-    values = {"sealed_secret": encrypt(secret), "sealed_recovery_codes": _seal(codes), "last_step": step}
+    values = {
+        "sealed_secret": encrypt(secret),
+        "sealed_recovery_codes": _encrypt_codes(codes),
+        "last_step": step,
+    }
     if not SecondFactor.objects.get_or_create(user=user, defaults=values)[1]:
         raise CodeRejected("Two-factor authentication is already on. Reload this page.")
     sessions.end_sessions(user, but=session_key)
@@ -101,7 +105,7 @@ def disable(user: User, *, by: User | None, session_key: str | None = None) -> b
 @transaction.atomic
 def replace_recovery_codes(user: User) -> list[str]:
     codes = _new_recovery_codes()
-    SecondFactor.objects.filter(user=user).update(sealed_recovery_codes=_seal(codes))
+    SecondFactor.objects.filter(user=user).update(sealed_recovery_codes=_encrypt_codes(codes))
     record_action(user, "replace recovery codes", user)
     return codes
 
@@ -145,7 +149,7 @@ def _use(factor: SecondFactor, code: str) -> int | None:
     unused = [each for each in codes if not hmac.compare_digest(_normalize(each), code)]
     is_recovery = len(unused) < len(codes)
     if is_recovery:
-        factor.sealed_recovery_codes = _seal(unused)
+        factor.sealed_recovery_codes = _encrypt_codes(unused)
         record_action(factor.user, "use recovery code", factor.user, codes_left=len(unused))
     else:
         factor.last_step = _unused_step(factor, code)
@@ -217,7 +221,7 @@ def _new_recovery_codes() -> list[str]:
     return [f"{group()}-{group()}-{group()}" for _ in range(RECOVERY_CODE_COUNT)]
 
 
-def _seal(codes: list[str]) -> str:
+def _encrypt_codes(codes: list[str]) -> str:
     return encrypt(" ".join(codes)) if codes else ""
 
 

@@ -12,6 +12,8 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db.models import Model, Q, QuerySet
 
+from jobs.catalog import expired_runs
+from jobs.kinds import PITR_KEY
 from jobs.models import (
     BackupCopy,
     BackupJob,
@@ -25,11 +27,11 @@ from jobs.models import (
 )
 from jobs.models.pitr import PitrServer
 from jobs.models.queue import IN_QUEUE
-from schedules.models import Schedule, ScheduleStorage
+from schedules.models import Schedule, ScheduleStorage, SkippedSlot
 
 
 @dataclass(frozen=True)
-class HandoverScope:
+class TransferScope:
     """The objects in an ownership transfer: databases of the user `old`, and all that belongs to them.
 
     If `database_ids` is None, the scope is everything the user owns.
@@ -51,6 +53,13 @@ class HandoverScope:
     def backups(self) -> QuerySet[BackupJob]:
         return self._in_scope(BackupJob, Q(database__in=self.database_ids or ()))
 
+    def skips(self) -> QuerySet[SkippedSlot]:
+        return self._in_scope(SkippedSlot, Q(database__in=self.database_ids or ()))
+
+    def expired_runs(self) -> QuerySet[BackupJob]:
+        rows = expired_runs.records().filter(user=self.old)
+        return rows if self.is_everything else rows.filter(database__in=self.database_ids or ())
+
     def restores(self) -> QuerySet[RestoreJob]:
         """Return the restore jobs to transfer: those whose target is one of the selected databases.
 
@@ -65,7 +74,7 @@ class HandoverScope:
     def jobs(self) -> QuerySet[QueuedJob]:
         ids = self._database_id_strings()
         ours = Q(payload__database_id__in=ids) | Q(payload__target_database_id__in=ids)
-        return self._in_scope(QueuedJob, ours & ~Q(payload__has_key="pitr_server_id"))
+        return self._in_scope(QueuedJob, ours & ~Q(payload__has_key=PITR_KEY))
 
     def uploads(self) -> QuerySet[Upload]:
         return self._in_scope(Upload, Q(pk__in=()))

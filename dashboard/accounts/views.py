@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
-from django.contrib import admin, messages
+from django.contrib import messages
 from django.contrib.admin.options import ModelAdmin
 from django.contrib.auth.models import User
 from django.db import IntegrityError, transaction
@@ -23,25 +23,24 @@ from django.views.decorators.http import require_POST, require_safe
 
 from dashboard.accounts import ownership_transfer, second_factor, sessions
 from dashboard.accounts.forms import LAST_SUPERUSER_ERROR, is_last_superuser
-from dashboard.accounts.ownership_transfer import HandoverBlocked
-from dashboard.accounts.transfer_scope import HandoverScope
+from dashboard.accounts.ownership_transfer import TransferBlocked, describe_transfer
+from dashboard.accounts.transfer_scope import TransferScope
 from dashboard.middleware import TIME_ZONE_COOKIE
 from jobs import teams
 from jobs.admin.common.base import current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.admin.common.views import render_site_page
 from jobs.audit import record_action
 from jobs.errors import Forbidden
 from jobs.models import Database
 from jobs.roles import ROLE_DESCRIPTIONS, owner_phrase, role_of
-from jobs.util.text import format_names
 
 EVERYTHING = "everything"
-NO_INTERRUPTION_NOTE = "Schedules and running jobs continue, and no backup files are changed."
 DELETION_LOSES = ["The user account, with its role, sessions, API tokens and notification channels."]
 DELETION_KEEPS = "The user's actions remain in the activity log under their username."
 
 
-def hand_over_view(owner: ModelAdmin[Any], request: HttpRequest, old: User) -> HttpResponseBase:
+def transfer_ownership_view(owner: ModelAdmin[Any], request: HttpRequest, old: User) -> HttpResponseBase:
     """Show the confirmation page for an ownership transfer, and carry it out once confirmed.
 
     The query string is `?to=<user>` with either `&what=everything` or `&what=databases&database=<id>...`.
@@ -50,18 +49,14 @@ def hand_over_view(owner: ModelAdmin[Any], request: HttpRequest, old: User) -> H
     new, scope = requested_owner(request, old), _requested_scope(request, old)
     if new is None or scope is None:
         return _selection_page(request, old, asked="to" in request.GET)
-    back_url = account_url(old)
 
     def do() -> HttpResponseBase:
-        try:
-            ownership_transfer.transfer_ownership(scope, new, by=current_user(request))
-        except HandoverBlocked as error:
-            messages.error(request, str(error))
-            return redirect(request.get_full_path())
+        ownership_transfer.transfer_ownership(scope, new, by=current_user(request))
         messages.success(request, f"Ownership was transferred to {owner_phrase(new)}.")
         return redirect(account_url(new))
 
-    return confirm_action(owner, request, _handover_confirmation(scope, new), do, back=back_url)
+    plan = _transfer_confirmation(scope, new)
+    return confirm_action(owner, request, plan, do, back=account_url(old), retry_on=TransferBlocked)
 
 
 def account_url(user: User) -> str:
@@ -71,15 +66,15 @@ def account_url(user: User) -> str:
     return reverse("admin:auth_user_change", args=[user.pk])
 
 
-def _requested_scope(request: HttpRequest, old: User) -> HandoverScope | None:
+def _requested_scope(request: HttpRequest, old: User) -> TransferScope | None:
     if request.GET.get("what") == EVERYTHING:
-        return HandoverScope(old)
+        return TransferScope(old)
     requested = set()
     for word in request.GET.getlist("database"):
         with suppress(ValueError):
             requested.add(UUID(word))
     owned = frozenset(Database.objects.filter(user=old, id__in=requested).values_list("id", flat=True))
-    return HandoverScope(old, owned) if owned and owned == requested else None
+    return TransferScope(old, owned) if owned and owned == requested else None
 
 
 def _selection_page(request: HttpRequest, old: User, *, asked: bool) -> HttpResponseBase:
@@ -91,20 +86,17 @@ def _selection_page(request: HttpRequest, old: User, *, asked: bool) -> HttpResp
         "selected": request.GET.getlist("database"),
         "incomplete": asked,
     }
-    response = render_account_page(
-        request, "hand_over.html", f"Transfer ownership from {owner_phrase(old)}", **context
-    )
-    response.status_code = 400 if asked else 200
-    return response
+    title = f"Transfer ownership from {owner_phrase(old)}"
+    return render_account_page(request, "hand_over.html", title, invalid=asked, **context)
 
 
-def _handover_confirmation(scope: HandoverScope, new: User) -> Confirmation:
+def _transfer_confirmation(scope: TransferScope, new: User) -> Confirmation:
     return Confirmation(
         title=f"Transfer ownership from {owner_phrase(scope.old)} to {owner_phrase(new)}",
         word=ownership_transfer.account_name(new),
-        steps=describe_handover(scope, new),
+        steps=describe_transfer(scope, new),
         kept=describe_unchanged(scope),
-        blocked=ownership_transfer.handover_blockers(scope, new),
+        blocked=ownership_transfer.transfer_blockers(scope, new),
         verb="Transfer ownership",
         purpose="transfer ownership",
         cannot="Ownership cannot be transferred.",
@@ -112,29 +104,7 @@ def _handover_confirmation(scope: HandoverScope, new: User) -> Confirmation:
     )
 
 
-def describe_handover(scope: HandoverScope, new: User) -> list[str]:
-    """Return sentences that describe the changes an ownership transfer would make."""
-    old, name = owner_phrase(scope.old), owner_phrase(new, capital=True)
-    changes = ownership_transfer.plan_changes(scope, new)
-    counted = [_format_count(kind, count) for kind, count in changes.counts.items() if count]
-    names = scope.databases().values_list("name", flat=True)
-    subject = f"everything that {old} owns" if scope.is_everything else format_names(names)
-    nothing = f"{owner_phrase(scope.old, capital=True)} owns nothing."
-    lines = [f"{name} will own {subject}: {join_with_and(counted)}." if counted else nothing]
-    lines += [f"The {kind} {before} will be renamed to {after}." for kind, before, after in changes.renamed]
-    lines += [
-        f"The storage {storage} also holds other backups of {old}. {name} will get a separate storage entry "
-        "for the same location. It uses the same credentials, which are never displayed."
-        for storage in changes.shared
-    ]
-    lines += [
-        f"Databases discovered through {database} will no longer get a schedule automatically."
-        for database in changes.unwatched
-    ]
-    return [*lines, NO_INTERRUPTION_NOTE] if counted else lines
-
-
-def describe_unchanged(scope: HandoverScope) -> list[str]:
+def describe_unchanged(scope: TransferScope) -> list[str]:
     if scope.is_everything:
         return ["The transfer is recorded in both users' activity logs."]
     old = owner_phrase(scope.old, capital=True)
@@ -142,14 +112,6 @@ def describe_unchanged(scope: HandoverScope) -> list[str]:
         f"{old} keeps everything else: uploads, other databases and the storages that they use.",
         "The transfer is recorded in both users' activity logs.",
     ]
-
-
-def join_with_and(words: list[str]) -> str:
-    return ", ".join(words[:-1]) + (" and " if len(words) > 1 else "") + "".join(words[-1:])
-
-
-def _format_count(kinds: str, count: int) -> str:
-    return f"{count:,} {kinds}" if count != 1 else f"1 {kinds.removesuffix('s')}"
 
 
 def delete_account_view(owner: ModelAdmin[Any], request: HttpRequest, user: User) -> HttpResponseBase:
@@ -166,39 +128,35 @@ def delete_account_view(owner: ModelAdmin[Any], request: HttpRequest, user: User
         return render_account_page(request, "who_takes_over.html", title, **context)
 
     def destroy() -> HttpResponseBase:
-        try:
-            delete_account(user, new, by=by)
-        except HandoverBlocked as error:
-            messages.error(request, str(error))
-            return redirect(request.get_full_path())
+        delete_account(user, new, by=by)
         suffix = f" Their objects now belong to {owner_phrase(new)}." if new and owns else ""
         messages.success(request, f"User {user.username} was deleted.{suffix}")
         return redirect("admin:auth_user_changelist")
 
     plan = _deletion_confirmation(user, new if owns else None, blocked)
     back_url = reverse("admin:auth_user_change", args=[user.pk])
-    return confirm_action(owner, request, plan, destroy, back=back_url)
+    return confirm_action(owner, request, plan, destroy, back=back_url, retry_on=TransferBlocked)
 
 
 def delete_account(user: User, new: User | None, *, by: User) -> None:
     """Transfer everything the user owns to `new` and delete the account, in one transaction.
 
-    `new` may be None only if the account owns nothing. Raises `Forbidden` or `HandoverBlocked`.
+    `new` may be None only if the account owns nothing. Raises `Forbidden` or `TransferBlocked`.
     """
     if not (by.is_superuser and by.is_active):
         raise Forbidden("Only a superuser can delete users.")
     try:
         with transaction.atomic():
             if blocked := _deletion_blockers(user, by):
-                raise HandoverBlocked(" ".join(blocked))
+                raise TransferBlocked(" ".join(blocked))
             if new is not None and ownership_transfer.owns_anything(user):
-                ownership_transfer.transfer_ownership(HandoverScope(user), new, by=by)
+                ownership_transfer.transfer_ownership(TransferScope(user), new, by=by)
             record_action(by, "delete", user)
             sessions.end_sessions(user)
             user.delete()
     except (ProtectedError, IntegrityError) as error:
         name = user.get_username()
-        raise HandoverBlocked(
+        raise TransferBlocked(
             f"{name} still owns objects, possibly created just now. Select a new owner and try again."
         ) from error
 
@@ -215,11 +173,11 @@ def _deletion_blockers(user: User, by: User) -> list[str]:
 
 
 def _deletion_confirmation(user: User, new: User | None, blocked: list[str]) -> Confirmation:
-    scope, steps = HandoverScope(user), ["This user owns no objects."]
+    scope, steps = TransferScope(user), ["This user owns no objects."]
     if new is not None:
         steps, blocked = (
-            describe_handover(scope, new),
-            blocked + ownership_transfer.handover_blockers(scope, new),
+            describe_transfer(scope, new),
+            blocked + ownership_transfer.transfer_blockers(scope, new),
         )
     return Confirmation(
         title=f"Delete user {user.username}",
@@ -232,8 +190,7 @@ def _deletion_confirmation(user: User, new: User | None, blocked: list[str]) -> 
 
 
 def render_account_page(request: HttpRequest, template: str, title: str, **context: Any) -> TemplateResponse:
-    shared = admin.site.each_context(request) | {"title": title}
-    return TemplateResponse(request, f"people/{template}", shared | context)
+    return render_site_page(request, f"people/{template}", title, **context)
 
 
 def eligible_owners(old: User) -> list[User]:

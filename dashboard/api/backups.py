@@ -16,9 +16,10 @@ from dashboard.api.requests import caller
 from dashboard.api.schemas import Id, Job, JobStatus, RequestBody, Time
 from jobs import services
 from jobs.catalog import trash
+from jobs.catalog.expired_runs import refuse_expired
 from jobs.catalog.search import matching_backups
 from jobs.errors import Conflict, NotFound
-from jobs.management import listing
+from jobs.history import listing
 from jobs.models import BackupJob
 from jobs.roles import visible_to
 
@@ -161,6 +162,7 @@ def _find_any(user: User, backup_id: UUID) -> BackupJob:
     if backup := visible_to(user, BackupJob.objects.filter(id=backup_id)).first():
         return backup
     if queued is None:
+        refuse_expired(user, backup_id)
         raise NotFound(f"Backup {backup_id} was not found. GET {reverse('api:list-backups')} lists backups.")
     return listing.unstarted_backup(queued)
 

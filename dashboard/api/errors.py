@@ -12,16 +12,15 @@ from ninja import NinjaAPI
 from ninja.errors import ValidationError
 
 from dashboard.api_errors import ApiError, error_response
+from dashboard.resources.field_names import FIELDS, REQUEST_FIELDS
 from jobs.crypto.age import InvalidAgeKey
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound, ServiceError
+from jobs.errors import AmbiguousName, Conflict, Forbidden, InvalidValue, NotFound, ServiceError
 from jobs.history.rerun import Unconfirmed
-from jobs.migrate.dump_options import DUMP_PREFIX
-from jobs.pgtools.dump.options import FIELDS as DUMP_FIELDS
 from jobs.pgtools.errors import InvalidConninfo, InvalidFlags, PgToolsError
-from jobs.pgtools.restore.options import RESTORE_FIELDS
 from jobs.processors.request_limits import TooManyRequests
 from jobs.storage.base import StoreError
+from jobs.util.references import Reference, options_named, parse
 
 # Every operation can answer with these statuses. `root` adds them to the OpenAPI schema.
 STATUSES = {
@@ -54,13 +53,6 @@ REFUSALS: dict[type[Exception], tuple[int, str]] = {
 RETRY_AFTER = "5"
 MAX_FIELD_CHARS = 100
 
-FIELD_OF_FLAG = {field.option: field.name for field in (*RESTORE_FIELDS, *DUMP_FIELDS)}
-FIELD_OF_FLAG |= {"as": "target_name", "key-file": "private_key"}
-FLAG = re.compile(r"(?<=`)--([a-z][a-z-]*)")
-FLAGS = re.compile(r"`--([^`\n]{1,200})`")
-TOP_LEVEL_FIELDS = {"mode", "preset", "staged", "target_name", "private_key"}
-QUOTED_ENTRY = re.compile(r"""(?<=`): (?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*") """)
-OWNER_HINT = re.compile(r"\w+ the owner with --user or --team\.")
 # Pydantic puts the members of a union into an error's location.
 UNION_MEMBER = re.compile(r"int|str|bool|float|constrained-\w+|[\w-]+\[.*")
 # Replacements for Pydantic's messages that quote the input or name Python classes.
@@ -98,9 +90,9 @@ def options_in(field: str) -> Iterator[None]:
     try:
         yield
     except InvalidFlags as error:
-        flag = FLAG.search(str(error))
-        name = _field_name(flag[1]) if flag else ""
-        if name not in TOP_LEVEL_FIELDS and "." not in name:
+        flag = next((option.name for option in options_named(str(error))), "")
+        name = FIELDS.get(flag) or FIELDS.get(flag.removeprefix("no-"), "")
+        if flag not in REQUEST_FIELDS and "." not in name:
             name = f"{field}.{name}" if name else field
         raise InvalidValue(name, str(error)) from error
 
@@ -115,28 +107,13 @@ def value_of(field: str, *others: type[Exception]) -> Iterator[None]:
         raise InvalidValue(field, str(error)) from error
 
 
-def in_api_terms(message: str) -> str:
-    """Return a service's message with command-line flags replaced by field names, and no quoted entries."""
-    message = QUOTED_ENTRY.sub(": an entry ", FLAGS.sub(_as_fields, message))
-    return OWNER_HINT.sub("Use a token of its owner.", message).replace(" (see add_database)", "")
-
-
-def _as_fields(span: re.Match[str]) -> str:
-    """Rewrite flags such as `--mode new --as NAME` as "`mode: new` and `target_name`"."""
-    fields = []
-    for part in span[1].split(" --"):
-        flag, _, value = part.replace("=", " ", 1).partition(" ")
-        if flag.startswith("no-") and flag not in FIELD_OF_FLAG:
-            flag, value = flag.removeprefix("no-"), "false"
-        name = _field_name(flag)
-        fields.append(f"`{name}: {value}`" if value and not value.isupper() else f"`{name}`")
-    return " and ".join(fields)
-
-
-def _field_name(flag: str) -> str:
-    if flag.startswith(DUMP_PREFIX):
-        return f"dump_options.{_field_name(flag.removeprefix(DUMP_PREFIX))}"
-    return FIELD_OF_FLAG.get(flag, flag.replace("-", "_"))
+def _without_entries(message: str) -> str:
+    """Omit the rejected entry from "`--table`: 'a.b.c' has ...", because errors do not repeat the input."""
+    parts = parse(message)
+    for at, (first, between, entry) in enumerate(zip(parts, parts[1:], parts[2:], strict=False)):
+        if isinstance(first, Reference) and between == ": " and isinstance(entry, str):
+            parts[at + 2] = "an entry"
+    return "".join(map(str, parts))
 
 
 def _refusal(_request: HttpRequest, error: Any) -> HttpResponse:
@@ -145,7 +122,9 @@ def _refusal(_request: HttpRequest, error: Any) -> HttpResponse:
         message = f"{error.what}. To proceed, set `confirm` to {error.name!r}."
         return error_response(status, code, message, "confirm")
     field = error.field if isinstance(error, InvalidValue) else None
-    response = error_response(status, code, in_api_terms(str(error)), field or None)
+    cause = error.__cause__ if isinstance(error, InvalidValue) else error
+    message = f"{cause.problem} Use a token of its owner." if isinstance(cause, AmbiguousName) else str(error)
+    response = error_response(status, code, _without_entries(message), field or None)
     if status == 429:
         response.headers["Retry-After"] = RETRY_AFTER
     return response

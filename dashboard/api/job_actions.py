@@ -13,10 +13,11 @@ from dashboard.api.requests import caller
 from dashboard.api.schemas import Job, RequestBody, Time
 from jobs import services
 from jobs.errors import Conflict
+from jobs.history.listing import find_job
 from jobs.history.rerun import Unconfirmed
-from jobs.management.listing import find_job
 from jobs.restore import undo
 from jobs.restore.undo_state import TargetJob
+from jobs.util.text import iso_time
 
 router = Router(tags=["Jobs"])
 
@@ -95,5 +96,4 @@ def _find_undoable(user: User, job_id: UUID) -> TargetJob:
 
 
 def _describe(user: User, row: TargetJob) -> JsonResponse:
-    kept_until = row.kept_until.isoformat() if row.kept_until else None
-    return JsonResponse(find_job(user, row.id).as_dict() | {"kept_until": kept_until})
+    return JsonResponse(find_job(user, row.id).as_dict() | {"kept_until": iso_time(row.kept_until)})

@@ -5,22 +5,20 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from django.contrib.auth.models import User
 from django.http import HttpRequest, JsonResponse
 from django.urls import reverse
 from ninja import Query, Router, Schema
 from pydantic import Field
 
 from dashboard.api import idempotency
-from dashboard.api.errors import options_in
+from dashboard.api.errors import options_in, value_of
 from dashboard.api.paging import Page, PageQuery, page_of, read_cursor
 from dashboard.api.requests import caller
 from dashboard.api.schemas import DumpOptions, Job, JobQueue, JobStatus, RequestBody
 from dashboard.api.waiting import MAX_WAIT_SECONDS, wait_for_job
 from jobs import services
-from jobs.errors import InvalidValue, NotFound
-from jobs.management.listing import JobView, find_job, newest_jobs
-from jobs.models import Database, Storage
+from jobs.errors import NotFound
+from jobs.history.listing import JobView, find_job, newest_jobs
 
 router = Router(tags=["Jobs"])
 
@@ -68,21 +66,14 @@ def start_backup(request: HttpRequest, name: str, body: BackupRequest) -> JsonRe
     def create() -> UUID:
         user = caller(request)
         database = services.find_database(user, name)
+        with value_of("storage"):
+            storage = None if body.storage is None else services.find_storage(database, body.storage, by=user)
         given = body.model_dump(exclude_unset=True, exclude={"storage"})
         flags = given.pop("options", {})
         with options_in("options"):
-            return services.enqueue_backup(
-                database, flags, by=user, storage=_find_storage(database, body.storage, user), **given
-            )
+            return services.enqueue_backup(database, flags, by=user, storage=storage, **given)
 
     return start_job(request, create)
-
-
-def _find_storage(database: Database, name: str | None, by: User) -> Storage | None:
-    try:
-        return None if name is None else services.find_storage(database, name, by=by)
-    except NotFound as error:
-        raise InvalidValue("storage", str(error)) from error
 
 
 @router.get("/jobs", response=Page[Job], url_name="list-jobs")

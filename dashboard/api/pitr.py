@@ -11,18 +11,17 @@ from ninja import Query, Router
 from pydantic import Field
 
 from dashboard.api import pitr_schemas as schemas
-from dashboard.api.errors import in_api_terms, options_in, require_confirmation, value_of
+from dashboard.api.errors import options_in, require_confirmation, value_of
 from dashboard.api.jobs import start_job
 from dashboard.api.paging import Page, PageQuery, paginate
 from dashboard.api.requests import caller
 from dashboard.api.resources import ConfirmQuery
 from dashboard.api.restores import (
-    WRITE_ONLY,
     Check,
-    Checked,
-    RestoreOptions,
-    TargetRequest,
-    given_target_name,
+    Reviewed,
+    StoredSourceRequest,
+    check_response,
+    choices_in,
     require_one,
     start_checked,
 )
@@ -30,25 +29,23 @@ from dashboard.api.schemas import Job, RequestBody
 from dashboard.api_errors import ApiError
 from jobs import services
 from jobs.crypto.age import parse_private_keys
-from jobs.errors import Conflict, InvalidValue, ServiceError
-from jobs.management.arguments import MAX_KEY_FILE_CHARS, default_source_database
+from jobs.errors import Conflict, ServiceError
 from jobs.models import Database, PitrServer, RecoveryPoint
 from jobs.models.pitr import PointKind
+from jobs.orders.approval import check_order
+from jobs.orders.build import build_recovery
 from jobs.pitr import enable, preflight
 from jobs.pitr.base_backup.enqueue import enqueue_base_backup
 from jobs.pitr.moved import dismiss_named
-from jobs.pitr.older_servers import find_target
 from jobs.pitr.options import PitrSettings, find_allowed_storage, save_recovery_settings
 from jobs.pitr.own_points import user_points
 from jobs.pitr.points import point_as_dict
 from jobs.pitr.problems import status_with_problems
-from jobs.pitr.recovery import enqueue
 from jobs.pitr.recovery.drill import enqueue_pitr_drill
 from jobs.pitr.recovery.latest import resolve_time
 from jobs.pitr.servers import find_server, require_superuser, server_for
 from jobs.pitr.windows import chains_of, is_recoverable
 from jobs.processors.request_limits import inspection_limit
-from jobs.restore.enqueue import implied_mode, preset_flags
 from schedules.pitr import enable_pitr, normalize
 
 router = Router(tags=["Point-in-time recovery"])
@@ -73,7 +70,7 @@ class PointsQuery(PageQuery):
     database: str | None = Field(None, description="The database's name on the server.")
 
 
-class RecoveryRequest(TargetRequest):
+class RecoveryRequest(StoredSourceRequest):
     model_config = {
         "json_schema_extra": {
             "examples": [{"server": "shop", "at": "10 minutes ago", "into": "shop", "target_name": "copy"}]
@@ -88,14 +85,6 @@ class RecoveryRequest(TargetRequest):
     source_database: str | None = Field(
         None, description="The database to take from the server. Default: that of `before`, else of `server`."
     )
-    into: str = Field(description="The database whose server and credentials are used.")
-    private_key: str | None = Field(
-        None,
-        max_length=MAX_KEY_FILE_CHARS,
-        description="The key of an encrypted storage. It is erased when the job ends.",
-        json_schema_extra=WRITE_ONLY,
-    )
-    options: RestoreOptions = Field(default_factory=RestoreOptions)  # type: ignore[valid-type]
 
 
 @router.get(SERVERS, response=Page[schemas.PitrServer], url_name="list-pitr-servers")
@@ -117,7 +106,7 @@ def enable_server(request: HttpRequest, body: EnableRequest) -> JsonResponse:
     try:
         server = enable_pitr(database, settings, by=caller(request))
     except preflight.PreflightFailed as error:
-        raise ApiError(409, "preflight_failed", in_api_terms(str(error))) from error
+        raise ApiError(409, "preflight_failed", str(error)) from error
     return JsonResponse(status_with_problems(server), status=201)
 
 
@@ -127,7 +116,7 @@ def check_pitr(request: HttpRequest, body: EnableRequest) -> JsonResponse:
     database, settings = _read_enable_request(request, body)
     with inspection_limit.acquire(caller(request)):
         found = preflight.check(database, settings)
-    findings = [{key: in_api_terms(text) for key, text in vars(each).items()} for each in found]
+    findings = [vars(each) for each in found]
     return JsonResponse({"stops": any(each.level == "stop" for each in found), "findings": findings})
 
 
@@ -213,7 +202,7 @@ def start_pitr_drill(request: HttpRequest, name: str) -> JsonResponse:
 @router.post("/recoveries/check", response=Check, url_name="check-recovery")
 def check_recovery(request: HttpRequest, body: RecoveryRequest) -> JsonResponse:
     """Check the window and the target of a recovery, and change nothing."""
-    return _check_recovery(caller(request), body).response()
+    return check_response(*_check_recovery(caller(request), body))
 
 
 @router.post("/recoveries", response={202: Job}, url_name="start-recovery")
@@ -238,7 +227,7 @@ def _with_changes(settings: PitrSettings, request: HttpRequest) -> PitrSettings:
     return changed
 
 
-def _check_recovery(user: User, body: RecoveryRequest) -> Checked:
+def _check_recovery(user: User, body: RecoveryRequest) -> Reviewed:
     with value_of("server"):
         server = find_server(body.server, user)
     with value_of("into"):
@@ -246,29 +235,19 @@ def _check_recovery(user: User, body: RecoveryRequest) -> Checked:
     require_one(body, "at", "before")
     with value_of("at", ServiceError):
         moment = None if body.at is None else resolve_time(server, body.at)
-    with value_of("before"):
-        server, point = find_target(server, moment.at if moment else None, body.before)
     with value_of("private_key"):
         keys = parse_private_keys(body.private_key or "")
-    if body.source_database == "":  # It is usually an unset variable.
-        raise InvalidValue("source_database", "`source_database` must not be empty.")
-    mode = implied_mode(body.mode, body.target_name)
+    notes: list[str] = []
     with options_in("options"):
-        flags = preset_flags(body.preset, body.options.model_dump(exclude_unset=True), mode)  # type: ignore[attr-defined]
-        source = body.source_database or flags.get("source_database", "")
-        if not source and point is None:
-            source = default_source_database(body.server, server, into, user)
-        order = enqueue.RecoveryOrder(
-            server=server,
-            source_database=source,
-            at=moment.at if moment else None,
-            time_warnings=moment.warnings if moment else (),
-            point=point,
-            database=into,
-            mode=mode,
-            target_name=given_target_name(body) or enqueue.default_target_name(server, into, source, point),
-            flags=flags,
-            keys=keys,
+        order = build_recovery(
+            server,
+            into,
+            choices_in(body, keys),
+            named=body.server,
+            source_database=body.source_database,
+            moment=moment,
+            before=body.before,
+            by=user,
+            notify=notes.append,
         )
-        result = enqueue.check_recovery(order, by=user)
-    return Checked(replace(order, mode=mode or result.suggested_mode), result)
+        return check_order(order, by=user), notes

@@ -20,7 +20,6 @@ from dashboard.api.jobs import start_job
 from dashboard.api.paging import Page, PageQuery, paginate
 from dashboard.api.requests import caller
 from dashboard.api.schemas import DumpOptions, Job, RequestBody
-from dashboard.api_errors import ApiError
 from dashboard.resources.base import Resource
 from dashboard.resources.channels import CHANNELS, ChannelDetails
 from dashboard.resources.databases import DATABASES
@@ -200,13 +199,10 @@ class ScheduleOperations(Operations):
     def update(self, row: Schedule, changes: dict[str, Any], by: User) -> Schedule:
         confirm = changes.pop("confirm", None)
         saved, expired = SCHEDULES.update_counting_expired(row, changes, by=by)
-        if expired and confirm != row.name:
+        if expired:
             backups = "1 existing backup" if expired == 1 else f"{expired} existing backups"
-            message = (
-                f"With this change, retention would delete {backups} from at least one storage. "
-                f"To proceed, set `confirm` to {row.name!r}."
-            )
-            raise ApiError(422, "confirmation_required", message, "confirm")
+            effect = f"With this change, retention would delete {backups} from at least one storage."
+            require_confirmation(confirm, row.name, effect)
         return saved
 
 

@@ -11,6 +11,7 @@ from ninja.operation import Operation
 from ninja.security import HttpBearer
 
 from dashboard.api import errors, idempotency
+from dashboard.api.messages import with_api_messages
 from dashboard.api.requests import checked
 from dashboard.api_errors import API_PREFIX
 
@@ -22,7 +23,9 @@ ROUTERS = [
     "dashboard.api.restores.router",
     "dashboard.api.pitr.router",
     "dashboard.api.resources.router",
+    "dashboard.api.lost.router",
     "dashboard.api.teams.router",
+    "dashboard.api.report.router",
 ]
 DESCRIPTION = (
     "Start and watch backups, restores and migrations, and manage pgbr's configuration. "
@@ -70,6 +73,7 @@ class Api(NinjaAPI):
 
 api = Api(title="pgbr API", version="1", description=DESCRIPTION, auth=Token(), openapi_url=None)
 api.add_decorator(checked, mode="view")
+api.add_decorator(with_api_messages, mode="view")
 errors.install_handlers(api)
 for router in ROUTERS:
     api.add_router("", router)

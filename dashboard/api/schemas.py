@@ -7,7 +7,8 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, WithJsonSchema, create_model
 
-from dashboard.api.errors import in_api_terms
+from dashboard.api.messages import in_api_terms
+from jobs.kinds import BY_NAME
 from jobs.pgtools import options
 from jobs.pgtools.dump.options import FIELDS as DUMP_FIELDS
 
@@ -43,7 +44,7 @@ class Job(BaseModel):
 
     id: Id
     queue: JobQueue
-    kind: Literal["backup", "restore", "drill", "migration"]
+    kind: Annotated[str, WithJsonSchema({"type": "string", "enum": list(BY_NAME)})]
     status: JobStatus
     database: str = Field(description="The database's name in pgbr. For a migration, this is the target.")
     target_database: str | None = Field(description="The database that a restore or migration writes to.")
@@ -65,6 +66,7 @@ class Job(BaseModel):
     label: str
     pinned: bool
     expires_at: Time | None = Field(description="When a completed backup moves to the trash, unless pinned.")
+    expired_at: Time | None = Field(description="Since when only the record of a backup job remains.")
     kept_name: str | None = Field(description="The database or saved rows that are kept for undo or redo.")
     undone_at: Time | None = Field(description="When a restore or migration was undone. Redo clears it.")
     recovery: JobRecovery | None

@@ -17,7 +17,7 @@ from dashboard.events.sse import close_db_connections
 from dashboard.server.pool import leave_pool
 from jobs import tokens
 from jobs.errors import NotFound
-from jobs.management.listing import JobView, find_job
+from jobs.history.listing import JobView, find_job
 from jobs.processors.request_limits import ConcurrencyLimit
 from jobs.roles import token_of
 from pgbr.web_sizing import MAX_WAITERS

@@ -30,9 +30,9 @@ from jobs.audit import record_event
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.sql import fetch_rows
 from jobs.errors import Conflict, Forbidden, InvalidValue, ServiceError
-from jobs.management.base import acting_user
 from jobs.pitr.connection_changes import collect_notes
 from jobs.roles import Role, is_team_account, owner_phrase, people, require_role
+from jobs.teams import acting_user
 from pgbr.invocation import command
 from schedules.models import Schedule
 
@@ -52,7 +52,7 @@ def apply_document(
     """Make an account's objects match a file, and mark them as managed by the file called `name`.
 
     An instance without users gets the superuser that the first login link is for. Raise `InvalidConfig` with
-    every error found, or another `ServiceError` or `Refused` if the user cannot act.
+    every error found, or another `ServiceError` if the user cannot act.
     """
     contents = read_entries(document)
     if prune and not (contents.entries or contents.problems):

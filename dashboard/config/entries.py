@@ -12,9 +12,11 @@ from dashboard.config.document import REFERENCE, Document, Problem, unknown_key_
 from dashboard.config.lines import KeyPath
 from dashboard.config.references import ORDER, Key
 from dashboard.resources.base import Resource, parse_settings
+from dashboard.resources.field_names import as_fields
 from jobs.databases.metadata_database import PLACEHOLDER_URL
 from jobs.errors import InvalidValue
 from jobs.pgtools.dump.options import BY_NAME as DUMP_OPTIONS
+from jobs.util.references import render
 
 MAX_UNKNOWN_KEYS = 20  # Per table. Finding a suggestion for each of thousands would be slow.
 # The URLs that are no secret: those of a database imported from a storage, and of the metadata database.
@@ -81,7 +83,7 @@ def locate_error(document: Document, key: Key, error: Exception) -> Problem:
     """Return a service's error about an object as an error in the file."""
     setting = error.field if isinstance(error, InvalidValue) else ""
     parts = [int(part) if part.isdecimal() else part for part in setting.split(".") if part]
-    return document.problem(key if setting == "name" else (*key, *parts), str(error))
+    return document.problem(key if setting == "name" else (*key, *parts), render(str(error), as_fields))
 
 
 def nested_model(annotation: Any) -> type[BaseModel] | None:

@@ -16,6 +16,7 @@ from dashboard.config.report import Change, KeptObject, Report
 from dashboard.resources.base import Resource
 from jobs.errors import ServiceError
 from jobs.models import Database, Storage
+from jobs.util.text import join_first
 from schedules.models import Schedule
 
 MAX_NAMED = 10
@@ -56,15 +57,18 @@ def left_behind(user: User, files: Collection[str]) -> Iterator[str]:
         ]
         if names:
             yield (
-                f"Some objects were taken over from {file}, which still manages {_join(names)}. If you "
-                "renamed that file, add these to the new one or delete them in the dashboard."
+                f"Some objects were taken over from {file}, which still manages "
+                f"{join_first(names, MAX_NAMED)}. If you renamed that file, add these to the new one or "
+                "delete them in the dashboard."
             )
 
 
 def _dependents(row: Any, doomed: Collection[Any]) -> str:
     """Return why deleting the row would damage an object that stays, or ""."""
     if isinstance(row, Database) and (names := list(row.schedules.values_list("name", flat=True))):
-        return f"It was kept, because these schedules would be deleted with it: {_join(names)}."
+        return (
+            f"It was kept, because these schedules would be deleted with it: {join_first(names, MAX_NAMED)}."
+        )
     if isinstance(row, Storage) and row.sealed_keys:
         return (
             "It was kept, because pgbr stores private keys for it, which backups in other storages may need. "
@@ -74,7 +78,9 @@ def _dependents(row: Any, doomed: Collection[Any]) -> str:
         has_other_schedules = Q(pk__in=Schedule.objects.exclude(pk__in=doomed).values("database_id"))
         watching = Database.objects.filter(~Q(pk__in=doomed) | has_other_schedules, watch_schedule_id=row.pk)
         if names := list(watching.values_list("name", flat=True)):
-            return f"It was kept, because it is the auto-discovery template of {_join(names)}."
+            return (
+                f"It was kept, because it is the auto-discovery template of {join_first(names, MAX_NAMED)}."
+            )
     return ""
 
 
@@ -86,8 +92,3 @@ def _delete(resource: Resource[Any], row: Any, user: User) -> str:
     except ServiceError as error:
         return f"It was kept. {error}"
     return ""
-
-
-def _join(names: Sequence[str]) -> str:
-    more = len(names) - MAX_NAMED
-    return ", ".join(names[:MAX_NAMED]) + (f" and {more} more" if more > 0 else "")

@@ -10,8 +10,8 @@ from typing import Any
 from dashboard.config.document import format_key
 from dashboard.config.retention import ExpiringCopy
 from dashboard.config.toml_text import format_value
-from jobs.management.text import format_time
 from jobs.roles import owner_phrase
+from jobs.util.text import format_utc
 
 SECRET = "(secret)"  # noqa: S105
 MAX_VALUE_CHARS = 200
@@ -84,8 +84,8 @@ class Report:
             yield f"The changed retention rules {'would' if self.dry_run else 'will'} delete these backups:"
         for copy in self.expiring:
             soon = "within minutes, or once it is no longer locked or in use"
-            when = f"after {format_time(copy.delete_after)}" if copy.delete_after else soon
-            backup = f"{copy.backup} of {format_time(copy.taken_at)} ({copy.schedule})"
+            when = f"after {format_utc(copy.delete_after)}" if copy.delete_after else soon
+            backup = f"{copy.backup} of {format_utc(copy.taken_at)} ({copy.schedule})"
             yield f"    {backup} from {copy.storage}, {when}"
         yield self._summary()
 

@@ -13,9 +13,9 @@ from django.utils import timezone
 
 from dashboard import queries
 from dashboard.home.databases import DatabaseRow
-from jobs.catalog.copier.offsite import is_remote
+from jobs.catalog.offsite import is_remote
 from jobs.databases import metadata_database
-from jobs.health.problems import is_usable
+from jobs.health.problems import is_usable, visible_storages
 from jobs.models import NotificationTarget
 from jobs.roles import Role, has_role
 from schedules.models import ScheduleStorage
@@ -121,7 +121,7 @@ def _storage_step(user: User, rows: Sequence[DatabaseRow], first: DatabaseRow | 
     scheduled = ScheduleStorage.objects.filter(
         storage=OuterRef("pk"), schedule__enabled=True, schedule__database__in=[row.database for row in rows]
     )
-    storages = list(queries.visible_storages(user).annotate(is_scheduled=Exists(scheduled)))
+    storages = list(visible_storages(user).annotate(is_scheduled=Exists(scheduled)))
     default = queries.pick_default_storage(storages)
     default_id = default.pk if default else None
     selected = {row.database.storage_id or default_id for row in rows} if rows else {default_id}

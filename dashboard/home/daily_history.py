@@ -17,8 +17,10 @@ from django.utils import timezone
 from django.utils.safestring import SafeString, mark_safe
 
 from jobs.admin.common import formats
+from jobs.catalog import expired_runs
 from jobs.models import BackupJob, Database
 from jobs.models.history import Status
+from jobs.models.instance import Instance
 
 DAYS = 30
 
@@ -29,18 +31,22 @@ class DayStatus(StrEnum):
     BOTH = "both"
     NONE = "none"
     BEFORE = "before"  # The database was not registered yet.
+    UNRECORDED = "unrecorded"  # An earlier release may have deleted the day's records with their files.
 
 
 # Each day is one element, and the most common kind has no class. In home.css the kinds differ in shape and
 # height as well as color. Keyboard users reach the days through the backup list.
-_CSS_CLASSES = {kind: f' class="{kind}"' for kind in DayStatus} | {DayStatus.GOOD: ""}
+_CSS_CLASSES = {kind: f' class="{kind}"' for kind in DayStatus} | {
+    DayStatus.GOOD: "",
+    DayStatus.UNRECORDED: f' class="{DayStatus.BEFORE}"',
+}
 
 
 @dataclass(frozen=True)
 class RunCounts:
     """The numbers of completed and failed backups of one database on one day.
 
-    Completed backups include those that are now in the trash.
+    Completed backups include those that are now in the trash or have expired.
     """
 
     good: int = 0
@@ -110,10 +116,12 @@ def last_days(today: date) -> list[date]:
 
 
 def daily_histories(databases: Collection[Database]) -> dict[UUID, DailyHistory]:
-    """Return each database's backup results for the last 30 days, keyed by id. Uses one query."""
+    """Return each database's backup results for the last 30 days, keyed by id. Uses two queries."""
     zone, days = timezone.get_current_timezone(), last_days(timezone.localdate())
     found = _count_runs([one.pk for one in databases], days, zone)
-    return {one.pk: _build_history(one, days, found) for one in databases}
+    since = Instance.objects.values_list("history_since", flat=True).first()
+    recorded_from = formats.to_local_time(since).date() if since else date.min
+    return {one.pk: _build_history(one, days, found, recorded_from) for one in databases}
 
 
 def start_of_day(day: date, zone: tzinfo) -> datetime:
@@ -130,7 +138,7 @@ def _count_runs(
     completion time, which is always later, lets the query use the index.
     """
     starts = [start_of_day(day, zone) for day in days]
-    ended = BackupJob.objects.filter(
+    ended = BackupJob.with_expired.filter(
         database__in=databases, completed_at__gte=starts[0], created_at__gte=starts[0]
     ).order_by()
     rows = ended.annotate(day=_day_index(starts)).values_list("database_id", "day")
@@ -151,13 +159,19 @@ def _day_index(starts: list[datetime]) -> Func:
 
 
 def _build_history(
-    database: Database, days: list[date], found: Mapping[tuple[UUID | None, date], RunCounts]
+    database: Database,
+    days: list[date],
+    found: Mapping[tuple[UUID | None, date], RunCounts],
+    recorded_from: date,
 ) -> DailyHistory:
     added = formats.to_local_time(database.created_at).date()
     cells = []
     for day in days:
         runs = found.get((database.pk, day), NO_RUNS)
-        cells.append(Day(day, day_status(runs, before=day < added), runs))
+        kind = day_status(runs, before=day < added)
+        if kind is DayStatus.NONE and day < recorded_from:
+            kind = DayStatus.UNRECORDED
+        cells.append(Day(day, kind, runs))
     return DailyHistory(cells, reverse("days", args=[database.pk]))
 
 
@@ -170,12 +184,20 @@ def day_status(runs: RunCounts, *, before: bool) -> DayStatus:
 
 
 def backup_list_url(database: Database, first: date, last: date) -> str:
-    """Return the URL that lists the database's backups created from `first` through `last`."""
+    """Return the URL that lists the database's backups created from `first` through `last`.
+
+    If some have expired, this is the Jobs page, because the Backups page leaves those out.
+    """
     zone = timezone.get_current_timezone()
+    start, end = start_of_day(first, zone), start_of_day(last + timedelta(days=1), zone)
+    expired = expired_runs.records().filter(database=database, completed_at__gte=start)
+    if expired.filter(created_at__gte=start, created_at__lt=end).exists():
+        filters = {"type": "backup", "database": database.name, "since": first, "until": last}
+        return f"{reverse('job-list')}?{urlencode(filters)}"
     params = {
         "database": database.name,
-        "created_at__gte": start_of_day(first, zone).isoformat(),
-        "created_at__lt": start_of_day(last + timedelta(days=1), zone).isoformat(),
+        "created_at__gte": start.isoformat(),
+        "created_at__lt": end.isoformat(),
     }
     return f"{reverse('admin:jobs_backupjob_changelist')}?{urlencode(params)}"
 
@@ -185,6 +207,8 @@ def _describe_day(kind: DayStatus, runs: RunCounts) -> str:
         return "not added yet"
     if kind is DayStatus.NONE:
         return "no backup"
+    if kind is DayStatus.UNRECORDED:
+        return "no record"
     return _format_counts({"OK": runs.good, "failed": runs.failed})
 
 

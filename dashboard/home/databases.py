@@ -17,7 +17,8 @@ from django.utils.safestring import SafeString
 
 from dashboard.home.schedules import ScheduleSummary
 from jobs.admin.common import formats
-from jobs.admin.common.summary import drilled_backups, finished_backups, good_backups
+from jobs.catalog.backup_queries import drilled_backups, finished_backups, good_backups
+from jobs.catalog.survivors import not_lost, surviving_copies
 from jobs.models import BackupCopy, BackupJob, Database
 from jobs.models.history import Proof, Status
 from jobs.models.scope_queries import has_data, preferred_value
@@ -36,7 +37,7 @@ class DatabaseState(StrEnum):
     - damaged: its newest backup has no intact copy left.
     - disproven: its newest good backup failed its drill (restore test).
     - overdue: one of its schedules should have run and has not.
-    - never: no good backup is stored anywhere.
+    - never: no good backup has a copy that counts.
     - schema-only: none of its good backups contains data.
     - drill-failed: the last drill of one of its schedules failed or could not run.
     """
@@ -187,9 +188,11 @@ def _damage_error() -> Subquery:
 
     A copy counts as damaged only if it was once intact.
     """
-    intact = BackupCopy.objects.filter(backup=OuterRef("backup"), state=CopyState.GOOD)
+    intact = surviving_copies().filter(backup=OuterRef("backup"))
     were_good = BackupCopy.objects.filter(~Exists(intact), backup=OuterRef("pk"), completed_at__isnull=False)
-    return Subquery(were_good.filter(state=CopyState.FAILED).order_by("error").values("error")[:1])
+    return Subquery(
+        were_good.filter(not_lost(), state=CopyState.FAILED).order_by("error").values("error")[:1]
+    )
 
 
 def _newest(rows: QuerySet[BackupJob], error: str | Subquery = "error") -> Subquery:

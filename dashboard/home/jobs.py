@@ -6,13 +6,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from django.contrib.auth.models import User
-from django.db.models import QuerySet
-from django.urls import reverse
+from django.db.models import Count, QuerySet
 
-from jobs.audit import kind_of, migration_name
 from jobs.models import BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.history import Status
-from jobs.processors.summaries import subject_of_row
+from jobs.models.queue import IN_QUEUE
+from jobs.processors.summaries import subject_of
 from jobs.roles import owner_label
 from jobs.services import visible_to
 from schedules.models import Schedule
@@ -33,31 +32,29 @@ class JobLine:
 
     @property
     def name(self) -> str:
-        name = subject_of_row(self.row).name
-        if isinstance(self.row, MigrationJob):
-            return migration_name(self.row.source_database_name, name)
-        return name
+        return subject_of(self.row).full_name
 
     @property
     def kind(self) -> str:
-        return kind_of(self.row)
+        return self.row.kind.label
 
     @property
     def url(self) -> str:
-        return reverse(f"admin:jobs_{self.row._meta.model_name}_change", args=[self.row.pk])
+        return self.row.kind.url(self.row.pk)
 
 
 def current_jobs_context(user: User) -> dict[str, Any]:
     """Return the template context for the Overview's running jobs, queued jobs and upcoming runs.
 
-    Uses seven queries, and one more for a superuser to check whether other users exist, because their jobs
+    Uses six queries, and one more for a superuser to check whether other users exist, because their jobs
     send no events to this page.
     """
     jobs = visible_to(user, QueuedJob.objects.all())
     pending = jobs.filter(status="pending")
+    counts = dict(jobs.filter(status__in=IN_QUEUE).order_by().values_list("status").annotate(Count("pk")))
     return {
-        "running": jobs.filter(status="active").count(),
-        "waiting": pending.count(),
+        "running": counts.get("active", 0),
+        "waiting": counts.get("pending", 0),
         "running_jobs": _running_jobs(user)[:MAX_RUNNING],
         "waiting_jobs": list(pending.select_related("user").order_by("run_at", "created_at")[:MAX_WAITING]),
         "next_runs": _upcoming_schedules(user),

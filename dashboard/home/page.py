@@ -17,9 +17,9 @@ from dashboard.home.checklist import build_checklist
 from dashboard.home.daily_history import DailyHistory, daily_histories
 from dashboard.home.databases import DatabaseRow, DatabaseState
 from dashboard.home.jobs import current_jobs_context, recent_results
-from dashboard.home.problem_kinds import group_by_kind
+from dashboard.home.problem_groups import group_by_kind
 from dashboard.home.usage import PERIODS, storage_usage
-from jobs.health.problems import worker_states
+from jobs.health.problems import Scope
 
 PER_PAGE = 25
 MAX_SEARCH_CHARS = 100  # Longer search terms are truncated.
@@ -48,8 +48,8 @@ def overview_context(user: User, params: Mapping[str, str], *, show_checklist: b
 
     `params` is the query string: state, q (part of a database name), page, and days (the chart period).
     """
-    processes, unhealthy = worker_states(), schedules.visible_unhealthy_schedules(user)
-    rows = databases.database_rows(user, schedules.summarize_by_database(user, unhealthy))
+    scope = Scope(user)
+    rows = databases.database_rows(user, schedules.summarize_by_database(scope))
     name = params.get("q", "").strip().replace("\0", "")[:MAX_SEARCH_CHARS]
     state = params.get("state", "") if params.get("state") in list(DatabaseState) else ""
     page = Paginator(databases.filter_rows(rows, state, name), PER_PAGE).get_page(params.get("page"))
@@ -57,13 +57,13 @@ def overview_context(user: User, params: Mapping[str, str], *, show_checklist: b
     filters = {"state": state, "q": name, "days": params.get("days", "")}
     return {
         **current_jobs_context(user),
-        "workers": queries.workers_per_queue(processes),
+        "workers": queries.workers_per_queue(scope.workers),
         "sentence": databases.summarize(rows),
         "all_good": bool(rows) and all(row.state is DatabaseState.GOOD for row in rows),
         "checklist": build_checklist(user, rows) if show_checklist else None,
         "config_errors": startup_errors(startup_name()) if user.is_superuser else [],
         "total": len(rows),
-        "groups": group_by_kind(problems.find_problems(user, rows, unhealthy, processes)),
+        "groups": group_by_kind(problems.overview_problems(user, scope, rows)),
         "choices": _state_filters(rows, filters),
         "state": state,
         "state_label": DatabaseState(state).label if state else "",

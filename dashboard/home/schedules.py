@@ -2,38 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import datetime
 from uuid import UUID
 
-from django.contrib.auth.models import User
 from django.contrib.postgres.aggregates import BoolOr
-from django.db.models import Min, Q, QuerySet
+from django.db.models import Min, Q
 
+from jobs.health.problems import Scope
 from jobs.models.scope_queries import has_data
-from jobs.services import visible_to
-from schedules.health import ScheduleHealth, schedules_with_problems
 from schedules.models import Schedule
-from schedules.problems import blocking_error
-
-FIELDS = ("name", "user", "database", "enabled", "next_run_at", "last_slot", "broken", "retention_error")
-
-
-@dataclass(frozen=True)
-class ScheduleWithHealth:
-    """A schedule together with its health."""
-
-    schedule: Schedule
-    health: ScheduleHealth
-
-    @property
-    def overdue(self) -> bool:
-        return self.health.overdue or bool(blocking_error(self.schedule))
-
-    @property
-    def drill_failed(self) -> bool:
-        return bool(self.schedule.enabled and self.health.failed_drill)
+from schedules.problems import blocking_error, unhealthy_schedules
 
 
 @dataclass(frozen=True)
@@ -54,27 +33,13 @@ class ScheduleSummary:
     drill_failed: bool = False
 
 
-def visible_unhealthy_schedules(user: User) -> list[ScheduleWithHealth]:
-    """Return the schedules with problems that the user can see. Uses two queries."""
-    return unhealthy_schedules(visible_to(user, Schedule.objects.all()))
-
-
-def unhealthy_schedules(schedules: QuerySet[Schedule]) -> list[ScheduleWithHealth]:
-    found = schedules_with_problems(schedules.only(*FIELDS).order_by("name"))
-    return [ScheduleWithHealth(schedule, health) for schedule, health in found]
-
-
-def summarize_by_database(
-    user: User, unhealthy: Collection[ScheduleWithHealth]
-) -> dict[UUID, ScheduleSummary]:
-    """Summarize the schedules of each database, in one query.
-
-    `unhealthy` are the schedules that have problems.
-    """
-    overdue = {one.schedule.database_id for one in unhealthy if one.overdue}
-    drill_failed = {one.schedule.database_id for one in unhealthy if one.drill_failed}
+def summarize_by_database(scope: Scope) -> dict[UUID, ScheduleSummary]:
+    """Summarize the schedules of each database."""
+    unhealthy = scope.load(unhealthy_schedules)
+    overdue = {one.database_id for one, health in unhealthy if health.overdue or blocking_error(one)}
+    drill_failed = {one.database_id for one, health in unhealthy if one.enabled and health.failed_drill}
     fires = Q(enabled=True) & (Q(broken__isnull=True) | Q(broken=""))
-    of_each = visible_to(user, Schedule.objects.all()).order_by().values("database_id")
+    of_each = scope.visible(Schedule.objects.all()).order_by().values("database_id")
     rows = of_each.annotate(
         has_enabled=BoolOr("enabled"),
         next_run=Min("next_run_at", filter=fires),

@@ -15,17 +15,15 @@ from django.db import transaction
 from dashboard.resources.base import Resource
 from jobs.errors import InvalidValue
 from jobs.management.base import (
-    PgbrCommand,
     Refused,
-    acting_user,
-    add_json_option,
-    add_user_option,
+    UserCommand,
     add_yes_option,
 )
 from jobs.management.secret_input import STDIN
 from jobs.management.text import format_table, printable
 from jobs.pitr.connection_changes import collect_notes
 from jobs.roles import Role, owner_label, require_role
+from jobs.util.references import Reference, render
 from pgbr.invocation import command
 
 SETTING_PREFIX = "set:"  # Followed by a setting's dotted name, this is the `dest` of the option that sets it.
@@ -42,12 +40,8 @@ def add_enabled_options(parser: CommandParser, kind: str) -> None:
     add_setting(group, "--disable", "enabled", action="store_false", help=f"disable the {kind}")
 
 
-class ResourceCommand(PgbrCommand, ABC):
+class ResourceCommand(UserCommand, ABC):
     resource: ClassVar[Resource[Any]]
-
-    def add_arguments(self, parser: CommandParser) -> None:
-        add_user_option(parser)
-        add_json_option(parser)
 
     def execute(self, *arguments: Any, **options: Any) -> str | None:
         with collect_notes() as notes:
@@ -74,7 +68,7 @@ class ListCommand(ResourceCommand):
         """Return an object's line of the table. `details` is its JSON."""
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         rows = list(self.resource.visible(user).order_by("name", "pk"))
         found = [(row, self.resource.describe(row)) for row in rows]
         if options["json"]:
@@ -98,8 +92,7 @@ class ListCommand(ResourceCommand):
             headers.append("MANAGED BY")
             for line, (row, _) in zip(lines, found, strict=True):
                 line.append(row.managed_by)
-        for text in format_table(headers, [[printable(cell) or "-" for cell in line] for line in lines]):
-            self.print_line(text)
+        self.print_lines(format_table(headers, [[printable(cell) or "-" for cell in line] for line in lines]))
 
 
 class SettingsCommand(ResourceCommand):
@@ -121,7 +114,7 @@ class SettingsCommand(ResourceCommand):
         """Do the work. `given` has the values of the options that were given, by setting."""
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         require_role(user, Role.ADMIN)  # Refuse before prompting for a secret.
         given = {
             dest.removeprefix(SETTING_PREFIX): value
@@ -133,8 +126,7 @@ class SettingsCommand(ResourceCommand):
         try:
             self.run(user, given, options)
         except InvalidValue as error:
-            message = re.sub(r"`([\w.]+)`", lambda name: f"`{self._flag_of(name[1]) or name[1]}`", str(error))
-            flag = self._flag_of(error.field)
+            message, flag = render(str(error), self._as_flag), self._flag_of(error.field)
             raise Refused(f"{flag}: {message}" if flag else message) from error
 
     def report(self, row: Any, summary: str, options: Mapping[str, Any]) -> None:
@@ -145,6 +137,10 @@ class SettingsCommand(ResourceCommand):
 
     def as_dict(self, row: Any) -> dict[str, Any]:
         return self.resource.describe(row)
+
+    def _as_flag(self, reference: Reference) -> str | None:
+        flag = self._flag_of(reference.text.strip("`")) if len(reference.words) == 1 else ""
+        return flag and f"`{flag}`"
 
     def _flag_of(self, setting: str) -> str:
         """Return the option for a setting, for the list that contains it, or for a dump option; or ""."""
@@ -218,7 +214,7 @@ class DeleteCommand(ResourceCommand):
         """Return two noun phrases: what deleting the object removes, and what stays."""
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         row = self.resource.find(user, options["name"])
         identity = {"id": str(row.pk), "name": row.name}
         removed, kept = self.consequences(row)

@@ -10,26 +10,25 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
 from dashboard.management.base import SettingsCommand, add_setting
-from dashboard.resources.storages import FIELD_NAMES, TYPES
-from jobs.admin.storages.detail import operation_results, public_key_line
-from jobs.admin.storages.providers import OTHER, PROVIDERS
 from jobs.catalog.download import probe_storage
+from jobs.catalog.storage_checks import operation_results
+from jobs.catalog.storage_types.base import StorageType
+from jobs.catalog.storage_types.registry import TYPES, type_of, types_with
+from jobs.catalog.storage_types.sftp import public_key_line
+from jobs.catalog.storage_warnings import last_test_warnings
 from jobs.management.base import Refused
 from jobs.management.secret_input import read_secret, read_text
+from jobs.management.ssh_options import print_generated_key
 from jobs.management.text import printable
 from jobs.models import Storage
+from jobs.storage.s3.providers import OTHER, PROVIDERS
 from jobs.util.ssh.keys import generate_private_key
-from pgbr.invocation import command
 
-NOUNS = {"local": "a local directory", "s3": "a bucket", "sftp": "an SFTP server", "azure": "Azure"}
-SECRET_FILES = {
-    "secret_access_key": "secret access key",
-    "ssh_password": "password",
-    "azure_secret": "secret",
-}
+SECRET_NOUNS = {"secret_access_key": "secret access key", "ssh_password": "password"}
 
 
 def add_storage_options(parser: CommandParser) -> None:
+    add_setting(parser, "--type", "type", choices=list(TYPES), help="by default, the other options imply it")
     add_setting(
         parser,
         "--directory",
@@ -103,20 +102,18 @@ def add_storage_options(parser: CommandParser) -> None:
     )
 
 
-def storage_type(given: Mapping[str, Any], provider: str | None, row: Storage | None = None) -> str:
-    """Return the type that the options select, otherwise that of the edited storage, otherwise ""."""
-    current = TYPES[row.kind] if row else ""
-    if "ssh" in given or ("directory" in given and current == "sftp"):
-        return "sftp"
-    if "directory" in given:
-        return "local"
-    if given.keys() & {"account", "container", "azure_secret"}:
-        return "azure"
-    return "s3" if provider or "bucket" in given else current
+def selected_type(given: Mapping[str, Any], provider: str | None, row: Storage) -> StorageType:
+    """Return the type that the options select, otherwise that of the new or edited row."""
+    if "type" in given:
+        return TYPES[given["type"]]
+    names = {*given, *(["bucket"] if provider else [])}
+    implied = [each for each in TYPES.values() if names.intersection(each.selected_by)]
+    selectors = {name for each in implied for name in names.intersection(each.selected_by)}
+    return type_of(row) if selectors <= type_of(row).settings.keys() else implied[-1]
 
 
 def storage_values(
-    caller: SettingsCommand, given: Mapping[str, Any], options: Mapping[str, Any], kind: str
+    caller: SettingsCommand, given: Mapping[str, Any], options: Mapping[str, Any], kind: StorageType
 ) -> dict[str, Any]:
     """Return the settings of a storage of type `kind`, with files read and the provider's preset applied."""
     values, provider = dict(given), options["provider"]
@@ -125,9 +122,9 @@ def storage_values(
     flags = caller.flags | ({"ssh_key": "--generate-ssh-key"} if options["generate_ssh_key"] else {})
     used = ({"bucket": "--provider"} if provider else {}) | {name: flags[name] for name in values}
     for name, flag in used.items():
-        if name not in (*FIELD_NAMES[kind], "encrypt_to"):
-            types = " or ".join(NOUNS[each] for each in NOUNS if name in FIELD_NAMES[each])
-            other = "--directory" if kind == "local" and "directory" in given else NOUNS[kind]
+        if name not in (*kind.settings, "type", "encrypt_to"):
+            types = " or ".join(each.noun for each in types_with(name))
+            other = "--directory" if given.keys() & kind.selected_by == {"directory"} else kind.noun
             raise Refused(f"{flag} applies only to {types}, so it cannot be used with {other}.")
     if provider:
         values = _with_preset(values, provider)
@@ -136,26 +133,23 @@ def storage_values(
     for name in ("ca_certificate", "ssh_key"):
         if name in given:
             values[name] = read_text(given[name], flags[name])
-    for name in SECRET_FILES.keys() & given.keys():
+    for name in (given.keys() & kind.secrets) - {"ssh_key"}:
         values[name] = read_secret_setting(caller, name, given[name])
     return values
 
 
 def read_secret_setting(caller: SettingsCommand, name: str, path: str | None) -> str:
-    return read_secret(path, caller.flags[name], SECRET_FILES[name])
+    return read_secret(path, caller.flags[name], SECRET_NOUNS.get(name, "secret"))
 
 
 def print_public_key(caller: SettingsCommand, row: Storage, options: Mapping[str, Any]) -> None:
     """Show the public half of a key that the command generated. The JSON output already contains it."""
     if options["generate_ssh_key"] and not options["json"]:
-        caller.print_line(
-            f"Add this line to ~/.ssh/authorized_keys of {row.ssh}, then test it with `{command('doctor')}`:"
-        )
-        caller.print_line(public_key_line(row))
+        print_generated_key(caller, row.ssh, public_key_line(row))
 
 
 def check_storage(caller: SettingsCommand, row: Storage, user: User) -> None:
-    """Test a storage. Raise `Refused` if it is unusable, and warn about other operations that fail."""
+    """Test a storage. Raise `Refused` if it is unusable, and warn about its other problems."""
     probe_storage(row, by=user)
     row.refresh_from_db()
     for result in operation_results(row, readable=True):
@@ -164,6 +158,8 @@ def check_storage(caller: SettingsCommand, row: Storage, user: User) -> None:
             raise Refused(f"{problem} Nothing was saved. Fix the cause, or pass --no-check to skip the test.")
         if not result.works:
             caller.print_notice(printable(f"warning: {problem} {result.remedy}"))
+    for warning in last_test_warnings(row):
+        caller.print_notice(f"warning: {warning}")
 
 
 def _with_preset(given: dict[str, Any], key: str) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
 from dashboard.resources.teams import TEAMS
-from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.base import PgbrCommand, add_json_option, add_user_option
 from jobs.management.text import printable
 from jobs.models.team import Team
 
@@ -26,7 +26,7 @@ class TeamCommand(PgbrCommand, ABC):
         """Make the change, and return the team and a sentence that reports it."""
 
     def handle(self, **options: Any) -> None:
-        team, summary = self.run(acting_user(options["user"]), options)
+        team, summary = self.run(self.acting_user(options), options)
         if team.managed_by:
             notice = f"{team.name} is managed by {team.managed_by}, so make the same change in that file."
             self.print_notice(printable(notice))

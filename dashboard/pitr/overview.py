@@ -14,17 +14,16 @@ from django.utils.safestring import SafeString
 
 from dashboard.pitr.chart import Event, WindowChart, window_chart
 from jobs.admin.common import formats
-from jobs.admin.common.job_admin import unstarted_jobs
-from jobs.admin.restores.selection import restore_title
+from jobs.admin.restores.selection import job_title
 from jobs.models import BackupJob, PitrServer, QueuedJob, RecoveryPoint, RestoreJob
 from jobs.models.base import Queue
 from jobs.models.history import BASE_BACKUPS
-from jobs.models.queue import IN_QUEUE
 from jobs.pitr.activity import activity
 from jobs.pitr.problems import Kind, PitrProblem, problems_of
-from jobs.pitr.servers import older_servers
+from jobs.pitr.servers import older_servers, unfinished_jobs
 from jobs.pitr.tested import is_tested
 from jobs.pitr.windows import Chain, Window, chains_of, is_recoverable, merged_windows
+from jobs.queue.history import without_history
 
 BUCKETS = 96
 MIN_PERIOD = timedelta(seconds=BUCKETS)
@@ -33,7 +32,6 @@ PERIODS = {
     "day": ("Last 24 hours", timedelta(days=1)),
     "all": ("All", None),
 }
-DRILL_TITLE = "Recovery drill"
 MAX_JOBS = 5  # of each kind
 
 
@@ -54,7 +52,7 @@ class JobRow:
 
     @property
     def url(self) -> str:
-        return reverse(f"admin:jobs_{self.row.queue}job_change", args=[self.row.pk])
+        return self.row.kind.url(self.row.pk)
 
 
 class ServerView:
@@ -131,15 +129,15 @@ class ServerView:
 
     def _queued_base_backups(self) -> Iterator[JobRow]:
         """Yield the jobs without a history row. Recoveries and drills have theirs from the start."""
-        jobs = QueuedJob.objects.filter(status__in=IN_QUEUE, payload__pitr_server_id=str(self.server.pk))
-        for job in unstarted_jobs(jobs.filter(queue=Queue.BACKUP), BackupJob)[:MAX_JOBS]:
-            yield JobRow(job, "Base backup", formats.status("pending"))
+        jobs = unfinished_jobs(self.server).filter(queue=Queue.BACKUP)
+        for job in without_history(jobs, Queue.BACKUP)[:MAX_JOBS]:
+            yield JobRow(job, job.kind.title, formats.status("pending"))
 
     def _base_backups(self) -> Iterator[JobRow]:
         rows = BackupJob.objects.filter(BASE_BACKUPS, database_name=self.server.name, trashed_at=None)
         ours = Q(base__server=self.server) | Q(base=None, created_at__gte=self.server.created_at)
         for row in rows.filter(ours).defer("log").order_by("-created_at")[:MAX_JOBS]:
-            title = f"Base backup ({formats.size(row.size)})" if row.size else "Base backup"
+            title = f"{row.kind.title} ({formats.size(row.size)})" if row.size else row.kind.title
             yield JobRow(row, title, formats.outcome(row), row.error or "")
 
     def _recoveries(self) -> Iterator[JobRow]:
@@ -148,7 +146,5 @@ class ServerView:
         )
         for row in rows.defer("log").order_by("-created_at")[:MAX_JOBS]:
             badge = formats.proof(row.proof) if row.proof else formats.outcome(row)
-            title = (
-                DRILL_TITLE if row.is_drill else restore_title(row.flags, row.target_name, is_recovery=True)
-            )
+            title = job_title(row.kind, row.flags, row.target_name) if row.kind.writes else row.kind.title
             yield JobRow(row, title, badge, row.error or "")

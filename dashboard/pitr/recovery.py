@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from contextlib import suppress
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
@@ -10,25 +11,19 @@ from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.utils.dateparse import parse_datetime
 
-from dashboard.pitr.recovery_form import (
-    EMPTY,
-    NEW,
-    TABLES,
-    RecoveryForm,
-    initial_for_point,
-    initial_for_time,
-    with_form_labels,
-)
-from dashboard.pitr.views import form_page, load_server, refuse, render_page
+from dashboard.pitr.recovery_form import EMPTY, NEW, TABLES, RecoveryForm, initial_for_point, initial_for_time
+from dashboard.pitr.views import form_page, load_server, refuse
 from jobs.admin.common import secret_inputs
 from jobs.admin.common.base import current_user, requested_row
-from jobs.admin.common.views import USER_ERRORS
+from jobs.admin.common.option_labels import with_labels
+from jobs.admin.common.views import USER_ERRORS, render_site_page
 from jobs.admin.restores.selection import SelectedObjects
 from jobs.errors import ServiceError
 from jobs.models import Database, PitrServer
+from jobs.orders.approval import Blocked, NotConfirmed, check_order
 from jobs.pgtools.restore.options import DESTRUCTIVE_MODES
-from jobs.pitr.points import find_point
-from jobs.pitr.recovery.enqueue import RecoveryOrder, check_recovery, enqueue_recovery
+from jobs.pitr.older_servers import find_target
+from jobs.pitr.recovery.enqueue import RecoveryOrder
 from jobs.pitr.recovery.times import format_time
 from jobs.pitr.windows import windows_of
 from jobs.restore.check import CheckResult
@@ -57,11 +52,7 @@ class Review:
     @property
     def concerns(self) -> list[Finding]:
         """Return the blockers and warnings. The other findings would only repeat `effects`."""
-        return [
-            replace(finding, remedy=with_form_labels(finding.remedy))
-            for finding in self.check.findings
-            if finding.level != "ok"
-        ]
+        return [finding for finding in self.check.findings if finding.level != "ok"]
 
     @property
     def word(self) -> str:
@@ -103,7 +94,7 @@ def recovery_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
     server = load_server(server_id)
     sent = request.POST if request.method == "POST" else request.GET
     try:
-        point = find_point(server, sent["before"]) if sent.get("before") else None
+        _, point = find_target(server, None, sent.get("before") or None)
     except ServiceError as error:
         return refuse(request, server, error)
     if request.method != "POST":
@@ -116,7 +107,7 @@ def recovery_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
         try:
             return _confirm_or_enqueue(request, server, form)
         except USER_ERRORS as error:
-            form.add_error(None, with_form_labels(str(error)))
+            form.add_error(None, with_labels(str(error), "recovery"))
     return _render_form(request, server, form)
 
 
@@ -135,7 +126,7 @@ def _requested_time(request: HttpRequest) -> datetime | None:
 
 
 def _render_form(request: HttpRequest, server: PitrServer, form: RecoveryForm) -> HttpResponseBase:
-    return render_page(
+    return render_site_page(
         request,
         "pitr/recover.html",
         f"Recover to just before {form.point}" if form.point else "Recover to a point in time",
@@ -150,14 +141,14 @@ def _render_form(request: HttpRequest, server: PitrServer, form: RecoveryForm) -
 
 
 def _confirm_or_enqueue(request: HttpRequest, server: PitrServer, form: RecoveryForm) -> HttpResponseBase:
-    order, by = form.order(), current_user(request)
-    review = Review(order, form.moment, check_recovery(order, by=by))
-    asked = request.POST.get("step") == "go"
-    if asked and not review.check.stops and request.POST.get("word", "").strip() == review.word.strip():
-        job_id = enqueue_recovery(order, by=by)
-        secret_inputs.clear_secrets(request)
-        return redirect("admin:jobs_restorejob_change", job_id)
-    return render_page(
+    checked = check_order(form.order(), by=current_user(request))
+    order, asked = checked.order, request.POST.get("step") == "go"
+    if asked:
+        with suppress(Blocked, NotConfirmed):  # The page shows the blockers, or asks for the name again.
+            job_id = checked.enqueue(request.POST.get("word"))
+            secret_inputs.clear_secrets(request)
+            return redirect("admin:jobs_restorejob_change", job_id)
+    return render_site_page(
         request,
         "pitr/confirm.html",
         f"Confirm the recovery into {order.target_name}",
@@ -165,7 +156,7 @@ def _confirm_or_enqueue(request: HttpRequest, server: PitrServer, form: Recovery
         server=server,
         crumb="Recover",
         order=order,
-        review=review,
+        review=Review(order, form.moment, checked.result),
         fields=form.confirmed_values(),
         wrong=asked,
     )

@@ -4,49 +4,45 @@ from __future__ import annotations
 
 import re
 from datetime import datetime
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 from django import forms
+from django.contrib import messages
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest
 from django.utils import timezone
 
-from dashboard.pitr.settings_form import clean_zone
 from jobs.admin.common import formats, secret_inputs
 from jobs.admin.common.base import current_user
 from jobs.admin.common.option_labels import (
     MISSING_ROLES_CHOICES,
     PRIVATE_KEY_LABEL,
+    RECOVERY_MODE_LABEL,
+    RECOVERY_MODES,
     TARGET_NAME_LABEL,
-    with_labels,
 )
 from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS, WriteOnlyTextarea
-from jobs.admin.restores.forms import DatabaseChoice, with_values
+from jobs.admin.restores.forms import DatabaseChoice, DatabaseNameField, with_values
 from jobs.crypto import age
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import ServiceError
 from jobs.models import CatalogNames, Database, PitrServer, RecoveryPoint, WalFile
+from jobs.orders.build import build_recovery, read_choices
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.pitr.own_points import user_points
-from jobs.pitr.recovery.enqueue import RecoveryOrder, default_target_name
+from jobs.pitr.recovery.enqueue import RecoveryOrder
 from jobs.pitr.recovery.latest import resolve_time
 from jobs.pitr.servers import databases_on
 from jobs.pitr.wal_files import private_keys_for
 from jobs.restore.check import dated_name
-from jobs.restore.target.names import MAX_NAME_BYTES, name_problem
+from jobs.restore.target.names import MAX_NAME_BYTES
 from jobs.util.text import quote_identifier
+from schedules.admin.timing import clean_zone
 from schedules.cron.zones import get_zone
 
 TABLES, NEW, REPLACE, EMPTY = "existing", "new", "replace", "empty"
-MODES = {
-    TABLES: "Selected tables, into the live database. Other tables are not changed, and Undo is available",
-    NEW: "The whole database, as a new database. Existing databases are not changed",
-    REPLACE: "The whole database, replacing the live one. The previous one is kept for Undo",
-    EMPTY: "The whole database, into an existing empty one. The role does not need CREATEDB",
-}
-MODE_LABEL = "Scope"
 PLAIN_NAME = re.compile(r"[a-z_][a-z0-9_]*")
 
 
@@ -67,13 +63,14 @@ class RecoveryForm(forms.Form):
         widget=forms.TextInput(NO_AUTOFILL_ATTRS),
         help_text="It applies unless the time ends in UTC or an offset such as +01:00.",
     )
-    source_database = forms.CharField(
+    source_database = DatabaseNameField(
         label="Source database",
-        strip=False,
         widget=forms.TextInput(NO_AUTOFILL_ATTRS | {"list": "source-databases"}),
         help_text="Its name in PostgreSQL at that time. It does not have to be added to pgbr.",
     )
-    mode = forms.ChoiceField(label=MODE_LABEL, choices=list(MODES.items()), widget=forms.RadioSelect)
+    mode = forms.ChoiceField(
+        label=RECOVERY_MODE_LABEL, choices=list(RECOVERY_MODES.items()), widget=forms.RadioSelect
+    )
     tables = forms.CharField(
         label="Tables",
         required=False,
@@ -94,10 +91,9 @@ class RecoveryForm(forms.Form):
         empty_label="Select a database",
         help_text="The recovery writes with this database's server and credentials.",
     )
-    name = forms.CharField(
+    name = DatabaseNameField(
         label=TARGET_NAME_LABEL,
         required=False,
-        strip=False,
         widget=forms.TextInput(NO_AUTOFILL_ATTRS),
         help_text="Leave blank to use the database above. For a new database, pgbr generates a name.",
     )
@@ -141,12 +137,6 @@ class RecoveryForm(forms.Form):
     def clean_timezone(self) -> str:
         return clean_zone(self.cleaned_data["timezone"])
 
-    def clean_source_database(self) -> str:
-        return _valid_name(self.cleaned_data["source_database"])
-
-    def clean_name(self) -> str:
-        return _valid_name(self.cleaned_data["name"])
-
     def clean_tables(self) -> list[str]:
         if self.cleaned_data.get("mode") != TABLES:
             return []
@@ -169,8 +159,7 @@ class RecoveryForm(forms.Form):
         values = self.cleaned_data
         if "at" in values and "timezone" in values:
             try:
-                moment = resolve_time(self.server, values["at"], get_zone(values["timezone"]))
-                values["at"], values["time_warnings"] = moment.at, moment.warnings
+                values["at"] = resolve_time(self.server, values["at"], get_zone(values["timezone"]))
             except ServiceError as error:
                 self.add_error("at", str(error))
         return values
@@ -180,28 +169,27 @@ class RecoveryForm(forms.Form):
         """The target time of a valid form, in the time zone that was entered, or else the viewer's."""
         if self.point is not None:
             return formats.to_local_time(self.point.time)
-        at: datetime = self.cleaned_data["at"]
+        at: datetime = self.cleaned_data["at"].at
         return at.astimezone(get_zone(self.cleaned_data["timezone"]))
 
     def order(self) -> RecoveryOrder:
         """Return the request of a valid form. May raise `USER_ERRORS`."""
         values = self.cleaned_data
-        source, mode, database = values["source_database"], values["mode"], values["database"]
-        name = values["name"] or (_name_at(source, self.moment) if mode == NEW else "")
+        source, mode = values["source_database"], values["mode"]
+        name = values["name"] or (_name_at(source, self.moment) if mode == NEW else None)
         flags = {"tables": values["tables"]} if mode == TABLES else {}
         if values["missing_roles"] not in ("", "refuse"):
             flags["missing_roles"] = values["missing_roles"]
-        return RecoveryOrder(
-            server=self.server,
-            source_database=source,
-            at=values.get("at"),
-            time_warnings=values.get("time_warnings", ()),
-            point=self.point,
-            database=database,
-            mode=mode,
-            target_name=name or default_target_name(self.server, database, source, self.point),
-            flags=flags,
-            keys=values["private_key"],
+        return build_recovery(
+            self.server,
+            values["database"],
+            read_choices(name, mode, flags, keys=values["private_key"]),
+            named=self.server.name,
+            source_database=source or None,
+            moment=values.get("at"),
+            before=self.point.public_id if self.point else None,
+            by=current_user(self.request),
+            notify=partial(messages.info, self.request),
         )
 
     def confirmed_values(self) -> dict[str, str]:
@@ -214,16 +202,6 @@ class RecoveryForm(forms.Form):
 
     def _kept_key(self) -> str:
         return secret_inputs.load_secret(self.request, self.data.get("kept_key", ""))
-
-
-def with_form_labels(message: str) -> str:
-    """Call `with_labels`, but name the restore modes as this form does. An empty database needs no option."""
-    message = message.replace("`--mode empty --single-transaction`", "`--mode empty`")
-    message = with_labels(message)
-    for mode, label in MODES.items():
-        choice = label.partition(". ")[0]
-        message = message.replace(with_labels(f"`--mode {mode}`"), f"“{MODE_LABEL}: {choice}”")
-    return message
 
 
 def initial_for_time(database: Database | None, at: datetime | None) -> dict[str, Any]:
@@ -280,14 +258,6 @@ def _tables_at(point: RecoveryPoint) -> list[str]:
 
 def _pattern(name: str) -> str:
     return name if PLAIN_NAME.fullmatch(name) else quote_identifier(name)
-
-
-def _valid_name(name: str) -> str:
-    if not name.strip():
-        return ""
-    if problem := name_problem(name):
-        raise ValidationError(problem)
-    return name
 
 
 def _name_at(source: str, moment: datetime) -> str:

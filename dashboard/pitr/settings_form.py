@@ -22,8 +22,7 @@ from jobs.pitr.options import (
 )
 from jobs.pitr.recovery.settings import validate_recovery_settings
 from jobs.util.text import format_bytes, parse_bytes
-from schedules.cron import CronError
-from schedules.cron.user_input import read_zone
+from schedules.admin.timing import clean_zone
 
 
 def _text_field(label: str, help_text: str, *, required: bool = True) -> forms.CharField:
@@ -123,11 +122,3 @@ class SettingsForm(RecoverySettingsForm):
     def settings(self) -> PitrSettings:
         """Return the entered settings, or the initial ones if the form was not submitted or is invalid."""
         return PitrSettings(**self.cleaned_data) if self.is_valid() else self.current
-
-
-def clean_zone(text: str) -> str:
-    """Return the IANA name of a typed time zone, or raise `ValidationError`."""
-    try:
-        return read_zone(text)
-    except CronError as error:
-        raise ValidationError(str(error).removeprefix("time zone: ")) from error

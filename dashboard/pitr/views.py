@@ -6,14 +6,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 from uuid import UUID
 
-from django.contrib import admin, messages
+from django.contrib import messages
 from django.db.models import Q
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import get_object_or_404, redirect
-from django.template.response import TemplateResponse
 from django.urls import reverse
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 
@@ -22,7 +20,7 @@ from dashboard.pitr.settings_form import RecoverySettingsForm, SettingsForm
 from jobs.admin.common.base import current_user
 from jobs.admin.common.confirm import Confirmation
 from jobs.admin.common.option_labels import with_labels
-from jobs.admin.common.views import USER_ERRORS
+from jobs.admin.common.views import USER_ERRORS, render_site_page
 from jobs.db.sql import sanitize_text
 from jobs.errors import InvalidValue
 from jobs.models import Database, PitrServer, RestoreJob
@@ -43,13 +41,6 @@ MAX_SEARCH_LENGTH = 200
 form_page = require_http_methods(["GET", "HEAD", "POST"])
 
 
-def render_page(
-    request: HttpRequest, template: str, title: str, *, invalid: bool = False, **context: Any
-) -> TemplateResponse:
-    shared = admin.site.each_context(request) | {"title": title}
-    return TemplateResponse(request, template, shared | context, status=400 if invalid else 200)
-
-
 def load_server(server_id: UUID) -> PitrServer:
     return get_object_or_404(PitrServer.objects.select_related("database", "storage"), pk=server_id)
 
@@ -64,7 +55,7 @@ def refuse(request: HttpRequest, server: PitrServer, error: Exception) -> HttpRe
 def server_list(request: HttpRequest) -> HttpResponseBase:
     servers = PitrServer.objects.select_related("storage").order_by("-enabled", "name")
     views = [ServerView(server) for server in servers]
-    return render_page(request, "pitr/list.html", "Point-in-time recovery", views=views)
+    return render_site_page(request, "pitr/list.html", "Point-in-time recovery", views=views)
 
 
 @require_safe
@@ -75,7 +66,7 @@ def server_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
     search = sanitize_text(request.GET.get("q", "")).strip()[:MAX_SEARCH_LENGTH]
     points = user_points(server).filter(_matching(search))
     found = view.rows(points.order_by("-time", "-stop_lsn", "schema_name", "table_name")[: MAX_POINTS + 1])
-    return render_page(
+    return render_site_page(
         request,
         "pitr/server.html",
         f"Point-in-time recovery of {server.name}",
@@ -134,7 +125,7 @@ def enable_page(request: HttpRequest, database_id: UUID) -> HttpResponseBase:
     if asked and form.is_valid() and not blocked and (enabled := _save(request, database, form)):
         messages.success(request, f"Point-in-time recovery is enabled for {enabled.name}.")
         return redirect("pitr-server", enabled.pk)
-    return render_page(
+    return render_site_page(
         request,
         "pitr/settings.html",
         f"Enable point-in-time recovery for {database.name}",
@@ -171,7 +162,7 @@ def settings_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
     if saved:
         messages.success(request, "The settings were saved.")
         return redirect("pitr-server", server.pk)
-    return render_page(
+    return render_site_page(
         request,
         "pitr/settings.html",
         f"Recovery settings of {server.name}",
@@ -261,4 +252,4 @@ def _confirm(
         except USER_ERRORS as error:
             return refuse(request, server, error)
     template = "admin/jobs/confirm_deletion.html"
-    return render_page(request, template, plan.title, invalid=asked, plan=plan, back=back, wrong=asked)
+    return render_site_page(request, template, plan.title, invalid=asked, plan=plan, back=back, wrong=asked)

@@ -6,18 +6,15 @@ import re
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from datetime import datetime
 from difflib import get_close_matches
 from typing import Any, Generic, TypeVar
 
-from django import forms
 from django.contrib.auth.models import User
 from django.db import IntegrityError, models
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.errors import Conflict, InvalidValue, NotFound
-from jobs.secrets import decrypt
 
 Row = TypeVar("Row", bound=models.Model)
 Model = TypeVar("Model", bound=BaseModel)
@@ -123,21 +120,6 @@ def given_settings(model: type[Settings], values: Mapping[str, Any]) -> dict[str
     return parse_settings(model, values).model_dump(include=set(values))
 
 
-def require_valid(form: forms.BaseForm, names: Mapping[str, str], default: str = "") -> None:
-    """Raise the first error of a bound form as `InvalidValue`.
-
-    `names` maps form fields to the settings that are named differently. An error that belongs to no field is
-    reported for the setting `default`.
-    """
-    for field, errors in form.errors.as_data().items():
-        name = names.get(field, field) if field in form.fields else default
-        if errors[0].code == "required" or errors[0].message == "This field is required.":
-            raise InvalidValue(name, MESSAGES["missing"])
-        if errors[0].code == "invalid_choice":  # Django's message quotes the value.
-            raise InvalidValue(name, "The value is not one of the available choices.")
-        raise InvalidValue(name, errors[0].messages[0])
-
-
 @contextmanager
 def name_must_be_free(kind: str) -> Iterator[None]:
     """Raise `Conflict` if a concurrent request took the name after it was validated."""
@@ -154,16 +136,21 @@ def storable_name(kind: str, name: str) -> str:
     return name
 
 
-def reveal(sealed: str, what: str) -> str:
-    """Decrypt a secret for `Resource.read`. Raise `Conflict`, which names it as `what`."""
+@contextmanager
+def secrets_must_decrypt() -> Iterator[None]:
+    """Raise `Conflict` if a stored secret that the block needs cannot be decrypted."""
     try:
-        return decrypt(sealed, what)
+        yield
     except CannotDecrypt as error:
         raise Conflict(str(error)) from None
 
 
-def iso_time(moment: datetime | None) -> str | None:
-    return moment.isoformat() if moment else None
+def current_row(rows: models.QuerySet[Row], row: Any) -> Row:
+    """Return a database or storage as `rows` has it now. Raise `NotFound` if it is not among them."""
+    found = rows.filter(pk=row.pk).first()
+    if found is None:
+        raise NotFound(f"There is no {row._meta.model_name} named {row.name!r}.")
+    return found
 
 
 def _require_storable(value: Any, path: tuple[int | str, ...]) -> None:

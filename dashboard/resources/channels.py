@@ -11,10 +11,10 @@ from django.db import IntegrityError, transaction
 from django.db.models import QuerySet
 from pydantic import BaseModel, Field
 
-from dashboard.resources.base import Resource, Settings, parse_settings, storable_name
+from dashboard.resources.base import Resource, Settings, parse_settings, secrets_must_decrypt, storable_name
 from jobs.audit import describe_changes, record_action
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.errors import Conflict, InvalidValue, NotFound
+from jobs.errors import InvalidValue, NotFound
 from jobs.models import Database, NotificationTarget
 from jobs.models.notification import Channel, EventKind, usual_kinds
 from jobs.notifications import channel_settings
@@ -97,11 +97,9 @@ class Channels(Resource[NotificationTarget]):
         return found[0]
 
     def read(self, row: NotificationTarget) -> dict[str, Any]:
-        try:
+        with secrets_must_decrypt():
             address = decrypt(row.sealed_address, f"The address of {row.name!r}")
             secret = decrypt(row.sealed_secret, f"The secret of {row.name!r}")
-        except CannotDecrypt as error:
-            raise Conflict(str(error)) from error
         values = _public_settings(row)
         values |= {"address": address, "secret": secret if row.channel == Channel.WEBHOOK else ""}
         return {name: values[name] for name in ChannelSettings.model_fields}

@@ -1,11 +1,10 @@
-"""Databases as plain settings. The dashboard's form validates and saves them."""
+"""Databases as plain settings. `jobs.databases.editing` validates and saves them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Literal
-from uuid import UUID
 
 from django.contrib.auth.models import User
 from django.db import transaction
@@ -15,57 +14,35 @@ from pydantic import BaseModel, Field
 from dashboard.resources.base import (
     Resource,
     Settings,
+    current_row,
     given_settings,
-    iso_time,
-    name_must_be_free,
-    require_valid,
-    reveal,
+    secrets_must_decrypt,
     storable_name,
 )
-from jobs.admin.common.formats import listed
-from jobs.admin.common.summary import annotate_backups, server_facts
-from jobs.admin.databases.admin import last_check_failure
-from jobs.admin.databases.forms import MEGABYTE, DatabaseForm, in_units, is_other_ssh_server
-from jobs.admin.databases.tunnel_fields import NEEDS_SERVER
 from jobs.audit import record_action
+from jobs.catalog.backup_queries import annotate_backups
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.databases import metadata_database
-from jobs.databases.conninfo import conninfo_for, tunnel_key_line, without_marker
+from jobs.databases import editing
+from jobs.databases.conninfo import conninfo_for, last_check_failure, server_facts, tunnel_key_line
 from jobs.databases.registration import check_connection
 from jobs.errors import InvalidValue, NotFound
-from jobs.models import Database
-from jobs.pgtools.connection.tls import validate_pem, without_private_keys
+from jobs.models import Database, Storage
 from jobs.pgtools.connection.user_input import read_connection
 from jobs.pgtools.errors import InvalidConninfo, PgToolsError
-from jobs.pitr.connection_changes import delete_database
+from jobs.pitr.connection_changes import delete_database, save_database
 from jobs.roles import Role, require_all_databases, require_role, token_of, visible_to
-from jobs.secrets import decrypt
 from jobs.services import find_database, find_storage
-from jobs.util.ssh.address import parse_address
-from jobs.util.ssh.errors import InvalidSshSetting
-from jobs.util.ssh.host_keys import normalize_host_key
-from jobs.util.ssh.keys import normalize_private_key
+from jobs.util.text import iso_time
 from schedules.models import Schedule
 
-# Maps form fields to the settings that are named differently.
-SETTING_NAMES = {
+# Maps the service's names of settings to the public ones that differ.
+LIMIT_NAMES = {
     "max_minutes": "time_limit_minutes",
     "max_rate": "bandwidth_limit_mb",
     "max_parallel": "concurrency_limit",
-    "watch": "discovery.enabled",
-    "include": "discovery.include",
-    "exclude": "discovery.exclude",
-    "schedule": "discovery.schedule",
 }
-CERTIFICATES = ("ca_certificate", "client_certificate")
-# The settings of a tunnel, and the functions that return their normal forms.
-TUNNEL: dict[str, Callable[[str], object]] = {
-    "ssh": parse_address,
-    "ssh_key": normalize_private_key,
-    "ssh_host_key": normalize_host_key,
-}
-# A token that is limited to some databases must not reach other databases or storages through these.
-FAR_REACHING = {"url", "sslmode", *CERTIFICATES, "client_key", *TUNNEL, "storage", "discovery"}
+DISCOVERY_NAMES = {"watch": "enabled", "include": "include", "exclude": "exclude", "schedule": "schedule"}
+SETTING_NAMES = LIMIT_NAMES | {name: f"discovery.{public}" for name, public in DISCOVERY_NAMES.items()}
 
 
 class DiscoverySettings(Settings):
@@ -178,7 +155,7 @@ class Databases(Resource[Database]):
     kind = "database"
     plural = "databases"
     settings = DatabaseSettings
-    secrets = frozenset({"url", "client_key", "ssh_key"})
+    secrets = frozenset(editing.SECRETS)
     details = DatabaseDetails
     test_result = ConnectionTest
 
@@ -186,18 +163,17 @@ class Databases(Resource[Database]):
         return _with_status(visible_to(user, Database.objects.all()))
 
     def find(self, user: User, name: str) -> Database:
-        return _current(self.visible(user), find_database(user, storable_name(self.kind, name)))
+        return current_row(self.visible(user), find_database(user, storable_name(self.kind, name)))
 
     def read(self, row: Database) -> dict[str, Any]:
-        what = f"the database {row.name!r}"
-        return _public_settings(row, _schedule_name(row)) | {
-            "url": _normal_url(without_marker(reveal(row.sealed_url, f"The URL of {what}"))),
-            "ssh_key": reveal(row.sealed_ssh_key, f"The SSH key of {what}"),
-            "client_key": _normal_pem(reveal(row.sealed_client_key, f"The client key of {what}")),
-        }
+        with secrets_must_decrypt():
+            secrets = {name: editing.read_secret(row, name) for name in editing.SECRETS}
+        return _public_settings(row, _schedule_name(row)) | secrets | {"url": _normal_url(secrets["url"])}
 
     def describe(self, row: Database) -> dict[str, Any]:
-        found: Any = row if hasattr(row, "good_id") else _current(_with_status(Database.objects.all()), row)
+        found: Any = (
+            row if hasattr(row, "good_id") else current_row(_with_status(Database.objects.all()), row)
+        )
         facts = server_facts(found)
         backup = {"id": str(found.good_id), "completed_at": iso_time(found.good_at), "size": found.good_size}
         return {
@@ -217,21 +193,16 @@ class Databases(Resource[Database]):
     @transaction.atomic
     def create(self, values: Mapping[str, Any], *, by: User) -> Database:
         require_role(by, Role.ADMIN)
-        require_all_databases(by, "add databases")
+        require_all_databases(by, "add databases")  # Refuse before reporting invalid settings.
         given = given_settings(self.settings, values)
         if "url" not in given:
             raise InvalidValue("url", "This setting is required.")
-        row = Database(user=by)
-        own_id = metadata_database.REGISTRATION_ID  # By this id, pgbr recognizes its own backups.
-        is_own = given["url"].strip() == metadata_database.PLACEHOLDER_URL
-        if is_own and not Database.objects.filter(pk=own_id).exists():
-            row.pk = own_id
-        return self._save(row, given, by)
+        return self._save(Database(user=by), given, by)
 
     @transaction.atomic
     def update(self, row: Database, changes: Mapping[str, Any], *, by: User) -> Database:
         require_role(by, Role.ADMIN)
-        row = _current(visible_to(by, Database.objects.select_for_update(no_key=True)), row)
+        row = current_row(visible_to(by, Database.objects.select_for_update(no_key=True)), row)
         return self._save(row, given_settings(self.settings, {"name": row.name, **changes}), by)
 
     def delete(self, row: Database, *, by: User) -> None:
@@ -241,7 +212,7 @@ class Databases(Resource[Database]):
     def test(self, row: Database, *, by: User) -> dict[str, Any]:
         """Connect to the database, save the result and return it. A failed connection does not raise."""
         require_role(by, Role.OPERATOR)
-        row = _current(visible_to(by, Database.objects.all()), row)
+        row = current_row(visible_to(by, Database.objects.all()), row)
         try:
             result: dict[str, Any] = {"ok": True, "error": None, "facts": check_connection(row)}
         except (PgToolsError, CannotDecrypt) as error:
@@ -250,31 +221,18 @@ class Databases(Resource[Database]):
         return result
 
     def _save(self, row: Database, given: dict[str, Any], by: User) -> Database:
-        is_new, before = row._state.adding, _state(row)
-        changes = {name: value for name, value in _normalize(given).items() if value != before[name]}
-        if not given.get("client_certificate", before["client_certificate"]) and given.get("client_key"):
-            changes["client_key"] = given["client_key"]  # Refuse it instead of removing it.
-        # An unchanged secret counts too, because accepting it would confirm a guess.
-        if FAR_REACHING & changes.keys() or any(given.get(name) for name in self.secrets):
-            require_all_databases(by, "change a database's connection, storage or auto-discovery")
-        if not changes.get("ssh", before["ssh"]) and any(given.get(name, "").strip() for name in TUNNEL):
-            raise InvalidValue("ssh", NEEDS_SERVER)
-        if changes:
-            form = _validate(row, before, changes)
-            if token_of(by) is not None and "url" not in _normalize(given):
-                _require_same_ssh_server(before["ssh"], form.cleaned_data["ssh"])
-            form.apply(row)
-            if is_new or _state(row) != before:
-                with name_must_be_free(self.kind):
-                    form.store(row, by=by)
-        return _current(self.visible(by), row)
-
-
-def _current(rows: QuerySet[Database], row: Database) -> Database:
-    found = rows.filter(pk=row.pk).first()
-    if found is None:
-        raise NotFound(f"There is no database named {row.name!r}.")
-    return found
+        try:
+            values = _service_settings(row, given)
+        except InvalidValue:
+            editing.require_full_access(by)  # The error could reveal other objects, or the stored URL.
+            raise
+        may_reuse = token_of(by) is None or bool(values.get("url"))
+        try:
+            row = save_database(editing.DatabaseChange(row, values, by=by, may_reuse_password=may_reuse))
+        except InvalidValue as error:
+            error.field = SETTING_NAMES.get(error.field, error.field)
+            raise
+        return current_row(self.visible(by), row)
 
 
 def _with_status(rows: QuerySet[Database]) -> QuerySet[Database]:
@@ -292,119 +250,49 @@ def _schedule_name(row: Database) -> str:
 
 
 def _public_settings(row: Database, schedule: str) -> dict[str, Any]:
-    return {
-        "name": row.name,
-        "sslmode": row.sslmode,
-        "ca_certificate": _public_pem(row.ca_certificate),
-        "client_certificate": _public_pem(row.client_certificate),
-        "ssh": row.ssh,
-        "ssh_host_key": row.ssh_host_key,
-        "storage": row.storage.name if row.storage else "",
-        "protected": row.protected,
-        "time_limit_minutes": in_units(row.max_duration, 60),
-        "bandwidth_limit_mb": in_units(row.bandwidth_limit, MEGABYTE),
-        "concurrency_limit": row.max_parallel,
-        "discovery": {
-            "enabled": row.watch,
-            "include": list(map(str, listed(row.watch_include))),
-            "exclude": list(map(str, listed(row.watch_exclude))),
-            "schedule": schedule,
-        },
-    }
+    found = editing.public_settings(row)
+    found.update(storage=row.storage.name if row.storage else "", schedule=schedule)
+    discovery = {public: found.pop(name) for name, public in DISCOVERY_NAMES.items()}
+    limits = {public: found.pop(name) for name, public in LIMIT_NAMES.items()}
+    return found | limits | {"discovery": discovery}
 
 
-def _state(row: Database) -> dict[str, Any]:
-    """Return the settings like `read`, but None for an undecryptable secret, so that it can be replaced."""
-    state = _public_settings(row, _schedule_name(row)) | dict.fromkeys(Databases.secrets)
-    with suppress(CannotDecrypt):
-        state["url"] = _normal_url(without_marker(decrypt(row.sealed_url, "")))
-    with suppress(CannotDecrypt):
-        state["ssh_key"] = decrypt(row.sealed_ssh_key, "")
-    with suppress(CannotDecrypt):
-        state["client_key"] = _normal_pem(decrypt(row.sealed_client_key, ""))
-    return state
-
-
-def _normal_pem(text: str) -> str:
-    return text.replace("\r\n", "\n").strip()  # Browsers submit CRLF.
-
-
-def _public_pem(text: str) -> str:
-    """Return certificates without the private key that a combined PEM file also contains."""
-    return _normal_pem(without_private_keys(text)) or _normal_pem(text)  # The form refuses a lone key.
+def _service_settings(row: Database, given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return public settings as `DatabaseChange` takes them. Raise `InvalidValue` for a URL or a name."""
+    own_names = {public: name for name, public in LIMIT_NAMES.items()}
+    values = {own_names.get(name, name): value for name, value in given.items()}
+    if values.get("url"):
+        values["url"] = _read_url(row, values["url"])
+    if "storage" in values:
+        values["storage"] = _storage(row, values["storage"])
+    if discovery := values.pop("discovery", None):
+        values |= {name: discovery[public] for name, public in DISCOVERY_NAMES.items()}
+        values["schedule"] = _schedule_id(row, values["schedule"])
+    return values
 
 
 def _normal_url(text: str) -> str:
+    with suppress(InvalidConninfo):
+        return read_connection(text).url
+    return text
+
+
+def _read_url(row: Database, text: str) -> str:
+    """Return a connection string as a URL, which is the stored one if both have the same normal form."""
+    with suppress(CannotDecrypt):
+        if _normal_url(stored := editing.read_secret(row, "url")) == _normal_url(text):
+            return stored
     try:
         return read_connection(text).url
-    except InvalidConninfo:
-        return text  # The form reports the error.
+    except InvalidConninfo as error:
+        raise InvalidValue("url", str(error)) from None
 
 
-def _normalize(given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings with the connection in its normal form. An empty secret keeps the stored one."""
-    found = dict(given) | {"url": _normal_url(given.get("url", ""))}
-    found |= {name: _public_pem(given[name]) for name in CERTIFICATES if name in given}
-    found["client_key"] = _normal_pem(given.get("client_key", ""))
-    for name in TUNNEL.keys() & given.keys():
-        with suppress(InvalidSshSetting):  # The form reports the error.
-            found[name] = str(TUNNEL[name](given[name])) if given[name].strip() else ""
-    return {name: value for name, value in found.items() if value or name not in Databases.secrets}
-
-
-def _validate(row: Database, before: Mapping[str, Any], changes: Mapping[str, Any]) -> DatabaseForm:
-    """Submit the changes to the dashboard's form, and return the valid form. Raise `InvalidValue`."""
-    values = {**before, **changes}
-    discovery = values["discovery"]
-    data = {
-        "name": values["name"],
-        "url": changes.get("url", ""),
-        "client_key": changes.get("client_key", ""),
-        **{name: changes[name] for name in TUNNEL if name in changes},
-        **{name: changes.get(name, getattr(row, name)) for name in ("sslmode", "protected", *CERTIFICATES)},
-        "storage": _storage_id(row, changes["storage"]) if "storage" in changes else row.storage_id,
-        **{field: values[name] for field, name in SETTING_NAMES.items() if name in values},
-        "watch": discovery["enabled"],
-        "include": "\n".join(discovery["include"]),
-        "exclude": "\n".join(discovery["exclude"]),
-        "schedule": _schedule_id(row, discovery["schedule"]),
-    }
-    if not values["name"].strip():  # The form would generate a name.
-        raise InvalidValue("name", "Enter a name that contains only printable characters.")
-    form = DatabaseForm(data, instance=row, owner=row.user)
-    form.url_required = False
-    if not form.is_valid():
-        _blame_certificates(values, changes)
-    require_valid(form, SETTING_NAMES | {"ssh_login": "ssh_key"}, default="url")
-    return form
-
-
-def _require_same_ssh_server(before: str, after: str) -> None:
-    """Refuse another SSH server, which could pose as PostgreSQL and ask for the stored password."""
-    if is_other_ssh_server(before, after):
-        raise InvalidValue(
-            "url", "The stored password is not sent through another SSH server. Give the URL again."
-        )
-
-
-def _blame_certificates(values: Mapping[str, Any], changes: Mapping[str, Any]) -> None:
-    """Raise `InvalidValue` for bad TLS material. The form reports all connection errors in one place."""
-    certificate = values["client_certificate"]
-    key = changes.get("client_key") or (certificate and values["client_key"]) or ""
-    for name, material in (
-        ("ca_certificate", (values["ca_certificate"], "", "")),
-        ("client_key", ("", certificate, key)),
-    ):
-        try:
-            validate_pem(*material)
-        except InvalidConninfo as error:
-            field = "client_certificate" if str(error).startswith("The client certificate") else name
-            raise InvalidValue(field, str(error)) from None
-
-
-def _storage_id(row: Database, name: str) -> UUID | None:
+def _storage(row: Database, name: str) -> Storage | None:
+    if row.storage and row.storage.name == name:  # An instance-wide storage can have a namesake.
+        return row.storage
     try:
-        return find_storage(row, name).pk if name else None
+        return find_storage(row, name) if name else None
     except NotFound as error:
         raise InvalidValue("storage", str(error)) from None
 

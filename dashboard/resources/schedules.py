@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import fields
@@ -15,6 +14,7 @@ from django.db.models import QuerySet
 from pydantic import BaseModel, BeforeValidator, Field
 
 from dashboard.resources.base import SETTING_NAME, Resource, Settings, parse_settings, storable_name
+from dashboard.resources.field_names import FIELDS
 from jobs.crypto.age import InvalidAgeKey
 from jobs.errors import Conflict, InvalidValue, NotFound
 from jobs.models import Database
@@ -23,11 +23,11 @@ from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.errors import InvalidFlags
 from jobs.roles import Role, require_role, visible_to
 from jobs.services import find_database, find_storage
+from jobs.util.references import options_named
 from jobs.util.text import SIZE_UNITS, parse_bytes
-from schedules import cron, encryption, services, spec
+from schedules import cron, encryption, listing, services, spec
 from schedules.cron.user_input import read_timing, read_zone
 from schedules.health import ScheduleHealth
-from schedules.management import listing
 from schedules.models import PingKind, Schedule
 from schedules.prune.preview import expired_copies
 from schedules.retention import Policy
@@ -35,6 +35,7 @@ from schedules.spec import (
     MAX_BYTES,
     MAX_COUNT,
     MAX_NAME_CHARS,
+    MAX_RERUNS,
     MAX_STORAGES,
     MAX_URL_CHARS,
     Plan,
@@ -44,8 +45,6 @@ from schedules.spec import (
 
 PING_COLUMNS = {f"health_check_{kind}": f"ping_{kind}_url" for kind in PingKind.values}
 SETTING_OF_COLUMN = {column: name for name, column in PING_COLUMNS.items()}
-OPTION_OF_FLAG = {option.flag: option.name for option in options.FIELDS}
-FLAG = re.compile(r"(?<=`)(--[a-z-]+)( ?)")
 MAX_CRON_CHARS, MAX_RECIPIENTS = 1000, 100  # The expression may come with a prefix and a comment.
 
 
@@ -107,11 +106,14 @@ class ScheduleSettings(Settings):
     enabled: bool = True
     skip_missed: bool = Field(False, description="Skip the catch-up run after downtime.")
     skip_overlap: bool = Field(False, description="Skip a run if the previous one is queued or running.")
+    rerun_failed: int = Field(
+        0, ge=0, le=MAX_RERUNS, description=f"Re-runs after a transient failure, at most {MAX_RERUNS}."
+    )
     options: dict[str, Any] = Field({}, description='Dump options, such as {"exclude_tables": ["logs"]}.')
     keep: Retention = Retention()
     keep_tested: bool = Field(False, description="Always keep the newest backup that passed a drill.")
     keep_failed: Annotated[int, Field(ge=0, le=MAX_COUNT)] | None = Field(
-        None, description="Failed and cancelled runs to keep in the history. Default: all."
+        None, description="Failed and cancelled runs to keep with their logs. Default: all."
     )
     storages: list[StorageEntry] = Field(
         [],
@@ -145,6 +147,7 @@ class ScheduleDetails(BaseModel):
     enabled: bool
     skip_missed: bool
     skip_overlap: bool
+    rerun_failed: int
     options: dict[str, Any]
     scope: str
     selection: list[str]
@@ -195,6 +198,7 @@ class Schedules(Resource[Schedule]):
             "enabled": plan.enabled,
             "skip_missed": plan.skip_missed,
             "skip_overlap": plan.overlap == "skip",
+            "rerun_failed": plan.rerun_failed,
             "options": _stored_options(row),
             "keep": _rules(plan.policy),
             "keep_tested": plan.keep_proven,
@@ -260,7 +264,7 @@ class Schedules(Resource[Schedule]):
         try:
             return services.run_now(row, by=by)
         except InvalidFlags as error:
-            raise Conflict(f"The schedule's options are invalid. {_without_flags(str(error))}") from error
+            raise Conflict(f"The schedule's options are invalid. {error}") from error
 
     def warnings(self, row: Schedule) -> list[str]:
         """Return what is valid but probably unintended in a saved schedule."""
@@ -296,6 +300,7 @@ def _plan(
         enabled=given.enabled,
         skip_missed=given.skip_missed,
         overlap="skip" if given.skip_overlap else "allow",
+        rerun_failed=given.rerun_failed,
         policy=given.keep.policy(),
         keep_failed=given.keep_failed,
         keep_proven=given.keep_tested,
@@ -318,14 +323,9 @@ def _checked_options(given: dict[str, Any]) -> dict[str, Any]:
         return DumpFlags.from_dict(given).to_dict()
     except InvalidFlags as error:
         problem = error.problems[0]
-        named = (OPTION_OF_FLAG.get(flag) for flag, _ in FLAG.findall(problem))
+        named = (FIELDS.get(option.name) for option in options_named(problem))
         field = next((f"options.{name}" for name in named if name in given), "options")
-        raise InvalidValue(field, _without_flags(problem)) from error
-
-
-def _without_flags(message: str) -> str:
-    """Replace command-line flags such as `--format directory` with settings: `format: directory`."""
-    return FLAG.sub(lambda flag: OPTION_OF_FLAG.get(flag[1], flag[1]) + (": " if flag[2] else ""), message)
+        raise InvalidValue(field, problem) from error
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Storages as plain settings. The dashboard's form validates and saves them."""
+"""Storages as plain settings. `jobs.catalog.storage_settings` validates and saves them."""
 
 from __future__ import annotations
 
@@ -10,79 +10,43 @@ from django.db import transaction
 from django.db.models import BigIntegerField, OuterRef, QuerySet, Subquery, Sum, Value
 from django.db.models.expressions import Combinable
 from django.db.models.functions import Coalesce
-from django.forms import modelform_factory
 from pydantic import BaseModel, Field
 
 from dashboard.resources.base import (
     Resource,
     Settings,
+    current_row,
     given_settings,
-    iso_time,
     name_must_be_free,
-    require_valid,
-    reveal,
+    secrets_must_decrypt,
     storable_name,
 )
-from jobs.admin.storages.detail import operation_results, public_key_line
-from jobs.admin.storages.fields import (
-    COMMON_FIELDS,
-    FIELDS_BY_KIND,
-    SECRET_FIELDS,
-    UNSTORED_FIELDS,
-    editable_fields,
-    may_use_host,
-    stored_values,
-)
-from jobs.admin.storages.forms import PASSWORD, PASTE, StorageForm
-from jobs.admin.storages.providers import DEFAULT_REGION
 from jobs.catalog.download import probe_storage
 from jobs.catalog.encryption import missing_key_warning, set_encryption
 from jobs.catalog.lost_wal import MISSING
-from jobs.catalog.storage_rules import READ_ONLY, can_edit, delete_storage, lock_visible, visible_storages
+from jobs.catalog.storage_checks import operation_results
+from jobs.catalog.storage_rules import READ_ONLY, delete_storage, lock_visible, visible_storages
+from jobs.catalog.storage_settings import draft_storage, save_storage
+from jobs.catalog.storage_types.registry import TYPES, type_of
+from jobs.catalog.storage_types.sftp import public_key_line
+from jobs.catalog.storage_warnings import last_test_warnings
 from jobs.catalog.storages import default_storage_rows
 from jobs.crypto import age
-from jobs.crypto.fernet import CannotDecrypt
-from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound
+from jobs.errors import Forbidden, InvalidValue, NotFound
 from jobs.models import BackupCopy, Storage, WalFile
-from jobs.models.storage import CopyState, Origin, StorageKind
+from jobs.models.storage import CopyState, Origin
 from jobs.roles import Role, has_role, require_all_databases, require_role, sees_all_users
 from jobs.secrets import decrypt
-from jobs.storage.sftp.transport import is_private_key
+from jobs.storage.s3.providers import DEFAULT_REGION
+from jobs.util.text import iso_time
 
-KINDS = {
-    "local": StorageKind.FOLDER,
-    "s3": StorageKind.S3,
-    "sftp": StorageKind.SFTP,
-    "azure": StorageKind.AZURE,
-}
-TYPES: dict[str, str] = {kind: name for name, kind in KINDS.items()}
-# Maps form fields to the settings that are named differently.
-SETTING_NAMES = {
-    "kind": "type",
-    "folder": "directory",
-    "force_path_style": "path_style",
-    "secret": "secret_access_key",
-    "sftp_folder": "directory",
-    "azure_account": "account",
-    "azure_container": "container",
-    "azure_endpoint": "endpoint",
-}
-# The settings of each type, with their form fields. A row can still hold values for other settings.
-FIELD_NAMES = {
-    name: {
-        SETTING_NAMES.get(field, field): field
-        for field in (*COMMON_FIELDS, *FIELDS_BY_KIND[kind])
-        if field not in UNSTORED_FIELDS
-    }
-    for name, kind in KINDS.items()
-}
-SECRETS = tuple(SETTING_NAMES.get(field, field) for field in SECRET_FIELDS)
+SECRETS = frozenset(name for each in TYPES.values() for name in each.secrets)
 HIDDEN = "Null if you may not see it."
 
 
 class PublicStorageSettings(Settings):
     name: str = Field(min_length=1, max_length=100, description="The storage's name in pgbr.")
-    type: Literal["s3", "local", "sftp", "azure"] = Field(
+    type: Literal[*TYPES] = Field(  # type: ignore[valid-type]
         "s3", description="An S3-compatible bucket, a local directory, an SFTP server or an Azure container."
     )
     directory: str = Field(
@@ -148,6 +112,7 @@ class StorageTest(BaseModel):
     at: str | None
     error: str | None = Field(description="The first error and its fix.")
     operations: dict[str, bool] = Field(description="Whether write, read, list and delete work.")
+    warnings: list[str] = Field(description="Limits that do not stop backups, each with advice.")
 
 
 class StorageDetails(PublicStorageSettings):
@@ -170,6 +135,7 @@ class StorageDetails(PublicStorageSettings):
     read_only: bool = Field(description="The server's configuration defines it. Only encryption can change.")
     stored_bytes: int = Field(description="The size of the backups in it that you can see.")
     last_test: StorageTest | None
+    lost_at: str | None = Field(description="When the storage was declared lost, if it is.")
     warning: str | None = Field(description="Set if pgbr stores no private key for the recipients.")
 
 
@@ -177,7 +143,7 @@ class Storages(Resource[Storage]):
     kind = "storage"
     plural = "storages"
     settings = StorageSettings
-    secrets = frozenset(SECRETS)
+    secrets = SECRETS
     details = StorageDetails
     test_result = StorageTest
 
@@ -197,15 +163,19 @@ class Storages(Resource[Storage]):
         return preferred or found[0]
 
     def read(self, row: Storage) -> dict[str, Any]:
-        secret = "" if row.is_local else reveal(row.sealed_secret, f"The secret of storage {row.name!r}")
-        return _public_settings(row) | _secret_settings(row, secret)
+        values = _public_settings(row) | dict.fromkeys(sorted(SECRETS), "")
+        if type_of(row).secrets:  # A storage has at most one.
+            with secrets_must_decrypt():
+                secret = decrypt(row.sealed_secret, f"The secret of storage {row.name!r}")
+            values[type_of(row).secret_name(secret)] = secret
+        return values
 
     def describe(self, row: Storage) -> dict[str, Any]:
         """Return the storage as the user whose `visible` returned it sees it, or otherwise as its owner."""
         found: Any = row
         if not hasattr(row, "stored_bytes"):
             nobody = User(pk=0, is_active=False)
-            found = _current(_with_status(Storage.objects.all(), row.user or nobody), row)
+            found = current_row(_with_status(Storage.objects.all(), row.user or nobody), row)
         editable = found.for_admin and found.can_manage and found.origin == Origin.SAVED
         shown = {
             "directory": found.can_manage,
@@ -227,6 +197,7 @@ class Storages(Resource[Storage]):
             "read_only": found.origin != Origin.SAVED,
             "stored_bytes": int(found.stored_bytes or 0),
             "last_test": _test_result(found, readable=found.can_manage),
+            "lost_at": iso_time(found.lost_at),
             "warning": (found.can_manage and found.seal_to and missing_key_warning(found)) or None,
         }
 
@@ -252,38 +223,21 @@ class Storages(Resource[Storage]):
         """Write, read, list and delete a file, save the result and return it. A failure does not raise."""
         require_role(by, Role.OPERATOR)
         require_all_databases(by, "test storages")
-        found: Any = _current(visible_storages(by, Storage.objects.all()), row)
+        found: Any = current_row(visible_storages(by, Storage.objects.all()), row)
         if not found.can_manage:
             raise Forbidden(f"{found.name} is an instance-wide storage. Only a superuser can test it.")
         probe_storage(found, by=by)
-        return _test_result(_current(Storage.objects.all(), row), readable=True) or {}
+        return _test_result(current_row(Storage.objects.all(), row), readable=True) or {}
 
     def _save(self, row: Storage, given: dict[str, Any], by: User) -> Storage:
-        is_new, before = row._state.adding, _state(row)
         recipients = _parse_recipients(given.pop("encrypt_to")) if "encrypt_to" in given else None
-        changes = _changes(given, before)
-        if changes:
-            if not can_edit(by, row):
-                raise Forbidden(f"The storage {row.name!r} cannot be changed. {READ_ONLY}")
-            form = _validate(row, changes)
-            _require_known_endpoint(row, changes, given)
-            form.apply(row)
-            if is_new or _state(row) != before:
-                with name_must_be_free(self.kind):
-                    form.store(row, by=by)
-        if recipients is not None and recipients != before["encrypt_to"]:
-            try:
+        if draft := draft_storage(row, given):
+            with name_must_be_free(self.kind):
+                save_storage(draft, by=by)
+        if recipients is not None and recipients != row.seal_to.splitlines():
+            with secrets_must_decrypt():
                 set_encryption(row, recipients, by=by)
-            except CannotDecrypt as error:
-                raise Conflict(str(error)) from None
-        return _current(self.visible(by), row)
-
-
-def _current(rows: QuerySet[Storage], row: Storage) -> Storage:
-    found = rows.filter(pk=row.pk).first()
-    if found is None:
-        raise NotFound(f"There is no storage named {row.name!r}.")
-    return found
+        return current_row(self.visible(by), row)
 
 
 def _with_status(rows: QuerySet[Storage], user: User) -> QuerySet[Storage]:
@@ -305,97 +259,14 @@ def _with_status(rows: QuerySet[Storage], user: User) -> QuerySet[Storage]:
     )
 
 
-def _default(name: str) -> Any:
-    return StorageSettings.model_fields[name].default
-
-
 def _public_settings(row: Storage) -> dict[str, Any]:
-    kind, stored = TYPES[row.kind], stored_values(row)
-    values = {name: _default(name) for name in PublicStorageSettings.model_fields}
-    values |= {name: stored[field] for name, field in FIELD_NAMES[kind].items() if name not in SECRETS}
-    region = values["region"] or DEFAULT_REGION
-    return values | {"type": kind, "region": region, "encrypt_to": row.seal_to.splitlines()}
-
-
-def _secret_settings(row: Storage, secret: str) -> dict[str, str]:
-    """Return the write-only settings, of which a storage has at most one."""
-    name = "azure_secret" if row.kind == StorageKind.AZURE else "secret_access_key"
-    if row.kind == StorageKind.SFTP:
-        name = "ssh_key" if is_private_key(secret) else "ssh_password"
-    return dict.fromkeys(SECRETS, "") | {name: secret}
-
-
-def _state(row: Storage) -> dict[str, Any]:
-    """Return the settings like `read`, but None for an undecryptable secret, so that it can be replaced."""
-    try:
-        secret = "" if row.is_local else decrypt(row.sealed_secret, "")
-    except CannotDecrypt:
-        return _public_settings(row) | dict.fromkeys(SECRETS)
-    return _public_settings(row) | _secret_settings(row, secret)
-
-
-def _changes(given: Mapping[str, Any], before: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings to submit. Raise `InvalidValue` for one that the storage would ignore."""
-    kind = given.get("type", before["type"])
-    values = {name: value for name, value in given.items() if name not in SECRETS or value.strip()}
-    for name in StorageSettings.model_fields:
-        if name not in FIELD_NAMES[kind] and values.pop(name, _default(name)) != _default(name):
-            types = " or ".join(each for each in KINDS if name in FIELD_NAMES[each])
-            message = f"This setting applies only to a storage whose type is {types}, and `type` is {kind}."
-            raise InvalidValue(name, message)
-    if "ssh_key" in values and "ssh_password" in values:
-        raise InvalidValue("ssh_password", "Give either a password or `ssh_key`, but not both.")
-    if values.get("instance_credentials", before["instance_credentials"]):
-        for name in ("access_key_id", "secret_access_key"):
-            if values.get(name):
-                raise InvalidValue(name, "An access key can be used only if `instance_credentials` is off.")
-    if kind != before["type"]:  # Values that the row held for this type earlier must not reappear.
-        own = [name for name in FIELD_NAMES[kind] if name not in ("name", "prefix", *SECRETS)]
-        return {name: _default(name) for name in own} | values
-    changes = {name: value for name, value in values.items() if value != before[name]}
-    if changes.keys() & {"ssh", "endpoint", "account"}:  # A new server gets a secret only if it is repeated.
-        changes |= {name: values[name] for name in ("ssh_password", "azure_secret") if name in values}
-    return changes
-
-
-def _validate(row: Storage, changes: Mapping[str, Any]) -> StorageForm:
-    """Submit the changes to the dashboard's form, and return the valid form."""
-    kind = changes.get("type", TYPES[row.kind])
-    fields = editable_fields(row.user, None if row._state.adding else row)
-    submitted = {FIELD_NAMES[kind][name]: value for name, value in changes.items()}
-    if not may_use_host(row.user):
-        if submitted.pop("instance_credentials", False):
-            raise Forbidden(
-                "Only a superuser's storage can use this host's AWS credentials. Use an access key instead."
-            )
-        if not submitted.keys() <= set(fields):
-            raise Forbidden("Only a superuser can configure a local directory. Use a remote storage.")
-    if "kind" in submitted:
-        submitted["kind"] = KINDS[kind]
-    for field, login in (("ssh_key", PASTE), ("ssh_password", PASSWORD)):
-        if field in submitted:
-            submitted["ssh_login"] = login
-    data = stored_values(row) | submitted
-    moves_to_amazon = kind == TYPES[row.kind] == "s3" and row.endpoint and not data["endpoint"].strip()
-    if moves_to_amazon and not (data.get("secret") or data["instance_credentials"]):
-        raise InvalidValue(
-            "endpoint",
-            "An empty endpoint means Amazon S3, which must not receive another provider's credentials. Enter "
-            "the URL of the server, or a new secret access key for Amazon S3.",
-        )
-    form = modelform_factory(Storage, StorageForm, fields)(data, instance=row)
-    assert isinstance(form, StorageForm)  # noqa: S101
-    form.owner = row.user
-    require_valid(form, SETTING_NAMES, default="name")
-    return form
-
-
-def _require_known_endpoint(row: Storage, changes: Mapping[str, Any], given: Mapping[str, Any]) -> None:
-    """Refuse to send the host's credentials to a stored endpoint, which an earlier owner may have chosen."""
-    if changes.get("instance_credentials") and row.endpoint and "endpoint" not in given:
-        raise InvalidValue(
-            "endpoint", "Give the endpoint again, to confirm that it may receive this host's AWS credentials."
-        )
+    defaults = {name: field.default for name, field in PublicStorageSettings.model_fields.items()}
+    storage_type = type_of(row)
+    return (
+        defaults
+        | storage_type.read(row)
+        | {"type": storage_type.name, "encrypt_to": row.seal_to.splitlines()}
+    )
 
 
 def _parse_recipients(items: list[str]) -> list[str]:
@@ -425,6 +296,7 @@ def _test_result(row: Storage, *, readable: bool) -> dict[str, Any] | None:
         "at": iso_time(row.tested_at),
         "error": next((f"{each.error} {each.remedy}" for each in results if each.error), None),
         "operations": {each.name: each.works for each in results},
+        "warnings": last_test_warnings(row),
     }
 
 

@@ -10,11 +10,12 @@ from django.db import transaction
 from django.db.models import QuerySet
 from pydantic import BaseModel, Field
 
-from dashboard.resources.base import Resource, Settings, iso_time, parse_settings
+from dashboard.resources.base import Resource, Settings, parse_settings
 from jobs import teams
 from jobs.errors import InvalidValue, NotFound
 from jobs.models.team import MemberRole, Membership, Team
 from jobs.roles import is_database_limited
+from jobs.util.text import iso_time
 
 RoleName = Literal["viewer", "operator", "admin"]
 

@@ -179,7 +179,7 @@ def _owner_of_subject(request: HttpRequest) -> int | None:
         for model in PARAMETER_MODELS.get(parameter, models):
             column = "owner_id" if hasattr(model, "owner_id") else "user_id"
             try:
-                rows = model._default_manager.filter(pk=value) if hasattr(model, column) else None
+                rows = model._base_manager.filter(pk=value) if hasattr(model, column) else None
             except (ValidationError, ValueError):
                 return None
             if rows is not None and (found := rows.values_list(column, flat=True).first()):

@@ -9,15 +9,15 @@ from django.contrib.auth.models import User
 from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import get_object_or_404, redirect
-from django.template.response import TemplateResponse
 from django.urls import reverse
 
-from dashboard.accounts.ownership_transfer import HandoverBlocked, administers
+from dashboard.accounts.ownership_transfer import TransferBlocked, administers
 from dashboard.teams.moving import Move, plan_move
 from dashboard.teams.views import page_or_form
 from jobs import teams
 from jobs.admin.common.base import current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.admin.common.views import render_site_page
 from jobs.errors import Forbidden
 from jobs.models import Database
 from jobs.models.team import Team
@@ -35,9 +35,8 @@ def move_database(request: HttpRequest, database_id: UUID) -> HttpResponseBase:
     back = reverse("admin:jobs_database_change", args=[database.pk])
     if (to := request.GET.get("to")) not in places:
         context = {"database": database, "others": others, "places": places, "back": back}
-        context |= {"title": f"Move {database.name}", "incomplete": to is not None}
-        shared, status = admin.site.each_context(request), 200 if to is None else 400
-        return TemplateResponse(request, "teams/move.html", shared | context, status=status)
+        title, asked = f"Move {database.name}", to is not None
+        return render_site_page(request, "teams/move.html", title, invalid=asked, incomplete=asked, **context)
     also = set(request.GET.getlist("also"))
     chosen = [database, *(row for row in others if str(row.pk) in also)]
     try:
@@ -61,11 +60,7 @@ def _confirm(request: HttpRequest, move: Move, chosen: list[Database], back: str
     place = f"the team {move.destination}" if teams.is_team_account(move.new) else "your personal account"
 
     def do() -> HttpResponseBase:
-        try:
-            move.run()
-        except HandoverBlocked as error:
-            messages.error(request, str(error))
-            return redirect(request.get_full_path())
+        move.run()
         messages.success(request, f"You moved {names} to {place}.")
         return redirect(back)
 
@@ -79,4 +74,5 @@ def _confirm(request: HttpRequest, move: Move, chosen: list[Database], back: str
         cannot="This move is not possible now.",
         unchanged="Nothing was moved.",
     )
-    return confirm_action(admin.site.get_model_admin(Database), request, plan, do, back=back)
+    owner = admin.site.get_model_admin(Database)
+    return confirm_action(owner, request, plan, do, back=back, retry_on=TransferBlocked)

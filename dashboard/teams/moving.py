@@ -9,9 +9,8 @@ from django.contrib.auth.models import User
 from django.db import transaction
 
 from dashboard.accounts import ownership_transfer
-from dashboard.accounts.ownership_transfer import HandoverBlocked, HandoverChanges
-from dashboard.accounts.transfer_scope import HandoverScope
-from dashboard.accounts.views import describe_handover
+from dashboard.accounts.ownership_transfer import TransferBlocked, TransferChanges, describe_transfer
+from dashboard.accounts.transfer_scope import TransferScope
 from jobs import teams
 from jobs.catalog.storages import stored_keys_for
 from jobs.crypto import age
@@ -27,7 +26,7 @@ from jobs.util.text import format_names
 class Move:
     """A move that `by` is allowed to make. `new` is the account that receives the databases."""
 
-    scope: HandoverScope
+    scope: TransferScope
     new: User
     by: User
 
@@ -37,26 +36,26 @@ class Move:
         return ownership_transfer.account_name(self.new)
 
     def blockers(self) -> list[str]:
-        return ownership_transfer.handover_blockers(self.scope, self.new)
+        return ownership_transfer.transfer_blockers(self.scope, self.new)
 
     def require_possible(self) -> None:
         if blocked := self.blockers():
-            raise HandoverBlocked(" ".join(blocked))
+            raise TransferBlocked(" ".join(blocked))
 
     def describe(self) -> list[str]:
         """Return sentences about what the move changes, and what the user should do afterwards."""
-        return [*describe_handover(self.scope, self.new), *self._key_notes(), *self._left_behind()]
+        return [*describe_transfer(self.scope, self.new), *self._key_notes(), *self._left_behind()]
 
     @transaction.atomic
-    def run(self) -> HandoverChanges:
-        """Make the move. Raise `Forbidden` or `HandoverBlocked`."""
+    def run(self) -> TransferChanges:
+        """Make the move. Raise `Forbidden` or `TransferBlocked`."""
         ids = self.scope.database_ids or frozenset()
         # A scope caches the storages in use, which may have changed while the user was confirming.
         changes = ownership_transfer.transfer_ownership(
-            HandoverScope(self.scope.old, ids), self.new, by=self.by
+            TransferScope(self.scope.old, ids), self.new, by=self.by
         )
         if Database.objects.filter(user=self.new, pk__in=ids).count() != len(ids):
-            raise HandoverBlocked("A database was moved or deleted just now. Nothing was changed.")
+            raise TransferBlocked("A database was moved or deleted just now. Nothing was changed.")
         return changes
 
     def _key_notes(self) -> Iterator[str]:
@@ -99,7 +98,7 @@ def plan_move(databases: Sequence[Database], team: Team | None, *, by: User) -> 
     # The stored accounts, without the role or the token's limits that `by` carries.
     old = User.objects.get(pk=databases[0].user_id)
     new = User.objects.get(pk=teams.person_of(by).pk if team is None else team.account_id)
-    scope = HandoverScope(old, frozenset(row.pk for row in databases))
+    scope = TransferScope(old, frozenset(row.pk for row in databases))
     ownership_transfer.require_permission(scope, new, by)
     return Move(scope, new, by)
 
@@ -108,5 +107,5 @@ def plan_move(databases: Sequence[Database], team: Team | None, *, by: User) -> 
 def delete_team(team: Team, new: User | None, *, by: User) -> None:
     """Give all that a team owns to `new` and delete it. `new` may be None only if it owns nothing."""
     if new is not None and ownership_transfer.owns_anything(team.account):
-        ownership_transfer.transfer_ownership(HandoverScope(team.account), new, by=by)
+        ownership_transfer.transfer_ownership(TransferScope(team.account), new, by=by)
     teams.delete(team, by=by)

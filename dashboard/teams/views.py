@@ -20,14 +20,16 @@ from django.urls import reverse
 from django.views.decorators.http import require_http_methods, require_POST
 
 from dashboard.accounts import ownership_transfer
-from dashboard.accounts.transfer_scope import HandoverScope
-from dashboard.accounts.views import describe_handover, eligible_owners, requested_owner
+from dashboard.accounts.ownership_transfer import describe_transfer
+from dashboard.accounts.transfer_scope import TransferScope
+from dashboard.accounts.views import eligible_owners, requested_owner
 from dashboard.navigation import SECTIONS
 from dashboard.teams import moving
 from dashboard.teams.context import TeamContext, no_access
 from jobs import teams
 from jobs.admin.common.base import current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.admin.common.views import render_site_page
 from jobs.errors import Forbidden, InvalidValue, ServiceError
 from jobs.models.team import MemberRole, Membership, Team
 
@@ -127,7 +129,7 @@ def _change(request: HttpRequest, team: Team, by: User) -> str:
 def delete_team(request: HttpRequest, team_id: UUID) -> HttpResponseBase:
     """Confirm and delete a team. `?to=<user>` names the new owner of its objects, if it has any."""
     by, team = current_user(request), _team_or_404(request, team_id)
-    title, scope = f"Delete team {team.name}", HandoverScope(team.account)
+    title, scope = f"Delete team {team.name}", TransferScope(team.account)
     owns = ownership_transfer.owns_anything(team.account)
     new = requested_owner(request, team.account) if owns else None
     if owns and new is None:
@@ -135,11 +137,7 @@ def delete_team(request: HttpRequest, team_id: UUID) -> HttpResponseBase:
         return _render(request, "new_owner.html", title, "", team=team, candidates=candidates)
 
     def destroy() -> HttpResponseBase:
-        try:
-            moving.delete_team(team, new, by=by)
-        except ServiceError as error:
-            messages.error(request, str(error))
-            return redirect(request.get_full_path())
+        moving.delete_team(team, new, by=by)
         _forget(request, team)
         messages.success(request, f"The team {team.name} was deleted.")
         return redirect("teams")
@@ -147,13 +145,13 @@ def delete_team(request: HttpRequest, team_id: UUID) -> HttpResponseBase:
     plan = Confirmation(
         title=title,
         word=team.name,
-        steps=describe_handover(scope, new) if new else ["This team owns no objects."],
+        steps=describe_transfer(scope, new) if new else ["This team owns no objects."],
         lost=["The team, with its list of members, API tokens and notification channels."],
         kept=["The members keep their own accounts."],
-        blocked=ownership_transfer.handover_blockers(scope, new) if new else [],
+        blocked=ownership_transfer.transfer_blockers(scope, new) if new else [],
     )
-    owner = admin.site.get_model_admin(User)
-    return confirm_action(owner, request, plan, destroy, back=reverse("team", args=[team.pk]))
+    owner, back = admin.site.get_model_admin(User), reverse("team", args=[team.pk])
+    return confirm_action(owner, request, plan, destroy, back=back, retry_on=ServiceError)
 
 
 def _forget(request: HttpRequest, team: Team) -> None:
@@ -173,5 +171,5 @@ def _team_or_404(request: HttpRequest, team_id: UUID) -> Team:
 
 def _render(request: HttpRequest, template: str, title: str, error: str, **context: Any) -> TemplateResponse:
     typed = {name: value.replace("\0", "") for name, value in request.POST.dict().items()}
-    shared = admin.site.each_context(request) | {"title": title, "error": error, "typed": typed}
-    return TemplateResponse(request, f"teams/{template}", shared | context, status=400 if error else 200)
+    context |= {"error": error, "typed": typed}
+    return render_site_page(request, f"teams/{template}", title, invalid=bool(error), **context)

@@ -9,9 +9,7 @@ from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.paging import format_thousands
 from jobs.admin.common.progress import job_progress
 from jobs.audit import display_name
-from jobs.models import QueuedJob
 from jobs.pgtools.dump.privileges import privileges_remedy
-from jobs.processors.summaries import subject_of_payload
 from jobs.roles import owner_label, owner_phrase
 from pgbr import __version__
 from pgbr.invocation import public_command
@@ -20,7 +18,7 @@ register = template.Library()
 
 FORMATTERS = (
     "size", "duration", "when", "status", "outcome", "exact", "age", "level", "lock", "marks", "listed",
-    "codes", "proof", "scope", "warning_count", "command_words",
+    "codes", "proof", "scope", "warning_count", "command_words", "localize_timestamps",
 )  # fmt: skip
 
 for name in FORMATTERS:
@@ -40,11 +38,6 @@ register.simple_tag(public_command, name="command")
 @register.simple_tag
 def version() -> str:
     return __version__
-
-
-@register.filter
-def job_kind(job: QueuedJob) -> str:
-    return subject_of_payload(job.queue, job.payload).kind
 
 
 @register.filter

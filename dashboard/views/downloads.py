@@ -25,6 +25,7 @@ from dashboard.events.sse import close_db_connections
 from dashboard.server.pool import leave_pool
 from jobs.admin.common.base import current_user
 from jobs.audit import record_action
+from jobs.catalog import expired_runs
 from jobs.catalog.download import download_filename, open_store, require_good_copies
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.models import BackupCopy, BackupJob
@@ -79,9 +80,11 @@ def download(request: HttpRequest, backup_id: UUID) -> HttpResponseBase:
     Returns 404 if the backup is not visible to the user or not stored, and 206 or 416 for a Range request.
     Returns 503 with the reason if the storage fails or too many downloads are running.
     """
-    backup = visible_to(current_user(request), BackupJob.objects.filter(pk=backup_id)).first()
+    backup = visible_to(current_user(request), BackupJob.with_expired.filter(pk=backup_id)).first()
     if backup is None:
         return _not_found(request, f"There is no backup {backup_id}.")
+    if backup.expired_at is not None:
+        return _not_found(request, expired_runs.explain(backup))
     try:
         response = _serve_any_copy(request, backup)
     except NotFound as error:

@@ -14,16 +14,15 @@ from django.views.decorators.http import require_safe
 from dashboard import queries
 from dashboard.accounts.bearer import has_metrics_token
 from dashboard.events import hub
-from dashboard.home import problem_kinds
-from dashboard.home.problems import schedule_problems
-from dashboard.home.schedules import unhealthy_schedules
 from jobs.catalog.storages import default_storage
-from jobs.health.problems import is_usable, roles_without_worker, worker_states
+from jobs.health import problem_kinds
+from jobs.health.lost import loss_problems
+from jobs.health.problems import Scope, is_usable, roles_without_worker, visible_storages
 from jobs.models import Storage
 from jobs.roles import is_database_limited, sees_all_users, token_of
-from jobs.services import visible_to
 from pgbr.invocation import command
 from schedules.models import Schedule
+from schedules.problems import schedule_problems
 
 MAX_SENTENCES = 50  # The limit on sentences in "attention".
 PROBLEM_KEYS = {
@@ -32,6 +31,10 @@ PROBLEM_KEYS = {
     problem_kinds.SCHEDULE_FAILING: "failing",
     problem_kinds.SCHEDULE_DRILL_FAILED: "drill_failed",
 }
+LOSS_SENTENCES = {
+    problem_kinds.HOST_UNSEEN: "The host of the storage {name!r} has been unseen for a day.",
+    problem_kinds.NO_SURVIVOR: "The database {name!r} has no surviving backup.",
+}
 
 
 def instance_status(user: User | None) -> dict[str, Any]:
@@ -39,25 +42,26 @@ def instance_status(user: User | None) -> dict[str, Any]:
 
     It covers what `user` can see, or everything for a monitoring token (None). `problems` lists sentences
     about the instance and is empty when it is working. `schedules` counts the schedules with problems and
-    `attention` describes them.
+    `attention` describes them, unseen hosts and databases without a surviving backup.
     """
-    processes, default = worker_states(), default_storage()
-    storages = [_storage_status(row, default) for row in queries.visible_storages(user).order_by("name")]
+    scope, default = Scope(user), default_storage()
+    storages = [_storage_status(row, default) for row in visible_storages(user).order_by("name")]
     problems = [
         f"No worker is running for {queue} jobs. Start one with `{command('runworker')}`."
-        for queue in roles_without_worker(processes, settings.PROCESSORS)
+        for queue in roles_without_worker(scope.workers, settings.PROCESSORS)
     ]
     problems += [
         f"The default storage {state['name']!r} failed its last test. See /admin/jobs/storage/."
         for state in storages
         if state["default"] and state["usable"] is False
     ]
-    schedules = _schedule_status(user)
+    schedules = _schedule_status(scope)
+    schedules["attention"] += _loss_sentences(scope)
     state_if_up = "attention" if schedules["attention"] else "ok"
     return {
         "status": "down" if problems else state_if_up,
         "problems": problems,
-        "queues": queries.workers_per_queue(processes),
+        "queues": queries.workers_per_queue(scope.workers),
         "storages": storages,
         **schedules,
     }
@@ -74,17 +78,21 @@ def _storage_status(storage: Storage, default: Storage) -> dict[str, Any]:
         "kind": storage.kind,
         "default": storage.pk == default.pk,
         "usable": usable,
+        "lost": storage.lost_at is not None,
         "tested_at": None if usable is None else storage.tested_at,
     }
 
 
-def _schedule_status(user: User | None) -> dict[str, Any]:
-    schedules = Schedule.objects.all() if user is None else visible_to(user, Schedule.objects.all())
-    unhealthy = unhealthy_schedules(schedules)
-    items = [item for item in schedule_problems([], unhealthy) if item.kind in PROBLEM_KEYS]
+def _loss_sentences(scope: Scope) -> list[str]:
+    return [one.fill(LOSS_SENTENCES[one.kind]) for one in loss_problems(scope)][:MAX_SENTENCES]
+
+
+def _schedule_status(scope: Scope) -> dict[str, Any]:
+    items = [item for item in schedule_problems(scope) if item.kind in PROBLEM_KEYS]
     counts = {key: sum(item.kind is kind for item in items) for kind, key in PROBLEM_KEYS.items()}
-    sentences = [f"The schedule {item.sentence}" for item in items[:MAX_SENTENCES]]
-    return {"schedules": {"total": schedules.count(), **counts}, "attention": sentences}
+    sentences = [f"The schedule {one.name} {one.kind.one} ({one.detail})." for one in items[:MAX_SENTENCES]]
+    total = scope.visible(Schedule.objects.all()).count()
+    return {"schedules": {"total": total, **counts}, "attention": sentences}
 
 
 @never_cache

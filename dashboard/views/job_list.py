@@ -5,28 +5,24 @@ from __future__ import annotations
 from typing import Any
 
 from django import forms
-from django.contrib import admin
 from django.core.paginator import Paginator
 from django.db.models import OuterRef, Subquery
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
-from django.template.response import TemplateResponse
 from django.views.decorators.http import require_safe
 
-from jobs.admin.activity.admin import STATUS_CHOICES
+from jobs.admin.activity.admin import STATUS_CHOICES, start_of_day
 from jobs.admin.activity.paging import PER_PAGE, filter_query, page_context
 from jobs.admin.common.base import current_user
 from jobs.admin.common.filters import database_names
-from jobs.admin.common.summary import good_backups
+from jobs.admin.common.views import render_site_page
+from jobs.catalog.backup_queries import good_backups
 from jobs.history.feed import EntryKind, FeedFilter
+from jobs.kinds import BY_NAME
 from jobs.models import BackupJob, Database
-from jobs.models.history import DRILL
 from jobs.roles import visible_to
 
-TYPE_CHOICES = [
-    ("", "All types"), ("backup", "Backups"), ("restore", "Restores"), ("migration", "Migrations"),
-    (DRILL, "Drills"),
-]  # fmt: skip
+TYPE_CHOICES = [("", "All types"), *((name, f"{kind.title}s") for name, kind in BY_NAME.items())]
 ALL_JOBS = FeedFilter(jobs_only=True)
 
 
@@ -37,6 +33,8 @@ class JobFilterForm(forms.Form):
     status = forms.ChoiceField(label="Status", choices=STATUS_CHOICES, required=False)
     # Any name is accepted, because jobs outlive their database and only recent names are offered.
     database = forms.CharField(label="Database", required=False, max_length=100)
+    since = forms.DateField(label="From", required=False, widget=forms.DateInput({"type": "date"}))
+    until = forms.DateField(label="To", required=False, widget=forms.DateInput({"type": "date"}))
 
     def __init__(self, data: Any, *, names: list[str]) -> None:
         super().__init__(data)
@@ -46,14 +44,15 @@ class JobFilterForm(forms.Form):
         self.fields["database"].widget = forms.Select(choices=choices)
 
     def to_filters(self) -> FeedFilter:
-        job_type = self.cleaned_data.get("type", "")
-        kind = "restore" if job_type == DRILL else job_type  # A drill is stored as a restore.
+        kind = BY_NAME.get(self.cleaned_data.get("type", ""))
         return FeedFilter(
             jobs_only=True,
-            kind=EntryKind(kind) if kind else None,
-            drills=job_type == DRILL if kind == "restore" else None,
+            kind=EntryKind(kind.queue) if kind else None,
+            job_kind=kind,
             status=self.cleaned_data.get("status", ""),
             database=self.cleaned_data.get("database", ""),
+            since=start_of_day(self.cleaned_data.get("since")),
+            until=start_of_day(self.cleaned_data.get("until"), days=1),
         )
 
 
@@ -61,13 +60,14 @@ class JobFilterForm(forms.Form):
 def job_list(request: HttpRequest) -> HttpResponseBase:
     """List the backups, restores, migrations and drills that the user may see, newest first."""
     user = current_user(request)
-    form = JobFilterForm(request.GET, names=database_names(user, visible_to(user, BackupJob.objects.all())))
+    names = database_names(user, visible_to(user, BackupJob.with_expired.all()))
+    form = JobFilterForm(request.GET, names=names)
     filters = form.to_filters()
     page = page_context(request, filters)
     if page is None:
         return redirect(request.path + filter_query(request))
-    context = {"title": "Jobs", "form": form, "filtered": filters != ALL_JOBS, **page}
-    return TemplateResponse(request, "admin/jobs/all.html", admin.site.each_context(request) | context)
+    filtered = filters != ALL_JOBS
+    return render_site_page(request, "admin/jobs/all.html", "Jobs", form=form, filtered=filtered, **page)
 
 
 @require_safe
@@ -78,5 +78,4 @@ def start_restore(request: HttpRequest) -> HttpResponseBase:
         last_backup_at=Subquery(backups.values("completed_at")[:1])
     )
     page = Paginator(databases.order_by("name", "pk"), PER_PAGE).get_page(request.GET.get("p"))
-    context = admin.site.each_context(request) | {"title": "Start a restore", "databases": page}
-    return TemplateResponse(request, "admin/jobs/start_restore.html", context)
+    return render_site_page(request, "admin/jobs/start_restore.html", "Start a restore", databases=page)

@@ -11,10 +11,10 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
 from jobs.admin.common.formats import format_elapsed, size
-from jobs.audit import display_name, kind_of
+from jobs.audit import display_name
 from jobs.models import BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.history import HISTORY
-from jobs.processors.summaries import format_problems, subject_of_payload, warnings_of
+from jobs.processors.summaries import format_problems, warnings_of
 from jobs.roles import visible_to
 
 MAX_REASON_CHARS = 200
@@ -31,45 +31,26 @@ def job_summary(request: HttpRequest, queue: str, job_id: UUID) -> JsonResponse:
     """
     if not isinstance(request.user, User) or not request.user.is_active:
         return JsonResponse({"error": "Log in first."}, status=401)
-    found = _from_history(request.user, queue, job_id) or _from_queue(request.user, queue, job_id)
-    if found is None:
+    job = _find(request.user, queue, job_id)
+    if job is None:
         return JsonResponse({"error": f"There is no {queue} {job_id}."}, status=404)
-    return JsonResponse({"id": str(job_id), "queue": queue, **found})
+    status, name = QUEUE_STATUS_NAMES.get(job.status, job.status), _job_name(job)
+    if isinstance(job, QueuedJob):
+        facts, url = _failure_reason(job), reverse("admin:jobs_queuedjob_change", args=[job_id])
+    else:
+        facts, url = _result_details(job), job.kind.url(job_id)
+    # For example, "Backup of shop completed: 12.4 MB in 3s."
+    text = f"{job.kind.title} of {name} {STATUS_PHRASES.get(status, status)}{facts.rstrip('.')}."
+    found = {"id": str(job_id), "queue": queue, "status": status, "name": name, "text": text, "url": url}
+    return JsonResponse(found)
 
 
-def _from_history(user: User, queue: str, job_id: UUID) -> dict[str, str] | None:
+def _find(user: User, queue: str, job_id: UUID) -> HistoryRow | QueuedJob | None:
     if queue not in HISTORY:
         return None
-    rows = visible_to(user, HISTORY[queue]._default_manager.filter(pk=job_id, user=user))
+    rows = visible_to(user, HISTORY[queue]._base_manager.filter(pk=job_id, user=user))
     row: HistoryRow | None = rows.defer("log").first()
-    if row is None:
-        return None
-    name = _job_name(row)
-    return {
-        "status": row.status,
-        "name": name,
-        "text": _sentence(f"{kind_of(row).capitalize()} of {name}", row.status, _result_details(row)),
-        "url": reverse(f"admin:jobs_{row._meta.model_name}_change", args=[job_id]),
-    }
-
-
-def _from_queue(user: User, queue: str, job_id: UUID) -> dict[str, str] | None:
-    row = visible_to(user, QueuedJob.objects.filter(pk=job_id, queue=queue, user=user)).first()
-    if row is None:
-        return None
-    status, name = QUEUE_STATUS_NAMES.get(row.status, row.status), _job_name(row)
-    kind = subject_of_payload(queue, row.payload).kind
-    return {
-        "status": status,
-        "name": name,
-        "text": _sentence(f"{kind.capitalize()} of {name}", status, _failure_reason(row)),
-        "url": reverse("admin:jobs_queuedjob_change", args=[job_id]),
-    }
-
-
-def _sentence(job: str, status: str, facts: str) -> str:
-    """Return a sentence such as "Backup of shop completed: 12.4 MB in 3s"."""
-    return f"{job} {STATUS_PHRASES.get(status, status)}{facts.rstrip('.')}."
+    return row or visible_to(user, QueuedJob.objects.filter(pk=job_id, queue=queue, user=user)).first()
 
 
 def _result_details(row: HistoryRow) -> str:

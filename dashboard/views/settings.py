@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from django.contrib import admin
 from django.http import HttpRequest, HttpResponseBase
-from django.template.response import TemplateResponse
 from django.views.decorators.http import require_safe
+
+from jobs.admin.common.views import render_site_page
 
 
 @require_safe
 def settings_page(request: HttpRequest) -> HttpResponseBase:
-    context = admin.site.each_context(request) | {"title": "Settings"}
-    return TemplateResponse(request, "admin/settings.html", context)
+    return render_site_page(request, "admin/settings.html", "Settings")

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.contrib import admin, messages
+from django.contrib import messages
 from django.contrib.auth import authenticate
 from django.contrib.auth.models import User
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
-from django.template.response import TemplateResponse
 from django.views.decorators.http import require_http_methods
 
 from dashboard.accounts.login_pages import check_code
@@ -17,14 +16,15 @@ from dashboard.accounts.second_factor import CodeRejected
 from jobs.admin.common import formats
 from jobs.admin.common.base import current_user
 from jobs.admin.common.bulk_delete import format_count
+from jobs.admin.common.views import render_site_page
 from jobs.admin.storages.detail import leftovers_by_storage
 from jobs.history.wipe import (
     LEFTOVERS_KEY,
-    WipePreview,
+    AccountDeletionPreview,
     cancel_user_jobs,
-    preview_wipe,
+    delete_account_data,
+    preview_account_deletion,
     remaining_copies,
-    wipe_user,
 )
 from jobs.models import ActivityEvent, SecondFactor, Upload
 from jobs.pitr.connection_changes import collect_notes, needs_action
@@ -48,29 +48,28 @@ def wipe(request: HttpRequest) -> HttpResponse:
             _cancel_jobs(request, user)
             return redirect(URL_NAME)
         wrong = _confirmation_error(request, user)
-        if not wrong and _try_wipe(request, user):
+        if not wrong and _try_deletion(request, user):
             return redirect(URL_NAME)
-    context = _context(request, user) | {"wrong": wrong}
-    return TemplateResponse(request, "wipe.html", context, status=400 if wrong else 200)
+    context = _context(user) | {"wrong": wrong}
+    return render_site_page(request, "wipe.html", "Delete all account data", invalid=bool(wrong), **context)
 
 
-def _context(request: HttpRequest, user: User) -> dict[str, Any]:
-    found = preview_wipe(user)
+def _context(user: User) -> dict[str, Any]:
+    found = preview_account_deletion(user)
     last = ActivityEvent.objects.filter(owner=user, action="wipe").order_by("-at").first()
-    return admin.site.each_context(request) | {
-        "title": "Delete all account data",
+    return {
         "found": found,
         "goes": _describe_losses(found),
         "nothing": not (_describe_losses(found) or found.unfinished),
         "remains": leftovers_by_storage(user),
         "uploads": Upload.objects.filter(user=user, state="deleting").count(),
-        "proof": _required_proof(user),
+        "proof": _required_credential(user),
         "last": last,
         "behind": last.detail.get(LEFTOVERS_KEY) or [] if last and isinstance(last.detail, dict) else [],
     }
 
 
-def _describe_losses(found: WipePreview) -> list[str]:
+def _describe_losses(found: AccountDeletionPreview) -> list[str]:
     """Return sentences that list what deleting all of a user's data removes, most significant first."""
     stored, sent = formats.size(found.bytes), formats.size(found.upload_bytes)
     artifacts = format_count(found.copies, "backup file")
@@ -99,7 +98,7 @@ def _cancel_jobs(request: HttpRequest, user: User) -> None:
     messages.success(request, f"{format_count(count, 'job') or 'No job'} cancelled. {message}")
 
 
-def _required_proof(user: User) -> str:
+def _required_credential(user: User) -> str:
     """Return how the user can confirm their identity: "password", "code", or "" if they have neither."""
     if user.has_usable_password():
         return "password"
@@ -111,7 +110,7 @@ def _confirmation_error(request: HttpRequest, user: User) -> str:
 
     A wrong password counts as a failed login, and a wrong code as it does at login.
     """
-    proof = _required_proof(user)
+    proof = _required_credential(user)
     if not proof:
         return "You have no password or second factor to confirm with. Nothing was deleted."
     if request.POST.get("word", "").strip() != user.get_username():
@@ -126,10 +125,10 @@ def _confirmation_error(request: HttpRequest, user: User) -> str:
     return "" if known == user else "The password is incorrect. Nothing was deleted."
 
 
-def _try_wipe(request: HttpRequest, user: User) -> bool:
+def _try_deletion(request: HttpRequest, user: User) -> bool:
     try:
         with collect_notes() as notes:
-            wipe_user(user)
+            delete_account_data(user)
     except ServiceError as error:
         messages.error(request, str(error))
         return False

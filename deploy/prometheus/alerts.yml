@@ -88,6 +88,29 @@ groups:
           summary: The storage {{ $labels.storage }} failed its last test
           description: The storage's page shows the error. Fix the cause, then test the storage again.
 
+      - alert: PgbrStorageDirectoryWrong
+        expr: pgbr_storage_directory_wrong == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A worker does not see the directory of {{ $labels.storage }}
+          description: The Overview names the host. Mount the same disk at the storage's path on every host.
+
+      - alert: PgbrStorageSpaceLow
+        expr: pgbr_storage_space_low == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The storage {{ $labels.storage }} is running out of space
+          description: Its disk has too little room for the next backups. Free space, enlarge the disk, or keep fewer backups.
+
+      - alert: PgbrSasExpiring
+        expr: pgbr_storage_sas_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The SAS token of {{ $labels.storage }} expires within 14 days or has expired
+          description: Create a new SAS token in Azure, and enter it on the storage's page.
+
       - alert: PgbrCopiesLagging
         expr: pgbr_storage_copies_lagging > 0
         for: 1h

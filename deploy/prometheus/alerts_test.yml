@@ -27,6 +27,12 @@ tests:
       - {series: 'pgbr_schedule_enabled{schedule="hourly", database="wiki"}', values: "1x2000"}
       - {series: 'pgbr_storage_usable{storage="bucket"}', values: "0x2000"}
       - {series: 'pgbr_storage_usable{storage="folder"}', values: "1x2000"}
+      - {series: 'pgbr_storage_directory_wrong{storage="nas"}', values: "1x2000"}
+      - {series: 'pgbr_storage_directory_wrong{storage="folder"}', values: "0x2000"}
+      - {series: 'pgbr_storage_space_low{storage="nas"}', values: "1x2000"}
+      - {series: 'pgbr_storage_space_low{storage="folder"}', values: "0x2000"}
+      - {series: 'pgbr_storage_sas_expiry_timestamp_seconds{storage="azure"}', values: "1000000x2000"}
+      - {series: 'pgbr_storage_sas_expiry_timestamp_seconds{storage="archive"}', values: "2000000x2000"}
       - {series: 'pgbr_storage_copies_lagging{storage="bucket"}', values: "2x2000"}
       - {series: 'pgbr_storage_copies_lagging{storage="folder"}', values: "0x2000"}
       - {series: 'pgbr_queue_oldest_seconds{queue="backup"}', values: "7200x2000"}
@@ -63,6 +69,9 @@ tests:
           - {labels: 'ALERTS{alertname="PgbrBackupShrank", alertstate="firing", database="shop", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="PgbrDrillFailing", alertstate="firing", database="shop", schedule="nightly", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="PgbrStorageUnusable", alertstate="firing", severity="critical", storage="bucket"}', value: 1}
+          - {labels: 'ALERTS{alertname="PgbrStorageDirectoryWrong", alertstate="firing", severity="critical", storage="nas"}', value: 1}
+          - {labels: 'ALERTS{alertname="PgbrStorageSpaceLow", alertstate="firing", severity="warning", storage="nas"}', value: 1}
+          - {labels: 'ALERTS{alertname="PgbrSasExpiring", alertstate="firing", severity="warning", storage="azure"}', value: 1}
           - {labels: 'ALERTS{alertname="PgbrCopiesLagging", alertstate="firing", severity="warning", storage="bucket"}', value: 1}
           - {labels: 'ALERTS{alertname="PgbrQueueStuck", alertstate="firing", queue="backup", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="PgbrWorkersVanish", alertstate="firing", event="stalled", severity="warning"}', value: 1}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 from django import forms
@@ -21,7 +21,7 @@ from django.utils.module_loading import import_string
 from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
-from jobs.admin.common.base import EditableAdmin, current_user
+from jobs.admin.common.base import EditableAdmin, TypedModelForm, current_user
 from jobs.admin.common.confirm import Confirmation
 from jobs.admin.common.secret_inputs import WriteOnlyInput
 from jobs.admin.common.views import render_page
@@ -41,11 +41,6 @@ FIELDSETS: list[Any] = [
 VIEW_ONLY_FIELDSETS: list[Any] = [(None, {"fields": ["name", "channel", "enabled"]})]
 MAX_RECENT = 30
 
-if TYPE_CHECKING:
-    TargetModelForm = forms.ModelForm[NotificationTarget]
-else:
-    TargetModelForm = forms.ModelForm
-
 ADDRESS_HELP = (
     "Depending on the type: an email address, a webhook URL (https://…), or an Apprise URL such as "
     "ntfys://ntfy.sh/topic. It is stored encrypted."
@@ -55,7 +50,7 @@ DELETED_SUBJECTS = "Databases or schedules that no longer exist. Clear this to r
 KEEP_STORED_HELP = "A secret is stored. Leave blank to keep it."
 
 
-class NotificationForm(TargetModelForm):
+class NotificationForm(TypedModelForm[NotificationTarget]):
     owner: User  # Set by the admin class.
     generated_secret = ""  # A generated webhook secret, which is displayed only once.
 
@@ -224,11 +219,8 @@ class NotificationTargetAdmin(EditableAdmin[NotificationTarget]):
 
     @admin.display(description="", empty_value="")
     def buttons(self, target: NotificationTarget) -> SafeString:
-        return format_html(
-            '<span class="row-buttons">'
-            '<button class="button quiet" type="submit" formaction="{}">Send test message</button></span>',
-            reverse("admin:jobs_notificationtarget_test", args=[target.pk]),
-        )
+        url = reverse("admin:jobs_notificationtarget_test", args=[target.pk])
+        return formats.row_buttons(formats.post_button("Send test message", url))
 
     # Views
 

@@ -8,7 +8,6 @@ from typing import Any
 from django.contrib import admin
 from django.http import HttpRequest
 from django.shortcuts import redirect
-from django.urls import reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
@@ -17,7 +16,6 @@ from jobs.admin.common.base import SEARCH_SCOPE_HELP, LongListAdmin
 from jobs.audit import display_name
 from jobs.models import QueuedJob
 from jobs.models.history import HISTORY
-from jobs.processors.summaries import subject_of_payload
 
 STATUS_LABELS = {"pending": "queued", "active": "running"}
 
@@ -42,7 +40,7 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
 
     @admin.display(description="type")
     def job_type(self, job: QueuedJob) -> str:
-        return subject_of_payload(job.queue, job.payload).kind.capitalize()
+        return job.kind.title
 
     @admin.display(description="database")
     def about(self, job: QueuedJob) -> str:
@@ -84,7 +82,7 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
             "history": _history_url(job),
             "unfinished": job.status in STATUS_LABELS,
             "can_cancel": job.status in STATUS_LABELS,
-            "title": f"{subject_of_payload(job.queue, job.payload).kind.capitalize()} of {self.about(job)}",
+            "title": f"{job.kind.title} of {self.about(job)}",
             "subtitle": "",
         }
 
@@ -98,7 +96,4 @@ def _format_payload(payload: Any) -> str:
 
 def _history_url(job: QueuedJob) -> str:
     """Return the URL of the job's history page, or "" if no worker has claimed the job yet."""
-    model = HISTORY[job.queue]
-    if not model.objects.filter(pk=job.pk).exists():
-        return ""
-    return reverse(f"admin:jobs_{model._meta.model_name}_change", args=[job.pk])
+    return job.kind.url(job.pk) if HISTORY[job.queue]._base_manager.filter(pk=job.pk).exists() else ""

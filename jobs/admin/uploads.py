@@ -12,7 +12,6 @@ from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.urls import URLPattern, reverse
-from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
@@ -76,8 +75,7 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
     def buttons(self, upload: Upload) -> SafeString | str:
         if upload.state != "good":
             return ""
-        link = '<span class="row-buttons"><a class="button quiet" href="{}">Restore …</a></span>'
-        return format_html(link, restore_url(upload.pk))
+        return formats.row_buttons(formats.link_button("Restore …", restore_url(upload.pk)))
 
     # List actions
 

@@ -16,16 +16,16 @@ from uuid import UUID
 
 from django.contrib.auth.models import User
 from django.db import transaction
-from django.db.models import Exists, F, OuterRef, Q
+from django.db.models import F, Q
 from django.db.models.functions import Now
 from django.db.utils import Error
 
 from jobs.audit import record_action
 from jobs.catalog import deletion
+from jobs.catalog.survivors import has_survivor
 from jobs.errors import NotFound
-from jobs.models import BackupCopy, BackupJob, Database
+from jobs.models import BackupJob, Database
 from jobs.models.history import Status
-from jobs.models.storage import CopyState
 from jobs.pgtools.dump.older_backups import CHILDREN_KEY
 from jobs.pgtools.fingerprint import (
     DATA_KINDS,
@@ -38,6 +38,7 @@ from jobs.pgtools.fingerprint import (
     parse_listing,
 )
 from jobs.roles import Role, require_role, visible_to
+from jobs.util.text import first_of
 
 # Tables with fewer rows are often edited manually and are ignored, unless their row count has been constant
 # over at least `STABLE_COUNT_BACKUPS` backups.
@@ -84,8 +85,7 @@ def compare_with_history(
     found = [*_size_anomalies(now, before), *_dropped_objects(before, changed)]
     if now.rows is not None and rows:
         found = [*_missing_tables(now.rows, rows), *_shrunken_tables(now.rows, rows), *found]
-    more = len(found) - MAX_ANOMALIES
-    return found[:MAX_ANOMALIES] + ([f"And {more} more."] if more > 0 else [])
+    return first_of(found, MAX_ANOMALIES)
 
 
 def _missing_tables(now: Listing, before: Sequence[Listing]) -> Iterator[str]:
@@ -201,8 +201,7 @@ def pin_previous_backup(backup_id: UUID, database: Database, flags: Mapping[str,
     The pin lasts until the alert on `backup_id` is acknowledged. A backup that is already pinned is left
     alone. Call this in the transaction that records `backup_id` as successful.
     """
-    good = Exists(BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD))
-    earlier = _earlier_backups(database, flags).filter(good).exclude(id=backup_id)
+    earlier = _earlier_backups(database, flags).filter(has_survivor()).exclude(id=backup_id)
     newest = earlier.values_list("id", flat=True)[:1]
     for previous in deletion.lock_backups(BackupJob.objects.filter(id__in=list(newest), pinned=False)):
         deletion.cancel_deletion(previous.copies.all())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 
 from django.db.utils import Error
 
@@ -14,6 +14,7 @@ from jobs.processors.base import VerdictUnknown
 from jobs.processors.control import JobControl
 from jobs.queue.job import Job
 from jobs.storage.base import is_caused_by_store
+from jobs.storage.retry import single_attempt
 
 log = logging.getLogger(__name__)
 
@@ -40,9 +41,11 @@ def discard_copy(copy: BackupCopy, *, settled: bool) -> None:
     """Delete the files of an unfinished backup copy.
 
     If the metadata database is unreachable, they are left to the periodic cleanup. That error is only logged,
-    so that it does not hide the reason why the job ended.
+    so that it does not hide the reason why the job ended. The periodic cleanup repeats the deletion of a copy
+    that is not `settled` anyway, so the job does not wait for its storage.
     """
     try:
-        copies.discard_unfinished(copy, settled=settled)
+        with nullcontext() if settled else single_attempt():
+            copies.discard_unfinished(copy, settled=settled)
     except Error as error:
         log.warning("%s will be cleaned up later: %s", copy.storage_key, error, extra={"job": copy.backup_id})

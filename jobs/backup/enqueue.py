@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import asdict
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -15,9 +16,10 @@ from django.db.models.functions import Now
 from jobs.audit import record_action
 from jobs.catalog.expiry import KeepOptions
 from jobs.catalog.storages import usable_storages
+from jobs.catalog.survivors import lost_message
 from jobs.databases.needs import dump_needs
 from jobs.errors import NotFound, ServiceError
-from jobs.models import Database, QueuedJob, Storage
+from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
 from jobs.models.activity import TimelineEvent
 from jobs.models.base import Queue
 from jobs.models.queue import QueueStatus
@@ -25,6 +27,7 @@ from jobs.pgtools.dump.flags import DumpFlags
 from jobs.queue.admission import need_columns
 from jobs.queue.history import record_event
 from jobs.roles import require_backup_role, visible_to
+from jobs.util.text import uuid_or_none
 
 # An idle worker can claim a job between the two clicks of a double click.
 DOUBLE_CLICK_WINDOW = timedelta(seconds=10)
@@ -44,22 +47,27 @@ def enqueue_backup(
     label: str = "",
     pin: bool = False,
     expire_days: int | None = None,
+    schedule_name: str = "",
 ) -> UUID:
     """Enqueue a backup on behalf of the database's owner, and return the job's id.
 
     The backup moves to the trash `expire_days` after it completes, but not while it is pinned.
 
     Raise `jobs.pgtools.errors.InvalidFlags` with every problem in `flags` (see `DumpFlags`), `InvalidValue`
-    for the label or the expiry, or `NotFound`.
+    for the label or the expiry, `NotFound`, or `ServiceError` if a manual backup's storage is lost.
     """
     require_backup_role(by)
     if not visible_to(by, Database.objects.filter(id=database.id)).exists():
         raise NotFound(f"There is no database named {database.name!r}.")
     if storage is not None and not usable_storages(database.user).filter(id=storage.id).exists():
         raise NotFound(f"There is no storage named {storage.name!r}.")
+    if schedule_id is None and (chosen := storage or database.storage) and chosen.lost_at:
+        raise ServiceError(lost_message([chosen]))
     columns: dict[str, Any] = {"schedule_id": schedule_id, "slot": slot, "max_attempts": max_attempts}
     planned = plan_backup(database, flags, storage=storage, seal_to=seal_to, **columns)
     planned.payload |= KeepOptions(label, pin, expire_days).to_payload()
+    if schedule_name:
+        planned.payload["schedule_name"] = schedule_name
     planned.save(force_insert=True)
     record_event(planned.id, TimelineEvent.ENQUEUED)
     record_action(by, "backup", database, job=str(planned.id))
@@ -82,6 +90,14 @@ def backup_at_once(database: Database, *, by: User) -> tuple[UUID, bool]:
     jobs = visible_to(by, QueuedJob.objects.filter(**same, schedule_id=None))
     existing = jobs.filter(Q(status=QueueStatus.PENDING) | just_started).order_by("created_at").first()
     return (existing.id, False) if existing else (enqueue_backup(database, {}, by=by), True)
+
+
+def primary_storage(storages: Sequence[Storage]) -> Storage | None:
+    """Return the first of a schedule's storages that is not lost, or None if it has no storages.
+
+    If all are lost, return the first. The job then fails and says why, instead of using a default storage.
+    """
+    return min(storages, key=lambda storage: storage.lost_at is not None, default=None)
 
 
 def plan_backup(
@@ -116,3 +132,41 @@ def plan_backup(
         payload["late"] = True
     columns |= need_columns(dump_needs(database))
     return QueuedJob(queue=Queue.BACKUP, user_id=database.user_id, payload=payload, **columns)
+
+
+def rerun_backup(row: BackupJob, *, by: User) -> UUID:
+    """Enqueue a backup with the settings of an earlier one. Raise `ServiceError`."""
+    database = row.database
+    if database is None:
+        raise ServiceError(f"The database {row.database_name!r} of job {row.id} has been removed from pgbr.")
+    storage = None  # If the job specified no storage, the rerun uses the database's current one.
+    if storage_id := _original_storage_id(row.id):
+        storage = usable_storages(database.user).filter(id=storage_id).first()
+        if storage is None:
+            raise ServiceError(
+                f"The storage selected for job {row.id} no longer exists. Start a new backup of "
+                f"{database.name!r} and select another storage."
+            )
+    seal_to, keep = _original_recipients(row), asdict(KeepOptions.for_rerun(row))
+    return enqueue_backup(database, row.flags, by=by, storage=storage, seal_to=seal_to, **keep)
+
+
+def _original_recipients(row: BackupJob) -> list[str]:
+    """Return the public keys that a backup job specified as encryption recipients, for its rerun.
+
+    If its queue row has been purged, return the keys that the backup was encrypted to.
+    """
+    payload = QueuedJob.objects.filter(id=row.id).values_list("payload", flat=True).first()
+    if payload is None:
+        found = row.manifest_dict.get("sealed")
+    else:
+        found = payload.get("seal_to") if isinstance(payload, dict) else None
+    return [str(key) for key in found] if isinstance(found, list) else []
+
+
+def _original_storage_id(job_id: UUID) -> UUID | None:
+    queued = QueuedJob.objects.filter(id=job_id).values_list("payload", flat=True)
+    if not queued:  # The queue row was purged, so use the storage that holds the backup.
+        return BackupCopy.objects.filter(backup_id=job_id).values_list("storage_id", flat=True).first()
+    payload = queued[0]
+    return uuid_or_none(payload.get("storage_id")) if isinstance(payload, dict) else None

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any
+
+from django.db.models.functions import Now
 
 from jobs.backup import concurrency_limit
 from jobs.backup.anomalies import detect_anomalies, pin_previous_backup
 from jobs.backup.children import children_entry, newly_omitted_warnings
 from jobs.backup.cleanup import discard_copy, new_copy
 from jobs.backup.dump import Dump
+from jobs.backup.failover import StorageChoice
 from jobs.backup.fingerprinter import Fingerprinter, fingerprint_level
 from jobs.backup.globals import current_globals, passwords_entry
 from jobs.backup.manifest import build_manifest
@@ -21,30 +24,24 @@ from jobs.backup.parallelism import with_chosen_jobs
 from jobs.backup.sink import Sink
 from jobs.catalog import copies, expiry
 from jobs.catalog.manifest import encode_manifest, size_warnings
-from jobs.catalog.storages import (
-    default_storage,
-    require_reachable,
-    requires_encryption,
-    store_for,
-    usable_storages,
-)
+from jobs.catalog.storages import default_storage, requires_encryption, usable_storages
 from jobs.crypto import age
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for, save_server_facts
 from jobs.databases.rewrite_guard import RestartDump
 from jobs.databases.source import SourceConnection, SourceDatabase, inspect_source
-from jobs.host import scratch
 from jobs.models import BackupCopy, BackupJob, Database, Storage
 from jobs.models.instance import instance_key
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.errors import PgToolsError
-from jobs.processors.base import HandBack, JobFailed, Outcome
+from jobs.processors.base import HandBack, JobFailed, Outcome, job_directory
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
 from jobs.processors.lock_watch import WatchedServer, watch_locks
 from jobs.processors.payload import missing_database_message, parse_uuid
 from jobs.processors.progress_writer import ByteMeter, report_progress
+from jobs.queue import finish
 from jobs.queue.job import Job, current_owner
 from jobs.storage.base import Store, StoreError
 from jobs.storage.object_names import ENCRYPTED_SUFFIX, globals_key, manifest_key, object_key
@@ -54,51 +51,79 @@ MAX_TEXT_EXPANSION = 4  # an uncompressed dump's maximum size, as a multiple of 
 
 
 @dataclass(frozen=True)
-class BackupRequest:
+class BackupOrder:
     """A backup job's payload, validated and resolved to the objects it refers to."""
 
     database: Database
     conninfo: Conninfo
     flags: DumpFlags
     storage: Storage
-    store: Store
     seal_to: list[str]
     leftovers: list[BackupCopy]
     started_at: datetime
 
 
+@dataclass(frozen=True)
+class BackupRequest(BackupOrder):
+    """An order whose `storage` is the one that `choice` selected, and is ready for the dump."""
+
+    store: Store
+    choice: StorageChoice
+
+
 class BackupProcessor:
     @contextmanager
     def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
-        request = control.retry_on_outage(partial(_load_request, job))
-        for copy in request.leftovers:
+        order = control.retry_on_outage(partial(_load_order, job))
+        for copy in order.leftovers:
             discard_copy(copy, settled=False)
-        with (
-            as_job_failure(control, request.conninfo.secrets),
-            scratch.temporary_folder(f"{job.queue}-{job.id.hex[:8]}") as folder,
-            watch_locks(job, control, f"pgbr/{job.id}", WatchedServer(request.conninfo, folder)),
-            SourceConnection(request.conninfo, folder, f"pgbr/{job.id}") as connection,
-        ):
-            scratch.sweep_orphans()
-            source = inspect_source(
-                request.conninfo, request.flags, folder, f"pgbr/{job.id}", control, keep_in=connection
-            )
-            request = replace(request, flags=replace(request.flags, children=source.children))
-            request, source = _with_available_codec(request, source)
-            control.check()
-            request.store.prepare()
-            with concurrency_limit.hold_dump_slot(
-                request.conninfo, request.database.max_parallel, job, folder, control
-            ) as warnings:
-                source = replace(source, warnings=[*source.warnings, *warnings])
-                with _store_with_cleanup(job, request, source, connection, control) as outcome:
+        choice = StorageChoice(job, control, order.database, order.storage)
+        for storage, store in choice.ready_storages():
+            request = _request_for(job, control, order, choice, storage, store)
+            with ExitStack() as stack:
+                try:
+                    outcome = stack.enter_context(_back_up(job, request, control))
+                except JobFailed as failure:
+                    if not isinstance(failure.__cause__, StoreError):
+                        raise
+                    choice.record_dump_failure(storage, failure.__cause__, failure.values.get("log", ""))
+                else:
                     yield outcome
+                    return
+            # A key holds its start time in seconds. The copy back must not get the abandoned file's key,
+            # because the cleanup deletes that.
+            control.wait(1)
+            control.check()
+        raise choice.exhausted()
+
+
+@contextmanager
+def _back_up(job: Job, request: BackupRequest, control: JobControl) -> Iterator[Outcome]:
+    with (
+        as_job_failure(control, request.conninfo.secrets),
+        job_directory(job) as folder,
+        watch_locks(job, control, f"pgbr/{job.id}", WatchedServer(request.conninfo, folder)),
+        SourceConnection(request.conninfo, folder, f"pgbr/{job.id}") as connection,
+    ):
+        source = inspect_source(
+            request.conninfo, request.flags, folder, f"pgbr/{job.id}", control, keep_in=connection
+        )
+        request = replace(request, flags=replace(request.flags, children=source.children))
+        request, source = _with_available_codec(request, source)
+        control.check()
+        with concurrency_limit.hold_dump_slot(
+            request.conninfo, request.database.max_parallel, job, folder, control
+        ) as warnings:
+            failovers = request.choice.warnings(request.storage)
+            source = replace(source, warnings=[*failovers, *source.warnings, *warnings])
+            with _store_with_cleanup(job, request, source, connection, control) as outcome:
+                yield outcome
 
 
 # Reading the payload -----------------------------------------------------------------------------
 
 
-def _load_request(job: Job) -> BackupRequest:
+def _load_order(job: Job) -> BackupOrder:
     """Validate and resolve the job's payload.
 
     Raise `JobFailed` if it is malformed or refers to an object that does not exist.
@@ -108,21 +133,39 @@ def _load_request(job: Job) -> BackupRequest:
         raise JobFailed("The job's payload is invalid: expected an object with database_id and flags.")
     database = _find_database(job, payload)
     storage = _find_storage(database, payload)
-    require_reachable([storage])
     try:
-        return BackupRequest(
+        return BackupOrder(
             database=database,
             conninfo=conninfo_for(database),
             flags=DumpFlags.from_dict(payload["flags"]),
             storage=storage,
-            store=store_for(storage, to_write=True),
             seal_to=_encryption_recipients(storage, payload),
             leftovers=copies.leftover_copies(job),
-            started_at=BackupJob.objects.values_list("started_at", flat=True).get(id=job.id)
-            or datetime.now(UTC),
+            started_at=_start_time(job),
         )
     except (PgToolsError, CannotDecrypt) as error:
         raise JobFailed(str(error)) from error
+
+
+def _request_for(
+    job: Job, control: JobControl, order: BackupOrder, choice: StorageChoice, storage: Storage, store: Store
+) -> BackupRequest:
+    """Return the request that writes the order's backup to `storage`, encrypted to its recipients too."""
+    with as_job_failure(control):
+        seal_to = age.parse_public_keys("\n".join([*order.seal_to, storage.seal_to]))
+    started_at = control.retry_on_outage(partial(_restart, job)) if choice.delayed else order.started_at
+    changes = {"storage": storage, "seal_to": seal_to, "started_at": started_at}
+    return BackupRequest(**vars(order) | changes, store=store, choice=choice)
+
+
+def _start_time(job: Job) -> datetime:
+    return BackupJob.objects.values_list("started_at", flat=True).get(id=job.id) or datetime.now(UTC)
+
+
+def _restart(job: Job) -> datetime:
+    """Set the job's start time to now and return it. Users take it for the time of the backup's data."""
+    finish.save_progress(job, started_at=Now(), progress=None, log="")
+    return _start_time(job)
 
 
 def _find_database(job: Job, payload: dict[str, Any]) -> Database:
@@ -259,6 +302,7 @@ def _write_backup(
 
     def record_success() -> None:
         copies.mark_good(copy.id, size=sink.meter.bytes, sha256=sink.sha256, has_globals=bool(globals_sql))
+        request.choice.plan_copies_back(key)
         save_server_facts(request.database, asdict(source.facts))
         expiry.start_expiry(job.id, job.payload)
         if alarm:

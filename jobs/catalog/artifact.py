@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 from jobs.catalog import copies
 from jobs.catalog.manifest import MAX_STORED_GLOBALS_BYTES
 from jobs.catalog.storages import store_for
+from jobs.catalog.survivors import lost_message, no_survivor_message
 from jobs.crypto import age
 from jobs.crypto.age import HeadDigest, NoMatchingKey, read_head
 from jobs.crypto.fernet import CannotDecrypt
@@ -41,12 +42,12 @@ Result = TypeVar("Result")
 log = logging.getLogger(__name__)
 
 
-class ArtifactCorrupt(StoreError):
+class BackupFileCorrupt(StoreError):
     """The stored object differs from what was originally written."""
 
 
 @dataclass(frozen=True)
-class Artifact:
+class BackupFile:
     """A stored file to restore from: a backup copy or an upload.
 
     `size` and `sha256` are the values recorded when it was stored, and `manifest` is empty for an upload. If
@@ -79,11 +80,11 @@ class Artifact:
     def require_size(self) -> ObjectInfo:
         """Check that the stored file has its recorded size, without reading it, and return its metadata.
 
-        Raise `ArtifactCorrupt` if the size differs, or `StoreError` if the file is inaccessible.
+        Raise `BackupFileCorrupt` if the size differs, or `StoreError` if the file is inaccessible.
         """
         info = self.store.stat(self.key)
         if info.size != self.size:
-            raise ArtifactCorrupt(
+            raise BackupFileCorrupt(
                 f"{self.location}: the file has {info.size} bytes, but {self.size} were stored. It was "
                 "modified or truncated; do not rely on it."
             )
@@ -95,22 +96,22 @@ class Artifact:
     def decrypt_if_needed(self, chunks: Iterable[bytes], *, stop: StopCheck = never_stop) -> Iterator[bytes]:
         """Return the dump's contents from its stored chunks, decrypting them if necessary.
 
-        Raise `NoMatchingKey` if no key fits, and `ArtifactCorrupt` if encrypted chunks are corrupt or belong
-        to another file.
+        Raise `NoMatchingKey` if no key fits, and `BackupFileCorrupt` if encrypted chunks are corrupt or
+        belong to another file.
         """
         return self._decrypt(self._verify_head(iter(chunks), stop)) if self.sealed else iter(chunks)
 
     def _verify_head(self, chunks: Iterator[bytes], stop: StopCheck) -> Iterator[bytes]:
         """Yield an encrypted file's chunks, once the digest of its start has matched the recorded one.
 
-        Raise `ArtifactCorrupt` if it does not match.
+        Raise `BackupFileCorrupt` if it does not match.
         """
         try:
             # Older backups have no recorded head digest.
             recorded = self.head_sha256 or VerifyingReader(self, stop).read_all().sha256
             head_chunks, found = read_head(chunks)
             if found != recorded:
-                raise ArtifactCorrupt(
+                raise BackupFileCorrupt(
                     f"{self.location}: the start of the file does not match its checksum. It is corrupt or "
                     "was replaced. Restore from another backup or copy."
                 )
@@ -133,7 +134,9 @@ class Artifact:
         except NoMatchingKey as error:
             raise NoMatchingKey(f"{encrypted} None of the available private keys matches.") from error
         except age.CorruptCiphertext as error:
-            raise ArtifactCorrupt(f"{self.location}: {error} Restore from another backup or copy.") from error
+            raise BackupFileCorrupt(
+                f"{self.location}: {error} Restore from another backup or copy."
+            ) from error
 
     def contents(self, *, stop: StopCheck = never_stop) -> Contents:
         """Return the dump's table of contents, read from the start of the file.
@@ -143,24 +146,15 @@ class Artifact:
         """
         upload = self.is_upload
         with limits.lifted(not upload):
-            if self.sealed:
-                decrypted = self.decrypt_if_needed(self.read(stop=stop), stop=stop)
-                found = inspect_dump(
-                    lambda _: decrypted,
-                    self.size,
-                    seekable=False,
-                    upload=upload,
-                    source_database=self.source_database,
-                    stop=stop,
-                )
-            else:
-                found = inspect_dump(
-                    partial(self.read, stop=stop),
-                    self.size,
-                    upload=upload,
-                    source_database=self.source_database,
-                    stop=stop,
-                )
+            decrypted = self.decrypt_if_needed(self.read(stop=stop), stop=stop) if self.sealed else None
+            found = inspect_dump(
+                partial(self.read, stop=stop) if decrypted is None else lambda _: decrypted,
+                self.size,
+                seekable=not self.sealed,
+                upload=upload,
+                source_database=self.source_database,
+                stop=stop,
+            )
         if found.toc is None or found.sizes:
             return found
         known = self.database.get("table_bytes")
@@ -184,7 +178,7 @@ class Artifact:
         """Return the globals file after verifying its checksum, without decrypting it."""
         content = b"".join(limit_chunks(MAX_STORED_GLOBALS_BYTES, self.store.read(globals_key(self.key))))
         if hashlib.sha256(content).hexdigest() != self.manifest.get("globals_sha256"):
-            raise ArtifactCorrupt(
+            raise BackupFileCorrupt(
                 f"{self.store.name}, {globals_key(self.key)}: checksum mismatch. The roles cannot be "
                 "created from this file."
             )
@@ -201,7 +195,7 @@ class Artifact:
 class VerifyingReader:
     """An iterator over an artifact's bytes that hashes them for comparison with the recorded values."""
 
-    stored: Artifact
+    stored: BackupFile
     stop: StopCheck
     count: int = 0  # bytes read so far
     _hash: Any = field(default_factory=hashlib.sha256)
@@ -218,10 +212,10 @@ class VerifyingReader:
         return chunk
 
     def require_intact(self) -> None:
-        """Raise `ArtifactCorrupt` unless the bytes read match the recorded size and SHA-256."""
+        """Raise `BackupFileCorrupt` unless the bytes read match the recorded size and SHA-256."""
         stored, sha256 = self.stored, self._hash.hexdigest()
         if self.count != stored.size or sha256 != stored.sha256:
-            raise ArtifactCorrupt(
+            raise BackupFileCorrupt(
                 f"{stored.location}: checksum mismatch. Read {self.count} bytes with SHA-256 "
                 f"{sha256[:12]}…, expected {stored.size} bytes with {stored.sha256[:12]}…. The file was "
                 "modified or truncated; do not rely on it. Restore from another backup or copy."
@@ -230,7 +224,7 @@ class VerifyingReader:
     def read_all(self, on_progress: Callable[[int], None] = lambda _: None) -> HeadDigest:
         """Read the whole stored file, verify its size and SHA-256, and return the digest of its start.
 
-        `on_progress` is called with the number of bytes read so far. May raise `ArtifactCorrupt` or
+        `on_progress` is called with the number of bytes read so far. May raise `BackupFileCorrupt` or
         `StoreInterrupted`.
         """
         head = HeadDigest()
@@ -243,7 +237,7 @@ class VerifyingReader:
         return head
 
     def read_file(self, path: Path) -> None:
-        """Verify the artifact by reading its local file at `path`. Raise `ArtifactCorrupt` on a mismatch."""
+        """Verify the backup by reading its local file at `path`. Raise `BackupFileCorrupt` on a mismatch."""
         with open(path, "rb", buffering=0) as file:
             buffer = memoryview(bytearray(1 << 20))
             while count := file.readinto(buffer):
@@ -259,44 +253,45 @@ class VerifyingReader:
             self.require_intact()
 
 
-def backup_artifacts(
+def backup_files(
     backup: BackupJob, *, keys: Sequence[str] = (), retry_seconds: float | None = None
-) -> list[Artifact]:
+) -> list[BackupFile]:
     """Return an artifact for each good copy of a backup, in the preferred order for reading.
 
     `keys` are private keys to try in addition to those that pgbr stores. This queries only the metadata
     database, not the storages. Raise `JobFailed` if there is no usable copy.
     """
     keys = [*keys, *copies.private_keys_for(backup)]
-    found: list[Artifact] = []
+    found: list[BackupFile] = []
     last_error = None
     for copy in copies.good_copies(backup):
         copy.backup = backup
         try:
-            found.append(copy_artifact(copy, keys=keys, retry_seconds=retry_seconds))
+            found.append(copy_backup_file(copy, keys=keys, retry_seconds=retry_seconds))
         except CannotDecrypt as error:
             last_error = error
     if last_error is not None and not found:
         raise JobFailed(f"No copy of the backup {backup.id} can be read: {last_error}") from last_error
     if not found:
         raise JobFailed(
-            f"The backup {backup.id} of {backup.database_name!r} has no stored copy."
+            no_survivor_message(backup)
+            or f"The backup {backup.id} of {backup.database_name!r} has no stored copy."
             + "".join(f" {error}" for error in copies.copy_errors(backup))
         )
     return found
 
 
-def copy_artifact(
+def copy_backup_file(
     copy: BackupCopy, *, keys: Sequence[str] = (), retry_seconds: float | None = None
-) -> Artifact:
-    """Return the `Artifact` for reading the stored file of one backup copy.
+) -> BackupFile:
+    """Return the `BackupFile` for reading the stored file of one backup copy.
 
     Raise `CannotDecrypt` if its storage's secret cannot be decrypted.
     """
     manifest = copy.backup.manifest_dict
     artifact = manifest.get("artifact")
     recorded_head = artifact.get("head_sha256") if isinstance(artifact, dict) else None
-    return Artifact(
+    return BackupFile(
         store_for(copy.storage, retry_seconds=retry_seconds).including_hidden(),
         copy.storage_key,
         copy.size or 0,
@@ -311,7 +306,7 @@ def copy_artifact(
 
 
 def first_readable_copy(
-    found: Sequence[Artifact], use: Callable[[Artifact], Result], *, stop: StopCheck = never_stop
+    found: Sequence[BackupFile], use: Callable[[BackupFile], Result], *, stop: StopCheck = never_stop
 ) -> tuple[int, Result]:
     """Call `use` on each stored copy of a dump until one succeeds, and return its index and the result.
 
@@ -329,7 +324,7 @@ def first_readable_copy(
     raise JobFailed("There is nothing to restore from.")
 
 
-def _require_available(stored: Artifact) -> None:
+def _require_available(stored: BackupFile) -> None:
     try:
         if stored.require_size().hidden:
             log.warning("%s: reading the version behind a delete marker", stored.location)
@@ -339,21 +334,21 @@ def _require_available(stored: Artifact) -> None:
         raise JobFailed(f"No copy of the backup {stored.copy.backup_id} can be read: {error}") from error
 
 
-def read_globals(found: Sequence[Artifact]) -> bytes:
+def read_globals(found: Sequence[BackupFile]) -> bytes:
     """Return a backup's globals (SQL for roles and tablespaces) from the first copy that has them intact.
 
     Raise as `first_readable_copy` does.
     """
-    return first_readable_copy([stored for stored in found if stored.has_globals], Artifact.globals_sql)[1]
+    return first_readable_copy([stored for stored in found if stored.has_globals], BackupFile.globals_sql)[1]
 
 
-def upload_artifact(
+def upload_backup_file(
     upload: Upload,
     *,
     keys: Sequence[str] = (),
     retry_seconds: float | None = None,
     source_database: str | None = None,
-) -> Artifact:
+) -> BackupFile:
     """Return an upload's artifact after checking its size.
 
     Raise `JobFailed` if it is incomplete, and `UnknownContent` if it is a pg_dumpall file and
@@ -363,12 +358,14 @@ def upload_artifact(
         require_choice(upload.databases, source_database)
     if upload.state != CopyState.GOOD:
         raise JobFailed(f"The upload {upload.name!r} is incomplete. Upload the file again.")
+    if upload.storage.lost_at:
+        raise JobFailed(lost_message([upload.storage]))
     try:
         store = store_for(upload.storage, retry_seconds=retry_seconds).including_hidden()
         keys = [*keys, *decrypt(upload.sealed_key, f"The key of upload {upload.name!r}").split()]
     except CannotDecrypt as error:
         raise JobFailed(str(error)) from error
-    found = Artifact(
+    found = BackupFile(
         store,
         upload.storage_key,
         manifest={},

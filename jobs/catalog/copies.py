@@ -18,6 +18,7 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
 
 from jobs.catalog.storages import store_for, stored_keys_for, unreachable_storage_ids
+from jobs.catalog.survivors import is_unseen
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import shared_connection
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage
@@ -26,8 +27,9 @@ from jobs.processors.control import JobControl
 from jobs.queue.job import Job
 from jobs.storage.base import ObjectMissing, Store, StoreError
 from jobs.storage.object_names import globals_key, manifest_key
+from jobs.storage.retry import single_attempt
 
-DAMAGED_RECHECK_DELAY = timedelta(minutes=1)
+CORRUPT_RECHECK_DELAY = timedelta(minutes=1)
 # How long a request may still reach the storage after its sender has died or timed out.
 MAX_IN_FLIGHT_TIME = timedelta(minutes=3)
 
@@ -69,10 +71,12 @@ def mark_good(copy_id: UUID, *, size: int, sha256: str, has_globals: bool) -> No
 def good_copies(backup: BackupJob) -> list[BackupCopy]:
     """Return a backup's good copies in the preferred order for reading.
 
-    Directories come first, because they are local and cost no traffic. Ties go to the oldest copy.
+    Directories come first, because they are local and cost no traffic, but those on an unseen host come last.
+    Ties go to the oldest copy. Copies in a storage that is declared lost are omitted.
     """
     rows = backup.copies.filter(state=CopyState.GOOD).select_related("storage").order_by("created_at")
-    return sorted(rows, key=lambda copy: not copy.storage.is_local)
+    readable = (copy for copy in rows if not copy.storage.lost_at)
+    return sorted(readable, key=lambda copy: (is_unseen(copy.storage), not copy.storage.is_local))
 
 
 def private_keys_for(backup: BackupJob) -> list[str]:
@@ -87,7 +91,10 @@ def private_keys_for(backup: BackupJob) -> list[str]:
     """
     if not backup.manifest_dict.get("sealed"):
         return []
-    storage_ids = [] if backup.hearsay else backup.copies.values_list("storage_id", flat=True)
+    storages = Q(id__in=backup.copies.values("storage_id"))
+    if backup.schedule_id:  # A schedule keeps the recipients of a lost storage, which gets no copy.
+        storages |= Q(lost_at__isnull=False, schedulestorage__schedule_id=backup.schedule_id)
+    storage_ids = [] if backup.hearsay else Storage.objects.filter(storages).values_list("id", flat=True)
     return stored_keys_for(backup.user, storage_ids)
 
 
@@ -105,14 +112,14 @@ def request_verification(copy_ids: list[UUID]) -> None:
     BackupCopy.objects.filter(id__in=copy_ids).update(verify_wanted=True)
 
 
-def mark_damaged(copy_id: UUID, error: str) -> None:
+def mark_corrupt(copy_id: UUID, error: str) -> None:
     """Mark a good copy as corrupt, so that it is no longer read.
 
     `jobs.catalog.copier` checks it again soon. If it is intact after all, it becomes good again. Otherwise it
     is recreated from another good copy, if there is one.
     """
     BackupCopy.objects.filter(id=copy_id, state=CopyState.GOOD).update(
-        state=CopyState.FAILED, claim_id=None, error=error, next_attempt_at=Now() + DAMAGED_RECHECK_DELAY
+        state=CopyState.FAILED, claim_id=None, error=error, next_attempt_at=Now() + CORRUPT_RECHECK_DELAY
     )
 
 
@@ -156,6 +163,7 @@ def leftover_copies(job: Job) -> list[BackupCopy]:
     return list(_abandoned_copies().filter(backup_id=job.id, cleared_at=None))
 
 
+@single_attempt()  # Waiting for a storage would delay other tasks, and the next round tries again.
 def sweep_unfinished() -> int:
     """Delete the unfinished backup copies of runs that have ended; return how many (upkeep task)."""
     due = Q(cleared_at=None) | Q(cleared_at__lte=Now() - MAX_IN_FLIGHT_TIME)
@@ -189,6 +197,6 @@ def recheck_after_lost_lease(store: Store, storage_id: UUID, key: str) -> None:
         except ObjectMissing as error:
             message = f"{error} It was deleted by a worker that resumed after its lease had expired."
             log.warning("%s", message, extra={"job": copy.backup_id})
-            mark_damaged(copy.id, message)
+            mark_corrupt(copy.id, message)
         except StoreError:
             request_verification([copy.id])

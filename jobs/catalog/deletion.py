@@ -30,6 +30,8 @@ from django.utils import timezone
 
 from jobs.audit import record_action
 from jobs.catalog.copies import recheck_after_lost_lease
+from jobs.catalog.expired_runs import expire
+from jobs.catalog.offsite import is_offsite
 from jobs.catalog.storages import store_for, unreachable_storage_ids
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import close_unless_in_transaction, release_connection
@@ -46,6 +48,7 @@ from jobs.roles import Role, require_all_databases, require_role
 from jobs.storage.base import FOREVER, ObjectInfo, Store, StoreError
 from jobs.storage.object_names import globals_key, manifest_key
 from jobs.util.backoff import backoff_delay
+from jobs.util.text import uuid_or_none
 
 BATCH_SIZE = 5000  # Ids per statement.
 LEASE = Lease("next_attempt_at", timedelta(minutes=10))  # The time allowed for one attempt.
@@ -104,7 +107,7 @@ def backups_in_use() -> set[UUID]:
     """Return the ids of all backups that a queued or running restore or drill needs."""
     unfinished = QueuedJob.objects.filter(queue=Queue.RESTORE, status__in=IN_QUEUE)
     found = unfinished.values_list("payload__backup_id", flat=True)
-    return {each for each in map(_parse_id, found) if each is not None}
+    return {each for each in map(uuid_or_none, found) if each is not None}
 
 
 def kept_for_recovery() -> Q:
@@ -123,13 +126,6 @@ def recovery_blocker(backup: BackupJob) -> str:
         "depends on. It is deleted once no recovery window needs it. To free its space sooner, keep fewer "
         "days, or disable point-in-time recovery and delete its data."
     )
-
-
-def _parse_id(given: object) -> UUID | None:
-    try:
-        return UUID(str(given))
-    except ValueError:
-        return None
 
 
 def needed_by_restores(backup_ids: Collection[UUID]) -> set[UUID]:
@@ -174,8 +170,8 @@ def mark_expired(
 def mark_backup(backup: BackupJob) -> bool:
     """Mark a backup's copies for deletion, except those under an object lock.
 
-    The caller must hold the backup's row lock. Return whether its history row was deleted because nothing of
-    it is stored.
+    The caller must hold the backup's row lock. Return whether the run expired because nothing of it is
+    stored.
     """
     mark_copies(backup.copies.filter(unlocked_filter()))
     return purge_if_empty(backup.id)
@@ -184,14 +180,13 @@ def mark_backup(backup: BackupJob) -> bool:
 def mark_backups(backup_ids: Collection[UUID]) -> int:
     """Mark the copies of several backups for deletion, except those under an object lock.
 
-    The caller must hold the backups' row locks. Return how many history rows were deleted because nothing of
-    their backup is stored.
+    The caller must hold the backups' row locks. Return how many runs expired because nothing of them is
+    stored.
     """
     copies = BackupCopy.objects.filter(backup_id__in=backup_ids)
     mark_copies(copies.filter(unlocked_filter()))
     stored = BackupCopy.objects.filter(backup_id=OuterRef("pk"))
-    empty = BackupJob.objects.filter(~Exists(stored), id__in=backup_ids, status__in=FINAL_STATUSES)
-    return empty.only("pk").delete()[1].get("jobs.BackupJob", 0)
+    return expire(BackupJob.objects.filter(~Exists(stored), id__in=backup_ids, status__in=FINAL_STATUSES))
 
 
 def cancel_deletion(copies: QuerySet[BackupCopy]) -> None:
@@ -201,7 +196,7 @@ def cancel_deletion(copies: QuerySet[BackupCopy]) -> None:
 
 
 def purge_if_empty(backup_id: UUID) -> bool:
-    """Delete a finished backup's history row if it has no stored copy, and return whether it did.
+    """Expire a finished run if it has no stored copy, and return whether it did.
 
     The caller must hold the backup's row lock.
     """
@@ -214,7 +209,7 @@ def purge_if_empty(backup_id: UUID) -> bool:
         mark_copies(copies)
     if copies.exists():
         return False
-    return bool(BackupJob.objects.filter(id=backup_id, status__in=FINAL_STATUSES).delete()[0])
+    return bool(expire(BackupJob.objects.filter(id=backup_id, status__in=FINAL_STATUSES)))
 
 
 def mark_copies(copies: QuerySet[BackupCopy]) -> None:
@@ -370,8 +365,17 @@ def _find_intact(copy: BackupCopy) -> ObjectInfo | None:
 @transaction.atomic
 def _delete_row(copy: BackupCopy) -> None:
     lock_backups(BackupJob.objects.filter(id=copy.backup_id))
-    BackupCopy.objects.filter(id=copy.id, state=CopyState.DELETING).delete()
+    forget_copies(BackupCopy.objects.filter(id=copy.id, state=CopyState.DELETING))
     purge_if_empty(copy.backup_id)
+
+
+def forget_copies(copies: QuerySet[BackupCopy]) -> None:
+    """Delete the rows of copies, and note in their locked backups if a complete one was off-site."""
+    complete = copies.filter(completed_at__isnull=False, backup__was_offsite=False)
+    found = complete.select_related("storage", "backup__database").defer("backup__log", "backup__manifest")
+    if offsite := [copy.backup_id for copy in found if is_offsite(copy.storage, copy.backup.database)]:
+        BackupJob.objects.filter(id__in=offsite).update(was_offsite=True)
+    copies.delete()
 
 
 # Abandoning failed deletions
@@ -381,7 +385,7 @@ def _delete_row(copy: BackupCopy) -> None:
 class AbandonedDeletions:
     """The numbers of copies and uploads whose deletion was abandoned.
 
-    `backups` counts the backups whose history was deleted too, because they had no other copy.
+    `backups` counts the backups that expired because they had no other copy.
     """
 
     copies: int
@@ -442,11 +446,11 @@ def abandon_deletions(storage: Storage, *, by: User) -> AbandonedDeletions:
 def _abandon_copies(storage: Storage, backup_ids: Sequence[UUID]) -> tuple[list[str], int]:
     """Delete the rows of these backups' copies that could not be deleted from the storage.
 
-    Return their object keys, and the number of backups whose history was deleted because no copy was left.
+    Return their object keys, and the number of backups that expired because no copy was left.
     Locks are taken in this module's usual order, and the copies are checked again under them.
     """
     backups = lock_backups(BackupJob.objects.filter(id__in=backup_ids))
     copies = failing_copies(storage).filter(backup_id__in=[each.id for each in backups])
     keys = list(copies.select_for_update(no_key=True).values_list("storage_key", flat=True))
-    copies.delete()
+    forget_copies(copies)
     return keys, sum(purge_if_empty(each.id) for each in backups)

@@ -11,11 +11,13 @@ from django.db.models.functions import Now
 
 from jobs.audit import record_action
 from jobs.catalog import copies
-from jobs.catalog.artifact import Artifact, copy_artifact
+from jobs.catalog.artifact import BackupFile, copy_backup_file
+from jobs.catalog.directory_reports import require_visible_to_workers
 from jobs.catalog.storages import is_reachable_here, store_for, usable_storages
+from jobs.catalog.survivors import lost_message, no_survivor_message
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import close_unless_in_transaction
-from jobs.errors import NotFound
+from jobs.errors import Conflict, NotFound
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.roles import Role, require_all_databases, require_role, visible_to
 from jobs.storage.base import Store, StoreError
@@ -29,7 +31,7 @@ def require_good_copies(backup: BackupJob) -> list[BackupCopy]:
     """Return a backup's valid copies, the preferred one first. Raise `NotFound` if there is none."""
     found = copies.good_copies(backup)
     if not found:
-        raise NotFound(f"Backup {backup.id} has no stored copy.")
+        raise NotFound(no_survivor_message(backup) or f"Backup {backup.id} has no stored copy.")
     return found
 
 
@@ -40,7 +42,7 @@ def open_store(copy: BackupCopy) -> Store:
 
 def download_any_copy(
     backup: BackupJob,
-    read: Callable[[Artifact], object],
+    read: Callable[[BackupFile], object],
     on_skip: Callable[[BackupCopy, Exception], None],
     *,
     by: User,
@@ -58,7 +60,7 @@ def download_any_copy(
             on_skip(copy, StoreError("It is in a directory on another host."))
             continue
         try:
-            stored = copy_artifact(copy)
+            stored = copy_backup_file(copy)
             close_unless_in_transaction()  # A download can take hours and must not hold a connection.
             stored.require_size()
             read(stored)
@@ -82,21 +84,26 @@ def probe_storage(storage: Storage, *, by: User) -> dict[str, Any]:
     """Test put, get, list and delete on a storage, and save the result in its row.
 
     The result maps each operation to None if it worked, or to the error message. The saved result also has
-    "keeps_deleted" if the deletion only added a delete marker. Raise `NotFound` if the user may not use the
-    storage.
+    "keeps_deleted" if the deletion only added a delete marker, and "overwrites" if the storage ignores
+    If-None-Match. Raise `NotFound` if the user may not use the storage, and `Conflict` if it is lost.
     """
     require_role(by, Role.OPERATOR)
     require_all_databases(by, "test storages")
     if not (by.is_superuser or usable_storages(by).filter(id=storage.id).exists()):
         raise NotFound(f"There is no storage named {storage.name!r}.")
+    if storage.lost_at:
+        raise Conflict(lost_message([storage]))
     notes = {}
     try:
         store = store_for(storage, retry_seconds=RETRY_SECONDS, to_write=True)
         store.prepare()
+        require_visible_to_workers(storage)
         result: dict[str, Any] = asdict(store.probe(storage.prefix))
-        notes = {"keeps_deleted": True} if store.keeps_deleted else {}
+        found = {"keeps_deleted": store.keeps_deleted, "overwrites": store.overwrites}
+        notes = {name: True for name, applies in found.items() if applies}
     except (StoreError, CannotDecrypt) as error:
         result = dict.fromkeys(("put", "get", "list", "delete"), str(error))
-    Storage.objects.filter(id=storage.id).update(test_result=result | notes, tested_at=Now())
+    storage.test_result = result | notes
+    Storage.objects.filter(id=storage.id).update(test_result=storage.test_result, tested_at=Now())
     record_action(by, "test", storage)
     return result

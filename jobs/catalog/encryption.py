@@ -10,7 +10,7 @@ from django.db import transaction
 
 from jobs.audit import record_action
 from jobs.catalog import copies
-from jobs.catalog.storages import encrypted_local_folder, stored_keys_for, stored_private_keys
+from jobs.catalog.storages import encrypted_local_directory, stored_keys_for, stored_private_keys
 from jobs.crypto import age
 from jobs.errors import NotFound, ServiceError
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Storage, Upload
@@ -71,7 +71,7 @@ def lapsed_encryption_warning(storage: Storage) -> tuple[str, str] | None:
     encrypted = BackupCopy.objects.filter(ENCRYPTED, storage=storage, state=CopyState.GOOD)
     if last is not None and encrypted.filter(backup__created_at__lte=last.at).exists():
         cause = "Encrypted backups were imported"
-    elif storage.origin == Origin.BUILT_IN and (other := encrypted_local_folder()):
+    elif storage.origin == Origin.BUILT_IN and (other := encrypted_local_directory()):
         cause = f"The storage {other.name!r} is encrypted"
     else:
         return None

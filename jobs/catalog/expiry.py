@@ -19,8 +19,9 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
 
 from jobs.catalog import deletion
+from jobs.catalog.survivors import surviving_copies
 from jobs.errors import InvalidValue
-from jobs.models import BackupCopy, BackupJob, QueuedJob
+from jobs.models import BackupJob, QueuedJob
 from jobs.models.history import Proof, Status
 from jobs.models.scope_queries import is_full
 from jobs.models.storage import CopyState
@@ -145,9 +146,7 @@ def _is_last_resort(backup: BackupJob) -> bool:
         )
     else:
         rows = BackupJob.objects.filter(database_id=backup.database_id)
-    kept = BackupCopy.objects.filter(
-        backup=OuterRef("pk"), state=CopyState.GOOD, delete_after=None, hidden=False
-    )
+    kept = surviving_copies().filter(backup=OuterRef("pk"), delete_after=None, hidden=False)
     usable = rows.filter(is_full(), Exists(kept), status=Status.COMPLETED, trashed_at=None)
     newer = usable.filter(completed_at__gt=backup.completed_at).exclude(proof=Proof.FAILED)
     newest = list(newer.order_by("-completed_at").values_list("id", flat=True)[:1])

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import shlex
+from collections.abc import Iterator
+
 from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import BooleanField, ExpressionWrapper, Q, QuerySet, Value
 
 from jobs.audit import record_action
+from jobs.catalog import deletion
+from jobs.catalog.storages import default_storage, default_storage_rows
 from jobs.errors import Conflict, Forbidden, NotFound
-from jobs.models import BackupCopy, Database, Storage, Upload
+from jobs.models import BackupCopy, BackupJob, Database, Storage, Upload
 from jobs.models.pitr import PitrServer
-from jobs.models.storage import Origin
+from jobs.models.storage import ENCRYPTED, CopyState, Origin
 from jobs.roles import (
     Role,
     is_backup_only,
@@ -20,8 +25,10 @@ from jobs.roles import (
     sees_all_users,
 )
 from jobs.util.text import pluralize
+from pgbr.invocation import command
 
 READ_ONLY = "This is an instance-wide storage, which is managed through the server's configuration."
+LOST_RECORDS = "The records of the backup copies, uploads and point-in-time recovery data in it."
 
 
 def visible_storages(user: User, rows: QuerySet[Storage]) -> QuerySet[Storage]:
@@ -44,6 +51,11 @@ def can_edit(user: User, storage: Storage) -> bool:
     return storage.origin == Origin.SAVED and (storage.user_id == user.pk or user.is_superuser)
 
 
+def can_delete(user: User, storage: Storage) -> bool:
+    """Return whether a user who has the Admin role may delete the storage. A lost host's is not editable."""
+    return can_edit(user, storage) or (storage.lost_at is not None and user.is_superuser)
+
+
 def lock_visible(storage: Storage, by: User) -> Storage:
     """Lock and return the storage's current row. Raise `NotFound` if `by` may not see it."""
     row = visible_storages(by, Storage.objects.select_for_update(no_key=True).filter(pk=storage.pk)).first()
@@ -63,23 +75,64 @@ def deletion_blockers(storage: Storage) -> list[str]:
     backups, uploads, databases = (
         model._default_manager.filter(storage=storage).count() for model in (BackupCopy, Upload, Database)
     )
+    servers = PitrServer.objects.filter(storage=storage).count()
+    if storage.lost_at:  # Their records are deleted with it.
+        backups = uploads = servers = 0
     counts = (
         (backups, "backup", "It contains {}. Delete its backups first."),
         (uploads, "upload", "It contains {}. Delete its uploads first."),
         (databases, "database", "It is used by {}. Select a different storage there first."),
         (count_schedules(storage), "schedule", "It is used by {}. Remove it from every schedule first."),
         (
-            PitrServer.objects.filter(storage=storage).count(),
+            servers,
             "server",
             "It is used for the point-in-time recovery of {}. Disable that and delete its data first.",
         ),
     )
-    return [reason.format(pluralize(count, noun)) for count, noun, reason in counts if count]
+    reasons = [reason.format(pluralize(count, noun)) for count, noun, reason in counts if count]
+    return [*reasons, *_lost_blockers(storage)] if storage.lost_at else reasons
+
+
+def _lost_blockers(storage: Storage) -> Iterator[str]:
+    if default_storage_rows().filter(pk=storage.pk).exists():
+        yield "It is the default storage. Configure another one first."
+    for name in PitrServer.objects.filter(storage=storage, slot_exists=True).values_list("name", flat=True):
+        yield (
+            f"The replication slot of {name} may still exist. Run "
+            f"`{command('disable_pitr')} {shlex.quote(name)}` first."
+        )
+    elsewhere = BackupCopy.objects.filter(ENCRYPTED, state=CopyState.GOOD).exclude(storage=storage)
+    if storage.user_id is not None:
+        elsewhere = elsewhere.filter(backup__user_id=storage.user_id)
+    if storage.sealed_keys and elsewhere.exists():
+        yield (
+            "Backups in other storages may need its stored private keys. Make sure that you have the keys, "
+            f"then delete them on its page or with `{command('encrypt_storage')} "
+            f"{shlex.quote(storage.name)} --delete-keys`."
+        )
+
+
+def _forget_contents(storage: Storage) -> None:
+    """Delete the records of a lost storage's files.
+
+    A backup whose last good copy was there does not expire. If the directory or bucket is ever added again,
+    a scan therefore keeps its file, and an import finds it.
+    """
+    default_storage()  # A new host's directory must inherit the encryption while it can.
+    copies = BackupCopy.objects.filter(storage=storage)
+    held = BackupJob.objects.filter(id__in=copies.values("backup_id"))
+    list(deletion.in_lock_order(held).values_list("id"))
+    deleted = list(copies.filter(state=CopyState.DELETING).values_list("backup_id", flat=True))
+    deletion.forget_copies(copies)
+    for backup_id in deleted:
+        deletion.purge_if_empty(backup_id)
+    Upload.objects.filter(storage=storage).delete()
+    PitrServer.objects.filter(storage=storage).delete()
 
 
 @transaction.atomic
 def delete_storage(storage: Storage, *, by: User) -> None:
-    """Remove an unused storage, with its credentials and stored private keys. No file is deleted.
+    """Remove an unused or lost storage, with its credentials and stored private keys. No file is deleted.
 
     Raise `Forbidden`, `NotFound` or `Conflict`.
     """
@@ -87,9 +140,11 @@ def delete_storage(storage: Storage, *, by: User) -> None:
     require_all_databases(by, "delete storages")
     row = lock_visible(storage, by)
     refusal = f"The storage {row.name!r} cannot be deleted."
-    if not can_edit(by, row):
+    if not can_delete(by, row):
         raise Forbidden(f"{refusal} {READ_ONLY}")
     if blockers := deletion_blockers(row):
         raise Conflict(" ".join([refusal, *blockers]))
+    if row.lost_at:
+        _forget_contents(row)
     record_action(by, "delete", row)
     row.delete()

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
-from datetime import timedelta
 from typing import Any
 from uuid import UUID
 
@@ -13,106 +12,36 @@ from django.contrib.auth.base_user import AbstractBaseUser
 from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import Q, QuerySet
-from django.db.models.functions import Now
 
+from jobs.catalog.directory_reports import left_to_other_workers, live_upkeep_processes
+from jobs.catalog.storage_types.base import StoreOptions
+from jobs.catalog.storage_types.registry import type_of
+from jobs.catalog.survivors import lost_message
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.host.identity import home_name, host_of, is_in_home
-from jobs.models import BackupCopy, Storage, WorkerProcess
+from jobs.models import BackupCopy, Storage
 from jobs.models.storage import CopyState, Origin, StorageKind
-from jobs.models.worker import UPKEEP
 from jobs.processors.base import HandBack, JobFailed
 from jobs.secrets import decrypt, encrypt
-from jobs.storage.azure.store import AzureStore
 from jobs.storage.base import Store, StoreError
 from jobs.storage.local.store import LocalStore
-from jobs.storage.s3.store import S3Store
-from jobs.storage.sftp.store import SftpStore
 
 REQUEUE_DELAY = 2.0  # seconds before any worker may claim the job again
-NOT_SUPERUSER = (
-    "it uses this host's AWS credentials, but its owner is not a superuser. Enter an access key on its page, "
-    "or transfer it to a superuser."
-)
 
 
 def store_for(row: Storage, *, retry_seconds: float | None = None, to_write: bool = False) -> Store:
     """Return the `Store` that reads and writes the files of a configured storage.
 
     An unreachable store is retried for up to STORAGE_RETRY_SECONDS. Pass `retry_seconds` to override that
-    when a user is waiting. With `to_write`, which costs a query, the store refuses to create a directory
+    when a user is waiting. With `to_write`, which costs a query, an SFTP store refuses to create a directory
     whose disk is not mounted. Raise `jobs.crypto.fernet.CannotDecrypt` if no key decrypts the storage's
-    secret.
+    secret, and `StoreError` if the storage is declared lost.
     """
-    return BACKENDS[row.kind](row, retry_seconds, to_write)
-
-
-def _holds_backups(row: Storage) -> bool:
-    written = BackupCopy.objects.filter(storage_id=row.pk, state__in=[CopyState.GOOD, CopyState.FAILED])
-    return written.filter(size__isnull=False).exists()  # Missing copies count too.
-
-
-def _local_store(row: Storage, _retry_seconds: float | None, to_write: bool) -> Store:
-    folder = row.folder or settings.BACKUP_FOLDER
-    holds_backups = to_write and _holds_backups(row)
-    name, remote_host = f"{row.name!r} ({folder})", "" if is_reachable_here(row) else host_of(row.home)
-    return LocalStore(folder, name=name, holds_backups=holds_backups, remote_host=remote_host)
-
-
-def _may_use_instance_credentials(row: Storage) -> bool:
-    """Return whether the instance or a superuser owns the storage now. Its owner may have been demoted."""
-    return row.user_id is None or User.objects.filter(pk=row.user_id, is_superuser=True).exists()
-
-
-def _s3_store(row: Storage, retry_seconds: float | None, _to_write: bool) -> Store:
-    refused = row.instance_credentials and not _may_use_instance_credentials(row)
-    return S3Store(
-        endpoint=row.endpoint,
-        region=row.region,
-        bucket=row.bucket,
-        access_key=row.access_key_id,
-        secret=decrypt(row.sealed_secret, f"The secret of storage {row.name!r}"),
-        force_path_style=row.force_path_style,
-        retry_seconds=settings.STORAGE_RETRY_SECONDS if retry_seconds is None else retry_seconds,
-        name=repr(row.name),
-        max_parts=row.max_parts,
-        ca_certificate=row.ca_certificate,
-        instance_credentials=row.instance_credentials and not refused,
-        storage_class=row.storage_class,
-        kms_key_id=row.kms_key_id,
-        refusal=NOT_SUPERUSER if refused else "",
-    )
-
-
-def _azure_store(row: Storage, retry_seconds: float | None, _to_write: bool) -> Store:
-    return AzureStore(
-        account=row.access_key_id,
-        container=row.bucket,
-        secret=decrypt(row.sealed_secret, f"The secret of storage {row.name!r}"),
-        endpoint=row.endpoint,
-        retry_seconds=settings.STORAGE_RETRY_SECONDS if retry_seconds is None else retry_seconds,
-        name=repr(row.name),
-        ca_certificate=row.ca_certificate,
-    )
-
-
-def _sftp_store(row: Storage, retry_seconds: float | None, to_write: bool) -> Store:
-    return SftpStore(
-        address=row.ssh,
-        secret=decrypt(row.sealed_secret, f"The secret of storage {row.name!r}"),
-        host_key=row.ssh_host_key,
-        folder=row.folder,
-        retry_seconds=settings.STORAGE_RETRY_SECONDS if retry_seconds is None else retry_seconds,
-        name=repr(row.name),
-        holds_backups=to_write and _holds_backups(row),
-    )
-
-
-BACKENDS: dict[str, Callable[[Storage, float | None, bool], Store]] = {
-    StorageKind.FOLDER: _local_store,
-    StorageKind.S3: _s3_store,
-    StorageKind.SFTP: _sftp_store,
-    StorageKind.AZURE: _azure_store,
-}
+    if row.lost_at:
+        raise StoreError(lost_message([row]))
+    seconds = settings.STORAGE_RETRY_SECONDS if retry_seconds is None else retry_seconds
+    remote_host = "" if is_reachable_here(row) else host_of(row.home)
+    return type_of(row).open(row, StoreOptions(seconds, to_write, remote_host))
 
 
 def stored_private_keys(row: Storage) -> list[str]:
@@ -160,9 +89,9 @@ def is_reachable_here(row: Storage) -> bool:
 
 
 def unreachable_storage_ids() -> list[UUID]:
-    """Return the ids of local storages on other hosts, which only workers there can inspect."""
-    folders = Storage.objects.filter(kind=StorageKind.FOLDER).exclude(home="")
-    return [row.pk for row in folders if not is_reachable_here(row)]
+    """Return the ids of the storages that are declared lost, and of local ones that only other hosts see."""
+    rows = Storage.objects.filter((Q(kind=StorageKind.FOLDER) & ~Q(home="")) | Q(lost_at__isnull=False))
+    return [row.pk for row in rows if row.lost_at or not is_reachable_here(row)] + left_to_other_workers()
 
 
 def default_storage() -> Storage:
@@ -193,28 +122,28 @@ def sync_from_settings() -> None:
     if _environment_storage() is None or not known:
         _built_in_storage()
     else:  # A host that stores nothing in its local directory needs no row for it.
-        _local_folder_storage()
+        _local_directory_storage()
 
 
-def encrypted_local_folder() -> Storage | None:
+def encrypted_local_directory() -> Storage | None:
     """Return the newest built-in storage of any PGBR_HOME that is encrypted, or None."""
     return Storage.objects.filter(origin=Origin.BUILT_IN).exclude(seal_to="").order_by("created_at").last()
 
 
 def _built_in_storage() -> Storage:
     """Get or create the storage for this PGBR_HOME's backup directory. Each host has a separate row."""
-    if (row := _local_folder_storage()) is not None:
+    if (row := _local_directory_storage()) is not None:
         return row
     folders = Storage.objects.filter(
         kind=StorageKind.FOLDER, home=home_name(), origin=Origin.SAVED, user=None
     )
     values = {"name": _new_name(), "kind": StorageKind.FOLDER, "folder": str(settings.BACKUP_FOLDER)}
-    values |= _inherited_encryption(folders.order_by("created_at").last() or encrypted_local_folder())
+    values |= _inherited_encryption(folders.order_by("created_at").last() or encrypted_local_directory())
     return Storage.objects.get_or_create(origin=Origin.BUILT_IN, home=home_name(), defaults=values)[0]
 
 
 @transaction.atomic
-def _local_folder_storage() -> Storage | None:
+def _local_directory_storage() -> Storage | None:
     """Return the storage row for this host's backup directory, or None.
 
     If the directory's path has changed, the old row becomes an ordinary storage.
@@ -319,13 +248,15 @@ def require_reachable(storages: Collection[Storage]) -> None:
 
     Otherwise raise `HandBack` if a worker on another host can, and `JobFailed` if none can.
     """
+    if storages and all(storage.lost_at for storage in storages):
+        raise JobFailed(lost_message(storages))
+    storages = [storage for storage in storages if not storage.lost_at]
     if not storages or any(is_reachable_here(storage) for storage in storages):
         return
     homes = {storage.home for storage in storages}
     hosts = " or ".join(sorted(map(host_of, homes)))
     names = " and ".join(sorted({repr(storage.name) for storage in storages}))
-    cutoff = Now() - timedelta(seconds=settings.STALE_SECONDS)
-    if WorkerProcess.objects.filter(role=UPKEEP, facts__home__in=homes, heartbeat_at__gt=cutoff).exists():
+    if live_upkeep_processes().filter(facts__home__in=homes).exists():
         raise HandBack(
             f"{names} is a directory on the host {hosts}. The job was requeued for a worker on that host.",
             REQUEUE_DELAY,

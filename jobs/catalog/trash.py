@@ -20,7 +20,7 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
 
 from jobs.audit import diff_fields, record_action, record_event
-from jobs.catalog import deletion
+from jobs.catalog import deletion, expired_runs
 from jobs.catalog.expiry import clean_expire_days, clean_label
 from jobs.errors import Conflict, NotFound
 from jobs.models import BackupCopy, BackupJob, QueuedJob
@@ -90,13 +90,11 @@ def undelete_many(rows: QuerySet[BackupJob], *, by: User) -> int:
     return sum(owners.values())
 
 
-def delete_permanently(
-    backup: BackupJob, *, by: User, seconds: float = REQUEST_SECONDS, away: set[UUID] | None = None
-) -> bool:
-    """Delete a backup permanently, and return whether it is completely gone.
+def delete_permanently(backup: BackupJob, *, by: User, seconds: float = REQUEST_SECONDS) -> bool:
+    """Delete a backup permanently, and return whether all of its files are gone. Its record stays.
 
-    Spend at most `seconds`, and skip the storages whose ids are in `away`. A copy that cannot be deleted
-    records the error and is retried. A backup under an object lock stays in the trash until the lock expires.
+    Spend at most `seconds`. A copy that cannot be deleted records the error and is retried. A backup under an
+    object lock stays in the trash until the lock expires.
 
     Raise `NotFound`, or `Conflict` if the backup is pinned, unfinished or needed by a restore.
     """
@@ -111,7 +109,7 @@ def delete_permanently(
         _audit(by, "delete", row)
         if deletion.mark_backup(row):
             return True
-    deletion.delete_marked(BackupCopy.objects.filter(backup_id=backup.id), seconds=seconds, away=away)
+    deletion.delete_marked(BackupCopy.objects.filter(backup_id=backup.id), seconds=seconds)
     return not BackupJob.objects.filter(id=backup.id).exists()
 
 
@@ -182,7 +180,7 @@ def in_trash() -> Q:
 def delete_expired() -> int:
     """Delete the backups whose time in the trash has expired (upkeep task).
 
-    Return the number of copies and history rows deleted.
+    Return the number of copies deleted and runs expired.
     """
     deleted = sum(map(_mark_if_expired, list(_expired_backups().values_list("id", flat=True))))
     marked = BackupCopy.objects.filter(backup__trashed_at__isnull=False)
@@ -219,6 +217,7 @@ def _lock_backup(backup: BackupJob, by: User) -> BackupJob:
     visible = visible_to(by, BackupJob.objects.filter(id=backup.id))
     for row in deletion.lock_backups(visible):
         return row
+    expired_runs.refuse_expired(by, backup.id)
     raise NotFound(f"There is no backup {backup.id}.")
 
 

@@ -19,9 +19,10 @@ from django.db.models.functions import Now
 from django.db.utils import Error
 
 from jobs.audit import record_action
-from jobs.catalog.artifact import Artifact, ArtifactCorrupt, VerifyingReader, copy_artifact
-from jobs.catalog.copies import mark_damaged, private_keys_for
+from jobs.catalog.artifact import BackupFile, BackupFileCorrupt, VerifyingReader, copy_backup_file
+from jobs.catalog.copies import mark_corrupt, private_keys_for
 from jobs.catalog.storages import unreachable_storage_ids
+from jobs.catalog.survivors import not_lost
 from jobs.catalog.sweep.task import request_sweep
 from jobs.crypto.age import NoMatchingKey
 from jobs.crypto.fernet import CannotDecrypt
@@ -123,9 +124,9 @@ def verify_copy(
     """
     try:
         result = _read_copy(copy, stop, read)
-    except ArtifactCorrupt as error:
+    except BackupFileCorrupt as error:
         with release_connection():
-            mark_damaged(copy.id, str(error))
+            mark_corrupt(copy.id, str(error))
         log.warning("a copy is corrupt: %s", error, extra={"job": copy.backup_id})
         return VerifyResult(str(error))
     except ObjectMissing as error:
@@ -142,7 +143,7 @@ def verify_copy(
 
 def _read_copy(copy: BackupCopy, stop: StopCheck, read: Callable[[int], None]) -> VerifyResult:
     with release_connection():
-        stored = copy_artifact(copy, keys=private_keys_for(copy.backup), retry_seconds=RETRY_SECONDS)
+        stored = copy_backup_file(copy, keys=private_keys_for(copy.backup), retry_seconds=RETRY_SECONDS)
         is_base_backup = copy.backup.is_base_backup
     if (hidden := stored.require_size().hidden) != copy.hidden:
         copy.hidden = hidden
@@ -155,7 +156,7 @@ def _read_copy(copy: BackupCopy, stop: StopCheck, read: Callable[[int], None]) -
     try:
         if stored.has_globals:
             stored.globals_as_stored()
-    except ArtifactCorrupt:
+    except BackupFileCorrupt:
         # The copy stays valid: its data must remain available, and roles can be recreated.
         return VerifyResult(
             "The dump is intact, but its globals file (roles and tablespaces) does not match its checksum. "
@@ -164,7 +165,7 @@ def _read_copy(copy: BackupCopy, stop: StopCheck, read: Callable[[int], None]) -
     return VerifyResult("", None if is_base_backup else _count_tables(stored, stop))
 
 
-def _count_tables(stored: Artifact, stop: StopCheck) -> int | None:
+def _count_tables(stored: BackupFile, stop: StopCheck) -> int | None:
     try:
         toc = stored.contents(stop=stop).toc
     except NoMatchingKey:
@@ -201,7 +202,7 @@ def request_verification(backup: BackupJob, *, by: User) -> int:
         raise NotFound(f"There is no backup {backup.id}.")
     if backup.trashed_at is not None:
         raise ServiceError("This backup is in the trash. Restore it from the trash first.")
-    good = BackupCopy.objects.filter(backup_id=backup.id, state=CopyState.GOOD)
+    good = BackupCopy.objects.filter(not_lost(), backup_id=backup.id, state=CopyState.GOOD)
     number = good.update(verify_wanted=True, verify_after=None, verify_error="")
     if not number:
         raise ServiceError("This backup has no valid copy to verify.")

@@ -2,8 +2,8 @@
 
 The output can be decrypted with the `age` tool, and vice versa. This module does not depend on Django.
 `pyrage` does the cryptography and is imported lazily, so that a worker that encrypts nothing does not load
-it. `pyrage` reads one file and writes another in the calling thread. When the caller needs to do the writing
-or reading itself, `pyrage` runs in a separate thread, connected by a pipe.
+it. `pyrage` reads one file and writes another in the calling thread. When the caller needs to do the reading
+itself, `pyrage` runs in a separate thread, connected by a pipe.
 
 The head digest (the SHA-256 of the first 64 KiB) identifies a backup file before any of it is decrypted.
 age proves that a file is unmodified, but not which file it is: anyone can encrypt to a public key, and the
@@ -24,7 +24,7 @@ import io
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from typing import IO, Any, Protocol
 
 from jobs.pgtools.archive.inputs import close_chunks
@@ -155,30 +155,6 @@ def encrypt_bytes(content: bytes, keys: Sequence[str]) -> bytes:
     target = io.BytesIO()
     encrypt_stream([content], target, keys)
     return target.getvalue()
-
-
-@contextmanager
-def encrypting_writer(target: Writable, keys: Sequence[str]) -> Iterator[IO[bytes]]:
-    """Yield a writable file whose contents are encrypted and written to `target`.
-
-    The output is complete when the block exits. Raise the same exceptions as `encrypt_stream`.
-    """
-    read_end, write_end = _open_pipe()
-
-    def work() -> None:
-        with read_end:
-            encrypt_stream(iter(lambda: read_end.read(CHUNK_BYTES), b""), target, keys)
-
-    thread = _PipeThread(work)
-    try:
-        with write_end:
-            yield write_end
-    except BrokenPipeError:
-        thread.end()  # Raise the error that made the thread stop reading.
-        raise
-    finally:
-        thread.join()
-    thread.end()
 
 
 # Decryption

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
@@ -12,8 +13,10 @@ from django.db.models.functions import Now
 
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases import metadata_database
+from jobs.db.sql import sanitize_text
 from jobs.models import Database
 from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.tls import without_private_keys
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.secrets import decrypt, encrypt
 from jobs.util.ssh.address import parse_address
@@ -25,6 +28,15 @@ FAILURE_KEY = "failure"  # The key of the last connection error in `Database.fac
 # The stored URL of a database with a tunnel begins with this. Versions without tunnels reject such a URL.
 # Otherwise they would connect directly, perhaps to another server on their own localhost.
 TUNNEL_MARKER = "ssh+"
+NEEDS_SSH_SERVER = "An SSH key or host key needs an SSH server (USER@HOST[:PORT])."
+
+
+@dataclass(frozen=True)
+class CheckFailure:
+    """The reason and time of the last failed connection check."""
+
+    reason: str
+    at: datetime | None
 
 
 def conninfo_for(database: Database) -> Conninfo:
@@ -46,9 +58,9 @@ def conninfo_for(database: Database) -> Conninfo:
         key = decrypt(database.sealed_ssh_key, f"The SSH key of {what}")
         with _as_invalid_conninfo():  # The key was validated when it was saved, which is slow.
             login = SshLogin(parse_address(database.ssh), key, database.ssh_host_key)
-    return _parse(
+    return parse_connection(
         url,
-        login,
+        ssh=login or "",
         owner=database.user,
         sslmode=database.sslmode,
         ca_certificate=database.ca_certificate,
@@ -65,23 +77,28 @@ def parse_connection(
     ca_certificate: str = "",
     client_certificate: str = "",
     client_key: str = "",
-    ssh: str = "",
+    ssh: str | SshLogin = "",
     ssh_key: str = "",
     ssh_host_key: str = "",
 ) -> Conninfo:
     """Validate a URL, TLS material and SSH settings, and return the connection settings.
 
     Only a superuser's connection may use the worker's files and sockets. Raise `InvalidConninfo`, whose
-    message never contains the password.
+    message never contains the password. `ssh` is an address, or a login that was validated before.
     """
-    return _parse(
+    login = ssh if isinstance(ssh, SshLogin) else parse_ssh(ssh, ssh_key, ssh_host_key)
+    if url.strip() == metadata_database.PLACEHOLDER_URL:
+        if login:
+            raise InvalidConninfo("pgbr's metadata database cannot use an SSH tunnel.")
+        return metadata_database.own_conninfo(trusted=owner.is_superuser)
+    return Conninfo.parse(
         url,
-        parse_ssh(ssh, ssh_key, ssh_host_key),
-        owner=owner,
         sslmode=sslmode,
-        ca_certificate=ca_certificate,
-        client_certificate=client_certificate,
-        client_key=client_key,
+        ca_pem=ca_certificate,
+        cert_pem=client_certificate,
+        key_pem=client_key,
+        trusted=owner.is_superuser,
+        ssh=login,
     )
 
 
@@ -89,7 +106,7 @@ def parse_ssh(ssh: str, ssh_key: str, ssh_host_key: str) -> SshLogin | None:
     """Validate the settings of a tunnel, or raise `InvalidConninfo`. Without `ssh` there is no tunnel."""
     if not ssh.strip():
         if ssh_key.strip() or ssh_host_key.strip():
-            raise InvalidConninfo("An SSH key or host key needs an SSH server (USER@HOST[:PORT]).")
+            raise InvalidConninfo(NEEDS_SSH_SERVER)
         return None
     with _as_invalid_conninfo():
         return SshLogin.parse(ssh, ssh_key, ssh_host_key)
@@ -101,6 +118,26 @@ def tunnel_key_line(database: Database) -> str:
         if database.ssh and (found := conninfo_for(database)).ssh:
             return authorized_keys_line(found.ssh.private_key, found.forwards)
     return ""
+
+
+def set_connection(database: Database, url: str, **tls: str) -> None:
+    """Set the URL, TLS material and SSH settings on `database`, without saving it.
+
+    Validate them with `parse_connection` first. As in libpq, the port defaults to
+    5432. Certificates are stored unencrypted, so a private key among them is removed.
+
+    Without any SSH argument the tunnel stays, because the same URL means another server without it. `ssh=""`
+    removes it.
+    """
+    if tls.keys() & {"ssh", "ssh_key", "ssh_host_key"}:
+        login = parse_ssh(tls.get("ssh", ""), tls.get("ssh_key", ""), tls.get("ssh_host_key", ""))
+        database.ssh, database.ssh_host_key = (str(login.address), login.host_key) if login else ("", "")
+        database.sealed_ssh_key = encrypt(login.private_key if login else "")
+    database.sealed_url = encrypt_url(url, has_tunnel=bool(database.ssh))
+    database.sslmode = tls.get("sslmode", "")
+    database.ca_certificate = without_private_keys(tls.get("ca_certificate", ""))
+    database.client_certificate = without_private_keys(tls.get("client_certificate", ""))
+    database.sealed_client_key = encrypt(tls.get("client_key", "").strip())
 
 
 def encrypt_url(url: str, *, has_tunnel: bool) -> str:
@@ -121,29 +158,22 @@ def _as_invalid_conninfo() -> Iterator[None]:
         raise InvalidConninfo(str(error)) from error
 
 
-def _parse(
-    url: str,
-    login: SshLogin | None,
-    *,
-    owner: User,
-    sslmode: str,
-    ca_certificate: str,
-    client_certificate: str,
-    client_key: str,
-) -> Conninfo:
-    if url.strip() == metadata_database.PLACEHOLDER_URL:
-        if login:
-            raise InvalidConninfo("pgbr's metadata database cannot use an SSH tunnel.")
-        return metadata_database.own_conninfo(trusted=owner.is_superuser)
-    return Conninfo.parse(
-        url,
-        sslmode=sslmode,
-        ca_pem=ca_certificate,
-        cert_pem=client_certificate,
-        key_pem=client_key,
-        trusted=owner.is_superuser,
-        ssh=login,
-    )
+def server_facts(database: Database) -> dict[str, Any]:
+    """Return the details last recorded about a database's server, or {} if it was never checked."""
+    facts = database.facts if isinstance(database.facts, dict) else {}
+    return {name: value for name, value in facts.items() if name != FAILURE_KEY}
+
+
+def last_check_failure(database: Database) -> CheckFailure | None:
+    """Return the failure of the last connection check, or None if the check succeeded."""
+    found = database.facts.get(FAILURE_KEY) if isinstance(database.facts, dict) else None
+    if not isinstance(found, dict):
+        return None
+    try:
+        at = datetime.fromisoformat(str(found.get("at")))
+    except ValueError:
+        at = None
+    return CheckFailure(str(found.get("reason") or ""), at if at is not None and at.tzinfo else None)
 
 
 def save_server_facts(database: Database, facts: Mapping[str, Any]) -> None:
@@ -157,8 +187,7 @@ def save_server_facts(database: Database, facts: Mapping[str, Any]) -> None:
 
 def save_connection_error(database: Database, reason: str) -> None:
     """Save the reason why the server could not be inspected. The next success clears it."""
-    text = reason[:2000].replace("\0", "\N{REPLACEMENT CHARACTER}").encode(errors="replace").decode()
-    failure = {"reason": text, "at": datetime.now(UTC).isoformat()}
+    failure = {"reason": sanitize_text(reason[:2000]), "at": datetime.now(UTC).isoformat()}
     Database.objects.filter(id=database.id).update(facts=_saved_facts(database) | {FAILURE_KEY: failure})
 
 

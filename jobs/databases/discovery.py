@@ -13,6 +13,7 @@ from django.db.utils import Error
 from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for, encrypt_url
+from jobs.databases.editing import unique_name
 from jobs.databases.registration import interactive_session
 from jobs.db.sql import fetch_rows
 from jobs.errors import NotFound, ServiceError
@@ -27,7 +28,6 @@ from jobs.roles import Role, require_all_databases, require_role, visible_to
 
 LOCK_KEY = 0x70676272_00000000  # "pgbr" in ASCII. The user id is added to it.
 MAX_REGISTRATIONS = 500
-MAX_NAME_LENGTH = 100
 INHERITED_COLUMNS = (
     "ssh", "ssh_host_key", "sealed_ssh_key",
     "sslmode", "ca_certificate", "client_certificate", "sealed_client_key", "protected", "storage_id",
@@ -193,17 +193,6 @@ class Registrar:
         self._taken.add(row.name)
         record_action(self._by, "add", row, discovered_through=parent.name, **detail)
         return row
-
-
-def unique_name(preferred: str, taken: set[str]) -> str:
-    """Return a printable name of at most 100 characters, based on `preferred` and not in `taken`."""
-    shown = "".join(letter if letter.isprintable() else "_" for letter in preferred).strip()
-    name, number = shown[:MAX_NAME_LENGTH].strip(), 1
-    while name in taken:
-        number += 1
-        suffix = f"-{number}"
-        name = shown[: MAX_NAME_LENGTH - len(suffix)].strip() + suffix
-    return name
 
 
 def _url_for(conninfo: Conninfo, name: str) -> str:

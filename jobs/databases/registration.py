@@ -8,33 +8,25 @@ from dataclasses import asdict
 from typing import Any
 
 from django.contrib.auth.models import User
-from django.db import IntegrityError, transaction
+from django.db import transaction
 
 from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases import source
-from jobs.databases.conninfo import (
-    conninfo_for,
-    encrypt_url,
-    parse_connection,
-    parse_ssh,
-    save_connection_error,
-    save_server_facts,
-)
+from jobs.databases.conninfo import conninfo_for, parse_connection, save_connection_error, save_server_facts
+from jobs.databases.editing import DatabaseChange
 from jobs.databases.metadata_database import reject_own_database, run_directly
-from jobs.errors import NotFound, ServiceError
+from jobs.errors import NotFound
 from jobs.host import scratch
 from jobs.models import Database
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.connection.session import Session
-from jobs.pgtools.connection.tls import without_private_keys
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.privileges import missing_privileges
 from jobs.pgtools.errors import ConnectionFailed, PgToolsError
 from jobs.pgtools.introspect import server
 from jobs.processors.request_limits import CONNECT_SECONDS, inspection_limit
-from jobs.roles import Role, require_all_databases, require_role, visible_to
-from jobs.secrets import encrypt
+from jobs.roles import Role, require_role, visible_to
 
 MAX_SESSION_SECONDS = 60.0
 
@@ -48,7 +40,7 @@ def interactive_session(conninfo: Conninfo) -> Iterator[Session]:
     """
     try:
         with (
-            scratch.temporary_folder("session") as folder,
+            scratch.make_temporary_directory("session") as folder,
             source.source_session(
                 conninfo, folder, "pgbr", seconds=MAX_SESSION_SECONDS, connect_seconds=CONNECT_SECONDS
             ) as found,
@@ -58,6 +50,7 @@ def interactive_session(conninfo: Conninfo) -> Iterator[Session]:
         raise ConnectionFailed(scratch.error_message(error)) from error
 
 
+@transaction.atomic
 def register(owner: User, name: str, url: str, *, by: User, **tls: str) -> Database:
     """Register a database for `owner`, or set the URL of one that was imported without a URL.
 
@@ -66,23 +59,9 @@ def register(owner: User, name: str, url: str, *, by: User, **tls: str) -> Datab
     Raise `InvalidConninfo` if the URL or the TLS material is unusable. Raise `ServiceError` if the name is
     invalid or taken, or if `by` may not act for `owner`.
     """
-    require_role(by, Role.ADMIN)
-    require_all_databases(by, "add databases")
-    if by.pk != owner.pk and not by.is_superuser:
-        raise ServiceError("Only a superuser can add a database for another user.")
-    if not name.strip() or len(name) > 100 or not name.isprintable():
-        raise ServiceError("A database needs a name of 1 to 100 printable characters.")
+    change = DatabaseChange(Database(user=owner), {"name": name, "url": url, **tls}, by=by)
     parse_connection(url, owner=owner, **tls)
-    imported = Database.objects.filter(user=owner, name=name.strip(), sealed_url="").first()
-    database = imported or Database(user=owner, name=name.strip())
-    set_connection(database, url, **tls)
-    try:
-        with transaction.atomic():
-            database.save()
-            record_action(by, "add", database)
-    except IntegrityError as error:
-        raise ServiceError(f"A database named {name!r} already exists. Choose another name.") from error
-    return database
+    return change.save()
 
 
 @transaction.atomic
@@ -98,26 +77,6 @@ def delete_database(database: Database, *, by: User) -> None:
         raise NotFound(f"There is no database named {database.name!r}.")
     record_action(by, "delete", row)
     row.delete()
-
-
-def set_connection(database: Database, url: str, **tls: str) -> None:
-    """Set the URL, TLS material and SSH settings on `database`, without saving it.
-
-    Validate them with `jobs.databases.conninfo.parse_connection` first. As in libpq, the port defaults to
-    5432. Certificates are stored unencrypted, so a private key among them is removed.
-
-    Without any SSH argument the tunnel stays, because the same URL means another server without it. `ssh=""`
-    removes it.
-    """
-    if tls.keys() & {"ssh", "ssh_key", "ssh_host_key"}:
-        login = parse_ssh(tls.get("ssh", ""), tls.get("ssh_key", ""), tls.get("ssh_host_key", ""))
-        database.ssh, database.ssh_host_key = (str(login.address), login.host_key) if login else ("", "")
-        database.sealed_ssh_key = encrypt(login.private_key if login else "")
-    database.sealed_url = encrypt_url(url, has_tunnel=bool(database.ssh))
-    database.sslmode = tls.get("sslmode", "")
-    database.ca_certificate = without_private_keys(tls.get("ca_certificate", ""))
-    database.client_certificate = without_private_keys(tls.get("client_certificate", ""))
-    database.sealed_client_key = encrypt(tls.get("client_key", "").strip())
 
 
 def check_connection(database: Database) -> dict[str, Any]:

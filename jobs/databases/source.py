@@ -31,7 +31,7 @@ from jobs.pgtools.introspect.server import ServerFacts
 from jobs.pgtools.programs import binaries
 from jobs.pgtools.programs.toolset import Toolset
 from jobs.processors.control import JobControl
-from jobs.processors.errors import masked_reason
+from jobs.processors.errors import is_transient, masked_reason
 
 SESSION_TIMEOUT_SECONDS = 900.0  # total for all queries before a dump
 
@@ -181,12 +181,15 @@ def source_session(
         except (psycopg.Error, QueryFailed) as error:
             if not limit.exceeded and isinstance(error, QueryFailed):
                 raise
-            reason = masked_reason(error, conninfo.secrets)
+            reason, transient = masked_reason(error, conninfo.secrets), is_transient(error)
         else:
             return
     if limit.exceeded:
-        reason = limit.reason
-    raise QueryFailed(f'Could not inspect database "{conninfo.dbname}" on {conninfo.host_label}: {reason}')
+        reason, transient = limit.reason, False
+    raise QueryFailed(
+        f'Could not inspect database "{conninfo.dbname}" on {conninfo.host_label}: {reason}',
+        transient=transient,
+    )
 
 
 def inspect_source(

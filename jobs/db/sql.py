@@ -25,7 +25,7 @@ def delete_in_batches(rows: QuerySet[Any]) -> int:
     model, deleted = rows.model, 0
     some = rows.order_by("pk").values("pk")[:DELETE_BATCH_SIZE]
     while True:
-        batch: int = model._default_manager.filter(pk__in=some).delete()[1].get(model._meta.label, 0)
+        batch: int = model._base_manager.filter(pk__in=some).delete()[1].get(model._meta.label, 0)
         deleted += batch
         if batch < DELETE_BATCH_SIZE:
             return deleted

@@ -6,17 +6,17 @@ from collections.abc import Generator, Iterator
 from contextlib import closing
 from functools import partial
 
-from jobs.catalog.artifact import Artifact, VerifyingReader
+from jobs.catalog.artifact import BackupFile, VerifyingReader
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.fingerprint.restored_data import DataComparison, compare_data
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.restore.loader import READ_BYTES, ArchiveLoader
-from jobs.restore.processor import mark_damaged_on_error
+from jobs.restore.processor import mark_corrupt_on_error
 from jobs.restore.target import sessions
 from jobs.restore.text_formats import set_for_session
 
 
-def compare_with_backup(stored: Artifact, loader: ArchiveLoader, restored: Conninfo) -> DataComparison:
+def compare_with_backup(stored: BackupFile, loader: ArchiveLoader, restored: Conninfo) -> DataComparison:
     """Compare the database that `loader` has restored from `stored` with the data in that backup."""
     lock, control = loader.lock, loader.control
 
@@ -32,13 +32,15 @@ def compare_with_backup(stored: Artifact, loader: ArchiveLoader, restored: Conni
         return compare_data(session, partial(_read_script, stored, loader, restored), check)
 
 
-def _read_script(stored: Artifact, loader: ArchiveLoader, restored: Conninfo) -> Generator[bytes, None, None]:
+def _read_script(
+    stored: BackupFile, loader: ArchiveLoader, restored: Conninfo
+) -> Generator[bytes, None, None]:
     """Yield SQL with the backup's data, from the staged file if there is one, or else from the storage."""
     path, control = loader.staged_path, loader.control
     flags = RestoreFlags(data_only=True)
     # A second loader, so that the restore's log and errors are kept.
     reader = ArchiveLoader(loader.contents, flags, loader.mode, loader.plan, loader.lock, control, None)
-    with mark_damaged_on_error(stored, control):
+    with mark_corrupt_on_error(stored, control):
         if loader.contents.format != "plain":
             reader.begin(restored, None)
             yield from reader.generate_sql(path, () if path else _download(stored, reader))
@@ -49,7 +51,7 @@ def _read_script(stored: Artifact, loader: ArchiveLoader, restored: Conninfo) ->
                 yield from reader.count_bytes(iter(lambda: file.read(READ_BYTES), b""))
 
 
-def _download(stored: Artifact, reader: ArchiveLoader) -> Iterator[bytes]:
+def _download(stored: BackupFile, reader: ArchiveLoader) -> Iterator[bytes]:
     verifier = VerifyingReader(stored, reader.control.stopped)
     opened = stored.decrypt_if_needed(reader.count_bytes(verifier), stop=reader.control.stopped)
     yield from reader.contents.normalize(opened)

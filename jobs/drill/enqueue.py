@@ -38,19 +38,25 @@ def enqueue_drill(backup: BackupJob, *, by: User, at: Database | None = None) ->
 
 @transaction.atomic
 def request_drill(
-    backup: BackupJob, *, by: User, at: Database | None = None, scheduled: bool = False
+    backup: BackupJob,
+    *,
+    by: User,
+    at: Database | None = None,
+    scheduled: bool = False,
+    schedule_name: str = "",
 ) -> UUID:
     """Enqueue a drill without checking the user's role or writing to the activity log.
 
     If a drill of this backup is already queued or running, return its id instead. A backup that
     `drill_blocker` rejects still gets a job, so that its failure appears in the history and in notifications.
-    `scheduled` only labels the drill in job lists, for as long as the queue keeps its job.
+    `scheduled` only labels the drill in job lists, for as long as the queue keeps its job. `schedule_name`
+    appears in its log lines.
     """
     payload = {"mode": DRILL, "database_name": backup.database_name, "flags": {}} | backup_payload(backup, by)
     if backup.database_id:  # The payload names the source database, but the drill never touches it.
         payload["database_id"] = str(backup.database_id)
     if scheduled:
-        payload["scheduled"] = True
+        payload |= {"scheduled": True, "schedule_name": schedule_name}
     if at is not None:
         require_visible(at, by)
         require_same_owner(backup, at)
@@ -77,8 +83,8 @@ def unfinished_drill(backup: BackupJob) -> UUID | None:
 
 def rerun_drill(row: RestoreJob, *, by: User) -> UUID:
     """Enqueue a drill like an earlier one. Raises `ServiceError` if its backup or server is gone."""
-    if row.backup is None:
+    if (backup := row.stored_backup) is None:
         raise ServiceError(f"The backup of job {row.id}, {row.source_name!r}, no longer exists.")
     if row.target_name and row.database is None:
         raise ServiceError(f"The database {row.database_name!r} was removed from pgbr.")
-    return enqueue_drill(row.backup, by=by, at=row.database if row.target_name else None)
+    return enqueue_drill(backup, by=by, at=row.database if row.target_name else None)

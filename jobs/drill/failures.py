@@ -16,11 +16,11 @@ import psycopg
 from django.db.models.functions import Now
 
 from jobs.catalog import copies
-from jobs.catalog.artifact import ArtifactCorrupt, VerifyingReader, backup_artifacts
+from jobs.catalog.artifact import BackupFileCorrupt, VerifyingReader, backup_files
 from jobs.models import BackupJob, RestoreJob
 from jobs.models.history import Proof
 from jobs.pgtools.connection.session import Session
-from jobs.pgtools.errors import DamagedArchive, ToolFailed, UnknownContent
+from jobs.pgtools.errors import CorruptArchive, ToolFailed, UnknownContent
 from jobs.pgtools.restore.causes import UNDEFINED, UNDEFINED_OBJECT
 from jobs.pgtools.restore.error_parser import SERVER_ERROR, WORKER_LOST
 from jobs.pgtools.restore.hints import Attempt, with_restore_hint
@@ -32,7 +32,7 @@ from jobs.processors.errors import as_job_failure
 from jobs.queue import finish
 from jobs.queue.job import Job
 from jobs.restore.apply import RestoreIncomplete
-from jobs.restore.processor import mark_damaged_on_error
+from jobs.restore.processor import mark_corrupt_on_error
 from jobs.storage.base import StoreError
 
 
@@ -113,7 +113,14 @@ class DrillFailed(JobFailed):
     """The restored database differs from what was dumped."""
 
 
-BACKUP_ERRORS = (DrillFailed, ArtifactCorrupt, DamagedArchive, UnknownContent, ScriptError, RestoreIncomplete)
+BACKUP_ERRORS = (
+    DrillFailed,
+    BackupFileCorrupt,
+    CorruptArchive,
+    UnknownContent,
+    ScriptError,
+    RestoreIncomplete,
+)
 
 
 def speaks_english(session: Session) -> bool:
@@ -195,7 +202,7 @@ def save_drill_result(job: Job, backup: BackupJob, proof: Proof, seconds: float 
 
     Call this in a transaction that holds the job's claim.
     """
-    RestoreJob.objects.filter(id=job.id).update(proof=proof)
+    RestoreJob.objects.filter(id=job.id).update(proof=proof, restore_seconds=seconds)
     BackupJob.objects.filter(id=backup.id).update(proof=proof, proof_at=Now(), restore_seconds=seconds)
 
 
@@ -210,9 +217,9 @@ def _good_copy_ids(backup: BackupJob, control: JobControl) -> set[UUID]:
 
 def _verify_copies(backup: BackupJob, control: JobControl) -> None:
     """Checksum a backup's copies in restore order until one is intact, marking the corrupt ones."""
-    for stored in control.retry_on_outage(lambda: backup_artifacts(backup)):
+    for stored in control.retry_on_outage(lambda: backup_files(backup)):
         try:
-            with mark_damaged_on_error(stored, control):
+            with mark_corrupt_on_error(stored, control):
                 VerifyingReader(stored, control.stopped).read_all()
         except StoreError:
             control.check()

@@ -6,7 +6,7 @@ import re
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -46,7 +46,7 @@ from jobs.drill.result import (
     log_comparison,
 )
 from jobs.drill.statements import adapt_statement, needs_adapting
-from jobs.host import drill_server, scratch
+from jobs.host import drill_server
 from jobs.host.drill_server import DrillServer
 from jobs.models import BackupJob, RestoreJob
 from jobs.models.history import Proof
@@ -58,12 +58,11 @@ from jobs.pgtools.fingerprint.definitions import STAND_IN_GROUP
 from jobs.pgtools.fingerprint.model import OWNER
 from jobs.pgtools.fingerprint.restored_data import DataComparison
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.processors.base import HandBack, Outcome
+from jobs.processors.base import HandBack, Outcome, job_directory
 from jobs.processors.control import JobControl
-from jobs.processors.payload import is_drill
 from jobs.queue.job import Job
 from jobs.restore.loader import ArchiveLoader
-from jobs.restore.processor import RestoreProcessor, RestoreSource, open_source, prepare_restore, run_restore
+from jobs.restore.processor import RestoreSource, open_source, prepare_restore, run_restore
 from jobs.restore.request import RestoreRequest, load_backup, load_database
 from jobs.restore.target import properties
 from jobs.restore.target.destination import Destination
@@ -120,11 +119,7 @@ class DrillProcessor:
         if not _drill_lock.acquire(blocking=False):
             raise HandBack("Queued behind another drill on this worker.", blocked_job_delay(job.created_at))
         try:
-            with (
-                record_backup_failure(job, backup, control),
-                scratch.temporary_folder(f"drill-{job.id.hex[:8]}") as folder,
-            ):
-                scratch.sweep_orphans()
+            with record_backup_failure(job, backup, control), job_directory(job) as folder:
                 outcome = _run_drill(job, backup, folder, control)
         finally:
             _drill_lock.release()
@@ -141,7 +136,7 @@ def _load_backup(job: Job) -> BackupJob:
 def _run_drill(job: Job, backup: BackupJob, folder: Path, control: JobControl) -> Outcome:
     source = open_source(
         lambda: [copy.storage for copy in copies.good_copies(backup)],
-        lambda: artifact.backup_artifacts(backup),
+        lambda: artifact.backup_files(backup),
         control,
     )
     needs = _read_needs(source)
@@ -180,14 +175,14 @@ def _source_table_bytes(database: dict[str, Any]) -> int:
 def _temporary_server(folder: Path, source: RestoreSource, needs: _Needs) -> Iterator[DrillServer]:
     version = str(source.stored.manifest.get("server_version") or "")
     major = source.contents.server_major or major_of(version) or OLDEST_SUPPORTED_MAJOR
-    server_folder = folder / drill_server.SERVER_FOLDER
+    server_directory = folder / drill_server.SERVER_DIRECTORY
     try:
         with (
             drill_server.run_server(
                 folder, major, extensions=needs.extensions.schemas, locales=needs.locales.names
             ) as server,
             limit_disk_usage(
-                server_folder, settings.DRILL_MAX_BYTES, partial(drill_server.stop_server, folder),
+                server_directory, settings.DRILL_MAX_BYTES, partial(drill_server.stop_server, folder),
                 partial(drill_server.accepts_connections, server.superuser),
             ),
         ):  # fmt: skip
@@ -300,11 +295,3 @@ def _evaluate(
         money_tables=found.money_tables,
         selection=Selection.from_fingerprint(needs.recorded) if is_selective(needs.flags) else None,
     )
-
-
-class RestoresProcessor:
-    """The processor of the restore queue, which passes each job to the drill or restore processor."""
-
-    def work(self, job: Job, control: JobControl) -> AbstractContextManager[Outcome]:
-        chosen = DrillProcessor() if is_drill(job.payload) else RestoreProcessor()
-        return chosen.work(job, control)

@@ -27,6 +27,7 @@ from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.server_errors import facts_of, quoted_names
 from jobs.restore.target.create import DatabaseProperties
 from jobs.util.text import format_bytes
+from jobs.util.threads import run_alongside
 from pgbr.postgres.locales import advice as locale_advice
 
 TEMPLATE_OBJECTS = """
@@ -136,32 +137,28 @@ def limit_disk_usage(
     `stop` is called to stop the server if it uses more than `max_bytes` or the disk is nearly full. An error
     caused by that, or by the server exiting on its own, is raised as `DrillInconclusive`.
     """
-    done, full = threading.Event(), threading.Event()
+    full = threading.Event()
 
-    def watch() -> None:
+    def watch(done: threading.Event) -> None:
         while not (_disk_usage(folder) > max_bytes or shutil.disk_usage(folder).free < RESERVE_BYTES):
             if done.wait(POLL_SECONDS):
                 return
         full.set()
         stop()
 
-    thread = threading.Thread(target=watch, daemon=True)
-    thread.start()
-    try:
-        yield
-    except Exception as error:
-        if full.is_set():
-            raise DrillInconclusive(
-                f"The drill ran out of disk space (limit: {format_bytes(max_bytes)}). {DISK_ADVICE}"
-            ) from error
-        if not is_alive():
-            raise DrillInconclusive(
-                "The temporary server stopped during the drill. Check whether the host ran out of memory."
-            ) from error
-        raise
-    finally:
-        done.set()
-        thread.join()
+    with run_alongside(watch):
+        try:
+            yield
+        except Exception as error:
+            if full.is_set():
+                raise DrillInconclusive(
+                    f"The drill ran out of disk space (limit: {format_bytes(max_bytes)}). {DISK_ADVICE}"
+                ) from error
+            if not is_alive():
+                raise DrillInconclusive(
+                    "The temporary server stopped during the drill. Check whether the host ran out of memory."
+                ) from error
+            raise
 
 
 def _disk_usage(folder: Path) -> int:

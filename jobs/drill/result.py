@@ -33,7 +33,7 @@ from jobs.pgtools.fingerprint.restored_data import DataComparison
 from jobs.processors.control import JobControl
 from jobs.restore.target import sessions
 from jobs.restore.target.lock import TargetLock
-from jobs.util.text import pluralize
+from jobs.util.text import first_of, join_names, pluralize
 
 MAX_GAPS_SHOWN = 20  # of failed statements, and of the differences that they explain
 MAX_REASONS_SHOWN = 10
@@ -65,9 +65,7 @@ class DrillResult:
     reasons: list[str]
 
     def format_reasons(self) -> str:
-        shown = self.reasons[:MAX_REASONS_SHOWN]
-        more = len(self.reasons) - len(shown)
-        return " ".join(shown + ([f"And {more} more."] if more else []))
+        return " ".join(first_of(self.reasons, MAX_REASONS_SHOWN))
 
 
 def evaluate_drill(
@@ -140,8 +138,7 @@ def _shorten(gaps: list[str], noun: str, verb: str) -> list[str]:
 
 def _describe_unread(unread: dict[str, str]) -> list[str]:
     found = [f"{name} was not compared with the backup file: {reason}" for name, reason in unread.items()]
-    more = len(found) - MAX_UNREAD_MESSAGES
-    return found[:MAX_UNREAD_MESSAGES] + ([f"and {more} more were not compared"] if more > 0 else [])
+    return first_of(found, MAX_UNREAD_MESSAGES, "and {} more were not compared")
 
 
 def log_comparison(log: str, compared: FingerprintComparison | None, data: DataComparison | None) -> str:
@@ -218,8 +215,7 @@ class FingerprintComparison:
             "owners": OWNER in self.kinds,
             "privileges": GRANT in self.kinds,
         }
-        found = [words for words, was_compared in parts.items() if was_compared]
-        return " and ".join(filter(None, [", ".join(found[:-1]), *found[-1:]]))
+        return join_names([words for words, was_compared in parts.items() if was_compared])
 
     def without(self, objects: Collection[tuple[str, str]]) -> FingerprintComparison:
         """Return this comparison without the extra objects that have these kinds and names."""

@@ -1,35 +1,159 @@
-"""Detection of current problems with workers, storages, stored copies and anomaly alerts.
+"""The list of current problems, which feeds the Overview, notifications, doctor and the metrics.
 
-The Overview page, /api/status, doctor, the metrics and the commands all use these results. The functions that
-yield `Problem` objects turn them into notifications.
+Each function in PROBLEM_DETECTORS takes a `Scope` and yields problems of the kinds in `problem_kinds`. This
+module also has the state of workers and storages that detectors share with pages and commands.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
-from datetime import datetime, timedelta
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from functools import cached_property, partial
+from typing import Any, TypeVar, cast
+from uuid import UUID
 
 from django.conf import settings
-from django.db.models import BooleanField, Count, ExpressionWrapper, F, Min, Q, QuerySet
-from django.utils import timezone
+from django.contrib.auth.models import User
+from django.db.models import BooleanField, Exists, ExpressionWrapper, Model, OuterRef, Q, QuerySet
+from django.utils.module_loading import import_string
 
-from jobs.backup.anomalies import open_alarms
-from jobs.catalog.sweep.task import last_sweep_error, last_sweep_time
-from jobs.models import BackupCopy, BackupJob, Storage, WorkerProcess
+from jobs.catalog.storages import usable_storages
+from jobs.health.problem_kinds import ProblemKind
+from jobs.models import Storage, WorkerProcess
 from jobs.models.notification import EventKind
-from jobs.models.storage import CopyState
-from jobs.models.worker import UPKEEP
 from jobs.notifications.message import Message
-from jobs.notifications.problems import Problem
+from jobs.notifications.problems import Alert
+from jobs.roles import is_backup_only, is_database_limited, sees_all_users, visible_to
 from jobs.worker.registry import has_recent_heartbeat
-from pgbr.invocation import command
 
-START_WORKER_HINT = f"Start a worker with `{command('runworker')}`."
 REQUIRED_OPERATIONS = ("put", "get")  # Credentials may deliberately lack the others.
-ALL_OPERATIONS = (*REQUIRED_OPERATIONS, "list", "delete")
-MAX_SWEEP_AGE = timedelta(days=2)  # Each storage is normally swept once a day.
+
+Row = TypeVar("Row", bound=Model)
+Result = TypeVar("Result")
+
+
+@dataclass(frozen=True)
+class Problem:
+    """One current problem of the object `name`, which the page at `url` shows.
+
+    - `detail`: what is known about it.
+    - `remedy`, `doctor_advice`: advice in place of its kind's, everywhere or only in doctor.
+    - `key`: identifies its alert within its kind. Without one, it is not notified.
+    - `facts`: the fields of its notification's `Message`. `event` overrides the event of its kind.
+    - `user_id`, `about`, `covers`, `checked_at`: as in `Alert`.
+    - `label`, `owner`: the Overview's name for the object, and for its owner unless that is the viewer.
+    - `fix_url`, `post_url`: the page that fixes it if that is another one, and a one-click fix.
+    """
+
+    kind: ProblemKind
+    name: str
+    url: str
+    detail: str = ""
+    since: datetime | None = None
+    remedy: str = ""
+    doctor_advice: str = ""
+    key: str | None = None
+    facts: Mapping[str, Any] = field(default_factory=dict)
+    event: EventKind | None = None
+    user_id: int | None = None
+    about: tuple[UUID, ...] = ()
+    covers: tuple[str, ...] = ()
+    checked_at: datetime | None = None
+    label: str = ""
+    owner: str = ""
+    fix_url: str = ""
+    post_url: str = ""
+
+    @property
+    def advice(self) -> str:
+        return self.remedy or self.kind.remedy
+
+    @property
+    def title(self) -> str:
+        return f"{self.fill('{noun}')} {self.kind.one}".strip()
+
+    def fill(self, template: str) -> str:
+        """Fill in one of the templates of its kind."""
+        return template.replace("{noun}", self.kind.noun).format(name=self.name, **self.facts)
+
+    def as_alert(self) -> Alert | None:
+        if (notice := self.kind.notice) is None or self.key is None:
+            return None
+        title = self.fill(notice.title) or self.title
+        message = Message(title, f"{self.detail}\n{self.advice}".strip(), self.url, **self.facts)
+        return Alert(
+            f"{notice.prefix} {self.key}".strip(), self.event or notice.event, message,
+            self.fill(notice.resolved), self.user_id, self.about, self.covers, self.checked_at,
+        )  # fmt: skip
+
+
+class Scope:
+    """The objects that `viewer` can see, or all objects for None. Shared data is queried only once."""
+
+    def __init__(self, viewer: User | None = None) -> None:
+        self.viewer = viewer
+        self.is_superuser = viewer is None or viewer.is_superuser
+        self._loaded: dict[object, object] = {}
+
+    def visible(self, rows: QuerySet[Row]) -> QuerySet[Row]:
+        return rows if self.viewer is None else visible_to(self.viewer, rows)
+
+    def load(self, query: Callable[[Scope], Result]) -> Result:
+        """Return the result of `query`, which runs only the first time."""
+        if query not in self._loaded:
+            self._loaded[query] = query(self)
+        return cast(Result, self._loaded[query])
+
+    @cached_property
+    def workers(self) -> list[WorkerState]:
+        return worker_states()
+
+    @cached_property
+    def all_storages(self) -> dict[Storage, bool]:
+        """Every storage, and whether the viewer can see it."""
+        is_visible = Exists(visible_storages(self.viewer).filter(pk=OuterRef("pk")))
+        rows = Storage.objects.select_related("user").annotate(is_visible=is_visible)
+        return {row: row.is_visible for row in rows.order_by("name", "user_id")}
+
+    @property
+    def storages(self) -> list[Storage]:
+        """The visible storages that are neither declared lost nor awaiting deletion."""
+        return [row for row, seen in self.all_storages.items() if seen and not (row.lost_at or row.wiped_at)]
+
+
+def find_problems(scope: Scope) -> list[Problem]:
+    """Return the current problems, likely root causes first."""
+    return [problem for path in settings.PROBLEM_DETECTORS for problem in import_string(path)(scope)]
+
+
+def current_alerts() -> Iterator[Alert]:
+    """Yield an alert for each of the current problems that users are notified of."""
+    yield from filter(None, (problem.as_alert() for problem in find_problems(Scope())))
+
+
+def alerts_of(detector: str) -> Iterator[Alert]:
+    """Yield the alerts of the detector with this dotted path."""
+    yield from filter(None, (problem.as_alert() for problem in import_string(detector)(Scope())))
+
+
+# Released names, which settings may list in NOTIFIED_TROUBLES.
+worker_problems = partial(alerts_of, "jobs.health.detectors.worker_problems")
+storage_problems = partial(alerts_of, "jobs.health.detectors.storage_problems")
+alarm_problems = partial(alerts_of, "jobs.health.detectors.anomaly_problems")
+detect_corrupt_copies = partial(alerts_of, "jobs.health.detectors.corrupt_copy_problems")
+
+
+def admin_path(model: str, pk: object) -> str:
+    """Return the path of an object's page. `model` has the form "jobs/database"."""
+    return f"/admin/{model}/{pk}/change/"
+
+
+def visible_storages(user: User | None) -> QuerySet[Storage]:
+    """Return the storages the user may use, or all for a superuser or a monitoring token (None)."""
+    if user is not None and (is_database_limited(user) or is_backup_only(user)):
+        return Storage.objects.none()
+    return Storage.objects.all() if user is None or sees_all_users(user) else usable_storages(user)
 
 
 @dataclass(frozen=True)
@@ -45,6 +169,7 @@ class WorkerState:
     is_live: bool
     heartbeat_at: datetime
     newest_tools: int
+    row: WorkerProcess
 
 
 def live_workers(role: str) -> QuerySet[WorkerProcess]:
@@ -58,10 +183,11 @@ def live_workers(role: str) -> QuerySet[WorkerProcess]:
 def worker_states() -> list[WorkerState]:
     """Return the state of every registered process, live or not, in one query."""
     rows = WorkerProcess.objects.annotate(live=ExpressionWrapper(_is_live(), output_field=BooleanField()))
-    columns = rows.values_list("role", "concurrency", "live", "heartbeat_at", "client_majors")
     return [
-        WorkerState(role, concurrency, live, heartbeat_at, _newest_major(majors))
-        for role, concurrency, live, heartbeat_at, majors in columns
+        WorkerState(
+            row.role, row.concurrency, row.live, row.heartbeat_at, _newest_major(row.client_majors), row
+        )
+        for row in rows.order_by("host", "name")
     ]
 
 
@@ -81,99 +207,11 @@ def _newest_major(majors: Any) -> int:
 
 def last_test_error(storage: Storage, operations: Iterable[str] = REQUIRED_OPERATIONS) -> str:
     """Return the error of the first of `operations` that failed in the storage's last test, or ""."""
-    result = storage.test_result if isinstance(storage.test_result, dict) else {}
+    result = storage.test_result if isinstance(storage.test_result, dict) and not storage.lost_at else {}
     return next((str(result[name]) for name in operations if result.get(name)), "")
 
 
 def is_usable(storage: Storage) -> bool | None:
-    """Return whether the storage's last test could write and read, or None if it has never been tested."""
-    return not last_test_error(storage) if isinstance(storage.test_result, dict) else None
-
-
-def is_stranded(storage: Storage) -> bool:
-    """Return whether a local storage holds backups but no worker has scanned it for two days."""
-    swept_at = last_sweep_time(storage)
-    if not storage.home or swept_at is None or timezone.now() - swept_at < MAX_SWEEP_AGE:
-        return False
-    return BackupCopy.objects.filter(storage=storage).exists()
-
-
-def alarm_problems() -> Iterator[Problem]:
-    """Yield a problem for each backup with an unacknowledged anomaly alert."""
-    rows = BackupJob.objects.filter(open_alarms()).order_by("completed_at")
-    for row in rows.only("user_id", "database_id", "database_name", "alarm", "flags"):
-        name = row.database_name
-        path = f"/admin/jobs/backupjob/{row.pk}/change/"
-        message = Message(
-            f"The backup of {name} has much less data than before", "\n".join(row.alarm or []), path,
-            queue="backup", job=str(row.pk), database=name, kind="backup", **row.scope.as_dict(),
-        )  # fmt: skip
-        database_ids = (row.database_id,) if row.database_id else ()
-        resolved = f"The anomaly alert for {name} is resolved"
-        yield Problem(f"alarm {row.pk}", EventKind.SHRUNK, message, resolved, row.user_id, database_ids)
-
-
-def detect_corrupt_copies() -> Iterator[Problem]:
-    """Yield a problem for each storage and user with corrupt or missing backup copies.
-
-    They are grouped because a failed disk can corrupt hundreds of copies.
-    """
-    found = BackupCopy.objects.filter(
-        state=CopyState.FAILED, completed_at__isnull=False, backup__trashed_at=None
-    )
-    rows = (
-        found.values("storage_id", name=F("storage__name"), owner=F("backup__user_id"))
-        .annotate(number=Count("id"), reason=Min("error"))
-        .order_by("name", "owner")
-    )
-    for row in rows:
-        copies = "A copy" if row["number"] == 1 else f"{row['number']} copies"
-        title = f"{copies} in {row['name']} can no longer be restored"
-        message = Message(title, row["reason"] or "", "/admin/jobs/backupjob/", storage=row["name"])
-        resolved = f"There are no more corrupt or missing copies in {row['name']}"
-        subject = f"copies {row['storage_id']} {row['owner']}"
-        yield Problem(subject, EventKind.STORAGE, message, resolved, row["owner"])
-
-
-def worker_problems() -> Iterator[Problem]:
-    """Yield a problem for each queue, and for upkeep, that has no live process.
-
-    If no process is alive at all, yield a single problem instead.
-    """
-    roles = [*settings.PROCESSORS, UPKEEP]
-    unserved = roles_without_worker(worker_states(), roles)
-    subjects = {role: f"worker {role}" for role in unserved}
-    path = "/admin/jobs/workerprocess/"
-    if unserved == roles:
-        message = Message(
-            "No worker is running", f"Jobs stay queued and schedules do not run. {START_WORKER_HINT}", path
-        )
-        resolved = "A worker is running again"
-        yield Problem("workers", EventKind.NO_WORKER, message, resolved, covers=tuple(subjects.values()))
-        return
-    for role, subject in subjects.items():
-        if role == UPKEEP:
-            message = Message(
-                "No worker is running schedules",
-                f"The maintenance process (upkeep) is down. {START_WORKER_HINT}",
-                path,
-            )
-            yield Problem(subject, EventKind.NO_WORKER, message, "Schedules are running again")
-        else:
-            message = Message(
-                f"The {role} queue has no worker",
-                f"Its jobs stay queued. {START_WORKER_HINT}",
-                path,
-                queue=role,
-            )
-            yield Problem(subject, EventKind.NO_WORKER, message, f"The {role} queue has a worker again")
-
-
-def storage_problems() -> Iterator[Problem]:
-    """Yield a problem for each storage whose last test or sweep could not write or read."""
-    for storage in Storage.objects.filter(wiped_at=None).order_by("name"):
-        if error := last_test_error(storage) or last_sweep_error(storage):
-            path = f"/admin/jobs/storage/{storage.pk}/change/"
-            message = Message(f"The storage {storage.name} is unhealthy", error, path, storage=storage.name)
-            resolved = f"The storage {storage.name} is healthy again"
-            yield Problem(f"storage {storage.pk}", EventKind.STORAGE, message, resolved, storage.user_id)
+    """Return whether the storage's last test could write and read, or None if it is untested or lost."""
+    is_known = isinstance(storage.test_result, dict) and not storage.lost_at
+    return not last_test_error(storage) if is_known else None

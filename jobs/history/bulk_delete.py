@@ -19,8 +19,9 @@ from django.db import transaction
 from django.db.models import Count, Exists, OuterRef, Q, QuerySet, Sum
 from django.db.models.functions import Now
 
-from jobs.audit import display_name, payload_name, record_event
-from jobs.catalog import deletion
+from jobs.audit import display_name, record_event
+from jobs.catalog import deletion, expired_runs
+from jobs.catalog.survivors import has_survivor
 from jobs.db.sql import delete_in_batches
 from jobs.errors import Forbidden
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, QueuedJob, TimelineLine
@@ -39,7 +40,8 @@ REQUEST_SECONDS = 10.0
 class Selection:
     """The jobs and activity log entries that a user has selected for deletion and may see.
 
-    `waiting` holds jobs that no worker has started yet.
+    `waiting` holds jobs that no worker has started yet. The records of `backups` stay in the history as
+    expired runs, unless `erases_records` is set.
     """
 
     backups: QuerySet[BackupJob] = field(default_factory=BackupJob.objects.none)
@@ -47,6 +49,8 @@ class Selection:
     migrations: QuerySet[MigrationJob] = field(default_factory=MigrationJob.objects.none)
     changes: QuerySet[ActivityEvent] = field(default_factory=ActivityEvent.objects.none)
     waiting: QuerySet[QueuedJob] = field(default_factory=QueuedJob.objects.none)
+    expired: QuerySet[BackupJob] = field(default_factory=BackupJob.objects.none)
+    erases_records: bool = False
 
 
 @dataclass(frozen=True)
@@ -73,12 +77,14 @@ class DeletionPreview:
     last_full: list[str] = field(default_factory=list)  # Databases left with only partial backups.
     restores: int = 0
     migrations: int = 0
+    expired: int = 0
+    erases_records: bool = False
     changes: int = 0
     skipped: list[Skipped] = field(default_factory=list)
 
     @property
     def jobs(self) -> int:
-        return self.backups + self.restores + self.migrations
+        return self.backups + self.expired + self.restores + self.migrations
 
 
 def is_permanent(for_good: bool) -> bool:
@@ -87,7 +93,7 @@ def is_permanent(for_good: bool) -> bool:
 
 def preview_deletion(selection: Selection, *, by: User, for_good: bool = False) -> DeletionPreview:
     """Return a summary of what a bulk deletion would delete and skip now, without changing anything."""
-    found = DeletionPreview()
+    found = DeletionPreview(expired=selection.expired.count(), erases_records=selection.erases_records)
     deletable = _exclude_blocked(selection.backups, _backup_blockers(for_good), found)
     found.backups = deletable.count()
     stored = _stored_totals(deletable)
@@ -118,12 +124,15 @@ def delete_selection(
     Backups move to the trash, unless `for_good` is set or TRASH_DAYS is 0. Raise `Forbidden`.
     """
     require_role(by, Role.ADMIN)
+    if selection.erases_records:
+        reason = f"{expired_runs.ERASE_REASON} by {person_of(by).get_username()}."
     with transaction.atomic():
         ids = [] if selection.backups.query.is_empty() else _lock_ids(selection.backups)
         done = preview_deletion(replace(selection, backups=_backups_by_id(ids)), by=by, for_good=for_good)
         deletable = _deletable_ids(ids, for_good)
         _audit_backups(deletable, by, for_good)
         _delete_backups(deletable, by, for_good, reason)
+        _erase_expired(selection.expired, by)
         _delete_history(RestoreJob.objects.filter(pk__in=selection.restores.order_by().values("pk")), by)
         _delete_history(MigrationJob.objects.filter(pk__in=selection.migrations.order_by().values("pk")), by)
         if done.changes:
@@ -186,12 +195,12 @@ def _exclude_blocked(
 def _skip_queued(rows: QuerySet[QueuedJob], found: DeletionPreview) -> None:
     if count := rows.count():
         shown = rows.order_by("-created_at")[:MAX_NAMES]
-        names = [f"the {job.queue} of {payload_name(job.queue, job.payload)}" for job in shown]
+        names = [f"the {job.kind.label} of {display_name(job)}" for job in shown]
         found.skipped.append(Skipped("still queued; cancel the job first", count, names))
 
 
 def _describe_job(row: BackupJob | RestoreJob | MigrationJob) -> str:
-    what = f"the {row._meta.verbose_name} of {display_name(row)}, {row.created_at:%Y-%m-%d %H:%M} UTC"
+    what = f"the {row.kind.label} of {display_name(row)}, {row.created_at:%Y-%m-%d %H:%M} UTC"
     kept = getattr(row, "kept_name", None)
     return f"{what}, previous database {kept}" if kept else what
 
@@ -225,6 +234,14 @@ def _delete_backups(ids: Sequence[UUID], by: User, for_good: bool, reason: str) 
             deletion.mark_backups(batch)
 
 
+def _erase_expired(runs: QuerySet[BackupJob], by: User) -> None:
+    owners = list(runs.order_by().values_list("user_id").annotate(count=Count("id")))
+    if owners:
+        expired_runs.erase(runs)
+    for owner_id, count in owners:
+        record_event("delete", "expired runs", f"{count:,}", by=by, owner_id=owner_id)
+
+
 def _stored_totals(backups: QuerySet[BackupJob]) -> dict[str, Any]:
     copies = BackupCopy.objects.filter(backup__in=backups.order_by().values("pk"), state=CopyState.GOOD)
     return copies.aggregate(copies=Count("id"), bytes=Sum("size", default=0))
@@ -242,9 +259,8 @@ def _losing_last_full(deletable: QuerySet[BackupJob], *, but: Sequence[str]) -> 
 
 def _losing_last_good(deletable: QuerySet[BackupJob], names: Sequence[str], *only: Q) -> list[str]:
     """Return the databases among `names` that a bulk deletion would leave without a valid backup."""
-    stored = BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD)
     good = BackupJob.objects.filter(
-        Exists(stored), ~BASE_BACKUPS, *only, status=Status.COMPLETED, trashed_at=None
+        has_survivor(), ~BASE_BACKUPS, *only, status=Status.COMPLETED, trashed_at=None
     )
     owners = deletable.order_by().values("user_id").distinct()
     others = good.exclude(pk__in=deletable.order_by().values("pk"))

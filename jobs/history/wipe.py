@@ -20,7 +20,8 @@ from django.db.models import Count, Exists, Model, OuterRef, ProtectedError, Q, 
 from django.db.models.functions import Now
 
 from jobs.audit import record_event
-from jobs.catalog import deletion
+from jobs.catalog import deletion, expired_runs
+from jobs.catalog.expired_runs import ACCOUNT_DELETION_REASON
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.db.sql import delete_in_batches
@@ -37,7 +38,6 @@ from jobs.pitr.connection_changes import forget_owned, release
 from jobs.pitr.teardown import delete_stored
 from jobs.roles import Role, require_role
 
-WIPE_REASON = "All data of the account was wiped."  # Stored and matched in queries, so it must not change.
 REQUEST_SECONDS = 10.0  # Time spent deleting objects during the request.
 
 MAX_LEFTOVERS = 200
@@ -61,7 +61,7 @@ class LeftoverDatabase:
 
 
 @dataclass
-class WipePreview:
+class AccountDeletionPreview:
     """The numbers of rows that deleting all of a user's data (a wipe) affects.
 
     `copies` and `bytes` describe the stored copies. `locked` counts those that an object lock still protects.
@@ -112,7 +112,7 @@ def cancel_user_jobs(user: User) -> int:
     return cancelled
 
 
-def wipe_user(user: User) -> WipePreview:
+def delete_account_data(user: User) -> AccountDeletionPreview:
     """Delete all of a user's data, and return a summary of what was deleted.
 
     Raise `ServiceError` while one of the user's jobs, or a restore from one of their backups or uploads, is
@@ -120,8 +120,8 @@ def wipe_user(user: User) -> WipePreview:
     """
     require_role(user, Role.ADMIN)
     with transaction.atomic():
-        found = _wipe_rows(user)
-    copies = BackupCopy.objects.filter(backup__user=user, backup__trash_reason=WIPE_REASON)
+        found = _delete_rows(user)
+    copies = BackupCopy.objects.filter(backup__user=user, backup__trash_reason=ACCOUNT_DELETION_REASON)
     deletion.delete_marked(copies, seconds=REQUEST_SECONDS)
     for server in PitrServer.objects.filter(user=user):
         delete_stored(server, REQUEST_SECONDS)
@@ -145,13 +145,15 @@ def remaining_copies(user: User | None) -> QuerySet[BackupCopy]:
 
     If `user` is None, return those of all users.
     """
-    rows = BackupCopy.objects.filter(backup__trash_reason=WIPE_REASON, backup__trashed_at__isnull=False)
+    rows = BackupCopy.objects.filter(
+        backup__trash_reason=ACCOUNT_DELETION_REASON, backup__trashed_at__isnull=False
+    )
     return rows if user is None else rows.filter(backup__user=user)
 
 
-def _wipe_rows(user: User) -> WipePreview:
+def _delete_rows(user: User) -> AccountDeletionPreview:
     list(User.objects.select_for_update(no_key=True).filter(pk=user.pk).values_list("pk"))
-    found = preview_wipe(user)
+    found = preview_account_deletion(user)
     databases = Database.objects.filter(user=user)
     locked = list(databases.select_for_update())
     _require_no_jobs(user)
@@ -163,14 +165,16 @@ def _wipe_rows(user: User) -> WipePreview:
         jobs: QuerySet[Any] = model.objects.filter(user=user)
         delete_in_batches(TimelineLine.objects.filter(job_id__in=jobs.values("id")))
         delete_in_batches(jobs)
-    _wipe_backups(user)
+    _delete_backups(user)
+    expired_runs.erase(expired_runs.records().filter(user=user))
     delete_in_batches(QueuedJob.objects.filter(user=user).exclude(status__in=IN_QUEUE))
     delete_in_batches(UsageSample.objects.filter(user=user))
+    delete_in_batches(_related(Database, "skips").filter(user=user))
     NotificationTarget.objects.filter(user=user).delete()
     ApiToken.objects.filter(user=user).delete()
     delete_in_batches(IdempotencyKey.objects.filter(user=user))
     Upload.objects.filter(user=user).update(state=CopyState.DELETING, keep_until=Now(), name="wiped")
-    _wipe_storages(user)
+    _delete_storages(user)
     detail = found.as_detail() | _leftovers_detail(user, found)
     delete_in_batches(ActivityEvent.objects.filter(owner=user))
     record_event("wipe", "account", user.get_username(), by=user, **detail)
@@ -178,7 +182,7 @@ def _wipe_rows(user: User) -> WipePreview:
     return found
 
 
-def _leftovers_detail(user: User, found: WipePreview) -> dict[str, list[str]]:
+def _leftovers_detail(user: User, found: AccountDeletionPreview) -> dict[str, list[str]]:
     """Return the activity detail that lists the databases left on servers by this and earlier wipes.
 
     The activity entry of an earlier wipe is the only record of the databases that it left.
@@ -203,7 +207,7 @@ def _require_no_jobs(user: User) -> None:
         )
 
 
-def _wipe_backups(user: User) -> None:
+def _delete_backups(user: User) -> None:
     """Blank the details of the user's backups, trash them and mark their copies for deletion.
 
     The rows are not deleted here. Timeline entries remain, without their text. A sweep uses them to recognize
@@ -216,7 +220,9 @@ def _wipe_backups(user: User) -> None:
     emptied: dict[str, Any] = {"flags": {}, "log": "", "warnings": [], "pinned": False, "label": ""}
     emptied |= dict.fromkeys(["error", "manifest", "progress", "alarm", "alarm_holds", "schedule_id", "slot"])
     for batch in deletion.id_batches(ids):
-        BackupJob.objects.filter(id__in=batch).update(trashed_at=since, trash_reason=WIPE_REASON, **emptied)
+        BackupJob.objects.filter(id__in=batch).update(
+            trashed_at=since, trash_reason=ACCOUNT_DELETION_REASON, **emptied
+        )
         lines = TimelineLine.objects.filter(job_id__in=batch).exclude(detail="", worker=None)
         lines.update(detail="", worker=None)
         deletion.mark_backups(batch)
@@ -229,7 +235,7 @@ def _has_objects() -> Q:
     return Q(Exists(copies)) | Q(Exists(Upload.objects.filter(storage=OuterRef("pk")))) | Q(Exists(servers))
 
 
-def _wipe_storages(user: User) -> None:
+def _delete_storages(user: User) -> None:
     owned = Storage.objects.filter(user=user, origin=Origin.SAVED, wiped_at=None)
     for storage in owned.select_for_update(of=("self",)).annotate(in_use=_has_objects()):
         if is_used_by_others(storage, user):
@@ -241,7 +247,7 @@ def _wipe_storages(user: User) -> None:
             storage.delete()
 
 
-def preview_wipe(user: User) -> WipePreview:
+def preview_account_deletion(user: User) -> AccountDeletionPreview:
     """Return a summary of what deleting all of a user's data would delete now, without changing anything."""
     copies = BackupCopy.objects.filter(backup__user=user)
     stored = copies.filter(state__in=[CopyState.GOOD, CopyState.DELETING])
@@ -251,10 +257,10 @@ def preview_wipe(user: User) -> WipePreview:
     shared = {each.name for each in storages if is_used_by_others(each, user)}
     restores = RestoreJob.objects.filter(user=user).select_related("database__user")
     migrations = MigrationJob.objects.filter(user=user).select_related("target_database__user")
-    return WipePreview(
+    return AccountDeletionPreview(
         databases=Database.objects.filter(user=user).count(),
         schedules=_related(Database, "schedules").filter(database__user=user).count(),
-        backups=BackupJob.objects.filter(user=user).count(),
+        backups=BackupJob.with_expired.filter(user=user).count(),
         copies=totals["count"],
         bytes=totals["bytes"] or 0,
         locked=copies.filter(locked_until__gt=Now()).count(),

@@ -24,8 +24,8 @@ from pgbr.postgres.free_port import free_port
 from pgbr.postgres.os_user import Account, account_by_uid, grant_traversal, server_account
 from pgbr.postgres.server_tools import MIN_MAJOR
 
-SERVER_FOLDER = "server"
-LOCALE_FOLDER = "locales"
+SERVER_DIRECTORY = "server"
+LOCALE_DIRECTORY = "locales"
 SETTINGS = {
     "fsync": "off",
     "synchronous_commit": "off",
@@ -66,14 +66,14 @@ def run_server(
     """
     account = server_account()
     # This comes first, because it also lets the account reach the programs in PGBR_HOME.
-    server_folder = create_server_folder(folder, account)
+    server_directory = create_server_directory(folder, account)
     programs = temporary_server_programs(max(major, MIN_MAJOR), account, extensions)
-    locale_path = server_folder / LOCALE_FOLDER
+    locale_path = server_directory / LOCALE_DIRECTORY
     missing_locales = provide_locales(locales, locale_path)
     cluster = Cluster(
         programs.tools.bin,
-        server_folder / "data",
-        server_folder / "run",
+        server_directory / "data",
+        server_directory / "run",
         account=account,
         library_path=programs.tools.library_path,
         locale_path=locale_path if locale_path.exists() else None,
@@ -95,25 +95,25 @@ def stop_server(folder: Path) -> None:
 
     This works even if the server's programs have been removed.
     """
-    data = folder / SERVER_FOLDER / "data"
+    data = folder / SERVER_DIRECTORY / "data"
     if not data.is_dir():
         return
     account = account_by_uid(data.stat().st_uid) if os.geteuid() == 0 else None
-    run = Cluster(Path(), data, folder / SERVER_FOLDER / "run", account=account).run
+    run = Cluster(Path(), data, folder / SERVER_DIRECTORY / "run", account=account).run
     postmaster.terminate_server(data, run, account)
     if not run.is_relative_to(folder.resolve()):  # It is elsewhere if the path was too long for a socket.
         shutil.rmtree(run, ignore_errors=True)
 
 
-def create_server_folder(folder: Path, account: Account | None) -> Path:
+def create_server_directory(folder: Path, account: Account | None) -> Path:
     """Create the server's directory, and let its OS account traverse the parent directories."""
-    server_folder = folder / SERVER_FOLDER
-    server_folder.mkdir(mode=0o700)
+    server_directory = folder / SERVER_DIRECTORY
+    server_directory.mkdir(mode=0o700)
     if account is not None:
         for above in (folder.parent.parent, folder.parent, folder):
             grant_traversal(account, above)
-        os.chown(server_folder, account.uid, account.gid)
-    return server_folder
+        os.chown(server_directory, account.uid, account.gid)
+    return server_directory
 
 
 def accepts_connections(server: Conninfo) -> bool:

@@ -21,6 +21,7 @@ from django.conf import settings
 
 from jobs.host import drill_server
 from jobs.pgtools.connection.tunnel import tunnel_scope
+from jobs.util.threads import run_alongside
 
 LOCK_FILE = "lock"
 DRAFT_PREFIX = ".new-"
@@ -34,7 +35,7 @@ class DiskFull(OSError):
 
 
 @contextmanager
-def temporary_folder(name: str) -> Iterator[Path]:
+def make_temporary_directory(name: str) -> Iterator[Path]:
     """Yield a new private directory (mode 0700) in PGBR_HOME/scratch whose name starts with `name`.
 
     SSH tunnels that connections open with this directory are closed with it.
@@ -62,26 +63,22 @@ def guard_free_space(path: Path, kill: Callable[[], object]) -> Iterator[None]:
     Use this around a tool that writes without a size limit. The exception that results from killing it is
     raised as `DiskFull`.
     """
-    done, full = threading.Event(), threading.Event()
+    full = threading.Event()
 
-    def watch() -> None:
+    def watch(done: threading.Event) -> None:
         while not done.wait(POLL_SECONDS):
             if shutil.disk_usage(path).free < RESERVE_BYTES:
                 full.set()
                 kill()
                 return
 
-    thread = threading.Thread(target=watch, daemon=True)
-    thread.start()
-    try:
-        yield
-    except Exception as error:
-        if full.is_set():
-            raise DiskFull(errno.ENOSPC, os.strerror(errno.ENOSPC)) from error
-        raise
-    finally:
-        done.set()
-        thread.join()
+    with run_alongside(watch):
+        try:
+            yield
+        except Exception as error:
+            if full.is_set():
+                raise DiskFull(errno.ENOSPC, os.strerror(errno.ENOSPC)) from error
+            raise
 
 
 def sweep_orphans() -> int:

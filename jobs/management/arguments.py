@@ -10,51 +10,34 @@ import argparse
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
-from django.db.models import Q, QuerySet
 
-from jobs.databases.conninfo import conninfo_for
+from jobs.catalog.expired_runs import refuse_expired
+from jobs.catalog.latest import LATEST_PREFIX, choose_backup, newest_backup
+from jobs.history.listing import unstarted_jobs
 from jobs.management.base import PgbrCommand, Refused
 from jobs.management.ids import resolve_id
-from jobs.management.listing import unstarted_jobs
-from jobs.models import BackupJob, Database, PitrServer, Storage
-from jobs.models.history import BASE_BACKUPS, Status
-from jobs.models.scope_queries import explain_choice, preferred
-from jobs.models.storage import CopyState
+from jobs.models import BackupJob, PitrServer, Storage
+from jobs.orders.build import MAX_KEY_CHARS
 from jobs.pgtools.connection.user_input import read_connection
 from jobs.pgtools.options import AUTO, Field
 from jobs.pitr.recovery.latest import Moment, is_latest, resolve_time
 from jobs.pitr.recovery.times import format_time, lacks_date, parse_time
-from jobs.services import NotFound, find_database, visible_to
+from jobs.services import NotFound, visible_to
 from pgbr.invocation import command
 
-LATEST_PREFIX = "latest:"
 ANY_BACKUP_HELP = f"backup ID or prefix, or {LATEST_PREFIX}NAME for a database's newest backup of any scope"
 FULL_BACKUP_HELP = f"backup ID or prefix, or {LATEST_PREFIX}NAME for a database's newest full backup"
 
-MAX_KEY_FILE_CHARS = 100_000
-
 
 def backup_to_restore(user: User, reference: str) -> tuple[BackupJob, str]:
-    """Return the backup to restore and a note about its scope ("" if there is nothing to note).
-
-    `latest:NAME` is the newest full backup. Raises `Refused`, `NotFound`.
-    """
-    backup = find_backup(user, reference)
-    note = ""
-    if reference.startswith(LATEST_PREFIX):
-        candidates = _valid_backups(user, reference.removeprefix(LATEST_PREFIX)).filter(
-            user_id=backup.user_id
-        )
-        newest, backup = backup, preferred(candidates) or backup
-        note = explain_choice(backup, newest)
-    if not note and not backup.scope.is_complete:
-        note = f"Backup scope: {backup.scope.description}."
-    return backup, note
+    """Call `choose_backup` for a reference that may also be the prefix of an ID."""
+    return choose_backup(user, _checked_reference(reference), partial(find_backup, user))
 
 
 def find_backup(user: User, reference: str) -> BackupJob:
@@ -63,10 +46,7 @@ def find_backup(user: User, reference: str) -> BackupJob:
     Raise `Refused` or `NotFound`.
     """
     if reference.startswith(LATEST_PREFIX):
-        name = require_text(reference.removeprefix(LATEST_PREFIX), "The database name")
-        if newest := _valid_backups(user, name).first():
-            return newest
-        raise NotFound(f"There is no valid backup of a database named {name!r}.")
+        return newest_backup(user, _checked_reference(reference).removeprefix(LATEST_PREFIX))
     advice = (
         f"Find the ID with `{command('list_backups')}`, or use {LATEST_PREFIX}NAME for the newest backup of "
         "a database."
@@ -78,6 +58,7 @@ def find_backup(user: User, reference: str) -> BackupJob:
         raise Refused(
             f"Backup {backup_id} is still queued. Wait for it with `{command('wait_job')} {backup_id}`."
         )
+    refuse_expired(user, backup_id)
     raise NotFound(f"Backup {reference} was not found. `{command('list_backups')}` lists recent backups.")
 
 
@@ -88,18 +69,8 @@ def require_text(value: str, what: str) -> str:
     return value
 
 
-def _valid_backups(user: User, name: str) -> QuerySet[BackupJob]:
-    """Return the valid backups of the database called `name`, newest first.
-
-    Prefer the user's own database, and fall back to any that the user may see. The backups of a deleted
-    database are still found under its former name.
-    """
-    good = BackupJob.objects.filter(
-        ~BASE_BACKUPS, status=Status.COMPLETED, trashed_at=None, copies__state=CopyState.GOOD
-    ).order_by("-completed_at")
-    named = visible_to(user, good).filter(Q(database__name=name) | Q(database=None, database_name=name))
-    own = named.filter(user=user)
-    return own if own.exists() else named
+def _checked_reference(reference: str) -> str:
+    return require_text(reference, "The database name") if reference.startswith(LATEST_PREFIX) else reference
 
 
 def find_named_storage(user: User, name: str) -> Storage:
@@ -117,17 +88,6 @@ def find_named_storage(user: User, name: str) -> Storage:
             f"Several users have a storage named {name!r}. Specify the owner with --user or --team."
         )
     return owned[0] if owned else found[0]
-
-
-def default_source_database(name: str, server: PitrServer, into: Database, user: User) -> str:
-    """Return the name on the server of the database to recover, if the user gave only `name`.
-
-    This is the registered database `name`. The fallback is the one that connects to the server.
-    """
-    try:
-        return conninfo_for(find_database(user, name)).dbname
-    except NotFound:
-        return conninfo_for(server.database or into).dbname
 
 
 def read_url(caller: PgbrCommand, value: str, option: str) -> str:
@@ -191,10 +151,10 @@ def read_moment(server: PitrServer, text: str, notify: Callable[[str], object]) 
 def read_keys(path: str) -> str:
     """Return the text of a key file, or of stdin if `path` is "-". Raise `Refused` if unreadable."""
     if path == "-":
-        return sys.stdin.read(MAX_KEY_FILE_CHARS)
+        return sys.stdin.read(MAX_KEY_CHARS)
     try:
         with Path(path).open() as file:
-            return file.read(MAX_KEY_FILE_CHARS)
+            return file.read(MAX_KEY_CHARS)
     except (OSError, ValueError) as error:
         raise Refused(f"{path} cannot be read: {getattr(error, 'strerror', None) or error}") from error
 

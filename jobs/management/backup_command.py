@@ -8,15 +8,16 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
-from jobs.management.arguments import ANY_BACKUP_HELP, LATEST_PREFIX, find_backup
-from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
-from jobs.management.listing import backup_as_dict
+from jobs.catalog.latest import LATEST_PREFIX
+from jobs.history.listing import backup_as_dict
+from jobs.management.arguments import ANY_BACKUP_HELP, find_backup
+from jobs.management.base import Refused, UserCommand
 from jobs.management.text import format_time, printable
 from jobs.models import BackupJob
 from pgbr.invocation import command
 
 
-class BackupCommand(PgbrCommand):
+class BackupCommand(UserCommand):
     """A command that changes one backup and prints its new state."""
 
     accepts_latest = True
@@ -24,12 +25,11 @@ class BackupCommand(PgbrCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         described = ANY_BACKUP_HELP if self.accepts_latest else "backup ID or a unique prefix"
         parser.add_argument("backup", metavar="BACKUP_ID", help=described)
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def find(self, options: Mapping[str, Any]) -> tuple[User, BackupJob]:
         """Return the acting user and the backup that the arguments name."""
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         if options["backup"].startswith(LATEST_PREFIX) and not self.accepts_latest:
             raise Refused(
                 f"This command needs a backup ID, because {LATEST_PREFIX}NAME would mean another backup each "

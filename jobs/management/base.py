@@ -12,7 +12,7 @@ import math
 import os
 import shlex
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 from uuid import UUID
 
@@ -20,24 +20,22 @@ from django.contrib.auth.models import User
 from django.core.management.base import BaseCommand, CommandError, CommandParser, SystemCheckError
 from django.db.utils import InternalError, OperationalError, ProgrammingError
 
-from jobs import teams
 from jobs.checks import CONFIGURATION
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import NOT_MIGRATED
 from jobs.drill.summary import describe_comparison
 from jobs.health.problems import live_workers
-from jobs.management import listing
-from jobs.management.listing import JobView
+from jobs.history import listing
+from jobs.history.listing import JobView
 from jobs.management.progress_display import WaitTimedOut, follow_job
+from jobs.management.results import format_result, no_worker_message
 from jobs.management.text import format_json, printable
 from jobs.migrate.transfer import recorded_method
 from jobs.models import MigrationJob, RestoreJob
-from jobs.models.history import DRILL
-from jobs.models.team import ACCOUNT_PREFIX
 from jobs.pgtools.errors import PgToolsError
-from jobs.roles import people
-from jobs.services import NotFound, ServiceError
+from jobs.services import ServiceError
 from jobs.storage.base import StoreError
+from jobs.teams import acting_user as acting_user
 from pgbr.invocation import command
 
 EXIT_REFUSED = 2
@@ -73,8 +71,15 @@ class PgbrCommand(BaseCommand):
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             raise SystemExit(EXIT_PIPE_CLOSED) from None
 
+    def acting_user(self, options: Mapping[str, Any]) -> User:
+        return acting_user(options["user"], options.get("team"))
+
     def print_line(self, line: str) -> None:
         self.stdout.write(line)
+
+    def print_lines(self, lines: Iterable[str]) -> None:
+        for line in lines:
+            self.print_line(line)
 
     def print_notice(self, line: str) -> None:
         """Print a message for the user on stderr, so that it never mixes with JSON output."""
@@ -98,12 +103,19 @@ class PgbrCommand(BaseCommand):
             raise Refused(f"The input did not match {name}. Nothing was changed.")
 
 
-class JobCommand(PgbrCommand):
-    """A command that acts on a job and can wait for it to finish."""
+class UserCommand(PgbrCommand):
+    """A command that acts as a user and can print JSON."""
 
     def add_arguments(self, parser: CommandParser) -> None:
         add_user_option(parser)
         add_json_option(parser)
+
+
+class JobCommand(UserCommand):
+    """A command that acts on a job and can wait for it to finish."""
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        super().add_arguments(parser)
         parser.add_argument("--wait", action="store_true", help="wait for the job and print its result")
         add_timeout_option(parser)
 
@@ -139,7 +151,7 @@ class JobCommand(PgbrCommand):
             raise SystemExit(EXIT_INTERRUPTED) from None
 
     def format_result(self, view: JobView) -> str:
-        return view.format_result() + format_details(view)
+        return format_result(view) + format_details(view)
 
     def report(self, view: JobView, options: Mapping[str, Any]) -> None:
         """Print the job as JSON (--json), or its result (--wait), or a warning if its queue has no worker.
@@ -151,7 +163,7 @@ class JobCommand(PgbrCommand):
         elif options["wait"]:
             self.print_line(self.format_result(view))
         elif not live_workers(view.queue).exists():
-            self.print_notice(listing.no_worker_message(view.queue))
+            self.print_notice(no_worker_message(view.queue))
         if view.ended and view.status != "completed":
             raise SystemExit(1)
 
@@ -167,7 +179,7 @@ def format_details(view: JobView) -> str:
         migration = MigrationJob.objects.filter(id=view.id).first()
         if migration and (method := recorded_method(migration)):
             return f"\n  method  {printable(method)}"
-    elif view.subject.kind == DRILL:
+    elif view.queue == RestoreJob.queue and view.proof:
         drill = RestoreJob.objects.filter(id=view.id).first()
         if drill and (compared := describe_comparison(drill)):
             return f"\n  compared: {compared}"
@@ -207,26 +219,6 @@ def add_json_option(parser: CommandParser) -> None:
 
 def add_yes_option(parser: CommandParser) -> None:
     parser.add_argument("--yes", action="store_true", help="confirm destructive actions without a prompt")
-
-
-def acting_user(name: str | None, team: str | None = None) -> User:
-    """Return the user on whose behalf a command runs: the one called `name`, or the first superuser.
-
-    That is the oldest active one, so that adding another does not change what scripts do. With `team`, return
-    that team's account with the user's role in it. Raise `NotFound`, `Forbidden` or `Refused`.
-    """
-    if team is not None:  # An empty name, as from an unset variable, must not widen the command's reach.
-        person = acting_user(name)
-        return teams.acting_in(person, teams.find(team, by=person))
-    if name:
-        found = people().filter(username=name).first()
-        if found is None:
-            hint = " To act in a team, use --team." if name.startswith(ACCOUNT_PREFIX) else ""
-            raise NotFound(f"There is no user named {name!r}.{hint}")
-        return found
-    if first := User.objects.filter(is_superuser=True, is_active=True).order_by("pk").first():
-        return first
-    raise Refused(f"There is no superuser yet. Create one with `{command('login_link')}`, or pass --user.")
 
 
 def _metadata_db_error(error: Exception) -> Refused:

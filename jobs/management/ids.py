@@ -10,11 +10,13 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db.models import QuerySet
 
+from jobs.catalog import expired_runs
+from jobs.history import listing
 from jobs.history.feed.filters import id_prefix_range
-from jobs.management import listing
 from jobs.management.base import Refused
 from jobs.management.text import format_time
 from jobs.models import QueuedJob
+from jobs.models.base import Queue
 from jobs.models.history import HISTORY
 from jobs.models.queue import IN_QUEUE
 from jobs.services import NotFound, visible_to
@@ -68,9 +70,13 @@ def _ids_between(user: User, bounds: tuple[UUID, UUID], queues: Collection[str])
     for rows in tables:
         matches = visible_to(user, rows.filter(id__range=bounds)).order_by("id")
         found.update(matches.values_list("id", flat=True)[: MAX_CANDIDATES + 1])
+    # Years of expired runs must not make the prefix of a restorable backup ambiguous.
+    if Queue.BACKUP in queues and (len(queues) > 1 or not found):
+        expired = visible_to(user, expired_runs.records().filter(id__range=bounds)).order_by("id")
+        found.update(expired.values_list("id", flat=True)[: MAX_CANDIDATES + 1])
     return sorted(found)
 
 
 def _describe(user: User, job_id: UUID) -> str:
     view = listing.find_job(user, job_id)
-    return f"{job_id} ({view.subject.kind} of {view.subject.name}, {format_time(view.created_at)})"
+    return f"{job_id} ({view.subject.kind.label} of {view.subject.name}, {format_time(view.created_at)})"

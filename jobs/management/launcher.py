@@ -7,6 +7,7 @@ Django, which would occupy 50 MB for as long as pgbr runs.
 from __future__ import annotations
 
 import ipaddress
+import logging
 import os
 import signal
 import socket
@@ -22,6 +23,7 @@ from urllib.parse import urlsplit
 from jobs.pgtools.programs.process import die_with_parent_prefix
 from pgbr.embedded import server
 from pgbr.invocation import SUPERVISE, child_argv, command
+from pgbr.logs import notice
 from pgbr.postgres.os_user import LocalServerError
 
 DEFAULT_ADDRESS = ("127.0.0.1", 8000)
@@ -99,7 +101,7 @@ class ChildProcesses:
                 next_check = time.monotonic() + CHECK_SECONDS
             if self._exited() and not self._stopping:
                 failed = True
-                print(f"The {self._exited()[0]} exited unexpectedly. Stopping.", file=sys.stderr, flush=True)
+                notice(f"The {self._exited()[0]} exited unexpectedly. Stopping.", logging.ERROR)
                 self._stop()
             time.sleep(POLL_SECONDS)
         return 1 if failed or not self._stopping else 0
@@ -139,11 +141,11 @@ def restart_if_crashed(home: Path) -> None:
     """Restart the embedded server if it crashed. Leave it stopped if it was stopped on purpose."""
     if not server.has_crashed(home):
         return
-    print("The embedded database crashed. Restarting it.", file=sys.stderr, flush=True)
+    notice("The embedded database crashed. Restarting it.", logging.ERROR)
     try:
         server.ensure(home)
     except LocalServerError as error:
-        print(f"{error} Retrying shortly.", file=sys.stderr, flush=True)
+        notice(f"{error} Retrying shortly.", logging.ERROR)
 
 
 def _print_welcome(base_url: str) -> None:

@@ -15,8 +15,9 @@ from django.db import connection
 from django.db.utils import InterfaceError, OperationalError
 
 from jobs.health.problems import live_workers
-from jobs.management import listing
-from jobs.management.listing import JobView
+from jobs.history import listing
+from jobs.history.listing import JobView
+from jobs.management.results import no_worker_message
 from jobs.management.text import format_seconds, format_size, printable
 from jobs.processors.progress_state import blocked_message
 
@@ -55,7 +56,7 @@ def follow_job(
                 return view
             else:
                 if had_worker and not has_worker:
-                    display.notice(listing.no_worker_message(view.queue))
+                    display.notice(no_worker_message(view.queue))
                 had_worker = has_worker
                 blocker = _report_lock_wait(display, view, blocker)
                 display.progress(view)

@@ -40,12 +40,10 @@ def confirm_host_key(caller: PgbrCommand, address: str) -> str:
     return preferred.fingerprint
 
 
-def print_generated_key(caller: PgbrCommand, database: Database) -> None:
+def print_generated_key(caller: PgbrCommand, address: str, key_line: str) -> None:
     test = command("doctor")
-    caller.print_line(
-        f"Add this line to ~/.ssh/authorized_keys of {database.ssh}, then test it with `{test}`:"
-    )
-    caller.print_line(tunnel_key_line(database))
+    caller.print_line(f"Add this line to ~/.ssh/authorized_keys of {address}, then test it with `{test}`:")
+    caller.print_line(key_line)
 
 
 @contextmanager

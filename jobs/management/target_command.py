@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Mapping, Sequence
+from typing import Any
+from uuid import UUID
 
+from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
+from jobs.crypto.age import parse_private_keys
+from jobs.history.listing import JobView
 from jobs.management import text
-from jobs.management.arguments import add_options, given_options
-from jobs.management.base import JobCommand, Refused, add_yes_option, format_details
-from jobs.management.listing import JobView
-from jobs.migrate.enqueue import MigrationOrder
+from jobs.management.arguments import add_options, given_options, read_keys
+from jobs.management.base import JobCommand, add_yes_option, format_details
+from jobs.management.results import format_result
+from jobs.orders.approval import NotConfirmed, Order, check_order
+from jobs.orders.build import Choices, read_choices
 from jobs.pgtools.options import Field
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.pgtools.restore.options import DESTRUCTIVE_MODES, MODES, PRESET_LABELS, PRESETS, RESTORE_FIELDS
-from jobs.restore.check import CheckResult
-from jobs.restore.enqueue import RestoreOrder, implied_mode, preset_flags
-from jobs.util.text import pluralize
-
-if TYPE_CHECKING:
-    from jobs.pitr.recovery.enqueue import RecoveryOrder
-
-Order = TypeVar("Order", RestoreOrder, MigrationOrder, "RecoveryOrder")
+from jobs.pgtools.restore.options import MODES, PRESET_LABELS, PRESETS, RESTORE_FIELDS
 
 GROUP_TITLES = {
     "common": "common restore options",
@@ -62,38 +58,36 @@ class TargetCommand(JobCommand):
         super().add_arguments(parser)
         add_options(parser, self.restore_fields, RestoreFlags, GROUP_TITLES)
 
-    def mode(self, options: Mapping[str, Any]) -> str:
-        """Return the restore mode that the options imply, or "" to let the preflight check suggest one."""
-        return implied_mode(options["mode"], options["as_name"])
+    def choices(self, options: Mapping[str, Any]) -> Choices:
+        """Return the validated target, restore options and keys. No server is contacted."""
+        keys = parse_private_keys(read_keys(options["key_file"])) if options.get("key_file") else ()
+        given = given_options(RESTORE_FIELDS, options)
+        return read_choices(options["as_name"], options["mode"], given, preset=options["preset"], keys=keys)
 
-    def flags(self, options: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the validated restore flags from the command's preset and options, as a dict.
+    def submit(self, order: Order, user: User, options: Mapping[str, Any]) -> tuple[UUID, str]:
+        """Check and enqueue the order. Return the job's id and a phrase such as "into shop (new) queued: ID".
 
-        Raise `InvalidFlags` before any server is contacted or file stored.
+        Ask for confirmation if the mode can destroy data. With --check, print the findings and exit.
         """
-        return preset_flags(options["preset"], given_options(RESTORE_FIELDS, options), self.mode(options))
-
-    def check_and_confirm(
-        self, order: Order, run_check: Callable[[Order], CheckResult], options: Mapping[str, Any]
-    ) -> Order:
-        """Run the preflight check, and return the request with its mode set, ready to enqueue.
-
-        Ask for confirmation if the mode can destroy data. With --check, print the findings and exit. Raise
-        `Refused` with every blocker and its remedy.
-        """
-        check = run_check(order)
-        order = order if order.mode else replace(order, mode=check.suggested_mode)
+        checked = check_order(order, by=user)
+        result, mode, name = checked.result, checked.order.mode, order.target_name
         if options["check"]:
-            self._show(order, check, as_json=options["json"])
-            raise SystemExit(1 if check.stops else 0)
-        if check.stops:
-            raise Refused(check.refusal)
-        self._printed_warnings = check.warnings
+            if options["json"]:
+                self.print_json(result.as_dict(mode, name))
+            else:
+                self.print_line(text.printable(f"{mode or 'no mode'}: {checked.target}"))
+                for finding in result.findings:
+                    self.print_line(f"  {finding.level:<5} {text.printable(finding.text)}")
+            raise SystemExit(1 if result.stops else 0)
+        self._printed_warnings = [] if result.stops else result.warnings
         for warning in self._printed_warnings:
             self.print_notice(f"warning: {text.printable(warning)}")
-        if order.mode in DESTRUCTIVE_MODES:
-            self.confirm(options, describe_consequence(order, check), order.target_name)
-        return order
+        try:
+            checked.approve(None)
+        except NotConfirmed as consequence:
+            self.confirm(options, str(consequence), name)
+        job_id = checked.enqueue(name)
+        return job_id, f"into {name} ({mode}) queued: {job_id}"
 
     def format_result(self, view: JobView) -> str:
         """Describe the job's result without the pre-flight warnings that this command already printed.
@@ -102,24 +96,4 @@ class TargetCommand(JobCommand):
         """
         printed = {warning.replace(".", "") for warning in self._printed_warnings}
         warnings = [one for one in view.warnings if one.replace(".", "") not in printed]
-        return view.format_result(warnings) + format_details(view)
-
-    def _show(self, order: Order, check: CheckResult, *, as_json: bool) -> None:
-        if as_json:
-            self.print_json(check.as_dict(order.mode, order.target_name))
-            return
-        self.print_line(text.printable(f"{order.mode or 'no mode'}: {_format_target(order, check)}"))
-        for finding in check.findings:
-            self.print_line(f"  {finding.level:<5} {text.printable(finding.text)}")
-
-
-def describe_consequence(order: RestoreOrder | MigrationOrder | RecoveryOrder, check: CheckResult) -> str:
-    """Return a clause that says what a destructive mode will do to the target."""
-    return f"{_format_target(order, check)} will be {DESTRUCTIVE_MODES[order.mode]}"
-
-
-def _format_target(order: RestoreOrder | MigrationOrder | RecoveryOrder, check: CheckResult) -> str:
-    target, facts = f"{order.target_name} at {check.host}", check.facts
-    if facts is None or not facts.exists:
-        return target
-    return f"{target} ({text.format_size(facts.size_bytes)}, {pluralize(facts.tables, 'table')})"
+        return format_result(view, warnings) + format_details(view)

@@ -19,7 +19,7 @@ from jobs.migrate.processor import migration_dump_flags, migration_spec
 from jobs.migrate.same_database import is_source_database
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.processors.lock_watch import WatchedServer, watch_locks
-from jobs.processors.request_limits import CONNECT_SECONDS, interactive_call, scratch_folder
+from jobs.processors.request_limits import CONNECT_SECONDS, interactive_call, work_directory
 from jobs.restore.check import APPLICATION_NAME, CheckResult, add_queue_warning, check_target, open_sessions
 from jobs.restore.inventories import migration_inventory
 from jobs.restore.preflight.finding import Finding
@@ -39,13 +39,13 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
     restore_flags = RestoreFlags.from_dict(order.restore_flags)
     source_conninfo, target = (endpoint.with_connect_timeout(CONNECT_SECONDS) for endpoint in endpoints)
     with interactive_call(by, "The pre-flight check") as control, ExitStack() as stack:
-        folder = stack.enter_context(scratch_folder("check"))
+        folder = stack.enter_context(work_directory("check"))
         # Inspecting the source terminates sessions with this application name. A unique name protects other
         # users' checks.
         name = f"{APPLICATION_NAME} {uuid.uuid4().hex[:8]}"
         # The source and the target overwrite each other's password file in `folder`.
-        (watch_folder := folder / "locks").mkdir()
-        stack.enter_context(watch_locks(None, control, name, WatchedServer(source_conninfo, watch_folder)))
+        (watch_directory := folder / "locks").mkdir()
+        stack.enter_context(watch_locks(None, control, name, WatchedServer(source_conninfo, watch_directory)))
         with dump_side_errors():
             source = inspect_source(
                 source_conninfo, dump_flags, folder, name, control, read=run_and_disconnect

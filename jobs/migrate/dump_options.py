@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import re
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from jobs.pgtools.dump.options import BY_NAME
 from jobs.pgtools.errors import InvalidFlags, PgToolsError
+from jobs.util.references import Reference, render
 
 DUMP_PREFIX = "dump-"
 # A migration's dump is not stored, so offer only the options that control what is dumped and how it is read,
@@ -20,18 +21,23 @@ DUMP_OPTIONS = tuple(
         "no_subscriptions", "no_unlogged_table_data", "enable_row_security", "quote_all_identifiers",
     )
 )  # fmt: skip
-_PREFIXED = {field.flag: f"--{DUMP_PREFIX}{field.option}" for field in DUMP_OPTIONS} | {
-    f"--no-{field.option}": f"--no-{DUMP_PREFIX}{field.option}"
+PREFIXED = {field.option: f"{DUMP_PREFIX}{field.option}" for field in DUMP_OPTIONS} | {
+    f"no-{field.option}": f"no-{DUMP_PREFIX}{field.option}"
     for field in DUMP_OPTIONS
     if field.kind == "either"
 }
-_FLAGS = re.compile(r"`--[^`\n]{1,200}`")
-_FLAG = re.compile(r"--[a-z-]+")
 
 
 def prefix_dump_flags(message: str) -> str:
-    """Rewrite a message about a dump for a migration: `--table` becomes `--dump-table`."""
-    return _FLAGS.sub(lambda span: _FLAG.sub(lambda flag: _PREFIXED.get(flag[0], flag[0]), span[0]), message)
+    """Render a message about a dump for a migration: `--table` becomes `--dump-table`."""
+    return render(message, _prefixed)
+
+
+def _prefixed(reference: Reference) -> str | None:
+    if reference.words or not any(name in PREFIXED for name, _ in reference.options):
+        return None
+    words = (word for name, value in reference.options for word in (f"--{PREFIXED.get(name, name)}", value))
+    return f"`{shlex.join(filter(None, words))}`"
 
 
 @contextmanager

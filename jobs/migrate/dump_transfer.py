@@ -25,7 +25,7 @@ from jobs.pgtools.archive.contents import Contents, inspect_dump
 from jobs.pgtools.archive.toc import parse_toc
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.progress import DumpProgress
-from jobs.pgtools.errors import DamagedArchive, PgToolsError, ToolFailed
+from jobs.pgtools.errors import CorruptArchive, PgToolsError, ToolFailed
 from jobs.pgtools.programs import binaries
 from jobs.pgtools.programs.process import ToolProcess, spawn
 from jobs.pgtools.programs.toolset import Toolset
@@ -39,6 +39,7 @@ from jobs.restore.target.destination import Destination
 from jobs.restore.target.session_defaults import format_options, with_options
 from jobs.restore.target.sessions import Session
 from jobs.restore.text_formats import DOLLARS, MONETARY
+from jobs.util.threads import run_alongside
 
 WATCH_SECONDS = 0.5
 RETRY_SECONDS = 0.5  # for the server to notice that connections have closed
@@ -179,7 +180,7 @@ class DumpPipe:
             head = _ReplayableStream(_read_stdout(child))
             try:
                 self._read_toc(head.read)
-            except DamagedArchive:
+            except CorruptArchive:
                 if head.at_eof:
                     self.wait_for_exit(child)  # Raise pg_dump's own error, which gives the cause.
                 raise
@@ -207,26 +208,21 @@ class DumpPipe:
     @contextmanager
     def _abort_load_on_failure(self, child: ToolProcess) -> Iterator[None]:
         """Abort the load if pg_dump fails, even while the load is still processing earlier data."""
-        done = threading.Event()
 
-        def watch() -> None:
+        def watch(done: threading.Event) -> None:
             while not done.wait(WATCH_SECONDS):
                 if child.returncode is not None:
                     if child.returncode != 0:
                         self._loader.abort()
                     return
 
-        thread = threading.Thread(target=watch, daemon=True)
-        thread.start()
-        try:
-            yield
-        except (PgToolsError, JobFailed, psycopg.Error):
-            if child.returncode:
-                self.wait_for_exit(child)  # pg_dump failed first, so its error gives the cause.
-            raise
-        finally:
-            done.set()
-            thread.join()
+        with run_alongside(watch):
+            try:
+                yield
+            except (PgToolsError, JobFailed, psycopg.Error):
+                if child.returncode:
+                    self.wait_for_exit(child)  # pg_dump failed first, so its error gives the cause.
+                raise
 
     @contextmanager
     def _dump_rows(

@@ -13,7 +13,6 @@ from jobs.backup import concurrency_limit
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.databases.source import inspect_source
-from jobs.host import scratch
 from jobs.migrate.dump_options import dump_side_errors, prefix_dump_flags
 from jobs.migrate.dump_transfer import DumpPipe, choose_toolset
 from jobs.migrate.same_database import require_distinct_target
@@ -26,7 +25,7 @@ from jobs.pgtools.dump.scope import scope_of
 from jobs.pgtools.errors import InvalidFlags, PgToolsError
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.option_checks import mode_problems
-from jobs.processors.base import JobFailed, Outcome
+from jobs.processors.base import JobFailed, Outcome, job_directory
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
 from jobs.processors.lock_watch import WatchedServer, watch_locks
@@ -75,8 +74,7 @@ class MigrationProcessor:
         secrets = (*request.source.secrets, *request.target.secrets)
         with ExitStack() as stack:
             stack.enter_context(as_job_failure(control, secrets))
-            folder = stack.enter_context(scratch.temporary_folder(f"{job.queue}-{job.id.hex[:8]}"))
-            scratch.sweep_orphans()
+            folder = stack.enter_context(job_directory(job))
             # Each side writes its password file and certificates to its own directory.
             target_dir, source_dir = folder / "target", folder / "source"
             for side in (target_dir, source_dir):

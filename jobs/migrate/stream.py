@@ -11,7 +11,7 @@ from jobs.migrate.dump_transfer import DumpPipe
 from jobs.pgtools.archive import limits
 from jobs.pgtools.archive.reader import ArchiveReader
 from jobs.pgtools.archive.toc import Toc, read_toc
-from jobs.pgtools.errors import DamagedArchive
+from jobs.pgtools.errors import CorruptArchive
 from jobs.pgtools.programs.process import PIPE_BYTES, ToolProcess
 from jobs.restore.loader import READ_BYTES
 
@@ -41,7 +41,7 @@ class Stream:
         reader = ArchiveReader(self._read)
         try:
             toc = read_toc(reader)
-        except DamagedArchive:
+        except CorruptArchive:
             if self._at_eof:
                 self.pipe.wait_for_exit(self.dump)  # Raise pg_dump's own error, which gives the cause.
             raise

@@ -6,13 +6,14 @@ own copy of names and flags, so they outlive the database they refer to (the for
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, ClassVar
 
 from django.contrib.postgres.fields import ArrayField
 from django.db import models
 from django.db.models import F, Q
 from django.utils import timezone
 
+from jobs.kinds import JobKind, find_kind
 from jobs.models.base import Owned, Queue, one_of
 from jobs.models.database import Database
 from jobs.pgtools.dump.scope import PHYSICAL, Scope, scope_of
@@ -28,6 +29,7 @@ class Status(models.TextChoices):
 
 DRILL = "drill"  # the mode of a restore that only tests a backup
 BASE_BACKUPS = Q(flags__has_key=PHYSICAL)
+UNEXPIRED = Q(expired_at=None)
 
 
 class Proof(models.TextChoices):
@@ -91,6 +93,11 @@ class HistoryRow(Owned):
     def __str__(self) -> str:
         return str(self.id)
 
+    @property
+    def kind(self) -> JobKind:
+        pitr = getattr(self, "is_base_backup", False) or getattr(self, "recovery", None) is not None
+        return find_kind(self.queue, getattr(self, "mode", ""), pitr)
+
 
 class WritingRow(HistoryRow):
     """Fields shared by restores and migrations, which both write to a target database."""
@@ -132,6 +139,13 @@ class WritingRow(HistoryRow):
         return self.mode == "existing"
 
 
+class UnexpiredManager(models.Manager["BackupJob"]):
+    """Hides the expired runs (see `jobs.catalog.expired_runs`). Joins and raw SQL still see them."""
+
+    def get_queryset(self) -> models.QuerySet[BackupJob]:
+        return super().get_queryset().filter(UNEXPIRED)
+
+
 class BackupJob(HistoryRow):
     queue = Queue.BACKUP
 
@@ -160,6 +174,16 @@ class BackupJob(HistoryRow):
     expires_at = models.DateTimeField(null=True, help_text="When it moves to the trash, unless pinned.")
     trashed_at = models.DateTimeField(null=True, help_text="When the backup was moved to the trash.")
     trash_reason = models.TextField(default="", blank=True)
+    expired_at = models.DateTimeField(
+        null=True, help_text="When the run was reduced to its record, because nothing of it is stored."
+    )
+    was_offsite = models.BooleanField(
+        default=False, db_default=False, help_text="A copy that has since been deleted was off-site."
+    )
+    transient = models.BooleanField(
+        default=False, db_default=False, help_text="It failed for a reason that is likely to pass."
+    )
+    rerun_at = models.DateTimeField(null=True, help_text="When its schedule runs the failed backup again.")
     alarm = ArrayField(
         models.TextField(), null=True, help_text="Anomalies compared with earlier backups, one sentence each."
     )
@@ -171,6 +195,9 @@ class BackupJob(HistoryRow):
     proof = models.CharField("drill result", max_length=20, choices=Proof.choices, null=True)
     proof_at = models.DateTimeField(null=True)
     restore_seconds = models.FloatField(null=True, help_text="The restore time in the last drill.")
+
+    objects = UnexpiredManager()
+    with_expired: ClassVar[models.Manager[BackupJob]] = models.Manager()
 
     class Meta:
         db_table = "backup_jobs"
@@ -194,6 +221,12 @@ class BackupJob(HistoryRow):
                 condition=Q(expires_at__isnull=False, trashed_at=None),
                 name="backup_jobs_expiring",
             ),
+            # After some years nearly all rows are expired runs, which most queries must not have to skip.
+            models.Index(fields=["-created_at"], condition=UNEXPIRED, name="backup_jobs_live"),
+            models.Index(fields=["user", "-created_at"], condition=UNEXPIRED, name="backup_jobs_live_user"),
+            models.Index(
+                fields=["database", "-completed_at"], condition=UNEXPIRED, name="backup_jobs_live_database"
+            ),
             # Include the columns that the Overview counts, because it reads thousands of rows scattered
             # across the table.
             models.Index(
@@ -213,8 +246,13 @@ class BackupJob(HistoryRow):
             models.Index(
                 F("schedule_id"),
                 F("completed_at").desc(),
-                condition=Q(schedule_id__isnull=False, completed_at__isnull=False),
-                name="backup_jobs_schedule_ended",
+                condition=UNEXPIRED & Q(schedule_id__isnull=False, completed_at__isnull=False),
+                name="backup_jobs_live_ended",
+            ),
+            models.Index(
+                fields=["schedule_id", "-created_at"],
+                condition=UNEXPIRED & Q(schedule_id__isnull=False),
+                name="backup_jobs_live_schedule",
             ),
             models.Index(
                 fields=["trashed_at"], condition=Q(trashed_at__isnull=False), name="backup_jobs_trash"
@@ -272,6 +310,7 @@ class RestoreJob(WritingRow):
         null=True,
         help_text="The drill result, if there is one.",
     )
+    restore_seconds = models.FloatField(null=True, help_text="How long a drill took to restore the data.")
 
     class Meta:
         db_table = "restore_jobs"
@@ -288,6 +327,11 @@ class RestoreJob(WritingRow):
     @property
     def is_drill(self) -> bool:
         return self.mode == DRILL
+
+    @property
+    def stored_backup(self) -> BackupJob | None:
+        """The backup that was restored, unless it has expired or was deleted since."""
+        return self.backup if self.backup and self.backup.expired_at is None else None
 
 
 class MigrationJob(WritingRow):

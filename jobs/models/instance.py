@@ -18,6 +18,9 @@ class Instance(models.Model):
     notified_until = models.DateTimeField(
         null=True, help_text="Jobs that ended before this time have been checked for notifications."
     )
+    history_since = models.DateTimeField(
+        null=True, help_text="Before this time, retention deleted the records of backups with their files."
+    )
 
     class Meta:
         db_table = "instance"

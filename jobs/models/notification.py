@@ -116,7 +116,7 @@ class LastingTrouble(UuidModel):
     """
 
     subject = models.CharField(max_length=200, unique=True)
-    # `jobs.notifications.problems.Problem` as JSON, kept for the notification that the problem is resolved.
+    # `jobs.notifications.problems.Alert` as JSON, kept for the notification that the problem is resolved.
     said = models.JSONField()
     began_at = models.DateTimeField()
     steady_since = models.DateTimeField()

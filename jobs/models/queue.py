@@ -9,6 +9,7 @@ from django.db import models
 from django.db.models import F, Q
 from django.db.models.functions import Now
 
+from jobs.kinds import JobKind, kind_of_payload
 from jobs.models.base import Owned, Queue, one_of
 
 
@@ -101,6 +102,10 @@ class QueuedJob(Owned):
 
     def __str__(self) -> str:
         return f"{self.queue} {self.id}"
+
+    @property
+    def kind(self) -> JobKind:
+        return kind_of_payload(self.queue, self.payload)
 
     @property
     def is_blocked(self) -> bool:

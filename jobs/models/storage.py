@@ -99,6 +99,17 @@ class Storage(UuidModel, Configurable):
         editable=False,
         help_text="When the owner deleted all account data. The row is deleted with its last file.",
     )
+    lost_at = models.DateTimeField(
+        null=True, blank=True, editable=False, help_text="When the storage was declared lost."
+    )
+    seen_at = models.DateTimeField(
+        null=True, blank=True, editable=False, help_text="When a worker last ran on the storage's host."
+    )
+    marker = models.TextField(
+        default="", db_default="", editable=False, help_text="The ID in its marker file, and the directory."
+    )
+    # The last measurement of a local directory's disk (`jobs.catalog.disk_space`), as JSON.
+    space = models.JSONField(null=True, blank=True, editable=False)
     # The result of the last connection test. "put", "get", "list" and "delete" each map to null or an error.
     test_result = models.JSONField(null=True, blank=True, editable=False)
     tested_at = models.DateTimeField(null=True, blank=True, editable=False)

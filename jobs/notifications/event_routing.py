@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from datetime import datetime, timedelta
+from typing import NamedTuple
 from uuid import UUID
 
 from jobs.models import Notification, NotificationTarget
@@ -38,6 +39,13 @@ class Event:
     cause: EventKind | None = None
 
 
+class _Sent(NamedTuple):
+    """A channel's last message about a problem."""
+
+    at: datetime
+    announced_rerun: bool
+
+
 def active_targets() -> list[NotificationTarget]:
     """Return the enabled notification channels of active users."""
     found = NotificationTarget.objects.filter(enabled=True, user__is_active=True)
@@ -56,10 +64,11 @@ def is_subscribed(target: NotificationTarget, event: Event) -> bool:
 def enqueue_events(events: Sequence[Event], targets: Sequence[NotificationTarget]) -> int:
     """Add `events` to the outbox in order, for each matching channel. Return the number added."""
     rows = Notification.objects.filter(thread__in={event.thread for event in events}).order_by("at")
-    known, last_notified = set(), dict[tuple[UUID, UUID], datetime]()
-    for target_id, event_id, thread, at in rows.values_list("target_id", "event", "thread", "at"):
+    known, last_notified = set(), dict[tuple[UUID, UUID], _Sent]()
+    columns = ("target_id", "event", "thread", "at", "facts__rerun_at")
+    for target_id, event_id, thread, at, rerun_at in rows.values_list(*columns):
         known.add((target_id, event_id))
-        last_notified[target_id, thread] = at
+        last_notified[target_id, thread] = _Sent(at, bool(rerun_at))
     notifications = []
     for event in events:
         for target in targets:
@@ -68,19 +77,23 @@ def enqueue_events(events: Sequence[Event], targets: Sequence[NotificationTarget
             if is_new and is_subscribed(target, event) and _is_due(event, last, target.since):
                 notifications.append(_build_notification(target, event))
                 known.add((target.pk, event.id))
-                last_notified[target.pk, event.thread] = event.at
+                last_notified[target.pk, event.thread] = _Sent(event.at, bool(event.facts.rerun_at))
     Notification.objects.bulk_create(notifications, ignore_conflicts=True)
     return len(notifications)
 
 
-def _is_due(event: Event, last: datetime | None, since: datetime) -> bool:
-    """Return whether `event` should be sent, given the `last` message about the same problem.
+def _is_due(event: Event, sent: _Sent | None, since: datetime) -> bool:
+    """Return whether `event` should be sent, given the last message `sent` about the same problem.
 
     A resolution goes only to channels that were notified about the problem. A problem that began before
-    `since`, the channel's start time, counts as having been reported then.
+    `since`, the channel's start time, counts as having been reported then. A channel that was told of a
+    re-run also learns that the re-runs have failed.
     """
     if event.kind == EventKind.RECOVERED:
-        return last is not None
+        return sent is not None
+    if sent and sent.announced_rerun and not event.facts.rerun_at and event.at > sent.at:
+        return True
+    last = sent.at if sent else None
     if last is None and event.began is not None and event.began <= since:
         last = since
     return last is None or event.at - last >= REMINDER_INTERVAL

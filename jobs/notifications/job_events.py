@@ -16,7 +16,8 @@ from django.contrib.auth.models import User
 from django.db.models import OuterRef, Q, QuerySet, Subquery
 from django.utils.module_loading import import_string
 
-from jobs.audit import migration_name, payload_name
+from jobs.audit import payload_name
+from jobs.kinds import PITR_KEY, is_pitr
 from jobs.models import BackupJob, HistoryRow, MigrationJob, NotificationTarget, QueuedJob
 from jobs.models.base import Queue
 from jobs.models.history import HISTORY, Proof, Status
@@ -25,14 +26,12 @@ from jobs.models.queue import QueueStatus
 from jobs.notifications.event_routing import Event, enqueue_events
 from jobs.notifications.message import Message
 from jobs.notifications.watermark import Watermark
-from jobs.pgtools.dump.scope import BASE_BACKUP
-from jobs.processors.base import is_pitr
-from jobs.processors.summaries import format_problems, subject_of_payload, warnings_of
+from jobs.processors.summaries import format_problems, shorten_error, subject_of, warnings_of
 
 MAX_NAME_LENGTH = 250
 MAX_ERROR_LENGTH = 1000  # characters of an error or warning included in a message
 MAX_WARNINGS = 20
-COLUMNS = ("started_at", "error", "size", "warnings", "failed_statements", "proof")
+COLUMNS = ("started_at", "error", "size", "warnings", "failed_statements", "proof", "rerun_at")
 # A job's completed_at is the start of the transaction that finished it, but the row only becomes visible at
 # commit. Each scan therefore overlaps the previous one.
 OVERLAP = timedelta(minutes=5)
@@ -56,7 +55,7 @@ def _finished_jobs(since: datetime, targets: Sequence[NotificationTarget]) -> Qu
     successful = runs.filter(completed_at__lt=OuterRef("completed_at"))
     before = successful.exclude(id=OuterRef("id")).order_by("-completed_at").values("id")[:1]
     found = QueuedJob.objects.filter(
-        Q(user__in={target.user_id for target in targets}) | Q(payload__has_key="pitr_server_id"),
+        Q(user__in={target.user_id for target in targets}) | Q(payload__has_key=PITR_KEY),
         completed_at__gt=since,
         status__in=[QueueStatus.COMPLETED, QueueStatus.FAILED],
     )
@@ -71,7 +70,7 @@ def _with_history(jobs: Sequence[Any]) -> Iterator[tuple[Any, HistoryRow | None,
     for queue, model in HISTORY.items():
         if ids := [job.id for job in jobs if job.queue == queue]:
             needed = [name for name in COLUMNS if hasattr(model, name)]
-            rows |= model._default_manager.only(*needed).in_bulk(ids)
+            rows |= model._base_manager.only(*needed).in_bulk(ids)  # A run may have expired already.
     names = _schedule_names({job.user_id for job in jobs if job.schedule_id})
     for job in jobs:
         yield job, rows.get(job.id), names.get(str(job.schedule_id))
@@ -99,7 +98,8 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
 
     description = _describe_job(job)
     if job.status == QueueStatus.FAILED:
-        yield event(EventKind.FAILED, thread, f"{description} failed")
+        sequel = " and will run again" if facts["rerun_at"] else ""
+        yield event(EventKind.FAILED, thread, f"{description} failed{sequel}")
         return
     if job.schedule_id:
         yield event(EventKind.RECOVERED, thread, f"{description} succeeded again")
@@ -114,23 +114,19 @@ def _caveat(facts: dict[str, Any]) -> str:
 
 
 def _describe_job(job: Any) -> str:
-    subject = subject_of_payload(job.queue, job.payload)
-    if job.queue == Queue.MIGRATION:
-        source = job.payload.get("source_database_name") if isinstance(job.payload, dict) else None
-        return f"The migration {migration_name(source, subject.name)[:MAX_NAME_LENGTH]}"
-    name = subject.name[:MAX_NAME_LENGTH] or "a database"
-    if subject.kind == Queue.RESTORE:
-        return f"The restore into {name}"
-    if subject.scope and subject.scope.kind == BASE_BACKUP:
-        return f"The base backup of {name}"
-    scope = f" ({subject.scope.label})" if subject.scope and not subject.scope.is_full else ""
-    return f"The {subject.kind} of {name}{scope}"
+    subject = subject_of(job)
+    kind, name = subject.kind, subject.full_name[:MAX_NAME_LENGTH] or "a database"
+    if kind.queue == Queue.MIGRATION:
+        return f"The {kind.label} {name}"
+    scope = f" ({subject.scope.label})" if subject.scope and not (subject.scope.is_full or kind.pitr) else ""
+    return f"The {kind.label} {'into' if kind.writes else 'of'} {name}{scope}"
 
 
 def _message_fields(job: Any, row: HistoryRow | None, schedule: str | None) -> dict[str, Any]:
     started = row.started_at if row else None
-    error = str((row and row.error) or job.last_error or "")[:MAX_ERROR_LENGTH]
-    subject = subject_of_payload(job.queue, job.payload)
+    error = shorten_error(str((row and row.error) or job.last_error or ""), MAX_ERROR_LENGTH)
+    rerun_at = row.rerun_at if isinstance(row, BackupJob) else None
+    subject = subject_of(job)
     warnings = warnings_of(row)[:MAX_WARNINGS] if row else []
     return {
         "detail": error if job.status == QueueStatus.FAILED else "",
@@ -141,12 +137,13 @@ def _message_fields(job: Any, row: HistoryRow | None, schedule: str | None) -> d
         "schedule": schedule,
         "size": row.size if isinstance(row, BackupJob | MigrationJob) else None,
         "duration": round((job.completed_at - started).total_seconds(), 1) if started else None,
-        "kind": subject.kind,
+        "kind": subject.kind.name,
         "target_database": subject.target[:MAX_NAME_LENGTH] if subject.target else None,
         **(subject.scope.as_dict() if subject.scope else {}),
         "failed_statements": getattr(row, "failed_statements", None),
         "warnings": [warning[:MAX_ERROR_LENGTH] for warning in warnings],
         "proof": getattr(row, "proof", None) if job.queue == Queue.RESTORE else None,
+        "rerun_at": rerun_at.isoformat() if rerun_at else None,
     }
 
 

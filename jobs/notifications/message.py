@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from jobs.pgtools.dump.scope import LABELS, Scope
-from jobs.util.text import format_bytes, format_duration
+from jobs.util.text import format_bytes, format_duration, format_utc
 
 MAX_TITLE_LENGTH = 150  # characters
 SIGNING_KEY_PREFIX = "whsec_"
@@ -46,6 +46,7 @@ class Message:
     failed_statements: int | None = None
     warnings: list[str] = field(default_factory=list)
     proof: str | None = None
+    rerun_at: str | None = None
 
     @classmethod
     def from_json(cls, value: Any) -> Message:
@@ -88,7 +89,7 @@ def _lines(message: Message, at: datetime) -> Iterator[str]:
         yield f"Size: {format_bytes(message.size)}"
     if message.duration is not None:
         yield f"Duration: {format_duration(message.duration)}"
-    yield f"Time: {at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
+    yield f"Time: {format_utc(at)}"
 
 
 def format_webhook_body(kind: str, message: Message, at: datetime, thread: str, base_url: str) -> str:

@@ -1,8 +1,9 @@
 """Notifications about ongoing problems.
 
-The functions listed in NOTIFIED_TROUBLES detect the problems. One is reported after consecutive checks have
+The functions listed in NOTIFIED_TROUBLES yield the problems. One is reported after consecutive checks have
 found it for a few minutes, and again when it is resolved. The delay avoids alerts for a restart of the only
-worker, or for the first seconds after a boot.
+worker, or for the first seconds after a boot. An alert that is still in the outbox when its problem is
+resolved is withdrawn.
 """
 
 from __future__ import annotations
@@ -15,20 +16,23 @@ from uuid import UUID, uuid5
 from django.conf import settings
 from django.utils.module_loading import import_string
 
-from jobs.models import LastingTrouble, NotificationTarget
+from jobs.models import LastingTrouble, Notification, NotificationTarget
 from jobs.models.notification import EventKind
 from jobs.notifications.event_routing import REMINDER_INTERVAL, Event, enqueue_events
 from jobs.notifications.message import Message
 from jobs.notifications.watermark import Watermark
 
+WITHDRAWN = "Not sent, because the problem was resolved first."
+
 
 @dataclass(frozen=True)
-class Problem:
-    """An ongoing problem found by a health check.
+class Alert:
+    """An ongoing problem, in the form in which it is notified.
 
     `subject` is the key that identifies it from one check to the next. `over` is the title of the message
     that reports its resolution. `owner` and `about` are as in `Event`. While the problem lasts, the subjects
-    listed in `covers` keep their state and are not reported as resolved.
+    listed in `covers` keep their state and are not reported as resolved. `checked_at` is when the
+    problem was last observed, if it is read from the saved result of a check.
     """
 
     subject: str
@@ -38,24 +42,28 @@ class Problem:
     owner: int | None = None
     about: tuple[UUID, ...] = ()
     covers: tuple[str, ...] = ()
+    checked_at: datetime | None = None
 
 
 def enqueue_problem_events(watermark: Watermark, targets: Sequence[NotificationTarget]) -> int:
     """Enqueue notifications for persistent and resolved problems, and return their number."""
-    found = [problem for path in settings.NOTIFIED_TROUBLES for problem in import_string(path)()]
+    alerts = (alert for path in settings.NOTIFIED_TROUBLES for alert in import_string(path)())
+    found = {alert.subject: alert for alert in alerts}.values()  # Two functions may yield the same one.
     rows = {row.subject: row for row in LastingTrouble.objects.all()}
     ongoing = {subject for problem in found for subject in (problem.subject, *problem.covers)}
     resolved = [row for row in rows.values() if row.subject not in ongoing]
     LastingTrouble.objects.filter(pk__in=[row.pk for row in resolved]).delete()
+    _withdraw_alerts(resolved)
     events = [_resolved_event(row, watermark.now) for row in resolved]
     seen = [(problem, _mark_seen(problem, rows.get(problem.subject), watermark.now)) for problem in found]
+    _wait_again_after_downtime(seen, resolved, watermark.now)
     LastingTrouble.objects.bulk_create(
         [row for _, row in seen],
         update_conflicts=True, unique_fields=["subject"], update_fields=["steady_since", "seen_at"],
     )  # fmt: skip
     no_worker = any(problem.kind == EventKind.NO_WORKER for problem in found)
     for problem, row in seen:
-        if watermark.now - row.steady_since >= notification_delay():
+        if _is_confirmed(problem, row, watermark.now):
             cause = EventKind.NO_WORKER if no_worker and problem.kind == EventKind.OVERDUE else None
             events.append(_problem_event(problem, row, watermark.now, cause))
     return enqueue_events(events, targets)
@@ -69,7 +77,45 @@ def notification_delay() -> timedelta:
     return timedelta(seconds=2 * settings.STALE_SECONDS)
 
 
-def _mark_seen(problem: Problem, row: LastingTrouble | None, now: datetime) -> LastingTrouble:
+def longest_delay() -> timedelta:
+    """Return how long a problem waits at most for a check that confirms it (9 minutes by default)."""
+    return 3 * notification_delay()
+
+
+def _is_confirmed(problem: Alert, row: LastingTrouble, now: datetime) -> bool:
+    """Return whether a problem was observed after the delay, or nothing has checked it for too long."""
+    observed = min(problem.checked_at or now, now)
+    return observed - row.steady_since >= notification_delay() or now - row.steady_since >= longest_delay()
+
+
+def _wait_again_after_downtime(
+    seen: Sequence[tuple[Alert, LastingTrouble]], resolved: Sequence[LastingTrouble], now: datetime
+) -> None:
+    """Restart the wait of other problems when a worker returns, because it needs time to catch up.
+
+    Downtime that was too short to be reported restarts a wait only once. Otherwise a worker that keeps
+    crashing would postpone every alert indefinitely.
+    """
+    downtimes = [row for row in resolved if row.subject.startswith("worker")]
+    was_long = any(row.seen_at - row.steady_since >= notification_delay() for row in downtimes)
+    for problem, row in seen if downtimes else ():
+        if problem.kind != EventKind.NO_WORKER and (was_long or row.steady_since == row.began_at):
+            row.steady_since = now
+
+
+def _withdraw_alerts(resolved: Sequence[LastingTrouble]) -> None:
+    """Take the undelivered alerts of resolved problems out of the outbox.
+
+    One that was never attempted is deleted, so no resolution follows it. After a failed attempt the row stays
+    and the resolution is sent, because the attempt may have arrived. A first attempt under way is left alone.
+    """
+    threads = [row.pk for row in resolved]
+    waiting = Notification.objects.filter(thread__in=threads, next_attempt_at__isnull=False)
+    waiting.filter(attempts=0).delete()
+    waiting.filter(error__isnull=False).update(next_attempt_at=None, error=WITHDRAWN)
+
+
+def _mark_seen(problem: Alert, row: LastingTrouble | None, now: datetime) -> LastingTrouble:
     """Return the problem's new or updated row, unsaved, marked as seen at `now`."""
     if row is None:
         saved = {"over": problem.over, "facts": asdict(problem.facts), "owner": problem.owner}
@@ -82,7 +128,7 @@ def _mark_seen(problem: Problem, row: LastingTrouble | None, now: datetime) -> L
     return row
 
 
-def _problem_event(problem: Problem, row: LastingTrouble, now: datetime, cause: EventKind | None) -> Event:
+def _problem_event(problem: Alert, row: LastingTrouble, now: datetime, cause: EventKind | None) -> Event:
     """Return the event for an ongoing problem. Its id stays the same until a reminder is due."""
     return Event(
         uuid5(row.pk, str((now - row.began_at) // REMINDER_INTERVAL)),

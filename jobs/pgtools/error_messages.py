@@ -7,6 +7,7 @@ import signal
 
 from jobs.pgtools.errors import ConnectionFailed, LoginRefused
 from jobs.pgtools.server_errors import SEVERITY, quoted_names
+from jobs.pgtools.transient import is_transient_login_error
 from pgbr.invocation import command
 
 GRANT_HINT = "Grant the role USAGE and SELECT, or membership in pg_read_all_data."
@@ -126,7 +127,7 @@ def format_login_error(text: str, user: str, dbname: str) -> str:
     """
     message = format_connection_error(text)
     refusal = re.search(f"failed: {SEVERITY}(.*)", text[:MAX_SEARCHED_CHARS])
-    if refusal is None or find_hint(message):
+    if refusal is None or find_hint(message) or is_transient_login_error(text):
         return message
     names, checks = quoted_names(refusal[1]), []
     if user in names:
@@ -140,13 +141,14 @@ def format_login_error(text: str, user: str, dbname: str) -> str:
 def login_failure(message: str, text: str, dbname: str) -> ConnectionFailed:
     """Return the exception with `message` for a login that failed with libpq's error `text`."""
     refusal = re.search(f"failed: (?:{SEVERITY}|fe_sendauth: )(.*)", text[:MAX_SEARCHED_CHARS])
+    transient = is_transient_login_error(text)
     if refusal is None:
-        return ConnectionFailed(message)
+        return ConnectionFailed(message, transient=transient)
     if LoginRefused.HBA in refusal[1]:  # The file has this name in every language.
         return LoginRefused(message, rule=LoginRefused.HBA)
     if re.search("authentication failed|no password supplied", refusal[1]):
         return LoginRefused(message, concerns_database=False, rule=LoginRefused.AUTHENTICATION)
-    return LoginRefused(message, concerns_database=dbname in refusal[1])
+    return LoginRefused(message, concerns_database=dbname in refusal[1], transient=transient)
 
 
 def format_connection_error(text: str) -> str:

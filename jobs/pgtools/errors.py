@@ -12,7 +12,14 @@ MAX_PROBLEMS = 20
 
 
 class PgToolsError(Exception):
-    """The base class for errors of the PostgreSQL tools. The message is suitable for users."""
+    """The base class for errors of the PostgreSQL tools. The message is suitable for users.
+
+    `transient` is true if the connection was lost or refused, or a query met a recovery conflict.
+    """
+
+    def __init__(self, *args: object, transient: bool = False) -> None:
+        super().__init__(*args)
+        self.transient = transient
 
 
 class NoClientTools(PgToolsError):
@@ -46,10 +53,12 @@ class LoginRefused(ConnectionFailed):
 
     HBA, AUTHENTICATION = "pg_hba.conf", "authentication"
 
-    def __init__(self, message: str, *, concerns_database: bool = True, rule: str = "") -> None:
+    def __init__(
+        self, message: str, *, concerns_database: bool = True, rule: str = "", transient: bool = False
+    ) -> None:
         self.concerns_database = concerns_database
         self.rule = rule
-        super().__init__(message)
+        super().__init__(message, transient=transient)
 
 
 class TunnelFailed(ConnectionFailed):
@@ -99,11 +108,11 @@ class UnknownContent(PgToolsError):
     """A file is not a dump. The message says what it appears to be."""
 
 
-class DamagedArchive(PgToolsError):
+class CorruptArchive(PgToolsError):
     """A dump is truncated or inconsistent, or refers to paths outside its directory."""
 
 
-class UploadLimitExceeded(DamagedArchive):
+class UploadLimitExceeded(CorruptArchive):
     """An uploaded dump, which may be intact, is too large to read safely. The message names the limit."""
 
 

@@ -21,6 +21,7 @@ from jobs.audit import object_type_of, record_action, record_event
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases import registration
 from jobs.databases.conninfo import conninfo_for
+from jobs.databases.editing import DatabaseChange
 from jobs.errors import InvalidValue, NotFound
 from jobs.models import Database
 from jobs.models.pitr import PitrServer, WalFile
@@ -46,6 +47,14 @@ def collect_notes() -> Iterator[list[str]]:
         yield notes
     finally:
         _notes.reset(token)
+
+
+def save_database(change: DatabaseChange) -> Database:
+    """Save a database like `DatabaseChange.save`, and let PITR react to a new address."""
+    if change.is_new or not change.changed:
+        return change.save()
+    with watch_address(change.database, change.by):
+        return change.save()
 
 
 @transaction.atomic

@@ -23,6 +23,7 @@ from django.utils import timezone
 from jobs.audit import diff_fields, object_type_of, record_action, record_event
 from jobs.catalog.manifest import encode_manifest
 from jobs.catalog.storages import is_reachable_here, store_for
+from jobs.catalog.survivors import lost_message
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.db.sql import fetch_rows
@@ -92,6 +93,8 @@ def enable(
         known = None
     storage = settings.storage or (known.storage if known else default_storage_for(database))
     settings = replace(settings, storage=storage)
+    if storage.lost_at:
+        raise InvalidValue("storage", lost_message([storage]))
     settings.validate()
     if not connect:
         conninfo_for(database)  # Refuse a database without a URL.
@@ -204,6 +207,8 @@ def write_description(server: PitrServer) -> None:
 def _save_changes(row: PitrServer, changes: Mapping[str, Any]) -> None:
     columns = dict(changes)
     if "storage" in changes:
+        if changes["storage"].lost_at:
+            raise InvalidValue("storage", lost_message([changes["storage"]]))
         if row.system_identifier or row.slot_exists:
             raise InvalidValue(
                 "storage",
@@ -211,7 +216,7 @@ def _save_changes(row: PitrServer, changes: Mapping[str, Any]) -> None:
                 "Disable point-in-time recovery, then enable it with the new storage. What is stored stays "
                 "recoverable.",
             )
-        columns["folder"] = layout.server_folder(changes["storage"].prefix, row.name, row.pk)
+        columns["folder"] = layout.server_directory(changes["storage"].prefix, row.name, row.pk)
     # `schedules.pitr` computes the missing times.
     if changes.keys() & {"base_backup_cron", "timezone"}:
         columns["next_base_backup_at"] = None
@@ -244,7 +249,7 @@ def _can_resume(server: PitrServer, database: Database, settings: PitrSettings, 
         and not WalFile.objects.filter(later, server=server).exists()
     ):
         return False
-    with scratch.temporary_folder("wal") as folder:
+    with scratch.make_temporary_directory("wal") as folder:
         return not why_not_continued(server, conninfo_for(database), folder)
 
 
@@ -258,7 +263,7 @@ def _prepare(
     server.error = ""
     server.address = join_addresses(known_addresses(server) | addresses_of(database))
     if resumed is None:
-        server.folder = layout.server_folder(server.storage.prefix, server.name, server.pk)
+        server.folder = layout.server_directory(server.storage.prefix, server.name, server.pk)
         server.slot_name = slot.name_for(server.pk)
     return server
 

@@ -24,8 +24,8 @@ from jobs.audit import record_action
 from jobs.catalog.adopt.importer import (
     BATCH_SIZE,
     MAX_CONCURRENT_READS,
+    lacks_file,
     save_completed,
-    was_unfinished_at_restore,
 )
 from jobs.catalog.adopt.manifest_record import InvalidManifest, ManifestRecord
 from jobs.catalog.manifest import read_manifest
@@ -48,7 +48,7 @@ from jobs.pitr.stored_metadata import (
 from jobs.pitr.wal_files import DELETE_DELAY
 from jobs.storage.base import ObjectInfo, Store, StoreError, limit_chunks
 from jobs.storage.object_names import (
-    PITR_FOLDER,
+    PITR_DIRECTORY,
     is_pitr_key,
     manifest_key,
     normalize_prefix,
@@ -101,7 +101,7 @@ def import_servers(
     store, result = store_for(storage), PitrImport()
     if include_deleted:
         store = store.including_hidden()
-    prefix = f"{normalize_prefix(storage.prefix)}{PITR_FOLDER}/"
+    prefix = f"{normalize_prefix(storage.prefix)}{PITR_DIRECTORY}/"
     folders: dict[str, dict[str, ObjectInfo]] = defaultdict(dict)
     for info in chain(store.list(prefix), store.list_hidden(prefix) if include_deleted else ()):
         if is_pitr_key(info.key) and sanitize_text(info.key) == info.key:
@@ -238,8 +238,8 @@ class _Importer:
         for manifest in chain.from_iterable(self._parse_all(keys, self._parse_base_manifest)):
             record = replace(manifest.record, hidden=self._objects[manifest.record.key].hidden)
             with transaction.atomic():
-                row = BackupJob.objects.select_for_update().filter(id=record.job_id).first()
-                if row is not None and not (row.is_base_backup and was_unfinished_at_restore(row)):
+                row = BackupJob.with_expired.select_for_update().filter(id=record.job_id).first()
+                if row is not None and not (row.is_base_backup and lacks_file(row, record)):
                     self._rejected.append((record.key, f"backup {row.pk} is already recorded"))
                     continue
                 if not self._dry_run:
@@ -265,6 +265,7 @@ class _Importer:
             database_name=server.name,
             flags=record.flags,
         )
+        row.user, row.database_name = server.user, server.name  # An expired run may predate the server.
         save_completed(server.storage, row, record)
         BaseBackup.objects.create(server=server, backup=row, **vars(manifest.position))
 

@@ -16,14 +16,14 @@ from datetime import UTC, datetime
 from uuid import UUID
 
 from jobs.pgtools.wal.lsn import history_name, segment_name
-from jobs.storage.object_names import ENCRYPTED_SUFFIX, PITR_FOLDER, normalize_prefix, safe_name
+from jobs.storage.object_names import ENCRYPTED_SUFFIX, PITR_DIRECTORY, normalize_prefix, safe_name
 
 FORMAT_VERSION = 1  # of `server.json` and the manifests
 BASE, WAL = "base/", "wal/"
 
 
-def server_folder(prefix: str, name: str, server_id: UUID) -> str:
-    return f"{normalize_prefix(prefix)}{PITR_FOLDER}/{safe_name(name)}-{server_id.hex[:8]}/"
+def server_directory(prefix: str, name: str, server_id: UUID) -> str:
+    return f"{normalize_prefix(prefix)}{PITR_DIRECTORY}/{safe_name(name)}-{server_id.hex[:8]}/"
 
 
 def server_key(folder: str) -> str:

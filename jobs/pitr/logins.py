@@ -206,7 +206,7 @@ def session(
     with SessionDeadline(seconds) as limit:
         try:
             with (
-                nullcontext(kept) if kept else scratch.temporary_folder("session") as folder,
+                nullcontext(kept) if kept else scratch.make_temporary_directory("session") as folder,
                 connect(conninfo.with_connect_timeout(CONNECT_SECONDS // 2), folder) as conn,
             ):
                 limit.watch(conn)

@@ -21,7 +21,7 @@ from jobs.pitr.needs import check_needs, read_needs
 from jobs.pitr.options import PitrSettings, default_storage_for
 from jobs.pitr.servers import server_for
 from jobs.pitr.source_facts import SourceFacts, read_facts
-from jobs.processors.request_limits import CONNECT_SECONDS, scratch_folder
+from jobs.processors.request_limits import CONNECT_SECONDS, work_directory
 from jobs.restore.preflight.finding import Finding
 from jobs.util.text import format_bytes, format_names, pluralize
 
@@ -200,7 +200,7 @@ def _access(conninfo: Conninfo, facts: SourceFacts, *, has_sender: bool) -> Iter
 def _replication_error(conninfo: Conninfo) -> str:
     physical = replace(conninfo, options={**conninfo.options, "replication": "true"})
     try:
-        with scratch_folder("session") as folder:
+        with work_directory("session") as folder:
             physical.with_connect_timeout(CONNECT_SECONDS).connect(folder, "pgbr").close()
     except ConnectionFailed as error:
         return str(error)

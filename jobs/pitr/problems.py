@@ -8,7 +8,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any
 
@@ -23,7 +23,7 @@ from jobs.pitr.moved import describe_loss, unprotected_databases
 from jobs.pitr.needs import missing_features, missing_libraries, needs_of
 from jobs.pitr.status import status_of
 from jobs.pitr.windows import chains_of
-from jobs.util.text import format_bytes
+from jobs.util.text import format_bytes, format_utc, iso_time
 from pgbr.invocation import command
 
 MAX_LAG = timedelta(minutes=1)  # This allows for a takeover by another worker.
@@ -89,7 +89,7 @@ class PitrProblem:
             "title": self.title,
             "detail": self.detail,
             "remedy": self.remedy,
-            "since": self.since.isoformat() if self.since else None,
+            "since": iso_time(self.since),
         }
 
 
@@ -134,12 +134,12 @@ def _streaming(server: PitrServer) -> Iterator[PitrProblem]:
     if now - since <= MAX_LAG:
         return
     if server.caught_up_at:
-        detail = f"Changes after {since.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC may not be stored yet."
+        detail = f"Changes after {format_utc(since, seconds=True)} may not be stored yet."
     else:
         detail = "No WAL has been stored yet."
     if server.leased_until and server.leased_until > now:
         if doubt := standby.unconfirmed(server, since):
-            yield PitrProblem(server.name, Kind.STANDBY, doubt, standby.UNCONFIRMED_REMEDY, since)
+            yield PitrProblem(server.name, Kind.STANDBY, doubt, standby.UNCONFIRMED_ADVICE, since)
             return
         remedy = f"The worker {server.worker} is behind. Check its log, its load and the storage's speed."
     else:

@@ -25,6 +25,7 @@ from django.utils import timezone
 from jobs.catalog import deletion
 from jobs.catalog.lost_wal import MISSING
 from jobs.catalog.storages import store_for, unreachable_storage_ids
+from jobs.catalog.survivors import uncounted_storages
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import describe_outage, release_connection
 from jobs.db.lease import Lease, take_until_round_ends
@@ -61,6 +62,7 @@ def prune_due() -> int:
     due = PitrServer.objects.filter(Q(pruned_at=None) | Q(pruned_at__lte=Now() - INTERVAL), enabled=True)
     if not due.exists():
         return 0
+    due = due.exclude(storage__in=uncounted_storages())  # Their base backups would seem to be missing.
     due = due.exclude(storage_id__in=unreachable_storage_ids()).order_by(F("pruned_at").asc(nulls_first=True))
     deleted, until = 0, time.monotonic() + ROUND_SECONDS
     for server in take_until_round_ends(partial(LEASE.take_next, due, no_key=True), ROUND_SECONDS):

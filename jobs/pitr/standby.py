@@ -6,11 +6,12 @@ and the messages that it receives may come from another standby. Only the times 
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import datetime
 
 from jobs.models.pitr import PitrServer
 from jobs.pgtools.connection.session import Session
 from jobs.pitr.wal_files import live_files, segment_bytes_of
+from jobs.util.text import format_utc
 
 # Without pg_read_all_stats, the view shows only whether a WAL receiver is connected. A working one asks an
 # idle primary for a message, and disconnects if none arrives within wal_receiver_timeout.
@@ -27,7 +28,7 @@ STALLED = (
     "The server is a standby whose replication has stalled: it is connected, but has received nothing for "
     f"longer than wal_receiver_timeout. New commits do not reach pgbr. {USE_PRIMARY}, or restart the standby."
 )
-UNCONFIRMED_REMEDY = (
+UNCONFIRMED_ADVICE = (
     f"{USE_PRIMARY}. Until then, pg_stat_replication on the primary shows whether the standby is behind."
 )
 
@@ -55,6 +56,6 @@ def unconfirmed(server: PitrServer, since: datetime) -> str | None:
         return None
     return (
         "The URL leads to a standby. The recovery window ends at the last commit that it has sent, around "
-        f"{since.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC. Nothing is missing if the primary has been idle "
+        f"{format_utc(since, seconds=True)}. Nothing is missing if the primary has been idle "
         "since. Otherwise its replication has stalled or is behind. pgbr cannot tell which from a standby."
     )

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime
 from typing import Any
 
 from django.db.models import Count, Sum
 from django.utils import timezone
 
 from jobs.models.pitr import BaseBackup, PitrServer, WalFile, WalGap
-from jobs.pitr.activity import activity as activity
 from jobs.pitr.servers import older_servers
 from jobs.pitr.tested import is_tested
 from jobs.pitr.windows import Window, usable_bases, windows_of
+from jobs.util.text import iso_time
 
 MAX_GAPS = 20
 
@@ -60,7 +59,7 @@ class PitrStatus:
         drill = {
             "id": str(server.drill_id) if server.drill_id else None,
             "result": server.drill_result,
-            "time": _iso(server.drill_at),
+            "time": iso_time(server.drill_at),
             "seconds": server.drill_seconds,
         }
         return {
@@ -77,27 +76,23 @@ class PitrStatus:
             "keep_days": server.keep_days,
             "windows": [window.as_dict() for window in self.windows],
             "older_servers": [older.name for older in older_servers(server)],
-            "gaps": [{"detected_at": _iso(gap.detected_at), "reason": gap.reason} for gap in self.gaps],
-            "caught_up_at": _iso(server.caught_up_at),
+            "gaps": [{"detected_at": iso_time(gap.detected_at), "reason": gap.reason} for gap in self.gaps],
+            "caught_up_at": iso_time(server.caught_up_at),
             "lag_seconds": self.lag_seconds,
             "lag_bytes": server.lag_bytes if is_enabled else None,
             "retained_bytes": server.retained_bytes if is_enabled else None,
             "base_backups": [
-                {"id": str(base.backup_id), "time": _iso(base.consistent_at), "size": base.backup.size}
+                {"id": str(base.backup_id), "time": iso_time(base.consistent_at), "size": base.backup.size}
                 for base in self.base_backups
             ],
             "wal_files": self.wal_files,
             "wal_bytes": self.wal_bytes,
             "stored_bytes": self.stored_bytes,
-            "next_base_backup_at": _iso(server.next_base_backup_at) if is_enabled else None,
-            "next_drill_at": _iso(server.next_drill_at) if is_enabled else None,
+            "next_base_backup_at": iso_time(server.next_base_backup_at) if is_enabled else None,
+            "next_drill_at": iso_time(server.next_drill_at) if is_enabled else None,
             "drill": drill if server.drill_result else None,
             "tested": self.tested,
         }
-
-
-def _iso(moment: datetime | None) -> str | None:
-    return moment.isoformat() if moment else None
 
 
 def status_of(server: PitrServer) -> PitrStatus:

@@ -23,7 +23,7 @@ from django.db import transaction
 from django.db.models import Max, Min, Q, QuerySet
 from django.db.models.functions import Now
 
-from jobs.catalog.artifact import ArtifactCorrupt
+from jobs.catalog.artifact import BackupFileCorrupt
 from jobs.catalog.digest import Digest
 from jobs.catalog.lost_wal import mark_lost
 from jobs.catalog.manifest import encode_manifest
@@ -34,7 +34,7 @@ from jobs.host import scratch
 from jobs.models import Storage
 from jobs.models.pitr import PitrServer, RecoveryPoint, WalFile, WalTimeline
 from jobs.pgtools.archive.decompression import decompress_chunks
-from jobs.pgtools.errors import DamagedArchive
+from jobs.pgtools.errors import CorruptArchive
 from jobs.pgtools.wal.lsn import format_lsn, history_name, parse_history, segment_name, segment_start
 from jobs.pitr import slot
 from jobs.pitr.layout import history_key, new_wal_key
@@ -177,13 +177,16 @@ def _matches_content(
         return None
     store, end = store_for(server.storage, retry_seconds=READ_BACK_SECONDS), offset + length
     try:
-        with scratch.temporary_folder("wal") as folder, _download(store, folder, never_stop, file) as spool:
+        with (
+            scratch.make_temporary_directory("wal") as folder,
+            _download(store, folder, never_stop, file) as spool,
+        ):
             for chunk in limit_chunks(file.end_lsn - file.start_lsn, _decode(file, spool, keys)):
                 wanted = chunk[: end - offset]
                 if wanted != os.pread(segment.fileno(), len(wanted), offset):
                     return False
                 offset += len(wanted)
-    except (ObjectMissing, ArtifactCorrupt):
+    except (ObjectMissing, BackupFileCorrupt):
         return None
     return True
 
@@ -280,13 +283,11 @@ def fetch_wal(
     keys: Sequence[str] = (),
     *,
     stop: StopCheck = never_stop,
-    on_progress: Callable[[int], None] = lambda _: None,
 ) -> None:
     """Verify `files` and assemble them into full-size segments in `folder`, with the history files.
 
-    `keys` are private keys to try besides the stored ones. `on_progress` receives the stored size of each
-    finished file. A file that is missing or corrupt is removed from the windows. Raise `StoreError`,
-    `NoMatchingKey`, `CannotDecrypt` or `OSError`.
+    `keys` are private keys to try besides the stored ones. A file that is missing or corrupt is removed from
+    the windows. Raise `StoreError`, `NoMatchingKey`, `CannotDecrypt` or `OSError`.
     """
     ordered = sorted(files, key=lambda file: (file.timeline, file.start_lsn))
     keys = [*keys, *private_keys_for(server)] if any(file.recipients for file in ordered) else []
@@ -309,7 +310,6 @@ def fetch_wal(
                     downloads.callback(_close_download, future)
                 for file, future in zip(batch, futures, strict=True):
                     _assemble(server, file, future, download, folder, keys)
-                    on_progress(file.size)
 
 
 def _download(store: Store, folder: Path, stop: StopCheck, file: WalFile) -> IO[bytes]:
@@ -322,7 +322,7 @@ def _download(store: Store, folder: Path, stop: StopCheck, file: WalFile) -> IO[
             digest.update(chunk)
             spool.write(chunk)
         if (digest.size, digest.sha256) != (file.size, file.sha256):
-            raise ArtifactCorrupt(
+            raise BackupFileCorrupt(
                 f"{store.name}, {file.storage_key}: checksum mismatch. The file was modified or truncated."
             )
         spool.seek(0)
@@ -346,13 +346,13 @@ def _assemble(
     try:
         try:
             spool = future.result()
-        except (ObjectMissing, ArtifactCorrupt):
+        except (ObjectMissing, BackupFileCorrupt):
             # It may have been merged into a larger file since it was selected, or damaged in transit.
             file = _replacement(server, file) or file
             spool = download(file)
         with spool:
             _write_range(file, _decode(file, spool, keys), folder, segment_bytes_of(server))
-    except (ObjectMissing, ArtifactCorrupt) as error:
+    except (ObjectMissing, BackupFileCorrupt) as error:
         mark_lost(server, [file.pk], str(error), missing=isinstance(error, ObjectMissing))
         raise type(error)(f"{error} The recovery window now ends before this WAL file.") from error
 
@@ -367,8 +367,8 @@ def _decode(file: WalFile, spool: IO[bytes], keys: Sequence[str]) -> Iterator[by
     chunks: Iterator[bytes] = iter(partial(spool.read, CHUNK_BYTES), b"")
     try:
         yield from decompress_chunks(age.decrypt_stream(chunks, keys) if file.recipients else chunks, "zstd")
-    except (age.CorruptCiphertext, DamagedArchive) as error:
-        raise ArtifactCorrupt(f"{file.storage_key} cannot be decrypted or decompressed.") from error
+    except (age.CorruptCiphertext, CorruptArchive) as error:
+        raise BackupFileCorrupt(f"{file.storage_key} cannot be decrypted or decompressed.") from error
 
 
 def _write_range(file: WalFile, chunks: Iterator[bytes], folder: Path, segment_bytes: int) -> None:
@@ -381,7 +381,7 @@ def _write_range(file: WalFile, chunks: Iterator[bytes], folder: Path, segment_b
         segment.truncate(segment_bytes)
         segment.seek(offset)
         if sum(map(segment.write, limit_chunks(length, chunks))) != length:
-            raise ArtifactCorrupt(f"{file.storage_key} does not contain {length} bytes of WAL.")
+            raise BackupFileCorrupt(f"{file.storage_key} does not contain {length} bytes of WAL.")
 
 
 def _copy_from_ancestor(path: Path, segment: IO[bytes], length: int) -> None:

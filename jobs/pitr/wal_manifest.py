@@ -6,12 +6,12 @@ Like a dump's manifest, it stays readable in an encrypted storage and includes t
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import datetime
 from typing import Any
 
 from jobs.models.pitr import PitrServer, RecoveryPoint, WalFile
 from jobs.pgtools.wal.lsn import format_lsn
 from jobs.pitr.layout import FORMAT_VERSION
+from jobs.util.text import iso_time
 
 # A file with commits in more minutes keeps only their total, so that an import can read its manifest.
 MAX_COMMIT_MINUTES = 50_000
@@ -30,10 +30,10 @@ def build_wal_manifest(server: PitrServer, file: WalFile, points: Iterable[Recov
         "artifact": {"key": file.storage_key, "size": file.size, "sha256": file.sha256},
         "sealed": file.recipients or None,
         "commits": file.commits,
-        "first_commit_at": _format_time(file.first_commit_at),
-        "last_commit_at": _format_time(file.last_commit_at),
+        "first_commit_at": iso_time(file.first_commit_at),
+        "last_commit_at": iso_time(file.last_commit_at),
         "commit_minutes": file.commit_minutes,
-        "complete_until": _format_time(file.complete_until),
+        "complete_until": iso_time(file.complete_until),
         "points": [_point_as_dict(point) for point in points],
     }
 
@@ -50,7 +50,3 @@ def _point_as_dict(point: RecoveryPoint) -> dict[str, Any]:
         "schema": point.schema_name,
         "table": point.table_name,
     }
-
-
-def _format_time(moment: datetime | None) -> str | None:
-    return moment.isoformat() if moment else None

@@ -13,12 +13,11 @@ from datetime import UTC, datetime
 
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
+from jobs.catalog.survivors import lost_message, surviving_copies
 from jobs.db.sql import fetch_rows
 from jobs.errors import ServiceError
-from jobs.models import BackupCopy
 from jobs.models.history import Status
 from jobs.models.pitr import BaseBackup, PitrServer, RecoveryPoint, WalFile, WalTimeline
-from jobs.models.storage import CopyState
 from jobs.pgtools.wal.lsn import parse_history, segment_start
 from jobs.pitr.servers import older_servers
 from jobs.pitr.wal_files import live_files, segment_bytes_of
@@ -115,8 +114,8 @@ class Chain:
 
 
 def usable_bases(server: PitrServer) -> QuerySet[BaseBackup]:
-    """Return the server's base backups that have an intact file, oldest first."""
-    stored = BackupCopy.objects.filter(backup_id=OuterRef("backup_id"), state=CopyState.GOOD)
+    """Return the server's base backups that have an intact file that counts, oldest first."""
+    stored = surviving_copies().filter(backup_id=OuterRef("backup_id"))
     rows = BaseBackup.objects.filter(server=server, backup__status=Status.COMPLETED, backup__trashed_at=None)
     return rows.filter(Exists(stored)).order_by("consistent_at", "pk")
 
@@ -199,6 +198,8 @@ def plan_recovery(
 
     Raise `ServiceError` if the target is in no window.
     """
+    if server.storage.lost_at:
+        raise ServiceError(lost_message([server.storage]))
     chains = chains_of(server)
     if point is not None and at is None:
         for chain in chains:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from functools import lru_cache
+from pathlib import Path
 from typing import Any, Protocol
 
 from django.conf import settings
 from django.utils.module_loading import import_string
 
+from jobs.host import scratch
+from jobs.kinds import kind_of_payload
 from jobs.processors.control import JobControl
 from jobs.queue.job import Job
 
@@ -27,7 +30,7 @@ class Outcome:
 
 
 class Processor(Protocol):
-    """The code that runs the jobs of one queue."""
+    """The code that runs the jobs of one kind."""
 
     def work(self, job: Job, control: JobControl) -> AbstractContextManager[Outcome]:
         """Return a context manager that runs the job on entry and yields its `Outcome`.
@@ -75,14 +78,28 @@ def _load(path: str) -> Processor:
     return import_string(path)()  # type: ignore[no-any-return]
 
 
-def is_pitr(payload: object) -> bool:
-    """Return whether a payload describes a base backup, a point-in-time recovery or a drill of one."""
-    return isinstance(payload, dict) and "pitr_server_id" in payload
+class KindProcessor:
+    """The processor of every queue, which passes each job to the processor of its kind."""
+
+    def work(self, job: Job, control: JobControl) -> AbstractContextManager[Outcome]:
+        return _load(kind_of_payload(job.queue, job.payload).processor).work(job, control)
 
 
 def processor_for(queue: str, payload: object = None) -> Processor:
-    """Return the processor that the settings name for a job. Raise `JobFailed` if there is none."""
-    path = (settings.PITR_PROCESSORS if is_pitr(payload) else settings.PROCESSORS).get(queue)
+    """Return a job's processor. Raise `JobFailed` if there is none.
+
+    The settings can replace the processor of a queue, as the benchmarks do, except for PITR jobs.
+    """
+    kind = kind_of_payload(queue, payload)
+    path = kind.processor if kind.pitr else settings.PROCESSORS.get(queue)
     if path is None:
         raise JobFailed(f"This version of pgbr cannot run {queue} jobs.")
     return _load(path)
+
+
+@contextmanager
+def job_directory(job: Job) -> Iterator[Path]:
+    """Yield a job's temporary directory, after freeing the space that killed jobs left on this host."""
+    with scratch.make_temporary_directory(f"{job.log_fields['kind']}-{job.id.hex[:8]}") as folder:
+        scratch.sweep_orphans()
+        yield folder

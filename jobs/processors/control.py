@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
 from contextlib import contextmanager
 from enum import Enum
 from typing import TypeVar
@@ -14,6 +13,7 @@ from django.db.utils import Error
 from jobs.db import connections
 from jobs.pgtools.errors import ToolFailed
 from jobs.processors.progress_state import ProgressState
+from jobs.util.threads import in_background
 
 Result = TypeVar("Result")
 SHUTDOWN_WAIT_SECONDS = 2.0  # How much later than its tools a worker may receive the shutdown signal.
@@ -122,18 +122,10 @@ class JobControl:
         Use this for calls that cannot be interrupted, such as connecting to an unresponsive host. After a
         stop, the thread is abandoned.
         """
-        future: Future[Result] = Future()
         ended = threading.Event()
-
-        def run() -> None:
-            try:
-                future.set_result(work())
-            except BaseException as error:  # noqa: BLE001  # re-raised in the job's thread
-                future.set_exception(error)
-            ended.set()
-
         with self.kill_on_stop(ended.set):
-            threading.Thread(target=run, daemon=True).start()
+            future = in_background(work)
+            future.add_done_callback(lambda _: ended.set())
             ended.wait()
         if not future.done():
             self.check()

@@ -10,8 +10,10 @@ import psycopg
 from jobs.host import scratch
 from jobs.pgtools.archive import cancellation
 from jobs.pgtools.error_messages import format_query_error
-from jobs.pgtools.errors import PgToolsError
+from jobs.pgtools.errors import PgToolsError, ToolFailed
 from jobs.pgtools.mask import mask_secrets
+from jobs.pgtools.server_errors import exception_chain
+from jobs.pgtools.transient import is_transient_query_error, is_transient_tool_log
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from jobs.storage.base import StoreError
@@ -49,6 +51,22 @@ def _convert_errors(control: JobControl, secrets: tuple[str, ...]) -> Iterator[N
     except OSError as error:
         control.check()
         raise JobFailed(scratch.error_message(error)) from error
+
+
+def is_transient(failure: BaseException) -> bool:
+    """Return whether a lost or refused connection, a recovery conflict or a storage outage caused a failure.
+
+    The outermost cause decides. An error that only wraps a query's error leaves the decision to that.
+    """
+    causes = (error for error in exception_chain(failure) if not isinstance(error, JobFailed))
+    error = next(causes, None)
+    if isinstance(error, PgToolsError) and isinstance(error.__cause__, psycopg.Error):
+        error = error.__cause__
+    if isinstance(error, psycopg.Error):
+        return is_transient_query_error(error)
+    if isinstance(error, ToolFailed):
+        return is_transient_tool_log(error.log)
+    return isinstance(error, PgToolsError | StoreError) and error.transient
 
 
 def first_line(error: Exception) -> str:

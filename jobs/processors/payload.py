@@ -5,13 +5,7 @@ from __future__ import annotations
 from typing import Any
 from uuid import UUID
 
-from jobs.models.history import DRILL
 from jobs.processors.base import JobFailed
-
-
-def is_drill(payload: object) -> bool:
-    """Return whether the payload of a job in the restore queue describes a drill."""
-    return isinstance(payload, dict) and payload.get("mode") == DRILL
 
 
 def parse_uuid(payload: dict[str, Any], key: str) -> UUID:

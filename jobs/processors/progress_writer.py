@@ -9,8 +9,9 @@ import logging
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any, Protocol
 
 from django.db.utils import Error
@@ -19,6 +20,7 @@ from jobs.db.connections import shared_connection
 from jobs.processors.control import JobControl, Stop
 from jobs.queue import finish
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job
+from jobs.util.threads import run_alongside
 
 INTERVAL = 1.0  # seconds
 RECENT_LINES = 60
@@ -50,17 +52,9 @@ class ProgressSource(Protocol):
     def snapshot(self) -> dict[str, Any]: ...
 
 
-@contextmanager
-def report_progress(job: Job, control: JobControl, work: ProgressSource) -> Iterator[None]:
+def report_progress(job: Job, control: JobControl, work: ProgressSource) -> AbstractContextManager[None]:
     """Save the progress and log of `work` to the history row whenever they change inside the block."""
-    done = threading.Event()
-    thread = threading.Thread(target=_report, args=(job, control, work, done), daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        done.set()
-        thread.join()
+    return run_alongside(partial(_report, job, control, work))
 
 
 def _report(job: Job, control: JobControl, work: ProgressSource, done: threading.Event) -> None:

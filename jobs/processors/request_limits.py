@@ -111,10 +111,10 @@ def interactive_call(user: User, what: str) -> Iterator[JobControl]:
 
 
 @contextmanager
-def scratch_folder(name: str) -> Iterator[Path]:
+def work_directory(name: str) -> Iterator[Path]:
     """Yield a temporary directory that is removed afterwards. Raise `ServiceError` if it is unusable."""
     try:
-        with scratch.temporary_folder(name) as folder:
+        with scratch.make_temporary_directory(name) as folder:
             yield folder
     except OSError as error:
         raise ServiceError(scratch.error_message(error)) from error

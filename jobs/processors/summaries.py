@@ -6,9 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from jobs.models import HistoryRow
+from jobs.audit import migration_name
+from jobs.kinds import JobKind
+from jobs.models import HistoryRow, QueuedJob
 from jobs.models.base import Queue
-from jobs.models.history import DRILL
 from jobs.pgtools.dump.scope import Scope, scope_of
 from jobs.util.text import pluralize
 
@@ -17,14 +18,15 @@ from jobs.util.text import pluralize
 class JobSubject:
     """The kind of a job and the databases it works on, for display.
 
-    `kind` is backup, restore, drill or migration. `connection` is the database as it was added to pgbr (for a
-    migration, the target). `target` is the PostgreSQL database that a restore or migration writes to.
-    `tested` is the database whose backup a drill tests. `scope` is set for backups.
+    `connection` is the database as it was added to pgbr (for a migration, the target). `target` is the
+    PostgreSQL database that the job writes to. `source` is the database that a migration reads, and `tested`
+    the one whose backup a drill tests. `scope` is set for backups.
     """
 
-    kind: str
+    kind: JobKind
     connection: str
     target: str | None = None
+    source: str = ""
     tested: str | None = None
     scope: Scope | None = None
 
@@ -35,34 +37,47 @@ class JobSubject:
             return self.tested or self.connection
         return f"{self.target} (via {self.connection})" if self.connection else self.target
 
+    @property
+    def full_name(self) -> str:
+        """Return `name`, preceded by the source for a migration, as in "shop → shop_copy"."""
+        return migration_name(self.source, self.name) if self.kind.queue == Queue.MIGRATION else self.name
 
-def subject_of_row(row: HistoryRow) -> JobSubject:
-    return subject_of_payload(row.queue, vars(row))
 
-
-def subject_of_payload(queue: str, payload: object) -> JobSubject:
-    """Return a job's kind and the databases it works on, read from its payload.
+def subject_of(job: HistoryRow | QueuedJob) -> JobSubject:
+    """Return a job's kind and the databases it works on.
 
     A payload has the same keys as the columns of the job's history row.
     """
-    given: Mapping[str, Any] = payload if isinstance(payload, Mapping) else {}
+    kind, values = job.kind, job.payload if isinstance(job, QueuedJob) else vars(job)
+    given: Mapping[str, Any] = values if isinstance(values, Mapping) else {}
 
     def text(key: str) -> str:
         value = given.get(key)
         return value if isinstance(value, str) else ""
 
-    connection = text("target_database_name" if queue == Queue.MIGRATION else "database_name")
-    if queue == Queue.BACKUP:
-        return JobSubject(str(queue), connection, scope=scope_of(given.get("flags")))
-    if text("mode") == DRILL:
-        # With `drill --at`, the connection only provides the server. The source name is "database, time".
-        return JobSubject(DRILL, connection, tested=text("source_name").rpartition(", ")[0] or connection)
-    return JobSubject(str(queue), connection, target=text("target_name") or None)
+    connection = text("target_database_name" if kind.queue == Queue.MIGRATION else "database_name")
+    if kind.queue == Queue.BACKUP:
+        return JobSubject(kind, connection, scope=scope_of(given.get("flags")))
+    if kind.writes:
+        return JobSubject(kind, connection, text("target_name") or None, text("source_database_name"))
+    # With `drill --at`, the connection only provides the server. The source name is "database, time".
+    return JobSubject(kind, connection, tested=text("source_name").rpartition(", ")[0] or connection)
 
 
 def is_named_after(connection: str, database: str) -> bool:
     """Return whether a connection's name identifies the database, as "shop at db.example.com:5432" does."""
     return connection == database or connection.startswith(f"{database} at ")
+
+
+def shorten_error(error: str, limit: int) -> str:
+    """Return at most `limit` characters of a job's error, with its last line if that is short.
+
+    That line may say whether the backup runs again.
+    """
+    last = error.rpartition("\n")[2]
+    if len(error) <= limit or len(last) > limit // 2:
+        return error[:limit]
+    return f"{error[: limit - len(last) - 2]}…\n{last}"
 
 
 def warnings_of(row: HistoryRow) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from uuid import UUID
 
 from django.db import transaction
@@ -10,7 +11,7 @@ from jobs.db.sql import execute, fetch_rows
 from jobs.models.activity import TimelineEvent
 from jobs.queue import history, notify, sql
 from jobs.queue.history import record_event
-from jobs.queue.job import Job, QueueRow, to_job, to_queue_row
+from jobs.queue.job import Job, QueueRow, queued_reruns, to_job, to_queue_row
 
 
 def cancel(job_id: UUID, reason: str) -> str:
@@ -28,6 +29,12 @@ def cancel(job_id: UUID, reason: str) -> str:
             return "cancelled"
         _request_cancel(to_job(found[0], found[0]["locked_by"]), reason)
         return "requested"
+
+
+def cancel_reruns(schedule_ids: Collection[UUID], reason: str) -> None:
+    """Cancel the schedules' queued re-runs, in the caller's transaction. Running ones continue."""
+    for job in queued_reruns(schedule_ids).only("id"):
+        cancel(job.id, f"The re-run was cancelled. {reason}")
 
 
 def _cancel_queued(job: QueueRow, reason: str) -> None:

@@ -13,16 +13,20 @@ import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from datetime import datetime
 from functools import partial
 from typing import Any
 from uuid import UUID
 
+from django.conf import settings
 from django.db import connection, transaction
 from django.db.utils import OperationalError
+from django.utils.module_loading import import_string
 
 from jobs.db.locks import is_lock_timeout, lock_timeout
 from jobs.db.sql import execute, fetch_rows, sanitize_text
 from jobs.models.activity import TimelineEvent
+from jobs.models.base import Queue
 from jobs.models.history import HISTORY, Status
 from jobs.queue import history, notify, sql
 from jobs.queue.history import record_event
@@ -47,6 +51,19 @@ class JobResult:
     worker: str | None
     stalled: int = 0
     values: Mapping[str, Any] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Sequel:
+    """What follows a scheduled backup's transient failure: a `note` for its error, and any re-run's time."""
+
+    note: str = ""
+    rerun_at: datetime | None = None
+
+
+def retry_delay(failures: int) -> int:
+    """Return the seconds before the next attempt or re-run, given the number of failures so far."""
+    return RETRY_DELAYS[min(failures, len(RETRY_DELAYS)) - 1]
 
 
 def write_result(job: Job, result: JobResult) -> bool:
@@ -151,18 +168,23 @@ def complete(job: Job, also: Callable[[], None] | None = None, **values: Any) ->
         finalize_job(job, result)
 
 
-def fail(job: Job, error: str, *, warn: bool = True, **values: Any) -> None:
+def fail(job: Job, error: str, *, warn: bool = True, transient: bool = False, **values: Any) -> None:
     """Mark the job as failed, or requeue it with a growing delay if it has attempts left.
 
-    If `warn` is true and the job may have changed its target, a warning is appended to the error.
+    If `warn` is true and the job may have changed its target, a warning is appended to the error. If the
+    failure of a backup is `transient`, its schedule may enqueue a re-run in the same transaction.
     """
     with lock_claim(job, Status.FAILED) as to_cancel:
         if job.attempts < job.max_attempts and not to_cancel:
-            delay = RETRY_DELAYS[min(job.attempts, len(RETRY_DELAYS)) - 1]
-            write_requeue(job, error, TimelineEvent.RETRY, delay=delay, refund=0)
-        else:
-            error = history.add_target_warning(job, error) if warn else error
-            _finalize_with_error(job, Status.FAILED, error, values)
+            write_requeue(job, error, TimelineEvent.RETRY, delay=retry_delay(job.attempts), refund=0)
+            return
+        error = history.add_target_warning(job, error) if warn else error
+        if transient and job.queue == Queue.BACKUP and job.schedule_id and not to_cancel:
+            sequel: Sequel = import_string(settings.AFTER_TRANSIENT_FAILURE)(job)
+            values |= {"transient": True, "rerun_at": sequel.rerun_at}
+            if sequel.note:
+                error = f"{error[: MAX_ERROR_LENGTH - len(sequel.note) - 1]}\n{sequel.note}"
+        _finalize_with_error(job, Status.FAILED, error, values)
 
 
 def mark_cancelled(job: Job, reason: str, **values: Any) -> None:

@@ -1,4 +1,4 @@
-"""Updates to a job's history row and timeline. Callers hold the lock on the job's queue row."""
+"""A job's history row and timeline. Whoever updates them holds the lock on the job's queue row."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from typing import Any
 from uuid import UUID
 
 from django.db import connection
+from django.db.models import OuterRef, QuerySet, Subquery
 from django.db.models.functions import Now
 
 from jobs.db.sql import execute, sanitize_text
-from jobs.models import TimelineLine
+from jobs.models import QueuedJob, TimelineLine
 from jobs.models.activity import TimelineEvent
 from jobs.models.base import Queue
 from jobs.models.history import HISTORY, Status, WritingRow
@@ -25,6 +26,18 @@ TARGET_CHANGED_WARNING = (
 def start(job: QueueRow) -> None:
     """Create the job's history row, or reset the existing one, with the status running."""
     execute(sql.START_HISTORY[job.queue], {"id": job.id})
+
+
+def without_history(jobs: QuerySet[QueuedJob], *queues: str) -> QuerySet[QueuedJob]:
+    """Return the jobs that no worker has started, which have no row in the history of `queues`.
+
+    A scalar subquery forces one lookup per job. With NOT EXISTS and 10,000 queued jobs, the planner would
+    scan an entire history of a million rows.
+    """
+    for queue in queues:
+        begun: QuerySet[Any, Any] = HISTORY[queue].objects.filter(pk=OuterRef("pk")).values("pk")
+        jobs = jobs.alias(**{f"{queue}_row": Subquery(begun)}).filter(**{f"{queue}_row": None})
+    return jobs
 
 
 def reset_to_pending(job: QueueRow) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -11,7 +11,11 @@ from uuid import UUID
 
 from django.db.models import QuerySet
 
-from jobs.models.queue import QueuedJob, Readable
+from jobs.kinds import kind_of_payload
+from jobs.models.queue import QueuedJob, QueueStatus, Readable
+
+RERUN_KEY = "rerun"  # the payload key with the number of a schedule's automatic re-run
+MAX_NAME_LENGTH = 200  # characters of a name in a log line
 
 
 class ClaimLost(Exception):
@@ -57,7 +61,31 @@ class Job(QueueRow):
 
     @property
     def log_fields(self) -> dict[str, Any]:
-        return {"job": self.id, "queue": self.queue, "attempt": self.attempts, "worker": self.worker}
+        claim = {"job": self.id, "queue": self.queue, "attempt": self.attempts, "worker": self.worker}
+        return claim | subject_fields(self.queue, self.payload) | {"schedule_id": self.schedule_id}
+
+
+def subject_fields(queue: str, payload: Any) -> dict[str, Any]:
+    """Return a job's kind, database, source, target, schedule and size for log lines, without a query.
+
+    `database` is the one that a backup reads, or that a restore or migration writes to. `size` is that of the
+    file to restore. The payload may be malformed, and unknown values are None.
+    """
+    given = payload if isinstance(payload, dict) else {}
+
+    def name(*keys: str) -> str | None:
+        found = (given.get(key) for key in keys)
+        return next((one[:MAX_NAME_LENGTH] for one in found if one and isinstance(one, str)), None)
+
+    kind, size = kind_of_payload(queue, given), given.get("source_size")
+    return {
+        "kind": kind.log_name or kind.name,
+        "database": name("database_name", "target_database_name"),
+        "source": name("source_name", "source_database_name"),
+        "target": name("target_name"),
+        "schedule": name("schedule_name"),
+        "size": size if type(size) is int else None,
+    }
 
 
 def current_owner(job: QueueRow) -> QuerySet[QueuedJob, Any]:
@@ -67,6 +95,12 @@ def current_owner(job: QueueRow) -> QuerySet[QueuedJob, Any]:
     transferred to another user since.
     """
     return QueuedJob.objects.filter(id=job.id).values("user_id")
+
+
+def queued_reruns(schedule_ids: Collection[UUID]) -> QuerySet[QueuedJob]:
+    """Return the schedules' queued re-runs, locked so that no worker claims them in this transaction."""
+    queued = QueuedJob.objects.filter(schedule_id__in=schedule_ids, status=QueueStatus.PENDING)
+    return queued.filter(payload__has_key=RERUN_KEY).select_for_update().order_by("id")
 
 
 def to_queue_row(row: Mapping[str, Any]) -> QueueRow:

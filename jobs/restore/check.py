@@ -21,7 +21,7 @@ from django.contrib.auth.models import User
 from django.db.models import Q
 
 from jobs.catalog import artifact
-from jobs.catalog.artifact import Artifact
+from jobs.catalog.artifact import BackupFile
 from jobs.catalog.encryption import require_key
 from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.errors import ServiceError
@@ -41,16 +41,17 @@ from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.options import MODES
 from jobs.processors.base import JobFailed
 from jobs.processors.errors import masked_reason
-from jobs.processors.request_limits import CONNECT_SECONDS, TIMEOUT_SECONDS, interactive_call, scratch_folder
+from jobs.processors.request_limits import CONNECT_SECONDS, TIMEOUT_SECONDS, interactive_call, work_directory
 from jobs.restore.default_mode import (
     Comparison,
     default_mode,
+    fits_existing,
     no_default_finding,
     restores_in_place,
     source_kind,
 )
 from jobs.restore.enqueue import RestoreOrder, require_dump, require_visible
-from jobs.restore.inventories import artifact_inventory, restored_part
+from jobs.restore.inventories import backup_file_inventory, restored_part
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.losses import Losses, loss_findings, predict_losses
 from jobs.restore.preflight.run import blocking_findings, sort_by_severity
@@ -107,14 +108,14 @@ def compare_tables(
     except InvalidFlags:  # The other checks report an unusable pattern.
         return TableComparison("existing", spec.scope)
     except QueryFailed as error:
-        whole = spec.scope == scope.FULL and spec.flags.restores_everything and not spec.flags.clean
+        default = default_mode(spec.flags, full=spec.scope == scope.FULL)
         finding = Finding(
-            "warn" if whole or spec.mode else "stop",
+            "warn" if default or spec.mode else "stop",
             f'The tables of "{name}" could not be compared with the source',
             str(error),
-            "" if whole or spec.mode else "Set `--mode` explicitly.",
+            "" if default or spec.mode else "Set `--mode` explicitly.",
         )
-        return TableComparison("replace" if whole else "", spec.scope, findings=[finding])
+        return TableComparison(default, spec.scope, findings=[finding])
 
 
 def _compare(
@@ -126,7 +127,7 @@ def _compare(
     kind = source_kind(spec.scope, source, target)
     restored = restored_part(source, contents, flags, "existing")
     comparison = Comparison(kind, restored, target, probe, spec.stored and not script, script, may_create)
-    default = default_mode(comparison, flags)
+    default = default_mode(flags, full=kind == scope.FULL, fits=fits_existing(comparison, flags))
     mode = spec.mode or default
     if not mode:
         return TableComparison("", kind, findings=[no_default_finding(comparison, flags, name)])
@@ -197,7 +198,7 @@ def check_restore(order: RestoreOrder, *, by: User) -> CheckResult:
         spec = restore_spec(stored, contents, flags, order.mode)
         if stored.has_globals:
             spec = replace(spec, globals_sql=partial(artifact.read_globals, copies))
-        inventory = partial(artifact_inventory, stored, contents, control.stopped)
+        inventory = partial(backup_file_inventory, stored, contents, control.stopped)
         found = check_target(conninfo, order.target_name, spec, inventory, stack)
     if found.facts.exists:
         require_own_target(by, conninfo, order.target_name)
@@ -217,11 +218,9 @@ def read_contents(source: BackupJob | Upload, *, by: User, stop: StopCheck = nev
 def suggested_mode(facts: TargetFacts) -> str:
     """Return the restore mode for a missing, empty or filled target: "new", "empty" or "replace".
 
-    This applies to restoring all of a full dump. `default_mode` decides for other restores.
+    This applies to restoring all of a full dump.
     """
-    if not facts.exists:
-        return "new"
-    return "empty" if facts.empty else "replace"
+    return default_mode(RestoreFlags(), exists=facts.exists, empty=facts.empty)
 
 
 def check_target(
@@ -233,7 +232,7 @@ def check_target(
     is a script and the role is not a superuser.
     """
     source = cache(source)
-    folder = stack.enter_context(scratch_folder("check"))
+    folder = stack.enter_context(work_directory("check"))
     conninfo = conninfo.with_connect_timeout(CONNECT_SECONDS)
     session, inside = open_sessions(conninfo, name, folder, stack)
     spec = spec if spec.mode in MODES else replace(spec, mode="")
@@ -301,21 +300,21 @@ def _open_source(
     stop: StopCheck,
     keys: Sequence[str] = (),
     source_database: str | None = None,
-) -> tuple[list[Artifact], Contents]:
+) -> tuple[list[BackupFile], Contents]:
     """Return the first readable copy of a backup or upload, followed by its fallbacks, and its contents."""
     require_visible(source, by)
     require_dump(source)
     try:
         if isinstance(source, BackupJob):
-            found = artifact.backup_artifacts(source, keys=keys, retry_seconds=STORAGE_RETRY_SECONDS)
+            found = artifact.backup_files(source, keys=keys, retry_seconds=STORAGE_RETRY_SECONDS)
         else:
             found = [
-                artifact.upload_artifact(
+                artifact.upload_backup_file(
                     source, keys=keys, retry_seconds=STORAGE_RETRY_SECONDS, source_database=source_database
                 )
             ]
         index, contents = artifact.first_readable_copy(
-            found, partial(Artifact.contents, stop=stop), stop=stop
+            found, partial(BackupFile.contents, stop=stop), stop=stop
         )
     except JobFailed as error:
         raise ServiceError(str(error)) from error
@@ -377,7 +376,7 @@ def list_database_names(server: Database | str, *, by: User) -> set[str]:
     conninfo = conninfo_for(server) if isinstance(server, Database) else parse_connection(server, owner=by)
     conninfo = conninfo.with_connect_timeout(CONNECT_SECONDS)
     with interactive_call(by, "Listing the databases"), ExitStack() as stack:
-        folder = stack.enter_context(scratch_folder("names"))
+        folder = stack.enter_context(work_directory("names"))
         session, _ = open_sessions(conninfo, conninfo.dbname, folder, stack)
         try:
             return {name for (name,) in session.execute(DATABASE_NAMES).fetchall()}

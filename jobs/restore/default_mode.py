@@ -81,13 +81,27 @@ def source_kind(recorded: str, inventory: Inventory, target: Mapping[RelationKey
     return FEWER_TABLES if is_selection else scope.FULL
 
 
-def default_mode(comparison: Comparison, flags: RestoreFlags) -> str:
-    """Return the default restore mode for a non-empty target, or "" if the user must choose."""
-    if comparison.kind == scope.FULL and flags.restores_everything and not flags.clean:
+def default_mode(
+    flags: RestoreFlags, *, exists: bool = True, empty: bool = False, full: bool = True, fits: bool = False
+) -> str:
+    """Return the mode of a restore, migration or recovery for which none was given, or "" if none is safe.
+
+    `exists` and `empty` describe the target, and `full` the source. `fits` says that the mode `existing`
+    neither loses nor duplicates data.
+    """
+    if not exists:
+        return "new"
+    if not empty and full and flags.restores_everything and not flags.clean:
         return "replace"
-    if restores_in_place(comparison, flags) and not _tables_without_data(comparison):
+    if fits:
         return "existing"
-    return "existing" if _only_adds(comparison, flags) else ""
+    return "empty" if empty else ""
+
+
+def fits_existing(comparison: Comparison, flags: RestoreFlags) -> bool:
+    """Return whether the mode `existing` restores tables with their rows, or only adds what is missing."""
+    in_place = restores_in_place(comparison, flags) and not _tables_without_data(comparison)
+    return in_place or _only_adds(comparison, flags)
 
 
 def restores_in_place(comparison: Comparison, flags: RestoreFlags) -> bool:

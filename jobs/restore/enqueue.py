@@ -11,7 +11,9 @@ from django.contrib.auth.models import User
 from django.db import models, transaction
 
 from jobs.audit import record_action
+from jobs.catalog import expired_runs
 from jobs.catalog.encryption import require_key
+from jobs.catalog.survivors import no_survivor_message
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.needs import target_need
 from jobs.errors import NotFound, ServiceError
@@ -23,7 +25,7 @@ from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.option_checks import mode_problems
-from jobs.pgtools.restore.options import MODES, PRESETS
+from jobs.pgtools.restore.options import MODES
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
 from jobs.restore.target import names
@@ -86,26 +88,10 @@ def rerun_restore(row: RestoreJob, *, by: User) -> UUID:
     """Enqueue a restore like an earlier one. Raises `ServiceError` if its source or target is gone."""
     if row.database is None:
         raise ServiceError(f"The database {row.database_name!r} has been removed from pgbr.")
-    if row.backup is None and row.upload is None:
+    if row.stored_backup is None and row.upload is None:
         raise ServiceError(f"The source of job {row.id}, {row.source_name!r}, no longer exists.")
     order = RestoreOrder(row.database, row.mode, row.target_name, row.flags, row.backup, row.upload)
     return enqueue_restore(order, by=by)
-
-
-def implied_mode(mode: str | None, target_name: str | None) -> str:
-    """Return the mode that a script asks for, or "" to let the pre-flight check suggest one.
-
-    A target name without a mode means a new database.
-    """
-    return mode or ("new" if target_name else "")
-
-
-def preset_flags(preset: str, given: Mapping[str, Any], mode: str) -> dict[str, Any]:
-    """Return the validated restore flags of a preset, overridden by `given`. Raises `InvalidFlags`."""
-    flags = RestoreFlags.from_dict({**PRESETS[preset], **given})
-    if mode and (problems := mode_problems(flags, mode, plain=True)):
-        raise InvalidFlags(problems)
-    return flags.to_dict()
 
 
 def require_visible(row: models.Model, by: User) -> None:
@@ -161,6 +147,7 @@ def backup_payload(backup: BackupJob, by: User) -> dict[str, Any]:
     return {
         "backup_id": str(backup.id),
         "source_name": f"{backup.database_name}, {moment:%Y-%m-%d %H:%M} UTC{scope}",
+        "source_size": backup.size,
     }
 
 
@@ -174,14 +161,18 @@ def require_dump(source: BackupJob | Upload) -> None:
 
 
 def _lock_backup(backup: BackupJob) -> None:
-    """Lock the backup, and raise `ServiceError` if it is being deleted.
+    """Lock the backup, and raise `ServiceError` if it is being deleted or has no surviving copy.
 
     Deletion takes the same lock before it looks for jobs that need the backup.
     """
-    list(BackupJob.objects.select_for_update(no_key=True).filter(id=backup.id).values_list("id"))
+    locked = BackupJob.with_expired.select_for_update(no_key=True).filter(id=backup.id)
+    if (row := locked.defer("log", "manifest").first()) and row.expired_at:
+        raise ServiceError(expired_runs.explain(row))
     copies = set(backup.copies.values_list("state", flat=True))
     if CopyState.DELETING in copies and CopyState.GOOD not in copies:
         raise ServiceError(f"The backup {backup.id} is being deleted. Select another backup.")
+    if message := no_survivor_message(backup):
+        raise ServiceError(message)
 
 
 def _upload_payload(upload: Upload, database: Database, by: User) -> dict[str, Any]:
@@ -191,7 +182,7 @@ def _upload_payload(upload: Upload, database: Database, by: User) -> dict[str, A
     if upload.state != CopyState.GOOD:
         raise ServiceError(f"The upload {upload.name!r} is incomplete. Upload the file again.")
     require_same_owner(upload, database)
-    return {"upload_id": str(upload.id), "source_name": upload.name}
+    return {"upload_id": str(upload.id), "source_name": upload.name, "source_size": upload.size}
 
 
 def require_same_owner(source: BackupJob | Upload, database: Database) -> None:

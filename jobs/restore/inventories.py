@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from jobs.catalog.artifact import Artifact
+from jobs.catalog.artifact import BackupFile
 from jobs.databases.source import SourceDatabase, source_session
 from jobs.pgtools import fingerprint
 from jobs.pgtools.archive import cancellation, limits
@@ -32,7 +32,7 @@ EMPTY_BLOCK_BYTES = 2 * MAX_EMPTY_BYTES  # in an archive, with the headers of th
 log = logging.getLogger(__name__)
 
 
-def artifact_inventory(stored: Artifact, contents: Contents, stop: StopCheck) -> Inventory:
+def backup_file_inventory(stored: BackupFile, contents: Contents, stop: StopCheck) -> Inventory:
     """Return which tables a backup or upload contains, and which of them have rows.
 
     The dump's data is read only if the recorded row counts leave doubt.
@@ -52,7 +52,7 @@ def artifact_inventory(stored: Artifact, contents: Contents, stop: StopCheck) ->
     return inventory
 
 
-def _apply_fingerprint(inventory: Inventory, stored: Artifact) -> None:
+def _apply_fingerprint(inventory: Inventory, stored: BackupFile) -> None:
     recorded = fingerprint.parse_fingerprint(stored.manifest.get("fingerprint"))
     counts = recorded.rows if recorded else {}
     counts |= dict.fromkeys(MissingRows.from_manifest(stored.manifest).unlogged, 0)
@@ -61,7 +61,7 @@ def _apply_fingerprint(inventory: Inventory, stored: Artifact) -> None:
             inventory.rows[key] = counts[qualified_name(key)] > 0
 
 
-def _scan(inventory: Inventory, stored: Artifact, contents: Contents, stop: StopCheck) -> None:
+def _scan(inventory: Inventory, stored: BackupFile, contents: Contents, stop: StopCheck) -> None:
     deadline = time.monotonic() + SCAN_SECONDS
     raw = stored.read(stop=stop)
     try:

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from uuid import UUID
 
 from jobs.catalog import artifact, copies
-from jobs.catalog.artifact import Artifact, ArtifactCorrupt, VerifyingReader
+from jobs.catalog.artifact import BackupFile, BackupFileCorrupt, VerifyingReader
 from jobs.catalog.storages import require_reachable
-from jobs.host import scratch
 from jobs.models import RestoreJob, Storage
 from jobs.pgtools.archive import limits
 from jobs.pgtools.archive.contents import Contents
@@ -21,7 +20,7 @@ from jobs.pgtools.archive.toc import major_of
 from jobs.pgtools.dump.scope import scope_of
 from jobs.pgtools.errors import PgToolsError
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.processors.base import JobFailed, Outcome
+from jobs.processors.base import JobFailed, Outcome, job_directory
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
 from jobs.processors.lock_watch import watch_locks
@@ -35,7 +34,7 @@ from jobs.restore.prepare import RestoreSpec, prepare_target, run_locked_preflig
 from jobs.restore.request import RestoreRequest, load_request
 from jobs.restore.resume import recover_committed, require_repeatable
 from jobs.restore.role_sources import globals_reader, script_reader
-from jobs.restore.staging import is_out_of_space, link_artifact, stage_artifact, verify_during
+from jobs.restore.staging import is_out_of_space, link_backup_file, stage_backup_file, verify_during
 from jobs.restore.tables.in_place_restore import COMMITTED_BEFORE, committed_columns, restore_tables
 from jobs.restore.tables.plan import TablePlan
 from jobs.restore.target import properties
@@ -50,32 +49,45 @@ STREAMED_INSTEAD = (
 
 
 class RestoreProcessor:
-    @contextmanager
-    def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
+    def work(self, job: Job, control: JobControl) -> AbstractContextManager[Outcome]:
         request = control.retry_on_outage(partial(load_request, job))
-        with (
-            as_job_failure(control, request.conninfo.secrets),
-            scratch.temporary_folder(f"{job.queue}-{job.id.hex[:8]}") as folder,
-            lock_target(
-                request.conninfo, request.target_name, folder, job.id, job.created_at, control
-            ) as lock,
-            watch_locks(job, control, lock.application_name, lock.watched_server),
-        ):
-            scratch.sweep_orphans()
-            if outcome := resume_after_swap(lock, request.row, request.mode):
-                yield outcome
-                return
-            if columns := committed_columns(lock, request.row):
-                yield Outcome(columns | {"warnings": [COMMITTED_BEFORE]})
-                return
+
+        def get_source(_lock: TargetLock, _folder: Path) -> RestoreSource:
             with note_target_unchanged(request.row, control):
-                source = open_source(request.storages, request.open, control)
-            prepared = prepare_restore(request, source, lock, folder, control)
-            if isinstance(prepared, Outcome):
-                yield prepared
-                return
-            with run_restore(job, prepared, folder) as outcome:
-                yield outcome
+                return open_source(request.storages, request.open, control)
+
+        return restore_job(job, request, control, get_source)
+
+
+@contextmanager
+def restore_job(
+    job: Job,
+    request: RestoreRequest,
+    control: JobControl,
+    get_source: Callable[[TargetLock, Path], RestoreSource],
+) -> Iterator[Outcome]:
+    """Lock the target and restore a dump into it, unless an earlier attempt already did.
+
+    `get_source` is called with the lock and the job's directory, and returns the dump.
+    """
+    with (
+        as_job_failure(control, request.conninfo.secrets),
+        job_directory(job) as folder,
+        lock_target(request.conninfo, request.target_name, folder, job.id, job.created_at, control) as lock,
+        watch_locks(job, control, lock.application_name, lock.watched_server),
+    ):
+        if outcome := resume_after_swap(lock, request.row, request.mode):
+            yield outcome
+            return
+        if columns := committed_columns(lock, request.row):
+            yield Outcome(columns | {"warnings": [COMMITTED_BEFORE]})
+            return
+        prepared = prepare_restore(request, get_source(lock, folder), lock, folder, control)
+        if isinstance(prepared, Outcome):
+            yield prepared
+            return
+        with run_restore(job, prepared, folder) as outcome:
+            yield outcome
 
 
 @dataclass(frozen=True)
@@ -86,12 +98,12 @@ class RestoreSource:
     that were skipped.
     """
 
-    found: list[Artifact]
+    found: list[BackupFile]
     contents: Contents
     warnings: list[str]
 
     @property
-    def stored(self) -> Artifact:
+    def stored(self) -> BackupFile:
         return self.found[0]
 
 
@@ -100,14 +112,14 @@ class PreparedRestore:
     """A restore that has passed its pre-flight checks and is ready to run."""
 
     row: RestoreJob
-    found: list[Artifact]
+    found: list[BackupFile]
     loader: ArchiveLoader
     destination_spec: DestinationSpec
     tables: TablePlan | None = None
 
 
 def open_source(
-    storages: Callable[[], list[Storage]], open_all: Callable[[], list[Artifact]], control: JobControl
+    storages: Callable[[], list[Storage]], open_all: Callable[[], list[BackupFile]], control: JobControl
 ) -> RestoreSource:
     """Open the first reachable and readable copy of the backup or upload to restore.
 
@@ -167,7 +179,7 @@ def run_restore(job: Job, prepared: PreparedRestore, folder: Path) -> Iterator[O
             yield outcome
 
 
-def restore_spec(stored: Artifact, contents: Contents, flags: RestoreFlags, mode: str) -> RestoreSpec:
+def restore_spec(stored: BackupFile, contents: Contents, flags: RestoreFlags, mode: str) -> RestoreSpec:
     return RestoreSpec(
         contents,
         flags,
@@ -193,13 +205,13 @@ def _layer_findings(contents: Contents) -> Iterator[Finding]:
             yield Finding("warn", title.removesuffix("."), detail)
 
 
-def _find_readable(found: list[Artifact], control: JobControl) -> RestoreSource:
+def _find_readable(found: list[BackupFile], control: JobControl) -> RestoreSource:
     suspects: list[UUID] = []
 
-    def read_contents(stored: Artifact) -> Contents:
+    def read_contents(stored: BackupFile) -> Contents:
         try:
             return stored.contents(stop=control.stopped)
-        except (ArtifactCorrupt, PgToolsError):
+        except (BackupFileCorrupt, PgToolsError):
             if stored.copy is not None:
                 suspects.append(stored.copy.id)
             raise
@@ -217,7 +229,7 @@ def _find_readable(found: list[Artifact], control: JobControl) -> RestoreSource:
 
 
 def _make_load_function(
-    found: list[Artifact], loader: ArchiveLoader, folder: Path, control: JobControl
+    found: list[BackupFile], loader: ArchiveLoader, folder: Path, control: JobControl
 ) -> LoadFunction:
     """Return the function that loads the dump into a destination.
 
@@ -227,7 +239,7 @@ def _make_load_function(
     """
     if not loader.plan.staged:
         return partial(_load_stream, found[0], loader)
-    if loader.plan.via_swap and len(found) == 1 and (linked := link_artifact(found[0], loader, folder)):
+    if loader.plan.via_swap and len(found) == 1 and (linked := link_backup_file(found[0], loader, folder)):
         return partial(_load_linked, found[0], loader, linked)
     remaining = list(found)
     try:
@@ -245,37 +257,39 @@ def _make_load_function(
     return partial(_load_stream, remaining[0], loader)
 
 
-def _load_stream(stored: Artifact, loader: ArchiveLoader, destination: Destination) -> None:
+def _load_stream(stored: BackupFile, loader: ArchiveLoader, destination: Destination) -> None:
     control = loader.control
     verifier = VerifyingReader(stored, control.stopped)
     opened = stored.decrypt_if_needed(loader.count_bytes(verifier), stop=control.stopped)
     chunks = loader.contents.normalize(opened)
-    with mark_damaged_on_error(stored, control):
+    with mark_corrupt_on_error(stored, control):
         loader.load_stream(destination.conninfo, chunks, verifier.require_intact, foreign=stored.is_upload)
 
 
-def _load_linked(stored: Artifact, loader: ArchiveLoader, path: Path, destination: Destination) -> None:
-    with mark_damaged_on_error(stored, loader.control):
+def _load_linked(stored: BackupFile, loader: ArchiveLoader, path: Path, destination: Destination) -> None:
+    with mark_corrupt_on_error(stored, loader.control):
         verify_during(lambda: loader.load_staged(destination.conninfo, path), loader, stored, path)
 
 
 def _stage_intact_copy(
-    remaining: list[Artifact], loader: ArchiveLoader, folder: Path, control: JobControl
+    remaining: list[BackupFile], loader: ArchiveLoader, folder: Path, control: JobControl
 ) -> Path:
     """Put the first intact copy of a backup or upload on local disk, and return its path.
 
     Copies that cannot be read are removed from `remaining`. A failure leaves no files behind.
     """
     for number, stored in enumerate(list(remaining)):
-        copy_folder = folder / f"copy-{number}"
+        copy_directory = folder / f"copy-{number}"
         try:
-            copy_folder.mkdir()
-            with mark_damaged_on_error(stored, control):
-                path = stage_artifact(stored, loader, copy_folder, VerifyingReader(stored, control.stopped))
+            copy_directory.mkdir()
+            with mark_corrupt_on_error(stored, control):
+                path = stage_backup_file(
+                    stored, loader, copy_directory, VerifyingReader(stored, control.stopped)
+                )
         except (StoreError, PgToolsError, JobFailed, OSError) as error:
             control.check()
             loader.reset_byte_count()
-            shutil.rmtree(copy_folder, ignore_errors=True)
+            shutil.rmtree(copy_directory, ignore_errors=True)
             if len(remaining) == 1 or not isinstance(error, StoreError | PgToolsError):
                 raise
             loader.warnings.append(f"Another copy was used: {error}")
@@ -287,19 +301,19 @@ def _stage_intact_copy(
     raise JobFailed("No copy of the backup is available to restore.")
 
 
-def _require_same_contents(stored: Artifact, loader: ArchiveLoader, control: JobControl) -> None:
+def _require_same_contents(stored: BackupFile, loader: ArchiveLoader, control: JobControl) -> None:
     """Raise `JobFailed` if a backup's fallback copy differs from the copy used to plan the restore."""
     if stored.contents(stop=control.stopped) != loader.contents:
         raise JobFailed("One copy of the backup is corrupt, but another is intact. Run the restore again.")
 
 
 @contextmanager
-def mark_damaged_on_error(stored: Artifact, control: JobControl) -> Iterator[None]:
+def mark_corrupt_on_error(stored: BackupFile, control: JobControl) -> Iterator[None]:
     """Mark a backup's copy as corrupt if the block finds a checksum mismatch, and re-raise the error."""
     try:
         yield
-    except ArtifactCorrupt as error:
+    except BackupFileCorrupt as error:
         copy, message = stored.copy, str(error)
         if copy is not None:
-            control.retry_on_outage(lambda: copies.mark_damaged(copy.id, message))
+            control.retry_on_outage(lambda: copies.mark_corrupt(copy.id, message))
         raise

@@ -7,7 +7,7 @@ from typing import Any
 from uuid import UUID
 
 from jobs.catalog import artifact, copies
-from jobs.catalog.artifact import Artifact
+from jobs.catalog.artifact import BackupFile
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob, Storage, Upload
@@ -48,13 +48,15 @@ class RestoreRequest:
             return [copy.storage for copy in copies.good_copies(self.backup)]
         return [self.upload.storage] if self.upload is not None else []
 
-    def open(self) -> list[Artifact]:
+    def open(self) -> list[BackupFile]:
         """Return the copies to restore from: the preferred one, followed by its fallbacks."""
         if self.backup is not None:
-            return artifact.backup_artifacts(self.backup, keys=self.keys)
+            return artifact.backup_files(self.backup, keys=self.keys)
         assert self.upload is not None  # noqa: S101  # `load_request` guarantees a backup or an upload.
         return [
-            artifact.upload_artifact(self.upload, keys=self.keys, source_database=self.flags.source_database)
+            artifact.upload_backup_file(
+                self.upload, keys=self.keys, source_database=self.flags.source_database
+            )
         ]
 
 

@@ -12,6 +12,7 @@ from jobs.restore.prepare import PreflightResult
 from jobs.restore.target.lock import TargetLock
 from jobs.restore.target.settings import apply_settings
 from jobs.restore.target.verification import missing_relations
+from jobs.util.text import format_utc
 
 
 def was_target_touched(row: WritingRow) -> bool:
@@ -63,7 +64,7 @@ def require_repeatable(row: WritingRow, contents: Contents, preflight: Preflight
     )
     raise FailedAtTarget(
         "The worker stopped during the restore, which began writing to the target at "
-        f"{row.touched_at:%Y-%m-%d %H:%M} UTC. {state}. The job was not retried, because that could "
+        f"{format_utc(row.touched_at)}. {state}. The job was not retried, because that could "
         "duplicate rows. Check the target, then re-run the job if necessary."
     )
 

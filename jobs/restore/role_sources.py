@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import takewhile
 
-from jobs.catalog.artifact import Artifact
+from jobs.catalog.artifact import BackupFile
 from jobs.catalog.manifest import MAX_GLOBALS_BYTES
 from jobs.pgtools.archive import cancellation, limits
 from jobs.pgtools.archive.contents import Contents
@@ -73,25 +73,25 @@ def read_source_roles(
     return SourceRoles(saved if saved.roles else None, script=script, flags=flags)
 
 
-def globals_reader(stored: Artifact, contents: Contents) -> Callable[[], bytes] | None:
+def globals_reader(stored: BackupFile, contents: Contents) -> Callable[[], bytes] | None:
     """Return the function that reads the roles of a backup or a pg_dumpall file, or None if it has none."""
     if contents.is_cluster_dump:
         return partial(_read_cluster_globals, stored, contents)
     return stored.globals_sql if stored.has_globals else None
 
 
-def script_reader(stored: Artifact, contents: Contents) -> ScriptReader | None:
+def script_reader(stored: BackupFile, contents: Contents) -> ScriptReader | None:
     """Return the function that reads a plain SQL dump, or None for an archive."""
     return partial(_read_dump, stored, contents) if contents.toc is None else None
 
 
-def _read_cluster_globals(stored: Artifact, contents: Contents) -> bytes:
+def _read_cluster_globals(stored: BackupFile, contents: Contents) -> bytes:
     outer = takewhile(lambda layer: not isinstance(layer, ClusterDatabase), contents.layers)
     with closing(_read_dump(stored, replace(contents, layers=tuple(outer)))) as chunks:
         return read_globals(chunks, MAX_GLOBALS_BYTES)
 
 
-def _read_dump(stored: Artifact, contents: Contents) -> Generator[bytes, None, None]:
+def _read_dump(stored: BackupFile, contents: Contents) -> Generator[bytes, None, None]:
     """Yield a normalized dump. Until this is closed, the limits for uploads apply only if it is one."""
     raw = stored.read()
     try:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import psycopg
 
-from jobs.catalog.artifact import Artifact, ArtifactCorrupt, VerifyingReader
+from jobs.catalog.artifact import BackupFile, BackupFileCorrupt, VerifyingReader
 from jobs.host.scratch import RESERVE_BYTES
 from jobs.pgtools.archive.container import Container
 from jobs.pgtools.archive.inputs import RangeReader
@@ -57,14 +57,14 @@ class DiskSpaceGuard:
         self._granted = SPACE_CHECK_BYTES
 
 
-def link_artifact(stored: Artifact, loader: ArchiveLoader, folder: Path) -> Path | None:
+def link_backup_file(stored: BackupFile, loader: ArchiveLoader, folder: Path) -> Path | None:
     """Link a dump into `folder` without verifying it. Return None if it has to be copied instead."""
     contents, path = loader.contents, folder / "artifact"
     is_file = contents.is_verbatim and contents.format != "directory" and not stored.sealed
     return path if is_file and stored.store.link(stored.key, path) else None
 
 
-def verify_during(load: Callable[[], None], loader: ArchiveLoader, stored: Artifact, path: Path) -> None:
+def verify_during(load: Callable[[], None], loader: ArchiveLoader, stored: BackupFile, path: Path) -> None:
     """Call `load` while another thread verifies the checksum of the file at `path`.
 
     A mismatch aborts the load and is raised instead of the load's own error, which it explains. `load` must
@@ -74,7 +74,7 @@ def verify_during(load: Callable[[], None], loader: ArchiveLoader, stored: Artif
     def verify() -> None:
         try:
             VerifyingReader(stored, loader.control.stopped).read_file(path)
-        except ArtifactCorrupt:
+        except BackupFileCorrupt:
             loader.abort()
             raise
 
@@ -91,14 +91,16 @@ def verify_during(load: Callable[[], None], loader: ArchiveLoader, stored: Artif
     loader.control.check()  # A stop ends the verification early.
 
 
-def stage_artifact(stored: Artifact, loader: ArchiveLoader, folder: Path, verifier: VerifyingReader) -> Path:
+def stage_backup_file(
+    stored: BackupFile, loader: ArchiveLoader, folder: Path, verifier: VerifyingReader
+) -> Path:
     """Put a dump on local disk, verify its checksum, and return the file or directory to restore from.
 
     Raises `StoreError`, `JobFailed`, `PgToolsError` or `Stopped`.
     """
     contents, control = loader.contents, loader.control
     space_guard = DiskSpaceGuard(folder, parallel=loader.plan.jobs > 1)
-    if linked := link_artifact(stored, loader, folder):
+    if linked := link_backup_file(stored, loader, folder):
         verifier.read_file(linked)
         control.check()
         return linked

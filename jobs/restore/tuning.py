@@ -44,8 +44,8 @@ class Tuning:
         """
         chosen = {"synchronous_commit": "off"} if via_swap else {}
         megabytes = min(self.budget_bytes // jobs, MAX_MAINTENANCE_BYTES) // MIB
-        has_room = megabytes * MIB > self.maintenance_bytes
-        raised = has_room and "maintenance_work_mem" not in self.fixed
+        has_memory = megabytes * MIB > self.maintenance_bytes
+        raised = has_memory and "maintenance_work_mem" not in self.fixed
         if self.extension_indexes and (raised or jobs > 1):
             # A parallel HNSW build puts maintenance_work_mem into shared memory, whose limit SQL cannot see:
             # 64 MB in a container. More memory, or several builds at once, are safe only without workers.
@@ -53,7 +53,9 @@ class Tuning:
             raised = raised and WORKERS not in self.fixed
         if raised:
             chosen["maintenance_work_mem"] = f"{megabytes}MB"
-        elif not has_room and jobs >= USUAL_JOBS and 0 < self.maintenance_bytes <= DEFAULT_MAINTENANCE_BYTES:
+        elif (
+            not has_memory and jobs >= USUAL_JOBS and 0 < self.maintenance_bytes <= DEFAULT_MAINTENANCE_BYTES
+        ):
             # The jobs already occupy a server this small, so a worker for each index only adds a merge step.
             chosen[WORKERS] = "0"
         return {name: value for name, value in chosen.items() if name not in self.fixed}

@@ -29,7 +29,7 @@ from jobs.pgtools.errors import ConnectionFailed, PgToolsError
 from jobs.pgtools.introspect.server import system_identifier
 from jobs.processors.base import HandBack, JobFailed
 from jobs.processors.control import JobControl
-from jobs.processors.request_limits import TimeLimitExceeded, interactive_call, scratch_folder, time_limit
+from jobs.processors.request_limits import TimeLimitExceeded, interactive_call, time_limit, work_directory
 from jobs.restore.enqueue import refuse_protected, require_visible
 from jobs.restore.extensions import pg_cron, timescaledb
 from jobs.restore.table_undo import drop_rows, switch_rows
@@ -139,7 +139,7 @@ def _require_within_token_limit(row: TargetJob, by: User) -> None:
         return
     require_own_target(by, _target_conninfo(row), row.target_name)
     source = row.backup or row.upload if isinstance(row, RestoreJob) else None
-    if source and not visible_to(by, type(source)._default_manager.filter(pk=source.pk)).exists():
+    if source and not visible_to(by, type(source)._base_manager.filter(pk=source.pk)).exists():
         require_all_databases(by, "change a restore of other data")
 
 
@@ -324,7 +324,7 @@ def lock_job_target(row: TargetJob, control: JobControl) -> Iterator[TargetLock]
     conninfo = _target_conninfo(row)
     try:
         with (
-            scratch_folder("undo") as folder,
+            work_directory("undo") as folder,
             lock_target(conninfo, row.target_name, folder, row.pk, row.created_at, control) as lock,
         ):
             yield lock

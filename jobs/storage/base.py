@@ -58,6 +58,10 @@ class AlreadyExists(StoreError):
     """The storage already has an object with this key, and objects are never overwritten."""
 
 
+class InvalidRange(StoreError):
+    """The requested range starts at or beyond the end of the object."""
+
+
 class CorruptTransfer(StoreError):
     """Data was corrupted in transit. This is retried a few times, not for the whole retry period."""
 
@@ -126,6 +130,8 @@ class Writer(ABC):
     # If `commit` failed after the object became visible, `abort` calls this and keeps the object if something
     # already depends on it.
     relied_on: Callable[[], bool] = staticmethod(never_stop)
+    _finished = False  # committed or aborted
+    _clean = True  # false if data may remain after an abort
 
     @abstractmethod
     def write(self, data: bytes | bytearray | memoryview) -> None:
@@ -138,12 +144,23 @@ class Writer(ABC):
     def commit(self) -> None:
         """Make the object durable and visible. Raise `AlreadyExists` if another writer came first."""
 
-    @abstractmethod
     def abort(self) -> bool:
         """Remove what this writer wrote and nothing else.
 
         Return False if data may remain, which `Store.discard` must then remove later.
         """
+        if not self._finished:
+            self._finished = True
+            self._abort()
+        return self._clean
+
+    @abstractmethod
+    def _abort(self) -> None:
+        """Do the work of `abort`, once. Set `_clean` to False if data may remain."""
+
+    def _require_open(self) -> None:
+        if self._finished:  # A file descriptor's number may have been reused for another file.
+            raise ValueError("this object is committed or aborted")
 
     def __enter__(self) -> Self:
         return self
@@ -160,6 +177,8 @@ class Store(ABC):
     name: str
     supports_links = False  # Whether `link` can succeed.
     keeps_deleted = False  # Becomes true when a `delete` has only added a delete marker.
+    uses_if_none_match = False  # Whether only that header keeps a write from replacing an object.
+    overwrites = False  # Becomes true when `probe` finds that the storage ignores the header.
 
     @abstractmethod
     def writer(
@@ -261,6 +280,10 @@ class Store(ABC):
         """
         key = f"{prefix}/{PROBE_NAME}" if prefix else PROBE_NAME
         put = _capture_error(lambda: self.put_bytes(key, PROBE_BYTES, overwrite=True))
+        if put is None and self.uses_if_none_match:
+            # One accepted write proves nothing, because a simultaneous test may have deleted the object.
+            writes = (_capture_error(lambda: self.put_bytes(key, PROBE_BYTES)) for _ in range(2))
+            self.overwrites = not any(writes)
         return ProbeResult(
             put=put,
             get=_capture_error(lambda: self._probe_get(key, expected=put is None)),

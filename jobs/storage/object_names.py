@@ -10,8 +10,8 @@ from uuid import UUID
 NAME_MAX = 80  # characters of the database name, so that the file name stays under 255 bytes
 ENCRYPTED_SUFFIX = ".age"  # the extension of encrypted objects
 GLOBALS_SUFFIX = ".globals.sql"
-PITR_FOLDER = "pitr"  # holds a directory for each server with point-in-time recovery
-_PITR_KEY = re.compile(rf"(?:^|/){PITR_FOLDER}/[^/]+-[0-9a-f]{{8}}/(?:server\.json|(?:base|wal)/[^/]+)$")
+PITR_DIRECTORY = "pitr"  # holds a directory for each server with point-in-time recovery
+_PITR_KEY = re.compile(rf"(?:^|/){PITR_DIRECTORY}/[^/]+-[0-9a-f]{{8}}/(?:server\.json|(?:base|wal)/[^/]+)$")
 _TRANSLITERATIONS = str.maketrans(
     {"ß": "ss", "ẞ": "SS", "æ": "ae", "Æ": "AE", "œ": "oe", "Œ": "OE", "ø": "o", "Ø": "O", "đ": "d", "Đ": "D",
      "ð": "d", "Ð": "D", "þ": "th", "Þ": "Th", "ł": "l", "Ł": "L"}
@@ -76,7 +76,7 @@ def globals_key(key: str) -> str:
     return key + GLOBALS_SUFFIX + (ENCRYPTED_SUFFIX if key.endswith(ENCRYPTED_SUFFIX) else "")
 
 
-def artifact_key(key: str) -> str:
+def backup_file_key(key: str) -> str:
     """Return the backup file's key, given that key or the key of its manifest or globals file."""
     stem = key.removesuffix(manifest_key(""))
     return stem.removesuffix(GLOBALS_SUFFIX).removesuffix(GLOBALS_SUFFIX + ENCRYPTED_SUFFIX)

@@ -6,7 +6,9 @@ import logging
 import random
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import TypeVar
 
 from jobs.storage.base import CorruptTransfer, StopCheck, StoreError, StoreInterrupted
@@ -20,6 +22,21 @@ MIN_BACKOFF_SECONDS = 0.25
 MAX_BACKOFF_SECONDS = 30.0
 MAX_CORRUPTION_RETRIES = 3
 STOP_POLL_SECONDS = 0.25  # a cancel or shutdown ends a wait within this many seconds
+
+_single_attempt = ContextVar("single_attempt", default=False)
+
+
+@contextmanager
+def single_attempt() -> Iterator[None]:
+    """Disable `Retrier.run`'s retries in this thread, for a caller that repeats the operation itself.
+
+    Unlike a store with a short retry period, this keeps the usual timeout for each response.
+    """
+    token = _single_attempt.set(True)
+    try:
+        yield
+    finally:
+        _single_attempt.reset(token)
 
 
 class Retrier:
@@ -46,7 +63,7 @@ class Retrier:
             try:
                 result = attempt()
             except StoreError as error:
-                if isinstance(error, StoreInterrupted):
+                if isinstance(error, StoreInterrupted) or _single_attempt.get():
                     raise
                 if not error.transient or (
                     isinstance(error, CorruptTransfer) and failures >= MAX_CORRUPTION_RETRIES

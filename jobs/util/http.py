@@ -12,7 +12,6 @@ import threading
 import time
 from base64 import b64encode
 from collections.abc import Mapping
-from concurrent.futures import Future
 from contextlib import suppress
 from functools import cache
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
@@ -21,6 +20,7 @@ from urllib.parse import SplitResult, quote, unquote_to_bytes, urljoin, urlsplit
 from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]
 
 from jobs.util.metadata_guard import is_metadata_address
+from jobs.util.threads import in_background
 
 TIMEOUT_SECONDS = 10.0
 PROXIED_LOOKUP_SECONDS = 3.0  # Behind a proxy, DNS queries for public names may go unanswered.
@@ -256,15 +256,7 @@ class Deadline:
 
         getaddrinfo() cannot be interrupted.
         """
-        answer: Future[list[Any]] = Future()
-
-        def resolve() -> None:
-            try:
-                answer.set_result(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
-            except Exception as error:  # noqa: BLE001  # re-raised by result()
-                answer.set_exception(error)
-
-        threading.Thread(target=resolve, daemon=True).start()
+        answer = in_background(lambda: socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
         return answer.result(min(seconds or self.seconds, self._seconds_left()))
 
     def _seconds_left(self) -> float:

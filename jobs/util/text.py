@@ -1,10 +1,13 @@
-"""Parsing and formatting of sizes, durations, counts and names."""
+"""Parsing and formatting of sizes, times, durations, counts and names."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from datetime import UTC, datetime
 from decimal import Decimal
+from itertools import islice
+from uuid import UUID
 
 SIZE_UNITS = ("kB", "MB", "GB", "TB", "PB")
 SIZE_PATTERN = re.compile(
@@ -24,6 +27,14 @@ def parse_bytes(text: str, *, unit: str = "B") -> int:
     given = (found["unit"] or unit).lower()
     power = "bkmgtp".index(given[0])
     return int(Decimal(found["number"]) * (1024 if "i" in given else 1000) ** power)
+
+
+def uuid_or_none(value: object) -> UUID | None:
+    """Parse an ID from untrusted JSON, or return None if it is not a UUID."""
+    try:
+        return UUID(str(value))
+    except ValueError:
+        return None
 
 
 def format_bytes(count: float) -> str:
@@ -53,13 +64,37 @@ def format_duration(seconds: float) -> str:
     return f"{whole}s"
 
 
+def format_utc(moment: datetime, *, seconds: bool = False) -> str:
+    """Format a time for a message, such as "2026-11-30 09:15 UTC". Pages convert this form to local time."""
+    return moment.astimezone(UTC).strftime("%Y-%m-%d %H:%M:%S UTC" if seconds else "%Y-%m-%d %H:%M UTC")
+
+
+def iso_time(moment: datetime | None) -> str | None:
+    """Format a time for JSON."""
+    return moment.isoformat() if moment else None
+
+
+def first_of(items: Collection[str], limit: int, rest: str = "And {} more.") -> list[str]:
+    """Return the first `limit` items. If there are others, append `rest` with their number."""
+    more = len(items) - limit
+    return [*islice(items, limit), *([rest.format(f"{more:,}")] if more > 0 else [])]
+
+
+def join_first(items: Collection[str], limit: int, separator: str = ", ") -> str:
+    """Join the first `limit` items and count the others, as in "a, b, c and 2 more"."""
+    shown = first_of(items, limit, " and {} more")
+    return separator.join(shown[:limit]) + "".join(shown[limit:])
+
+
+def join_names(names: Collection[str], limit: int = MAX_NAMES_SHOWN) -> str:
+    """Join names as "a, b and c". Of more than `limit`, count the rest."""
+    shown = first_of(names, limit, "{} more")
+    return " and ".join(filter(None, [", ".join(shown[:-1]), *shown[-1:]]))
+
+
 def format_names(names: Iterable[str]) -> str:
     """Sort and join names as "a, b and c". Of more than ten, list ten and count the rest."""
-    ordered = sorted(names)
-    shown = ordered[:MAX_NAMES_SHOWN]
-    if len(ordered) > len(shown):
-        return f"{', '.join(shown)} and {len(ordered) - len(shown)} more"
-    return " and ".join(filter(None, [", ".join(shown[:-1]), *shown[-1:]]))
+    return join_names(sorted(names))
 
 
 def pluralize(count: int, one: str, many: str = "") -> str:

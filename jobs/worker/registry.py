@@ -23,6 +23,7 @@ from django.db.models import Q, QuerySet
 from django.db.models.functions import Now
 from django.db.utils import OperationalError
 
+from jobs.catalog.directory_reports import FACT, directory_facts
 from jobs.db.locks import is_lock_timeout, lock_timeout
 from jobs.db.sql import fetch_rows
 from jobs.host.identity import home_name
@@ -145,6 +146,7 @@ def host_facts() -> dict[str, Any]:
     - `code`: the fingerprint of the loaded source code.
     - `home`: the identifier of this host's PGBR_HOME (see `jobs.host.identity`).
     - `clock_ahead`: the seconds by which the local clock is ahead of the database's.
+    - `directories`: what this host sees at the paths of the local storages.
     - `open_files`: the limit on open files.
     - `recovery_features`: the build features of the server programs, by major version.
     - `scratch`, `scratch_free`: the temporary directory and its free bytes (None if unknown).
@@ -153,10 +155,11 @@ def host_facts() -> dict[str, Any]:
         "code": fingerprint(),
         "home": home_name(),
         "clock_ahead": clock_ahead(),
+        FACT: directory_facts(),
         "open_files": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
         "recovery_features": recovery_features(),
         "scratch": str(settings.SCRATCH_FOLDER),
-        "scratch_free": _scratch_free_bytes(),
+        "scratch_free": _temporary_free_bytes(),
     }
 
 
@@ -166,7 +169,7 @@ def clock_ahead() -> float:
     return (datetime.now(UTC) - database_time).total_seconds()
 
 
-def _scratch_free_bytes() -> int | None:
+def _temporary_free_bytes() -> int | None:
     try:
         return shutil.disk_usage(settings.SCRATCH_FOLDER).free
     except OSError:

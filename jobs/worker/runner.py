@@ -6,6 +6,7 @@ import logging
 import time
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from django.db import connections
 from django.db.utils import Error
@@ -13,6 +14,7 @@ from django.db.utils import Error
 from jobs.db.connections import is_outage, retry_on_outage
 from jobs.processors.base import FailedAtTarget, HandBack, JobFailed, VerdictUnknown, processor_for
 from jobs.processors.control import JobControl, Stop, Stopped
+from jobs.processors.errors import is_transient
 from jobs.queue import finish
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job
 
@@ -30,6 +32,8 @@ class JobRun:
         self.job = job
         self.control = JobControl(partial(finish.require_claim, job))
         self._attempts_left = SHUTDOWN_WRITE_ATTEMPTS
+        self._started = time.monotonic()
+        self._size: int | None = None
 
     def run(self) -> None:
         """Run the job and write its final status.
@@ -41,10 +45,10 @@ class JobRun:
             if write_result := self._execute():
                 self._write(write_result)
         except ClaimLost:
-            log.warning("claim lost: nothing was written", extra=self.job.log_fields)
+            log.warning("claim lost: nothing was written", extra=self._end_fields())
         except Exception:
             log.exception(
-                "could not save the final status; the reaper will handle the job", extra=self.job.log_fields
+                "could not save the final status; the reaper will handle the job", extra=self._end_fields()
             )
         finally:
             connections.close_all()
@@ -58,21 +62,22 @@ class JobRun:
         except Stopped as stopped:
             return self._handle_stop(stopped.why)
         except HandBack as requeue:
-            log.info("requeued: %s", requeue, extra=self.job.log_fields)
+            log.info("requeued: %s", requeue, extra=self._end_fields())
             return partial(finish.requeue, self.job, str(requeue), delay=requeue.delay)
         except JobFailed as failure:
-            log.warning("failed: %s", failure, extra=self.job.log_fields)
+            log.warning("failed: %s", failure, extra=self._end_fields())
             warn = not isinstance(failure, FailedAtTarget)
-            return partial(finish.fail, self.job, str(failure), warn=warn, **failure.values)
+            values = failure.values | {"transient": is_transient(failure)}
+            return partial(finish.fail, self.job, str(failure), warn=warn, **values)
         except Exception as error:
-            log.exception("failed with an internal error", extra=self.job.log_fields)
+            log.exception("failed with an internal error", extra=self._end_fields())
             summary = f"{type(error).__name__}: {error}".splitlines()[0][:MAX_EXCEPTION_LENGTH]
             message = (
                 f"Internal error in pgbr ({summary}). The worker's log has the details. Please report this "
                 "bug."
             )
             return partial(finish.fail, self.job, message)
-        log.info("completed", extra=self.job.log_fields)
+        log.info("completed", extra=self._end_fields())
         return None
 
     def _work(self) -> None:
@@ -80,14 +85,20 @@ class JobRun:
             self._write(partial(finish.start, self.job))
         processor = processor_for(self.job.queue, self.job.payload)
         with processor.work(self.job, self.control) as outcome:
+            self._size = outcome.columns.get("size")
             self._write(partial(finish.complete, self.job, outcome.also, **outcome.columns))
+
+    def _end_fields(self) -> dict[str, Any]:
+        """Return the log fields of a job's last line, with its duration in seconds and its size in bytes."""
+        fields = self.job.log_fields | {"duration": round(time.monotonic() - self._started, 3)}
+        return fields if self._size is None else fields | {"size": self._size}
 
     def _handle_stop(self, reason: Stop) -> Callable[[], None]:
         """Return a function that marks a stopped job as cancelled, or requeues it after a shutdown.
 
         Raise `ClaimLost` if the job was stopped because this worker no longer owns it.
         """
-        log.info("stopped: %s", reason.value, extra=self.job.log_fields)
+        log.info("stopped: %s", reason.value, extra=self._end_fields())
         if reason is Stop.CANCEL:
             return partial(finish.mark_cancelled, self.job, "Cancelled.")
         if reason is Stop.SHUTDOWN:

@@ -1,8 +1,8 @@
 """The upkeep process, which runs the periodic maintenance tasks listed in UPKEEP_DUTIES.
 
 Each entry gives a dotted path, a group and an interval. Each group has its own thread, so that
-fast tasks (the reaper, the scheduler) never wait for slow ones (purges, sweeps), and neither waits for
-external networks (copies, pings).
+scheduling never waits for storages or other servers. The groups "fast" (the reaper, backups, base backups)
+and "planning" (drills, copies) therefore use only the metadata database.
 """
 
 from __future__ import annotations
@@ -126,7 +126,8 @@ class TaskLoop:
         self._last_iteration = now
 
     def _run_task(self, task: UpkeepTask) -> None:
-        task.due = time.monotonic() + task.interval
+        started = time.monotonic()
+        task.due = started + task.interval
         try:
             refresh_connection()
             connection.ensure_connection()
@@ -137,6 +138,7 @@ class TaskLoop:
                 self._restore_checked = True
             with lock_timeout(LOCK_WAIT_SECONDS):
                 task.run()
+            log.debug("maintenance task %s took %.3f s", task.name, time.monotonic() - started)
             if self._in_outage == {task.name}:
                 log.info("the metadata database is reachable again")
             self._in_outage.discard(task.name)

@@ -18,6 +18,7 @@ from uuid import UUID
 from django.db import connection
 from django.db.utils import Error
 
+from jobs.catalog.directory_reports import left_to_other_workers
 from jobs.catalog.storages import is_reachable_here
 from jobs.db.connections import describe_outage, expire_shared_connection, is_outage, refresh_connection
 from jobs.db.locks import is_lock_timeout, lock_timeout
@@ -119,7 +120,8 @@ class WalProcess:
         for server in (
             lease.unleased().exclude(id__in=[*self.streams, *self._retake_at]).select_related("storage")
         ):
-            due = lease.unleased() if is_reachable_here(server.storage) else lease.unleased(UNATTENDED)
+            is_here = is_reachable_here(server.storage) and server.storage_id not in left_to_other_workers()
+            due = lease.unleased() if is_here else lease.unleased(UNATTENDED)
             if claim := lease.take(due.filter(id=server.id), self.identity.name):
                 with suppress(LeaseLost):
                     self.streams[server.id] = Stream(claim, claim.load_server())

@@ -135,7 +135,7 @@ def write_private(config: Config, path: Path, text: str) -> None:
         raise
 
 
-def make_folders(config: Config, account: Account | None) -> None:
+def make_directories(config: Config, account: Account | None) -> None:
     """Create PGBR_HOME and its `embedded` directory, and let the server's account traverse both."""
     mode = 0o711 if os.geteuid() == 0 else 0o700
     missing = [folder for folder in (config.folder, *config.folder.parents) if not folder.exists()]

@@ -21,7 +21,7 @@ from psycopg.conninfo import make_conninfo
 
 from pgbr.embedded import server as embedded
 from pgbr.embedded import swap
-from pgbr.embedded.home import Config, Connection, locked, make_folders, write_private
+from pgbr.embedded.home import Config, Connection, locked, make_directories, write_private
 from pgbr.postgres.cluster import Cluster
 from pgbr.postgres.free_port import free_port
 from pgbr.postgres.os_user import Account
@@ -60,7 +60,7 @@ def upgrade(
     if config.major() is None and not swap.is_in_progress(config):
         raise ClusterError(f"There is no embedded database to upgrade in {config.folder}.")
     account = embedded.account_for(config)
-    make_folders(config, account)
+    make_directories(config, account)
     was_running = embedded.status(home).running
     try:
         with locked(config):

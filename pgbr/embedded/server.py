@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 import os
 import secrets
-import sys
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
@@ -22,12 +21,13 @@ from pgbr.embedded.home import (
     Config,
     Connection,
     locked,
-    make_folders,
+    make_directories,
     read_connection,
     read_superuser_password,
     write_private,
 )
 from pgbr.invocation import command
+from pgbr.logs import notice
 from pgbr.postgres import postmaster
 from pgbr.postgres.cluster import Cluster, PortTaken, accepts_connections
 from pgbr.postgres.free_port import free_port
@@ -87,7 +87,7 @@ def ensure(home: Path) -> Connection:
     if saved and accepts_connections(saved.host, saved.port):
         return saved
     account = account_for(config)
-    make_folders(config, account)
+    make_directories(config, account)
     with locked(config):
         saved = read_connection(config)
         if saved and accepts_connections(saved.host, saved.port):
@@ -101,7 +101,7 @@ def stop(home: Path) -> None:
     if config.major() is None:
         return
     account = account_for(config)
-    make_folders(config, account)
+    make_directories(config, account)
     with locked(config):
         stopped = Cluster(Path(), config.data, config.run, account=account)  # Needs no programs.
         (_cluster(config, account) if stopped.running() else stopped).stop("fast")
@@ -214,7 +214,7 @@ def programs_for_new_server(config: Config) -> ServerTools:
             tools = find_server_tools(None, config.programs, _configured_bin_dirs())
         except ClusterError:
             raise ClusterError(f"{error} To use an existing server instead, set DATABASE_URL.") from error
-        print(f"{error}\nUsing the PostgreSQL in {tools.bin} instead.", file=sys.stderr)
+        notice(f"{error}\nUsing the PostgreSQL in {tools.bin} instead.")
         return tools
 
 

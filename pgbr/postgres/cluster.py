@@ -27,7 +27,7 @@ from pgbr.postgres.server_tools import ClusterError, ServerTools, error_output
 
 # A socket path is limited to 107 bytes on Linux and 103 on macOS. The file name uses 15 of them.
 MAX_SOCKET_DIR_BYTES = 88
-# Used only for a socket directory, which `_make_folder` verifies is owned by the server's account.
+# Used only for a socket directory, which `_make_directory` verifies is owned by the server's account.
 TEMP_DIR = "/tmp"  # noqa: S108  # nosec B108
 START_SECONDS = 300.0
 STOP_SECONDS = 120
@@ -181,7 +181,7 @@ class Cluster:
         self._remove_staging()
         self._clear_leftovers()
         for folder in (self.run, self.log):
-            self._make_folder(folder)
+            self._make_directory(folder)
         start_log = self.log / "start.log"
         start_log.unlink(missing_ok=True)
         wait = ["-w", "-t", str(int(START_SECONDS))]
@@ -243,7 +243,7 @@ class Cluster:
     ) -> subprocess.CompletedProcess[str]:
         return self.tools.run(program, *arguments, account=self.account, stdin=stdin, timeout=timeout)
 
-    def _make_folder(self, folder: Path) -> None:
+    def _make_directory(self, folder: Path) -> None:
         """Create a private directory for the server's account.
 
         Reject an existing one with another owner, which anyone could have created under /tmp.

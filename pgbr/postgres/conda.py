@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import fcntl
 import json
+import logging
 import os
 import platform
 import re
@@ -31,6 +32,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from pgbr.logs import notice
 from pgbr.postgres.os_user import chown_if_root
 
 CHANNEL = "conda-forge"
@@ -259,7 +261,7 @@ def _show_progress(package: str, event: dict[str, Any], state: dict[str, Any]) -
     if "size" in event:
         version = ".".join(map(str, state["version"]))
         size = f"{state['size'] / 1e6:.0f} MB"
-        print(f"Installing {package} {version} from {CHANNEL} ({size})", file=sys.stderr, flush=True)
+        notice(f"Installing {package} {version} from {CHANNEL} ({size})", logging.INFO)
     elif "received" in event and sys.stderr.isatty():
         fraction = min(1.0, state["received"] / max(1, state["size"]))
         bar = "#" * int(fraction * BAR_WIDTH)

@@ -61,7 +61,7 @@ DEBIAN_PACKAGES = {
     "pltcl": "postgresql-pltcl-{}",
 }
 # Where the control files are, relative to the programs, if there is no pg_config to ask.
-CONTROL_FOLDERS = (
+CONTROL_DIRECTORIES = (
     "../share/extension",
     "../share/p*sql*/extension",
     "../../share/postgresql{}/extension",
@@ -176,7 +176,7 @@ def available_extensions(tools: ServerTools) -> set[str]:
     files = list(Path(share).glob("extension/*.control")) if share else []
     if not files:
         major = tools.version[0] if tools.version else 0
-        patterns = (f"{folder.format(major)}/*.control" for folder in CONTROL_FOLDERS)
+        patterns = (f"{folder.format(major)}/*.control" for folder in CONTROL_DIRECTORIES)
         files = [file for pattern in patterns for file in tools.bin.glob(pattern)]
     return {file.stem for file in files}
 

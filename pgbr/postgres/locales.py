@@ -50,7 +50,7 @@ def provide(names: Iterable[str], folder: Path, cache: Path) -> set[str]:
         absent = {name for name in wanted if not is_available(name)}
         if not any(map(_find_sources, absent)):
             return absent
-        make_folder(folder)
+        make_directory(folder)
     # LOCPATH hides the host's locale archive, so a locale that the host has may have to be compiled too.
     missing = [name for name in wanted if not is_available(name, folder)]
     for name in missing[:MAX_LOCALES]:
@@ -153,7 +153,7 @@ def _store(built: Path, cached: Path) -> None:
     """Copy a compiled locale into the cache atomically. Root's files go to the owner of the directory."""
     for path in (cached.parent.parent, cached.parent):
         if not path.exists():
-            make_folder(path)
+            make_directory(path)
             chown_if_root(path, path.parent.stat(), follow_symlinks=False)
     with tempfile.TemporaryDirectory(prefix=".", dir=cached.parent) as staging:
         copy = shutil.copytree(built, Path(staging, "locale"))
@@ -167,7 +167,7 @@ def _store(built: Path, cached: Path) -> None:
         copy.rename(cached)
 
 
-def make_folder(folder: Path) -> None:
+def make_directory(folder: Path) -> None:
     """Create a directory for locales, which the server's account can read."""
     folder.mkdir(exist_ok=True)
     folder.chmod(0o755)

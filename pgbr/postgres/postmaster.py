@@ -67,7 +67,7 @@ def terminate_server(data: Path, run: Path, account: Account | None) -> list[int
 
 
 def clear_leftovers(data: Path, run: Path, account: Account | None) -> list[int]:
-    """Kill a dead server's orphaned processes and delete lock files whose pid has been reused.
+    """Kill a dead server's orphaned processes and delete lock files with a reused or invalid pid.
 
     Call this only when the server of `data` is known to be dead. Return the orphans that are still alive
     after `ORPHAN_SECONDS`. Lock files whose process no longer exists are left for PostgreSQL, which uses them
@@ -83,10 +83,11 @@ def clear_leftovers(data: Path, run: Path, account: Account | None) -> list[int]
                 os.kill(pid, signal.SIGKILL)
         time.sleep(0.02)
     for lock in [data / "postmaster.pid", *run.glob(".s.PGSQL.*.lock")]:
-        with suppress(OSError, ValueError):
-            # The pid is negative in single-user mode.
-            pid = abs(int(lock.read_text(errors="replace").split("\n", 1)[0]))
-            with suppress(PermissionError):  # The process exists and belongs to another user.
+        with suppress(OSError):
+            # A power failure can leave the file empty. PermissionError means another user's process.
+            with suppress(ValueError, PermissionError):
+                # The pid is negative in single-user mode.
+                pid = abs(int(lock.read_text(errors="replace").split("\n", 1)[0]))
                 os.kill(pid, 0)  # If it does not exist, ProcessLookupError skips the deletion.
             lock.unlink()
     return []
@@ -97,7 +98,7 @@ def _postgres_pids_in(data: Path, account: Account | None, pids: Iterable[int]) 
     uid = os.geteuid() if account is None else account.uid
     candidates = [pid for pid in pids if _is_postgres_of(pid, uid)]
     folder = str(data.resolve())
-    return {pid for pid, cwd in _working_folders(candidates, account) if cwd == folder}
+    return {pid for pid, cwd in _working_directories(candidates, account) if cwd == folder}
 
 
 def _all_pids() -> list[int]:
@@ -114,7 +115,7 @@ def _is_postgres_of(pid: int, uid: int) -> bool:
     return name.startswith("postgres") and owner == uid and rest.split()[0] not in ("Z", "X")
 
 
-def _working_folders(pids: list[int], account: Account | None) -> Iterator[tuple[int, str]]:
+def _working_directories(pids: list[int], account: Account | None) -> Iterator[tuple[int, str]]:
     denied = []
     for pid in pids:
         try:
@@ -124,10 +125,10 @@ def _working_folders(pids: list[int], account: Account | None) -> Iterator[tuple
         except OSError:
             continue
     if denied and account is not None:
-        yield from _working_folders_as(account, denied)
+        yield from _working_directories_as(account, denied)
 
 
-def _working_folders_as(account: Account, pids: list[int]) -> Iterator[tuple[int, str]]:
+def _working_directories_as(account: Account, pids: list[int]) -> Iterator[tuple[int, str]]:
     """Yield (pid, working directory) pairs, read by a shell that runs as the account.
 
     In a container, root may not be allowed to inspect another account's processes.

@@ -166,7 +166,7 @@ def install_failure(major: int, reason: Exception) -> str:
     )
 
 
-def installed_folders(installed: Path, major: int | None = None) -> list[Path]:
+def installed_directories(installed: Path, major: int | None = None) -> list[Path]:
     """Return the bin directories of the PostgreSQL builds that pgbr has downloaded.
 
     conda-forge's builds come first, then those that earlier pgbr releases fetched.
@@ -227,7 +227,7 @@ def candidates(major: int | None, installed: Path, also: Iterable[Path]) -> Iter
     on_path = shutil.which("pg_ctl")
     if on_path is not None:
         yield ServerTools(Path(on_path).resolve().parent)
-    for folder in installed_folders(installed, major):
+    for folder in installed_directories(installed, major):
         yield ServerTools(folder, None if conda.is_build(folder.parent) else folder.parent / "lib")
 
 

@@ -10,16 +10,16 @@ from django.utils import timezone
 
 from jobs.admin.backups.detail import describe_copy
 from jobs.admin.common.base import OwnedAdmin
-from jobs.admin.common.job_admin import unstarted_jobs
 from jobs.admin.common.option_labels import with_labels
-from jobs.admin.common.summary import good_backups
-from jobs.catalog.copier.offsite import backups_without_offsite_copy
+from jobs.catalog.backup_queries import good_backups
+from jobs.catalog.offsite import backups_without_offsite_copy
 from jobs.catalog.storages import default_storage
 from jobs.drill.enqueue import drill_blocker
 from jobs.models import BackupCopy, BackupJob, QueuedJob
 from jobs.models.storage import CopyState
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.errors import InvalidFlags
+from jobs.queue.history import without_history
 from schedules import cron, encryption
 from schedules.admin import columns, retention
 from schedules.admin.pages import render_schedule_page
@@ -91,7 +91,7 @@ def _history_context(schedule: Schedule) -> dict[str, Any]:
     lagging = lagging.order_by("-backup__created_at")
     return {
         "backups": backups.order_by("-created_at")[:MAX_ROWS],
-        "queued": unstarted_jobs(queued, BackupJob).order_by("run_at")[:MAX_ROWS],
+        "queued": without_history(queued, BackupJob.queue).order_by("run_at")[:MAX_ROWS],
         "skipped": SkippedSlot.objects.filter(schedule=schedule).order_by("-slot")[:MAX_ROWS],
         "pings": pings,
         "existing_backup_ids": set(pinged.values_list("pk", flat=True)),

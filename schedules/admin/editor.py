@@ -20,7 +20,7 @@ from django.utils import timezone
 
 from jobs.admin.backups.forms import DumpForm
 from jobs.admin.common.base import OwnedAdmin, current_user, requested_row
-from jobs.databases.discovery import unique_name
+from jobs.databases.editing import unique_name
 from jobs.models import Database
 from jobs.pgtools.dump.options import PRESET_LABELS
 from jobs.pgtools.errors import InvalidFlags
@@ -194,10 +194,9 @@ class ScheduleEditor:
             "zones": sorted(zone_names()),
             "presets": PRESET_LABELS,
             "no_database": not self.factory.databases.exists(),
+            "invalid": parts.has_errors,
         }
-        response = render_schedule_page(self.owner, self.request, "edit.html", title, **(shown | context))
-        response.status_code = 400 if parts.has_errors else 200
-        return response
+        return render_schedule_page(self.owner, self.request, "edit.html", title, **(shown | context))
 
 
 def _next_run_message(saved: Schedule) -> str:

@@ -186,6 +186,7 @@ class ScheduleForms:
             enabled=run_options.get("enabled", enabled),
             skip_missed=run_options["skip_missed"],
             overlap="skip" if run_options["skip_overlap"] else "allow",
+            rerun_failed=run_options["rerun_failed"] or 0,
             policy=self.retention.policy(),
             keep_failed=self.retention.cleaned_data["keep_failed"],
             storages=self.rows.targets(),
@@ -252,7 +253,11 @@ def initial_from_plan(plan: Plan) -> InitialValues:
     return {
         "name": {"name": plan.name},
         "timing": initial_from_expression(plan.cron_expression, plan.timezone),
-        "run_options": {"skip_missed": plan.skip_missed, "skip_overlap": plan.overlap == "skip"},
+        "run_options": {
+            "skip_missed": plan.skip_missed,
+            "skip_overlap": plan.overlap == "skip",
+            "rerun_failed": plan.rerun_failed or None,
+        },
         "options": option_form.initial_values(FIELDS, plan.flags if isinstance(plan.flags, Mapping) else {}),
         "rows": rows or [{}],
         "retention": initial_with_preset(plan.policy) | {"keep_failed": plan.keep_failed},

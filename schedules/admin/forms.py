@@ -20,6 +20,7 @@ from schedules.spec import (
     DATABASE_CHANGED_ERROR,
     MAX_COUNT,
     MAX_NAME_CHARS,
+    MAX_RERUNS,
     MAX_URL_CHARS,
     PING_URL_FIELDS,
     validate_ping_url,
@@ -78,7 +79,7 @@ class NameForm(forms.Form):
 
 
 class RunOptionsForm(forms.Form):
-    """A form for how a schedule handles missed and overlapping runs.
+    """A form for how a schedule handles missed, overlapping and failed runs.
 
     `enabled` appears only for a new schedule. Existing ones have a one-click toggle, which a form opened
     earlier must not undo.
@@ -100,6 +101,14 @@ class RunOptionsForm(forms.Form):
         required=False,
         initial=True,
         help_text="A disabled schedule runs only when started manually.",
+    )
+    rerun_failed = forms.IntegerField(
+        label="Re-runs after a transient failure",
+        required=False,
+        min_value=0,
+        max_value=MAX_RERUNS,
+        help_text=f"Run a backup again up to this many times (at most {MAX_RERUNS}) after a lost connection, "
+        "a recovery conflict or a storage outage. Leave blank for none.",
     )
 
     def __init__(self, *args: Any, new: bool, **kwargs: Any) -> None:

@@ -27,8 +27,8 @@ def schedule_url(step: str, schedule_id: Any) -> str:
 def render_schedule_page(
     owner: ModelAdmin[Any], request: HttpRequest, template: str, title: str, **context: Any
 ) -> TemplateResponse:
-    shared = owner.admin_site.each_context(request) | {"opts": owner.opts, "title": title}
-    return TemplateResponse(request, f"admin/schedules/schedule/{template}", shared | context)
+    path = f"admin/schedules/schedule/{template}"
+    return views.render_site_page(request, path, title, opts=owner.opts, **context)
 
 
 def redirect_back(request: HttpRequest, fallback: str) -> HttpResponseBase:

@@ -126,7 +126,7 @@ class ScheduleRetentionForm(RetentionForm):
         required=False,
         min_value=0,
         max_value=MAX_COUNT,
-        help_text="The number of failed and cancelled runs to keep in the history. Default: all.",
+        help_text="The number of failed and cancelled runs to keep with their logs. Default: all.",
     )
 
     def clean(self) -> dict[str, Any]:

@@ -10,14 +10,15 @@ from django.contrib import admin
 from django.contrib.admin.views.main import ChangeList
 from django.db.models import QuerySet
 from django.http import HttpRequest
-from django.urls import URLPattern, path, reverse
+from django.urls import URLPattern, reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.views.decorators.http import require_POST
 
+from jobs.admin.common import formats
 from jobs.admin.common.base import ReadOnlyAdmin, current_user, has_role
 from jobs.admin.common.paging import StableChangeList
-from jobs.admin.common.views import apply_to_rows, object_path
+from jobs.admin.common.views import apply_to_rows
 from jobs.roles import Role
 from schedules import services
 from schedules.admin import actions, columns
@@ -158,20 +159,13 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
 
     @admin.display(description="")
     def run_button(self, schedule: Schedule) -> SafeString:
-        return format_html(
-            '<span class="row-buttons">'
-            '<button class="button quiet" type="submit" formaction="{}">Run now</button></span>',
-            schedule_url("run", schedule.pk),
-        )
+        return formats.row_buttons(formats.post_button("Run now", schedule_url("run", schedule.pk)))
 
     @admin.display(description="")
     def buttons(self, schedule: Schedule) -> SafeString:
-        return format_html(
-            '<span class="row-buttons">'
-            '<button class="button quiet" type="submit" formaction="{}">Run now</button>'
-            '<button class="button quiet" type="submit" formaction="{}">Clone</button></span>',
-            schedule_url("run", schedule.pk),
-            schedule_url("clone", schedule.pk),
+        return formats.row_buttons(
+            formats.post_button("Run now", schedule_url("run", schedule.pk)),
+            formats.post_button("Clone", schedule_url("clone", schedule.pk)),
         )
 
     # Actions on the list
@@ -194,15 +188,13 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
     # Pages
 
     def get_urls(self) -> list[URLPattern]:
-        edit = self.with_row(lambda request, row: ScheduleEditor(self, request, row).respond())
-        preview = self.admin_site.admin_view(require_POST(retention_fragment))
         return [
-            path("reading/", self.admin_site.admin_view(timing_fragment), name="schedules_schedule_reading"),
-            path("preview/", preview, name="schedules_schedule_preview"),
-            object_path(self, "edit", edit, post=False),
-            object_path(self, "enable", self.with_row(actions.enable_view)),
-            object_path(self, "run", self.with_row(actions.run_view)),
-            object_path(self, "clone", self.with_row(actions.clone_view)),
+            self.list_path("reading/", "reading", timing_fragment),
+            self.list_path("preview/", "preview", require_POST(retention_fragment)),
+            self.row_path("edit", lambda *args: ScheduleEditor(self, *args).respond(), post=False),
+            self.row_path("enable", actions.enable_view),
+            self.row_path("run", actions.run_view),
+            self.row_path("clone", actions.clone_view),
             *super().get_urls(),
         ]
 

@@ -89,10 +89,7 @@ class TimingForm(forms.Form):
             self.fields[name].required = False
 
     def clean_timezone(self) -> str:
-        try:
-            return read_zone(str(self.cleaned_data["timezone"]))
-        except cron.CronError as error:
-            raise ValidationError(str(error).removeprefix("time zone: ")) from error
+        return clean_zone(self.cleaned_data["timezone"])
 
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
@@ -129,6 +126,14 @@ class TimingForm(forms.Form):
             values["expression"], _ = read_timing(build_expression(values), values["timezone"])
         except cron.CronError as error:
             self.add_error("cron" if values["preset"] == "custom" else None, str(error))
+
+
+def clean_zone(text: str) -> str:
+    """Return the IANA name of a typed time zone, or raise `ValidationError`."""
+    try:
+        return read_zone(text)
+    except cron.CronError as error:
+        raise ValidationError(str(error).removeprefix("time zone: ")) from error
 
 
 def build_expression(values: Mapping[str, Any]) -> str:

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from argparse import SUPPRESS, ArgumentTypeError
+from argparse import ArgumentTypeError
 
 from django.core.management.base import CommandParser
 
-from jobs.management.arguments import add_options
+from jobs.management.arguments import add_flag, add_options
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.options import FIELDS
 from jobs.util.text import parse_bytes
+from schedules.spec import MAX_RERUNS
 
 OPTION_GROUP_TITLES = {
     "common": "common backup options",
@@ -49,8 +50,10 @@ def add_schedule_options(parser: CommandParser, *, cron_required: bool) -> None:
         metavar="NAME",
         help="primary storage (default: the database's storage); repeat to copy to additional storages",
     )
-    parser.add_argument(
+    add_flag(
+        parser,
         "--encrypt-to",
+        alias="--seal-to",
         dest="seal_to",
         action="append",
         default=[],
@@ -63,6 +66,14 @@ def add_schedule_options(parser: CommandParser, *, cron_required: bool) -> None:
         action="store_true",
         help="skip a run if the previous one is still queued or running",
     )
+    parser.add_argument(
+        "--rerun-failed",
+        type=int,
+        default=0,
+        metavar="N",
+        help=f"run a backup again up to N times (at most {MAX_RERUNS}) after a lost connection, a recovery "
+        "conflict or a storage outage (default: 0)",
+    )
     _add_retention_options(parser)
     parser.add_argument(
         "--drill-every",
@@ -72,14 +83,15 @@ def add_schedule_options(parser: CommandParser, *, cron_required: bool) -> None:
     )
     parser.add_argument("--drill-days", type=_positive_int, metavar="N", help="run a drill every N days")
     for outcome in PING_KINDS:
-        parser.add_argument(
+        add_flag(
+            parser,
             f"--health-check-{outcome}",
+            alias=f"--ping-{outcome}",
             dest=f"ping_{outcome}",
             default="",
             metavar="URL",
             help=f"health check URL to call on backup {outcome}",
         )
-    _add_aliases(parser)
     add_options(parser, FIELDS, DumpFlags, OPTION_GROUP_TITLES)
 
 
@@ -88,8 +100,10 @@ def _add_retention_options(parser: CommandParser) -> None:
     for rule, help_text in RETENTION_HELP.items():
         kind, shown = (_positive_size, "SIZE") if rule == "bytes" else (_positive_int, "N")
         group.add_argument(f"--keep-{rule}", type=kind, metavar=shown, help=help_text)
-    group.add_argument(
+    add_flag(
+        group,
         "--keep-tested",
+        alias="--keep-proven",
         dest="keep_proven",
         action="store_true",
         help="always keep the newest backup that passed a drill",
@@ -98,16 +112,8 @@ def _add_retention_options(parser: CommandParser) -> None:
         "--keep-failed",
         type=int,
         metavar="N",
-        help="keep N failed or cancelled runs in the history (default: all)",
+        help="keep the logs of N failed or cancelled runs (default: all)",
     )
-
-
-def _add_aliases(parser: CommandParser) -> None:
-    """Accept the options' former names without listing them in --help."""
-    parser.add_argument("--seal-to", action="append", default=[], help=SUPPRESS)
-    parser.add_argument("--keep-proven", action="store_true", help=SUPPRESS)
-    for outcome in PING_KINDS:
-        parser.add_argument(f"--ping-{outcome}", default="", help=SUPPRESS)
 
 
 def _positive_int(text: str) -> int:

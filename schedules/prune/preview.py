@@ -11,18 +11,20 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from uuid import UUID
 
-from django.db.models import Count, Q, QuerySet
+from django.db.models import Count, Exists, F, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
 from django.utils import timezone
 
 from jobs.backup.anomalies import open_alarms
 from jobs.catalog import deletion
+from jobs.catalog.survivors import not_lost, surviving_copies
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.history import Proof, Status
 from jobs.models.storage import CopyState
 from jobs.pgtools.dump.scope import scope_of
 from jobs.storage.base import FOREVER
-from schedules.models import Schedule
+from jobs.util.text import format_utc
+from schedules.models import Schedule, ScheduleStorage
 from schedules.prune.policies import StoragePolicies
 from schedules.retention import Candidate, Policy, RetentionDecision, apply_policy
 from schedules.spec import Target
@@ -68,16 +70,23 @@ def preview_pruning(
     ]
 
 
+def schedule_copies(schedule_id: UUID | OuterRef) -> QuerySet[BackupCopy]:
+    """Return the copies of a schedule's backups.
+
+    Expired runs have none. Saying so lets the query use an index that leaves them out.
+    """
+    return BackupCopy.objects.filter(backup__schedule_id=schedule_id, backup__expired_at=None)
+
+
 def good_schedule_copies(schedule_id: UUID) -> QuerySet[BackupCopy]:
     """Return the good copies of the schedule's completed backups that are not in the trash.
 
     Only backups of the schedule's own database count, so another database's job that carries this schedule's
-    id cannot displace any.
+    id cannot displace any. Retention leaves the copies in a lost storage alone.
     """
-    backup = {"backup__schedule_id": schedule_id, "backup__status": Status.COMPLETED}
     own = Schedule.objects.filter(id=schedule_id).values("database_id")
-    rows = BackupCopy.objects.filter(state=CopyState.GOOD, backup__trashed_at=None, **backup)
-    return rows.filter(backup__database_id__in=own)
+    rows = schedule_copies(schedule_id).filter(state=CopyState.GOOD, backup__trashed_at=None)
+    return rows.filter(not_lost(), backup__status=Status.COMPLETED, backup__database_id__in=own)
 
 
 def candidate_copies(schedule_id: UUID) -> QuerySet[BackupCopy]:
@@ -129,13 +138,20 @@ def needed_as_source(backup_ids: Collection[UUID]) -> set[UUID]:
     """Return the ids of backups whose only good copy is still needed to make another copy.
 
     An unreachable storage therefore gets the copies it missed, unless the outage outlasts `MAX_COPY_WAIT`.
+    There is no such limit for a copy back to a storage that comes earlier in the schedule than its source.
     """
     unfinished = Q(state__in=[CopyState.WRITING, CopyState.FAILED], next_attempt_at__isnull=False)
-    pending = BackupCopy.objects.filter(
-        unfinished, backup_id__in=backup_ids, created_at__gt=Now() - MAX_COPY_WAIT
+    later_source = ScheduleStorage.objects.filter(
+        schedule_id=OuterRef("backup__schedule_id"),
+        storage__backupcopy__backup_id=OuterRef("backup_id"),
+        storage__backupcopy__state=CopyState.GOOD,
+        schedule__schedulestorage__storage_id=OuterRef("storage_id"),
+        schedule__schedulestorage__position__lt=F("position"),
     )
+    awaited = Q(created_at__gt=Now() - MAX_COPY_WAIT) | Q(Exists(later_source), completed_at=None)
+    pending = BackupCopy.objects.filter(unfinished, awaited, not_lost(), backup_id__in=backup_ids)
     needed = set(pending.values_list("backup_id", flat=True))
-    stored = BackupCopy.objects.filter(backup_id__in=needed, state=CopyState.GOOD).values("backup_id")
+    stored = surviving_copies().filter(backup_id__in=needed).values("backup_id")
     return needed - {row["backup_id"] for row in stored.annotate(count=Count("id")).filter(count__gt=1)}
 
 
@@ -159,6 +175,6 @@ def _deletion_delays(copy: BackupCopy) -> Iterator[str]:
     now = timezone.now()
     if copy.locked_until is not None and copy.locked_until > now:
         held = copy.locked_until >= FOREVER
-        yield "locked by a legal hold" if held else f"locked until {copy.locked_until:%Y-%m-%d %H:%M} UTC"
+        yield "locked by a legal hold" if held else f"locked until {format_utc(copy.locked_until)}"
     elif copy.next_attempt_at is not None and copy.next_attempt_at > now:
         yield "deletion failed and will be retried"

@@ -21,6 +21,7 @@ from django.db.models.functions import Now
 from django.db.utils import Error
 
 from jobs.catalog import deletion
+from jobs.catalog.survivors import not_lost
 from jobs.models import BackupCopy, BackupJob, QueuedJob
 from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
@@ -33,6 +34,7 @@ from schedules.prune.preview import (
     decide_for_storage,
     good_schedule_copies,
     needed_as_source,
+    schedule_copies,
     storage_ids_with_copies,
 )
 
@@ -40,7 +42,7 @@ DAILY, RETRY_AFTER_ERROR, OVERLAP = timedelta(days=1), timedelta(minutes=15), ti
 MAX_BACKUP_DURATION = timedelta(days=2)  # Backups that take longer are picked up by the daily pass.
 ROUND_SECONDS = 120.0  # After this long, other upkeep tasks get their turn.
 PING_GRACE = timedelta(hours=1)
-MAX_FAILED_PER_PASS = 1000  # The limit on one schedule's failed runs deleted in one pass.
+MAX_FAILED_PER_PASS = 1000  # The limit on one schedule's failed runs that expire in one pass.
 
 log = logging.getLogger(__name__)
 
@@ -77,7 +79,7 @@ def due_for_pruning() -> QuerySet[Schedule]:
     since, began = _before_pruned(OVERLAP), _before_pruned(MAX_BACKUP_DURATION)
     backups = BackupJob.objects.filter(schedule_id=OuterRef("pk"), created_at__gt=began)
     backups = backups.filter(completed_at__gt=since, status__in=deletion.FINAL_STATUSES)
-    copies = BackupCopy.objects.filter(backup__schedule_id=OuterRef("pk"), backup__created_at__gt=began)
+    copies = schedule_copies(OuterRef("pk")).filter(backup__created_at__gt=began)
     copies = copies.filter(completed_at__gt=since)
     return Schedule.objects.filter(
         Q(pruned_at=None)
@@ -94,7 +96,7 @@ def _before_pruned(time: timedelta) -> ExpressionWrapper[CombinedExpression]:
 
 
 def prune_schedule(schedule: Schedule, *, unreachable: set[UUID] | None = None) -> int:
-    """Delete a schedule's expired copies and old failed runs, and return how many were deleted.
+    """Delete a schedule's expired copies, expire its old failed runs, and return the number of both.
 
     Storages whose ids are in `unreachable` are not contacted. Failed deletions are reported in
     `retention_error` and retried. Raises `schedules.cron.CronError` if the schedule's time zone is unknown.
@@ -103,8 +105,8 @@ def prune_schedule(schedule: Schedule, *, unreachable: set[UUID] | None = None) 
     for storage_id in storage_ids_with_copies(schedule.id):
         _mark_expired(schedule.id, storage_id)
         _mark_past_grace(schedule.id, storage_id)
-    mine = BackupCopy.objects.filter(backup__schedule_id=schedule.id)
-    deleted = deletion.delete_marked(mine, away=unreachable) + _delete_failed_runs(schedule)
+    mine = schedule_copies(schedule.id)
+    deleted = deletion.delete_marked(mine, away=unreachable) + _expire_failed_runs(schedule)
     Schedule.objects.filter(id=schedule.id).update(retention_error=_retention_error(schedule.id))
     return deleted
 
@@ -129,6 +131,8 @@ def _mark_past_grace(schedule_id: UUID, storage_id: UUID) -> None:
     rows = copies_past_grace().filter(backup__schedule_id=schedule_id, storage_id=storage_id)
     newest = rows.annotate(moment=deletion.retention_time("backup__")).order_by("-moment", "-backup_id")
     for backup_id in list(newest.values_list("backup_id", flat=True)):
+        if needed_as_source([backup_id]):
+            continue
         with transaction.atomic():
             marked = deletion.mark_expired(schedule_id, storage_id, [backup_id], given_up=True)
             if not marked and not deletion.needed_by_restores([backup_id]):
@@ -138,7 +142,11 @@ def _mark_past_grace(schedule_id: UUID, storage_id: UUID) -> None:
 def copies_past_grace() -> QuerySet[BackupCopy]:
     """Return the good backup copies whose deletion was postponed by a policy change and is now due."""
     return BackupCopy.objects.filter(
-        deletion.due_filter(), delete_after__lte=Now(), state=CopyState.GOOD, backup__trashed_at=None
+        deletion.due_filter(),
+        not_lost(),
+        delete_after__lte=Now(),
+        state=CopyState.GOOD,
+        backup__trashed_at=None,
     )
 
 
@@ -176,7 +184,7 @@ def apply_policy_change(schedule: Schedule, old: StoragePolicies, new: StoragePo
     return waiting
 
 
-def _delete_failed_runs(schedule: Schedule) -> int:
+def _expire_failed_runs(schedule: Schedule) -> int:
     with transaction.atomic():
         old = _failed_runs(schedule).filter(id__in=expired_failed_runs(schedule)[:MAX_FAILED_PER_PASS])
         return sum(deletion.mark_backup(backup) for backup in deletion.lock_backups(old, wait=False))
@@ -205,9 +213,9 @@ def _failed_runs(schedule: Schedule) -> QuerySet[BackupJob]:
 
 
 def _retention_error(schedule_id: UUID) -> str | None:
-    stuck = BackupCopy.objects.filter(
+    stuck = schedule_copies(schedule_id).filter(
         Q(state__in=[CopyState.DELETING, CopyState.GOOD], next_attempt_at__isnull=False),
-        backup__schedule_id=schedule_id,
+        not_lost(),
         error__isnull=False,
     )
     first = stuck.order_by("next_attempt_at").select_related("storage").first()

@@ -10,12 +10,13 @@ from datetime import datetime
 from typing import Any
 
 from django import template
+from django.urls import reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
 from jobs.models import BackupJob, Database, Storage
-from schedules import encryption
+from schedules import encryption, reruns
 from schedules.admin.columns import format_next_run, format_relative_time, render_badges
 from schedules.admin.timing import format_in_zone
 from schedules.health import health_by_schedule
@@ -45,7 +46,11 @@ def schedule_of(backup: BackupJob) -> dict[str, Any]:
     schedule = Schedule.objects.filter(pk=backup.schedule_id).first() if backup.schedule_id else None
     skipped = encryption.skipped_storages(backup, schedule) if schedule else []
     slot = format_relative_time(backup.slot, schedule.timezone if schedule else "UTC") if backup.slot else ""
-    return {"backup": backup, "schedule": schedule, "slot": slot, "skipped": skipped}
+    context: dict[str, Any] = {"backup": backup, "schedule": schedule, "slot": slot, "skipped": skipped}
+    if rerun := reruns.rerun_of(backup):
+        page = reverse(f"admin:jobs_{rerun._meta.model_name}_change", args=[rerun.pk])
+        context |= {"rerun": rerun, "rerun_url": page, "rerun_status": formats.status(rerun.status)}
+    return context
 
 
 @register.simple_tag

@@ -18,10 +18,10 @@ from django.utils import timezone
 
 from jobs.models import ActivityEvent, ApiToken, PitrServer, WorkerProcess
 from jobs.models.team import Team
-from tests.abuse.acting import House
+from tests.abuse.role_requests import OwnedObjects
 
-NOBODY = UUID("00000000-0000-4000-8000-000000000000")
-NO_NUMBER = 999_999_999
+UNUSED_UUID = UUID("00000000-0000-4000-8000-000000000000")
+UNUSED_NUMBER = 999_999_999
 MODEL = re.compile(r"^admin:[a-z]+_([a-z]+)_")
 
 
@@ -59,7 +59,7 @@ def patterns() -> Iterator[tuple[str, URLPattern]]:
     return walk(get_resolver().url_patterns, "")
 
 
-def addresses(house: House) -> list[Address]:
+def addresses(house: OwnedObjects) -> list[Address]:
     """Return every URL once for each of the account's objects that it applies to."""
     found = []
     for name, pattern in patterns():
@@ -70,7 +70,7 @@ def addresses(house: House) -> list[Address]:
     return found
 
 
-def arguments(house: House, name: str, keys: set[str]) -> list[tuple[dict[str, Any], dict[str, Any]]]:
+def arguments(house: OwnedObjects, name: str, keys: set[str]) -> list[tuple[dict[str, Any], dict[str, Any]]]:
     """Return pairs of URL arguments: one for an existing object and one for a missing object.
 
     Raise `KeyError` for an unknown model or parameter.
@@ -83,7 +83,7 @@ def arguments(house: House, name: str, keys: set[str]) -> list[tuple[dict[str, A
         return [({"uidb64": "MQ", "token": "x-y"},) * 2]
     if name == "job":
         return [
-            ({"queue": queue, "job_id": job}, {"queue": queue, "job_id": NOBODY})
+            ({"queue": queue, "job_id": job}, {"queue": queue, "job_id": UNUSED_UUID})
             for queue, job in jobs_of(house)
         ]
     (key,) = keys - {"day"}
@@ -93,37 +93,37 @@ def arguments(house: House, name: str, keys: set[str]) -> list[tuple[dict[str, A
     return [({key: each} | day, {key: nobody} | day) for each in ids]
 
 
-def jobs_of(house: House) -> list[tuple[str, UUID]]:
+def jobs_of(house: OwnedObjects) -> list[tuple[str, UUID]]:
     return [
         ("backup", house.ada.waiting.pk), ("backup", house.ada.backup.pk), ("restore", house.restore.pk),
         ("migration", house.migration.pk),
     ]  # fmt: skip
 
 
-def ids_of(house: House) -> dict[str, tuple[list[Any], Any]]:
+def ids_of(house: OwnedObjects) -> dict[str, tuple[list[Any], Any]]:
     """Map each model or URL parameter name to the account's ids and one unused id."""
     ada = house.ada
-    database, backup = ([ada.database.pk], NOBODY), ([ada.backup.pk, ada.waiting.pk], NOBODY)
-    upload = ([house.upload.pk], NOBODY)
+    database, backup = ([ada.database.pk], UNUSED_UUID), ([ada.backup.pk, ada.waiting.pk], UNUSED_UUID)
+    upload = ([house.upload.pk], UNUSED_UUID)
     return {
         "database": database,
         "database_id": database,
         "backupjob": backup,
-        "backup_id": ([ada.backup.pk], NOBODY),
-        "restorejob": ([house.restore.pk], NOBODY),
-        "migrationjob": ([house.migration.pk], NOBODY),
-        "queuedjob": ([ada.waiting.pk], NOBODY),
+        "backup_id": ([ada.backup.pk], UNUSED_UUID),
+        "restorejob": ([house.restore.pk], UNUSED_UUID),
+        "migrationjob": ([house.migration.pk], UNUSED_UUID),
+        "queuedjob": ([ada.waiting.pk], UNUSED_UUID),
         "upload": upload,
         "upload_id": upload,
-        "token_id": ([_token(house).pk], NOBODY),
-        "team_id": ([_team(house).pk], NOBODY),
-        "server_id": ([_server(house).pk], NOBODY),
-        "storage": ([ada.storage.pk], NOBODY),
-        "notificationtarget": ([house.target.pk], NOBODY),
-        "schedule": ([house.schedule.pk], NOBODY),
+        "token_id": ([_token(house).pk], UNUSED_UUID),
+        "team_id": ([_team(house).pk], UNUSED_UUID),
+        "server_id": ([_server(house).pk], UNUSED_UUID),
+        "storage": ([ada.storage.pk], UNUSED_UUID),
+        "notificationtarget": ([house.target.pk], UNUSED_UUID),
+        "schedule": ([house.schedule.pk], UNUSED_UUID),
         "workerprocess": ([_worker().pk], "nobody"),
-        "activityevent": ([_event(house).pk], NO_NUMBER),
-        "user": ([ada.user.pk], NO_NUMBER),
+        "activityevent": ([_event(house).pk], UNUSED_NUMBER),
+        "user": ([ada.user.pk], UNUSED_NUMBER),
     }
 
 
@@ -134,25 +134,25 @@ def _worker() -> WorkerProcess:
     return WorkerProcess.objects.get_or_create(name="host:1:abc", defaults=values)[0]
 
 
-def _server(house: House) -> PitrServer:
+def _server(house: OwnedObjects) -> PitrServer:
     ada = house.ada
     values = {"user": ada.user, "storage": ada.storage, "folder": "pitr/x/", "slot_name": "pgbr_x"}
     return PitrServer.objects.get_or_create(name=ada.database.name, database=ada.database, defaults=values)[0]
 
 
-def _team(house: House) -> Team:
+def _team(house: OwnedObjects) -> Team:
     """Return a team without members, so that the account's own pages stay as they are."""
     name = f"team {house.ada.user.pk}"
     account = User.objects.get_or_create(username=f"team:{name}")[0]
     return Team.objects.get_or_create(account=account, name=name)[0]
 
 
-def _token(house: House) -> ApiToken:
+def _token(house: OwnedObjects) -> ApiToken:
     user = house.ada.user
     return ApiToken.objects.get_or_create(user=user, name="deploy", role="viewer", sha256=f"{user.pk:064}")[0]
 
 
-def _event(house: House) -> ActivityEvent:
+def _event(house: OwnedObjects) -> ActivityEvent:
     return ActivityEvent.objects.get_or_create(
         user=house.ada.user, owner=house.ada.user, action="pin", object_type="backup", object_name="a secret"
     )[0]

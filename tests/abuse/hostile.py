@@ -20,25 +20,37 @@ from jobs.models import (
 )
 from jobs.models.activity import TimelineLine
 from schedules.models import Schedule, SchedulePing, SkippedSlot
-from tests.abuse.acting import KINDS, House
-from tests.abuse.test_forged_json import NAMES
+from tests.abuse.role_requests import KINDS, OwnedObjects
+
+NAMES = [
+    "share", "bytes", "tables", "table", "tables_done", "phase", "rate", "eta", "version", "version_num",
+    "owner", "missing_privileges", "failure", "vanished", "problems", "databases", "put", "get", "error",
+    "known", "lost", "strays", "deleted", "count", "first", "changed", "values", "database",
+    "client_version", "format", "in_words", "sealed", "fingerprint", "kinds", "level",
+]  # fmt: skip
 
 MARK = "x9x"
 # Tries to break out of HTML text, attributes, scripts and URLs. It also contains a right-to-left override, a
 # terminal escape sequence and line separators.
 TEXT = f"{MARK}'\"><script>{MARK}</script><img src={MARK} onerror={MARK}>\u202e\u2028\x1b[2J\r\n"
 # Columns that the database or the code interprets, so they cannot hold arbitrary text.
-MORE_THAN_TEXT = {
+INTERPRETED_COLUMNS = {
     "id", "state", "status", "queue", "mode", "kind", "origin", "role", "sha256", "sealed_url",
     "sealed_secret", "needs", "waits_for",
     "sealed_client_key", "source_sealed_url", "target_sealed_url", "cron_expression", "timezone", "folder",
     "password", "event", "object_type", "object_id", "sslmode", "overlap", "client_certificate",
     "storage_key", "sealed_address",
 }  # fmt: skip
-ALSO: list[type[models.Model]] = [TimelineLine, SkippedSlot, SchedulePing, WorkerProcess, Notification]
+EXTRA_MODELS: list[type[models.Model]] = [
+    TimelineLine,
+    SkippedSlot,
+    SchedulePing,
+    WorkerProcess,
+    Notification,
+]
 
 
-def fill(house: House) -> None:
+def fill(house: OwnedObjects) -> None:
     """Create rows in every state and put markup in every text and JSON column.
 
     Columns are found by introspection, so new ones are covered automatically.
@@ -54,7 +66,7 @@ def fill(house: House) -> None:
     pk = house.target.pk
     Notification.objects.create(target_id=pk, event=pk, thread=pk, kind="failed", at=Now(), facts={})
     WorkerProcess.objects.create(name="w", host="h", pid=1, role="backup", concurrency=1)
-    for model in (*KINDS, *ALSO):
+    for model in (*KINDS, *EXTRA_MODELS):
         for number, row in enumerate(model._default_manager.all()):
             columns = texts(model, number)
             if columns:
@@ -70,7 +82,7 @@ def texts(model: type[models.Model], number: int) -> dict[str, Any]:
     """Return a value with markup for each column of the model that accepts arbitrary text."""
     found: dict[str, Any] = {}
     for column in model._meta.concrete_fields:
-        if column.name in MORE_THAN_TEXT or column.choices:
+        if column.name in INTERPRETED_COLUMNS or column.choices:
             continue
         if isinstance(column, models.JSONField):
             found[column.name] = dict.fromkeys(NAMES, TEXT) | {"values": {TEXT: [TEXT, TEXT]}}

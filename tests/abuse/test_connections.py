@@ -1,4 +1,4 @@
-"""URLs and PEM that would lend out the worker, crash the form or keep a processor busy."""
+"""Connection URLs and PEM data that would expose the worker's credentials, crash the form or waste CPU."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ from jobs.pgtools.errors import InvalidConninfo
         "h/d?connect_timeout=999999999",
     ],
 )
-def test_refused_urls(rest: str) -> None:
+def test_connection_url_with_local_files_sockets_or_unsafe_options_is_rejected(rest: str) -> None:
     with pytest.raises(InvalidConninfo):
         Conninfo.parse(f"postgresql://u:p@{rest}")
 
 
-def test_no_ticket_of_the_workers_is_shown_to_a_users_server() -> None:
+def test_gssencmode_is_dropped_from_untrusted_connection_urls() -> None:
     url = "postgresql://u:p@h/d?gssencmode=prefer"
     assert "gssencmode" not in Conninfo.parse(url).options
     assert Conninfo.parse(url, trusted=True).options["gssencmode"] == "prefer"
@@ -45,7 +45,7 @@ def openssl(*arguments: str) -> str:
     return subprocess.run(["openssl", *arguments], capture_output=True, text=True, check=True).stdout
 
 
-def test_a_key_of_an_unknown_kind_is_a_reason_and_no_crash() -> None:
+def test_unsupported_tls_key_type_is_rejected_with_a_clear_error() -> None:
     key = openssl("ecparam", "-name", "secp112r1", "-genkey", "-noout")
     certificate = openssl(
         "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", "/dev/null", "-subj", "/CN=x"
@@ -55,7 +55,7 @@ def test_a_key_of_an_unknown_kind_is_a_reason_and_no_crash() -> None:
 
 
 @pytest.mark.parametrize(("place", "length"), [(0, 1_000_001), (1, 1_000_001), (2, 20_001)])
-def test_endless_pem_is_not_even_parsed(place: int, length: int) -> None:
+def test_oversized_pem_is_rejected_before_parsing(place: int, length: int) -> None:
     given = ["", "x", "x"]
     given[place] = "A" * length
     with pytest.raises(InvalidConninfo, match="is longer than"):

@@ -1,4 +1,4 @@
-"""A few kilobytes can hold more than anybody has time for: whoever waits for it can stop."""
+"""Decompression bombs and forged archives: reading them is bounded and can be cancelled."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from jobs.pgtools.archive.contents import inspect_dump
 from jobs.pgtools.archive.decompression import ZSTD_MAGIC, decompress_chunks
 from jobs.pgtools.archive.inputs import ArchiveReadCancelled
 from jobs.pgtools.archive.unpack import unpack_archive
-from jobs.pgtools.errors import DamagedArchive
+from jobs.pgtools.errors import CorruptArchive
 from jobs.processors.control import JobControl, Stop
 from jobs.processors.control import Stopped as JobStopped
 from jobs.processors.errors import as_job_failure
 from tests.pgtools.archive import forge
 
-BLOCK = 128 << 10  # the largest of zstd
+BLOCK = 128 << 10  # zstd's largest block size
 WINDOW_OF_1_MIB = bytes([10 << 3])
 REPEATED_ZERO = ((BLOCK << 3) | (1 << 1)).to_bytes(3, "little") + b"\0"
 LAST = ((BLOCK << 3) | (1 << 1) | 1).to_bytes(3, "little") + b"\0"
-BOMB_BYTES = 16 << 30  # as long as a test that fails should take
+BOMB_BYTES = 16 << 30  # limits the duration of a failing test
 BOMB = ZSTD_MAGIC + b"\0" + WINDOW_OF_1_MIB + REPEATED_ZERO * (BOMB_BYTES // BLOCK - 1) + LAST
 
 
@@ -47,7 +47,7 @@ def stopping_after(count: int) -> Callable[[], bool]:
     return lambda: next(asked) >= count
 
 
-def test_decompressing_ends_when_told() -> None:
+def test_decompressing_a_zstd_bomb_stops_on_cancellation() -> None:
     with cancellation.cancel_when(stopping_after(5)):
         pieces = decompress_chunks([BOMB], "zstd")
         assert sum(len(next(pieces)) for _ in range(5)) <= 5 << 20
@@ -55,19 +55,19 @@ def test_decompressing_ends_when_told() -> None:
             next(pieces)
 
 
-def test_a_look_ends_when_told() -> None:
+def test_inspecting_a_compressed_tar_bomb_stops_on_cancellation() -> None:
     with pytest.raises(ArchiveReadCancelled):
         inspect_dump(lambda _: iter([TAR]), len(TAR), stop=stopping_after(5))
 
 
-def test_passing_over_what_is_no_part_of_a_dump_ends_when_told(tmp_path: Path) -> None:
+def test_skipping_a_huge_unrelated_tar_member_stops_on_cancellation(tmp_path: Path) -> None:
     chunks = decompress_chunks([TAR], "zstd")
     with cancellation.cancel_when(stopping_after(5)), pytest.raises(ArchiveReadCancelled):
         unpack_archive(chunks, tmp_path / "dump", reserve=lambda _: None, stop=lambda: False)
     assert list((tmp_path / "dump").iterdir()) == []
 
 
-def test_a_job_that_is_told_to_stop_waits_for_no_such_thing() -> None:
+def test_cancelled_job_stops_before_decompressing_a_bomb() -> None:
     control = JobControl()
     control.stop(Stop.CANCEL)
     with pytest.raises(JobStopped), as_job_failure(control):
@@ -90,7 +90,7 @@ def bomb_in(kind: str) -> bytes:
 
 
 @pytest.mark.parametrize("kind", ["bzip2", "xz", "lz4", "tar", "zip", "streamed zip"])
-def test_every_container_expands_in_pieces_and_stops_on_request(kind: str) -> None:
+def test_every_compression_format_expands_in_bounded_chunks_and_can_be_cancelled(kind: str) -> None:
     bomb = bomb_in(kind)
     contents = inspect_dump(lambda _: iter([bomb]), len(bomb), upload=True)
     tracemalloc.start()
@@ -105,7 +105,7 @@ def test_every_container_expands_in_pieces_and_stops_on_request(kind: str) -> No
 
 def test_a_bomb_inside_a_zip_file_meets_the_ratio_limit() -> None:
     packed = forge.zipped([("shop.tar.zst", TAR)])
-    with pytest.raises(DamagedArchive, match="1100 times its size"):
+    with pytest.raises(CorruptArchive, match="1100 times its size"):
         inspect_dump(lambda _: iter([packed]), len(packed), upload=True)
 
 
@@ -114,7 +114,7 @@ def test_an_xz_dictionary_of_gigabytes_is_not_allocated() -> None:
     packed = forge.COMPRESSORS["xz"](b"SELECT 1;")
     header = packed[12:16] + bytes([38]) + packed[17:20]
     forged = packed[:12] + header + struct.pack("<I", zlib.crc32(header)) + packed[24:]
-    with pytest.raises(DamagedArchive, match="128 MiB of memory: Memory usage limit"):
+    with pytest.raises(CorruptArchive, match="128 MiB of memory: Memory usage limit"):
         next(decompress_chunks([forged], "xz"))
 
 
@@ -131,11 +131,11 @@ def test_an_xz_dictionary_of_gigabytes_is_not_allocated() -> None:
         ("blobs.toc", "does not name a large object"),
     ],
 )
-def test_a_zip_file_writes_only_plain_files_in_its_folder(
+def test_zip_members_that_are_links_or_escape_the_directory_are_rejected(
     tmp_path: Path, name: str, words: str, streamed: bool
 ) -> None:
     packed = forge.zipped([("toc.dat", forge.toc()), (name, b"../secret")], streamed=streamed, link="7.dat")
-    with pytest.raises(DamagedArchive, match=words):
+    with pytest.raises(CorruptArchive, match=words):
         unpack_archive(iter([packed]), tmp_path / "dump", reserve=lambda _: None, stop=lambda: False)
     assert [path.name for path in tmp_path.iterdir()] == ["dump"]
     assert not any(path.is_symlink() for path in (tmp_path / "dump").iterdir())

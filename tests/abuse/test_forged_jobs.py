@@ -1,4 +1,4 @@
-"""Rows of job_queue may be written by anybody who may write to pgbr's own database."""
+"""Malformed job payloads, which anyone with write access to the metadata database can insert."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def forge(by: Belongings, queue: str, payload: str) -> QueuedJob:
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("queue", QUEUES)
-def test_a_forged_payload_fails_its_job_and_no_page(ada: Belongings, queue: str) -> None:
+def test_malformed_job_payload_fails_the_job_and_pages_still_render(ada: Belongings, queue: str) -> None:
     ada.waiting.delete()
     forged = {name: forge(ada, queue, payload) for name, payload in PAYLOADS.items()}
     history = HISTORY[queue]._meta.model_name

@@ -1,4 +1,4 @@
-"""Columns of JSON may be written by anybody who may write to pgbr's own database: no page breaks."""
+"""Pages must render whatever the JSON columns of the metadata database contain."""
 
 from __future__ import annotations
 
@@ -21,16 +21,11 @@ from jobs.models import (
     WorkerProcess,
 )
 from schedules.models import Schedule
+from tests.abuse.hostile import NAMES
 from tests.admin.conftest import Belongings
 
 pytestmark = pytest.mark.slow
 
-NAMES = [
-    "share", "bytes", "tables", "table", "tables_done", "phase", "rate", "eta", "version", "version_num",
-    "owner", "missing_privileges", "failure", "vanished", "problems", "databases", "put", "get", "error",
-    "known", "lost", "strays", "deleted", "count", "first", "changed", "values", "database",
-    "client_version", "format", "in_words", "sealed", "fingerprint", "kinds", "level",
-]  # fmt: skip
 SHAPES: dict[str, Any] = {
     "a number": 3,
     "a text": "<script>alert(1)</script>",
@@ -53,7 +48,7 @@ COLUMNS = {
 
 
 def pages_of(ada: Belongings) -> dict[str, list[str]]:
-    """By table: where its rows are shown."""
+    """Return the URLs of the pages that show each table's rows."""
     user, database = ada.user, ada.database
     Database.objects.filter(pk=database.pk).update(watch=True, watched_at=Now())
     Storage.objects.filter(pk=ada.storage.pk).update(tested_at=Now(), swept_at=Now())
@@ -85,7 +80,7 @@ def pages_of(ada: Belongings) -> dict[str, list[str]]:
 
 
 @pytest.mark.parametrize("table", COLUMNS)
-def test_pages_show_what_they_can(ada: Belongings, table: str) -> None:
+def test_pages_render_safely_with_malformed_json_columns(ada: Belongings, table: str) -> None:
     pages = pages_of(ada)[table]
     for column in COLUMNS[table]:
         for shape, value in SHAPES.items():

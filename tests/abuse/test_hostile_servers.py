@@ -1,4 +1,4 @@
-"""A user's own PostgreSQL may be written to hurt pgbr: nothing of it ends in a crash or a held thread."""
+"""A malicious PostgreSQL server must not crash pgbr or block one of its threads."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from jobs.secrets import encrypt
 from tests.abuse.fakepostgres import FakePostgres
 from tests.admin.conftest import Belongings
 
-LIES = {
+MALFORMED_FACTS = {
     "NUL": {"version": (25, b"17\0.2")},
     "no UTF-8": {"version": (25, b"\xff\xfe")},
     "no JSON": {"extensions": (114, b"{oops")},
@@ -26,8 +26,8 @@ LIES = {
 }
 
 
-def said_of(eve: Belongings, server: FakePostgres) -> str:
-    """What the connection test says, on a page that is not an error page."""
+def connection_test_message(eve: Belongings, server: FakePostgres) -> str:
+    """Run the connection test against `server` and return its messages."""
     eve.database.sealed_url = encrypt(f"postgresql://u:hunter2@127.0.0.1:{server.port}/x?sslmode=disable")
     eve.database.save()
     answer = eve.client.post(f"/admin/jobs/database/{eve.database.pk}/test/")
@@ -36,29 +36,29 @@ def said_of(eve: Belongings, server: FakePostgres) -> str:
     return " ".join(str(message) for message in get_messages(answer.wsgi_request))
 
 
-@pytest.mark.parametrize("lie", LIES)
-def test_lies_about_itself(eve: Belongings, lie: str) -> None:
-    with FakePostgres(LIES[lie]) as server:
-        said = said_of(eve, server)
+@pytest.mark.parametrize("lie", MALFORMED_FACTS)
+def test_connection_test_fails_cleanly_on_malformed_server_responses(eve: Belongings, lie: str) -> None:
+    with FakePostgres(MALFORMED_FACTS[lie]) as server:
+        said = connection_test_message(eve, server)
     assert "shop-eve: " in said
     assert "connected" not in said.lower()
     assert set(eve.database.facts or {}) == {"failure"}
     assert len(said) < 2000
 
 
-def test_markup_is_shown_as_it_is(eve: Belongings) -> None:
+def test_markup_in_the_server_version_is_escaped_on_pages(eve: Belongings) -> None:
     with FakePostgres({"version": (25, b"<script>alert(1)</script>")}) as server:
-        assert "Connected to" in said_of(eve, server)
+        assert "Connected to" in connection_test_message(eve, server)
     for page in ("/admin/jobs/database/", f"/admin/jobs/database/{eve.database.pk}/change/", "/admin/"):
         assert b"<script>alert" not in eve.client.get(page).content
 
 
 @pytest.mark.parametrize("how", ["hangs", "chatters"])
-def test_one_that_hangs_or_never_stops_talking_is_cut_off(
+def test_connection_test_times_out_if_the_server_hangs_or_sends_endless_notices(
     eve: Belongings, how: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(registration, "MAX_SESSION_SECONDS", 1.0)
     started = time.monotonic()
     with FakePostgres({}, how) as server:
-        assert "did not finish within 1 s" in said_of(eve, server)
+        assert "did not finish within 1 s" in connection_test_message(eve, server)
     assert time.monotonic() - started < 10

@@ -1,4 +1,4 @@
-"""An S3 endpoint may be written to hurt pgbr: what it answers ends in one short reason."""
+"""Any response from a malicious S3 endpoint results in at most one short error message."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ ANSWERS: dict[str, Answer] = {
 
 
 @pytest.fixture
-def store_that_says() -> Iterator[Callable[[Answer], S3Store]]:
+def store_with_response() -> Iterator[Callable[[Answer], S3Store]]:
     servers: list[ThreadingHTTPServer] = []
 
     def start(answer: Answer) -> S3Store:
@@ -87,8 +87,10 @@ def store(endpoint: str) -> S3Store:
 
 
 @pytest.mark.parametrize("answer", ANSWERS)
-def test_strange_answers(store_that_says: Callable[[Answer], S3Store], answer: str) -> None:
-    said = store_that_says(ANSWERS[answer])
+def test_malformed_s3_responses_give_short_errors_without_secrets(
+    store_with_response: Callable[[Answer], S3Store], answer: str
+) -> None:
+    said = store_with_response(ANSWERS[answer])
     steps = (
         said.prepare,
         lambda: said.put_bytes("key", b"x"),
@@ -104,7 +106,7 @@ def test_strange_answers(store_that_says: Callable[[Answer], S3Store], answer: s
 
 
 def reason_of(step: Callable[[], object]) -> str:
-    """Nothing where it works: an endpoint may pretend."""
+    """Return the step's error message, or "" if it succeeds, since an endpoint can fake success."""
     try:
         step()
     except StoreError as error:
@@ -115,17 +117,17 @@ def reason_of(step: Callable[[], object]) -> str:
 @pytest.mark.parametrize(
     "endpoint", ["http://169.254.169.254", "http://[fe80::1]", "http://[fd00:ec2::254]/x"]
 )
-def test_the_clouds_metadata_is_no_storage(endpoint: str) -> None:
+def test_cloud_metadata_address_is_refused_as_an_s3_endpoint(endpoint: str) -> None:
     with pytest.raises(StoreError, match="not allowed"):
         store(endpoint).stat("key")
 
 
-def test_an_endpoint_that_is_no_url() -> None:
+def test_malformed_s3_endpoint_url_is_rejected() -> None:
     with pytest.raises(StoreError, match="must look like"):
         store("http://[::1")
 
 
-def test_a_store_that_never_answers_is_given_up_soon_where_somebody_waits(
+def test_interactive_request_to_a_silent_s3_endpoint_times_out_early(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("jobs.storage.s3.store.INTERACTIVE_READ_SECONDS", 1)
@@ -137,11 +139,11 @@ def test_a_store_that_never_answers_is_given_up_soon_where_somebody_waits(
         assert time.monotonic() - started < READ_SECONDS / 2
 
 
-def test_a_store_that_is_always_busy_holds_no_thread_of_the_site(
-    store_that_says: Callable[[Answer], S3Store], eve: Belongings, monkeypatch: pytest.MonkeyPatch
+def test_storage_test_returns_promptly_if_s3_always_answers_503(
+    store_with_response: Callable[[Answer], S3Store], eve: Belongings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(download, "RETRY_SECONDS", 0.2)
-    endpoint = store_that_says((503, {}, b""))._bucket._parameters.endpoint
+    endpoint = store_with_response((503, {}, b""))._bucket._parameters.endpoint
     storage = Storage.objects.create(
         user=eve.user,
         name="busy",

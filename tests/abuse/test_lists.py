@@ -10,13 +10,13 @@ from tests.admin.conftest import Belongings
 
 
 @pytest.fixture
-def of_the_instance(db: None) -> Storage:
+def instance_storage(db: None) -> Storage:
     return Storage.objects.create(
         name="vault", endpoint="https://inside.test", access_key_id="AKIAINSTANCE", sealed_secret=encrypt("s")
     )
 
 
-@pytest.mark.usefixtures("of_the_instance")
+@pytest.mark.usefixtures("instance_storage")
 @pytest.mark.parametrize(
     "query",
     [
@@ -29,7 +29,7 @@ def of_the_instance(db: None) -> Storage:
         "origin=saved",
     ],
 )
-def test_what_a_page_hides_is_not_found_letter_by_letter(eve: Belongings, query: str) -> None:
+def test_storage_list_rejects_query_lookups_on_hidden_fields(eve: Belongings, query: str) -> None:
     assert eve.client.get(f"/admin/jobs/storage/?{query}").status_code == 400
 
 
@@ -46,7 +46,7 @@ def test_what_a_page_hides_is_not_found_letter_by_letter(eve: Belongings, query:
         "user__password__startswith=p",
     ],
 )
-def test_no_query_gets_to_the_database_that_no_filter_makes(eve: Belongings, query: str) -> None:
+def test_backup_list_rejects_query_lookups_that_no_filter_offers(eve: Belongings, query: str) -> None:
     assert eve.client.get(f"/admin/jobs/backupjob/?{query}").status_code == 400
 
 
@@ -62,5 +62,5 @@ def test_no_query_gets_to_the_database_that_no_filter_makes(eve: Belongings, que
         "o=1",
     ],
 )
-def test_the_filters_work(eve: Belongings, query: str) -> None:
+def test_backup_list_accepts_its_own_filter_search_and_sort_parameters(eve: Belongings, query: str) -> None:
     assert eve.client.get(f"/admin/jobs/backupjob/?{query}").status_code == 200

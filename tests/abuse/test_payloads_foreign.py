@@ -1,4 +1,4 @@
-"""A job that names what is another account's, or what nobody may choose: it fails, and no tool is started."""
+"""Jobs with another account's objects or invalid options fail before any client tool starts."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ STARTERS = ["backup.dump", "backup.globals", "migrate.dump_transfer", "restore.l
 
 
 class NoTool:
-    """In place of `spawn`: counts what would have been started."""
+    """A replacement for `spawn` that records the commands that would have run."""
 
     def __init__(self) -> None:
         self.started: list[object] = []
@@ -41,7 +41,7 @@ class NoTool:
 
 @pytest.fixture
 def no_tool(monkeypatch: pytest.MonkeyPatch) -> Callable[[], NoTool]:
-    """From when it is called."""
+    """Return a function that forbids starting client tools from then on."""
 
     def forbid() -> NoTool:
         made = NoTool()
@@ -52,8 +52,8 @@ def no_tool(monkeypatch: pytest.MonkeyPatch) -> Callable[[], NoTool]:
     return forbid
 
 
-class Theirs:
-    """What ada has, and a place of eve's own to begin with."""
+class TwoAccounts:
+    """The objects of the victim ada, and a database and an upload that eve owns."""
 
     def __init__(self, restores: Restores, eve: User, shop: Source, folder: Path) -> None:
         backups = restores.backups
@@ -70,12 +70,12 @@ class Theirs:
 
 
 @pytest.fixture
-def theirs(restores: Restores, other_user: User, shop: Source, tmp_path: Path) -> Theirs:
-    return Theirs(restores, other_user, shop, tmp_path)
+def theirs(restores: Restores, other_user: User, shop: Source, tmp_path: Path) -> TwoAccounts:
+    return TwoAccounts(restores, other_user, shop, tmp_path)
 
 
 def run(by: User, queue: str, payload: Any) -> Any:
-    """The history row of a forged job, which has ended."""
+    """Run a forged job and return its history row."""
     job = QueuedJob.objects.create(id=uuid.uuid4(), user=by, queue=queue, payload=payload)
     for claimed in claim(queue, 10, "w"):
         in_a_thread(JobRun(claimed).run)
@@ -86,7 +86,7 @@ def run(by: User, queue: str, payload: Any) -> Any:
     return row
 
 
-def backup_payloads(their: Theirs) -> dict[str, tuple[dict[str, Any], str]]:
+def backup_payloads(their: TwoAccounts) -> dict[str, tuple[dict[str, Any], str]]:
     own = {"database_id": str(their.own.pk), "database_name": "x", "flags": {}}
     return {
         "database": (own | {"database_id": str(their.database.pk)}, "removed from pgbr"),
@@ -103,7 +103,7 @@ def backup_payloads(their: Theirs) -> dict[str, tuple[dict[str, Any], str]]:
     }
 
 
-def restore_payloads(their: Theirs) -> dict[str, tuple[dict[str, Any], str]]:
+def restore_payloads(their: TwoAccounts) -> dict[str, tuple[dict[str, Any], str]]:
     own = {
         "database_id": str(their.own.pk), "database_name": "x", "mode": "existing",
         "target_name": their.name, "flags": {}, "upload_id": str(their.owned.pk),
@@ -124,7 +124,7 @@ def restore_payloads(their: Theirs) -> dict[str, tuple[dict[str, Any], str]]:
     }
 
 
-def migration_payloads(their: Theirs) -> dict[str, tuple[dict[str, Any], str]]:
+def migration_payloads(their: TwoAccounts) -> dict[str, tuple[dict[str, Any], str]]:
     own = {
         "source_database_id": str(their.own.pk), "target_database_id": str(their.own.pk), "mode": "new",
         "target_name": "copy", "flags": {"dump": {}, "restore": {}},
@@ -144,10 +144,10 @@ QUEUES = {"backup": backup_payloads, "restore": restore_payloads, "migration": m
 
 
 @pytest.mark.parametrize("queue", QUEUES)
-def test_what_is_anothers_or_no_choice_fails_and_starts_nothing(
-    theirs: Theirs, no_tool: Callable[[], NoTool], queue: str
+def test_job_with_another_users_objects_or_invalid_options_fails_before_any_tool_runs(
+    theirs: TwoAccounts, no_tool: Callable[[], NoTool], queue: str
 ) -> None:
-    files, tools = theirs_files(theirs), no_tool()
+    files, tools = victim_files(theirs), no_tool()
     for name, (payload, words) in QUEUES[queue](theirs).items():
         row = run(theirs.eve, queue, payload)
         assert row.status == "failed", name
@@ -156,15 +156,17 @@ def test_what_is_anothers_or_no_choice_fails_and_starts_nothing(
         assert len(row.error) < 4000, name
         assert row.user_id == theirs.eve.pk
     assert tools.started == []
-    assert theirs_files(theirs) == files
+    assert victim_files(theirs) == files
 
 
-def theirs_files(their: Theirs) -> set[tuple[str, int]]:
+def victim_files(their: TwoAccounts) -> set[tuple[str, int]]:
     folder = Path(their.backup.copies.get().storage.folder)
     return {(str(path), path.stat().st_size) for path in folder.rglob("*") if path.is_file()}
 
 
-def test_a_role_that_is_sql_is_a_role_that_is_not_there(restores: Restores, shop: Source) -> None:
+def test_sql_in_the_restore_role_option_is_treated_as_a_missing_role(
+    restores: Restores, shop: Source
+) -> None:
     backup = restores.backups.take(shop.url, {}, name="shop")
     name = restores.target(shop.server, "CREATE TABLE precious AS SELECT 1 AS n")
     at = restores.at(shop.server, name)
@@ -175,7 +177,7 @@ def test_a_role_that_is_sql_is_a_role_that_is_not_there(restores: Restores, shop
     assert number(shop.server, name, "SELECT n FROM precious") == 1
 
 
-def test_a_backup_under_a_schedule_of_somebody_elses_costs_that_one_nothing(
+def test_retention_ignores_other_users_backups_with_a_forged_schedule_id(
     ada: Belongings, eve: Belongings
 ) -> None:
     schedule = Schedule.objects.create(

@@ -1,4 +1,4 @@
-"""Every act by every role, sent straight at its address: what a role may not do does nothing."""
+"""Every request is sent directly with every role. Forbidden requests must change nothing."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from django.urls import URLPattern, URLResolver, get_resolver, reverse
 from dashboard.accounts.permissions import ACTION_ROLES, URL_RULES
 from jobs.models import BackupJob
 from jobs.roles import Role, set_role
-from tests.abuse.acting import Act, House, acts, house
+from tests.abuse.role_requests import OwnedObjects, RoleRequest, owned_objects, restricted_requests
 from tests.admin.conftest import PASSWORD, Belongings, browser
 
 pytestmark = pytest.mark.slow
@@ -23,17 +23,19 @@ LISTS = [
     "jobs/upload", "jobs/storage", "jobs/workerprocess", "jobs/activityevent", "schedules/schedule",
     "jobs/all", "settings",
 ]  # fmt: skip
-# Addresses that answer no other method than GET: the test asks each of the others.
-NOTHING_TO_DO = 405
+# The response to a POST of a URL that accepts only GET.
+METHOD_NOT_ALLOWED = 405
 
 
 @pytest.fixture
-def adas(ada: Belongings) -> House:
-    return house(ada)
+def adas(ada: Belongings) -> OwnedObjects:
+    return owned_objects(ada)
 
 
-@pytest.mark.parametrize("act", list(acts()), ids=str)
-def test_an_act_takes_its_role(adas: House, act: Act) -> None:
+@pytest.mark.parametrize("act", list(restricted_requests()), ids=str)
+def test_request_below_the_required_role_gets_403_and_changes_nothing(
+    adas: OwnedObjects, act: RoleRequest
+) -> None:
     before, stored = adas.state(), adas.ada.stored()
     for role in (role for role in Role if role < act.least):
         set_role(adas.ada.user, role)
@@ -47,7 +49,9 @@ def test_an_act_takes_its_role(adas: House, act: Act) -> None:
 
 
 @pytest.mark.parametrize("role", [Role.VIEWER, Role.OPERATOR], ids=lambda role: role.group)
-def test_a_forbidden_action_is_not_run_behind_an_allowed_one(adas: House, role: Role) -> None:
+def test_forbidden_bulk_action_cannot_be_sent_together_with_an_allowed_one(
+    adas: OwnedObjects, role: Role
+) -> None:
     """Django takes the action at `index` of those that were sent."""
     set_role(adas.ada.user, role)
     before = adas.state()
@@ -58,14 +62,14 @@ def test_a_forbidden_action_is_not_run_behind_an_allowed_one(adas: House, role: 
     assert adas.state() == before
 
 
-def test_a_method_that_is_not_known_is_an_act(adas: House) -> None:
+def test_viewer_gets_403_for_unusual_http_methods(adas: OwnedObjects) -> None:
     set_role(adas.ada.user, Role.VIEWER)
     for method in ("PUT", "PATCH", "DELETE", "TRACE", "BREW"):
         for url in ("/admin/", "/admin/jobs/database/", f"/admin/jobs/backupjob/{adas.ada.backup.pk}/pin/"):
             assert adas.client.generic(method, url).status_code == 403, (method, url)
 
 
-def test_a_header_does_not_change_the_method(adas: House) -> None:
+def test_method_override_headers_do_not_bypass_the_role_check(adas: OwnedObjects) -> None:
     set_role(adas.ada.user, Role.VIEWER)
     url = f"/admin/jobs/backupjob/{adas.ada.backup.pk}/pin/"
     headers: Any = {"HTTP_X_HTTP_METHOD_OVERRIDE": "GET", "HTTP_X_METHOD_OVERRIDE": "GET"}
@@ -74,7 +78,7 @@ def test_a_header_does_not_change_the_method(adas: House) -> None:
 
 
 @pytest.mark.parametrize("path", LISTS)
-def test_a_viewer_sees_lists_and_no_buttons(adas: House, path: str) -> None:
+def test_a_viewer_sees_lists_and_no_buttons(adas: OwnedObjects, path: str) -> None:
     set_role(adas.ada.user, Role.VIEWER)
     response = adas.client.get(f"/admin/{path}/")
     page = response.content.decode()
@@ -84,7 +88,7 @@ def test_a_viewer_sees_lists_and_no_buttons(adas: House, path: str) -> None:
     assert "/download" not in page
 
 
-def test_a_viewer_sees_its_objects_and_no_secret(adas: House) -> None:
+def test_a_viewer_sees_its_objects_and_no_secret(adas: OwnedObjects) -> None:
     set_role(adas.ada.user, Role.VIEWER)
     owned = adas.ada
     pages = {
@@ -107,12 +111,12 @@ def test_a_viewer_sees_its_objects_and_no_secret(adas: House) -> None:
         assert "deletelink" not in page, path
 
 
-def test_no_role_gives_what_is_somebody_elses(adas: House, eve: Belongings) -> None:
+def test_no_role_grants_access_to_another_users_objects(adas: OwnedObjects, eve: Belongings) -> None:
     before, stored = adas.state(), adas.ada.stored()
     for role in Role:
         set_role(eve.user, role)
         client = browser(eve.user)
-        for act in acts():
+        for act in restricted_requests():
             if "action" not in act.data and "add/" not in act.path and "{" in act.path:
                 response = act.send(adas, client)
                 assert response.status_code in (302, 403, 404), (role, str(act), response.status_code)
@@ -122,7 +126,7 @@ def test_no_role_gives_what_is_somebody_elses(adas: House, eve: Belongings) -> N
     assert adas.ada.stored() == stored
 
 
-def test_a_role_counts_from_the_next_request(adas: House) -> None:
+def test_role_change_takes_effect_on_the_next_request(adas: OwnedObjects) -> None:
     url = f"/admin/jobs/backupjob/{adas.ada.backup.pk}/pin/"
     set_role(adas.ada.user, Role.OPERATOR)
     assert adas.client.post(url).status_code == 302
@@ -130,7 +134,7 @@ def test_a_role_counts_from_the_next_request(adas: House) -> None:
     assert adas.client.post(url).status_code == 403
 
 
-def test_nobody_but_superusers_manages_accounts(adas: House) -> None:
+def test_nobody_but_superusers_manages_accounts(adas: OwnedObjects) -> None:
     own = adas.ada.user.pk
     for role in Role:
         set_role(adas.ada.user, role)
@@ -143,7 +147,7 @@ def test_nobody_but_superusers_manages_accounts(adas: House) -> None:
     assert not adas.ada.user.is_superuser
 
 
-def test_the_refusal_says_which_role_and_who_gives_it(adas: House) -> None:
+def test_403_page_names_the_required_role_and_who_can_grant_it(adas: OwnedObjects) -> None:
     set_role(adas.ada.user, Role.VIEWER)
     page = adas.client.post(f"/admin/jobs/database/{adas.ada.database.pk}/backup/").content.decode()
     assert "<strong>the Operator role</strong>" in page
@@ -153,11 +157,11 @@ def test_the_refusal_says_which_role_and_who_gives_it(adas: House) -> None:
     assert "requires the Operator role" in answer.json()["error"]
 
 
-# Nothing is forgotten -------------------------------------------------------------------------------
+# Every URL has a rule -------------------------------------------------------------------------------
 
 
 def site_addresses() -> list[tuple[str, URLPattern]]:
-    """(name, pattern) of everything that the site answers to, but for the admin's redirects."""
+    """Return (name, pattern) for every URL of the site, except for the admin's redirects."""
     found: list[tuple[str, URLPattern]] = []
 
     def walk(patterns: list[URLPattern | URLResolver], namespace: str) -> None:
@@ -178,21 +182,19 @@ def _address(name: str, pattern: URLPattern) -> str:
 
 
 @pytest.mark.parametrize(("name", "pattern"), site_addresses(), ids=[name for name, _ in site_addresses()])
-def test_every_address_that_takes_more_than_a_look_is_decided_on(
-    root: Client, name: str, pattern: URLPattern
-) -> None:
-    """A new one? Say in dashboard/accounts/permissions.py which role it takes, or let it answer GET alone."""
+def test_every_url_that_accepts_post_has_a_role_rule(root: Client, name: str, pattern: URLPattern) -> None:
+    """For a new URL, set its role in dashboard/accounts/permissions.py, or allow only GET."""
     if name in URL_RULES:
         return
-    assert root.post(_address(name, pattern)).status_code == NOTHING_TO_DO, name
+    assert root.post(_address(name, pattern)).status_code == METHOD_NOT_ALLOWED, name
 
 
-def test_no_rule_is_about_an_address_that_is_gone() -> None:
+def test_every_role_rule_refers_to_an_existing_url() -> None:
     assert not set(URL_RULES) - {name for name, _ in site_addresses()}
 
 
-def test_every_action_above_a_list_is_decided_on(adas: House) -> None:
-    """Those that are not in the table take an admin, and are named here."""
+def test_every_admin_bulk_action_has_a_required_role(adas: OwnedObjects) -> None:
+    """Actions that are not in `ACTION_ROLES` require the admin role and are listed here."""
     for_admins = {
         "take_back", "delete_with_artifact", "delete_for_good", "delete_chosen", "enable", "disable",
     }  # fmt: skip
@@ -204,5 +206,5 @@ def test_every_action_above_a_list_is_decided_on(adas: House) -> None:
         assert not missing, f"{label}: {missing}"
 
 
-def test_the_guard_stands_before_every_view() -> None:
+def test_role_middleware_is_installed() -> None:
     assert "dashboard.accounts.permissions.RoleMiddleware" in settings.MIDDLEWARE

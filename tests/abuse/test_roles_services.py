@@ -1,4 +1,4 @@
-"""The services ask for the role themselves: a command, or a view that forgot to, gets no further."""
+"""Services check the role themselves, so commands and views cannot bypass the check."""
 
 from __future__ import annotations
 
@@ -29,20 +29,20 @@ from jobs.restore.enqueue import RestoreOrder
 from jobs.roles import Role, has_role, require_role, role_of, set_role
 from jobs.services import cancel_job, enqueue_backup
 from schedules import services as schedules
-from tests.abuse.acting import House, house
+from tests.abuse.role_requests import OwnedObjects, owned_objects
 from tests.admin.conftest import Belongings
 
 pytestmark = pytest.mark.slow
 
-Call = Callable[[House, User], object]
+Call = Callable[[OwnedObjects, User], object]
 URL = "postgresql://a:b@127.0.0.1:1/c"
 
 
-def _restoring(found: House) -> RestoreOrder:
+def _restoring(found: OwnedObjects) -> RestoreOrder:
     return RestoreOrder(found.ada.database, "new", "copy", backup=found.ada.backup)
 
 
-def _migrating(found: House) -> MigrationOrder:
+def _migrating(found: OwnedObjects) -> MigrationOrder:
     return MigrationOrder(found.ada.database, found.ada.database, "new", "copy")
 
 
@@ -92,12 +92,14 @@ CASES = [
 
 
 @pytest.fixture
-def adas(ada: Belongings) -> House:
-    return house(ada)
+def adas(ada: Belongings) -> OwnedObjects:
+    return owned_objects(ada)
 
 
 @pytest.mark.parametrize(("name", "call", "role"), CASES, ids=lambda value: getattr(value, "group", value))
-def test_a_service_refuses_and_does_nothing(adas: House, name: str, call: Call, role: Role) -> None:
+def test_service_refuses_an_insufficient_role_and_changes_nothing(
+    adas: OwnedObjects, name: str, call: Call, role: Role
+) -> None:
     set_role(adas.ada.user, role)
     before, stored = adas.state(), adas.ada.stored()
     with pytest.raises(Forbidden, match=f"requires .* ada has {role.phrase}"):
@@ -107,13 +109,13 @@ def test_a_service_refuses_and_does_nothing(adas: House, name: str, call: Call, 
 
 
 @pytest.mark.parametrize("role", [Role.OPERATOR, Role.ADMIN], ids=lambda role: role.group)
-def test_an_operator_does_what_operators_do(adas: House, role: Role) -> None:
+def test_operators_and_admins_may_call_operator_services(adas: OwnedObjects, role: Role) -> None:
     set_role(adas.ada.user, role)
     for name in ("back up", "pin", "restore", "keep an upload", "run a schedule", "cancel"):
         OPERATORS[name](adas, adas.ada.user)
 
 
-def test_an_inactive_account_may_nothing(adas: House) -> None:
+def test_every_service_refuses_an_inactive_account(adas: OwnedObjects) -> None:
     adas.ada.user.is_active = False
     for call in (*OPERATORS.values(), *ADMINS.values()):
         with pytest.raises(Forbidden, match="not active"):
@@ -136,7 +138,9 @@ def test_an_inactive_account_may_nothing(adas: House) -> None:
     ],
     ids=lambda value: value[0] if isinstance(value, list) else "",
 )
-def test_commands_obey(adas: House, arguments: list[str], least: Role) -> None:
+def test_commands_refuse_a_user_with_an_insufficient_role(
+    adas: OwnedObjects, arguments: list[str], least: Role
+) -> None:
     ids = {"backup": adas.ada.backup.pk, "waiting": adas.ada.waiting.pk, "restore": adas.restore.pk}
     name, *rest = [word.format(**ids) for word in arguments]
     for role in Role:
@@ -148,7 +152,9 @@ def test_commands_obey(adas: House, arguments: list[str], least: Role) -> None:
             assert adas.state() == before
 
 
-def test_roles_in_order(user: User, superuser: User) -> None:
+def test_each_role_includes_the_lower_roles_and_superusers_are_always_admins(
+    user: User, superuser: User
+) -> None:
     assert role_of(user) is Role.ADMIN, "an account that was given none"
     for role in Role:
         set_role(user, role)

@@ -1,4 +1,4 @@
-"""A target's server that takes what it is sent and does not answer."""
+"""A target server that accepts queries and never responds."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import sys
 
 from tests.abuse.fakepostgres import FakePostgres
 
-# Beside the thread that cancels, another one must be able to work; in a process that can be given up, since
-# one in which no thread runs cannot even be interrupted.
+# Other threads must keep running while one cancels a statement. This runs in a subprocess, because
+# a process whose threads are all blocked cannot even be interrupted.
 CANCELLING = """
 import sys, threading, django, psycopg
 django.setup()
@@ -31,7 +31,7 @@ print("turns", turns)
 """
 
 
-def test_to_cancel_there_holds_no_other_thread() -> None:
+def test_cancelling_a_statement_on_a_hung_server_does_not_block_other_threads() -> None:
     with FakePostgres({}, "hangs") as server:
         url = f"postgresql://u@127.0.0.1:{server.port}/x?sslmode=disable&gssencmode=disable"
         found = subprocess.run(

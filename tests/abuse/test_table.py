@@ -16,7 +16,7 @@ COLUMNS = 3
 
 
 def rows() -> list[list[str]]:
-    """[attack, what pgbr does, tests], without the heads of the tables."""
+    """Return [attack, defence, tests] for each table row, without the header rows."""
     lines = [line.strip() for line in PAGE.read_text().splitlines() if line.startswith("|")]
     cells = [[cell.strip() for cell in re.split(r"(?<!\\)\|", line)[1:-1]] for line in lines]
     return [row for row in cells if row[0] != "Attack" and set("".join(row)) != {"-"}]
@@ -29,18 +29,18 @@ def functions_of(path: Path) -> set[str]:
     return {node.name for node in found if node.name.startswith("test_")}
 
 
-def test_every_attack_says_what_is_done_and_which_test_shows_it() -> None:
+def test_every_attack_in_the_abuse_readme_lists_a_defence_and_a_test() -> None:
     wrong = [row[0] for row in rows() if len(row) != COLUMNS or not row[1] or not NAMED.search(row[2])]
     assert len(rows()) > 20
     assert wrong == []
 
 
-def test_no_attack_is_written_twice() -> None:
+def test_abuse_readme_lists_no_attack_twice() -> None:
     attacks = [row[0] for row in rows()]
     assert {attack for attack in attacks if attacks.count(attack) > 1} == set()
 
 
-def test_every_test_that_is_named_exists() -> None:
+def test_every_test_named_in_the_abuse_readme_exists() -> None:
     named = {(file, test) for row in rows() for file, test in NAMED.findall(row[-1])}
     files = {file for file, _ in named}
     missing = sorted(file for file in files if not (CHECKOUT / file).is_file())
@@ -50,7 +50,7 @@ def test_every_test_that_is_named_exists() -> None:
 
 
 @pytest.mark.parametrize("path", sorted(Path(__file__).parent.glob("test_*.py")), ids=lambda path: path.name)
-def test_every_test_of_abuse_is_in_the_table(path: Path) -> None:
+def test_every_abuse_test_is_listed_in_the_abuse_readme(path: Path) -> None:
     if path == Path(__file__):
         return
     named = {test for row in rows() for file, test in NAMED.findall(row[-1]) if file.endswith(path.name)}

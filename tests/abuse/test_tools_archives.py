@@ -1,4 +1,4 @@
-"""Archives that no pg_dump wrote: what they make pgbr hold in memory, and what they have the target do."""
+"""Forged archives must not exhaust pgbr's memory or gain privileges on the target server."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from jobs.pgtools.archive import entry as entries
 from jobs.pgtools.archive import toc as tables
 from jobs.pgtools.archive.inputs import ArchiveReadCancelled
 from jobs.pgtools.archive.toc import parse_toc
-from jobs.pgtools.errors import DamagedArchive
+from jobs.pgtools.errors import CorruptArchive
 from tests.backup.conftest import Source
 from tests.pgtools.archive import forge
 from tests.restore.conftest import Restores, databases, number
@@ -28,16 +28,18 @@ def parsed(*made: bytes) -> tables.Toc:
     return parse_toc(io.BytesIO(forge.toc(made)).read)
 
 
-def test_dependencies_without_end_are_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_archive_toc_with_too_many_dependencies_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tables, "MAX_DEPENDENCIES", 1000)
     few, many = [str(n) for n in range(1, 501)], [str(n) for n in range(1, 1002)]
     assert len(parsed(forge.entry(1, deps=few), forge.entry(2, deps=few)).entries) == 2
     for made in ([forge.entry(1, deps=many)], [forge.entry(n, deps=few) for n in (1, 2, 3)]):
-        with pytest.raises(DamagedArchive, match="more than 1,000 dependencies"):
+        with pytest.raises(CorruptArchive, match="more than 1,000 dependencies"):
             parsed(*made)
 
 
-def test_text_that_grows_in_memory_is_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_archive_toc_text_that_expands_too_much_when_decoded_is_rejected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(entries, "MAX_ESCAPED_BYTES", 4000)
     monkeypatch.setattr(entries, "MAX_WIDENED_BYTES", 100_000)
     (kept,) = parsed(forge.entry(1, definition=b"\xff" * 1000)).entries
@@ -48,19 +50,19 @@ def test_text_that_grows_in_memory_is_not_kept(monkeypatch: pytest.MonkeyPatch) 
         ([forge.entry(n, definition="x" * 20_000 + "\U0001f600") for n in (1, 2)], "more room"),
     ):
         with pytest.raises(
-            DamagedArchive, match=words.replace("more room", "far more than their stored size")
+            CorruptArchive, match=words.replace("more room", "far more than their stored size")
         ):
             parsed(*made)
 
 
-def test_text_that_is_slow_to_read_ends_when_told() -> None:
+def test_decoding_a_huge_invalid_toc_text_stops_on_cancellation() -> None:
     asked = iter(range(10**9))
     with cancellation.cancel_when(lambda: next(asked) > 5), pytest.raises(ArchiveReadCancelled):
         parsed(forge.entry(1, definition=b"\xff" * (1 << 20)))
     assert next(asked) < 10
 
 
-# What a restore of such an archive does to its target: no more than its login may.
+# Restoring a forged archive can do no more than the restoring role is allowed to.
 
 
 @pytest.fixture
@@ -70,13 +72,15 @@ def marker(tmp_path: Path) -> Path:
 
 
 def forged(honest: bytes, program: str) -> bytes:
-    """The archive, but its rows are to come from a program at the server. Of the same length."""
+    """Return the archive with its COPY changed to COPY FROM PROGRAM, at the same length."""
     hostile = f"COPY orders FROM PROGRAM '{program}';".encode()
     return honest.replace(HONEST, hostile + b" " * (len(HONEST) - len(hostile)))
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_program_in_the_place_of_rows_is_not_run(restores: Restores, make_source: MakeSource) -> None:
+def test_copy_from_program_in_a_forged_archive_is_denied_on_restore(
+    restores: Restores, make_source: MakeSource
+) -> None:
     source = make_source(17, "CREATE TABLE orders AS SELECT 'a' AS note FROM generate_series(1, 9)")
     honest = restores.backups.artifact(restores.backups.take(source.url, {"compress": "none"}))
     assert HONEST in honest
@@ -95,7 +99,7 @@ def test_a_program_in_the_place_of_rows_is_not_run(restores: Restores, make_sour
 
 
 @pytest.mark.django_db(transaction=True)
-def test_what_takes_a_superuser_fails_for_a_login_that_is_none(
+def test_restore_of_superuser_only_objects_fails_for_an_ordinary_role(
     restores: Restores, make_source: MakeSource, marker: Path
 ) -> None:
     source = make_source(17)

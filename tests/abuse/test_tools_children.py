@@ -1,4 +1,4 @@
-"""What children of a worker are told: where to connect, and nothing that is anybody else's."""
+"""A worker's subprocesses get their connection settings and none of the worker's secrets."""
 
 from __future__ import annotations
 
@@ -15,13 +15,14 @@ import pytest
 from django.conf import settings
 
 from jobs.databases import discovery, registration
+from jobs.databases.conninfo import set_connection
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import Database
 from jobs.pgtools.programs import process
 from tests import servers
 from tests.backup.conftest import Source
-from tests.backup.test_passwords import everything_kept
-from tests.pgtools.connection.test_tls import Authority
+from tests.backup.samples import metadata_as_text
+from tests.pgtools.connection.certificates import Authority
 from tests.restore.conftest import Restores, completed
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -29,14 +30,14 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 PASSWORD = servers.PASSWORDS[servers.RESTORER]
 # What the worker itself has in its environment; a child that inherits any of it shows the marker.
 MARKER = "the-workers-own"
-OF_THE_WORKER = [
+WORKER_VARIABLES = [
     "SECRET_KEY", "ENCRYPTION_KEY", "DATABASE_URL", "AWS_SECRET_ACCESS_KEY", "STORAGE_SECRET_ACCESS_KEY",
     "METRICS_TOKEN", "PGPASSWORD", "PGSERVICE_OF", "KRB5_CONFIG", "LD_PRELOAD_OF", "HTTPS_PROXY",
 ]  # fmt: skip
-TOLD = {"PATH", "LC_ALL", "LD_LIBRARY_PATH", "KRB5CCNAME"}
+ALLOWED_VARIABLES = {"PATH", "LC_ALL", "LD_LIBRARY_PATH", "KRB5CCNAME"}
 OPTIONS = {"PGPASSFILE", "PGSERVICEFILE", "PGSERVICE", "PGAPPNAME", "PGOPTIONS", "PGCONNECT_TIMEOUT"}
-NEVER = {"PGPASSWORD", "HOME", "PGSYSCONFDIR"}
-LONGEST_SMALL = 20_000
+FORBIDDEN_VARIABLES = {"PGPASSWORD", "HOME", "PGSYSCONFDIR"}
+MAX_SCANNED_BYTES = 20_000
 
 
 @dataclass
@@ -64,7 +65,7 @@ class Watched:
         root = Path(settings.SCRATCH_FOLDER)
         self.folders |= {stat.S_IMODE(each.stat().st_mode) for each in root.glob("*")}
         for path in [each for each in root.rglob("*") if each.is_file()]:
-            if path.stat().st_size < LONGEST_SMALL:
+            if path.stat().st_size < MAX_SCANNED_BYTES:
                 content = path.read_text(errors="replace")
                 if any(secret in content for secret in self.secrets):
                     self.modes.add(stat.S_IMODE(path.stat().st_mode))
@@ -78,7 +79,7 @@ def key() -> tuple[str, str, str]:
 
 @pytest.fixture
 def watched(monkeypatch: pytest.MonkeyPatch, key: tuple[str, str, str]) -> Watched:
-    for name in OF_THE_WORKER:
+    for name in WORKER_VARIABLES:
         monkeypatch.setenv(name, MARKER)
     shapes = [PASSWORD, quote(PASSWORD, safe=""), quote_plus(PASSWORD), PASSWORD.replace(":", "\\:")]
     own = [settings.SECRET_KEY, *settings.ENCRYPTION_KEYS, MARKER, key[2].splitlines()[1]]
@@ -94,7 +95,7 @@ def watched(monkeypatch: pytest.MonkeyPatch, key: tuple[str, str, str]) -> Watch
     return found
 
 
-def test_children_know_where_to_connect_and_no_secret(
+def test_client_tools_get_no_secrets_in_arguments_or_environment(
     restores: Restores, shop: Source, watched: Watched, key: tuple[str, str, str]
 ) -> None:
     backups, server = restores.backups, shop.server
@@ -102,7 +103,7 @@ def test_children_know_where_to_connect_and_no_secret(
 
     def at(name: str) -> Database:
         row = restores.at(server, name)
-        registration.set_connection(
+        set_connection(
             row, server.url(name, servers.RESTORER), sslmode="prefer", ca_certificate=authority,
             client_certificate=certificate, client_key=private,
         )  # fmt: skip
@@ -131,13 +132,13 @@ def test_children_know_where_to_connect_and_no_secret(
     assert {"pg_dump", "pg_restore", "pg_dumpall"} <= watched.programs
     assert "psql" not in watched.programs
     assert watched.shown == []
-    assert {name for name in watched.told if not name.startswith("PG")} <= TOLD
+    assert {name for name in watched.told if not name.startswith("PG")} <= ALLOWED_VARIABLES
     assert OPTIONS - {"PGOPTIONS"} <= watched.told
-    assert watched.told & NEVER == set()
+    assert watched.told & FORBIDDEN_VARIABLES == set()
     assert watched.modes == {0o600}
     assert watched.folders == {0o700}
     assert backups.scratch() == []
-    told = everything_kept() + "".join(path.read_text(errors="replace") for path in _manifests(restores))
+    told = metadata_as_text() + "".join(path.read_text(errors="replace") for path in _manifests(restores))
     assert [secret for secret in watched.secrets if secret in told] == []
     assert os.environ["ENCRYPTION_KEY"] == MARKER
 

@@ -1,4 +1,4 @@
-"""What a server can do to whoever logs in there: nothing but fail them, in one line."""
+"""During authentication, a hostile server can cause no more than a one-line error."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.waiting import until
 
 PASSWORD = "p@ss word"
 CLEARTEXT, MD5, GSS, SSPI, SASL, NEWER = 3, 5, 7, 9, 10, 99
-MOST_SAID = 2000
+MAX_ERROR_LENGTH = 2000
 Play = Callable[[socket.socket], None]
 MakeServer = Callable[[Play], int]
 
@@ -28,12 +28,12 @@ def error(text: bytes) -> bytes:
     return message(b"E", b"SFATAL\0VFATAL\0C28000\0M" + text + b"\0\0")
 
 
-def demand(method: int, rest: bytes = b"") -> bytes:
+def auth_request(method: int, rest: bytes = b"") -> bytes:
     return message(b"R", struct.pack("!I", method) + rest)
 
 
 def dripping(client: socket.socket) -> None:
-    """A byte now and then of an answer that is never whole."""
+    """Send a response one byte at a time, and never finish it."""
     with suppress(OSError):
         client.sendall(b"R" + struct.pack("!I", 2000))
         while True:
@@ -51,7 +51,7 @@ def saying(answer: bytes) -> Play:
     return lambda client: client.sendall(answer)
 
 
-PLAYS: dict[str, Play] = {
+SERVER_BEHAVIOURS: dict[str, Play] = {
     "forged lines": saying(error(b"no\n2026-01-02T03:04:05+0000 INFO forged\r\n" + PASSWORD.encode())),
     "three million characters": saying(error(b"A" * 3_000_000)),
     "no UTF-8": saying(error(b"\xff\xfe\x80")),
@@ -59,8 +59,8 @@ PLAYS: dict[str, Play] = {
     "an SSH server": saying(b"SSH-2.0-OpenSSH_9.6\r\n"),
     "a message of two gigabytes": saying(b"R" + struct.pack("!I", 0x7FFFFFFF)),
     "a message of no length": saying(b"R" + struct.pack("!I", 0)),
-    "an unknown demand": saying(demand(NEWER)),
-    "unknown ways to log in": saying(demand(SASL, b"EVIL-SHA-0\0\0")),
+    "an unknown demand": saying(auth_request(NEWER)),
+    "unknown ways to log in": saying(auth_request(SASL, b"EVIL-SHA-0\0\0")),
     "a newer protocol": saying(message(b"v", struct.pack("!II", 0x7FFF, 1000) + b"\0" * 10)),
     "half an answer": saying(b"R\0"),
     "nothing": lambda _: None,
@@ -108,19 +108,21 @@ def reason(port: int, folder: Path) -> str:
     return str(failed.value)
 
 
-@pytest.mark.parametrize("play", PLAYS)
-def test_whatever_it_says_the_reason_is_one_line(server: MakeServer, tmp_path: Path, play: str) -> None:
-    said = reason(server(PLAYS[play]), tmp_path)
-    assert len(said) < MOST_SAID
+@pytest.mark.parametrize("play", SERVER_BEHAVIOURS)
+def test_hostile_login_response_gives_a_one_line_error_without_the_password(
+    server: MakeServer, tmp_path: Path, play: str
+) -> None:
+    said = reason(server(SERVER_BEHAVIOURS[play]), tmp_path)
+    assert len(said) < MAX_ERROR_LENGTH
     assert len(said.splitlines()) == 1
     assert PASSWORD not in said
 
 
 @pytest.mark.parametrize("method", [CLEARTEXT, MD5, GSS, SSPI])
-def test_a_demand_gets_the_connections_own_password_or_nothing(
+def test_authentication_request_never_receives_the_workers_own_credentials(
     server: MakeServer, tmp_path: Path, method: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """None of the worker's: neither from its environment nor from its files, nor a ticket of Kerberos."""
+    """The worker's own PGPASSWORD, .pgpass and Kerberos ticket are never used."""
     home = tmp_path / "home"
     home.mkdir()
     (home / ".pgpass").write_text("*:*:*:*:the-workers-own\n")
@@ -130,7 +132,7 @@ def test_a_demand_gets_the_connections_own_password_or_nothing(
     answers: list[bytes] = []
 
     def play(client: socket.socket) -> None:
-        client.sendall(demand(method, b"salt" if method == MD5 else b""))
+        client.sendall(auth_request(method, b"salt" if method == MD5 else b""))
         try:
             answers.append(client.recv(1 << 16))
         except ConnectionResetError:

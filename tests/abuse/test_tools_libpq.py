@@ -15,9 +15,9 @@ from jobs.pgtools.connection.url import TARGET_KEYWORDS, TRUSTED_ONLY
 from jobs.pgtools.errors import InvalidConninfo
 
 KEYWORDS = sorted(option.keyword.decode() for option in pq.Conninfo.get_defaults())
-# Text that goes to the server and to nobody else.
-SAID_TO_THE_SERVER = {"user", "password", "dbname", "options"}
-# Of these libpq compares the text with a few words and opens nothing.
+# Options whose values are only sent to the server.
+SENT_TO_THE_SERVER = {"user", "password", "dbname", "options"}
+# libpq only compares these values with fixed words, and opens no file.
 COMPARED = {
     "channel_binding", "sslnegotiation", "ssl_min_protocol_version", "ssl_max_protocol_version",
     "target_session_attrs", "load_balance_hosts",
@@ -40,7 +40,7 @@ DISGUISES: dict[str, Callable[[str, str], str]] = {
 
 
 def sent(url: str, folder: Path) -> dict[str, str]:
-    """What libpq is told in this process and in a child, by keyword."""
+    """Return the options that libpq receives in this process and in a subprocess, by keyword."""
     conninfo = Conninfo.parse(url)
     names = {variable: name for name, variable in ENVIRONMENT.items()}
     environment = conninfo.environment(folder, "pgbr")
@@ -50,7 +50,9 @@ def sent(url: str, folder: Path) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("disguise", DISGUISES)
-def test_no_option_leads_to_a_file_or_socket_of_the_worker(disguise: str, tmp_path: Path) -> None:
+def test_no_libpq_url_option_can_point_to_a_file_or_socket_on_the_worker(
+    disguise: str, tmp_path: Path
+) -> None:
     refused = 0
     for keyword in KEYWORDS:
         try:
@@ -59,13 +61,13 @@ def test_no_option_leads_to_a_file_or_socket_of_the_worker(disguise: str, tmp_pa
             refused += 1
             continue
         led = {name for name, value in values.items() if FILE in value}
-        assert led <= SAID_TO_THE_SERVER | COMPARED, (keyword, led)
+        assert led <= SENT_TO_THE_SERVER | COMPARED, (keyword, led)
         assert values["host"] in ("h", "x")
     assert refused or disguise.startswith(("within", "a quote"))
 
 
 @pytest.mark.parametrize("keyword", sorted(TRUSTED_ONLY | {"service", "servicefile", "gssencmode"}))
-def test_what_lends_the_worker_is_known_by_every_name(keyword: str) -> None:
+def test_superuser_only_libpq_options_are_rejected_in_every_url_encoding(keyword: str) -> None:
     for disguise in ("plain", "encoded", "an encoded name", "twice", "behind a harmless one"):
         with pytest.raises(InvalidConninfo):
             Conninfo.parse(f"postgresql://u:p@h/d?{DISGUISES[disguise](keyword, 'require')}")
@@ -79,12 +81,14 @@ SOCKETS = [
 
 @pytest.mark.parametrize("host", SOCKETS)
 @pytest.mark.parametrize("name", ["host", "hostaddr"])
-def test_no_spelling_of_a_host_is_a_socket(name: str, host: str, tmp_path: Path) -> None:
+def test_no_host_spelling_in_an_untrusted_url_selects_a_unix_socket(
+    name: str, host: str, tmp_path: Path
+) -> None:
     try:
         values = sent(f"postgresql://u:p@/d?{name}={host}", tmp_path)
     except InvalidConninfo:
         return
-    # libpq takes for a path what begins with a slash, for an abstract socket what begins with @.
+    # libpq treats a leading slash as a socket path, and a leading @ as an abstract socket.
     for each in values[name].split(","):
         assert each
         assert not each.startswith(("/", "@", "\\"))
@@ -94,7 +98,9 @@ def test_no_spelling_of_a_host_is_a_socket(name: str, host: str, tmp_path: Path)
 @pytest.mark.parametrize(
     "name", ["-h", "--host=evil", "host=evil", "postgresql://evil/x", "a b'\"\\ c", "service=x"]
 )
-def test_names_that_are_options_or_connections_are_names(name: str, tmp_path: Path) -> None:
+def test_user_and_database_names_that_look_like_options_are_passed_literally(
+    name: str, tmp_path: Path
+) -> None:
     assert "dbname" in TARGET_KEYWORDS
     shown = quote(name, safe="")
     values = sent(f"postgresql://{shown}:{shown}@h/{shown}", tmp_path)
@@ -107,6 +113,6 @@ def test_names_that_are_options_or_connections_are_names(name: str, tmp_path: Pa
 @pytest.mark.parametrize(
     "place", ["{name}:p@h/d", "u:{name}@h/d", "u:p@h/{name}", "u:p@h/d?options={name}", "u:p@{name}/d"]
 )
-def test_line_breaks_and_nul_are_refused_everywhere(place: str, name: str) -> None:
+def test_line_breaks_and_nul_are_refused_in_every_part_of_a_connection_url(place: str, name: str) -> None:
     with pytest.raises(InvalidConninfo):
         Conninfo.parse(f"postgresql://{place.format(name=name)}")

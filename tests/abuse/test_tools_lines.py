@@ -1,4 +1,4 @@
-"""Names and errors that come from outside forge no line, and drive no terminal."""
+"""Untrusted names and errors cannot forge output lines or send control sequences to a terminal."""
 
 from __future__ import annotations
 
@@ -24,10 +24,11 @@ from tests.management.conftest import Call, call
 __all__ = ["belongings_of", "call"]
 
 FORGED = "2026-01-02T03:04:05+0000 INFO jobs.worker forged"
-# Line breaks that programs know, what clears a screen or names a window, and what turns text around.
+# Line breaks, escape sequences that clear the screen or set the title, and a right-to-left override.
 NASTY = f"x\n{FORGED}\r\x1b[2J\x1b]0;y\x07\x9b31m\u2028\u202e\x7f\x85"
 COMMANDS = [
     ["list_jobs"], ["list_jobs", "--queue", NASTY], ["list_jobs", "--status", NASTY], ["list_schedules"],
+    ["report"], ["report", "--drills"], ["report", "--since", NASTY],
     ["doctor"], ["prune", "--dry-run"], ["prune", "--dry-run", "--schedule", NASTY], ["cancel_job", NASTY],
     ["rerun_job", NASTY], ["enqueue_backup", NASTY], ["enqueue_backup", "shop", "--storage", NASTY],
     ["enqueue_backup", "shop", "--format", NASTY], ["enqueue_backup", "shop", "--encoding", NASTY],
@@ -75,7 +76,7 @@ def nasty(superuser: User, belongings_of: Any) -> Belongings:
     return made
 
 
-def test_no_command_prints_what_drives_a_terminal(nasty: Belongings, call: Call) -> None:
+def test_commands_escape_terminal_control_characters_in_their_output(nasty: Belongings, call: Call) -> None:
     driven, said_it = {}, 0
     for command in COMMANDS:
         said = call(*command)
@@ -87,7 +88,7 @@ def test_no_command_prints_what_drives_a_terminal(nasty: Belongings, call: Call)
     assert said_it > len(COMMANDS) / 2
 
 
-def test_json_is_one_object_a_line(nasty: Belongings, call: Call) -> None:
+def test_json_output_stays_one_object_per_line_with_hostile_names(nasty: Belongings, call: Call) -> None:
     for command in ("list_jobs", "list_schedules", "doctor"):
         said = call(command, "--json")
         assert hostile(said.out) == set()
@@ -96,7 +97,7 @@ def test_json_is_one_object_a_line(nasty: Belongings, call: Call) -> None:
         assert FORGED in said.out
 
 
-def test_a_workers_log_has_one_line_for_what_a_job_died_of(
+def test_job_error_with_line_breaks_cannot_forge_worker_log_lines(
     enqueue: Enqueue,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,

@@ -1,4 +1,4 @@
-"""Whoever may connect to pgbr's database, without a right to its tables, may send notifications there."""
+"""Any role that can connect to the metadata database can send NOTIFY, even without table privileges."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def process() -> QueueProcess:
     return QueueProcess(ProcessIdentity(new_process_name("backup"), "backup", concurrency=1))
 
 
-def tell(*notes: tuple[str, str]) -> None:
+def send_notifies(*notes: tuple[str, str]) -> None:
     with psycopg.connect(database_url(), autocommit=True) as session:
         for note in notes:
             session.execute("SELECT pg_notify(%s, %s)", note)
@@ -38,8 +38,8 @@ def listening(process: QueueProcess) -> None:
     process.run_once()
 
 
-def held(process: QueueProcess, job: QueuedJob) -> JobRun:
-    """The job as one that runs in this process."""
+def claim_as_running(process: QueueProcess, job: QueuedJob) -> JobRun:
+    """Claim the job and register it as running in `process`."""
     (claimed,) = claim("backup", 1, process.identity.name)
     assert claimed.id == job.id
     process.running[claimed.claim_id] = JobRun(claimed)
@@ -47,10 +47,10 @@ def held(process: QueueProcess, job: QueuedJob) -> JobRun:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_forged_notification_cancels_nothing_and_a_true_one_does(
+def test_forged_pg_notify_does_not_cancel_a_job_but_a_real_cancellation_does(
     process: QueueProcess, enqueue: Enqueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run = held(process, enqueue())
+    run = claim_as_running(process, enqueue())
     listening(process)
     heard: list[tuple[str, str]] = []
     poll: Callable[[], tuple[list[tuple[str, str]], bool]] = process._listener.poll
@@ -62,7 +62,7 @@ def test_a_forged_notification_cancels_nothing_and_a_true_one_does(
 
     monkeypatch.setattr(process._listener, "poll", noted)
     forged = [(CANCEL, str(run.job.id)), (CANCEL, "x" * 7000), (CANCEL, "\x1b]0;x\x07"), (WAKE, "' OR 1=1")]
-    tell(*forged)
+    send_notifies(*forged)
     until(lambda: process.run_once() >= 0 and forged[-1] in heard, "it has heard them")
     for _ in range(ROUNDS):
         process.run_once()

@@ -1,4 +1,4 @@
-"""pgbr's own database holds what is every account's: nobody but a superuser gets at it by way of pgbr."""
+"""The metadata database holds every account's data, so only superusers can reach it through pgbr."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 REFUSED = "is the metadata database of pgbr"
 PLAIN = "127.0.0.1:{port}"
-SPELT = [
+HOST_SPELLINGS = [
     PLAIN, "localhost:{port}", "LOCALHOST:{port}", "127.1:{port}", "0.0.0.0:{port}", "2130706433:{port}",
     "0x7f000001:{port}", "[::ffff:127.0.0.1]:{port}", "127.0.0.1:1,127.1:{port}",
     "elsewhere.test:{port}|hostaddr=127.0.0.1", "|host=127.0.0.1&port={port}",
@@ -29,7 +29,7 @@ SPELT = [
 
 
 def spelling(place: str) -> str:
-    """Of the test's own database, which pgbr runs on here."""
+    """Return a URL of the test's metadata database, with the host written as in `place`."""
     login, _, rest = database_url().rpartition("@")
     host, _, query = place.format(port=connection.settings_dict["PORT"]).partition("|")
     return f"{login}@{host}/{rest.partition('/')[2]}?{query}"
@@ -39,8 +39,10 @@ def registered(owner: User, place: str = PLAIN) -> Database:
     return Database.objects.create(user=owner, name="own", sealed_url=encrypt(spelling(place)))
 
 
-@pytest.mark.parametrize("place", SPELT)
-def test_a_look_at_it_is_refused_however_it_is_spelt(user: User, place: str) -> None:
+@pytest.mark.parametrize("place", HOST_SPELLINGS)
+def test_connection_test_refuses_the_metadata_database_under_any_host_spelling(
+    user: User, place: str
+) -> None:
     row = registered(user, place)
     with pytest.raises(InvalidConninfo, match=REFUSED):
         registration.check_connection(row)
@@ -48,11 +50,13 @@ def test_a_look_at_it_is_refused_however_it_is_spelt(user: User, place: str) -> 
     assert set(row.facts or {}) == {"failure"}
 
 
-def test_a_superuser_may_look(superuser: User) -> None:
+def test_superuser_may_test_a_connection_to_the_metadata_database(superuser: User) -> None:
     assert registration.check_connection(registered(superuser))["dbname"] == connection.settings_dict["NAME"]
 
 
-def test_it_is_neither_backed_up_nor_migrated(restores: Restores, shop: Source) -> None:
+def test_ordinary_user_cannot_back_up_or_migrate_the_metadata_database(
+    restores: Restores, shop: Source
+) -> None:
     backups = restores.backups
     row = backups.of(backups.register(spelling("localhost:{port}")), {})
     assert row.status == "failed"
@@ -67,7 +71,7 @@ def test_it_is_neither_backed_up_nor_migrated(restores: Restores, shop: Source) 
     assert REFUSED in (moved.error or "")
 
 
-def test_nothing_is_restored_into_it(restores: Restores, shop: Source) -> None:
+def test_restore_into_the_metadata_database_is_refused(restores: Restores, shop: Source) -> None:
     backup = restores.backups.take(shop.url, {}, name="shop")
     at, name = restores.backups.register(spelling("127.1:{port}")), connection.settings_dict["NAME"]
     for mode in ("existing", "empty", "replace"):

@@ -14,13 +14,13 @@ from jobs.storage.base import StoreError
 from jobs.storage.s3.store import S3Store
 from jobs.util import metadata_guard
 
-NAME, METADATA = "rebinding.test", "127.0.0.1"  # which stands for it once the check is over
+NAME, METADATA = "rebinding.test", "127.0.0.1"  # treated as the metadata address after the first check
 ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nETag: x\r\n\r\n"
 
 
 @pytest.fixture
-def heard() -> Iterator[tuple[int, list[bytes]]]:
-    """A port of this machine, and what is sent there."""
+def recording_server() -> Iterator[tuple[int, list[bytes]]]:
+    """Listen on a local port, and yield it with the list of received requests."""
     said: list[bytes] = []
     with socket.create_server((METADATA, 0)) as listener:
 
@@ -40,10 +40,10 @@ def heard() -> Iterator[tuple[int, list[bytes]]]:
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
-def test_nothing_is_sent_there(
-    heard: tuple[int, list[bytes]], monkeypatch: pytest.MonkeyPatch, scheme: str
+def test_s3_request_is_not_sent_after_dns_rebinding_to_a_metadata_address(
+    recording_server: tuple[int, list[bytes]], monkeypatch: pytest.MonkeyPatch, scheme: str
 ) -> None:
-    port, said = heard
+    port, said = recording_server
     asked = 0
     look_up = socket.getaddrinfo
 

@@ -1,4 +1,4 @@
-"""A server that takes its time, or lies, does no harm to the jobs of anybody else, and ends its own."""
+"""A target server that hangs or returns nonsense affects only its own job."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from tests.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-# What the check of a target asks first.
+# Part of the first query of the pre-flight checks.
 EXAMINATION = "max_locks_per_transaction"
-PATIENCE = 20  # seconds; such a server is put up with for a quarter of an hour
+PATIENCE = 20  # seconds; pgbr itself waits 15 minutes for such a server
 
 
 def write() -> None:
@@ -29,7 +29,7 @@ def write() -> None:
         cursor.execute("SELECT 1")
 
 
-def test_a_silent_target_holds_no_connection_that_other_jobs_write_through(
+def test_hung_restore_target_does_not_block_the_workers_shared_metadata_connection(
     restores: Restores, shop: Source
 ) -> None:
     backup = restores.backups.take(shop.url, {}, name="shop")
@@ -52,7 +52,9 @@ def test_a_silent_target_holds_no_connection_that_other_jobs_write_through(
     assert not waits
 
 
-def test_a_target_that_lies_is_no_defect_of_pgbr(restores: Restores, shop: Source) -> None:
+def test_restore_fails_with_a_clear_error_if_the_target_returns_nonsense(
+    restores: Restores, shop: Source
+) -> None:
     backup = restores.backups.take(shop.url, {}, name="shop")
     with FakePostgres({}, else_says={"a": (25, b"x" * 1_000_000), "b": (25, b"")}) as server:
         url = f"postgresql://u:p@127.0.0.1:{server.port}/x?sslmode=disable"

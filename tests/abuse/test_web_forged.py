@@ -11,8 +11,8 @@ from django.test import Client
 from pytest_django import Settings
 
 from dashboard.accounts.login_link import create_login_link
-from tests.abuse.acting import House, acts, house
 from tests.abuse.addresses import addresses
+from tests.abuse.role_requests import OwnedObjects, owned_objects, restricted_requests
 from tests.admin.conftest import Belongings, browser
 
 pytestmark = pytest.mark.slow
@@ -23,9 +23,9 @@ HOSTS = [
     EVIL, f"127.0.0.1.{EVIL}", f"127.0.0.1@{EVIL}", f"{EVIL}:8000", "127.0.0.1:8000/../x", "127.0.0.1 evil",
     "[::1]evil", "127.0.0.1:8000:9", "",
 ]  # fmt: skip
-# Views that answer by themselves before a form's token is looked at.
+# Some views reject the method before the CSRF token is checked.
 NOT_ALLOWED, NO_TOKEN = 405, 403
-LEAVING = [
+EXTERNAL_TARGETS = [
     f"https://{EVIL}/", f"//{EVIL}/", f"/\\{EVIL}", f"\\\\{EVIL}", f"http:{EVIL}", f"http:///{EVIL}",
     f"/\t/{EVIL}", f"\t//{EVIL}", f"/%09/{EVIL}\r\nSet-Cookie: a=b", "javascript:alert(1)", "data:,x",
     f"http://127.0.0.1:8000@{EVIL}/", f"////{EVIL}", f"https:/{EVIL}", "\x00//evil.test",
@@ -33,14 +33,14 @@ LEAVING = [
 
 
 @pytest.fixture
-def adas(ada: Belongings) -> House:
-    return house(ada)
+def adas(ada: Belongings) -> OwnedObjects:
+    return owned_objects(ada)
 
 
 # Forged by another site --------------------------------------------------------------------------
 
 
-def test_no_unsafe_request_does_anything_without_the_token(adas: House) -> None:
+def test_unsafe_requests_without_a_csrf_token_are_refused_and_change_nothing(adas: OwnedObjects) -> None:
     client = browser(adas.ada.user, enforce_csrf_checks=True)
     found = addresses(adas)
     before, stored = adas.state(), adas.ada.stored()
@@ -49,7 +49,7 @@ def test_no_unsafe_request_does_anything_without_the_token(adas: House) -> None:
             answer = client.generic(method, address.theirs)
             refused = (NO_TOKEN, NOT_ALLOWED)
             assert answer.status_code in refused, (method, address.theirs, answer.status_code)
-    for act in acts():
+    for act in restricted_requests():
         if act.method != "get":
             assert act.send(adas, client).status_code == NO_TOKEN, str(act)
     assert adas.state() == before
@@ -70,8 +70,8 @@ def test_no_unsafe_request_does_anything_without_the_token(adas: House) -> None:
     ],
     ids=str,
 )
-def test_a_token_counts_only_from_here_and_only_the_right_one(
-    adas: House, headers: dict[str, str], settings: Settings
+def test_csrf_check_rejects_a_foreign_origin_or_a_wrong_token(
+    adas: OwnedObjects, headers: dict[str, str], settings: Settings
 ) -> None:
     settings.ALLOWED_HOSTS = ["testserver"]
     client = browser(adas.ada.user, enforce_csrf_checks=True)
@@ -83,7 +83,7 @@ def test_a_token_counts_only_from_here_and_only_the_right_one(
     assert client.post(url, headers={"X-CSRFToken": token}).status_code == 302
 
 
-def test_somebody_elses_token_is_no_token(adas: House, eve: Belongings) -> None:
+def test_csrf_token_of_another_session_is_rejected(adas: OwnedObjects, eve: Belongings) -> None:
     """One that an attacker has from a session of their own."""
     theirs = _token(browser(eve.user, enforce_csrf_checks=True))
     client = browser(adas.ada.user, enforce_csrf_checks=True)
@@ -92,7 +92,7 @@ def test_somebody_elses_token_is_no_token(adas: House, eve: Belongings) -> None:
     assert answer.status_code == NO_TOKEN
 
 
-def test_nobody_is_logged_in_as_the_attacker_by_a_forged_form(adas: House) -> None:
+def test_login_without_a_csrf_token_is_refused(adas: OwnedObjects) -> None:
     strict = Client(enforce_csrf_checks=True)
     form = {"username": "ada", "password": "correct horse battery"}
     assert strict.post("/admin/login/", form).status_code == NO_TOKEN
@@ -110,7 +110,9 @@ def _token(client: Client) -> str:
 
 
 @pytest.mark.parametrize("host", HOSTS)
-def test_a_host_that_is_not_ours_is_refused(adas: House, host: str, settings: Settings) -> None:
+def test_unknown_host_header_is_refused_and_forwarded_hosts_are_ignored(
+    adas: OwnedObjects, host: str, settings: Settings
+) -> None:
     settings.ALLOWED_HOSTS = ["127.0.0.1", "localhost", "[::1]"]
     if host:
         answer = adas.client.get("/admin/", headers={"Host": host})
@@ -123,8 +125,8 @@ def test_a_host_that_is_not_ours_is_refused(adas: House, host: str, settings: Se
         assert EVIL not in answer.content.decode()
 
 
-def test_links_to_log_in_lead_to_where_we_are_configured(
-    adas: House, root: Client, settings: Settings
+def test_login_links_use_base_url_despite_a_forged_host_header(
+    adas: OwnedObjects, root: Client, settings: Settings
 ) -> None:
     settings.ALLOWED_HOSTS = ["*"]  # the worst that somebody sets
     settings.BASE_URL = "https://pgbr.example.com"
@@ -135,7 +137,9 @@ def test_links_to_log_in_lead_to_where_we_are_configured(
     assert create_login_link(adas.ada.user).startswith("https://pgbr.example.com/login/")
 
 
-def test_a_forwarded_scheme_is_believed_from_proxies_alone(adas: House, settings: Settings) -> None:
+def test_x_forwarded_proto_is_honoured_only_from_trusted_proxies(
+    adas: OwnedObjects, settings: Settings
+) -> None:
     settings.SECURE_PROXY_SSL_HEADER = ("HTTP_X_FORWARDED_PROTO", "https")
     for proxies, secure in (([], False), (["10.0.0.0/8"], False), (["127.0.0.1"], True)):
         settings.TRUSTED_PROXIES = proxies
@@ -143,11 +147,11 @@ def test_a_forwarded_scheme_is_believed_from_proxies_alone(adas: House, settings
         assert answer.wsgi_request.is_secure() is secure, proxies
 
 
-# Ways out ----------------------------------------------------------------------------------------
+# Redirects ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("way", LEAVING, ids=repr)
-def test_no_way_leads_to_another_site(adas: House, way: str) -> None:
+@pytest.mark.parametrize("way", EXTERNAL_TARGETS, ids=repr)
+def test_no_redirect_parameter_or_referer_leads_to_another_site(adas: OwnedObjects, way: str) -> None:
     client = adas.client
     login = {"username": "ada", "password": "correct horse battery", "next": way}
     schedule = f"/admin/schedules/schedule/{adas.schedule.pk}"

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -14,57 +13,28 @@ from django.contrib.auth.models import User
 from dashboard.events.mailbox import JobEvent, StreamMessage
 from dashboard.events.sse import encode_message
 from jobs.models import Storage
-from tests.abuse.acting import House, house
-from tests.abuse.addresses import addresses
 from tests.abuse.hostile import MARK, TEXT, fill
+from tests.abuse.markup import injected_markup, pages
 from tests.abuse.pages import Page
+from tests.abuse.role_requests import OwnedObjects, owned_objects
 from tests.admin.conftest import Belongings
 
 pytestmark = pytest.mark.slow
 
-ADDRESSES = ("href", "src", "action", "formaction", "srcset", "poster", "data", "xlink:href", "background")
-OURS = re.compile(r"(/(?!/)|\?|#|https://www\.postgresql\.org/|$)")
-FILES = ("/static/", "/admin/jsi18n/")
-NAME = re.compile(r"[a-z][a-z0-9-]*(:[a-z]+)?")
-# Of a drawing, which parsers of HTML make small.
-TAGS = re.compile(r"[a-z][a-z0-9]*")
-
 
 @pytest.fixture
-def hostile(ada: Belongings) -> House:
-    made = house(ada)
+def hostile(ada: Belongings) -> OwnedObjects:
+    made = owned_objects(ada)
     fill(made)
     return made
 
 
-def pages(of: House) -> Iterator[tuple[str, Any]]:
-    for path in sorted({each.theirs for each in addresses(of)}):
-        if not path.endswith(("/logout/", "/download", "/api/events")):
-            yield path, of.ada.client.get(path)
-
-
-def trouble(text: str) -> list[str]:
-    """What is in a page that nobody of us has put there."""
-    page, found = Page(text), []
-    for tag, given in page.tags:
-        if not TAGS.fullmatch(tag) or tag in ("iframe", "object", "embed", "base", "style"):
-            found.append(f"<{tag}>")
-        if tag in ("script", "img") and not (given.get("src") or "").startswith(FILES):
-            found.append(f"<{tag} src={given.get('src')}>")
-        for name, value in given.items():
-            if not NAME.fullmatch(name) or name.startswith("on") or name in ("style", "srcdoc"):
-                found.append(f"<{tag} {name}>")
-            if name in ADDRESSES and not OURS.match(value or ""):
-                found.append(f"<{tag} {name}={value}>")
-    return found
-
-
-def test_no_page_has_anything_that_came_in_as_text(hostile: House) -> None:
+def test_markup_stored_in_any_text_column_is_escaped_on_every_page(hostile: OwnedObjects) -> None:
     marked = 0
     for path, answer in pages(hostile):
         assert answer.status_code < 500 or path == "/api/status", path  # no worker: 503 is its answer
         text = answer.content.decode()
-        if path == "/metrics":  # nothing is markup in it, as long as no browser guesses otherwise
+        if path == "/metrics":  # plain text, provided that browsers do not sniff the type
             assert answer.headers["Content-Type"].startswith("text/plain")
             assert answer.headers["X-Content-Type-Options"] == "nosniff"
             continue
@@ -72,12 +42,12 @@ def test_no_page_has_anything_that_came_in_as_text(hostile: House) -> None:
         if answer.headers["Content-Type"].startswith("application/json"):
             json.loads(text)
             continue
-        assert trouble(text) == [], path
+        assert injected_markup(text) == [], path
         marked += MARK in text
     assert marked > 40, "the markup is shown, as text"
 
 
-def test_what_is_said_after_an_act_is_text_too(hostile: House) -> None:
+def test_markup_is_escaped_in_the_messages_shown_after_actions(hostile: OwnedObjects) -> None:
     base = "/admin/jobs"
     client, ada = hostile.ada.client, hostile.ada
     acts = [
@@ -93,12 +63,12 @@ def test_what_is_said_after_an_act_is_text_too(hostile: House) -> None:
         answer = client.post(path, {"word": TEXT.strip(), "name": TEXT}, follow=True)
         assert answer.status_code < 500, path
         text = answer.content.decode()
-        assert trouble(text) == [], path
+        assert injected_markup(text) == [], path
         said += "messagelist" in text
     assert said > 6
 
 
-def test_what_was_typed_comes_back_as_text(hostile: House) -> None:
+def test_markup_in_form_input_and_searches_is_escaped_when_redisplayed(hostile: OwnedObjects) -> None:
     for path in (
         "/admin/jobs/database/add/", "/admin/jobs/storage/add/", "/admin/schedules/schedule/add/",
         "/admin/jobs/migrationjob/add/", "/admin/login/",
@@ -114,10 +84,10 @@ def test_what_was_typed_comes_back_as_text(hostile: House) -> None:
             answers.append(hostile.ada.client.post(path, dict.fromkeys(names, TEXT)))
         for answer in answers:
             assert answer.status_code < 500, path
-            assert trouble(answer.content.decode()) == [], path
+            assert injected_markup(answer.content.decode()) == [], path
 
 
-def test_no_text_ends_a_line_of_a_stream() -> None:
+def test_line_breaks_in_event_fields_cannot_forge_server_sent_events() -> None:
     """Events hold ids; should a name ever get into one, it stays within its line."""
     for text in (TEXT, "a\n\ndata: forged", "a\rdata: forged", "\u2028event: forged"):
         letter = encode_message(StreamMessage("1-1", JobEvent("backup", text, text)))
@@ -129,7 +99,7 @@ def test_no_text_ends_a_line_of_a_stream() -> None:
     "name",
     ['x";filename="evil.exe', "x\r\nSet-Cookie: a=b", "../../etc/passwd", "a/b\\c", "\u202egpj.exe", ""],
 )
-def test_a_download_is_called_by_no_trick(hostile: House, name: str) -> None:
+def test_download_filename_is_sanitized_for_hostile_database_names(hostile: OwnedObjects, name: str) -> None:
     type(hostile.ada.backup).objects.filter(pk=hostile.ada.backup.pk).update(database_name=name)
     answer = hostile.ada.client.get(f"/api/backups/{hostile.ada.backup.pk}/download")
     assert answer.status_code == 200
@@ -139,7 +109,9 @@ def test_a_download_is_called_by_no_trick(hostile: House, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["../../../etc/passwd", "..\\..\\x", "/abs", "a\0b", "\r\nX: y", "\u202e"])
-def test_an_uploads_name_leads_nowhere(hostile: House, name: str, tmp_path: Any) -> None:
+def test_upload_name_keeps_no_path_separators_or_control_characters(
+    hostile: OwnedObjects, name: str, tmp_path: Any
+) -> None:
     User.objects.update(username="ada")
     Storage.objects.update(seal_to="")  # The upload needs valid recipients, or none.
     answer = hostile.ada.client.post(
@@ -160,7 +132,7 @@ def test_an_uploads_name_leads_nowhere(hostile: House, name: str, tmp_path: Any)
         "pgbr/../../../manage.py", "..\\manage.py", "/etc/passwd", "pgbr/pgbr.css%00.txt", "admin/..;/x.py",
     ],
 )  # fmt: skip
-def test_static_files_are_those_that_are_meant_to_be(hostile: House, path: str) -> None:
+def test_path_traversal_in_static_file_urls_gets_404(hostile: OwnedObjects, path: str) -> None:
     answer = hostile.ada.client.get(f"/static/{path}")
     body = answer.content if not answer.streaming else b"".join(answer)
     assert answer.status_code == 404

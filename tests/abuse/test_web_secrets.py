@@ -9,8 +9,8 @@ from django.conf import settings
 from django.contrib.admin.models import LogEntry
 
 from jobs.models import ActivityEvent, Database
-from tests.abuse.acting import House, house
 from tests.abuse.pages import Page
+from tests.abuse.role_requests import OwnedObjects, owned_objects
 from tests.admin.conftest import Belongings, browser
 
 SECRET = "s3cr3t-tr0mb0ne"
@@ -28,16 +28,16 @@ FORMS: dict[str, dict[str, Any]] = {
     "/admin/login/": {"username": "ada", "password": SECRET},
     "/admin/wipe/": {"word": "ada", "password": SECRET},
 }
-FREE_TO_FILL = {"off", "new-password", "current-password", "one-time-code"}
+SAFE_AUTOCOMPLETE = {"off", "new-password", "current-password", "one-time-code"}
 
 
 @pytest.fixture
-def adas(ada: Belongings) -> House:
-    return house(ada)
+def adas(ada: Belongings) -> OwnedObjects:
+    return owned_objects(ada)
 
 
 @pytest.mark.parametrize("path", FORMS)
-def test_a_form_that_comes_back_with_an_error_has_no_secret_in_it(adas: House, path: str) -> None:
+def test_a_form_that_comes_back_with_an_error_has_no_secret_in_it(adas: OwnedObjects, path: str) -> None:
     address = path.strip().format(database=adas.ada.database.pk)
     answer = adas.ada.client.post(address, FORMS[path])
     assert answer.status_code in (200, 302, 400)
@@ -48,7 +48,7 @@ def test_a_form_that_comes_back_with_an_error_has_no_secret_in_it(adas: House, p
     assert SECRET not in str(answer.headers)
 
 
-def test_browsers_keep_no_secret_that_is_typed(adas: House) -> None:
+def test_secret_fields_are_empty_and_set_a_safe_autocomplete_attribute(adas: OwnedObjects) -> None:
     """Whatever takes a password, a key or a URL with one says that it is not to be remembered."""
     found = 0
     for path in FORMS:
@@ -59,13 +59,13 @@ def test_browsers_keep_no_secret_that_is_typed(adas: House) -> None:
             if tag in ("input", "textarea") and name.rpartition("-")[2] in (
                 "url", "password", "client_key", "secret", "old_password", "new_password1", "new_password2",
             ):  # fmt: skip
-                assert given.get("autocomplete") in FREE_TO_FILL, (address, name)
+                assert given.get("autocomplete") in SAFE_AUTOCOMPLETE, (address, name)
                 assert not given.get("value"), (address, name)
                 found += 1
     assert found >= 8
 
 
-def test_no_history_keeps_a_secret(adas: House) -> None:
+def test_admin_history_and_activity_log_contain_no_database_password(adas: OwnedObjects) -> None:
     client, database = adas.ada.client, adas.ada.database
     change = f"/admin/jobs/database/{database.pk}/change/"
     form = {"name": "shop-ada", "url": URL, "sslmode": "", "storage": "", "max_minutes": "", "max_rate": ""}
@@ -79,8 +79,8 @@ def test_no_history_keeps_a_secret(adas: House) -> None:
         assert SECRET not in client.get(page).content.decode(), page
 
 
-def test_an_error_page_holds_nothing_of_the_settings_or_the_request(
-    adas: House, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+def test_500_page_shows_no_traceback_settings_or_submitted_secrets(
+    adas: OwnedObjects, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def broken(*_: Any, **__: Any) -> None:
         raise RuntimeError(SECRET)
@@ -98,7 +98,7 @@ def test_an_error_page_holds_nothing_of_the_settings_or_the_request(
         assert not secret or secret not in caplog.text
 
 
-def test_no_page_lists_the_settings_or_the_environment(adas: House) -> None:
+def test_no_page_lists_the_settings_or_the_environment(adas: OwnedObjects) -> None:
     for path in (
         "/.env",
         "/manage.py",

@@ -1,4 +1,4 @@
-"""Sessions that should be over, cookies that should not count, and passwords that are guessed at sideways."""
+"""Session invalidation, planted or stolen cookies, and indirect password guessing."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from tests.admin.conftest import Belongings, browser
 pytestmark = pytest.mark.slow
 
 OLD, NEW = "correct horse battery", "another long passphrase"
-DOORS = ("/admin/", "/admin/jobs/database/", "/live/now/", "/api/uploads", "/api/events")
+PROTECTED_PATHS = ("/admin/", "/admin/jobs/database/", "/live/now/", "/api/uploads", "/api/events")
 
 
-def is_out(client: Client, path: str = "/admin/") -> bool:
+def is_logged_out(client: Client, path: str = "/admin/") -> bool:
     answer = client.get(path)
     return answer.status_code == 401 or "/admin/login/" in answer.headers.get("Location", "")
 
@@ -34,7 +34,7 @@ def login(name: str, password: str, client: Client | None = None, headers: Any =
     return (client or Client()).post("/admin/login/", form, headers=headers)
 
 
-def test_a_session_that_was_planted_is_not_logged_in(user: User) -> None:
+def test_login_replaces_a_planted_session_key(user: User) -> None:
     """Session fixation: neither a key of the attacker's choice nor one that was theirs before counts."""
     chosen = Client()
     chosen.cookies["pgbr_session"] = "a" * 32
@@ -42,23 +42,23 @@ def test_a_session_that_was_planted_is_not_logged_in(user: User) -> None:
     assert chosen.cookies["pgbr_session"].value != "a" * 32
     attacker = Client()
     attacker.cookies["pgbr_session"] = "a" * 32
-    assert is_out(attacker)
+    assert is_logged_out(attacker)
 
 
-def test_a_stolen_cookie_is_over_with_the_logout(ada: Belongings) -> None:
+def test_logout_invalidates_a_stolen_session_cookie(ada: Belongings) -> None:
     thief = Client()
     thief.cookies["pgbr_session"] = ada.client.cookies["pgbr_session"].value
-    assert not is_out(thief)
+    assert not is_logged_out(thief)
     ada.client.post("/admin/logout/")
-    assert [path for path in DOORS if not is_out(thief, path)] == []
+    assert [path for path in PROTECTED_PATHS if not is_logged_out(thief, path)] == []
     assert not Session.objects.exists()
 
 
 @pytest.mark.parametrize("how", ["password", "link", "inactive", "deleted", "staff"])
-def test_whatever_ends_an_account_ends_its_sessions(
+def test_password_change_or_deactivation_ends_the_users_other_sessions(
     ada: Belongings, root: Client, how: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And its open streams: every process is told to ask again who it is that listens."""
+    """Open event streams must also authenticate again."""
     told: list[int] = []
     monkeypatch.setattr(middleware, "reconnect_streams", lambda account: told.append(account.pk))
     other, account = browser(ada.user), ada.user.pk
@@ -77,22 +77,22 @@ def test_whatever_ends_an_account_ends_its_sessions(
         column = {"deleted": "is_active", "staff": "is_staff"}[how]
         setattr(ada.user, column, False)
         ada.user.save()
-    doors = [path for path in DOORS if path != "/api/events" or how != "staff"]
-    assert [path for path in doors if not is_out(other, path)] == []
+    doors = [path for path in PROTECTED_PATHS if path != "/api/events" or how != "staff"]
+    assert [path for path in doors if not is_logged_out(other, path)] == []
     assert account in told
 
 
-def test_a_role_that_is_taken_away_ends_what_it_allowed(ada: Belongings) -> None:
+def test_demotion_to_viewer_restricts_existing_sessions_without_logging_them_out(ada: Belongings) -> None:
     other = browser(ada.user)
     set_role(ada.user, Role.VIEWER)
     assert other.post(f"/admin/jobs/backupjob/{ada.backup.pk}/pin/").status_code == 403
     assert other.get(f"/api/backups/{ada.backup.pk}/download").status_code == 403
     assert other.post("/api/uploads", b"x", content_type="application/octet-stream").status_code == 403
-    assert not is_out(other)
+    assert not is_logged_out(other)
 
 
-def test_one_password_on_many_accounts_is_a_guess_too(user: User) -> None:
-    """From a crowd of names, whatever the headers say of the address: there is no proxy here."""
+def test_failed_logins_on_many_accounts_lock_out_the_client_address(user: User) -> None:
+    """Forwarding headers do not change the address, because no proxy is trusted here."""
     for number in range(MAX_ADDRESS_FAILURES):
         forged = {"X-Forwarded-For": f"10.1.{number}.1", "Forwarded": "for=10.0.0.1"}
         login(f"somebody{number}", OLD, headers=forged)
@@ -101,16 +101,16 @@ def test_one_password_on_many_accounts_is_a_guess_too(user: User) -> None:
 
 
 @pytest.mark.parametrize("name", ["ADA", "Ada", " ada", "ada ", "ada\0", "\uff41da", "\u0430da"])
-def test_another_spelling_of_a_name_is_no_fresh_start(user: User, name: str) -> None:
-    """Locked is locked: a name that is written otherwise is another name, or as locked as the account."""
+def test_another_spelling_of_the_username_does_not_bypass_a_lockout(user: User, name: str) -> None:
+    """A different spelling is either an unknown user or locked out like the account itself."""
     for number in range(MAX_ACCOUNT_ADDRESS_FAILURES):
         login("ada", f"wrong-{number}")
     assert login(name, OLD).status_code in (200, 429)
     assert not Session.objects.exists()
 
 
-def test_the_page_that_asks_again_is_no_way_to_guess(ada: Belongings) -> None:
-    """Whoever sits at somebody's browser may try a password at the wipe and at the change of it."""
+def test_wrong_passwords_on_confirmation_pages_trigger_the_lockout(ada: Belongings) -> None:
+    """Anyone with a user's browser could guess on the pages that delete data or change the password."""
     for number in range(MAX_ACCOUNT_ADDRESS_FAILURES + 1):
         ada.client.post("/admin/wipe/", {"word": "ada", "password": f"wrong-{number}"})
     ada.client.post("/admin/wipe/", {"word": "ada", "password": OLD})
@@ -121,7 +121,7 @@ def test_the_page_that_asks_again_is_no_way_to_guess(ada: Belongings) -> None:
     assert ada.user.database_set.exists()
 
 
-def test_a_link_is_of_one_account_and_works_once(ada: Belongings, eve: Belongings) -> None:
+def test_login_link_works_once_and_only_for_its_own_account(ada: Belongings, eve: Belongings) -> None:
     theirs = re.sub("^https?://[^/]+", "", create_login_link(eve.user))
     mine = re.sub("^https?://[^/]+", "", create_login_link(ada.user))
     _, _, of_ada, token, _ = mine.split("/")
@@ -136,7 +136,7 @@ def test_a_link_is_of_one_account_and_works_once(ada: Belongings, eve: Belonging
     assert 'name="new_password1"' not in Client().get(mine, follow=True).content.decode()
 
 
-def test_cookies_of_another_kind_of_site_are_not_set(user: User, settings: Settings) -> None:
+def test_cookies_are_httponly_samesite_and_host_only(user: User, settings: Settings) -> None:
     client = Client()
     login("ada", OLD, client)
     client.get("/admin/account/")
@@ -146,7 +146,7 @@ def test_cookies_of_another_kind_of_site_are_not_set(user: User, settings: Setti
         assert not cookie["domain"], name
 
 
-def test_the_activity_tells_of_logins_without_what_was_typed(user: User) -> None:
+def test_activity_log_records_no_passwords_or_unknown_names_of_failed_logins(user: User) -> None:
     for name, password in (("ada", "typed-by-mistake"), ("typed-by-mistake", OLD)):
         for number in range(MAX_ACCOUNT_ADDRESS_FAILURES):
             login(name, f"{password}{number}")

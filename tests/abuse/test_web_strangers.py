@@ -1,48 +1,39 @@
-"""Somebody with an account of their own, and the ids of what is another's, at every address there is."""
+"""Every URL, requested with another user's ids or without logging in."""
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 import pytest
 from django.test import Client
 
 from jobs.roles import Role, set_role
-from tests.abuse.acting import House, house
 from tests.abuse.addresses import Address, addresses, patterns
+from tests.abuse.responses import SHARED, comparable_response
+from tests.abuse.role_requests import OwnedObjects, owned_objects
 from tests.admin.conftest import Belongings
 
 pytestmark = pytest.mark.slow
 
 METHODS = ("GET", "HEAD", "POST", "DELETE")
 RANGE: dict[str, Any] = {"HTTP_RANGE": "bytes=0-9"}
-# What anybody gets at, without an account.
+# URLs that need no login.
 OPEN = {"health", "ready", "login-link", "admin:login", "admin:logout", "admin:jsi18n"}
 SHORT = 5  # characters of an id that may be any number in a page
-# What every account may look at: who works is nobody's own.
-SHARED = "admin:jobs_workerprocess_"
-TOKENS = re.compile(r'(csrfmiddlewaretoken" value|name="next" value|data-live-seen|datetime|title)="[^"]*"')
 
 
 @pytest.fixture
-def adas(ada: Belongings) -> House:
-    return house(ada)
+def adas(ada: Belongings) -> OwnedObjects:
+    return owned_objects(ada)
 
 
 @pytest.fixture
-def everywhere(adas: House) -> list[Address]:
+def all_addresses(adas: OwnedObjects) -> list[Address]:
     return addresses(adas)
 
 
-def told(answer: Any) -> tuple[int, str, str]:
-    """Status, where it leads and what it says, without what differs from one request to the next."""
-    body = "" if answer.streaming else answer.content.decode(errors="replace")
-    return answer.status_code, answer.headers.get("Location", ""), TOKENS.sub("", body)
-
-
-def without(words: tuple[int, str, str], address: Address) -> tuple[int, str, str]:
-    """As if it had been the address of what nobody has."""
+def with_unused_ids(words: tuple[int, str, str], address: Address) -> tuple[int, str, str]:
+    """Replace the existing object's id in the response with the unused id."""
     status, location, body = words
     theirs, nobodys = (each.rstrip("/").split("/") for each in (address.theirs, address.nobodys))
     for one, other in zip(theirs, nobodys, strict=True):
@@ -52,29 +43,30 @@ def without(words: tuple[int, str, str], address: Address) -> tuple[int, str, st
     return status, location, body
 
 
-def test_every_address_of_anothers_answers_as_if_there_were_nothing(
-    everywhere: list[Address], adas: House, eve: Belongings
+def test_urls_of_another_users_objects_respond_as_for_missing_objects(
+    all_addresses: list[Address], adas: OwnedObjects, eve: Belongings
 ) -> None:
     set_role(eve.user, Role.ADMIN)
     before, stored = adas.state(), adas.ada.stored()
-    for address in everywhere:
+    for address in all_addresses:
         if not address.names_something or address.name.startswith(SHARED):
             continue
         for method in METHODS:
             headers = RANGE if method != "POST" else {}
             theirs, nobodys = (
-                told(eve.client.generic(method, url, **headers)) for url in (address.theirs, address.nobodys)
+                comparable_response(eve.client.generic(method, url, **headers))
+                for url in (address.theirs, address.nobodys)
             )
             assert theirs[0] in (302, 403, 404, 405), (method, address)
-            assert without(theirs, address) == nobodys, (method, address)
+            assert with_unused_ids(theirs, address) == nobodys, (method, address)
     assert adas.state() == before
     assert adas.ada.stored() == stored
 
 
-def test_every_address_asks_for_a_login(everywhere: list[Address], adas: House) -> None:
+def test_every_non_public_url_requires_a_login(all_addresses: list[Address], adas: OwnedObjects) -> None:
     before, stored = adas.state(), adas.ada.stored()
     nobody = Client()
-    for address in everywhere:
+    for address in all_addresses:
         if address.name in OPEN:
             continue
         for method in ("GET", "POST", "DELETE"):
@@ -85,8 +77,8 @@ def test_every_address_asks_for_a_login(everywhere: list[Address], adas: House) 
     assert adas.ada.stored() == stored
 
 
-def test_every_address_is_tried(everywhere: list[Address]) -> None:
-    """One that cannot be filled in has raised a `KeyError` by now."""
-    assert {address.name for address in everywhere} == {name for name, _ in patterns()}
+def test_access_control_tests_cover_every_url_pattern(all_addresses: list[Address]) -> None:
+    """The fixture raises `KeyError` for a URL whose parameters it cannot fill in."""
+    assert {address.name for address in all_addresses} == {name for name, _ in patterns()}
     with_ids = {name for name, pattern in patterns() if "id" in str(pattern.pattern)}
-    assert {each.name for each in everywhere if each.names_something} >= with_ids - {"login-link"}
+    assert {each.name for each in all_addresses if each.names_something} >= with_ids - {"login-link"}

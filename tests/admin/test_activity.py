@@ -1,4 +1,4 @@
-"""The feed: jobs and what people did, each account's own, filtered, searched and paged."""
+"""The Activity feed of jobs and user actions: ownership, filters, search and pagination."""
 
 from __future__ import annotations
 
@@ -42,7 +42,9 @@ def jobs(ada: Belongings) -> dict[str, Any]:
     }
 
 
-def test_jobs_and_acts_are_in_one_feed_the_newest_first(ada: Belongings, jobs: dict[str, Any]) -> None:
+def test_activity_feed_lists_jobs_and_user_actions_newest_first(
+    ada: Belongings, jobs: dict[str, Any]
+) -> None:
     record_event("change", "database", "shop", by=ada.user)
     assert titles(ada.client) == [
         "ada changed the database shop",
@@ -80,23 +82,23 @@ def test_jobs_and_acts_are_in_one_feed_the_newest_first(ada: Belongings, jobs: d
         ("since=9999-12-31&until=9999-12-31&kind=restore", []),
     ],
 )
-def test_filters_and_search_narrow_it(ada: Belongings, query: str, found: list[str]) -> None:
+def test_filters_and_search_narrow_the_activity_feed(ada: Belongings, query: str, found: list[str]) -> None:
     assert titles(ada.client, query) == found
 
 
-def test_an_id_is_found_by_how_it_begins_and_a_key_by_a_part(ada: Belongings) -> None:
+def test_activity_search_matches_an_id_prefix_or_part_of_an_object_path(ada: Belongings) -> None:
     for words in (str(ada.backup.pk), str(ada.backup.pk)[:8], str(ada.backup.storage_key)[12:]):
         (line,) = ada.client.get(FEED, {"q": words}).context["lines"]
         assert line.entry.id == str(ada.backup.pk)
 
 
-def test_what_looks_like_an_id_may_be_a_name(ada: Belongings) -> None:
+def test_activity_search_finds_a_database_name_that_looks_like_an_id(ada: Belongings) -> None:
     RestoreJob.objects.create(user=ada.user, database_name="deadbeef", status="completed")
     assert titles(ada.client, "q=deadbeef") == ["Restore into deadbeef"]
 
 
-def test_every_page_is_reached_in_both_directions_without_a_gap(ada: Belongings) -> None:
-    """All of one moment, too, as one statement makes them."""
+def test_activity_pagination_has_no_gaps_or_duplicates_in_either_direction(ada: Belongings) -> None:
+    """This includes rows with the same timestamp, as one statement creates them."""
     moment = timezone.now() - timedelta(hours=1)
     models: list[Any] = [RestoreJob, BackupJob]
     for model in models:
@@ -126,7 +128,7 @@ def test_every_page_is_reached_in_both_directions_without_a_gap(ada: Belongings)
     assert [line.entry.key for line in top.context["lines"]] == pages[0]
 
 
-def test_only_the_first_page_moves_by_itself(ada: Belongings) -> None:
+def test_only_the_first_activity_page_has_live_updates(ada: Belongings) -> None:
     BackupJob.objects.bulk_create(
         BackupJob(user=ada.user, database_name="x", status="failed") for _ in range(60)
     )
@@ -145,11 +147,11 @@ def test_only_the_first_page_moves_by_itself(ada: Belongings) -> None:
         "2026-01-01T00:00:00~backup~00000000-0000-4000-8000-000000000000",
     ],
 )
-def test_a_place_that_is_none_is_the_first_page(ada: Belongings, place: str) -> None:
+def test_activity_feed_renders_with_a_malformed_pagination_cursor(ada: Belongings, place: str) -> None:
     assert ada.client.get(FEED, {"older": place}).status_code == 200
 
 
-def test_nobody_sees_anything_of_somebody_else(
+def test_activity_feed_hides_other_users_entries(
     ada: Belongings, eve: Belongings, jobs: dict[str, Any]
 ) -> None:
     event = ActivityEvent.objects.filter(owner=ada.user).latest("id")
@@ -168,7 +170,7 @@ def test_nobody_sees_anything_of_somebody_else(
     assert eve.client.get(f"{FEED}{event.pk}/change/").status_code == 404
 
 
-def test_a_superuser_sees_all_with_the_owner_and_narrows_by_person(
+def test_superuser_sees_all_activity_with_owners_and_can_filter_by_user(
     ada: Belongings, eve: Belongings, root: Client
 ) -> None:
     assert "owner: ada" in page(root, FEED)
@@ -176,7 +178,7 @@ def test_a_superuser_sees_all_with_the_owner_and_narrows_by_person(
     assert 'name="person"' not in page(ada.client, FEED)
 
 
-def test_an_owner_sees_what_a_superuser_did_but_not_from_where(
+def test_owner_sees_a_superusers_action_in_activity_but_not_the_ip_address(
     ada: Belongings, root: Client, superuser: User
 ) -> None:
     root.post(f"/admin/jobs/backupjob/{ada.backup.pk}/pin/", {"pinned": "yes"}, REMOTE_ADDR="10.1.2.3")
@@ -187,7 +189,7 @@ def test_an_owner_sees_what_a_superuser_did_but_not_from_where(
     assert "10.1.2.3" in page(root, f"{FEED}{event.pk}/change/")
 
 
-def test_a_change_shows_old_and_new_values_and_no_secret(ada: Belongings) -> None:
+def test_change_event_shows_old_and_new_values_but_no_password(ada: Belongings) -> None:
     form = {
         "name": "renamed", "url": f"postgresql://app:{PASSWORD}-new@db.ada.test/shop", "sslmode": "require",
         "protected": "on",
@@ -203,7 +205,7 @@ def test_a_change_shows_old_and_new_values_and_no_secret(ada: Belongings) -> Non
     assert PASSWORD not in str(event.detail)
 
 
-def test_names_and_errors_are_escaped(ada: Belongings) -> None:
+def test_activity_pages_escape_names_and_errors(ada: Belongings) -> None:
     detail: dict[str, Any] = {"changed": [HOSTILE], "values": {HOSTILE: [HOSTILE, HOSTILE]}, HOSTILE: HOSTILE}
     record_event(HOSTILE[:50], HOSTILE[:50], HOSTILE, by=ada.user, owner_id=ada.user.pk, **detail)
     RestoreJob.objects.create(
@@ -215,7 +217,7 @@ def test_names_and_errors_are_escaped(ada: Belongings) -> None:
 
 
 @pytest.mark.parametrize("detail", [[], "text", 7, None, {"changed": 3}, {"values": []}, {"changed": ["a"]}])
-def test_a_detail_of_any_shape_has_a_page(ada: Belongings, detail: Any) -> None:
+def test_activity_pages_render_with_malformed_event_details(ada: Belongings, detail: Any) -> None:
     record_event("change", "database", "x", by=ada.user)
     event = ActivityEvent.objects.latest("id")
     ActivityEvent.objects.filter(pk=event.pk).update(detail=detail or {})
@@ -223,7 +225,9 @@ def test_a_detail_of_any_shape_has_a_page(ada: Belongings, detail: Any) -> None:
     assert ada.client.get(FEED).status_code == 200
 
 
-def test_the_number_of_queries_does_not_grow(ada: Belongings, django_assert_max_num_queries: Any) -> None:
+def test_activity_feed_query_count_does_not_grow_with_its_entries(
+    ada: Belongings, django_assert_max_num_queries: Any
+) -> None:
     for _ in range(30):
         stored_backup(ada.database, ada.storage)
         record_event("test", "database", "x", by=ada.user)
@@ -231,7 +235,7 @@ def test_the_number_of_queries_does_not_grow(ada: Belongings, django_assert_max_
         ada.client.get(FEED)
 
 
-def test_an_empty_feed_says_what_comes(other_user: User) -> None:
+def test_empty_activity_feed_distinguishes_no_activity_from_no_matches(other_user: User) -> None:
     client = Client()
     client.force_login(other_user, backend="django.contrib.auth.backends.ModelBackend")
     assert "No activity yet" in page(client, FEED)

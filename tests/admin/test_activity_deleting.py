@@ -1,4 +1,4 @@
-"""Deleting from the feed and from the lists: ticked ones, or all that a filter shows, after one question."""
+"""Bulk deletion from the Activity feed and the lists, by selection or by filter, after one confirmation."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ def text_of(client: Client, url: str, **data: Any) -> str:
     return str(answer.content.decode())
 
 
-def asked(client: Client, query: str) -> str:
-    """The address of the question about all that a filter shows."""
+def confirmation_url(client: Client, query: str) -> str:
+    """Return the URL of the confirmation page for deleting everything that a filter matches."""
     return str(client.get(f"{CLEAR}?all=yes&{query}").headers["Location"])
 
 
@@ -52,7 +52,7 @@ def moved(ada: Belongings) -> MigrationJob:
     return MigrationJob.objects.create(user=ada.user, status="failed", target_database_name="new")
 
 
-def test_ticked_ones_of_several_kinds_go_after_one_question(
+def test_selected_backups_restores_and_migrations_are_deleted_after_one_confirmation(
     ada: Belongings, restored: RestoreJob, moved: MigrationJob
 ) -> None:
     keys = [f"backup:{ada.backup.pk}", f"restore:{restored.pk}", f"migration:{moved.pk}"]
@@ -85,19 +85,21 @@ def test_ticked_ones_of_several_kinds_go_after_one_question(
     ]
 
 
-def test_a_history_without_anything_stored_needs_no_word(ada: Belongings, restored: RestoreJob) -> None:
+def test_deleting_history_without_stored_files_needs_no_typed_confirmation(
+    ada: Belongings, restored: RestoreJob
+) -> None:
     url = f"{CLEAR}?chosen=restore:{restored.pk}"
     assert 'name="word"' not in text_of(ada.client, url)
     assert ada.client.post(url).status_code == 302
     assert not RestoreJob.objects.exists()
 
 
-def test_all_that_the_filter_shows_goes_and_what_came_later_stays(ada: Belongings) -> None:
+def test_delete_all_removes_filtered_activity_but_keeps_entries_added_later(ada: Belongings) -> None:
     failed = [
         BackupJob.objects.create(user=ada.user, database_name=name, status="failed")
         for name in ("x", "x", "y")
     ]
-    url = asked(ada.client, "kind=backup&status=failed&database=x")
+    url = confirmation_url(ada.client, "kind=backup&status=failed&database=x")
     later = BackupJob.objects.create(user=ada.user, database_name="x", status="failed")
     assert "Delete 2 backups of x" in text_of(ada.client, url)
     ada.client.post(url)
@@ -105,19 +107,21 @@ def test_all_that_the_filter_shows_goes_and_what_came_later_stays(ada: Belonging
     assert later.pk not in in_trash()
 
 
-def test_everything_of_a_kind_goes(ada: Belongings, restored: RestoreJob, moved: MigrationJob) -> None:
-    ada.client.post(asked(ada.client, "kind=restore"))
+def test_delete_all_filtered_by_job_kind_removes_only_that_kind(
+    ada: Belongings, restored: RestoreJob, moved: MigrationJob
+) -> None:
+    ada.client.post(confirmation_url(ada.client, "kind=restore"))
     assert not RestoreJob.objects.exists()
     assert MigrationJob.objects.exists()
     assert not in_trash()
 
 
 @pytest.mark.usefixtures("restored")
-def test_a_search_deletes_what_it_shows_and_no_more(ada: Belongings) -> None:
+def test_delete_all_after_a_search_removes_only_the_matches(ada: Belongings) -> None:
     named = RestoreJob.objects.create(user=ada.user, database_name="shop-else", status="failed")
     for words, gone in ((str(ada.backup.pk), {ada.backup.pk}), ("-else", set())):
         shown = [line.entry.key for line in ada.client.get(FEED, {"q": words}).context["lines"]]
-        url = asked(ada.client, f"q={words}")
+        url = confirmation_url(ada.client, f"q={words}")
         ada.client.post(url, {"word": "shop-ada"})
         assert in_trash() == {ada.backup.pk} or not gone
         assert len(shown) == 1
@@ -125,7 +129,9 @@ def test_a_search_deletes_what_it_shows_and_no_more(ada: Belongings) -> None:
     assert RestoreJob.objects.count() == 1
 
 
-def test_what_must_stay_is_left_out_and_named(ada: Belongings, superuser: User, enqueue: Enqueue) -> None:
+def test_bulk_delete_skips_pinned_running_and_in_use_items_and_says_why(
+    ada: Belongings, superuser: User, enqueue: Enqueue
+) -> None:
     pinned = stored_backup(ada.database, ada.storage, pinned=True)
     wanted = stored_backup(ada.database, ada.storage)
     enqueue("restore", {"backup_id": str(wanted.pk), "database_name": "there"})
@@ -135,7 +141,7 @@ def test_what_must_stay_is_left_out_and_named(ada: Belongings, superuser: User, 
     )
     record_event("test", "database", "shop-ada", by=ada.user)
     record_event("test", "database", "not hers", by=superuser)
-    url = asked(ada.client, "")
+    url = confirmation_url(ada.client, "")
     question = text_of(ada.client, url)
     for shown in (
         "unpin the backup first",
@@ -155,7 +161,7 @@ def test_what_must_stay_is_left_out_and_named(ada: Belongings, superuser: User, 
     assert QueuedJob.objects.filter(status="pending").count() == 2
 
 
-def test_where_nothing_can_go_it_says_why(ada: Belongings) -> None:
+def test_bulk_delete_page_explains_why_no_selected_item_can_be_deleted(ada: Belongings) -> None:
     BackupJob.objects.update(pinned=True)
     question = text_of(ada.client, f"{CLEAR}?chosen=backup:{ada.backup.pk}")
     assert "None of the selected items can be deleted" in question
@@ -163,7 +169,7 @@ def test_where_nothing_can_go_it_says_why(ada: Belongings) -> None:
     assert "<form" not in question.split('id="content"')[1]
 
 
-def test_only_a_superuser_deletes_what_people_did_and_that_is_recorded(
+def test_only_a_superuser_can_delete_audit_events_and_the_deletion_is_recorded(
     ada: Belongings, root: Client, superuser: User
 ) -> None:
     event = ActivityEvent.objects.filter(owner=ada.user).latest("id")
@@ -171,21 +177,21 @@ def test_only_a_superuser_deletes_what_people_did_and_that_is_recorded(
         text_of(ada.client, f"{CLEAR}?{query}", word="delete 1")
     assert ActivityEvent.objects.filter(pk=event.pk).exists()
     count = ActivityEvent.objects.count()
-    root.post(asked(root, "kind=change"), {"word": f"delete {count}"})
+    root.post(confirmation_url(root, "kind=change"), {"word": f"delete {count}"})
     left = ActivityEvent.objects.get()
     assert (left.user, left.action, left.object_type) == (superuser, "delete", "lines of activity")
 
 
-def test_lines_older_than_a_day_go_and_newer_ones_stay(root: Client, superuser: User) -> None:
+def test_deleting_audit_events_until_a_date_keeps_newer_ones(root: Client, superuser: User) -> None:
     record_event("test", "database", "old", by=superuser)
     ActivityEvent.objects.update(at="2026-01-05T12:00:00+00:00")
     record_event("test", "database", "new", by=superuser)
-    root.post(asked(root, "kind=change&until=2026-01-06"), {"word": "delete 1"})
+    root.post(confirmation_url(root, "kind=change&until=2026-01-06"), {"word": "delete 1"})
     assert not ActivityEvent.objects.filter(object_name="old").exists()
     assert ActivityEvent.objects.filter(object_name="new").exists()
 
 
-def test_nobody_deletes_what_is_somebody_elses(
+def test_bulk_delete_cannot_remove_another_users_jobs(
     ada: Belongings, eve: Belongings, restored: RestoreJob, moved: MigrationJob
 ) -> None:
     event = ActivityEvent.objects.filter(owner=ada.user).latest("id")
@@ -195,7 +201,7 @@ def test_nobody_deletes_what_is_somebody_elses(
     assert "shop-ada" not in text_of(eve.client, url)
     text_of(eve.client, url, word="delete 4")
     for query in ("", "database=shop-ada", f"q={ada.backup.pk}", f"person={ada.user.pk}"):
-        text_of(eve.client, asked(eve.client, query), word="shop-eve")
+        text_of(eve.client, confirmation_url(eve.client, query), word="shop-eve")
     assert ada.backup.pk not in in_trash()
     assert RestoreJob.objects.filter(pk=restored.pk).exists()
     assert MigrationJob.objects.filter(pk=moved.pk).exists()
@@ -204,7 +210,9 @@ def test_nobody_deletes_what_is_somebody_elses(
 
 
 @pytest.mark.parametrize("role", [Role.VIEWER, Role.OPERATOR])
-def test_deleting_takes_an_admin(ada: Belongings, restored: RestoreJob, role: Role) -> None:
+def test_deleting_job_history_requires_the_admin_role(
+    ada: Belongings, restored: RestoreJob, role: Role
+) -> None:
     set_role(ada.user, role)
     assert ada.client.post(f"{CLEAR}?chosen=restore:{restored.pk}").status_code == 403
     assert ada.client.post(f"{RESTORES}delete/?ids={restored.pk}").status_code == 403
@@ -215,20 +223,20 @@ def test_deleting_takes_an_admin(ada: Belongings, restored: RestoreJob, role: Ro
 @pytest.mark.parametrize(
     "keys", ["x", "backup:", "backup:x", "change:999999999999999999999", "change:-1", ":"]
 )
-def test_forged_keys_choose_nothing(ada: Belongings, keys: str) -> None:
+def test_malformed_selection_keys_select_nothing_to_delete(ada: Belongings, keys: str) -> None:
     assert "nothing to delete" in text_of(ada.client, f"{CLEAR}?chosen={keys}")
 
 
-def test_without_a_trash_it_is_deleted_for_good(ada: Belongings, settings: Settings) -> None:
+def test_bulk_delete_is_permanent_when_the_trash_is_disabled(ada: Belongings, settings: Settings) -> None:
     settings.TRASH_DAYS = 0
-    url = asked(ada.client, "kind=backup&status=completed")
+    url = confirmation_url(ada.client, "kind=backup&status=completed")
     assert "cannot be undone" in text_of(ada.client, url)
     ada.client.post(url, {"word": "shop-ada"})
     assert ada.stored() == []
     assert not BackupJob.objects.filter(pk=ada.backup.pk).exists()
 
 
-def test_a_list_deletes_all_that_its_filter_shows(ada: Belongings) -> None:
+def test_select_all_on_the_restore_list_deletes_only_the_filtered_rows(ada: Belongings) -> None:
     for name in ("a", "a", "b"):
         RestoreJob.objects.create(user=ada.user, database_name=name, status="failed")
     chosen = RestoreJob.objects.filter(database_name="a").values_list("pk", flat=True)[:1]
@@ -249,7 +257,9 @@ def test_a_forged_filter_deletes_nothing(ada: Belongings, query: str) -> None:
     assert not in_trash()
 
 
-def test_what_a_storage_refuses_is_tried_again_and_told(ada: Belongings, settings: Settings) -> None:
+def test_failed_file_deletion_is_scheduled_for_retry_and_shown_on_the_backup_page(
+    ada: Belongings, settings: Settings
+) -> None:
     settings.TRASH_DAYS = 0
     type(ada.storage).objects.update(kind="s3", sealed_secret="not sealed with our key")
     ada.client.post(f"{BACKUPS}delete/?ids={ada.backup.pk}", {"word": "shop-ada"})
@@ -259,7 +269,7 @@ def test_what_a_storage_refuses_is_tried_again_and_told(ada: Belongings, setting
     assert str(copy.error)[:20] in text_of(ada.client, f"{BACKUPS}{ada.backup.pk}/change/")
 
 
-def test_all_that_is_in_the_trash_is_taken_back_at_once(ada: Belongings) -> None:
+def test_restoring_all_from_trash_pins_scheduled_backups_and_skips_deleting_ones(ada: Belongings) -> None:
     planned = stored_backup(ada.database, ada.storage, schedule_id=uuid.uuid4())
     leaving = stored_backup(ada.database, ada.storage)
     for backup in (ada.backup, planned, leaving):
@@ -272,7 +282,7 @@ def test_all_that_is_in_the_trash_is_taken_back_at_once(ada: Belongings) -> None
     assert list(pinned) == [planned]
 
 
-def test_what_goes_row_by_row_takes_no_more_than_some_hundreds(
+def test_per_row_bulk_action_is_refused_above_the_row_limit(
     ada: Belongings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(common_views, "MAX_ACTION_ROWS", 1)

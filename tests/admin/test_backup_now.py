@@ -30,7 +30,7 @@ def url_of(ada: Belongings) -> str:
     return f"/admin/jobs/database/{ada.database.pk}/backup/"
 
 
-def test_the_form_offers_every_option_with_its_meaning(ada: Belongings) -> None:
+def test_backup_form_offers_every_option_with_only_the_first_group_open(ada: Belongings) -> None:
     response = ada.client.get(url_of(ada))
     for field in FIELDS:
         assert f'name="{field.name}"' in response.content.decode(), field.name
@@ -38,7 +38,7 @@ def test_the_form_offers_every_option_with_its_meaning(ada: Belongings) -> None:
     assert [group.is_open for group in groups] == [True, False, False, False]
 
 
-def test_pressing_the_button_queues_a_full_backup(ada: Belongings) -> None:
+def test_submitting_the_default_backup_form_queues_a_full_backup(ada: Belongings) -> None:
     response = ada.client.post(url_of(ada), DEFAULT, follow=True)
     (job,) = queued(ada)
     assert job.payload["flags"] == {}
@@ -48,7 +48,7 @@ def test_pressing_the_button_queues_a_full_backup(ada: Belongings) -> None:
     assert response.redirect_chain[0][0] == f"/admin/jobs/backupjob/{job.pk}/change/"
 
 
-def test_flags_reach_the_job_as_given(ada: Belongings) -> None:
+def test_backup_form_options_reach_the_job_payload(ada: Belongings) -> None:
     given: dict[str, Any] = {
         "format": "directory", "jobs": "4", "compress": "gzip:9", "large_objects": "no", "no_owner": "on",
         "exclude_tables": "public.logs\r\n\r\n  audit.*  ", "section": ["pre-data", "data"],
@@ -73,7 +73,7 @@ def test_flags_reach_the_job_as_given(ada: Belongings) -> None:
         ({"jobs": "1000"}, "less than or equal to 64"),
     ],
 )
-def test_options_that_do_not_go_together_are_refused(
+def test_backup_form_refuses_invalid_or_conflicting_options(
     ada: Belongings, changed: dict[str, Any], reason: str
 ) -> None:
     response = ada.client.post(url_of(ada), DEFAULT | changed)
@@ -82,12 +82,12 @@ def test_options_that_do_not_go_together_are_refused(
     assert queued(ada) == []
 
 
-def test_a_group_with_something_in_it_is_open(ada: Belongings) -> None:
+def test_backup_form_expands_an_option_group_that_has_a_value(ada: Belongings) -> None:
     form = BackupForm([ada.database], initial={"no_comments": True})
     assert [group.title for group in form.groups() if group.is_open] == ["", "Advanced"]
 
 
-def test_flags_of_an_earlier_backup_come_back_the_same(ada: Belongings) -> None:
+def test_backup_form_prefilled_from_an_earlier_backup_yields_the_same_options(ada: Belongings) -> None:
     flags = {"format": "plain", "large_objects": True, "tables": ["a.b", "c.d"], "section": ["data"]}
     earlier = stored_backup(ada.database, ada.storage, flags=flags)
     form = ada.client.get(f"{url_of(ada)}?like={earlier.pk}").context["form"]
@@ -107,7 +107,7 @@ def test_several_databases_are_backed_up_by_one_form(ada: Belongings, eve: Belon
     assert ada.client.post(both, DEFAULT).status_code == 404
 
 
-def test_a_waiting_job_is_shown_above_the_history_and_at_its_backups_address(ada: Belongings) -> None:
+def test_queued_backup_is_listed_and_its_url_redirects_to_the_queued_job(ada: Belongings) -> None:
     page = ada.client.get("/admin/jobs/backupjob/").content.decode()
     assert str(ada.waiting.pk) in page
     response = ada.client.get(f"/admin/jobs/backupjob/{ada.waiting.pk}/change/")
@@ -116,13 +116,13 @@ def test_a_waiting_job_is_shown_above_the_history_and_at_its_backups_address(ada
     assert ada.client.get(f"/admin/jobs/backupjob/{ada.waiting.pk}/change/").status_code == 200
 
 
-def at_once(ada: Belongings) -> str:
+def one_click_url(ada: Belongings) -> str:
     return f"/admin/jobs/database/{ada.database.pk}/back-up-at-once/"
 
 
-def test_one_click_backs_up_with_the_usual_options_and_shows_the_job(ada: Belongings) -> None:
+def test_one_click_backup_uses_default_options_and_opens_the_job(ada: Belongings) -> None:
     ada.waiting.delete()
-    response = ada.client.post(at_once(ada), follow=True)
+    response = ada.client.post(one_click_url(ada), follow=True)
     (job,) = QueuedJob.objects.all()
     assert job.payload["flags"] == {}
     assert job.user == ada.user
@@ -131,7 +131,7 @@ def test_one_click_backs_up_with_the_usual_options_and_shows_the_job(ada: Belong
 
 
 def test_no_success_message_stays_above_a_job_that_fails_immediately(ada: Belongings) -> None:
-    for url, data in ((at_once(ada), {}), (url_of(ada), DEFAULT)):
+    for url, data in ((one_click_url(ada), {}), (url_of(ada), DEFAULT)):
         QueuedJob.objects.all().delete()
         page_url = ada.client.post(url, data)["Location"]
         job = QueuedJob.objects.get()
@@ -141,16 +141,16 @@ def test_no_success_message_stays_above_a_job_that_fails_immediately(ada: Belong
         assert "messagelist" not in page
 
 
-def test_pressed_twice_it_backs_up_once(ada: Belongings) -> None:
-    """ada's waits already, with the usual options."""
-    response = ada.client.post(at_once(ada), follow=True)
+def test_one_click_backup_reuses_an_already_queued_backup(ada: Belongings) -> None:
+    """A backup with the default options is already queued for ada."""
+    response = ada.client.post(one_click_url(ada), follow=True)
     assert queued(ada) == []
     assert "had already been requested" in response.content.decode()
     assert str(ada.waiting.pk) in response.redirect_chain[0][0]
 
 
 @pytest.mark.django_db(transaction=True)
-def test_pressed_twice_in_the_same_moment_it_backs_up_once(ada: Belongings) -> None:
+def test_concurrent_one_click_backups_queue_only_one_job(ada: Belongings) -> None:
     ada.waiting.delete()
     found = simultaneously(4, lambda: backup_at_once(ada.database, by=ada.user))
     assert sorted(is_new for _, is_new in found) == [False, False, False, True]
@@ -158,7 +158,7 @@ def test_pressed_twice_in_the_same_moment_it_backs_up_once(ada: Belongings) -> N
 
 
 @pytest.mark.django_db(transaction=True)
-def test_pressed_twice_while_an_idle_worker_takes_it_at_once_it_backs_up_once(ada: Belongings) -> None:
+def test_double_click_queues_one_backup_even_if_a_worker_just_started_it(ada: Belongings) -> None:
     first, _ = backup_at_once(ada.database, by=ada.user)
     assert first in [job.id for job in claim("backup", 9, "worker")]
     assert backup_at_once(ada.database, by=ada.user) == (first, False)
@@ -167,15 +167,15 @@ def test_pressed_twice_while_an_idle_worker_takes_it_at_once_it_backs_up_once(ad
     assert is_new, "what has run for longer is another one"
 
 
-def test_what_waits_with_other_options_is_no_reason_to_make_none(ada: Belongings) -> None:
+def test_one_click_backup_does_not_reuse_a_queued_backup_with_other_options(ada: Belongings) -> None:
     QueuedJob.objects.update(payload=ada.waiting.payload | {"flags": {"schema_only": True}})
-    ada.client.post(at_once(ada))
+    ada.client.post(one_click_url(ada))
     assert len(queued(ada)) == 1
 
 
-def test_one_click_takes_a_post_and_ones_own_database(ada: Belongings, eve: Belongings) -> None:
-    assert ada.client.get(at_once(ada)).status_code == 405
-    assert eve.client.post(at_once(ada)).status_code == 404
+def test_one_click_backup_requires_post_and_the_users_own_database(ada: Belongings, eve: Belongings) -> None:
+    assert ada.client.get(one_click_url(ada)).status_code == 405
+    assert eve.client.post(one_click_url(ada)).status_code == 404
     assert queued(ada) == [eve.waiting]
 
 
@@ -183,7 +183,7 @@ def page_of(ada: Belongings, **sent: Any) -> Any:
     return ada.client.post(url_of(ada), DEFAULT | sent)
 
 
-def test_the_command_that_will_run_is_shown_for_the_servers_own_version(ada: Belongings) -> None:
+def test_backup_form_previews_the_pg_dump_command_for_the_servers_version(ada: Belongings) -> None:
     save_server_facts(ada.database, {"version": "14.9 (Debian 14.9-1)"})
     first = ada.client.get(url_of(ada)).content.decode()
     assert "pg_dump --no-password --verbose --format=custom --compress=1" in first
@@ -193,14 +193,14 @@ def test_the_command_that_will_run_is_shown_for_the_servers_own_version(ada: Bel
     assert queued(ada) == []
 
 
-def test_what_the_servers_tools_are_too_old_for_is_said_at_the_option(ada: Belongings) -> None:
+def test_backup_option_that_needs_a_newer_pg_dump_gets_a_field_error(ada: Belongings) -> None:
     save_server_facts(ada.database, {"version": "14.9"})
     response = page_of(ada, step="check", no_policies="on")
     assert response.status_code == 400
     assert "needs pg_dump 18" in str(response.context["form"].errors["no_policies"])
 
 
-def test_presets_fill_the_form_and_keep_the_rest(ada: Belongings) -> None:
+def test_backup_preset_sets_its_options_and_keeps_the_other_fields(ada: Belongings) -> None:
     page = page_of(ada, step="preset:portable", exclude_tables="public.logs")
     form = page.context["form"]
     assert form.preset == "portable"
@@ -214,7 +214,7 @@ def test_presets_fill_the_form_and_keep_the_rest(ada: Belongings) -> None:
 
 
 @pytest.mark.parametrize("preset", PRESETS)
-def test_every_preset_is_a_backup_that_can_be_made(ada: Belongings, preset: str) -> None:
+def test_every_backup_preset_queues_a_job_with_its_options(ada: Belongings, preset: str) -> None:
     form = page_of(ada, step=f"preset:{preset}").context["form"]
     assert form.preset == preset
     sent = {name: form[name].value() for name in form.fields}
@@ -225,7 +225,7 @@ def test_every_preset_is_a_backup_that_can_be_made(ada: Belongings, preset: str)
     assert {name: queued(ada)[0].payload["flags"][name] for name in PRESETS[preset]} == PRESETS[preset]
 
 
-def test_options_lead_to_postgresqls_manual(ada: Belongings) -> None:
+def test_backup_options_link_to_the_pg_dump_manual(ada: Belongings) -> None:
     page = ada.client.get(url_of(ada)).content.decode()
     manual = "https://www.postgresql.org/docs/current/app-pgdump.html#PG-DUMP-OPTIONS"
     assert f'href="{manual}:~:text=%2D%2Dlock%2Dwait%2Dtimeout" target="_blank" rel="noopener' in page

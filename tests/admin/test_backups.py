@@ -31,7 +31,7 @@ def ended(ada: Belongings, status: str, **columns: Any) -> BackupJob:
     )
 
 
-def test_the_page_of_a_backup_has_all_that_is_known(ada: Belongings) -> None:
+def test_backup_page_shows_command_log_warnings_checksum_and_storage(ada: Belongings) -> None:
     BackupJob.objects.filter(pk=ada.backup.pk).update(
         flags={"schemas": ["a b; rm"], "no_owner": True}, log="pg_dump: said this", warnings=["beware"],
         manifest={"client_version": "16.15", "server_version": "16.4"},
@@ -50,7 +50,7 @@ def test_the_page_of_a_backup_has_all_that_is_known(ada: Belongings) -> None:
     assert command in strip_tags(page)
 
 
-def test_texts_of_servers_and_tools_are_escaped(ada: Belongings) -> None:
+def test_backup_pages_escape_text_from_servers_and_tools(ada: Belongings) -> None:
     columns: dict[str, Any] = {
         "error": HOSTILE, "log": HOSTILE, "warnings": [HOSTILE], "flags": {HOSTILE: HOSTILE},
         "manifest": {"server_version": HOSTILE, "client_version": HOSTILE}, "progress": {"table": HOSTILE},
@@ -62,12 +62,14 @@ def test_texts_of_servers_and_tools_are_escaped(ada: Belongings) -> None:
 
 
 @pytest.mark.parametrize("shape", [{"progress": {}}, {"flags": {"format": "nonsense"}}, {"manifest": {}}])
-def test_a_row_of_unexpected_shape_still_has_a_page(ada: Belongings, shape: dict[str, Any]) -> None:
+def test_backup_page_renders_with_malformed_flags_progress_or_manifest(
+    ada: Belongings, shape: dict[str, Any]
+) -> None:
     backup = ended(ada, "failed", **shape)
     assert ada.client.get(step(backup, "change")).status_code == 200
 
 
-def test_filters_and_search_find(ada: Belongings) -> None:
+def test_backup_list_filters_and_search_return_the_matching_rows(ada: Belongings) -> None:
     failed = ended(ada, "failed", error="disk full", created_at=Now())
     for query, found in (
         ("status__exact=failed", [failed]),
@@ -87,7 +89,7 @@ def test_cancelling_a_waiting_job_ends_it(ada: Belongings) -> None:
     assert BackupJob.objects.get(pk=ada.waiting.pk).status == "cancelled"
 
 
-def test_cancelling_what_has_ended_says_so(ada: Belongings) -> None:
+def test_cancelling_a_finished_backup_reports_that_it_is_not_running(ada: Belongings) -> None:
     page = ada.client.post(step(ada.backup, "cancel"), follow=True).content.decode()
     assert "is queued or running" in page
 
@@ -108,7 +110,7 @@ def test_pinning_protects_from_deletion_until_unpinned(ada: Belongings) -> None:
     assert BackupJob.objects.get(pk=ada.backup.pk).trashed_at
 
 
-def test_deleting_names_what_is_lost_and_asks(ada: Belongings) -> None:
+def test_backup_delete_page_lists_the_losses_and_requires_the_database_name(ada: Belongings) -> None:
     page = ada.client.get(step(ada.backup, "delete")).content.decode()
     assert "10.0 kB in store-ada" in page
     assert f"This is the last successful backup of {ada.database.name}" in page
@@ -118,7 +120,7 @@ def test_deleting_names_what_is_lost_and_asks(ada: Belongings) -> None:
     assert len(ada.stored()) == 3
 
 
-def test_deleting_takes_the_artifact_its_manifest_and_globals_and_nothing_else(ada: Belongings) -> None:
+def test_permanent_deletion_removes_only_that_backups_dump_manifest_and_globals(ada: Belongings) -> None:
     other = stored_backup(ada.database, ada.storage)
     ada.client.post(step(ada.backup, "delete-for-good"), {"word": ada.database.name})
     assert list(BackupJob.objects.filter(user=ada.user)) == [other]
@@ -126,7 +128,7 @@ def test_deleting_takes_the_artifact_its_manifest_and_globals_and_nothing_else(a
     assert len(ada.stored()) == 3
 
 
-def test_several_are_deleted_after_one_question(ada: Belongings) -> None:
+def test_several_backups_are_trashed_or_deleted_with_one_confirmation(ada: Belongings) -> None:
     other = stored_backup(ada.database, ada.storage)
     chosen = [ada.backup.pk, other.pk]
     response = ada.client.post(LIST, {"action": "delete_with_artifact", "_selected_action": chosen})
@@ -140,7 +142,7 @@ def test_several_are_deleted_after_one_question(ada: Belongings) -> None:
     assert ada.stored() == []
 
 
-def test_what_is_deleted_waits_in_the_trash_and_can_be_taken_back(ada: Belongings) -> None:
+def test_deleted_backup_stays_in_the_trash_and_can_be_restored_from_it(ada: Belongings) -> None:
     page = ada.client.get(step(ada.backup, "delete")).content.decode()
     assert "kept in the trash for 7 days" in page
     assert "to move it to the trash" in page
@@ -156,13 +158,15 @@ def test_what_is_deleted_waits_in_the_trash_and_can_be_taken_back(ada: Belonging
     assert list(ada.client.get(LIST).context["cl"].result_list) == [ada.backup]
 
 
-def test_several_are_taken_back_from_the_list(ada: Belongings) -> None:
+def test_list_action_restores_selected_backups_from_the_trash(ada: Belongings) -> None:
     ada.client.post(step(ada.backup, "delete"), {"word": ada.database.name})
     ada.client.post(f"{LIST}?trash=yes", {"action": "take_back", "_selected_action": [ada.backup.pk]})
     assert not BackupJob.objects.get(pk=ada.backup.pk).trashed_at
 
 
-def test_a_database_can_be_wiped_into_the_trash(ada: Belongings, eve: Belongings) -> None:
+def test_deleting_all_backups_of_a_database_trashes_all_but_pinned_ones(
+    ada: Belongings, eve: Belongings
+) -> None:
     pinned = stored_backup(ada.database, ada.storage, pinned=True)
     others = stored_backup(eve.database, eve.storage)
     url = f"/admin/jobs/database/{ada.database.pk}/wipe/"
@@ -177,7 +181,9 @@ def test_a_database_can_be_wiped_into_the_trash(ada: Belongings, eve: Belongings
     assert "nothing to delete" in ada.client.get(url).content.decode()
 
 
-def test_without_a_trash_the_page_deletes_for_good(ada: Belongings, settings: Settings) -> None:
+def test_backup_delete_page_deletes_permanently_when_the_trash_is_disabled(
+    ada: Belongings, settings: Settings
+) -> None:
     settings.TRASH_DAYS = 0
     assert "deleted immediately" in ada.client.get(step(ada.backup, "delete")).content.decode()
     page = ada.client.post(step(ada.backup, "delete"), {"word": ada.database.name}, follow=True)
@@ -185,13 +191,19 @@ def test_without_a_trash_the_page_deletes_for_good(ada: Belongings, settings: Se
     assert ada.stored() == []
 
 
-def test_what_a_restore_needs_is_not_deleted_for_good(ada: Belongings, enqueue: Enqueue) -> None:
+def test_permanent_deletion_is_refused_for_a_backup_that_a_queued_restore_needs(
+    ada: Belongings, enqueue: Enqueue
+) -> None:
     enqueue("restore", {"backup_id": str(ada.backup.pk)})
-    page = ada.client.get(step(ada.backup, "delete-for-good")).content.decode()
+    url = step(ada.backup, "delete-for-good")
+    assert "needed by a queued or running restore" in ada.client.get(url).content.decode()
+    page = ada.client.post(url, {"word": ada.database.name}, follow=True).content.decode()
     assert "needed by a queued or running restore" in page
+    assert BackupJob.objects.filter(pk=ada.backup.pk).exists()
+    assert len(ada.stored()) == 3
 
 
-def test_a_locked_copy_says_until_when(ada: Belongings) -> None:
+def test_locked_backup_copy_shows_its_lock_expiry_and_cannot_be_deleted(ada: Belongings) -> None:
     BackupCopy.objects.update(locked_until=datetime(2126, 1, 2, 3, 4, 5, tzinfo=UTC))
     assert (
         "locked until 2126-01-02 03:04:05 UTC" in ada.client.get(step(ada.backup, "change")).content.decode()
@@ -203,7 +215,7 @@ def test_a_locked_copy_says_until_when(ada: Belongings) -> None:
     assert len(ada.stored()) == 3
 
 
-def test_a_storage_that_does_not_delete_keeps_the_row_and_says_so(ada: Belongings) -> None:
+def test_failed_file_deletion_keeps_the_backup_row_and_announces_a_retry(ada: Belongings) -> None:
     Storage.objects.filter(pk=ada.storage.pk).update(kind="s3", sealed_secret="not sealed with our key")
     page = ada.client.post(
         step(ada.backup, "delete-for-good"), {"word": ada.database.name}, follow=True
@@ -222,7 +234,7 @@ def test_a_backup_in_progress_cannot_be_deleted(ada: Belongings) -> None:
     assert BackupJob.objects.filter(pk=running.pk).exists()
 
 
-def test_the_list_needs_no_more_queries_for_more_rows(
+def test_backup_list_query_count_does_not_grow_with_its_rows(
     ada: Belongings, django_assert_max_num_queries: Any
 ) -> None:
     for _ in range(12):
@@ -231,7 +243,7 @@ def test_the_list_needs_no_more_queries_for_more_rows(
         assert ada.client.get(LIST).status_code == 200
 
 
-def test_a_row_added_while_the_list_is_made_comes_with_the_actions(
+def test_backup_list_shows_the_action_bar_if_its_first_row_appears_mid_request(
     ada: Belongings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the page's script finds a row to choose and no bar to act with."""

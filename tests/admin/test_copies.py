@@ -1,4 +1,4 @@
-"""The copies on a backup's page: where they stand, what happens next, and to try one now."""
+"""The copies on a backup's page: their state, their next attempt, and Retry now."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def press(ada: Belongings, copy: object, backup: BackupJob | None = None) -> Any
         ({"state": "good", "verified_at": timezone.now()}, ["stored</span>", "Verified"], False),
     ],
 )
-def test_each_state_is_told_with_what_happens_next(
+def test_backup_page_shows_each_copys_state_and_next_attempt(
     ada: Belongings, second: BackupCopy, columns: dict[str, Any], texts: list[str], button: bool
 ) -> None:
     now = timezone.now()
@@ -73,14 +73,16 @@ def test_each_state_is_told_with_what_happens_next(
     assert ("Retry now" in shown) is button
 
 
-def test_in_the_trash_nothing_is_tried(ada: Belongings, second: BackupCopy) -> None:
+def test_copies_of_a_trashed_backup_are_shown_as_paused_without_a_retry_button(
+    ada: Belongings, second: BackupCopy
+) -> None:
     BackupJob.objects.filter(id=ada.backup.id).update(trashed_at=Now())
     shown = page(ada)
     assert "paused while the backup is in the trash" in shown
     assert "Retry now" not in shown
 
 
-def test_try_now_makes_it_the_next_one(ada: Belongings, second: BackupCopy) -> None:
+def test_retry_now_makes_a_failed_backup_copy_due_immediately(ada: Belongings, second: BackupCopy) -> None:
     BackupCopy.objects.filter(id=second.id).update(
         state="failed", attempts=5, next_attempt_at=timezone.now() + HOUR
     )
@@ -91,7 +93,7 @@ def test_try_now_makes_it_the_next_one(ada: Belongings, second: BackupCopy) -> N
     assert "cannot be retried" in press(ada, second.id).content.decode()
 
 
-def test_what_is_being_copied_is_left_alone(ada: Belongings, second: BackupCopy) -> None:
+def test_retry_now_is_refused_for_a_copy_in_progress(ada: Belongings, second: BackupCopy) -> None:
     held = {"claim_id": uuid.uuid4(), "next_attempt_at": timezone.now() + HOUR}
     BackupCopy.objects.filter(id=second.id).update(**held)
     assert "cannot be retried: it is in progress" in press(ada, second.id).content.decode()
@@ -99,7 +101,9 @@ def test_what_is_being_copied_is_left_alone(ada: Belongings, second: BackupCopy)
     assert second.claim_id == held["claim_id"]
 
 
-def test_others_copies_are_out_of_reach(ada: Belongings, eve: Belongings, second: BackupCopy) -> None:
+def test_retrying_another_users_backup_copy_gets_404(
+    ada: Belongings, eve: Belongings, second: BackupCopy
+) -> None:
     BackupCopy.objects.filter(id=second.id).update(next_attempt_at=None)
     assert press(eve, second.id, ada.backup).status_code == 404
     assert press(eve, second.id).status_code == 404
@@ -108,5 +112,5 @@ def test_others_copies_are_out_of_reach(ada: Belongings, eve: Belongings, second
     assert second.next_attempt_at is None
 
 
-def test_a_backup_that_lies_only_here_says_so(ada: Belongings) -> None:
+def test_backup_page_warns_if_there_is_no_off_site_copy(ada: Belongings) -> None:
     assert "only on the pgbr host (in &#x27;store-ada&#x27;)" in page(ada)

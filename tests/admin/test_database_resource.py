@@ -6,35 +6,21 @@ from typing import Any
 
 import pytest
 from django.contrib.auth.models import User
-from django.db import connection
-from django.test.utils import CaptureQueriesContext
 
-from dashboard.resources.base import Resource
 from dashboard.resources.databases import DATABASES
 from jobs.databases.metadata_database import PLACEHOLDER_URL, REGISTRATION_ID, own_conninfo
 from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound
 from jobs.models import ActivityEvent, Database
-from jobs.models.api import ApiToken
-from jobs.roles import Role, acting_as, set_role
+from jobs.roles import Role, set_role
 from jobs.util.ssh.keys import generate_private_key, public_key
 from schedules.models import Schedule
 from tests.admin.conftest import Belongings
-from tests.pgtools.connection.test_tls import Authority
+from tests.admin.resources import SECRET, assert_writes_nothing, limited_to
+from tests.pgtools.connection.certificates import Authority
 
 pytestmark = pytest.mark.django_db
 
-SECRET = "s3cret-value"
 URL = f"postgresql://app:{SECRET}@db.test:5433/shop"
-
-
-def assert_writes_nothing(resource: Resource[Any], row: Any, changes: dict[str, Any], by: User) -> None:
-    with CaptureQueriesContext(connection) as queries:
-        resource.update(row, changes, by=by)
-    assert not [each for each in queries if each["sql"].startswith(("INSERT", "UPDATE", "DELETE"))]
-
-
-def limited_to(database: Database) -> User:
-    return acting_as(ApiToken(user=database.user, name="ci", role="admin", database_ids=[database.pk]))
 
 
 def add_schedule(database: Database) -> Schedule:
@@ -43,7 +29,7 @@ def add_schedule(database: Database) -> Schedule:
     )
 
 
-def test_every_setting_round_trips_and_repeating_it_writes_nothing(ada: Belongings) -> None:
+def test_database_settings_round_trip_and_an_identical_update_writes_nothing(ada: Belongings) -> None:
     add_schedule(ada.database)
     authority = Authority()
     certificate, key = authority.issue("app")
@@ -95,7 +81,7 @@ def test_a_private_key_in_a_combined_pem_file_is_never_shown(ada: Belongings) ->
     assert_writes_nothing(DATABASES, row, values, ada.user)
 
 
-def test_bad_settings_name_the_field_and_never_the_value(ada: Belongings) -> None:
+def test_invalid_database_settings_name_the_field_but_never_the_value(ada: Belongings) -> None:
     certificate, _ = Authority().issue("app")
     cases: list[tuple[dict[str, Any], str]] = [
         ({"url": f"mysql://app:{SECRET}@db.test/shop"}, "url"),
@@ -132,7 +118,7 @@ def test_bad_settings_name_the_field_and_never_the_value(ada: Belongings) -> Non
     assert Database.objects.count() == 1
 
 
-def test_a_missing_or_undecryptable_url_can_be_supplied(user: User) -> None:
+def test_missing_or_undecryptable_database_url_can_be_replaced(user: User) -> None:
     imported = Database.objects.create(user=user, name="imported")
     copy = DATABASES.create(DATABASES.read(imported) | {"name": "copy"}, by=user)
     copy = DATABASES.update(copy, {"bandwidth_limit_mb": 0.01}, by=user)
@@ -145,7 +131,7 @@ def test_a_missing_or_undecryptable_url_can_be_supplied(user: User) -> None:
         assert DATABASES.read(DATABASES.update(row, {"url": URL}, by=user))["url"] == URL
 
 
-def test_queued_backups_follow_the_limit_and_the_host(ada: Belongings) -> None:
+def test_changing_a_databases_concurrency_limit_or_host_updates_queued_backups(ada: Belongings) -> None:
     DATABASES.update(ada.database, {"concurrency_limit": 1}, by=ada.user)
     ada.waiting.refresh_from_db()
     assert "db.ada.test" in str(ada.waiting.needs)
@@ -155,7 +141,9 @@ def test_queued_backups_follow_the_limit_and_the_host(ada: Belongings) -> None:
     assert "moved.test" in str(ada.waiting.needs)
 
 
-def test_roles_owners_and_token_limits_apply(ada: Belongings, other_user: User) -> None:
+def test_database_resource_enforces_roles_ownership_and_token_limits(
+    ada: Belongings, other_user: User
+) -> None:
     row, limited = ada.database, limited_to(ada.database)
     for act in (DATABASES.delete, DATABASES.test, lambda row, by: DATABASES.update(row, {}, by=by)):
         with pytest.raises(NotFound):
@@ -173,7 +161,7 @@ def test_roles_owners_and_token_limits_apply(ada: Belongings, other_user: User) 
             act(row, by=ada.user)
 
 
-def test_describing_needs_one_query_and_deleting_keeps_backups(
+def test_listing_databases_takes_one_query_and_deleting_one_keeps_its_backups(
     ada: Belongings, django_assert_num_queries: Any
 ) -> None:
     add_schedule(ada.database)

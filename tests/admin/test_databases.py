@@ -11,12 +11,12 @@ from jobs.roles import Role, set_role
 from jobs.secrets import decrypt
 from tests import servers
 from tests.admin.conftest import PASSWORD, Belongings
+from tests.admin.resources import HOSTILE
 
 pytestmark = pytest.mark.slow
 
 ADD = "/admin/jobs/database/add/"
 URL = f"postgresql://app:{PASSWORD}@db.test:5433/shop"
-HOSTILE = "<script>alert(1)</script>"
 
 
 def filled(**changed: Any) -> dict[str, Any]:
@@ -27,7 +27,7 @@ def page_of(database: Database) -> str:
     return f"/admin/jobs/database/{database.pk}/change/"
 
 
-def test_a_database_is_added_sealed_and_owned(ada: Belongings) -> None:
+def test_added_database_has_an_encrypted_url_and_belongs_to_the_user(ada: Belongings) -> None:
     response = ada.client.post(ADD, filled(max_minutes="90", max_rate="2.5"))
     database = Database.objects.get(name="orders")
     assert response.status_code == 302
@@ -52,7 +52,7 @@ def test_a_database_is_added_sealed_and_owned(ada: Belongings) -> None:
         ({"max_minutes": "0"}, "greater than or equal"),
     ],
 )
-def test_a_form_that_cannot_be_used_is_refused_with_the_reason_and_without_the_url(
+def test_invalid_database_form_shows_the_reason_but_not_the_password(
     ada: Belongings, changed: dict[str, Any], reason: str
 ) -> None:
     response = ada.client.post(ADD, filled(**changed))
@@ -63,12 +63,12 @@ def test_a_form_that_cannot_be_used_is_refused_with_the_reason_and_without_the_u
     assert Database.objects.filter(user=ada.user).count() == 1
 
 
-def test_two_accounts_may_use_the_same_name(ada: Belongings, eve: Belongings) -> None:
+def test_two_users_may_have_databases_with_the_same_name(ada: Belongings, eve: Belongings) -> None:
     assert eve.client.post(ADD, filled(name=ada.database.name)).status_code == 302
     assert Database.objects.filter(name=ada.database.name).count() == 2
 
 
-def test_the_url_is_masked_and_stays_when_left_empty(ada: Belongings) -> None:
+def test_database_url_is_masked_and_kept_when_its_field_is_left_empty(ada: Belongings) -> None:
     before = ada.database.sealed_url
     page = ada.client.get(page_of(ada.database)).content.decode()
     assert "postgresql://app:••••@db.ada.test:5432/shop" in page
@@ -78,7 +78,7 @@ def test_the_url_is_masked_and_stays_when_left_empty(ada: Belongings) -> None:
     assert decrypt(ada.database.sealed_url, "it") == decrypt(before, "it")
 
 
-def test_a_new_url_forgets_what_the_old_server_said_and_an_empty_one_does_not(ada: Belongings) -> None:
+def test_only_a_changed_database_url_clears_the_stored_server_details(ada: Belongings) -> None:
     save_server_facts(ada.database, {"version": "16.4"})
     ada.client.post(page_of(ada.database), filled(url=""))
     ada.database.refresh_from_db()
@@ -88,7 +88,9 @@ def test_a_new_url_forgets_what_the_old_server_said_and_an_empty_one_does_not(ad
     assert ada.database.facts is None
 
 
-def test_a_superuser_edits_by_the_owners_rights(ada: Belongings, root: Client) -> None:
+def test_superuser_cannot_set_a_socket_url_on_an_ordinary_users_database(
+    ada: Belongings, root: Client
+) -> None:
     """The files of the worker's machine are for superusers' own databases only."""
     socket = {"url": "postgresql://app@/shop?host=/run/postgresql", "name": "shop-ada"}
     assert root.post(page_of(ada.database), filled(**socket)).status_code == 200
@@ -98,7 +100,7 @@ def test_a_superuser_edits_by_the_owners_rights(ada: Belongings, root: Client) -
     assert root.post(ADD, filled(url=socket["url"])).status_code == 302
 
 
-def test_a_connection_test_shows_what_the_server_is(ada: Belongings) -> None:
+def test_connection_test_shows_the_servers_version_and_primary_status(ada: Belongings) -> None:
     ada.client.post(ADD, filled(url=servers.get(17).superuser_url()))
     database = Database.objects.get(name="orders")
     page = ada.client.post(f"/admin/jobs/database/{database.pk}/test/", follow=True).content.decode()
@@ -117,8 +119,8 @@ def test_a_failed_connection_test_says_why(ada: Belongings) -> None:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_connection_is_tried_when_it_is_saved_and_only_then(ada: Belongings) -> None:
-    """A wrong password is no news of the first night."""
+def test_saving_a_database_tests_the_connection_only_if_it_changed(ada: Belongings) -> None:
+    """A wrong password must show up before the first scheduled backup fails."""
     url = f"postgresql://app:{PASSWORD}@127.0.0.1:1/shop"
     page = ada.client.post(ADD, filled(url=url), follow=True).content.decode()
     database = Database.objects.get(name="orders")
@@ -140,7 +142,7 @@ def test_a_connection_is_tried_when_it_is_saved_and_only_then(ada: Belongings) -
     assert "Backups will fail until" not in page
 
 
-def test_what_a_server_says_is_escaped(ada: Belongings) -> None:
+def test_pages_escape_server_details_and_database_names(ada: Belongings) -> None:
     facts = {"version": HOSTILE, "owner": HOSTILE, "missing_privileges": [HOSTILE]}
     save_server_facts(ada.database, facts)
     Database.objects.filter(pk=ada.database.pk).update(name=HOSTILE)
@@ -160,7 +162,7 @@ def test_what_a_server_says_is_escaped(ada: Belongings) -> None:
         assert "&lt;script&gt;" in page, url
 
 
-def test_a_url_that_cannot_be_opened_any_more_is_said_in_the_list_and_the_form(
+def test_undecryptable_database_url_is_reported_in_the_list_and_the_form(
     ada: Belongings, settings: Any
 ) -> None:
     settings.ENCRYPTION_KEYS = ["QUFBQUFBQUFBQUFBQUFBQUFBQUFBQUFBQUFBQUFBQUE="]
@@ -169,7 +171,7 @@ def test_a_url_that_cannot_be_opened_any_more_is_said_in_the_list_and_the_form(
     assert ada.client.post(page_of(ada.database), filled()).status_code == 302
 
 
-def test_deleting_asks_for_the_name_and_keeps_the_backups(ada: Belongings) -> None:
+def test_deleting_a_database_requires_its_name_and_keeps_its_backups(ada: Belongings) -> None:
     url = f"/admin/jobs/database/{ada.database.pk}/delete/"
     assert "Its backups (1 successful" in ada.client.get(url).content.decode()
     assert ada.client.post(url, {"word": "shop"}).status_code == 400
@@ -204,12 +206,14 @@ def test_a_database_is_added_by_the_parts_of_its_url(ada: Belongings) -> None:
 @pytest.mark.parametrize(
     "changed", [{"url": f'DATABASE_URL="{URL}"'}, {"url": "", "host": URL}, {"url": f"psql '{URL}'"}]
 )
-def test_what_is_pasted_is_understood(ada: Belongings, changed: dict[str, str]) -> None:
+def test_database_form_extracts_the_url_from_a_pasted_env_line_or_psql_command(
+    ada: Belongings, changed: dict[str, str]
+) -> None:
     ada.client.post(ADD, filled(**changed))
     assert url_of("orders") == URL
 
 
-def test_a_password_beside_a_url_goes_into_it(ada: Belongings) -> None:
+def test_password_field_is_merged_into_the_connection_url(ada: Belongings) -> None:
     ada.client.post(ADD, filled(url="postgresql://app@db.test/shop?sslmode=require", password="p@ss"))
     assert url_of("orders") == "postgresql://app:p%40ss@db.test/shop?sslmode=require"
 
@@ -246,7 +250,7 @@ def test_the_stored_password_is_not_sent_to_another_server(ada: Belongings, chan
     assert ":typed@" in url_of("shop-ada")
 
 
-def test_without_a_name_it_is_called_as_on_its_server(ada: Belongings) -> None:
+def test_new_database_without_a_name_is_named_after_the_database_in_its_url(ada: Belongings) -> None:
     for expected in ("shop", "shop-2"):
         assert ada.client.post(ADD, filled(name=" ")).status_code == 302
         assert Database.objects.filter(user=ada.user, name=expected).exists()
@@ -254,14 +258,14 @@ def test_without_a_name_it_is_called_as_on_its_server(ada: Belongings) -> None:
 
 
 @pytest.mark.parametrize("value", ["text", [1], 7, {"vanished": "x", "problems": 3, "new": {}, "found": "y"}])
-def test_what_somebody_wrote_into_a_row_by_hand_breaks_no_page(ada: Belongings, value: Any) -> None:
+def test_database_pages_render_with_malformed_json_columns(ada: Belongings, value: Any) -> None:
     facts = value if not isinstance(value, dict) else {"failure": {"reason": 7, "at": "yesterday"}}
     Database.objects.filter(pk=ada.database.pk).update(watch=True, watched=value, facts=facts)
     assert ada.client.get(page_of(ada.database)).status_code == 200
     assert ada.client.get("/admin/jobs/database/").status_code == 200
 
 
-def test_the_page_offers_what_comes_next(ada: Belongings) -> None:
+def test_database_page_offers_backup_and_upload_and_lists_its_jobs(ada: Belongings) -> None:
     page = ada.client.get(page_of(ada.database)).content.decode()
     assert f"/admin/jobs/upload/add/?database={ada.database.pk}" in page
     assert f'action="/admin/jobs/database/{ada.database.pk}/back-up-at-once/"' in page
@@ -269,7 +273,7 @@ def test_the_page_offers_what_comes_next(ada: Belongings) -> None:
     assert f'data-job="{ada.backup.pk}"' in page
 
 
-def test_a_viewer_is_offered_nothing_that_changes_something(ada: Belongings) -> None:
+def test_database_page_shows_a_viewer_no_actions(ada: Belongings) -> None:
     set_role(ada.user, Role.VIEWER)
     page = ada.client.get(page_of(ada.database)).content.decode()
     for step in ("back-up-at-once", "backup/", "test/", "wipe/", "discover/", "upload/add", "schedule/add"):

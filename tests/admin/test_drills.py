@@ -1,4 +1,4 @@
-"""What pages show of what is proven, and the button that has it proven."""
+"""Drill results on pages, and the button that requests a drill."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def page(ada: Belongings, url: str) -> str:
     return str(ada.client.get(url, follow=True).content.decode())
 
 
-def test_a_drill_is_asked_for_once(ada: Belongings) -> None:
+def test_requesting_a_drill_twice_queues_one_job(ada: Belongings) -> None:
     url = f"{BACKUPS}{ada.backup.pk}/"
     for _ in range(2):
         answer = ada.client.post(f"{url}drill/", follow=True)
@@ -32,7 +32,7 @@ def test_a_drill_is_asked_for_once(ada: Belongings) -> None:
     assert "drill is in progress" in page(ada, f"{url}change/")
 
 
-def test_what_was_found_is_on_the_backups_page_in_the_list_and_on_the_first_page(ada: Belongings) -> None:
+def test_passed_drill_is_shown_on_the_backup_page_the_list_and_the_overview(ada: Belongings) -> None:
     proven(ada.backup)
     shown = page(ada, f"{BACKUPS}{ada.backup.pk}/change/")
     assert "Drill passed</span>" in shown
@@ -41,12 +41,12 @@ def test_what_was_found_is_on_the_backups_page_in_the_list_and_on_the_first_page
     assert "Drill passed</span>" in page(ada, "/admin/")
 
 
-def test_a_backup_that_failed_its_drill_wants_attention(ada: Belongings) -> None:
+def test_overview_warns_about_a_backup_that_failed_its_drill(ada: Belongings) -> None:
     proven(ada.backup, "failed")
     assert "has a backup that failed its drill" in page(ada, "/admin/")
 
 
-def test_a_drill_has_a_page_and_runs_again(ada: Belongings) -> None:
+def test_drill_has_a_job_page_and_can_be_rerun_or_deleted(ada: Belongings) -> None:
     columns: dict[str, Any] = {"user": ada.user, "database": ada.database, "database_name": "shop"}
     drill = RestoreJob.objects.create(
         backup=ada.backup, mode="drill", status="completed", proof="partly", warnings=["beware"], **columns
@@ -62,7 +62,7 @@ def test_a_drill_has_a_page_and_runs_again(ada: Belongings) -> None:
     assert not RestoreJob.objects.filter(pk=drill.pk).exists()
 
 
-def test_who_restores_is_shown_the_newest_proven_one(ada: Belongings) -> None:
+def test_restore_form_points_to_the_newest_backup_that_passed_a_drill(ada: Belongings) -> None:
     proven(ada.backup)
     newer = stored_backup(ada.database, ada.storage)
     BackupJob.objects.filter(pk=newer.pk).update(completed_at=timezone.now() + timedelta(minutes=1))

@@ -7,7 +7,8 @@ import pytest
 from django.utils import timezone
 
 from jobs.admin.common import formats
-from jobs.admin.restores.base_admin import describe_target
+from jobs.kinds import BY_NAME
+from jobs.processors.summaries import JobSubject
 
 NOW = datetime(2026, 3, 4, 12, 0, tzinfo=UTC)
 
@@ -27,7 +28,7 @@ NOW = datetime(2026, 3, 4, 12, 0, tzinfo=UTC)
         (10**19, "10000 PB"),
     ],
 )
-def test_sizes(count: int | None, shown: str) -> None:
+def test_byte_counts_are_formatted_with_decimal_units(count: int | None, shown: str) -> None:
     assert formats.size(count) == shown
 
 
@@ -45,7 +46,7 @@ def test_sizes(count: int | None, shown: str) -> None:
         (86400 * 3 + 4 * 3600, "3d 4h"),
     ],
 )
-def test_durations(seconds: float | None, shown: str) -> None:
+def test_durations_are_formatted_with_at_most_two_units(seconds: float | None, shown: str) -> None:
     assert formats.duration(seconds) == shown
 
 
@@ -64,16 +65,16 @@ def test_durations(seconds: float | None, shown: str) -> None:
         (86400 * 800, "2 years ago"),
     ],
 )
-def test_ages(seconds: int, shown: str) -> None:
+def test_timestamps_are_formatted_as_relative_times(seconds: int, shown: str) -> None:
     assert formats.age(NOW - timedelta(seconds=seconds), NOW) == shown
 
 
-def test_a_time_has_the_exact_one_on_hover() -> None:
+def test_relative_time_has_the_exact_timestamp_as_its_tooltip() -> None:
     assert 'title="2026-03-04 12:00:00 UTC"' in formats.when(NOW)
     assert formats.when(None) == formats.EMPTY_VALUE
 
 
-def test_a_time_in_a_kept_text_is_told_in_the_zone_of_whoever_reads_it() -> None:
+def test_timestamps_in_stored_text_are_converted_to_the_viewers_time_zone() -> None:
     with timezone.override("Europe/Berlin"):
         assert formats.localize_timestamps("shop, 2026-11-30 23:27 UTC") == "shop, 2026-12-01 00:27 CET"
         for text in ("dump.sql", "2026-13-01 10:00 UTC.dump", "0001-01-01 00:00 UTC 9999-12-31 23:59 UTC"):
@@ -87,17 +88,19 @@ def test_a_time_in_a_kept_text_is_told_in_the_zone_of_whoever_reads_it() -> None
         (2026, "Asia/Tokyo", "2027-01-01 08:00:00 JST"),
     ],
 )
-def test_the_last_hours_of_the_calendar_have_a_time_everywhere(year: int, zone: str, shown: str) -> None:
+def test_timestamp_falls_back_to_utc_if_its_local_time_is_after_year_9999(
+    year: int, zone: str, shown: str
+) -> None:
     """As somebody may have written it into the database."""
     with timezone.override(ZoneInfo(zone)):
         assert formats.exact(datetime(year, 12, 31, 23, tzinfo=UTC)) == shown
 
 
-def test_commands_in_a_sentence_are_code_and_escaped() -> None:
+def test_backticks_in_a_message_become_escaped_code_elements() -> None:
     assert formats.codes("Run `a <b>` & `c`.") == "Run <code>a &lt;b&gt;</code> &amp; <code>c</code>."
 
 
-def test_a_status_is_colour_and_icon_and_word_and_escaped() -> None:
+def test_status_badge_has_a_colour_an_icon_and_an_escaped_label() -> None:
     badge = formats.status("failed", "<b>")
     assert "badge-failed" in badge
     assert formats.ICONS["failed"] in badge
@@ -105,6 +108,6 @@ def test_a_status_is_colour_and_icon_and_word_and_escaped() -> None:
     assert "badge-pending" in formats.status('"><script>')
 
 
-def test_a_target_is_named_before_the_connection_that_leads_to_it() -> None:
-    assert describe_target("shop", "shop") == "shop"
-    assert describe_target("shop", "copy") == "copy (via shop)"
+def test_target_description_adds_the_connection_name_only_if_it_differs() -> None:
+    assert JobSubject(BY_NAME["restore"], "shop", "shop").name == "shop"
+    assert JobSubject(BY_NAME["restore"], "shop", "copy").name == "copy (via shop)"

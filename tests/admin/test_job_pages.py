@@ -1,4 +1,4 @@
-"""What the pages of jobs tell, and the marks by which they follow what happens."""
+"""The contents of job pages, and their attributes for live updates."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def made(ada: Belongings, status: str, **columns: Any) -> BackupJob:
     )
 
 
-def test_progress_in_words() -> None:
+def test_job_progress_is_formatted_as_percentage_table_rate_and_eta() -> None:
     told = job_progress(BackupJob(progress=FIRST | {"eta": 12, "tables_done": 3, "tables": 12}))
     assert (told.percent, told.what) == ("42 %", "dumping public.orders")
     assert told.figures == ["12.4 MB", "3.10 MB/s", "about 12s left", "3 of 12 tables"]
@@ -66,7 +66,7 @@ def test_progress_in_words() -> None:
 
 
 @pytest.mark.parametrize("progress", NONSENSE)
-def test_progress_of_any_shape_has_words(progress: Any) -> None:
+def test_malformed_job_progress_is_formatted_without_an_error(progress: Any) -> None:
     told = job_progress(BackupJob(progress=progress))
     assert told.percent in ("", "100 %")
     assert told.figures == []
@@ -84,12 +84,12 @@ def test_progress_of_any_shape_has_words(progress: Any) -> None:
         (RestoreJob(flags=[]), []),
     ],
 )
-def test_phases(row: BackupJob, phases: list[str]) -> None:
+def test_job_progress_lists_the_current_and_upcoming_phases(row: BackupJob, phases: list[str]) -> None:
     row.progress = {"phase": "dumping"}
     assert [f"{phase.label} {phase.state}" for phase in job_progress(row).phases] == phases
 
 
-def test_the_page_of_a_running_backup_tells_how_far_it_is(ada: Belongings) -> None:
+def test_running_backups_page_shows_its_progress(ada: Belongings) -> None:
     row = made(
         ada,
         "running",
@@ -112,7 +112,7 @@ def test_the_page_of_a_running_backup_tells_how_far_it_is(ada: Belongings) -> No
     assert "data-live-poll" not in shown
 
 
-def test_until_it_has_chosen_its_client_a_backup_shows_what_the_servers_own_does(ada: Belongings) -> None:
+def test_displayed_pg_dump_command_uses_the_server_version_until_a_client_is_chosen(ada: Belongings) -> None:
     save_server_facts(ada.database, {"version": "14.9 (Debian 14.9-1)"})
     row = made(ada, "running")
     assert "--format=custom --compress=1 " in strip_tags(page(ada.client, row))
@@ -120,7 +120,7 @@ def test_until_it_has_chosen_its_client_a_backup_shows_what_the_servers_own_does
     assert "--format=custom --compress=zstd:3 " in strip_tags(page(ada.client, row))
 
 
-def test_a_failed_backup_shows_its_error_first_then_what_to_do_and_what_there_is_left(
+def test_failed_backup_page_shows_error_then_advice_then_last_successful_backup(
     ada: Belongings,
 ) -> None:
     row = made(ada, "failed", error="permission denied for table orders")
@@ -153,14 +153,14 @@ def test_the_timeline_says_how_long_each_step_took(ada: Belongings) -> None:
     assert passed == ["12s", "3m", "8s"]
 
 
-def test_a_job_that_nobody_will_take_says_so(ada: Belongings) -> None:
+def test_queued_job_page_warns_if_no_worker_is_running(ada: Belongings) -> None:
     url = f"/admin/jobs/queuedjob/{ada.waiting.pk}/change/"
     assert "No worker for backup jobs is running" in ada.client.get(url).content.decode()
     WorkerProcess.objects.create(name="w", host="h", pid=1, role="backup", concurrency=5)
     assert "No worker for backup jobs is running" not in ada.client.get(url).content.decode()
 
 
-def test_a_waiting_jobs_page_leads_to_its_own_once_there_is_one(ada: Belongings) -> None:
+def test_queued_job_page_forwards_to_the_backup_page_once_the_job_starts(ada: Belongings) -> None:
     url = f"/admin/jobs/queuedjob/{ada.waiting.pk}/change/"
     assert "data-live-go" not in ada.client.get(url).content.decode()
     made(ada, "running", id=ada.waiting.pk)
@@ -168,7 +168,7 @@ def test_a_waiting_jobs_page_leads_to_its_own_once_there_is_one(ada: Belongings)
     assert f'data-live-go="{own}"' in ada.client.get(url).content.decode()
 
 
-def test_copies_on_their_way_are_asked_for_again(ada: Belongings) -> None:
+def test_backup_page_polls_while_a_copy_is_being_written(ada: Belongings) -> None:
     assert "data-live-poll" not in page(ada.client, ada.backup)
     BackupCopy.objects.create(
         backup=ada.backup, storage=default_storage(), storage_key="k", is_first=False, state="writing"
@@ -176,20 +176,20 @@ def test_copies_on_their_way_are_asked_for_again(ada: Belongings) -> None:
     assert "data-live-poll" in page(ada.client, ada.backup)
 
 
-def test_somebody_elses_job_is_asked_for_again_by_a_superuser(ada: Belongings, root: Client) -> None:
+def test_superusers_pages_poll_for_another_users_running_job(ada: Belongings, root: Client) -> None:
     row = made(ada, "running", started_at=timezone.now())
     assert page(root, row).count("data-live-poll") == 2, "what runs, and the title that says so"
     assert "data-live-poll" in root.get("/admin/jobs/backupjob/").content.decode()
     assert "data-live-poll" not in ada.client.get("/admin/jobs/backupjob/").content.decode()
 
 
-def test_looking_again_takes_no_message_away(ada: Belongings) -> None:
+def test_live_refresh_does_not_consume_flash_messages(ada: Belongings) -> None:
     ada.client.post(f"/admin/jobs/backupjob/{ada.backup.pk}/pin/", {"pinned": "yes"})
     assert "Pinned. Retention" not in page(ada.client, ada.backup, HTTP_X_PGBR_LIVE="1")
     assert "Pinned. Retention" in page(ada.client, ada.backup)
 
 
-def test_a_viewer_is_shown_no_button(ada: Belongings) -> None:
+def test_job_pages_show_a_viewer_no_action_buttons(ada: Belongings) -> None:
     set_role(ada.user, Role.VIEWER)
     rows = [made(ada, "running"), made(ada, "failed"), ada.backup]
     QueuedJob.objects.create(id=rows[0].pk, queue="backup", user=ada.user)
@@ -222,7 +222,7 @@ def test_the_displayed_command_has_the_plain_database_name_if_it_can(name: str, 
     assert f"--dbname={shown}" in shlex.split(command)
 
 
-def test_a_migration_shows_both_commands(ada: Belongings) -> None:
+def test_migration_page_shows_the_pg_dump_and_pg_restore_commands(ada: Belongings) -> None:
     row = MigrationJob.objects.create(
         user=ada.user, status="completed", mode="new", target_name="copy", target_database_name="copy",
         flags={"dump": {"no_owner": True}, "restore": {"no_privileges": True}},

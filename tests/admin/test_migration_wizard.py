@@ -1,4 +1,4 @@
-"""The page that migrates. A URL goes in and never comes out."""
+"""The migration form. A URL that was entered is never sent back to the browser."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def filled(shop: Shop, **changed: Any) -> dict[str, Any]:
     return form.sent("check", **usual | changed)
 
 
-def test_it_begins_with_the_database_one_came_from(shop: Shop) -> None:
+def test_migration_form_preselects_the_source_database_from_the_link(shop: Shop) -> None:
     sent = Form(page_of(shop.client, f"{ADD}?source={shop.database.pk}")).sent()
     assert (sent["source-database"], sent["target-database"]) == ([str(shop.database.pk)], [""])
     assert f"{ADD}?source={shop.database.pk}" in page_of(
@@ -48,7 +48,7 @@ def test_it_begins_with_the_database_one_came_from(shop: Shop) -> None:
     )
 
 
-def test_a_typed_url_is_kept_over_the_check_and_sealed_in_the_row(shop: Shop) -> None:
+def test_migration_url_survives_the_checks_and_is_stored_encrypted_and_never_shown(shop: Shop) -> None:
     page = page_of(shop.client, ADD, filled(shop))
     assert "badge-stop" not in page
     assert f"postgres:••••@127.0.0.1:{shop.server.port}" in page
@@ -65,12 +65,12 @@ def test_a_typed_url_is_kept_over_the_check_and_sealed_in_the_row(shop: Shop) ->
         page_of(shop.client, url)
 
 
-def test_a_url_may_be_pasted_from_an_env_file(shop: Shop) -> None:
+def test_migration_form_accepts_a_url_pasted_from_an_env_file(shop: Shop) -> None:
     page = page_of(shop.client, ADD, filled(shop, target__url=f'DATABASE_URL="{shop.url}"'))
     assert f"postgres:••••@127.0.0.1:{shop.server.port}" in page
 
 
-def test_a_kept_url_is_nobody_elses(shop: Shop, eve: Belongings) -> None:
+def test_migration_url_saved_in_a_session_cannot_be_used_by_another_user(shop: Shop, eve: Belongings) -> None:
     sent = Form(page_of(shop.client, ADD, filled(shop))).sent("check", source__database=str(eve.database.pk))
     assert sent["target-kept"] != [""]
     response = eve.client.post(ADD, sent)
@@ -78,7 +78,7 @@ def test_a_kept_url_is_nobody_elses(shop: Shop, eve: Belongings) -> None:
     assert "Select a database or enter a URL." in response.content.decode()
 
 
-def test_an_earlier_migration_is_run_with_changes(shop: Shop) -> None:
+def test_migration_form_can_be_prefilled_from_an_earlier_migration(shop: Shop) -> None:
     shop.client.post(ADD, Form(page_of(shop.client, ADD, filled(shop, dump__exclude_tables="a"))).sent("go"))
     row = MigrationJob.objects.get()
     form = Form(page_of(shop.client, f"{ADD}?like={row.pk}"))
@@ -91,7 +91,7 @@ def test_an_earlier_migration_is_run_with_changes(shop: Shop) -> None:
     assert again.flags == row.flags
 
 
-def test_replacing_asks_for_the_targets_name(shop: Shop) -> None:
+def test_migration_that_replaces_a_database_requires_typing_its_name(shop: Shop) -> None:
     other = servers.get(MAJOR).superuser_url("postgres")
     sent = filled(shop, source__database="", source__url=other, target__mode="", target__name="")
     refused = page_of(shop.client, ADD, sent)
@@ -115,7 +115,7 @@ def test_a_schema_only_migration_is_not_described_as_everything(shop: Shop) -> N
     assert "<dd>schema only</dd>" in page_of(shop.client, ADD, with_options)
 
 
-def test_source_and_target_that_are_the_same_are_refused(shop: Shop) -> None:
+def test_migration_of_a_database_onto_itself_is_refused(shop: Shop) -> None:
     page = page_of(shop.client, ADD, filled(shop, target__mode="replace", target__name=""))
     assert "are the same database" in page
     assert ("step", "go") not in Form(page).buttons
@@ -129,7 +129,7 @@ REFUSED: tuple[tuple[dict[str, Any], str], ...] = (
 )
 
 
-def test_what_does_not_go_together_is_refused_at_the_form(shop: Shop) -> None:
+def test_migration_form_refuses_invalid_urls_and_conflicting_options(shop: Shop) -> None:
     sent = filled(shop)
     for changed, reason in REFUSED:
         fields = {name.replace("__", "-"): value for name, value in changed.items()}
@@ -141,7 +141,7 @@ def test_what_does_not_go_together_is_refused_at_the_form(shop: Shop) -> None:
     assert QueuedJob.objects.filter(queue="migration").count() == 0
 
 
-def test_only_the_latest_typed_urls_are_kept(shop: Shop, rf: Any) -> None:
+def test_session_keeps_only_the_latest_entered_urls_and_encrypts_them(shop: Shop, rf: Any) -> None:
     request = rf.get("/")
     request.session = {}
     names = [secret_inputs.store_secret(request, f"postgresql://a:b@c/{number}") for number in range(9)]
@@ -153,7 +153,7 @@ def test_only_the_latest_typed_urls_are_kept(shop: Shop, rf: Any) -> None:
     assert secret_inputs.load_secret(request, names[-1]) == ""
 
 
-def test_advanced_opens_for_an_error_or_a_non_default_value(shop: Shop) -> None:
+def test_migration_form_expands_advanced_for_an_error_or_a_non_default_value(shop: Shop) -> None:
     opened = 'id="advanced" open'
     assert opened not in page_of(shop.client, ADD)
     incomplete = filled(shop, target__url="")  # An error outside Advanced, so that no check runs.

@@ -1,4 +1,4 @@
-"""The pages of notification targets: what goes in, what never comes out, and the test."""
+"""The pages of notification channels: validation, hidden secrets and test messages."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ KINDS = ["failed", "recovered"]
 
 
 @pytest.fixture(autouse=True)
-def patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a busy machine it takes long until a process begins."""
+def long_apprise_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Allow for slow process startup on a busy machine."""
     monkeypatch.setattr(channel_senders, "APPRISE_SECONDS", 120.0)
 
 
@@ -62,7 +62,7 @@ def test_secret_of_a_new_webhook_is_shown_once(ada: Belongings, sink: Monitor) -
     assert decrypt(target.sealed_address, "it").endswith("/hidden-path")
 
 
-def test_the_test_says_what_the_other_end_said(ada: Belongings, sink: Monitor) -> None:
+def test_sending_a_test_notification_reports_the_webhooks_response(ada: Belongings, sink: Monitor) -> None:
     ada.client.post(ADD, form(sink))
     target = NotificationTarget.objects.get()
     sink.answers["/hidden-path"] = [403]
@@ -75,7 +75,7 @@ def test_the_test_says_what_the_other_end_said(ada: Belongings, sink: Monitor) -
     assert "No message has been delivered" not in taken
 
 
-def test_page_lists_what_it_was_told_with_the_errors(ada: Belongings, sink: Monitor) -> None:
+def test_notification_channel_pages_show_delivery_errors(ada: Belongings, sink: Monitor) -> None:
     ada.client.post(ADD, form(sink))
     target = NotificationTarget.objects.get()
     sink.answers["/hidden-path"] = [500]
@@ -98,7 +98,7 @@ def test_page_lists_what_it_was_told_with_the_errors(ada: Belongings, sink: Moni
         ({"name": "a\tb"}, "name", "printable"),
     ],
 )
-def test_what_would_not_work_is_refused(
+def test_notification_channel_form_refuses_invalid_values(
     ada: Belongings, sink: Monitor, changed: dict[str, object], field: str, why: str
 ) -> None:
     response = ada.client.post(ADD, form(sink, **changed))
@@ -108,7 +108,9 @@ def test_what_would_not_work_is_refused(
     assert why in str(errors[field])
 
 
-def test_only_ones_own_can_be_chosen(ada: Belongings, eve: Belongings, sink: Monitor) -> None:
+def test_notification_channel_can_be_limited_only_to_the_users_own_databases(
+    ada: Belongings, eve: Belongings, sink: Monitor
+) -> None:
     response = ada.client.post(ADD, form(sink, chosen=[str(eve.database.pk)]))
     assert list(response.context["adminform"].form.errors) == ["chosen"]
     assert eve.database.name not in response.content.decode()
@@ -117,7 +119,9 @@ def test_only_ones_own_can_be_chosen(ada: Belongings, eve: Belongings, sink: Mon
     assert NotificationTarget.objects.get().chosen == [ada.database.pk]
 
 
-def test_saving_keeps_a_limit_to_deleted_subjects(ada: Belongings, sink: Monitor) -> None:
+def test_saving_a_notification_channel_keeps_its_filter_on_deleted_databases(
+    ada: Belongings, sink: Monitor
+) -> None:
     ada.client.post(ADD, form(sink))
     NotificationTarget.objects.update(chosen=[uuid.uuid4(), uuid.uuid4()])
     page = page_of(NotificationTarget.objects.get())
@@ -129,7 +133,9 @@ def test_saving_keeps_a_limit_to_deleted_subjects(ada: Belongings, sink: Monitor
     assert NotificationTarget.objects.get().chosen == []
 
 
-def test_new_target_is_not_told_what_was_before(ada: Belongings, sink: Monitor) -> None:
+def test_new_notification_channel_gets_no_events_from_before_its_creation(
+    ada: Belongings, sink: Monitor
+) -> None:
     ended(ada.database, completed_at=Now())
     ada.client.post(ADD, form(sink, kinds=["failed", "no_worker"]))
     deliver()
@@ -138,7 +144,7 @@ def test_new_target_is_not_told_what_was_before(ada: Belongings, sink: Monitor) 
     assert LastingTrouble.objects.filter(subject="workers").exists(), "it had begun before"
 
 
-def test_the_usual_kinds_are_on_from_the_start(ada: Belongings) -> None:
+def test_notification_channel_form_preselects_the_default_events(ada: Belongings) -> None:
     page = ada.client.get(ADD).content.decode()
     ticked = re.findall(r'name="kinds" value="(\w+)"[^>]* checked', page)
     assert ticked == ["failed", "shrunk", "overdue", "recovered", "no_worker", "storage"]

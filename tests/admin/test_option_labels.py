@@ -11,17 +11,20 @@ import pytest
 from django.conf import settings
 from django.template.loader import render_to_string
 
+from dashboard.pitr.recovery_form import RecoveryForm
 from jobs.admin.backups.forms import DumpForm
-from jobs.admin.common.option_labels import FLAGS, MODE_CHOICES, TRANSFER_METHODS, with_labels
+from jobs.admin.common.option_labels import MODE_CHOICES, TRANSFER_METHODS, with_labels
 from jobs.admin.migrate.forms import MigrationTargetForm
 from jobs.admin.restores.forms import RestoreOptionsForm
-from jobs.management.commands import enqueue_migration, enqueue_restore
+from jobs.management.commands import enqueue_migration, enqueue_recovery, enqueue_restore
 from jobs.migrate.dump_options import DUMP_OPTIONS, prefix_dump_flags
 from jobs.migrate.processor import migration_dump_flags
 from jobs.models import BackupJob, RestoreJob
 from jobs.pgtools.dump.options import BY_NAME, FIELDS
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.restore.options import MODES, RESTORE_FIELDS
+from jobs.util.references import options_named
+from pgbr.invocation import command
 
 LABELS = {field.name: field.label for field in RESTORE_FIELDS}
 TARGET_LABELS = {name: field.label for name, field in MigrationTargetForm.base_fields.items()}
@@ -44,7 +47,7 @@ TARGET_LABELS = {name: field.label for name, field in MigrationTargetForm.base_f
         ("--key-file", "“Private key”"),
     ],
 )
-def test_flags_become_labels(flags: str, shown: str) -> None:
+def test_command_line_flags_in_messages_become_form_labels(flags: str, shown: str) -> None:
     assert with_labels(f"Use `{flags}`.") == f"Use {shown.format(**LABELS, **TARGET_LABELS)}."
 
 
@@ -56,13 +59,15 @@ def test_flags_become_labels(flags: str, shown: str) -> None:
         ("--missing-roles skip", LABELS["missing_roles"], RestoreOptionsForm.words["skip"]),
     ],
 )
-def test_a_choice_is_named_without_its_explanation(flag: str, label: str, choice: str) -> None:
+def test_flag_value_in_a_message_becomes_the_short_label_of_the_form_choice(
+    flag: str, label: str, choice: str
+) -> None:
     name = with_labels(f"`{flag}`").removeprefix(f"“{label}: ").removesuffix("”")
     assert choice.startswith(name)
     assert 1 <= len(name.split()) <= 5
 
 
-def test_shared_flags_follow_the_kind_of_job() -> None:
+def test_form_label_for_a_flag_depends_on_the_job_kind() -> None:
     for field in FIELDS:
         label = field.label
         assert with_labels(f"`{field.flag}`", "backup") == f"“{label}”"
@@ -80,11 +85,11 @@ def test_shared_flags_follow_the_kind_of_job() -> None:
         "`--clean",
     ],
 )
-def test_other_text_is_unchanged(message: str) -> None:
+def test_flag_to_label_conversion_leaves_commands_and_unknown_flags_unchanged(message: str) -> None:
     assert with_labels(message) == message
 
 
-def test_a_job_page_shows_labels_and_escapes_the_rest() -> None:
+def test_job_page_shows_flags_as_form_labels_and_escapes_other_text() -> None:
     text = "<b>x</b> `--role <i>` `--table`"
     for row, label in ((RestoreJob(), LABELS["tables"]), (BackupJob(), BY_NAME["tables"].label)):
         row.status, row.error, row.warnings = "failed", text, [text]
@@ -93,7 +98,7 @@ def test_a_job_page_shows_labels_and_escapes_the_rest() -> None:
         assert not re.search("<b>|<i>|`", page)
 
 
-def test_form_errors_name_labels_next_to_the_field() -> None:
+def test_option_errors_appear_at_their_field_and_use_form_labels() -> None:
     form = RestoreOptionsForm({"disable_triggers": "on"})
     (error,) = form.errors["disable_triggers"]
     assert f"“{LABELS['data_only']}”" in error
@@ -102,7 +107,7 @@ def test_form_errors_name_labels_next_to_the_field() -> None:
     assert str(error).startswith("'a.b.c.d'")
 
 
-def test_a_migration_names_the_dump_flags_that_its_command_takes() -> None:
+def test_migration_errors_name_dump_options_with_the_dump_prefix() -> None:
     with pytest.raises(InvalidFlags, match="`--dump-lock-wait-timeout` must") as raised:
         migration_dump_flags({"lock_wait_timeout": -1}, staged=False)
     assert raised.value.problems == [str(raised.value)]
@@ -115,17 +120,30 @@ def test_a_migration_names_the_dump_flags_that_its_command_takes() -> None:
     assert prefix_dump_flags("`pg_dump --table a`, `--staged`") == "`pg_dump --table a`, `--staged`"
 
 
-def test_restore_advice_names_only_flags_that_exist_and_have_a_label() -> None:
-    spans = {
-        match[0]
+def test_restore_advice_names_only_flags_that_its_command_takes() -> None:
+    flags = {
+        f"--{option.name}"
         for package in ("restore", "pgtools/restore", "pgtools/script")
         for path in Path(settings.BASE_DIR, "jobs", package).rglob("*.py")
         for text in messages_in(path)
-        for match in FLAGS.finditer(text)
+        for option in options_named(text)
     }
-    assert len(spans) > 20
-    assert [span for span in spans if with_labels(span) == span] == []
-    assert set(re.findall(r"--[a-z-]+", " ".join(spans))) <= accepted_flags(enqueue_restore)
+    assert len(flags) > 20
+    assert flags <= accepted_flags(enqueue_restore)
+
+
+def test_recovery_advice_names_only_controls_of_the_recovery_form() -> None:
+    flags = [*(field.flag for field in RESTORE_FIELDS), "--mode", "--preset", "--as", "--into", "--key-file"]
+    advice = with_labels(" ".join(f"`{flag}`" for flag in flags), "recovery")
+    fields = ("mode", "tables", "missing_roles", "source_database", "name", "database", "private_key")
+    assert set(re.findall("“(.*?)”", advice)) == {RecoveryForm.base_fields[name].label for name in fields}
+
+
+def test_a_failed_recovery_names_the_command_for_an_option_that_its_form_lacks() -> None:
+    row = RestoreJob(status="failed", recovery={}, error="Use `--no-owner` or `--mode new`.")
+    page = render_to_string("includes/job_state.html", {"row": row})
+    assert f"Use `--no-owner` (only in `{command('enqueue_recovery')}`) or “Scope: The whole database" in page
+    assert "--no-owner" in accepted_flags(enqueue_recovery)
 
 
 def accepted_flags(module: Any) -> set[str]:

@@ -1,4 +1,4 @@
-"""A new database that a restore or migration made is offered to be registered, by the login that made it."""
+"""The page of a restore or migration offers to add its new database, with the same credentials."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def shown(shop: Shop, row: Any) -> str:
     return unescape(shop.client.get(f"/admin/jobs/{row._meta.model_name}/{row.pk}/change/").content.decode())
 
 
-def test_a_new_database_is_two_clicks_from_being_registered(shop: Shop, copy: str) -> None:
+def test_restore_page_links_to_adding_its_new_database_until_it_is_added(shop: Shop, copy: str) -> None:
     row = shop.restored(mode="new", target_name=copy)
     assert offered(shop, copy) in shown(shop, row)
     page = f"/admin/jobs/database/{shop.database.pk}/discover/"
@@ -54,7 +54,7 @@ def test_a_new_database_is_two_clicks_from_being_registered(shop: Shop, copy: st
     assert offered(shop, copy) not in shown(shop, row)
 
 
-def test_a_migration_offers_it_where_the_target_is_registered(shop: Shop) -> None:
+def test_migration_page_offers_to_add_the_new_database_only_for_a_saved_target(shop: Shop) -> None:
     usual: dict[str, Any] = {"status": "completed", "mode": "new", "target_name": "moved"}
     known, unknown = (
         MigrationJob.objects.create(user=shop.user, target_database=target, **usual)
@@ -65,16 +65,18 @@ def test_a_migration_offers_it_where_the_target_is_registered(shop: Shop) -> Non
 
 
 @pytest.mark.parametrize("columns", [{"mode": "replace"}, {"status": "failed"}])
-def test_what_made_no_new_database_offers_none(shop: Shop, columns: dict[str, str]) -> None:
+def test_failed_or_replacing_restore_does_not_offer_to_add_a_database(
+    shop: Shop, columns: dict[str, str]
+) -> None:
     row = shop.restored(**{"mode": "new", "target_name": "other"} | columns)
     assert offered(shop, "other") not in shown(shop, row)
 
 
-def test_an_operator_is_offered_none(shop: Shop) -> None:
+def test_operator_is_not_offered_to_add_a_restored_database(shop: Shop) -> None:
     set_role(shop.user, Role.OPERATOR)
     assert "Add other to pgbr" not in shown(shop, shop.restored(mode="new", target_name="other"))
 
 
-def test_a_connection_that_cannot_be_read_breaks_no_page(shop: Shop) -> None:
+def test_restore_page_does_not_offer_to_add_a_database_if_the_url_is_undecryptable(shop: Shop) -> None:
     Database.objects.filter(pk=shop.database.pk).update(sealed_url="unreadable")
     assert "Add other to pgbr" not in shown(shop, shop.restored(mode="new", target_name="other"))

@@ -7,9 +7,9 @@ from urllib.parse import parse_qs, urlsplit
 from jobs.admin.restores.forms import RestoreTargetForm
 from jobs.admin.restores.source import Alternatives, SourceDisplay
 from tests.admin.forms import Form
+from tests.admin.restore_pages import page_of
+from tests.admin.restore_pages import shop as shop
 from tests.admin.shop import Shop
-from tests.admin.test_restore_wizard import page_of
-from tests.admin.test_restore_wizard import shop as shop
 
 
 def opened(shop: Shop) -> Form:

@@ -18,7 +18,7 @@ from jobs.models import MigrationJob, QueuedJob, RestoreJob
 from tests import servers
 from tests.admin.conftest import PASSWORD, Belongings
 from tests.admin.shop import MAJOR, Shop, make
-from tests.dashboard.test_pages import INLINE
+from tests.dashboard.markup import INLINE
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +38,7 @@ def oid(name: str) -> int | None:
 
 @pytest.fixture
 def replaced(shop: Shop) -> Iterator[RestoreJob]:
-    """As a restore leaves it that has replaced a database."""
+    """A restore that replaced a database, with the new and the previous database on the server."""
     name = f"undo {uuid.uuid4().hex[:8]}"
     old = f"{name}_before"
     for made in (name, old):
@@ -60,7 +60,7 @@ def step(row: RestoreJob | MigrationJob, name: str) -> str:
     return f"/admin/jobs/{row._meta.model_name}/{row.pk}/{name}/"
 
 
-def test_the_page_of_a_restore_has_all_that_is_known(shop: Shop) -> None:
+def test_restore_page_shows_command_options_log_warnings_and_error(shop: Shop) -> None:
     row = shop.restored(
         status="failed", mode="existing", flags={"clean": True, "no_owner": True, "tables": ["a.b"]},
         error="2 errors\nTABLE public.x: no", log="pg_restore: said this", warnings=["beware"],
@@ -76,7 +76,7 @@ def test_the_page_of_a_restore_has_all_that_is_known(shop: Shop) -> None:
         assert shown in page, shown
 
 
-def test_texts_of_servers_and_tools_are_escaped(shop: Shop) -> None:
+def test_restore_and_migration_pages_escape_text_from_servers_and_tools(shop: Shop) -> None:
     columns: dict[str, Any] = {
         "error": HOSTILE, "log": HOSTILE, "warnings": [HOSTILE], "flags": {HOSTILE: HOSTILE},
         "progress": {"table": HOSTILE, "phase": HOSTILE}, "kept_name": HOSTILE, "target_name": HOSTILE,
@@ -93,7 +93,7 @@ def test_texts_of_servers_and_tools_are_escaped(shop: Shop) -> None:
             assert "<script>alert" not in page_of(shop.client, url), (status, url)
 
 
-def test_a_row_of_unexpected_shape_still_has_a_page(shop: Shop) -> None:
+def test_restore_and_migration_pages_render_with_malformed_flags(shop: Shop) -> None:
     for flags in ({}, {"dump": [], "restore": 7}, {"dump": {"format": "x"}, "staged": "y"}):
         moved = MigrationJob.objects.create(user=shop.user, flags=flags, status="failed")
         assert shop.client.get(step(moved, "change")).status_code == 200
@@ -101,7 +101,7 @@ def test_a_row_of_unexpected_shape_still_has_a_page(shop: Shop) -> None:
         assert shop.client.get(step(shop.restored(flags=flags), "change")).status_code == 200
 
 
-def test_why_a_job_waits_is_said(shop: Shop) -> None:
+def test_pages_show_why_a_queued_restore_is_waiting(shop: Shop) -> None:
     reason = 'Waits: job 7 is writing into "shop" at db:5432.'
     common: dict[str, Any] = {"user": shop.user, "queue": "restore", "last_error": reason}
     queued = QueuedJob.objects.create(payload={"database_name": "real shop"}, **common)
@@ -115,7 +115,7 @@ def test_why_a_job_waits_is_said(shop: Shop) -> None:
     assert "Undo" not in page
 
 
-def test_what_is_kept_is_listed_until_it_is_dropped(
+def test_pre_restore_database_is_listed_until_it_is_dropped(
     replaced: RestoreJob, shop: Shop, eve: Belongings
 ) -> None:
     kept, listed = str(replaced.kept_name), "/admin/jobs/restorejob/"
@@ -130,7 +130,9 @@ def test_what_is_kept_is_listed_until_it_is_dropped(
     assert kept not in page_of(shop.client, listed)
 
 
-def test_undo_says_what_happens_asks_and_swaps(replaced: RestoreJob, shop: Shop) -> None:
+def test_undo_page_explains_requires_the_name_and_swaps_the_databases_back(
+    replaced: RestoreJob, shop: Shop
+) -> None:
     page = page_of(shop.client, step(replaced, "undo"))
     assert f"{replaced.kept_name} is renamed to" in page
     assert shop.client.post(step(replaced, "undo"), {"word": "x"}).status_code == 400
@@ -143,7 +145,7 @@ def test_undo_says_what_happens_asks_and_swaps(replaced: RestoreJob, shop: Shop)
     assert "Undo …" not in page
 
 
-def test_what_was_undone_is_said_beside_the_status_wherever_it_is_shown(shop: Shop) -> None:
+def test_undone_restore_is_marked_as_undone_on_every_page(shop: Shop) -> None:
     row = shop.restored()
     lists = ("/admin/jobs/restorejob/", "/admin/jobs/activityevent/", "/admin/")
     urls = [step(row, "change"), *lists]
@@ -161,7 +163,7 @@ def test_an_undo_that_is_refused_says_why(replaced: RestoreJob, shop: Shop) -> N
     assert "Undo is not available" in page_of(shop.client, step(shop.restored(), "undo"))
 
 
-def test_a_rerun_queues_the_same_again(shop: Shop) -> None:
+def test_rerunning_a_restore_queues_the_same_target_and_options(shop: Shop) -> None:
     row = shop.restored(mode="new", target_name="fresh", flags={"no_owner": True})
     response = shop.client.post(step(row, "rerun"))
     (job,) = shop.jobs()
@@ -172,7 +174,7 @@ def test_a_rerun_queues_the_same_again(shop: Shop) -> None:
     assert "View restore" in page_of(shop.client, f"/admin/jobs/queuedjob/{job.pk}/change/")
 
 
-def test_the_list_is_searched_and_filtered(shop: Shop) -> None:
+def test_restore_list_can_be_searched_and_filtered(shop: Shop) -> None:
     failed = shop.restored(status="failed", error="disk full")
     shop.restored()
     for query in ("q=disk+full", "status__exact=failed", f"q={failed.pk}"):
@@ -180,7 +182,9 @@ def test_the_list_is_searched_and_filtered(shop: Shop) -> None:
         assert list(rows) == [failed], query
 
 
-def test_nothing_of_somebody_elses_is_there(shop: Shop, eve: Belongings, root: Client) -> None:
+def test_another_users_restores_and_migrations_cannot_be_viewed_or_changed(
+    shop: Shop, eve: Belongings, root: Client
+) -> None:
     row = shop.restored(kept_name="shop_before")
     moved = MigrationJob.objects.create(
         user=shop.user, source_database_name="a", target_database_name="b", kept_name="b_before",
@@ -208,7 +212,7 @@ def eve_wizard(eve: Belongings) -> str:
     return f"/admin/jobs/backupjob/{eve.backup.pk}/restore/"
 
 
-def test_no_page_has_inline_code(shop: Shop) -> None:
+def test_restore_and_migration_pages_have_no_inline_scripts_or_styles(shop: Shop) -> None:
     row = shop.restored(kept_name="shop_before", status="failed", error="x", warnings=["y"])
     moved = MigrationJob.objects.create(user=shop.user, status="completed", target_name="x")
     for url in (
@@ -221,7 +225,7 @@ def test_no_page_has_inline_code(shop: Shop) -> None:
         assert not INLINE.search(response.content.decode()), url
 
 
-def test_steps_are_taken_by_pressing_a_button_only(shop: Shop) -> None:
+def test_restore_actions_require_post_with_a_csrf_token(shop: Shop) -> None:
     row = shop.restored()
     for name in ("cancel", "rerun"):
         assert shop.client.get(step(row, name)).status_code == 405
@@ -232,7 +236,7 @@ def test_steps_are_taken_by_pressing_a_button_only(shop: Shop) -> None:
     assert PASSWORD not in page_of(shop.client, step(row, "change"))
 
 
-def test_what_changes_data_runs_again_only_when_its_name_is_typed(shop: Shop) -> None:
+def test_rerunning_a_replacing_restore_requires_typing_the_target_name(shop: Shop) -> None:
     row = shop.restored(mode="replace")
     asked = shop.client.post(step(row, "rerun"), follow=True).content.decode()
     assert f"Type <strong>{row.target_name}</strong>" in asked
@@ -243,7 +247,9 @@ def test_what_changes_data_runs_again_only_when_its_name_is_typed(shop: Shop) ->
     assert response["Location"] == f"/admin/jobs/restorejob/{job.pk}/change/"
 
 
-def test_history_is_deleted_but_not_while_a_database_is_kept(shop: Shop, replaced: RestoreJob) -> None:
+def test_restore_history_cannot_be_deleted_while_its_previous_database_exists(
+    shop: Shop, replaced: RestoreJob
+) -> None:
     ended = shop.restored()
     shop.client.post(step(ended, "forget"), {"word": ended.target_name})
     assert not RestoreJob.objects.filter(pk=ended.pk).exists()

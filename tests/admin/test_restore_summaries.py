@@ -9,8 +9,8 @@ import pytest
 from jobs.admin.restores.selection import SelectedObjects
 from jobs.drill.enqueue import request_drill
 from jobs.drill.result import CONTENTS_COMPARED, NOT_COMPARED, SOURCE_COMPARED
+from jobs.history.listing import find_job
 from jobs.management.commands import drill
-from jobs.management.listing import find_job
 from jobs.models import BackupJob, QueuedJob, RestoreJob
 from tests.admin.conftest import Belongings, stored_backup
 from tests.admin.forms import Form
@@ -46,7 +46,7 @@ def newest_line(ada: Belongings) -> Any:
         ([], ""),
     ],
 )
-def test_a_selection_is_described(flags: object, words: str) -> None:
+def test_selected_tables_and_schemas_are_summarized_as_text(flags: object, words: str) -> None:
     assert str(SelectedObjects.from_flags(flags)) == words
 
 
@@ -83,7 +83,7 @@ def test_choosing_another_backup_keeps_the_selected_tables(ada: Belongings) -> N
     assert not [each.url for each in beside if "check=1" in each.url]
 
 
-def test_a_table_restore_names_its_table_and_keeps_rows(ada: Belongings) -> None:
+def test_table_restore_pages_name_the_table_and_mention_rows_kept_for_undo(ada: Belongings) -> None:
     with_fingerprint(ada.backup)
     page = job_page(
         ada, mode="existing", target_name="shop", flags={"tables": [ITEMS]}, kept_name="pgbr_undo_1"

@@ -1,4 +1,4 @@
-"""The page that restores: what it begins with, what it asks, and what it queues."""
+"""The restore form: its defaults, its confirmation and the job that it queues."""
 
 from __future__ import annotations
 
@@ -13,18 +13,11 @@ from jobs.pgtools.restore.options import PLAIN_SQL_OPTIONS, RESTORE_FIELDS
 from jobs.secrets import encrypt
 from tests.admin.conftest import Belongings, stored_backup
 from tests.admin.forms import Form
-from tests.admin.shop import Shop, dumped, make
+from tests.admin.restore_pages import page_of
+from tests.admin.restore_pages import shop as shop
+from tests.admin.shop import Shop, dumped
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def shop(ada: Belongings) -> Shop:
-    return make(ada)
-
-
-def page_of(client: Client, url: str, data: dict[str, Any] | None = None) -> str:
-    return str((client.get(url) if data is None else client.post(url, data)).content.decode())
 
 
 def checked(shop: Shop, **changed: Any) -> Form:
@@ -33,7 +26,7 @@ def checked(shop: Shop, **changed: Any) -> Form:
     return Form(page_of(shop.client, shop.restore, first.sent("check", **changed)))
 
 
-def test_it_begins_with_the_backups_own_database_and_offers_every_option(shop: Shop) -> None:
+def test_restore_form_defaults_to_the_backups_database_and_offers_every_option(shop: Shop) -> None:
     page = page_of(shop.client, shop.restore)
     sent = Form(page).sent()
     assert sent["database"] == [str(shop.database.pk)]
@@ -41,7 +34,7 @@ def test_it_begins_with_the_backups_own_database_and_offers_every_option(shop: S
     assert shop.jobs() == []
 
 
-def test_one_link_leads_to_a_checked_page_that_shows_the_target_and_asks_for_its_name(shop: Shop) -> None:
+def test_restore_link_runs_the_pre_flight_checks_and_shows_the_target(shop: Shop) -> None:
     page = page_of(shop.client, f"{shop.restore}?check=1")
     assert f"127.0.0.1:{shop.server.port}" in page
     for shown in ("Replace the database", f"<strong>{shop.name}</strong>", "3 tables", "badge-ok"):
@@ -50,7 +43,7 @@ def test_one_link_leads_to_a_checked_page_that_shows_the_target_and_asks_for_its
     assert shop.jobs() == []
 
 
-def test_typing_the_name_queues_exactly_what_was_checked(shop: Shop) -> None:
+def test_confirming_the_target_name_queues_exactly_the_checked_restore(shop: Shop) -> None:
     form = Form(page_of(shop.client, f"{shop.restore}?check=1"))
     response = shop.client.post(shop.restore, form.sent("go", word=shop.name))
     (job,) = shop.jobs()
@@ -60,7 +53,7 @@ def test_typing_the_name_queues_exactly_what_was_checked(shop: Shop) -> None:
     assert job.payload["database_id"] == str(shop.database.pk)
 
 
-def test_without_the_right_name_nothing_is_queued(shop: Shop) -> None:
+def test_restore_is_not_queued_if_the_typed_name_is_wrong(shop: Shop) -> None:
     form = checked(shop)
     for word in ("", shop.name.upper()):
         response = shop.client.post(shop.restore, form.sent("go", word=word))
@@ -69,7 +62,7 @@ def test_without_the_right_name_nothing_is_queued(shop: Shop) -> None:
     assert shop.jobs() == []
 
 
-def test_what_was_changed_after_the_check_is_checked_anew(shop: Shop) -> None:
+def test_changing_restore_options_after_the_checks_runs_the_checks_again(shop: Shop) -> None:
     form = checked(shop)
     page = page_of(shop.client, shop.restore, form.sent("go", word=shop.name, no_owner="on"))
     assert "the checks ran again" in page
@@ -78,20 +71,20 @@ def test_what_was_changed_after_the_check_is_checked_anew(shop: Shop) -> None:
     assert [job.payload["flags"] for job in shop.jobs()] == [{"no_owner": True}]
 
 
-def test_without_a_check_nothing_is_queued(shop: Shop) -> None:
+def test_restore_form_queues_nothing_without_pre_flight_checks(shop: Shop) -> None:
     first = Form(page_of(shop.client, shop.restore))
     shop.client.post(shop.restore, first.sent("go", mode="new", name="fresh"))
     shop.client.post(shop.restore, first.sent("go", mode="replace", word=shop.name, token="x"))
     assert shop.jobs() == []
 
 
-def test_a_check_of_another_account_does_not_count(shop: Shop, root: Client) -> None:
+def test_restore_check_token_of_another_user_is_not_accepted(shop: Shop, root: Client) -> None:
     form = Form(page_of(root, f"{shop.restore}?check=1"))
     shop.client.post(shop.restore, form.sent("go", word=shop.name))
     assert shop.jobs() == []
 
 
-def test_a_new_database_asks_for_no_name(shop: Shop) -> None:
+def test_restore_into_a_new_database_needs_no_typed_confirmation(shop: Shop) -> None:
     form = checked(shop, mode="new", name="fresh copy")
     assert "word" not in form.values
     shop.client.post(shop.restore, form.sent("go"))
@@ -99,7 +92,7 @@ def test_a_new_database_asks_for_no_name(shop: Shop) -> None:
     assert (job.payload["mode"], job.payload["target_name"]) == ("new", "fresh copy")
 
 
-def test_what_stops_it_takes_the_button_away(shop: Shop) -> None:
+def test_failed_pre_flight_check_removes_the_restore_button_and_queues_nothing(shop: Shop) -> None:
     first = Form(page_of(shop.client, shop.restore))
     page = page_of(shop.client, shop.restore, first.sent("check", mode="empty"))
     assert "badge-stop" in page
@@ -110,14 +103,14 @@ def test_what_stops_it_takes_the_button_away(shop: Shop) -> None:
     assert shop.jobs() == []
 
 
-def test_the_enter_key_presses_what_comes_next(shop: Shop) -> None:
+def test_restore_forms_default_button_is_check_first_and_restore_afterwards(shop: Shop) -> None:
     """A browser takes the first button of the form."""
     first = Form(page_of(shop.client, shop.restore))
     assert first.buttons[0] == ("step", "check")
     assert checked(shop).buttons[0] == ("step", "go")
 
 
-def test_presets_fill_the_form_and_keep_the_rest(shop: Shop) -> None:
+def test_restore_preset_sets_its_options_and_keeps_the_other_fields(shop: Shop) -> None:
     first = Form(page_of(shop.client, shop.restore))
     pressed = first.sent("preset:managed", role="owner", tables="a\nb")
     managed = Form(page_of(shop.client, shop.restore, pressed))
@@ -130,7 +123,7 @@ def test_presets_fill_the_form_and_keep_the_rest(shop: Shop) -> None:
     assert shop.jobs() == []
 
 
-def test_a_preset_chosen_after_the_check_is_checked_at_once(shop: Shop) -> None:
+def test_restore_preset_chosen_after_the_checks_reruns_them_immediately(shop: Shop) -> None:
     form = checked(shop, mode="new", name="fresh")
     other = Form(page_of(shop.client, shop.restore, form.sent("preset:other")))
     shop.client.post(shop.restore, other.sent("go"))
@@ -141,13 +134,13 @@ REFUSED: tuple[tuple[dict[str, Any], str], ...] = (
     ({"data_only": "on", "schema_only": "on"}, "“Data only” cannot be combined with “Schema only”"),
     ({"tables": '"open'}, "unclosed double quote"),
     ({"jobs": "1000"}, "less than or equal to 64"),
-    ({"mode": "new", "name": "ü" * 32}, "up to 63 bytes"),
+    ({"mode": "new", "name": "ü" * 32}, "1 to 63 bytes"),
     ({"mode": "sideways"}, "Select a valid choice"),
     ({"database": ""}, "This field is required"),
 )
 
 
-def test_what_does_not_go_together_is_refused_at_the_form(shop: Shop) -> None:
+def test_restore_form_refuses_invalid_or_conflicting_options(shop: Shop) -> None:
     first = Form(page_of(shop.client, shop.restore))
     for changed, reason in REFUSED:
         response = shop.client.post(shop.restore, first.sent("check", **changed))
@@ -155,20 +148,20 @@ def test_what_does_not_go_together_is_refused_at_the_form(shop: Shop) -> None:
         assert reason in response.content.decode(), changed
 
 
-def test_a_server_that_is_away_is_said_and_nothing_breaks(shop: Shop) -> None:
+def test_restore_checks_report_an_unreachable_target_server(shop: Shop) -> None:
     Database.objects.filter(pk=shop.database.pk).update(sealed_url=encrypt("postgresql://a:b@127.0.0.1:1/x"))
     page = page_of(shop.client, f"{shop.restore}?check=1")
     assert "The checks stopped at this problem" in page
     assert "127.0.0.1:1" in page
 
 
-def test_a_damaged_backup_is_said(shop: Shop, ada: Belongings) -> None:
+def test_restore_checks_report_a_corrupt_backup(shop: Shop, ada: Belongings) -> None:
     damaged = stored_backup(shop.database, ada.storage, b"PGDMP\x01\x0e\x00 and no more")
     page = page_of(shop.client, f"/admin/jobs/backupjob/{damaged.pk}/restore/?check=1")
     assert "The checks stopped at this problem" in page
 
 
-def test_an_earlier_restore_is_run_with_changes(shop: Shop) -> None:
+def test_restore_form_can_be_prefilled_from_an_earlier_restore(shop: Shop) -> None:
     flags = {"clean": True, "tables": ["a.b", "c.d"], "single_transaction": False, "keep_days": 0}
     earlier = shop.restored(mode="existing", flags=flags)
     sent = Form(page_of(shop.client, f"{shop.restore}?like={earlier.pk}")).sent()
@@ -177,7 +170,9 @@ def test_an_earlier_restore_is_run_with_changes(shop: Shop) -> None:
     assert (sent["keep_days"], sent["name"]) == (["0"], [shop.name])
 
 
-def test_an_upload_names_no_target_by_itself(shop: Shop, ada: Belongings, eve: Belongings) -> None:
+def test_restore_form_for_a_sql_upload_has_no_default_target_and_only_sql_options(
+    shop: Shop, ada: Belongings, eve: Belongings
+) -> None:
     upload = Upload.objects.create(
         user=ada.user, name="<b>x</b>.sql", storage=ada.storage, storage_key="k", state="good",
         facts={"format": "plain", "in_words": "<i>plain</i> SQL"},
@@ -192,7 +187,9 @@ def test_an_upload_names_no_target_by_itself(shop: Shop, ada: Belongings, eve: B
     assert offered == PLAIN_SQL_OPTIONS - {"source_database"}
 
 
-def test_only_databases_of_the_backups_owner_are_offered(shop: Shop, eve: Belongings, root: Client) -> None:
+def test_restore_form_offers_only_databases_of_the_backups_owner(
+    shop: Shop, eve: Belongings, root: Client
+) -> None:
     for client in (shop.client, root):
         page = page_of(client, shop.restore)
         assert shop.database.name in page
@@ -202,7 +199,7 @@ def test_only_databases_of_the_backups_owner_are_offered(shop: Shop, eve: Belong
     assert response.status_code == 400
 
 
-def test_a_database_is_restored_from_its_newest_good_backup(shop: Shop, ada: Belongings) -> None:
+def test_databases_restore_link_leads_to_its_newest_successful_backup(shop: Shop, ada: Belongings) -> None:
     link = f"/admin/jobs/database/{shop.database.pk}/restore/"
     assert ada.client.get(link).headers["Location"] == f"{shop.restore}?check=1"
     assert f"{shop.restore}?check=1" in page_of(ada.client, "/admin/")
@@ -212,7 +209,7 @@ def test_a_database_is_restored_from_its_newest_good_backup(shop: Shop, ada: Bel
     assert QueuedJob.objects.filter(queue="restore").count() == 0
 
 
-def test_whoever_opens_it_twice_is_told_of_the_job_that_is_on_its_way(shop: Shop) -> None:
+def test_restore_form_warns_if_a_restore_into_the_target_is_already_queued(shop: Shop) -> None:
     form = Form(page_of(shop.client, f"{shop.restore}?check=1"))
     shop.client.post(shop.restore, form.sent("go", word=shop.name))
     (job,) = shop.jobs()
@@ -224,12 +221,12 @@ def test_whoever_opens_it_twice_is_told_of_the_job_that_is_on_its_way(shop: Shop
 
 
 def new_name(shop: Shop) -> str:
-    """Of a database that is made from the backup."""
+    """Return the suggested name for a new database restored from the backup."""
     base = re.sub("[^a-z0-9_]+", "_", shop.name.lower())
     return f"{base}_{shop.backup.started_at:%Y_%m_%d}"
 
 
-def test_a_new_database_is_called_after_the_source_and_the_day_of_the_backup(shop: Shop) -> None:
+def test_suggested_new_database_name_has_the_source_name_and_backup_date(shop: Shop) -> None:
     BackupJob.objects.update(manifest={"database": {"dbname": shop.name}})
     form = checked(shop, mode="new")
     assert form.sent()["name"] == [new_name(shop)]
@@ -238,7 +235,7 @@ def test_a_new_database_is_called_after_the_source_and_the_day_of_the_backup(sho
     assert (job.payload["mode"], job.payload["target_name"]) == ("new", new_name(shop))
 
 
-def test_a_name_that_is_taken_is_not_suggested(shop: Shop) -> None:
+def test_suggested_database_name_gets_a_suffix_if_it_already_exists(shop: Shop) -> None:
     BackupJob.objects.update(manifest={"database": {"dbname": shop.name}})
     shop.server.create_database(new_name(shop))
     try:
@@ -247,8 +244,8 @@ def test_a_name_that_is_taken_is_not_suggested(shop: Shop) -> None:
         shop.server.drop_database(new_name(shop))
 
 
-def test_a_suggested_name_means_nothing_for_another_way(shop: Shop) -> None:
-    """Else "replace" would go for a database that does not exist, or for a stranger's."""
+def test_suggested_database_name_is_cleared_when_the_mode_changes_to_replace(shop: Shop) -> None:
+    """Otherwise "replace" would target a missing or unrelated database."""
     form = checked(shop, mode="new")
     replace = Form(page_of(shop.client, shop.restore, form.sent("check", mode="replace")))
     assert replace.sent()["name"] == [""]
@@ -257,12 +254,12 @@ def test_a_suggested_name_means_nothing_for_another_way(shop: Shop) -> None:
     assert [job.payload["target_name"] for job in shop.jobs()] == [shop.name]
 
 
-def test_a_name_that_was_typed_stays(shop: Shop) -> None:
+def test_restore_form_keeps_a_typed_database_name_instead_of_suggesting_one(shop: Shop) -> None:
     form = checked(shop, mode="new", name="mine")
     assert (form.sent()["name"], form.sent()["suggested"]) == (["mine"], [""])
 
 
-def test_the_page_says_what_the_dump_holds_beside_what_the_target_holds(shop: Shop) -> None:
+def test_restore_checks_show_the_source_details_and_the_command_line(shop: Shop) -> None:
     manifest = {"server_version": "16.4", "database": {"bytes": 12_000_000, "extensions": {"citext": "1.6"}}}
     BackupJob.objects.update(manifest=manifest)
     page = page_of(shop.client, f"{shop.restore}?check=1&mode=new")
@@ -274,7 +271,7 @@ def test_the_page_says_what_the_dump_holds_beside_what_the_target_holds(shop: Sh
     assert "pg_restore" in page.partition("Command line")[2][:400]
 
 
-def test_older_backups_are_offered_with_the_way_that_is_chosen(shop: Shop, ada: Belongings) -> None:
+def test_restore_form_links_to_other_backups_with_the_selected_mode(shop: Shop, ada: Belongings) -> None:
     older = stored_backup(shop.database, ada.storage, dumped())
     gone = stored_backup(shop.database, ada.storage, dumped())
     BackupJob.objects.filter(pk=gone.pk).update(trashed_at=gone.created_at)
@@ -285,14 +282,14 @@ def test_older_backups_are_offered_with_the_way_that_is_chosen(shop: Shop, ada: 
     assert str(ada.backup.pk) not in page
 
 
-def test_what_a_script_asks_for_is_no_error_to_the_browser(shop: Shop) -> None:
+def test_live_validation_of_the_restore_form_returns_errors_with_status_200(shop: Shop) -> None:
     first = Form(page_of(shop.client, shop.restore))
     response = shop.client.post(shop.restore, first.sent("check", jobs="1000", live="1"))
     assert response.status_code == 200
     assert "less than or equal to 64" in response.content.decode()
 
 
-def test_options_lead_to_postgresqls_manual(shop: Shop) -> None:
+def test_restore_options_link_to_the_pg_restore_manual(shop: Shop) -> None:
     page = page_of(shop.client, shop.restore)
     manual = "https://www.postgresql.org/docs/current/app-pgrestore.html#APP-PGRESTORE-OPTIONS"
     assert f'href="{manual}:~:text=%2D%2Dno%2Downer" target="_blank" rel="noopener' in page

@@ -11,19 +11,19 @@ import pytest
 from django.contrib.auth.models import User
 from django.test import Client
 
-from dashboard.accounts.ownership_transfer import HandoverBlocked, transfer_ownership
-from dashboard.accounts.transfer_scope import HandoverScope
+from dashboard.accounts.ownership_transfer import TransferBlocked, transfer_ownership
+from dashboard.accounts.transfer_scope import TransferScope
 from dashboard.resources.storages import STORAGES
-from jobs.catalog.copier.offsite import is_remote
 from jobs.catalog.copier.same_location import Location
+from jobs.catalog.offsite import is_remote
 from jobs.catalog.sweep.orphans import same_location_ids
 from jobs.errors import Forbidden, InvalidValue
 from jobs.models import ActivityEvent, Storage
 from jobs.secrets import decrypt
 from jobs.util.ssh.keys import generate_private_key, public_key
 from tests.admin.conftest import Belongings
-from tests.admin.test_database_resource import SECRET, assert_writes_nothing
-from tests.admin.test_storages import ADD, page_of
+from tests.admin.resources import SECRET, assert_writes_nothing
+from tests.admin.storage_pages import ADD, page_of
 from tests.sshd import running_sshd
 from tests.storage.fake_aws import FakeAws, fake_aws
 
@@ -65,7 +65,9 @@ def set_superuser(user: User, *, value: bool) -> None:
     ],
     ids=["role", "generated key", "pasted key", "password", "account key", "SAS URL"],
 )
-def test_settings_round_trip_and_secrets_stay_hidden(superuser: User, values: dict[str, Any]) -> None:
+def test_settings_of_each_storage_type_round_trip_and_secrets_stay_hidden(
+    superuser: User, values: dict[str, Any]
+) -> None:
     row = add(values, superuser)
     first = STORAGES.read(row)
     assert_writes_nothing(STORAGES, row, dict(values), superuser)
@@ -81,7 +83,7 @@ def test_settings_round_trip_and_secrets_stay_hidden(superuser: User, values: di
     assert bool(details["authorized_keys_line"]) == bool(first["ssh_key"])
 
 
-def test_bad_settings_name_the_setting_and_the_fix(superuser: User) -> None:
+def test_invalid_s3_sftp_and_azure_settings_name_the_field_and_the_fix(superuser: User) -> None:
     cases: list[tuple[dict[str, Any], str, str]] = [
         (ROLE | {"storage_class": "GLACIER"}, "storage_class", "Use GLACIER_IR"),
         (ROLE | {"storage_class": "deep_archive"}, "storage_class", "Use GLACIER_IR"),
@@ -108,7 +110,7 @@ def test_bad_settings_name_the_setting_and_the_fix(superuser: User) -> None:
         assert SECRET not in str(refusal.value)
 
 
-def test_a_stored_secret_does_not_follow_to_another_server_or_type(user: User) -> None:
+def test_storage_secret_is_not_reused_after_changing_the_server_or_type(user: User) -> None:
     cases: list[tuple[dict[str, Any], dict[str, Any], dict[str, Any]]] = [
         (SFTP, {"ssh_password": SECRET}, {"ssh": "pgbr@other.test"}),
         (AZURE, {"azure_secret": SAS}, {"endpoint": "https://other.test"}),
@@ -123,7 +125,7 @@ def test_a_stored_secret_does_not_follow_to_another_server_or_type(user: User) -
     assert (row.bucket, row.access_key_id, STORAGES.read(row)["ssh_password"]) == ("", "", "")
 
 
-def test_the_location_of_stored_files_cannot_change(ada: Belongings) -> None:
+def test_sftp_or_azure_storage_with_backups_cannot_change_its_location(ada: Belongings) -> None:
     for values, moves in (
         (SFTP, {"ssh": "pgbr@other.test", "directory": "/other"}),
         (AZURE, {"account": "other", "container": "other", "endpoint": "https://other.test"}),
@@ -137,7 +139,7 @@ def test_the_location_of_stored_files_cannot_change(ada: Belongings) -> None:
     assert STORAGES.update(row, {"azure_secret": SAS}, by=ada.user)
 
 
-def test_servers_and_accounts_are_different_locations(user: User) -> None:
+def test_storages_on_different_sftp_servers_or_azure_accounts_are_different_locations(user: User) -> None:
     for values, other in ((SFTP, {"ssh": "pgbr@[::1]:2222"}), (AZURE, {"account": "other"})):
         rows = [add(values | each, user, f"{values['type']}{n}") for n, each in enumerate(({}, {}, other))]
         assert set(same_location_ids(rows[0])) == {rows[0].pk, rows[1].pk}
@@ -160,13 +162,13 @@ def test_only_a_superusers_storage_can_choose_instance_credentials(
         assert client.post(page_of(row), form | {"instance_credentials": "on"}).status_code == 302
         assert not Storage.objects.get(pk=row.pk).instance_credentials
 
-    transfer_ownership(HandoverScope(ada.user), superuser, by=superuser)
+    transfer_ownership(TransferScope(ada.user), superuser, by=superuser)
     with pytest.raises(InvalidValue, match="Give the endpoint again"):
         STORAGES.update(row, ROLE, by=superuser)
     row = STORAGES.update(row, ROLE | {"endpoint": aws.url}, by=superuser)
     assert (row.instance_credentials, row.access_key_id, row.sealed_secret) == (True, "", "")
-    with pytest.raises(HandoverBlocked, match="Give it an access key first"):
-        transfer_ownership(HandoverScope(superuser), ada.user, by=superuser)
+    with pytest.raises(TransferBlocked, match="Give it an access key first"):
+        transfer_ownership(TransferScope(superuser), ada.user, by=superuser)
 
 
 def test_a_demotion_ends_the_use_of_instance_credentials(ada: Belongings, aws: FakeAws) -> None:
@@ -194,7 +196,7 @@ def test_a_demotion_ends_the_use_of_instance_credentials(ada: Belongings, aws: F
 
 
 @pytest.mark.slow
-def test_the_form_asks_once_for_the_host_key_and_keeps_the_pasted_key(ada: Belongings) -> None:
+def test_sftp_form_asks_to_confirm_the_host_key_and_keeps_the_pasted_private_key(ada: Belongings) -> None:
     with running_sshd() as sshd:
         form = {
             "name": "nas",

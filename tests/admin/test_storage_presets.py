@@ -8,10 +8,10 @@ import pytest
 from django.test import Client
 
 from jobs.admin.storages.forms import StorageForm
-from jobs.admin.storages.providers import PROVIDERS, detect_provider
 from jobs.models import Storage
+from jobs.storage.s3.providers import PROVIDERS, detect_provider
 from tests.admin.conftest import Belongings
-from tests.pgtools.connection.test_tls import Authority
+from tests.pgtools.connection.certificates import Authority
 
 pytestmark = pytest.mark.django_db
 
@@ -25,9 +25,14 @@ def submit(instance: Storage | None = None, **values: str) -> StorageForm:
     return form
 
 
+def values_of(form: StorageForm) -> dict[str, Any]:
+    assert form.draft is not None
+    return form.draft.values
+
+
 def settings_of(form: StorageForm) -> tuple[Any, ...]:
     assert not form.errors
-    return form.instance.endpoint, form.instance.region, form.instance.force_path_style
+    return tuple(values_of(form)[name] for name in ("endpoint", "region", "path_style"))
 
 
 @pytest.mark.parametrize(
@@ -48,7 +53,7 @@ def settings_of(form: StorageForm) -> tuple[Any, ...]:
         ("other", {"endpoint": "http://127.0.0.1:8333"}, ("http://127.0.0.1:8333", "us-east-1", True)),
     ],
 )  # fmt: skip
-def test_the_server_applies_a_preset(
+def test_s3_provider_preset_sets_endpoint_region_and_path_style(
     provider: str, entered: dict[str, Any], expected: tuple[Any, ...]
 ) -> None:
     assert settings_of(submit(provider=provider, **entered)) == expected
@@ -79,9 +84,9 @@ def test_a_placeholder_in_the_endpoint_is_an_error(entered: dict[str, Any], mess
     assert message in error
 
 
-def test_a_preset_does_not_block_a_local_directory() -> None:
+def test_s3_provider_preset_is_ignored_for_a_local_storage() -> None:
     form = submit(kind="folder", folder="/srv/b", provider="r2", endpoint=PROVIDERS["r2"].endpoint)
-    assert (form.errors, form.instance.endpoint) == ({}, "")
+    assert (form.errors, "endpoint" in values_of(form)) == ({}, False)
 
 
 def test_a_saved_storage_shows_its_provider_and_is_unchanged_by_it() -> None:
@@ -107,9 +112,9 @@ def test_a_local_storage_has_no_s3_fields_if_its_type_cannot_be_changed(
 
 
 def test_the_scaleway_preset_limits_the_parts() -> None:
-    assert submit(provider="scaleway", region="fr-par").instance.max_parts == 1000
-    assert submit(provider="scaleway", region="fr-par", max_parts="500").instance.max_parts == 500
-    assert submit(provider="aws").instance.max_parts is None
+    assert values_of(submit(provider="scaleway", region="fr-par"))["max_parts"] == 1000
+    assert values_of(submit(provider="scaleway", region="fr-par", max_parts="500"))["max_parts"] == 500
+    assert values_of(submit(provider="aws"))["max_parts"] is None
     assert 'data-max-parts="1000"' in str(submit()["provider"])
     for wrong in ("99", "10001", "many"):
         assert list(submit(max_parts=wrong).errors) == ["max_parts"]
@@ -118,7 +123,7 @@ def test_the_scaleway_preset_limits_the_parts() -> None:
 def test_a_ca_certificate_is_validated_and_stored_without_comments() -> None:
     authority = Authority()
     form = submit(ca_certificate=f"# Főtanúsítvány\n{authority.pem}".replace("\n", "\r\n"))
-    assert (form.errors, form.instance.ca_certificate) == ({}, authority.pem.strip())
+    assert (form.errors, values_of(form)["ca_certificate"]) == ({}, authority.pem.strip())
     for entered, message in (
         ({"ca_certificate": "/etc/ssl/ca.pem"}, "not in PEM format"),
         ({"ca_certificate": "".join(authority.issue("s3"))}, "contains a private key"),

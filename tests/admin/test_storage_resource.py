@@ -16,8 +16,8 @@ from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound
 from jobs.models import ActivityEvent, Storage
 from jobs.roles import Role, set_role
 from tests.admin.conftest import CONTENT, Belongings, stored_backup
-from tests.admin.test_database_resource import SECRET, assert_writes_nothing, limited_to
-from tests.pgtools.connection.test_tls import Authority
+from tests.admin.resources import SECRET, assert_writes_nothing, limited_to
+from tests.pgtools.connection.certificates import Authority
 
 pytestmark = pytest.mark.django_db
 
@@ -30,7 +30,9 @@ S3 = {
 }
 
 
-def test_every_setting_round_trips_and_repeating_it_writes_nothing(superuser: User, tmp_path: Path) -> None:
+def test_storage_settings_round_trip_and_an_identical_update_writes_nothing(
+    superuser: User, tmp_path: Path
+) -> None:
     s3 = S3 | {
         "endpoint": "s3.example.test",
         "region": "",
@@ -65,7 +67,7 @@ def test_the_type_of_an_empty_storage_can_change(superuser: User, tmp_path: Path
     assert STORAGES.read(STORAGES.update(row, first, by=superuser)) == first
 
 
-def test_bad_settings_name_the_field_and_never_the_value(superuser: User) -> None:
+def test_invalid_storage_settings_name_the_field_but_never_the_value(superuser: User) -> None:
     private = age.generate_key()
     cases: list[tuple[dict[str, Any], str]] = [
         ({"bucket": ""}, "bucket"),
@@ -110,7 +112,7 @@ def test_a_storage_in_use_cannot_move_or_be_deleted(ada: Belongings, superuser: 
     assert refusal.value.field == "bucket"
 
 
-def test_only_a_superuser_configures_directories(ada: Belongings, tmp_path: Path) -> None:
+def test_only_a_superuser_can_set_a_local_storages_directory(ada: Belongings, tmp_path: Path) -> None:
     with pytest.raises(Forbidden, match="Only a superuser"):
         STORAGES.create({"name": "disk", "type": "local", "directory": str(tmp_path)}, by=ada.user)
     for changes in ({"directory": str(tmp_path)}, {"prefix": "p"}):
@@ -133,7 +135,7 @@ def test_instance_storages_are_read_only_except_for_encryption(user: User, super
     assert STORAGES.update(row, STORAGES.read(row) | encryption, by=superuser).seal_to
 
 
-def test_describing_shows_what_the_dashboard_shows(
+def test_storage_description_includes_only_details_that_the_user_may_see(
     ada: Belongings, eve: Belongings, superuser: User, django_assert_num_queries: Any
 ) -> None:
     shared = default_storage()

@@ -12,9 +12,9 @@ from jobs.models import Storage
 from jobs.secrets import decrypt
 from jobs.storage.local.store import LocalStore
 from tests.admin.conftest import Belongings, browser, stored_backup
+from tests.admin.storage_pages import ADD, page_of
 
 STRAY = "20260102T030405Z_shop_0011aabb-ccdd.dump"
-ADD = "/admin/jobs/storage/add/"
 S3 = {
     "name": "offsite", "endpoint": "https://s3.example.test", "region": "eu-1", "bucket": "b",
     "prefix": "/p/",    "access_key_id": "AK", "secret": "s3cret-key", "force_path_style": "on",
@@ -27,11 +27,7 @@ def built_in(db: None) -> Storage:
     return Storage.objects.get(origin="built_in")
 
 
-def page_of(storage: Storage, step: str = "change") -> str:
-    return f"/admin/jobs/storage/{storage.pk}/{step}/"
-
-
-def test_an_s3_storage_is_added_with_its_secret_sealed(ada: Belongings) -> None:
+def test_added_s3_storage_has_its_secret_encrypted_at_rest(ada: Belongings) -> None:
     ada.client.post(ADD, S3)
     storage = Storage.objects.get(name="offsite")
     assert (storage.user, storage.kind, storage.prefix) == (ada.user, "s3", "p")
@@ -39,7 +35,7 @@ def test_an_s3_storage_is_added_with_its_secret_sealed(ada: Belongings) -> None:
     assert "s3cret-key" not in ada.client.get(page_of(storage)).content.decode()
 
 
-def test_the_secret_stays_when_left_empty_and_is_never_sent_back(ada: Belongings) -> None:
+def test_storage_secret_is_kept_when_left_empty_and_never_sent_back(ada: Belongings) -> None:
     ada.client.post(ADD, S3)
     storage = Storage.objects.get(name="offsite")
     ada.client.post(page_of(storage), S3 | {"secret": "", "region": "eu-2"})
@@ -51,18 +47,20 @@ def test_the_secret_stays_when_left_empty_and_is_never_sent_back(ada: Belongings
 
 
 @pytest.mark.parametrize("missing", ["bucket", "access_key_id", "secret", "name"])
-def test_what_an_s3_storage_needs_is_asked_for(ada: Belongings, missing: str) -> None:
+def test_s3_storage_form_requires_name_bucket_and_credentials(ada: Belongings, missing: str) -> None:
     response = ada.client.post(ADD, S3 | {missing: ""})
     assert response.status_code == 200
     assert response.context["adminform"].form.errors.keys() == {missing}
 
 
-def test_a_name_is_taken_once_per_account(ada: Belongings) -> None:
+def test_duplicate_storage_name_is_refused_within_an_account(ada: Belongings) -> None:
     response = ada.client.post(ADD, S3 | {"name": ada.storage.name})
     assert "already exists" in response.content.decode()
 
 
-def test_a_folder_on_the_workers_machine_is_a_superusers_to_give(ada: Belongings, root: Client) -> None:
+def test_only_a_superuser_can_add_a_local_storage_and_its_path_must_be_absolute(
+    ada: Belongings, root: Client
+) -> None:
     folder = {"name": "etc", "kind": "folder", "folder": "/etc"}
     assert ada.client.post(ADD, S3 | folder).context["adminform"].form.errors.keys() == {"kind"}
     assert not Storage.objects.filter(name="etc").exists()
@@ -71,7 +69,7 @@ def test_a_folder_on_the_workers_machine_is_a_superusers_to_give(ada: Belongings
     assert Storage.objects.get(name="srv").folder == "/srv/backups"
 
 
-def test_the_place_of_stored_backups_does_not_move(ada: Belongings, root: Client) -> None:
+def test_storage_form_cannot_change_the_location_of_stored_backups(ada: Belongings, root: Client) -> None:
     changed = {"name": "renamed", "kind": "folder", "folder": "/elsewhere"}
     page = root.post(page_of(ada.storage), changed)
     # Ada is no superuser, and hers follows her rights whoever edits it: the folder is not even offered.
@@ -86,7 +84,9 @@ def test_the_place_of_stored_backups_does_not_move(ada: Belongings, root: Client
     assert "location cannot be changed" in response.content.decode()
 
 
-def test_storages_of_the_instance_are_to_look_at(ada: Belongings, root: Client, built_in: Storage) -> None:
+def test_instance_storages_can_be_viewed_but_not_edited_or_deleted(
+    ada: Belongings, root: Client, built_in: Storage
+) -> None:
     for client in (ada.client, root):
         assert client.get(page_of(built_in)).status_code == 200
         assert client.post(page_of(built_in), S3).status_code == 403
@@ -96,7 +96,7 @@ def test_storages_of_the_instance_are_to_look_at(ada: Belongings, root: Client, 
     assert built_in.name == "local folder"
 
 
-def test_where_the_instance_keeps_its_files_is_told_to_superusers_only(
+def test_directory_of_an_instance_storage_is_shown_only_to_superusers(
     ada: Belongings, root: Client, built_in: Storage
 ) -> None:
     for url in ("/admin/jobs/storage/", page_of(built_in)):
@@ -104,7 +104,7 @@ def test_where_the_instance_keeps_its_files_is_told_to_superusers_only(
         assert built_in.folder in root.get(url).content.decode()
 
 
-def test_a_test_reports_each_permission_by_itself(ada: Belongings) -> None:
+def test_storage_test_records_put_get_list_and_delete_separately(ada: Belongings) -> None:
     page = ada.client.post(page_of(ada.storage, "test"), follow=True).content.decode()
     assert "passed the storage test" in page
     ada.storage.refresh_from_db()
@@ -112,7 +112,7 @@ def test_a_test_reports_each_permission_by_itself(ada: Belongings) -> None:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_storage_is_tried_when_it_is_saved(root: Client) -> None:
+def test_saving_a_storage_tests_it_and_reports_a_failure_once(root: Client) -> None:
     folder = {"name": "srv", "kind": "folder", "folder": "/proc/nowhere"}
     page = root.post(ADD, folder, follow=True).content.decode()
     assert "srv was saved, but it cannot be used" in page
@@ -122,7 +122,7 @@ def test_a_storage_is_tried_when_it_is_saved(root: Client) -> None:
     assert page_of(Storage.objects.get(name="srv"), "test") in page
 
 
-def test_a_failing_test_says_why(ada: Belongings) -> None:
+def test_failed_storage_test_reports_that_the_storage_cannot_be_used(ada: Belongings) -> None:
     Storage.objects.filter(pk=ada.storage.pk).update(folder="/proc/nowhere")
     page = ada.client.post(page_of(ada.storage, "test"), follow=True).content.decode()
     assert "cannot be used" in page
@@ -158,7 +158,7 @@ def test_a_demoted_superuser_keeps_the_folder_but_cannot_move_it(superuser: Any,
     assert (storage.name, storage.folder) == ("mine", "/srv/backups")
 
 
-def test_the_page_shows_what_the_sweep_has_found(ada: Belongings) -> None:
+def test_storage_page_shows_missing_and_orphaned_files_from_the_scan(ada: Belongings) -> None:
     lost = stored_backup(ada.database, ada.storage)
     LocalStore(ada.storage.folder).delete(str(lost.storage_key))
     LocalStore(ada.storage.folder).put_bytes(f"shop/{STRAY}", b"stray")
@@ -170,7 +170,7 @@ def test_the_page_shows_what_the_sweep_has_found(ada: Belongings) -> None:
     assert "it has no manifest" in page
 
 
-def test_a_sweep_can_be_asked_for_by_whoever_has_the_storage_in_hand(
+def test_storage_scan_can_be_requested_only_by_the_owner_or_a_superuser(
     ada: Belongings, built_in: Storage, root: Client
 ) -> None:
     Storage.objects.update(swept_at=Now())
@@ -186,7 +186,7 @@ def storage_page(ada: Belongings) -> str:
     return str(ada.client.get(f"/admin/jobs/storage/{ada.storage.pk}/change/").content.decode())
 
 
-def test_each_thing_that_a_test_tried_says_how_to_mend_it(ada: Belongings) -> None:
+def test_storage_page_explains_the_consequence_of_a_denied_delete_permission(ada: Belongings) -> None:
     assert "Not tested yet" in storage_page(ada)
     denied = {"put": None, "get": None, "list": None, "delete": "AccessDenied <b>"}
     Storage.objects.filter(pk=ada.storage.pk).update(test_result=denied)
@@ -199,11 +199,11 @@ def test_each_thing_that_a_test_tried_says_how_to_mend_it(ada: Belongings) -> No
 @pytest.mark.parametrize(
     "value", ["text", [1], {"lost": 3, "strays": {"first": [1, {"backup": "x"}], "count": 2}}]
 )
-def test_what_somebody_wrote_into_a_row_by_hand_breaks_no_page(ada: Belongings, value: Any) -> None:
+def test_storage_page_renders_with_malformed_scan_and_test_results(ada: Belongings, value: Any) -> None:
     Storage.objects.filter(pk=ada.storage.pk).update(swept=value, test_result=value)
     assert "Storage scan" in storage_page(ada) or not isinstance(value, dict)
 
 
-def test_the_form_tells_what_to_enter_for_which_provider(ada: Belongings) -> None:
+def test_storage_form_includes_the_providers_endpoint_templates(ada: Belongings) -> None:
     page = ada.client.get("/admin/jobs/storage/add/").content.decode()
     assert 'data-endpoint="https://&lt;account-id&gt;.r2.cloudflarestorage.com"' in page

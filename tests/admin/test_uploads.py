@@ -14,9 +14,9 @@ from pytest_django.fixtures import Settings
 from jobs.catalog.uploads import store as uploads_store
 from jobs.models import ActivityEvent, Upload
 from tests.admin.conftest import Belongings
-from tests.catalog.test_uploads import DUMP, PAST
+from tests.catalog.helpers import DUMP, PAST
 from tests.conftest import Enqueue
-from tests.dashboard.test_pages import INLINE
+from tests.dashboard.markup import INLINE
 
 LIST = "/admin/jobs/upload/"
 ADD = f"{LIST}add/"
@@ -41,7 +41,7 @@ def exists(upload: Upload) -> bool:
     return Upload.objects.filter(pk=upload.pk).exists()
 
 
-def test_what_is_known_of_an_upload_is_shown(ada: Belongings, upload: Upload) -> None:
+def test_upload_pages_show_format_checksum_size_and_expiry(ada: Belongings, upload: Upload) -> None:
     page = ada.client.get(step(upload, "change")).content.decode()
     texts = ("written by pg_dump 17.6", str(upload.sha256), upload.storage_key, f"{len(DUMP)} bytes", "in 2")
     for shown in texts:
@@ -52,7 +52,7 @@ def test_what_is_known_of_an_upload_is_shown(ada: Belongings, upload: Upload) ->
     assert 'href="/admin/jobs/upload/"' in ada.client.get("/admin/jobs/backupjob/").content.decode()
 
 
-def test_rows_of_any_state_and_shape_have_a_page(ada: Belongings, upload: Upload) -> None:
+def test_upload_pages_render_in_every_state_and_escape_names(ada: Belongings, upload: Upload) -> None:
     shapes: dict[str, Any] = {"writing": None, "deleting": [], "failed": {}, "good": {"in_words": HOSTILE}}
     for state, facts in shapes.items():
         Upload.objects.update(state=state, facts=facts, name=HOSTILE, size=None, keep_until=None)
@@ -62,7 +62,9 @@ def test_rows_of_any_state_and_shape_have_a_page(ada: Belongings, upload: Upload
             assert HOSTILE not in response.content.decode()
 
 
-def test_the_form_leads_to_the_interface_without_inline_code(ada: Belongings, settings: Settings) -> None:
+def test_upload_form_points_to_the_upload_api_and_has_no_inline_code(
+    ada: Belongings, settings: Settings
+) -> None:
     settings.UPLOAD_MAX_BYTES = 1_500_000
     page = ada.client.get(ADD).content.decode()
     assert not INLINE.search(page)
@@ -77,7 +79,7 @@ def test_the_form_leads_to_the_interface_without_inline_code(ada: Belongings, se
     assert "curl -X POST -T dump.sql" in without_script
 
 
-def test_an_upload_is_kept(ada: Belongings, upload: Upload) -> None:
+def test_keep_action_removes_an_uploads_expiry(ada: Belongings, upload: Upload) -> None:
     assert ada.client.get(step(upload, "keep")).status_code == 405
     page = ada.client.post(step(upload, "keep"), follow=True).content.decode()
     assert "kept until you delete it" in page
@@ -100,14 +102,18 @@ def test_an_upload_is_deleted_once_its_name_was_typed(ada: Belongings, upload: U
     assert not exists(upload)
 
 
-def test_an_upload_in_use_says_why_it_stays(ada: Belongings, upload: Upload, enqueue: Enqueue) -> None:
+def test_deleting_an_upload_that_a_queued_restore_needs_is_refused(
+    ada: Belongings, upload: Upload, enqueue: Enqueue
+) -> None:
     enqueue("restore", {"upload_id": str(upload.pk)})
     page = ada.client.post(step(upload, "delete"), {"word": "shop.sql"}).content.decode()
     assert "is queued or running" in page
     assert exists(upload)
 
 
-def test_what_belongs_to_others_does_not_exist(ada: Belongings, eve: Belongings, upload: Upload) -> None:
+def test_another_users_upload_cannot_be_viewed_kept_or_deleted(
+    ada: Belongings, eve: Belongings, upload: Upload
+) -> None:
     events = ActivityEvent.objects.count()
     for url in [*(step(upload, name) for name in ("change", "delete")), f"{LIST}delete/?ids={upload.pk}"]:
         response = eve.client.get(url)
@@ -121,13 +127,15 @@ def test_what_belongs_to_others_does_not_exist(ada: Belongings, eve: Belongings,
     assert exists(upload)
 
 
-def test_strangers_are_asked_for_a_login(upload: Upload, root: Client) -> None:
+def test_upload_pages_require_a_login(upload: Upload, root: Client) -> None:
     for url in (LIST, ADD, step(upload, "change"), step(upload, "delete")):
         assert "/admin/login/" in Client().get(url).headers["Location"], url
         assert root.get(url).status_code == 200
 
 
-def test_from_a_databases_page_the_file_goes_on_into_that_database(ada: Belongings, eve: Belongings) -> None:
+def test_upload_started_from_a_database_page_preselects_it_as_restore_target(
+    ada: Belongings, eve: Belongings
+) -> None:
     address = f"/admin/jobs/upload/add/?database={ada.database.pk}"
     page = ada.client.get(address).content.decode()
     assert f"restore/?check=1&amp;database={ada.database.pk}" in page

@@ -1,4 +1,4 @@
-"""The page on which an account wipes its data: what it says before and after, and what it asks for."""
+"""The page that deletes all data of an account: its summary, its confirmation and its result."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ def wipe(client: Client, word: str, password: str = PASSWORD) -> int:
 
 @pytest.fixture
 def idle(ada: Belongings) -> Belongings:
-    """With nothing that waits."""
+    """Return ada's account without queued jobs."""
     QueuedJob.objects.filter(user=ada.user).delete()
     return ada
 
 
-def test_it_is_at_its_address() -> None:
+def test_account_data_deletion_page_is_at_admin_wipe() -> None:
     assert reverse("wipe-my-data") == "/admin/wipe/"
 
 
-def test_it_says_what_goes_and_what_stays(idle: Belongings) -> None:
+def test_account_data_deletion_page_lists_what_is_deleted_and_what_is_kept(idle: Belongings) -> None:
     RestoreJob.objects.create(
         user=idle.user, database_name="shop", status="completed", kept_name="shop_before"
     )
@@ -51,7 +51,9 @@ def test_it_says_what_goes_and_what_stays(idle: Belongings) -> None:
         assert shown in text, shown
 
 
-def test_after_name_and_password_everything_is_gone(idle: Belongings, eve: Belongings) -> None:
+def test_confirming_name_and_password_deletes_only_that_accounts_data(
+    idle: Belongings, eve: Belongings
+) -> None:
     assert wipe(idle.client, "ada") == 302
     assert not Database.objects.filter(user=idle.user).exists()
     assert not BackupJob.objects.filter(user=idle.user).exists()
@@ -68,12 +70,14 @@ def test_after_name_and_password_everything_is_gone(idle: Belongings, eve: Belon
 @pytest.mark.parametrize(
     ("word", "password"), [("eve", PASSWORD), ("", PASSWORD), ("ada", "wrong"), ("ada", "")]
 )
-def test_a_wrong_name_or_password_wipes_nothing(idle: Belongings, word: str, password: str) -> None:
+def test_account_data_is_not_deleted_with_a_wrong_name_or_password(
+    idle: Belongings, word: str, password: str
+) -> None:
     assert wipe(idle.client, word, password) == 400
     assert Database.objects.filter(user=idle.user).exists()
 
 
-def test_too_many_wrong_passwords_close_it(idle: Belongings) -> None:
+def test_too_many_wrong_passwords_lock_the_account_data_deletion_page(idle: Belongings) -> None:
     for _ in range(12):
         wipe(idle.client, "ada", "wrong")
     assert wipe(idle.client, "ada") in (400, 403, 429)
@@ -82,7 +86,7 @@ def test_too_many_wrong_passwords_close_it(idle: Belongings) -> None:
     assert (event.object_name, event.owner) == ("ada", idle.user)
 
 
-def test_jobs_are_cancelled_first(ada: Belongings) -> None:
+def test_account_data_deletion_requires_cancelling_queued_jobs_first(ada: Belongings) -> None:
     assert "1 queued or running job" in page(ada.client)
     assert wipe(ada.client, "ada") == 200
     assert Database.objects.filter(user=ada.user).exists()
@@ -93,7 +97,7 @@ def test_jobs_are_cancelled_first(ada: Belongings) -> None:
     assert not Database.objects.filter(user=ada.user).exists()
 
 
-def test_what_is_not_removed_yet_is_shown_to_the_account_and_to_superusers(
+def test_pending_deletions_of_account_data_are_shown_to_the_owner_and_superusers(
     idle: Belongings, eve: Belongings, root: Client
 ) -> None:
     Storage.objects.filter(pk=idle.storage.pk).update(kind="s3", sealed_secret="not sealed with our key")
@@ -112,14 +116,14 @@ def test_what_is_not_removed_yet_is_shown_to_the_account_and_to_superusers(
 
 
 @pytest.mark.parametrize("role", [Role.VIEWER, Role.OPERATOR])
-def test_it_takes_an_admin(idle: Belongings, role: Role) -> None:
+def test_account_data_deletion_requires_the_admin_role(idle: Belongings, role: Role) -> None:
     set_role(idle.user, role)
     assert idle.client.get(reverse("wipe-my-data")).status_code == 403
     assert wipe(idle.client, "ada") == 403
     assert Database.objects.filter(user=idle.user).exists()
 
 
-def test_nobody_wipes_without_a_login_or_the_token(idle: Belongings, user: User) -> None:
+def test_account_data_deletion_requires_a_login_and_a_csrf_token(idle: Belongings, user: User) -> None:
     assert "/login/" in Client().get(reverse("wipe-my-data")).headers["Location"]
     strict = Client(enforce_csrf_checks=True)
     strict.force_login(user, backend="django.contrib.auth.backends.ModelBackend")
@@ -127,7 +131,7 @@ def test_nobody_wipes_without_a_login_or_the_token(idle: Belongings, user: User)
     assert Database.objects.filter(user=user).exists()
 
 
-def test_names_are_escaped(idle: Belongings) -> None:
+def test_account_data_deletion_page_escapes_names(idle: Belongings) -> None:
     Storage.objects.filter(pk=idle.storage.pk).update(name=HOSTILE)
     RestoreJob.objects.create(user=idle.user, status="completed", kept_name=HOSTILE)
     assert "<script>alert" not in page(idle.client)

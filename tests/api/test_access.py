@@ -1,16 +1,16 @@
 """Every operation in the OpenAPI schema, requested with every kind of token.
 
-A new operation fails `test_every_operation_has_a_case` until it is in `CASES`. The expected roles are written
-here on purpose, so that a mistake in `dashboard.accounts.permissions` is noticed.
+A new operation fails `test_access_tests_cover_every_api_operation` until it is in `CASES`.
+The expected roles are written here on purpose, so that a mistake in `dashboard.accounts.permissions`
+is noticed.
 """
 
 from __future__ import annotations
 
 import json
-import re
 import socket
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -18,189 +18,32 @@ from uuid import uuid4
 
 import pytest
 from django.contrib.auth.models import User
-from django.db import transaction
 from django.test import Client
 from django.utils import timezone
 
-from dashboard.api.root import openapi_schema
 from dashboard.api.urls import urlpatterns
 from jobs.models import ApiToken, BackupJob, Database
 from jobs.models.team import Team
 from jobs.secrets import encrypt
-from tests.abuse.acting import House, house
-from tests.abuse.test_web_answers import check as check_headers
+from tests.abuse.role_requests import OwnedObjects, owned_objects
 from tests.admin.conftest import PASSWORD, MakeBelongings, stored_backup
 from tests.admin.conftest import belongings_of as belongings_of
 from tests.api.conftest import client_for
-
-ADMINS = frozenset({"admin"})
-OPERATORS = ADMINS | {"operator"}
-STARTERS = OPERATORS | {"backup"}
-VIEWERS = OPERATORS | {"viewer"}
-EVERYBODY = VIEWERS | {"backup"}
-NOBODY: frozenset[str] = frozenset()  # It needs a superuser, whose requests are in tests/pitr/test_api.py.
-UNREACHABLE = 422  # The request is allowed, and then fails because the server or the dump is not real.
-PLACEHOLDER = re.compile(r"<(\w+)>")
-
-Names = dict[str, str]
-
-
-@dataclass(frozen=True)
-class Case:
-    """A valid request. `subject` fills the path's parameter, and "<kind>" stands for an object's name or ID.
-
-    `status` is the answer for `roles`. `limited` is the answer for an admin token that is limited to the
-    objects' database, if that differs.
-    """
-
-    roles: frozenset[str]
-    status: int
-    subject: str = ""
-    body: dict[str, Any] = field(default_factory=dict)
-    query: str = ""
-    limited: int | None = None
-
-    @property
-    def kinds(self) -> list[str]:
-        return sorted(set(PLACEHOLDER.findall(f"{self.subject} {json.dumps(self.body)} {self.query}")))
-
-
-RESTORE = {"backup": "<backup>", "into": "<database>"}
-MIGRATION = {"source": "<database>", "target": "<second>"}
-CONFIRM = {"confirm": "shop"}
-NEW_SCHEDULE = {"name": "new", "database": "<database>", "cron": "@daily"}
-CASES: dict[str, list[Case]] = {
-    "list_jobs": [Case(EVERYBODY, 200), Case(EVERYBODY, 200, query="database=<database>")],
-    "get_job": [Case(EVERYBODY, 200, "<backup>"), Case(EVERYBODY, 200, "<queued>")],
-    "cancel_job": [Case(OPERATORS, 200, "<queued>")],
-    "rerun_job": [Case(OPERATORS, 202, "<backup>"), Case(OPERATORS, 202, "<restore>", CONFIRM)],
-    "undo_job": [Case(OPERATORS, UNREACHABLE, each, CONFIRM) for each in ("<restore>", "<migration>")],
-    "redo_job": [Case(OPERATORS, 409, "<restore>", CONFIRM)],
-    "drop_previous": [Case(ADMINS, UNREACHABLE, "<restore>", {"confirm": "shop_before"})],
-    "start_backup": [Case(STARTERS, 202, "<database>")],
-    "list_backups": [Case(EVERYBODY, 200), Case(EVERYBODY, 200, query="database=<database>")],
-    "get_backup": [Case(EVERYBODY, 200, "<backup>"), Case(EVERYBODY, 200, "<queued>")],
-    "edit_backup": [
-        Case(OPERATORS, 200, "<backup>", {"label": "a"}),
-        Case(ADMINS, 200, "<backup>", {"expire_days": 1}),
-    ],
-    "delete_backup": [Case(ADMINS, 200, "<backup>", query="confirm=recorded")],
-    "undelete_backup": [Case(ADMINS, 200, "<trashed>")],
-    "pin_backup": [Case(OPERATORS, 200, "<backup>")],
-    "unpin_backup": [Case(OPERATORS, 200, "<backup>")],
-    "start_drill": [Case(OPERATORS, 202, "<backup>", {"at": "<database>"})],
-    "check_restore": [Case(OPERATORS, UNREACHABLE, body=RESTORE)],
-    "start_restore": [
-        Case(OPERATORS, UNREACHABLE, body=RESTORE),
-        Case(OPERATORS, UNREACHABLE, body={"backup": "latest:<database>", "into": "<second>"}),
-        Case(OPERATORS, UNREACHABLE, body={"upload": "<upload>", "into": "<database>"}),
-    ],
-    "check_migration": [Case(OPERATORS, UNREACHABLE, body=MIGRATION)],
-    "start_migration": [Case(OPERATORS, UNREACHABLE, body=MIGRATION)],
-    **{name: [Case(NOBODY, 403)] for name in ("list_pitr_servers", "check_recovery", "start_recovery")},
-    **{name: [Case(NOBODY, 403, body={"database": "<database>"})] for name in ("check_pitr", "enable_pitr")},
-    **{
-        name: [Case(NOBODY, 403, "<database>")]
-        for name in (
-            "get_pitr_server",
-            "update_pitr_server",
-            "delete_pitr_server",
-            "disable_pitr",
-            "list_recovery_points",
-            "start_base_backup",
-            "start_pitr_drill",
-        )
-    },
-    "list_teams": [Case(VIEWERS, 200)],
-    "get_team": [Case(VIEWERS, 200, "<team>", limited=404)],
-    "create_team": [Case(NOBODY, 403, body={"name": "new"})],
-    "update_team": [Case(ADMINS, 200, "<team>", {"name": "new"}, limited=404)],
-    "delete_team": [Case(NOBODY, 403, "<team>", query="confirm=<team>")],
-    "set_member": [Case(ADMINS, 200, "<team>/members/bob", {"role": "operator"}, limited=404)],
-    "remove_member": [Case(ADMINS, 200, "<team>/members/bob", limited=404)],
-    "move_database": [Case(ADMINS, 200, "<second>", {"team": "<team>", "confirm": "<second>"}, limited=422)],
-    "list_databases": [Case(EVERYBODY, 200)],
-    "get_database": [Case(VIEWERS, 200, "<database>")],
-    "create_database": [
-        Case(ADMINS, 201, body={"name": "new", "url": "postgresql://a:b@127.0.0.1/c"}, limited=403)
-    ],
-    "update_database": [
-        Case(ADMINS, 200, "<database>", {"protected": True}),
-        Case(ADMINS, 200, "<database>", {"storage": "<storage>"}, limited=403),
-    ],
-    "delete_database": [Case(ADMINS, 204, "<second>", query="confirm=<second>")],
-    "test_database": [Case(OPERATORS, 200, "<database>")],
-    "list_storages": [Case(VIEWERS, 200)],
-    "get_storage": [Case(VIEWERS, 200, "<storage>", limited=403)],
-    "create_storage": [
-        Case(
-            ADMINS,
-            201,
-            body={"name": "new", "bucket": "new", "access_key_id": "a", "secret_access_key": "b"},
-            limited=403,
-        )
-    ],
-    "update_storage": [Case(ADMINS, 200, "<storage>", {"name": "new"}, limited=403)],
-    "delete_storage": [Case(ADMINS, 409, "<storage>", query="confirm=<storage>", limited=403)],
-    "test_storage": [Case(OPERATORS, 200, "<storage>", limited=403)],
-    "list_schedules": [Case(VIEWERS, 200)],
-    "get_schedule": [Case(VIEWERS, 200, "<schedule>")],
-    "create_schedule": [Case(ADMINS, 201, body=NEW_SCHEDULE)],
-    "update_schedule": [Case(ADMINS, 200, "<schedule>", {"enabled": False})],
-    "delete_schedule": [Case(ADMINS, 204, "<schedule>", query="confirm=<schedule>")],
-    "run_schedule": [Case(OPERATORS, 202, "<schedule>")],
-    "list_channels": [Case(VIEWERS, 200)],
-    "get_channel": [Case(VIEWERS, 200, "<channel>", limited=404)],
-    "create_channel": [
-        Case(
-            ADMINS,
-            201,
-            body={
-                "name": "new",
-                "type": "webhook",
-                "address": "http://127.0.0.1/",
-                "databases": ["<database>"],
-            },
-            limited=403,
-        )
-    ],
-    "update_channel": [Case(ADMINS, 200, "<channel>", {"enabled": False}, limited=404)],
-    "delete_channel": [Case(ADMINS, 204, "<channel>", query="confirm=<channel>", limited=404)],
-    "test_channel": [Case(OPERATORS, 200, "<channel>", limited=404)],
-}
-OPERATIONS = {
-    operation["operationId"]: (method.upper(), path)
-    for path, methods in openapi_schema()["paths"].items()
-    for method, operation in methods.items()
-}
-
-
-def requests() -> Iterator[tuple[str, Case]]:
-    return ((name, case) for name in OPERATIONS for case in CASES[name])
-
-
-def send(client: Client, name: str, case: Case, names: Names) -> tuple[int, str]:
-    method, path = OPERATIONS[name]
-    url = f"{re.sub(r'{.*}', case.subject, path)}?{case.query}"
-    url, body = (PLACEHOLDER.sub(lambda kind: names[kind[1]], text) for text in (url, json.dumps(case.body)))
-    response = client.generic(method, url, body, content_type="application/json")
-    assert PASSWORD not in response.content.decode(), name
-    check_headers(response, name)
-    return response.status_code, response.content.decode()
-
-
-def send_and_roll_back(client: Client, name: str, case: Case, names: Names) -> tuple[int, str]:
-    with transaction.atomic():
-        answer = send(client, name, case, names)
-        transaction.set_rollback(True)
-    return answer
+from tests.api.operations import (
+    CASES,
+    OPERATIONS,
+    Names,
+    requests,
+    send,
+    send_and_roll_back,
+)
 
 
 @dataclass
 class Objects:
     """One object of each kind, all of which belong to the two `databases`."""
 
-    house: House
+    house: OwnedObjects
     names: Names
     databases: list[Database]
 
@@ -218,7 +61,7 @@ class World:
 @pytest.fixture
 def world(user: User, other_user: User, belongings_of: MakeBelongings, tmp_path: Path) -> Iterator[World]:
     def make(owner: User, address: str) -> Objects:
-        made, suffix = house(belongings_of(owner)), uuid4().hex
+        made, suffix = owned_objects(belongings_of(owner)), uuid4().hex
         owned, url = made.ada, encrypt(f"postgresql://app:{PASSWORD}@{address}/shop")
         owned.database.sealed_url, made.target.sealed_address = url, encrypt(f"http://{address}/")
         second = Database.objects.create(user=owner, name=f"second-{suffix}", sealed_url=url)
@@ -252,7 +95,7 @@ def world(user: User, other_user: User, belongings_of: MakeBelongings, tmp_path:
         yield World(user, make(user, address), make(user, address), make(other_user, address))
 
 
-def test_every_operation_has_a_case() -> None:
+def test_access_tests_cover_every_api_operation() -> None:
     assert set(OPERATIONS) == set(CASES)
     assert {str(url.name).replace("-", "_") for url in urlpatterns} == {*CASES, "openapi", "docs"}
 
@@ -286,7 +129,7 @@ def test_every_operation_needs_its_role(world: World, role: str) -> None:
 
 
 @pytest.mark.parametrize("whose", ["another account", "another database"])
-def test_a_foreign_object_is_treated_as_missing(world: World, whose: str) -> None:
+def test_api_treats_objects_outside_the_tokens_scope_as_missing(world: World, whose: str) -> None:
     """Each object of a request is replaced in turn, while the others stay the caller's own."""
     limited = whose == "another database"
     client = client_for(world.user, databases=world.own.databases if limited else None).client

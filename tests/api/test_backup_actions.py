@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jobs.management.listing import backup_as_dict
+from jobs.history.listing import backup_as_dict
 from jobs.models import BackupJob, QueuedJob
 from tests.admin.conftest import CONTENT, Belongings, stored_backup
 from tests.admin.conftest import ada as ada

@@ -31,7 +31,7 @@ def test_unknown_routes_and_methods_get_json(api: ApiClient, user: User) -> None
     assert refusal(api.post("/openapi.json")) == (405, "method_not_allowed", None)
 
 
-def test_a_session_is_not_a_token(client: Client, superuser: User) -> None:
+def test_api_rejects_a_browser_session_without_a_token(client: Client, superuser: User) -> None:
     client.force_login(superuser, backend="django.contrib.auth.backends.ModelBackend")
     assert refusal(client.get("/api/v1/jobs"))[:2] == (401, "unauthorized")
     assert refusal(client.post(f"/api/v1{BACKUPS}"))[:2] == (401, "unauthorized")
@@ -47,7 +47,9 @@ def test_malformed_bodies_are_refused(api: ApiClient) -> None:
     assert refusal(api.request("GET", "/jobs", {"limit": 1})) == (422, "unknown_field", "limit")
 
 
-def test_what_curl_and_powershell_send_works(api: ApiClient, make_database: Callable[..., Database]) -> None:
+def test_api_accepts_empty_bodies_a_bom_and_json_sent_with_a_form_content_type(
+    api: ApiClient, make_database: Callable[..., Database]
+) -> None:
     make_database("postgres://shop@db.invalid/shop")
     form = "application/x-www-form-urlencoded"
     assert api.post(BACKUPS).status_code == 202
@@ -55,7 +57,7 @@ def test_what_curl_and_powershell_send_works(api: ApiClient, make_database: Call
     assert api.post(BACKUPS, "{}".encode("utf-8-sig"), content_type="").status_code == 202
 
 
-def test_invalid_parameters_are_named(api: ApiClient) -> None:
+def test_api_error_names_the_invalid_parameter_but_not_its_value(api: ApiClient) -> None:
     job = "/jobs/00000000-0000-4000-8000-000000000000"
     assert refusal(api.get("/jobs?page=2")) == (422, "unknown_field", "page")
     assert refusal(api.get("/jobs?" + "a&" * 2000)) == (400, "bad_request", None)
@@ -74,7 +76,7 @@ def test_invalid_parameters_are_named(api: ApiClient) -> None:
     ("error", "status", "code"),
     [(OperationalError("s3cret"), 503, "unavailable"), (RuntimeError("s3cret"), 500, "internal_error")],
 )
-def test_outages_and_bugs_get_json(
+def test_api_returns_json_errors_for_database_outages_and_internal_errors(
     api: ApiClient, monkeypatch: pytest.MonkeyPatch, error: Exception, status: int, code: str
 ) -> None:
     def fail(*_: Any, **__: Any) -> None:
@@ -112,8 +114,8 @@ from django.conf import settings
 from django.core.management import call_command
 from django.urls import reverse
 from django.utils.module_loading import import_string
-import jobs.management.commands.runworker, pgbr.wsgi
-for path in [*settings.PROCESSORS.values(), *(duty[0] for duty in settings.UPKEEP_DUTIES)]:
+import jobs.kinds, jobs.management.commands.runworker, pgbr.wsgi
+for path in [*(kind.processor for kind in jobs.kinds.KINDS), *(duty[0] for duty in settings.UPKEEP_DUTIES)]:
     import_string(path)
 reverse("settings")
 call_command("migrate", verbosity=0, skip_checks=False, check_unapplied=True)

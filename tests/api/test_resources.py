@@ -13,7 +13,10 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
 from dashboard.api.root import openapi_schema
-from dashboard.resources.registry import RESOURCES
+from dashboard.resources.channels import CHANNELS
+from dashboard.resources.databases import DATABASES
+from dashboard.resources.schedules import SCHEDULES
+from dashboard.resources.storages import STORAGES
 from jobs.catalog.storages import default_storage
 from jobs.models import ActivityEvent, BackupCopy, Database, NotificationTarget, QueuedJob
 from jobs.secrets import decrypt
@@ -42,7 +45,7 @@ EXAMPLES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
 
 
 @pytest.mark.parametrize("kind", EXAMPLES)
-def test_an_object_is_created_changed_and_deleted_by_name(
+def test_api_creates_updates_and_deletes_each_resource_by_name(
     api: ApiClient, database: Database, other_user: User, kind: str
 ) -> None:
     values, change = EXAMPLES[kind]
@@ -72,9 +75,9 @@ def test_an_object_is_created_changed_and_deleted_by_name(
     assert refusal(api.get(path))[0] == 404
 
 
-def test_the_schema_marks_secrets_and_gives_changes_no_defaults() -> None:
+def test_openapi_marks_secrets_write_only_and_gives_patch_fields_no_defaults() -> None:
     schemas = openapi_schema()["components"]["schemas"]
-    for resource in RESOURCES:
+    for resource in (STORAGES, DATABASES, SCHEDULES, CHANNELS):
         title = resource.kind.capitalize()
         new, changes = schemas[f"New{title}"], schemas[f"{title}Changes"]
         for body in (new, changes):
@@ -135,7 +138,9 @@ def test_listing_more_schedules_takes_no_more_queries(api: ApiClient, make_sched
     assert ([item["name"] for item in page["items"]], len(four)) == (list("bcde"), count)
 
 
-def test_tests_report_their_result(superuser: User, tmp_path: Path) -> None:
+def test_api_storage_channel_and_database_tests_report_success_or_failure(
+    superuser: User, tmp_path: Path
+) -> None:
     api = client_for(superuser)
     assert (
         api.post("/storages", {"name": "x", "type": "local", "directory": str(tmp_path)}).status_code == 201

@@ -11,8 +11,8 @@ import pytest
 from django.contrib.auth.models import User
 from django.db import connection
 
-from dashboard.api.errors import in_api_terms
 from dashboard.api.job_actions import UndoableJob
+from dashboard.api.messages import in_api_terms
 from dashboard.api.restores import Check
 from jobs import services
 from jobs.catalog.uploads.store import receive_upload
@@ -92,7 +92,7 @@ def test_a_database_is_replaced_and_the_restore_is_undone(
     assert ActivityEvent.objects.get(action="undo").token_name
 
 
-def test_a_check_reports_findings_and_changes_nothing(
+def test_api_restore_check_reports_findings_and_queues_nothing(
     root: ApiClient, make_target: MakeTarget, upload: Upload, dump: Path
 ) -> None:
     shop = make_target("shop", f"{DDL}; CREATE TABLE notes AS SELECT 1")
@@ -111,7 +111,7 @@ def test_a_check_reports_findings_and_changes_nothing(
     assert not QueuedJob.objects.exists()
 
 
-def test_a_protected_database_is_refused(
+def test_api_refuses_a_restore_into_a_protected_database(
     root: ApiClient, make_target: MakeTarget, upload: Upload, dump: Path
 ) -> None:
     shop = make_target("shop", protected=True)
@@ -146,7 +146,9 @@ def test_an_encrypted_upload_needs_its_key_and_options_reach_the_job(
     assert decrypt(job.sealed_key, "key") == key
 
 
-def test_invalid_requests_name_the_field(root: ApiClient, make_target: MakeTarget, upload: Upload) -> None:
+def test_invalid_api_restore_and_migration_requests_name_the_field(
+    root: ApiClient, make_target: MakeTarget, upload: Upload
+) -> None:
     url = make_target("shop").server.url("shop", servers.RESTORER)
     restore = {"upload": upload(b"CREATE TABLE t (n int);"), "into": "shop"}
     migration = {"source": "shop", "target": "shop"}
@@ -176,7 +178,7 @@ def test_invalid_requests_name_the_field(root: ApiClient, make_target: MakeTarge
     assert not QueuedJob.objects.exists()
 
 
-def test_checks_share_the_limit_of_the_wizard(
+def test_api_pre_flight_checks_share_the_forms_per_user_concurrency_limit(
     root: ApiClient, superuser: User, make_target: MakeTarget, upload: Upload
 ) -> None:
     make_target("shop")
@@ -225,5 +227,7 @@ def test_a_migration_is_checked_once_and_outside_a_transaction(
         ("Use `--no-analyze` or `--no-owner`.", "Use `analyze: false` or `no_owner`."),
     ],
 )
-def test_advice_names_fields_instead_of_flags(message: str, expected: str) -> None:
+def test_api_error_advice_names_json_fields_instead_of_command_line_flags(
+    message: str, expected: str
+) -> None:
     assert in_api_terms(message) == expected

@@ -35,7 +35,7 @@ from dashboard.api import jobs as job_operations
 from dashboard.api.root import openapi_schema
 from dashboard.api.waiting import wait_for_job
 from jobs import teams
-from tests.abuse.acting import House, house
+from tests.abuse.role_requests import OwnedObjects, owned_objects
 from tests.admin.conftest import MakeBelongings, belongings_of
 from tests.api.conftest import client_for
 from tests.fuzz.profile import LONG, examples
@@ -70,9 +70,9 @@ def connection_stays_open() -> Iterator[None]:
 
 
 @pytest.fixture
-def objects(superuser: User, belongings_of: MakeBelongings) -> House:
+def objects(superuser: User, belongings_of: MakeBelongings) -> OwnedObjects:
     """Return one object of each kind. Their owner is a superuser, to whom no setting is forbidden."""
-    made = house(belongings_of(superuser))
+    made = owned_objects(belongings_of(superuser))
     record_drop(recorded_server(superuser, "pg-main", database=made.ada.database), "orders")
     team = teams.create(superuser.get_username(), by=superuser)  # Both path parameters get the same value.
     teams.set_member(team, superuser, "viewer", by=superuser)
@@ -110,7 +110,7 @@ def isolate(patch: pytest.MonkeyPatch, storage: str) -> None:
     patch.setattr(os, "mkdir", guarded_mkdir)
 
 
-def real_targets(objects: House) -> dict[str, list[Any]]:
+def real_targets(objects: OwnedObjects) -> dict[str, list[Any]]:
     """Return the names or ids of existing objects, by the start of a path or by its start and end."""
     ada = objects.ada
     return {
@@ -130,7 +130,7 @@ def real_targets(objects: House) -> dict[str, list[Any]]:
     }
 
 
-def real_values(objects: House, target: Any) -> dict[str, Any]:
+def real_values(objects: OwnedObjects, target: Any) -> dict[str, Any]:
     """Return usable values for the fields and parameters that generation almost never gets right."""
     ada = objects.ada
     database = ada.database.name
@@ -154,7 +154,7 @@ def real_values(objects: House, target: Any) -> dict[str, Any]:
     }
 
 
-def valid_body(objects: House, path: str) -> dict[str, Any]:
+def valid_body(objects: OwnedObjects, path: str) -> dict[str, Any]:
     """Return a body that the operation which creates something at `path` accepts."""
     values = real_values(objects, None)
     database = values["database"]
@@ -172,7 +172,9 @@ def valid_body(objects: House, path: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("method", "path"), OPERATIONS)
-def test_operation(schema: Any, objects: House, method: str, path: str) -> None:
+def test_generated_api_requests_cause_no_500_and_get_documented_responses(
+    schema: Any, objects: OwnedObjects, method: str, path: str
+) -> None:
     operation, statuses = schema[path][method], set()
     headers = client_for(objects.ada.user).headers
     known, parts = real_targets(objects), path.split("/")

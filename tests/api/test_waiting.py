@@ -29,8 +29,8 @@ from pgbr.web_sizing import REQUEST_THREADS
 from tests.api.conftest import ApiClient, client_for, refusal
 from tests.api.waiters import send, start_waiting
 from tests.conftest import Enqueue, StartWorker
-from tests.dashboard.events.conftest import heard, quiet, tell
 from tests.dashboard.events.conftest import hub as hub
+from tests.dashboard.events.conftest import next_events, send_job_event, wait_until_processed
 from tests.website import Website
 from tests.workers import CHECKOUT
 
@@ -43,7 +43,7 @@ def website(transactional_db: None, tmp_path: Path) -> Iterator[Website]:
     started.stop()
 
 
-def test_without_a_hub_the_job_is_polled(
+def test_api_wait_polls_the_job_if_live_events_are_unavailable(
     api: ApiClient, user: User, enqueue: Enqueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     job = enqueue()
@@ -52,7 +52,7 @@ def test_without_a_hub_the_job_is_polled(
     assert api.get(f"/jobs/{job.id}?wait=60").json()["status"] == "cancelled"
 
 
-def test_only_requests_that_would_wait_are_limited(
+def test_api_waiter_limit_applies_only_to_requests_that_would_block(
     api: ApiClient, user: User, enqueue: Enqueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     job = enqueue()
@@ -65,25 +65,25 @@ def test_only_requests_that_would_wait_are_limited(
         assert api.get(f"/jobs/{job.id}?wait=1").status_code == 200
 
 
-def test_a_waiter_is_not_a_stream_and_hears_only_the_end_of_its_job(hub: Hub) -> None:
+def test_job_waiter_gets_only_its_jobs_final_event_and_is_not_counted_as_a_stream(hub: Hub) -> None:
     box = Mailbox(1)
     with hub.watch_job("mine", box):
-        tell(2, "progress", "mine")
-        tell(2, "completed", "another")
-        quiet(hub)
+        send_job_event(2, "progress", "mine")
+        send_job_event(2, "completed", "another")
+        wait_until_processed(hub)
         assert (hub.streams, box.take(0)) == (0, [])
-        tell(2, "completed", "mine")
-        assert heard(box) == [JobEvent("backup", "completed", "mine")]
+        send_job_event(2, "completed", "mine")
+        assert next_events(box) == [JobEvent("backup", "completed", "mine")]
 
 
-def test_the_final_event_wakes_a_request(
+def test_jobs_final_event_wakes_a_waiting_api_request(
     hub: Hub, api: ApiClient, user: User, enqueue: Enqueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     job, start = enqueue(), time.monotonic()
 
     def end_job() -> None:
         services.cancel_job(job.id, by=user)
-        tell(user.pk, "failed", str(job.id))  # The test's transaction holds back the real event.
+        send_job_event(user.pk, "failed", str(job.id))  # The test's transaction holds back the real event.
 
     monkeypatch.setattr(waiting, "RECHECK_SECONDS", 60)
     monkeypatch.setattr(waiting, "leave_pool", end_job)
@@ -98,7 +98,7 @@ def open_connections() -> int:
 
 
 @pytest.mark.slow
-def test_waiters_block_nothing_and_end_with_the_job_or_the_server(
+def test_waiting_api_requests_block_no_pages_and_return_on_job_end_or_shutdown(
     website: Website, user: User, superuser: User, enqueue: Enqueue
 ) -> None:
     job, other, secret = enqueue(), enqueue(), client_for(superuser, "viewer").secret
@@ -131,7 +131,7 @@ def post(website: Website, secret: str, body: Any, **headers: str) -> tuple[int,
 
 
 @pytest.mark.slow
-def test_chunked_and_oversized_bodies(
+def test_api_accepts_chunked_bodies_and_rejects_oversized_ones_early(
     website: Website, api: ApiClient, make_database: Callable[..., Database]
 ) -> None:
     make_database("postgres://shop@db.invalid/shop")

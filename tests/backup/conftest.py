@@ -24,6 +24,7 @@ from jobs.storage.object_names import globals_key
 from jobs.worker.runner import JobRun
 from tests import s3server, sample, servers
 from tests.backup.restore_tools import toolset
+from tests.stored_files import files_in
 from tests.waiting import until
 
 
@@ -146,8 +147,7 @@ class Backups:
 
     def files(self) -> set[str]:
         """Return all files in the default storage, including partial writes."""
-        found = (self.root / "backups").rglob("*")
-        return {str(path.relative_to(self.root / "backups")) for path in found if path.is_file()}
+        return {str(path.relative_to(self.root / "backups")) for path in files_in(self.root / "backups")}
 
     def assert_whole(self, row: BackupJob) -> None:
         """Assert that the backup completed and left only its dump, manifest and any globals."""
@@ -197,7 +197,7 @@ def folder(backups: Backups) -> Storage:
 
 
 @pytest.fixture
-def weed(s3_storage: Storage) -> s3server.S3Server:
+def seaweed_server(s3_storage: Storage) -> s3server.S3Server:
     return s3server.shared()
 
 

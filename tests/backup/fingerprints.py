@@ -29,7 +29,9 @@ def kept(row: BackupJob) -> Fingerprint:
     return found
 
 
-def of_copy(backups: Backups, row: BackupJob, server: servers.TestServer, folder: Path) -> Fingerprint:
+def restored_fingerprint(
+    backups: Backups, row: BackupJob, server: servers.TestServer, folder: Path
+) -> Fingerprint:
     """Restore the backup into a temporary database and return that database's fingerprint."""
     name = f"copy_{uuid.uuid4().hex[:8]}"
     try:

@@ -1,4 +1,4 @@
-"""A backup that lacks what those before it had says so, and the last of these is kept until that was seen."""
+"""Data loss raises an anomaly alert, and the previous backup is pinned until it is acknowledged."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import psycopg
 import pytest
 from django.test import Client
 
-from jobs.health.problems import alarm_problems
+from jobs.health.problems import current_alerts
 from jobs.models import BackupJob
-from jobs.notifications.problems import Problem
+from jobs.notifications.problems import Alert
 from tests.backup.conftest import Backups, MakeSource, Source
 
 pytestmark = pytest.mark.slow
@@ -31,7 +31,7 @@ def change(source: Source, statement: str) -> None:
         ("DELETE FROM orders WHERE n > 500", "Table public.orders has only 500 rows. It had 1,000 rows."),
     ],
 )
-def test_the_next_backup_tells_and_the_one_before_is_kept(
+def test_data_loss_raises_an_alert_and_pins_the_previous_backup_until_acknowledged(
     backups: Backups, make_source: MakeSource, client: Client, statement: str, said: str
 ) -> None:
     source = make_source(17, ORDERS)
@@ -42,8 +42,12 @@ def test_the_next_backup_tells_and_the_one_before_is_kept(
     backups.assert_whole(second)
     assert (first.alarm, second.alarm, second.alarm_holds) == (None, [said], first.id)
     assert _pinned(first)
-    (trouble,) = _told()
-    assert (trouble.owner, trouble.about, trouble.facts.detail) == (backups.user.pk, (database.pk,), said)
+    (trouble,) = _alerts()
+    assert (trouble.owner, trouble.about, trouble.facts.detail.splitlines()[0]) == (
+        backups.user.pk,
+        (database.pk,),
+        said,
+    )
     assert backups.of(database, {}).alarm is None  # what was said is not said again
 
     client.force_login(backups.user)
@@ -52,11 +56,13 @@ def test_the_next_backup_tells_and_the_one_before_is_kept(
     assert said in client.get(f"{page}change/").content.decode()
     assert client.post(f"{page}seen/").status_code == 302
     assert not _pinned(first)
-    assert _told() == []
+    assert _alerts() == []
     assert said not in client.get("/admin/").content.decode()
 
 
-def test_what_somebody_pinned_stays_pinned(backups: Backups, make_source: MakeSource, client: Client) -> None:
+def test_acknowledging_an_anomaly_alert_keeps_a_manually_pinned_backup_pinned(
+    backups: Backups, make_source: MakeSource, client: Client
+) -> None:
     source = make_source(17, ORDERS)
     database = backups.register(source.url)
     first = backups.of(database, {})
@@ -69,7 +75,9 @@ def test_what_somebody_pinned_stays_pinned(backups: Backups, make_source: MakeSo
     assert _pinned(first)
 
 
-def test_other_options_are_not_compared(backups: Backups, make_source: MakeSource) -> None:
+def test_anomaly_check_ignores_earlier_backups_with_different_options(
+    backups: Backups, make_source: MakeSource
+) -> None:
     database = backups.register(make_source(17, ORDERS).url)
     backups.of(database, {})
     assert backups.of(database, {"exclude_tables": ["orders"]}).alarm is None
@@ -79,5 +87,5 @@ def _pinned(backup: BackupJob) -> bool:
     return BackupJob.objects.get(id=backup.id).pinned
 
 
-def _told() -> list[Problem]:
-    return list(alarm_problems())
+def _alerts() -> list[Alert]:
+    return [alert for alert in current_alerts() if alert.kind == "shrunk"]

@@ -1,4 +1,4 @@
-"""What is said of a backup that holds less than those before it, and what is not."""
+"""Which differences from earlier backups raise an anomaly alert, and which do not."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ MB = 10**6
 TABLES = {"public.orders": 1000, "public.customers": 300, "public.plans": 3, "public.log_2026_11": 500}
 
 
-def held(tables: Mapping[str, int | str], size: int = 10 * MB, schema: str = "same") -> BackupStats:
+def backup_stats(tables: Mapping[str, int | str], size: int = 10 * MB, schema: str = "same") -> BackupStats:
     named = {name: str(rows) for name, rows in sorted(tables.items())}
     return BackupStats(size, Listing(named), schema)
 
@@ -35,52 +35,57 @@ def without(name: str) -> dict[str, int | str]:
         (without("public.log_2026_11") | {"public.log_2026_12": 0}, []),
     ],
 )
-def test_what_is_gone_emptied_or_halved_is_said(now: dict[str, int | str], said: list[str]) -> None:
-    assert compare_with_history(held(now), [held(TABLES)] * 3, []) == said
+def test_missing_emptied_or_halved_table_is_an_anomaly(now: dict[str, int | str], said: list[str]) -> None:
+    assert compare_with_history(backup_stats(now), [backup_stats(TABLES)] * 3, []) == said
 
 
-def test_the_first_backup_says_nothing_and_the_second_does() -> None:
-    now = held(TABLES | {"public.orders": 0})
+def test_anomaly_detection_needs_one_earlier_backup() -> None:
+    now = backup_stats(TABLES | {"public.orders": 0})
     assert compare_with_history(now, [], []) == []
-    assert len(compare_with_history(now, [held(TABLES)], [])) == 1
+    assert len(compare_with_history(now, [backup_stats(TABLES)], [])) == 1
 
 
-def test_what_a_table_has_done_before_is_no_surprise() -> None:
-    weekly = [held({"public.sessions": rows}) for rows in (900, 950, 400, 500, 600)]
-    assert compare_with_history(held({"public.sessions": 260}), weekly, []) == []
-    assert len(compare_with_history(held({"public.sessions": 60}), weekly, [])) == 1
-    restless = [held({"public.queue": rows}) for rows in (900, 10, 800)]
-    assert compare_with_history(held({"public.queue": 0}), restless, []) == []
+def test_row_count_drop_within_a_tables_past_variation_is_no_anomaly() -> None:
+    weekly = [backup_stats({"public.sessions": rows}) for rows in (900, 950, 400, 500, 600)]
+    assert compare_with_history(backup_stats({"public.sessions": 260}), weekly, []) == []
+    assert len(compare_with_history(backup_stats({"public.sessions": 60}), weekly, [])) == 1
+    restless = [backup_stats({"public.queue": rows}) for rows in (900, 10, 800)]
+    assert compare_with_history(backup_stats({"public.queue": 0}), restless, []) == []
 
 
-def test_a_table_that_came_only_lately_may_go() -> None:
-    before = [held(TABLES), held(TABLES | {"public.import": 5000})]
-    assert compare_with_history(held(TABLES), before, []) == []
+def test_dropping_a_recently_added_table_is_no_anomaly() -> None:
+    before = [backup_stats(TABLES), backup_stats(TABLES | {"public.import": 5000})]
+    assert compare_with_history(backup_stats(TABLES), before, []) == []
 
 
 @pytest.mark.parametrize(("size", "count"), [(4 * MB, 1), (6 * MB, 0), (25 * MB, 0), (40 * MB, 1)])
-def test_a_size_far_off_is_said(size: int, count: int) -> None:
-    assert len(compare_with_history(held(TABLES, size), [held(TABLES)] * 3, [])) == count
+def test_backup_size_far_from_the_usual_is_an_anomaly(size: int, count: int) -> None:
+    assert len(compare_with_history(backup_stats(TABLES, size), [backup_stats(TABLES)] * 3, [])) == count
 
 
-def test_a_definition_that_is_gone_is_said_where_none_ever_changed() -> None:
+def test_missing_index_is_an_anomaly_only_if_the_schema_was_stable() -> None:
     changed = [
         Difference("index", "public.by_time", "it is missing"),
         Difference("table", "public.orders", "new"),
     ]
-    steady, busy = [held(TABLES)] * 7, [*[held(TABLES)] * 6, held(TABLES, schema="other")]
-    assert compare_with_history(held(TABLES), steady, changed) == ["The index public.by_time is missing."]
-    assert compare_with_history(held(TABLES), busy, changed) == []
+    steady, busy = (
+        [backup_stats(TABLES)] * 7,
+        [*[backup_stats(TABLES)] * 6, backup_stats(TABLES, schema="other")],
+    )
+    assert compare_with_history(backup_stats(TABLES), steady, changed) == [
+        "The index public.by_time is missing."
+    ]
+    assert compare_with_history(backup_stats(TABLES), busy, changed) == []
 
 
-def test_without_rows_only_the_size_is_judged() -> None:
+def test_backup_without_row_counts_raises_no_table_anomalies() -> None:
     unread = BackupStats(10 * MB, None, "")
-    assert compare_with_history(unread, [held(TABLES)], []) == []
-    assert compare_with_history(held(TABLES), [unread], []) == []
+    assert compare_with_history(unread, [backup_stats(TABLES)], []) == []
+    assert compare_with_history(backup_stats(TABLES), [unread], []) == []
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_thirty_days_of_ordinary_growth_say_nothing(seed: int) -> None:
+def test_thirty_days_of_ordinary_growth_raise_no_anomaly_alert(seed: int) -> None:
     """Orders come, sessions are cleared every week, a queue is nearly empty each night, each day has a log of
     its own that is kept for a week, and now and then somebody adds a table or loads something for a day."""
     chance = random.Random(seed)  # noqa: S311
@@ -99,6 +104,6 @@ def test_thirty_days_of_ordinary_growth_say_nothing(seed: int) -> None:
             tables["app.staging"] = 100_000
         if chance.random() < 0.1:
             tables[f"app.feature {chance.randrange(10**6)}"] = 0
-        now = held(tables, int(size), schema=str(len(tables)))
+        now = backup_stats(tables, int(size), schema=str(len(tables)))
         assert compare_with_history(now, before[-14:], []) == [], day
         before.append(now)

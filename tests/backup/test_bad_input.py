@@ -1,4 +1,4 @@
-"""What cannot work fails with a message to act on, leaves nothing and stops nobody: the database."""
+"""Problems with the source fail the backup with advice, leave no files and do not affect later jobs."""
 
 from __future__ import annotations
 
@@ -18,14 +18,16 @@ from tests.pgtools.fakepooler import FakePooler
 pytestmark = pytest.mark.slow
 
 
-def test_a_database_dropped_meanwhile(backups: Backups, fails: Fail) -> None:
+def test_backup_of_a_dropped_database_fails_with_advice(backups: Backups, fails: Fail) -> None:
     database = backups.register(servers.get(17).url("gone for good"))
     fails(
         backups.order(database), 'database "gone for good" does not exist', "dropped or renamed", "127.0.0.1:"
     )
 
 
-def test_a_database_no_longer_registered(backups: Backups, shop: Source, fails: Fail) -> None:
+def test_queued_backup_fails_with_advice_if_its_database_was_removed_from_pgbr(
+    backups: Backups, shop: Source, fails: Fail
+) -> None:
     database = backups.register(shop.url, "books")
     job_id = backups.order(database)
     Database.objects.filter(id=database.id).delete()
@@ -33,7 +35,7 @@ def test_a_database_no_longer_registered(backups: Backups, shop: Source, fails: 
     assert (row.database_name, row.database_id) == ("books", None)
 
 
-def test_a_host_that_does_not_answer(backups: Backups, fails: Fail) -> None:
+def test_backup_fails_with_advice_if_the_connection_is_refused(backups: Backups, fails: Fail) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         port = taken.getsockname()[1]
@@ -47,12 +49,14 @@ def test_a_host_that_does_not_answer(backups: Backups, fails: Fail) -> None:
         )
 
 
-def test_a_host_that_does_not_exist(backups: Backups, fails: Fail) -> None:
+def test_backup_fails_with_advice_if_the_host_name_does_not_resolve(backups: Backups, fails: Fail) -> None:
     database = backups.register("postgresql://app:x@no-such-host.invalid/shop")
     fails(backups.order(database), "no-such-host.invalid:5432", "Check the host name")
 
 
-def test_a_wrong_password(backups: Backups, shop: Source, fails: Fail) -> None:
+def test_backup_with_a_wrong_password_fails_without_revealing_it(
+    backups: Backups, shop: Source, fails: Fail
+) -> None:
     database = backups.register(shop.server.url(shop.name, password="wr0ng:s3cret"))
     row = fails(
         backups.order(database), "password authentication failed", 'as "app"', "Check the user and password"
@@ -60,7 +64,7 @@ def test_a_wrong_password(backups: Backups, shop: Source, fails: Fail) -> None:
     assert "s3cret" not in f"{row.error}{row.log}"
 
 
-def test_a_server_newer_than_every_client(
+def test_backup_fails_with_advice_if_the_server_is_newer_than_every_pg_dump(
     backups: Backups,
     make_source: MakeSource,
     fails: Fail,
@@ -78,7 +82,7 @@ def test_a_server_newer_than_every_client(
     monkeypatch.undo()
 
 
-def test_no_client_tools_at_all(
+def test_backup_fails_with_advice_if_no_client_tools_can_be_installed(
     backups: Backups, shop: Source, fails: Fail, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jobs.host.programs.toolsets", list)
@@ -96,7 +100,9 @@ def test_missing_client_tools_are_installed(
     assert backups.take(shop.url, {}).manifest_dict["client_version"] == toolset(17).label
 
 
-def test_a_pooler_in_between(backups: Backups, shop: Source, fails: Fail) -> None:
+def test_backup_through_a_transaction_pooler_fails_with_advice(
+    backups: Backups, shop: Source, fails: Fail
+) -> None:
     with FakePooler(shop.url, 1, "transaction") as pooler:
         url = shop.url.replace(f":{shop.server.port}/", f":{pooler.port}/") + "?sslmode=disable"
         fails(
@@ -104,7 +110,9 @@ def test_a_pooler_in_between(backups: Backups, shop: Source, fails: Fail) -> Non
         )
 
 
-def test_a_table_that_the_login_may_not_read(backups: Backups, make_source: MakeSource, fails: Fail) -> None:
+def test_backup_fails_with_advice_if_the_role_cannot_read_a_table(
+    backups: Backups, make_source: MakeSource, fails: Fail
+) -> None:
     source = make_source(17)
     with psycopg.connect(source.server.superuser_url(source.name), autocommit=True) as session:
         session.execute("CREATE TABLE hidden (n int)")
@@ -115,7 +123,9 @@ def test_a_table_that_the_login_may_not_read(backups: Backups, make_source: Make
     )
 
 
-def test_rows_that_row_security_hides(backups: Backups, make_source: MakeSource, fails: Fail) -> None:
+def test_backup_fails_with_advice_if_row_level_security_hides_rows(
+    backups: Backups, make_source: MakeSource, fails: Fail
+) -> None:
     source = make_source(17)
     with psycopg.connect(source.server.superuser_url(source.name), autocommit=True) as session:
         session.execute("CREATE TABLE hidden (n int); GRANT ALL ON hidden TO app")
@@ -123,7 +133,9 @@ def test_rows_that_row_security_hides(backups: Backups, make_source: MakeSource,
     fails(backups.order(backups.register(source.url)), "row-level security", '"hidden"', "BYPASSRLS")
 
 
-def test_a_locked_table_ends_the_wait(backups: Backups, make_source: MakeSource, fails: Fail) -> None:
+def test_backup_fails_and_names_the_locked_table_after_the_lock_wait_timeout(
+    backups: Backups, make_source: MakeSource, fails: Fail
+) -> None:
     source = make_source(17, "CREATE TABLE busy (n int)")
     with psycopg.connect(source.url) as session:
         session.execute("LOCK TABLE busy")
@@ -134,7 +146,9 @@ def test_a_locked_table_ends_the_wait(backups: Backups, make_source: MakeSource,
         )
 
 
-def test_a_dump_that_takes_too_long(backups: Backups, make_source: MakeSource, fails: Fail) -> None:
+def test_backup_fails_with_advice_when_it_exceeds_its_timeout(
+    backups: Backups, make_source: MakeSource, fails: Fail
+) -> None:
     source = make_source(17, "CREATE TABLE busy (n int)")
     with psycopg.connect(source.url) as session:
         session.execute("LOCK TABLE busy")
@@ -147,7 +161,7 @@ def test_a_dump_that_takes_too_long(backups: Backups, make_source: MakeSource, f
     assert row.log
 
 
-def test_a_server_that_dies_in_mid_dump(backups: Backups, fails: Fail) -> None:
+def test_backup_fails_cleanly_if_the_server_crashes_during_the_dump(backups: Backups, fails: Fail) -> None:
     server = servers.private(16)
     try:
         url = server.create_database("frail")
@@ -165,7 +179,9 @@ def test_a_server_that_dies_in_mid_dump(backups: Backups, fails: Fail) -> None:
         servers.discard(server)
 
 
-def test_patterns_that_match_nothing(backups: Backups, shop: Source, fails: Fail) -> None:
+def test_backup_fails_with_advice_if_a_table_pattern_matches_nothing(
+    backups: Backups, shop: Source, fails: Fail
+) -> None:
     flags = {"tables": ["orders", "public.Odrers"]}
     fails(
         backups.order(backups.register(shop.url), flags),
@@ -187,7 +203,7 @@ def test_an_exclusion_that_matches_nothing_is_a_warning(backups: Backups, shop: 
         (16, {"compress": "lz4", "format": "directory"}, "gzip:1", ".tar"),
     ],
 )
-def test_a_codec_that_the_tools_of_an_old_server_lack(
+def test_backup_falls_back_to_gzip_with_a_warning_if_pg_dump_lacks_the_codec(
     backups: Backups, make_source: MakeSource, major: int, flags: dict[str, str], used: str, extension: str
 ) -> None:
     row = backups.take(make_source(major).url, flags)

@@ -1,4 +1,4 @@
-"""What cannot work fails with a message to act on, leaves nothing and stops nobody: payloads and keys."""
+"""Invalid payloads and keys fail the backup with advice, leave no files and do not affect later jobs."""
 
 from __future__ import annotations
 
@@ -25,7 +25,9 @@ SHAPES: list[Any] = [
 ]  # fmt: skip
 
 
-def test_payloads_of_another_shape(backups: Backups, enqueue: Enqueue, fails: Fail) -> None:
+def test_backup_with_a_malformed_payload_fails_cleanly(
+    backups: Backups, enqueue: Enqueue, fails: Fail
+) -> None:
     for shape in SHAPES:
         row = fails(enqueue(payload=shape).id, "payload")
         assert "payload is invalid" in (row.error or "") or "no valid database_id" in (row.error or "")
@@ -44,13 +46,15 @@ CHANGES: list[tuple[dict[str, Any], list[str]]] = [
 ]  # fmt: skip
 
 
-def test_payloads_are_not_trusted(backups: Backups, shop: Source, enqueue: Enqueue, fails: Fail) -> None:
+def test_worker_validates_the_options_and_ids_in_a_backup_payload(
+    backups: Backups, shop: Source, enqueue: Enqueue, fails: Fail
+) -> None:
     database = backups.register(shop.url)
     for changes, words in CHANGES:
         fails(enqueue(payload=payload_for(database, **changes)).id, *words)
 
 
-def test_a_payload_that_names_what_is_anothers(
+def test_backup_payload_with_another_users_database_or_storage_fails(
     backups: Backups, shop: Source, enqueue: Enqueue, fails: Fail, other_user: User
 ) -> None:
     own = backups.register(shop.url)
@@ -61,7 +65,9 @@ def test_a_payload_that_names_what_is_anothers(
     fails(enqueue(payload=payload_for(own, storage_id=str(bucket.id))).id, "no longer exists")
 
 
-def test_a_url_that_no_key_opens(backups: Backups, shop: Source, fails: Fail, settings: Settings) -> None:
+def test_backup_fails_with_advice_if_the_database_url_cannot_be_decrypted(
+    backups: Backups, shop: Source, fails: Fail, settings: Settings
+) -> None:
     keys = settings.ENCRYPTION_KEYS
     settings.ENCRYPTION_KEYS = [Fernet.generate_key().decode()]
     database = backups.register(shop.url, "locked away")
@@ -74,5 +80,5 @@ def test_a_url_that_no_key_opens(backups: Backups, shop: Source, fails: Fail, se
     )
 
 
-def test_a_url_that_is_none(backups: Backups, fails: Fail) -> None:
+def test_backup_fails_if_the_stored_url_is_not_a_postgresql_url(backups: Backups, fails: Fail) -> None:
     fails(backups.order(backups.register("mysql://app:pw@host/shop")), "must begin with postgresql://")

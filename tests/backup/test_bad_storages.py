@@ -1,4 +1,4 @@
-"""What cannot work fails with a message to act on, leaves nothing and stops nobody: storages and disks."""
+"""Storage and disk problems fail the backup with advice, leave no files and do not affect later jobs."""
 
 from __future__ import annotations
 
@@ -17,11 +17,12 @@ from jobs.models import QueuedJob, Storage
 from jobs.secrets import encrypt
 from tests import s3server
 from tests.backup.conftest import Backups, Fail, Source
+from tests.stored_files import files_in
 
 pytestmark = pytest.mark.slow
 
 
-def test_a_bucket_whose_secret_is_wrong(
+def test_backup_with_a_wrong_s3_secret_fails_without_revealing_it(
     backups: Backups, shop: Source, fails: Fail, s3_storage: Storage
 ) -> None:
     Storage.objects.filter(id=s3_storage.id).update(sealed_secret=encrypt("not-the-secret"))
@@ -33,7 +34,7 @@ def test_a_bucket_whose_secret_is_wrong(
     assert "not-the-secret" not in f"{row.error}{row.log}"
 
 
-def test_a_bucket_that_is_missing_and_may_not_be_made(
+def test_backup_fails_with_advice_if_the_bucket_is_missing_and_cannot_be_created(
     backups: Backups, shop: Source, fails: Fail, s3_storage: Storage
 ) -> None:
     who = s3server.NO_CREATE
@@ -48,13 +49,13 @@ def test_a_bucket_that_is_missing_and_may_not_be_made(
     )
 
 
-def test_a_bucket_that_is_missing_is_made(backups: Backups, shop: Source, s3_storage: Storage) -> None:
+def test_backup_creates_a_missing_bucket(backups: Backups, shop: Source, s3_storage: Storage) -> None:
     Storage.objects.filter(id=s3_storage.id).update(bucket=f"made-{uuid.uuid4().hex[:8]}")
     s3_storage.refresh_from_db()
     backups.assert_whole(backups.take(shop.url, {}, s3_storage))
 
 
-def test_a_bucket_that_stays_away(
+def test_backup_fails_with_advice_if_the_s3_endpoint_stays_unreachable(
     backups: Backups, shop: Source, fails: Fail, s3_storage: Storage, settings: Settings
 ) -> None:
     settings.STORAGE_RETRY_SECONDS = 1
@@ -70,7 +71,9 @@ def test_a_bucket_that_stays_away(
         )
 
 
-def test_a_folder_that_cannot_be_made(backups: Backups, shop: Source, fails: Fail) -> None:
+def test_backup_fails_if_the_storage_directory_cannot_be_created(
+    backups: Backups, shop: Source, fails: Fail
+) -> None:
     (backups.root / "file").write_text("in the way")
     storage = Storage.objects.create(
         user=backups.user, name="nas", kind="folder", folder=str(backups.root / "file" / "x")
@@ -78,7 +81,7 @@ def test_a_folder_that_cannot_be_made(backups: Backups, shop: Source, fails: Fai
     fails(backups.order(backups.register(shop.url), {}, storage), str(backups.root / "file"))
 
 
-def test_a_scratch_folder_that_cannot_be_used(
+def test_backup_fails_with_advice_if_the_temporary_directory_is_unusable(
     backups: Backups, shop: Source, fails: Fail, settings: Settings
 ) -> None:
     usable, settings.SCRATCH_FOLDER = settings.SCRATCH_FOLDER, backups.root / "file" / "scratch"
@@ -114,16 +117,16 @@ def small_disk(tmp_path: Path) -> Iterator[tuple[Path, str]]:
     resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
-def test_a_full_disk_under_the_folder(
+def test_backup_to_a_full_disk_fails_with_advice_and_leaves_no_files(
     backups: Backups, noise: Source, fails: Fail, small_disk: tuple[Path, str]
 ) -> None:
     disk, remedy = small_disk
     storage = Storage.objects.create(user=backups.user, name="nas", kind="folder", folder=str(disk))
     fails(backups.order(backups.register(noise.url), {}, storage), "'nas'", str(disk), ".dump", remedy)
-    assert [path for path in disk.rglob("*") if path.is_file()] == []
+    assert files_in(disk) == []
 
 
-def test_a_full_disk_under_the_scratch_folder(
+def test_directory_backup_fails_and_cleans_up_if_the_temporary_disk_fills(
     backups: Backups, noise: Source, fails: Fail, small_disk: tuple[Path, str], settings: Settings
 ) -> None:
     """Rows that shrink less than expected: the check of the free space lets them pass."""
@@ -139,7 +142,7 @@ def test_a_full_disk_under_the_scratch_folder(
     assert list(disk.iterdir()) == []
 
 
-def test_a_scratch_folder_with_too_little_room_is_refused_before_the_dump(
+def test_directory_backup_is_refused_early_if_temporary_disk_space_is_too_low(
     backups: Backups, noise: Source, fails: Fail, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     usage = shutil.disk_usage(backups.root)

@@ -21,6 +21,7 @@ from jobs.restore.enqueue import RestoreOrder
 from tests import servers
 from tests.backup.conftest import Backups, Source
 from tests.backup.restore_tools import toolset
+from tests.backup.samples import HYPERTABLE
 from tests.drill.conftest import drills as drills
 from tests.restore.conftest import completed, number
 from tests.restore.conftest import restores as restores
@@ -42,16 +43,6 @@ CREATE TABLE history_1 () INHERITS (history);
 CREATE TABLE history_1a () INHERITS (history_1);
 INSERT INTO history_1 SELECT generate_series(1, 60);
 INSERT INTO history_1a SELECT generate_series(1, 40);
-"""
-# The tables of TimescaleDB, imitated without the extension. The first chunk is compressed.
-HYPERTABLE = """
-CREATE SCHEMA _timescaledb_internal;
-CREATE SCHEMA _timescaledb_catalog;
-CREATE TABLE metrics (id int);
-CREATE TABLE _timescaledb_internal._hyper_1_1_chunk () INHERITS (metrics);
-CREATE TABLE _timescaledb_internal._hyper_1_2_chunk () INHERITS (metrics);
-CREATE TABLE _timescaledb_internal.packed AS SELECT 30 AS _ts_meta_count, 1 AS id;
-INSERT INTO _timescaledb_internal._hyper_1_2_chunk SELECT generate_series(1, 20);
 """
 CATALOGS = {
     "new": """CREATE TABLE _timescaledb_catalog.compression_settings AS SELECT
@@ -214,7 +205,7 @@ def test_a_drill_compares_the_rows_of_selected_partitions(drills, backups, famil
     assert "400 rows" in drill.log
 
 
-def test_the_check_names_the_schemas_that_an_existing_target_lacks(restores, backups, families):
+def test_restore_of_partitions_names_the_schemas_that_the_target_lacks(restores, backups, families):
     backup, name = backups.take(families.url, {"tables": ["events"]}), restores.target(families.server)
     target = restores.at(families.server, name, servers.APP)
     refused = restores.take(target, backup, "empty", name)
@@ -240,7 +231,9 @@ def test_only_the_first_backup_after_the_upgrade_names_the_omitted_partitions(ba
     assert warnings == [[warning], []]
 
 
-def test_an_earlier_backup_without_its_children_is_flagged(drills, backups, families, client):
+def test_backup_by_an_older_version_that_lacks_partition_rows_gets_a_warning(
+    drills, backups, families, client
+):
     database = backups.register(families.url)
     backup = earlier_backup(backups, database, {"tables": ["events", "history", "users"]})
     assert sum(dumped_rows(backups, backup).values()) == 5
@@ -257,6 +250,6 @@ def test_an_earlier_backup_without_its_children_is_flagged(drills, backups, fami
 
 
 @pytest.mark.parametrize("tables", [["users"], ["public.*", '"Archive".*']])
-def test_a_complete_earlier_backup_is_not_flagged(backups, families, tables):
+def test_complete_backup_by_an_older_version_gets_no_missing_rows_warning(backups, families, tables):
     backup = earlier_backup(backups, backups.register(families.url), {"tables": tables})
     assert MissingRows.from_manifest(backup.manifest).warnings() == []

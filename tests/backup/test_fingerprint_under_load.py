@@ -1,4 +1,4 @@
-"""Over and over: what a backup says it holds is what it restores, while a client writes all the time."""
+"""Under constant writes, each backup's fingerprint matches its restored contents."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from pytest_django.fixtures import Settings
 
 from jobs.pgtools.fingerprint import compare_fingerprints
 from tests.backup.conftest import Backups, MakeSource
-from tests.backup.fingerprints import ORDERS, kept, of_copy, writing
+from tests.backup.fingerprints import ORDERS, kept, restored_fingerprint, writing
 
 pytestmark = pytest.mark.slow
 
 TIMES = 50
 
 
-def test_fifty_backups_of_a_busy_database_hold_what_they_say(
+def test_fingerprints_of_fifty_backups_under_writes_match_their_restored_data(
     backups: Backups, make_source: MakeSource, tmp_path: Path, settings: Settings
 ) -> None:
     source = make_source(17, ORDERS)
@@ -26,6 +26,9 @@ def test_fifty_backups_of_a_busy_database_hold_what_they_say(
     with writing(source):
         for _ in range(TIMES):
             row = backups.of(database, {})
-            assert compare_fingerprints(kept(row), of_copy(backups, row, source.server, tmp_path)) == []
+            assert (
+                compare_fingerprints(kept(row), restored_fingerprint(backups, row, source.server, tmp_path))
+                == []
+            )
             seen.add(kept(row).kinds["rows"].named["public.orders"])
     assert len(seen) == TIMES

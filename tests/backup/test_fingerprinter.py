@@ -1,4 +1,4 @@
-"""What a backup says it holds is what it restores, and it does not depend on being able to say so."""
+"""A backup's fingerprint matches its restored data, and a backup succeeds even without a fingerprint."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from jobs.pgtools.errors import ToolFailed
 from jobs.pgtools.fingerprint import compare_fingerprints, parse_fingerprint
 from tests import servers
 from tests.backup.conftest import Backups, MakeSource
-from tests.backup.fingerprints import ORDERS, kept, of_copy, writing
+from tests.backup.fingerprints import ORDERS, kept, restored_fingerprint, writing
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.slow
     [{}, {"format": "directory", "jobs": 3}, {"format": "plain"}, {"serializable_deferrable": True}],
     ids=str,
 )
-def test_a_backup_keeps_what_its_copy_will_hold(
+def test_fingerprint_taken_under_concurrent_writes_matches_the_restored_backup(
     backups: Backups, make_source: MakeSource, tmp_path: Path, settings: Settings, flags: dict[str, Any]
 ) -> None:
     settings.FINGERPRINT = "full"
@@ -40,10 +40,12 @@ def test_a_backup_keeps_what_its_copy_will_hold(
     backups.assert_whole(row)
     assert row.warnings == []
     assert kept(row).rows["public.events"] == 3000
-    assert compare_fingerprints(kept(row), of_copy(backups, row, source.server, tmp_path)) == []
+    assert compare_fingerprints(kept(row), restored_fingerprint(backups, row, source.server, tmp_path)) == []
 
 
-def test_no_room_for_a_second_session_is_no_reason_to_fail(backups: Backups, make_source: MakeSource) -> None:
+def test_backup_succeeds_without_a_fingerprint_if_only_one_connection_is_allowed(
+    backups: Backups, make_source: MakeSource
+) -> None:
     source = make_source(17, ORDERS)
     role = f"lonely_{uuid.uuid4().hex[:8]}"
     statements = """CREATE ROLE {0} LOGIN PASSWORD 'alone' CONNECTION LIMIT 1;
@@ -66,7 +68,7 @@ def test_no_room_for_a_second_session_is_no_reason_to_fail(backups: Backups, mak
         ("off", 2**30, {}, None),
     ],
 )
-def test_how_much_is_read_is_a_setting(
+def test_fingerprint_level_follows_the_settings_and_dump_options(
     backups: Backups,
     make_source: MakeSource,
     settings: Settings,
@@ -90,7 +92,7 @@ END_READER = """SELECT pg_terminate_backend(reader.pid) FROM pg_stat_activity re
     AND dump.wait_event_type = 'Lock' AND reader.pid <> dump.pid"""
 
 
-def test_a_reader_that_is_cut_off_costs_only_the_fingerprint(
+def test_backup_succeeds_with_a_warning_if_the_fingerprint_session_is_terminated(
     backups: Backups, make_source: MakeSource
 ) -> None:
     source = make_source(17, ORDERS)
@@ -107,7 +109,7 @@ def test_a_reader_that_is_cut_off_costs_only_the_fingerprint(
     assert "a drill cannot compare" in row.warnings[-1]
 
 
-def test_scratch_that_fails_the_reader_is_told_and_is_no_defect(
+def test_temporary_directory_failure_while_fingerprinting_is_only_a_warning(
     backups: Backups,
     make_source: MakeSource,
     monkeypatch: pytest.MonkeyPatch,
@@ -128,7 +130,7 @@ def test_scratch_that_fails_the_reader_is_told_and_is_no_defect(
     assert not logged.exc_info
 
 
-def test_a_standby_is_read_too(backups: Backups, tmp_path: Path) -> None:
+def test_backup_of_a_standby_has_a_correct_fingerprint(backups: Backups, tmp_path: Path) -> None:
     server = servers.private(17)
     try:
         url = server.create_database("shop")
@@ -140,7 +142,10 @@ def test_a_standby_is_read_too(backups: Backups, tmp_path: Path) -> None:
         row = backups.take(url, {"format": "directory", "jobs": 2})
         backups.assert_whole(row)
         assert kept(row).rows == {"public.orders": 3000, "public.events": 3000}
-        assert compare_fingerprints(kept(row), of_copy(backups, row, servers.get(17), tmp_path)) == []
+        assert (
+            compare_fingerprints(kept(row), restored_fingerprint(backups, row, servers.get(17), tmp_path))
+            == []
+        )
     finally:
         servers.discard(server)
 

@@ -1,4 +1,4 @@
-"""What lies beside an artifact says what is true."""
+"""The manifest and globals that are stored with a backup file."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ def test_denied_globals_are_a_warning_and_the_backup_is_good(
     assert "permission denied for" in row.warnings[0]
 
 
-def test_a_database_called_like_an_address_is_not_taken_for_one(
+def test_database_named_like_a_connection_string_is_backed_up_with_its_globals(
     backups: Backups, make_source: MakeSource
 ) -> None:
     """libpq expands such a name, and would log in elsewhere, through a socket with the worker's identity."""

@@ -13,7 +13,6 @@ from urllib.parse import quote, quote_plus
 
 import pytest
 from django.conf import settings
-from django.db import connection
 
 from jobs import services
 from jobs.catalog.storages import default_storage, store_for
@@ -21,6 +20,7 @@ from jobs.models import BackupJob, Database, QueuedJob
 from jobs.storage.object_names import globals_key, manifest_key
 from tests import servers
 from tests.backup.conftest import NOISE_BYTES, Source
+from tests.backup.samples import metadata_as_text
 from tests.conftest import StartWorker
 from tests.waiting import until
 from tests.workers import RunningWorker
@@ -66,17 +66,6 @@ class Watch:
                         self.modes.add(stat.S_IMODE(path.stat().st_mode))
 
 
-def everything_kept() -> str:
-    """All rows of all tables that pgbr writes, as text."""
-    with connection.cursor() as cursor:
-        tables = connection.introspection.table_names(cursor)
-        text = ""
-        for table in tables:
-            cursor.execute(f'SELECT t::text FROM "{table}" AS t')
-            text += "\n".join(row[0] for row in cursor.fetchall())
-    return text
-
-
 def test_no_password_shows_in_processes_logs_rows_or_objects(
     make_database: Callable[..., Database], noise: Source, start_worker: StartWorker, tool_folders: list[str]
 ) -> None:
@@ -102,11 +91,11 @@ def test_no_password_shows_in_processes_logs_rows_or_objects(
     assert watch.modes == {0o600}
     assert worker.terminate() == 0
     assert shown_in(worker.text()) == []
-    assert shown_in(everything_kept()) == []
-    assert_objects_are_silent(jobs[0])
+    assert shown_in(metadata_as_text()) == []
+    assert_no_password_in_stored_files(jobs[0])
 
 
-def assert_objects_are_silent(job_id: uuid.UUID) -> None:
+def assert_no_password_in_stored_files(job_id: uuid.UUID) -> None:
     key = BackupJob.objects.get(id=job_id).storage_key or ""
     store = store_for(default_storage())
     for name in (manifest_key(key), globals_key(key)):

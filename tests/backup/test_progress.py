@@ -1,4 +1,4 @@
-"""What a row tells while its tool runs."""
+"""The job log while pg_dump runs."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.backup.conftest import NOISE_BYTES, Backups, Source
 from tests.waiting import until
 
 
-def test_the_last_lines_are_there_while_the_tool_runs_and_all_of_them_afterwards(
+def test_job_log_shows_recent_pg_dump_output_while_running_and_keeps_it_afterwards(
     backups: Backups, noise: Source
 ) -> None:
     database = backups.register(noise.url, bandwidth_limit=NOISE_BYTES // 3)
@@ -27,7 +27,7 @@ def test_the_last_lines_are_there_while_the_tool_runs_and_all_of_them_afterwards
     assert len(so_far.splitlines()) <= RECENT_LINES
 
 
-def test_only_so_many_lines_are_kept() -> None:
+def test_log_tail_keeps_only_the_most_recent_lines() -> None:
     heard = LogTail()
     for number in range(RECENT_LINES + 5):
         heard.add(f"line {number}")

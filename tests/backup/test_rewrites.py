@@ -49,7 +49,9 @@ def restored_rows(backups: Backups, source, row) -> int:
         (17, RELOAD, {"format": "tar"}, "off"),
     ],
 )
-def test_the_dump_restarts(backups, make_source, settings, major, statement, flags, level):
+def test_backup_keeps_the_rows_of_a_table_rewritten_while_pg_dump_starts(
+    backups, make_source, settings, major, statement, flags, level
+):
     settings.FINGERPRINT = level
     source = make_source(major, PRICES)
     with commit_when_a_dump_waits(source, statement):
@@ -62,7 +64,7 @@ def test_the_dump_restarts(backups, make_source, settings, major, statement, fla
         assert counts.named["public.prices"] == "1000"
 
 
-def test_the_dump_restarts_into_s3(backups, make_source, s3_storage):
+def test_s3_backup_keeps_the_rows_of_a_table_reloaded_while_pg_dump_starts(backups, make_source, s3_storage):
     source = make_source(17, PRICES)
     with commit_when_a_dump_waits(source, RELOAD):
         row = backups.take(source.url, {}, s3_storage)
@@ -122,7 +124,7 @@ def test_a_restart_does_not_reset_the_backup_timeout(backups, make_source, monke
     assert second < first <= 600
 
 
-def test_the_guard_yields_its_connection_to_a_parallel_dump(backups, make_source, monkeypatch):
+def test_table_rewrite_check_frees_its_connection_for_a_parallel_dump(backups, make_source, monkeypatch):
     source = make_source(17, PRICES)
     leave_no_slot_for_the_guard(source, monkeypatch)
     backups.assert_whole(backups.take(source.url, {"format": "directory", "jobs": 2}))

@@ -11,10 +11,11 @@ from django.urls import reverse
 from jobs.catalog.encryption import set_encryption
 from jobs.crypto import age
 from jobs.health.doctor.connectivity import check_storages
-from jobs.health.doctor.finding import Level
-from jobs.management.listing import find_job
+from jobs.history.listing import find_job
+from jobs.management.results import format_result
 from jobs.models import BackupJob
 from jobs.pgtools.introspect import server as introspection
+from jobs.restore.preflight.finding import Level
 from tests import servers
 from tests.backup.conftest import Backups
 
@@ -51,7 +52,7 @@ def test_a_backup_without_passwords_lists_the_logins_and_has_no_warning(backups,
     logins = "need a password: app, reader, restorer and web."
     client.force_login(backups.user)
     assert logins in client.get(reverse("admin:jobs_backupjob_change", args=[row.id])).text
-    assert logins in find_job(backups.user, row.id).format_result()
+    assert logins in format_result(find_job(backups.user, row.id))
 
 
 def test_roles_are_saved_without_passwords_if_reading_those_fails(backups, server, monkeypatch):

@@ -24,7 +24,7 @@ class Written:
 
 
 class Trickle(io.RawIOBase):
-    """As a pipe: no more at a time than was there."""
+    """A stream that returns short reads, like a pipe."""
 
     def __init__(self, data: bytes, most: int) -> None:
         self._data = io.BytesIO(data)
@@ -41,7 +41,7 @@ def sink_of(control: JobControl) -> tuple[Sink, Written]:
 
 @pytest.mark.parametrize("size", [0, 1, READ_BYTES, 3 * READ_BYTES + 7])
 @pytest.mark.parametrize("most", [1000, 30_000, 2 * READ_BYTES])
-def test_what_comes_in_small_pieces_goes_on_in_large_ones(size: int, most: int) -> None:
+def test_sink_combines_short_reads_into_full_buffers_and_hashes_them(size: int, most: int) -> None:
     data = os.urandom(size)
     sink, written = sink_of(JobControl())
     sink.copy_from(Trickle(data, most).readinto)

@@ -1,4 +1,4 @@
-"""At most so many dumps at once on one server."""
+"""The limit on concurrent dumps of one server."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def test_two_dumps_on_one_server_take_turns_and_another_server_is_not_delayed(
     backups.assert_whole(backups.finish(second))
 
 
-def test_a_dump_that_the_queue_does_not_count_holds_a_slot_too(
+def test_dump_queued_by_an_older_version_counts_against_the_concurrency_limit(
     backups: Backups, one: Source, another: Source
 ) -> None:
     first = backups.order(backups.register(one.url, max_parallel=1))
@@ -112,7 +112,7 @@ def test_a_dump_that_the_queue_does_not_count_holds_a_slot_too(
     backups.assert_whole(backups.finish(second))
 
 
-def test_a_slot_that_is_being_released_is_waited_for(
+def test_backup_waits_briefly_for_a_concurrency_slot_that_is_being_released(
     backups: Backups, one: Source, admin: psycopg.Connection[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(backoff, "HANDOVER_SECONDS", PATIENCE)
@@ -132,7 +132,7 @@ def test_dumps_without_a_limit_neither_wait_nor_count(backups: Backups, one: Sou
         assert backups.take(another.url, {}).status == "completed"
 
 
-def test_a_lower_limit_counts_the_dumps_of_a_higher_one(
+def test_concurrency_limit_counts_dumps_that_started_under_a_higher_limit(
     backups: Backups, one: Source, admin: psycopg.Connection[Any]
 ) -> None:
     admin.execute(
@@ -145,7 +145,7 @@ def test_a_lower_limit_counts_the_dumps_of_a_higher_one(
     backups.assert_whole(backups.take(one.url, {}, max_parallel=2))
 
 
-def test_a_lock_whose_session_breaks_does_not_harm_the_dump(
+def test_dump_completes_if_its_concurrency_lock_session_is_terminated(
     backups: Backups, one: Source, admin: psycopg.Connection[Any]
 ) -> None:
     job_id = backups.order(backups.register(one.url, max_parallel=1))
@@ -159,7 +159,9 @@ def test_a_lock_whose_session_breaks_does_not_harm_the_dump(
     backups.assert_whole(BackupJob.objects.get(id=job_id))
 
 
-def test_the_slot_of_an_earlier_claim_of_the_job_is_freed(backups: Backups, one: Source) -> None:
+def test_retried_backup_frees_the_concurrency_slot_of_its_earlier_attempt(
+    backups: Backups, one: Source
+) -> None:
     job_id = backups.order(backups.register(one.url, max_parallel=1))
     zombie = psycopg.connect(one.server.url("postgres"), application_name=f"pgbr/{job_id}")
     zombie.execute("SELECT pg_advisory_lock(%s, 1)", [concurrency_limit.LOCK_CLASS_ID])
@@ -175,7 +177,7 @@ def test_the_slot_of_an_earlier_claim_of_the_job_is_freed(backups: Backups, one:
     zombie.close()
 
 
-def test_where_all_would_meet_is_closed_to_the_login(
+def test_concurrency_limit_is_per_database_if_the_lock_database_is_inaccessible(
     backups: Backups, one: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(concurrency_limit, "LOCK_DATABASE", "no such place")
@@ -191,5 +193,5 @@ def test_where_all_would_meet_is_closed_to_the_login(
 
 
 @pytest.mark.parametrize(("waited", "pause"), [(-3.0, 5.0), (0.0, 5.0), (300.0, 30.0), (1e9, 60.0)])
-def test_the_longer_it_waits_the_less_often_it_asks(waited: float, pause: float) -> None:
+def test_blocked_jobs_retry_delay_grows_with_its_waiting_time(waited: float, pause: float) -> None:
     assert blocked_job_delay(timezone.now() - timedelta(seconds=waited)) == pytest.approx(pause, abs=0.5)

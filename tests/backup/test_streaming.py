@@ -1,4 +1,4 @@
-"""A dump on its way: how fast, how far, what interrupts it and what does not."""
+"""A running dump: bandwidth limit, progress, cancellation, outages and lost claims."""
 
 from __future__ import annotations
 
@@ -38,17 +38,17 @@ def progress(row: BackupJob) -> dict[str, Any]:
 def assert_nothing_left(backups: Backups, storage: Storage | None = None) -> None:
     assert (backups.files(), backups.scratch(), BackupCopy.objects.count()) == (set(), [], 0)
     if storage is not None:
-        weed = s3server.shared()
-        assert (weed.keys(storage.bucket), weed.open_uploads(storage.bucket)) == ([], [])
+        seaweed_server = s3server.shared()
+        assert (seaweed_server.keys(storage.bucket), seaweed_server.open_uploads(storage.bucket)) == ([], [])
 
 
 def sweep_later() -> None:
-    """As the duty does once nothing can be on its way any more."""
+    """Run the cleanup task as if all in-flight writes had had time to arrive."""
     BackupCopy.objects.filter(cleared_at__isnull=False).update(cleared_at=Now() - copies.MAX_IN_FLIGHT_TIME)
     in_a_thread(copies.sweep_unfinished)
 
 
-def test_the_bandwidth_limit_holds_and_progress_tells_the_rate(backups: Backups, noise: Source) -> None:
+def test_backup_obeys_the_bandwidth_limit_and_reports_its_rate(backups: Backups, noise: Source) -> None:
     limit = NOISE_BYTES // 3
     row = backups.take(noise.url, {"compress": "none"}, bandwidth_limit=limit)
     backups.assert_whole(row)
@@ -62,25 +62,27 @@ def test_the_bandwidth_limit_holds_and_progress_tells_the_rate(backups: Backups,
     assert (seen["tables"], seen["phase"]) == (1, "dumping")
 
 
-def test_a_bucket_that_is_away_for_seconds_in_mid_upload_is_waited_for(
+def test_backup_survives_a_short_s3_outage_during_the_upload(
     backups: Backups, noise: Source, s3_storage: Storage, caplog: pytest.LogCaptureFixture
 ) -> None:
     database = backups.register(noise.url, bandwidth_limit=NOISE_BYTES // 3)
     job_id = backups.order(database, {"compress": "none"}, s3_storage)
     thread = backups.start()
-    weed = s3server.shared()
+    seaweed_server = s3server.shared()
     until(lambda: BackupCopy.objects.filter(backup=job_id).exclude(upload_token=""), "the upload has begun")
-    weed.kill()
+    seaweed_server.kill()
     until(lambda: "Retrying for up to" in caplog.text, "the upload meets the outage")
-    weed.restart()
+    seaweed_server.restart()
     thread.join(60)
     row = BackupJob.objects.get(id=job_id)
     backups.assert_whole(row)
     assert len(backups.artifact(row)) == row.size
-    assert weed.open_uploads(s3_storage.bucket) == []
+    assert seaweed_server.open_uploads(s3_storage.bucket) == []
 
 
-def test_a_cancelled_upload_is_taken_away(backups: Backups, noise: Source, s3_storage: Storage) -> None:
+def test_cancelling_a_backup_removes_its_partial_s3_upload(
+    backups: Backups, noise: Source, s3_storage: Storage
+) -> None:
     database = backups.register(noise.url, bandwidth_limit=NOISE_BYTES // 3)
     job_id = backups.order(database, {"compress": "none"}, s3_storage)
     thread = backups.start()
@@ -98,7 +100,7 @@ def test_a_cancelled_upload_is_taken_away(backups: Backups, noise: Source, s3_st
 
 
 @pytest.mark.parametrize("where", ["folder", "s3"])
-def test_a_worker_that_lost_its_claim_takes_its_object_away_after_the_sweep_took_the_row(
+def test_worker_that_lost_its_claim_during_a_dump_leaves_no_backup_file(
     backups: Backups,
     noise: Source,
     where: str,
@@ -118,15 +120,15 @@ def test_a_worker_that_lost_its_claim_takes_its_object_away_after_the_sweep_took
     assert "internal error" not in caplog.text
     if storage is not None:
         # If the worker first noticed that its upload was aborted, it leaves the cleared row to the sweep.
-        weed = s3server.shared()
-        assert (weed.keys(storage.bucket), weed.open_uploads(storage.bucket)) == ([], [])
+        seaweed_server = s3server.shared()
+        assert (seaweed_server.keys(storage.bucket), seaweed_server.open_uploads(storage.bucket)) == ([], [])
         assert not BackupCopy.objects.filter(cleared_at=None).exists()
         sweep_later()
     assert_nothing_left(backups, storage)
 
 
 @pytest.mark.parametrize("who", ["the next run", "the sweep"])
-def test_what_the_store_takes_after_its_worker_died_is_no_object_that_no_row_speaks_of(
+def test_s3_write_that_arrives_after_its_worker_died_is_cleaned_up_later(
     backups: Backups, shop: Source, s3_storage: Storage, who: str
 ) -> None:
     """A request that was sent whole may lie in a proxy or in the store for longer than its sender lives."""
@@ -146,7 +148,7 @@ def test_what_the_store_takes_after_its_worker_died_is_no_object_that_no_row_spe
     backups.assert_whole(row)
 
 
-def test_a_copy_that_is_cleared_away_is_no_work_for_the_copying_and_its_page_says_so(
+def test_discarded_incomplete_copy_is_not_retried_and_is_shown_as_removed(
     backups: Backups, shop: Source, s3_storage: Storage
 ) -> None:
     job_id = backups.order(backups.register(shop.url), {}, s3_storage)
@@ -177,7 +179,7 @@ def test_a_claim_lost_after_the_artifact_was_stored_leaves_no_manifest(
     assert_nothing_left(backups)
 
 
-def test_every_write_of_a_backup_outlives_a_database_that_is_away(
+def test_every_metadata_write_of_a_backup_is_retried_after_an_outage(
     backups: Backups, noise: Source, s3_storage: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each one meets it once."""
@@ -197,7 +199,7 @@ def test_every_write_of_a_backup_outlives_a_database_that_is_away(
     assert next(turns) >= 10
 
 
-def test_told_to_stop_while_the_database_is_away_a_job_is_stopped_and_has_not_failed() -> None:
+def test_shutdown_during_a_metadata_outage_stops_the_job_instead_of_failing_it() -> None:
     control, seen = JobControl(), []
 
     def write() -> None:

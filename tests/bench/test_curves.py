@@ -5,7 +5,7 @@ from xml.etree import ElementTree  # nosec B405  # reads only what the test has 
 
 import pytest
 
-from bench.curves import STYLES, Line, Panel, apart, count, decades, described, svg
+from bench.curves import STYLES, Line, Panel, count, decades, described, spread_labels, svg
 
 SPACE = "{http://www.w3.org/2000/svg}"
 FLAT = Line("claim & run", [(1e3, 2.0), (1e4, 2.0), (1e6, 2.0)])
@@ -23,18 +23,18 @@ def path_of(picture: ElementTree.Element, style: int) -> list[tuple[float, float
     return list(zip(numbers[::2], numbers[1::2], strict=True))
 
 
-def test_a_cost_that_does_not_grow_is_a_level_line() -> None:
+def test_chart_draws_a_constant_cost_as_a_horizontal_line() -> None:
     assert len({y for _, y in path_of(drawn(), 0)}) == 1
 
 
-def test_a_cost_that_grows_with_its_table_is_equally_steep_everywhere() -> None:
+def test_log_log_chart_draws_linear_growth_as_a_straight_line() -> None:
     (x1, y1), (x2, y2), (x3, y3) = path_of(drawn(), 1)
     assert x1 < x2 < x3
     assert y1 > y2 > y3, "upwards is smaller"
     assert (y1 - y2) / (x2 - x1) == pytest.approx((y2 - y3) / (x3 - x2), rel=0.02)
 
 
-def test_who_cannot_see_it_is_told() -> None:
+def test_chart_has_a_title_and_description_for_screen_readers() -> None:
     picture = drawn()
     assert picture.get("role") == "img"
     named = {each.get("id"): each.text for each in picture if each.get("id")}
@@ -48,13 +48,13 @@ def test_who_cannot_see_it_is_told() -> None:
     assert "reads all: 0.3 ms at 1k, 300 ms at 1M" in words
 
 
-def test_each_line_is_named_and_differs_in_more_than_its_colour() -> None:
+def test_chart_lines_have_labels_and_distinct_dash_patterns() -> None:
     picture = drawn()
     assert {"claim & run", "reads all"} <= {each.text for each in picture.iter(f"{SPACE}text")}
     assert len({each.get("stroke-dasharray") for each in picture.iter(f"{SPACE}path")}) == 2
 
 
-def test_both_themes_have_their_colours() -> None:
+def test_chart_defines_colours_for_light_and_dark_mode() -> None:
     style = next(drawn().iter(f"{SPACE}style")).text or ""
     light, dark = style.split("@media (prefers-color-scheme:dark)")
     for each in (".paper", "text", ".rule", *(f".l{number}" for number in range(STYLES))):
@@ -62,7 +62,7 @@ def test_both_themes_have_their_colours() -> None:
         assert each in dark
 
 
-def test_everything_lies_within_the_picture() -> None:
+def test_chart_points_are_within_the_svg_bounds() -> None:
     picture = drawn(PANEL, PANEL)
     _, _, width, height = (float(number) for number in (picture.get("viewBox") or "").split())
     assert height == 2 * float(drawn().get("height") or 0)
@@ -72,7 +72,7 @@ def test_everything_lies_within_the_picture() -> None:
             assert 0 < y < height / 2
 
 
-def test_nothing_and_too_many_lines_are_refused() -> None:
+def test_chart_panel_with_no_lines_or_too_many_is_refused() -> None:
     for lines in ([], [FLAT] * (STYLES + 1)):
         with pytest.raises(ValueError, match="lines"):
             svg("Growth", "", [Panel("The queue", "jobs", lines)])
@@ -97,10 +97,12 @@ def test_an_axis_goes_from_one_power_of_ten_to_another(
         ([99, 99, 99], [80, 90, 100]),
     ],
 )
-def test_names_do_not_lie_on_each_other(wanted: list[float], expected: list[float]) -> None:
-    assert apart(wanted, 10, 100) == expected
+def test_chart_labels_are_moved_so_that_they_do_not_overlap(
+    wanted: list[float], expected: list[float]
+) -> None:
+    assert spread_labels(wanted, 10, 100) == expected
 
 
 @pytest.mark.parametrize(("value", "text"), [(100, "100"), (1000, "1k"), (1500, "1.5k"), (10**6, "1M")])
-def test_counts_are_short(value: int, text: str) -> None:
+def test_chart_counts_are_abbreviated_with_k_and_m(value: int, text: str) -> None:
     assert count(value) == text

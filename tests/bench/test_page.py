@@ -23,21 +23,23 @@ class Row:
 
 @pytest.fixture
 def results(tmp_path: Path) -> Path:
-    """Of one bench, as it writes them."""
+    """Write one benchmark's results and return their directory."""
     sections = [Section("Each way", [Row("bare", 1.5), Row("ours", 1.6)], "Seconds.")]
     aims = [at_most("ours / bare", 1.0667, 1.05, "x", "1 to 1.1"), at_least("jobs", 12, 10)]
     conclude("backup", sections, aims, tmp_path / "backup.json", database="5 MB")
     return tmp_path
 
 
-def test_aims_say_whether_they_are_met() -> None:
+def test_performance_target_reports_whether_it_is_met() -> None:
     assert at_most("a", 1.05, 1.05, "x") == Aim("a", "<= 1.05x", "1.05x", met=True)
     assert at_most("a", 1.06, 1.05).met is False
     assert at_least("a", 2, 2, " ms", "1 to 3") == Aim("a", ">= 2 ms", "2 ms (1 to 3)", met=True)
     assert at_least("a", 1.99, 2).met is False
 
 
-def test_what_is_printed_and_what_is_written_agree(capsys: pytest.CaptureFixture[str], results: Path) -> None:
+def test_printed_benchmark_results_match_the_saved_json(
+    capsys: pytest.CaptureFixture[str], results: Path
+) -> None:
     printed = capsys.readouterr().out
     content = json.loads((results / "backup.json").read_text())
     assert "| ours | 1.6 |" in printed
@@ -53,7 +55,7 @@ def stored(name: str) -> Any:
     return json.loads((page.RESULTS / f"{name}.json").read_text())
 
 
-def test_the_page_gets_them_between_its_marks(tmp_path: Path) -> None:
+def test_benchmark_results_replace_only_the_text_between_the_page_markers(tmp_path: Path) -> None:
     rows = [
         ["5 MB", "bare", "bare", 1.5, 1, 1, 1],
         ["5 MB", "ours", "bare", 1.6, 1.0667, 1, 1.1],
@@ -84,10 +86,10 @@ def test_the_page_gets_them_between_its_marks(tmp_path: Path) -> None:
         assert f"Measured on {result['at'][:10]} with `python -m bench.speed`" in text
 
 
-def test_the_published_page_matches_the_stored_results() -> None:
+def test_published_benchmark_page_matches_the_stored_results() -> None:
     text = page.PAGE.read_text(encoding="utf-8")
     results = [stored(file.stem) for file in page.RESULTS.glob("*.json")]
-    assert text == page.between_marks(text, page.rendered(results))
+    assert text == page.replace_between_markers(text, page.rendered(results))
     assert {result["bench"] for result in results} <= set(SECTIONS)
     assert set(SECTIONS) == {bench.name for bench in SUITE}
 
@@ -102,7 +104,7 @@ def test_results_from_different_machines_each_state_their_hardware() -> None:
     assert "bench.live` on 96 " in text
 
 
-def test_a_page_without_marks_is_refused(tmp_path: Path) -> None:
+def test_benchmark_page_without_markers_is_refused_and_left_unchanged(tmp_path: Path) -> None:
     file = tmp_path / "page.md"
     file.write_text("by hand")
     with pytest.raises(ValueError, match="lacks"):
@@ -110,8 +112,8 @@ def test_a_page_without_marks_is_refused(tmp_path: Path) -> None:
     assert file.read_text() == "by hand"
 
 
-def test_the_page_in_the_docs_has_its_marks_and_each_bench_a_module() -> None:
-    assert page.between_marks(page.PAGE.read_text(encoding="utf-8"), "")
+def test_benchmark_page_has_its_markers_and_every_benchmark_has_a_module() -> None:
+    assert page.replace_between_markers(page.PAGE.read_text(encoding="utf-8"), "")
     names = [bench.name for bench in SUITE]
     assert len(names) == len(set(names))
     for bench in SUITE:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from jobs.catalog.artifact import Artifact, backup_artifacts, first_readable_copy
+from jobs.catalog.artifact import BackupFile, backup_files, first_readable_copy
 from jobs.models import BackupJob
 
 
-def backup_artifact(backup: BackupJob) -> Artifact:
+def backup_artifact(backup: BackupJob) -> BackupFile:
     """Return the artifact of a backup's first available good copy. Raise `JobFailed` if none is."""
-    return first_readable_copy(backup_artifacts(backup), lambda stored: stored)[1]
+    return first_readable_copy(backup_files(backup), lambda stored: stored)[1]

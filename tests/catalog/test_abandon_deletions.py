@@ -10,7 +10,6 @@ import pytest
 from django.contrib.auth.models import User
 from django.db.models import F
 from django.db.models.functions import Now
-from django.test import Client
 
 from jobs.catalog import deletion, trash
 from jobs.catalog.deletion import AbandonedDeletions, abandon_deletions
@@ -19,6 +18,7 @@ from jobs.models.storage import CopyState
 from jobs.roles import Role, set_role
 from jobs.services import Forbidden, ServiceError
 from tests.catalog.conftest import FinishedBackup
+from tests.catalog.helpers import logged_in, page
 from tests.management.conftest import Call, call
 
 __all__ = ["call"]
@@ -40,17 +40,7 @@ def gone(user: User, tmp_path: Path, finished_backup: FinishedBackup) -> Storage
     return storage
 
 
-def page(storage: Storage, step: str = "give_up") -> str:
-    return f"/admin/jobs/storage/{storage.pk}/{step}/"
-
-
-def logged_in(user: User) -> Client:
-    client = Client()
-    client.force_login(user, backend="django.contrib.auth.backends.ModelBackend")
-    return client
-
-
-def test_what_failed_is_forgotten_and_what_is_good_stays(gone: Storage, user: User) -> None:
+def test_abandoning_deletions_forgets_failed_ones_and_keeps_valid_copies(gone: Storage, user: User) -> None:
     assert BackupCopy.objects.filter(state=CopyState.DELETING).exclude(error=None).count() == 1
 
     assert abandon_deletions(gone, by=user) == AbandonedDeletions(copies=1, uploads=0, backups=1)
@@ -64,7 +54,7 @@ def test_what_failed_is_forgotten_and_what_is_good_stays(gone: Storage, user: Us
         abandon_deletions(gone, by=user)
 
 
-def test_a_backup_with_another_copy_keeps_its_history(
+def test_abandoning_deletions_keeps_a_backup_that_has_another_copy(
     gone: Storage, user: User, finished_backup: FinishedBackup
 ) -> None:
     elsewhere = finished_backup()
@@ -74,14 +64,14 @@ def test_a_backup_with_another_copy_keeps_its_history(
     assert BackupJob.objects.filter(pk=elsewhere.pk).exists()
 
 
-def test_deletions_that_were_not_tried_yet_stay(gone: Storage, user: User) -> None:
+def test_deletions_that_were_never_attempted_cannot_be_abandoned(gone: Storage, user: User) -> None:
     BackupCopy.objects.filter(state=CopyState.DELETING).update(attempts=0, error=None)
     with pytest.raises(ServiceError):
         abandon_deletions(gone, by=user)
     assert BackupCopy.objects.filter(state=CopyState.DELETING).count() == 1
 
 
-def test_uploads_that_stay_go_along(gone: Storage, user: User) -> None:
+def test_abandoning_deletions_also_forgets_overdue_upload_deletions(gone: Storage, user: User) -> None:
     late = {"user": user, "name": "x", "storage": gone, "state": "deleting"}
     Upload.objects.create(storage_key="a", keep_until=Now() - timedelta(hours=1), **late)
     Upload.objects.create(storage_key="b", keep_until=Now(), **late)
@@ -90,7 +80,9 @@ def test_uploads_that_stay_go_along(gone: Storage, user: User) -> None:
     assert Upload.objects.get().storage_key == "b"
 
 
-def test_only_admins_who_have_it_in_hand_may(gone: Storage, user: User, other_user: User) -> None:
+def test_abandoning_deletions_requires_an_admin_who_owns_the_storage(
+    gone: Storage, user: User, other_user: User
+) -> None:
     with pytest.raises(Forbidden):
         abandon_deletions(gone, by=other_user)
     set_role(user, Role.OPERATOR)
@@ -101,7 +93,9 @@ def test_only_admins_who_have_it_in_hand_may(gone: Storage, user: User, other_us
     assert BackupCopy.objects.filter(state=CopyState.DELETING).count() == 1
 
 
-def test_the_page_tells_of_it_and_asks_for_the_name(gone: Storage, user: User) -> None:
+def test_storage_page_shows_pending_deletions_and_abandoning_requires_its_name(
+    gone: Storage, user: User
+) -> None:
     client = logged_in(user)
     told = client.get(page(gone, "change")).content.decode()
     assert "Pending deletions" in told
@@ -116,7 +110,7 @@ def test_the_page_tells_of_it_and_asks_for_the_name(gone: Storage, user: User) -
     assert "Pending deletions" not in client.get(page(gone, "change")).content.decode()
 
 
-def test_the_command_asks_too(gone: Storage, superuser: User, call: Call) -> None:
+def test_abandon_deletions_command_requires_confirmation(gone: Storage, superuser: User, call: Call) -> None:
     refused = call("abandon_deletions", "nas")
     assert (refused.code, "Pass --yes" in refused.err, BackupCopy.objects.count()) == (2, True, 2)
     done = call("abandon_deletions", "nas", "--yes")
@@ -125,7 +119,7 @@ def test_the_command_asks_too(gone: Storage, superuser: User, call: Call) -> Non
     assert call("abandon_deletions", "nowhere", "--yes").code == 2
 
 
-def test_the_duty_has_nothing_left_to_try(gone: Storage, user: User) -> None:
+def test_abandoned_deletions_are_not_retried(gone: Storage, user: User) -> None:
     abandon_deletions(gone, by=user)
     BackupCopy.objects.update(next_attempt_at=F("next_attempt_at") - timedelta(days=1))
     assert deletion.delete_due() == 0

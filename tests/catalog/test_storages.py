@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from pathlib import Path
-from typing import Any
 
 import pytest
 from cryptography.fernet import Fernet
@@ -18,6 +17,7 @@ from jobs.models import BackupJob, Storage
 from jobs.secrets import decrypt, encrypt
 from tests import s3server
 from tests.catalog.conftest import CONTENT, FinishedBackup
+from tests.catalog.helpers import environment
 
 pytestmark = pytest.mark.django_db
 
@@ -26,14 +26,6 @@ pytestmark = pytest.mark.django_db
 def no_rows(db: None) -> None:
     """Not even those that migrating has made."""
     Storage.objects.all().delete()
-
-
-def environment(bucket: str, **changes: Any) -> dict[str, Any]:
-    server = s3server.shared()
-    return {
-        "endpoint": server.endpoint, "region": "us-east-1", "bucket": bucket, "prefix": "",
-        "access_key_id": server.access_key, "secret_access_key": server.secret_key, "force_path_style": True,
-    } | changes  # fmt: skip
 
 
 def read(backup: BackupJob) -> bytes:
@@ -48,7 +40,7 @@ def test_the_part_limit_of_the_environment_follows_the_setting(settings: Setting
         assert default_storage().max_parts == limit
 
 
-def test_another_bucket_in_the_settings_leaves_old_copies_within_reach(
+def test_old_backups_stay_readable_after_the_configured_bucket_changes(
     settings: Settings, finished_backup: FinishedBackup
 ) -> None:
     server = s3server.shared()
@@ -70,7 +62,7 @@ def test_another_bucket_in_the_settings_leaves_old_copies_within_reach(
     assert read(new) == CONTENT
 
 
-def test_another_folder_leaves_old_copies_within_reach(
+def test_old_backups_stay_readable_after_the_backup_directory_changes(
     settings: Settings, finished_backup: FinishedBackup, tmp_path: Path
 ) -> None:
     old = finished_backup()
@@ -79,7 +71,7 @@ def test_another_folder_leaves_old_copies_within_reach(
     assert read(old) == CONTENT
 
 
-def test_the_same_settings_keep_one_row(no_rows: None, settings: Settings) -> None:
+def test_unchanged_storage_settings_create_no_duplicate_storage(no_rows: None, settings: Settings) -> None:
     settings.ENVIRONMENT_STORAGE = environment("one")
     ids = {default_storage().id for _ in range(3)}
     sync_from_settings()
@@ -87,7 +79,7 @@ def test_the_same_settings_keep_one_row(no_rows: None, settings: Settings) -> No
     assert Storage.objects.count() == 2
 
 
-def test_new_keys_and_prefix_are_taken_over_into_the_same_row(settings: Settings) -> None:
+def test_new_access_keys_and_prefix_in_settings_update_the_existing_storage(settings: Settings) -> None:
     settings.ENVIRONMENT_STORAGE = environment("one")
     first = default_storage()
     settings.ENVIRONMENT_STORAGE = environment("one", secret_access_key="n3w", prefix="p", access_key_id="k")
@@ -97,7 +89,7 @@ def test_new_keys_and_prefix_are_taken_over_into_the_same_row(settings: Settings
     assert "n3w" not in str(Storage.objects.values())
 
 
-def test_a_secret_that_no_key_opens_any_more_is_replaced_by_the_settings(settings: Settings) -> None:
+def test_undecryptable_secret_of_the_default_storage_is_replaced_from_settings(settings: Settings) -> None:
     settings.ENVIRONMENT_STORAGE = environment("one")
     first = default_storage()
     settings.ENCRYPTION_KEYS = [Fernet.generate_key().decode()]
@@ -107,7 +99,7 @@ def test_a_secret_that_no_key_opens_any_more_is_replaced_by_the_settings(setting
 
 
 @pytest.mark.django_db(transaction=True)
-def test_many_processes_that_follow_changed_settings_at_once_agree(settings: Settings) -> None:
+def test_concurrent_syncs_of_changed_storage_settings_create_no_duplicates(settings: Settings) -> None:
     Storage.objects.all().delete()
     settings.ENVIRONMENT_STORAGE = environment("one")
     default_storage()
@@ -144,7 +136,9 @@ def test_everyone_uses_the_instances_storages_and_their_own(
     assert set(usable_storages(other_user)) == {of_the_instance}
 
 
-def test_a_test_tells_each_permission_by_itself_and_is_kept(s3_storage: Storage, user: User) -> None:
+def test_storage_test_reports_and_saves_each_s3_permission_separately(
+    s3_storage: Storage, user: User
+) -> None:
     who = s3server.NO_DELETE
     for access_key, secret, lacking in (
         (s3server.FULL.access_key, s3server.FULL.secret_key, set()),
@@ -161,7 +155,7 @@ def test_a_test_tells_each_permission_by_itself_and_is_kept(s3_storage: Storage,
         assert (s3_storage.test_result, s3_storage.tested_at is not None) == (result, True)
 
 
-def test_a_store_is_called_by_the_name_of_its_row(user: User, tmp_path: Path) -> None:
+def test_object_stores_display_name_contains_the_storage_name(user: User, tmp_path: Path) -> None:
     folder = Storage.objects.create(user=user, name="my nas", kind="folder", folder=str(tmp_path / "nas"))
     bucket = Storage.objects.create(
         user=user, name="my bucket", endpoint="http://127.0.0.1:9", bucket="b", access_key_id="k",

@@ -12,8 +12,8 @@ from django.db.models import F
 from django.db.models.functions import Now
 from pytest_django.fixtures import Settings
 
-from jobs.admin.common.summary import good_backups
 from jobs.catalog import copies, deletion, trash
+from jobs.catalog.backup_queries import good_backups
 from jobs.catalog.download import open_store, require_good_copies
 from jobs.catalog.storages import default_storage, store_for
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, Storage
@@ -46,7 +46,7 @@ def actions() -> list[str]:
 # The wait ----------------------------------------------------------------------------------------
 
 
-def test_what_is_deleted_waits_and_can_be_read_meanwhile(finished_backup: FinishedBackup) -> None:
+def test_trashed_backup_stays_readable_during_the_trash_period(finished_backup: FinishedBackup) -> None:
     backup = finished_backup()
     trash.move_to_trash(backup, by=backup.user, reason="by hand")
     days_later(6.9)
@@ -58,7 +58,7 @@ def test_what_is_deleted_waits_and_can_be_read_meanwhile(finished_backup: Finish
     assert actions() == ["trash"]
 
 
-def test_after_its_days_it_is_gone(finished_backup: FinishedBackup) -> None:
+def test_trashed_backup_is_deleted_after_the_trash_period(finished_backup: FinishedBackup) -> None:
     other, backup = finished_backup(), finished_backup()
     trash.move_to_trash(backup, by=backup.user)
     days_later(7.1)
@@ -67,7 +67,7 @@ def test_after_its_days_it_is_gone(finished_backup: FinishedBackup) -> None:
     assert {key.partition(".")[0] for key in keys(default_storage())} == {f"shop/{other.id}"}
 
 
-def test_a_failed_run_goes_the_same_way(database: Database) -> None:
+def test_trashed_failed_backup_is_deleted_after_the_trash_period(database: Database) -> None:
     failed = BackupJob.objects.create(user=database.user, database_name="shop", status="failed")
     trash.move_to_trash(failed, by=database.user)
     assert trash.delete_expired() == 0
@@ -76,7 +76,9 @@ def test_a_failed_run_goes_the_same_way(database: Database) -> None:
     assert not BackupJob.objects.exists()
 
 
-def test_what_is_taken_back_stays(finished_backup: FinishedBackup) -> None:
+def test_backup_restored_from_trash_is_kept_and_pinned_if_it_was_scheduled(
+    finished_backup: FinishedBackup,
+) -> None:
     manual, scheduled = finished_backup(), finished_backup(schedule_id=uuid.uuid4())
     for backup in (manual, scheduled):
         trash.move_to_trash(backup, by=backup.user)
@@ -88,7 +90,9 @@ def test_what_is_taken_back_stays(finished_backup: FinishedBackup) -> None:
     assert {row.trashed_at for row in rows.values()} == {None}
 
 
-def test_somebody_else_takes_nothing_back(finished_backup: FinishedBackup, other_user: User) -> None:
+def test_another_user_cannot_restore_a_backup_from_the_trash(
+    finished_backup: FinishedBackup, other_user: User
+) -> None:
     backup = finished_backup()
     trash.move_to_trash(backup, by=backup.user)
     with pytest.raises(NotFound):
@@ -96,13 +100,15 @@ def test_somebody_else_takes_nothing_back(finished_backup: FinishedBackup, other
     assert BackupJob.objects.get().trashed_at
 
 
-def test_what_is_not_in_the_trash_cannot_be_taken_back(finished_backup: FinishedBackup) -> None:
+def test_undeleting_a_backup_that_is_not_in_the_trash_is_refused(finished_backup: FinishedBackup) -> None:
     backup = finished_backup()
     with pytest.raises(ServiceError, match="is not in the trash"):
         trash.undelete(backup, by=backup.user)
 
 
-def test_without_a_trash_it_is_gone_at_once(finished_backup: FinishedBackup, settings: Settings) -> None:
+def test_backup_is_deleted_immediately_when_the_trash_is_disabled(
+    finished_backup: FinishedBackup, settings: Settings
+) -> None:
     settings.TRASH_DAYS = 0
     backup = finished_backup()
     trash.move_to_trash(backup, by=backup.user)
@@ -110,7 +116,7 @@ def test_without_a_trash_it_is_gone_at_once(finished_backup: FinishedBackup, set
     assert keys(default_storage()) == []
 
 
-def test_a_restore_that_waits_keeps_it_from_being_deleted(
+def test_queued_restore_prevents_deletion_of_its_trashed_backup(
     finished_backup: FinishedBackup, enqueue: Enqueue
 ) -> None:
     backup = finished_backup()
@@ -124,7 +130,9 @@ def test_a_restore_that_waits_keeps_it_from_being_deleted(
     assert trash.delete_expired() == 1
 
 
-def test_what_was_pinned_in_the_trash_past_the_services_stays(finished_backup: FinishedBackup) -> None:
+def test_trash_purge_keeps_a_backup_that_was_pinned_directly_in_the_database(
+    finished_backup: FinishedBackup,
+) -> None:
     backup = finished_backup()
     trash.move_to_trash(backup, by=backup.user)
     BackupJob.objects.update(pinned=True)
@@ -136,7 +144,9 @@ def test_what_was_pinned_in_the_trash_past_the_services_stays(finished_backup: F
 # Refused -----------------------------------------------------------------------------------------
 
 
-def test_pinned_and_unfinished_backups_stay(finished_backup: FinishedBackup, enqueue: Enqueue) -> None:
+def test_pinned_and_running_backups_cannot_be_trashed_or_deleted(
+    finished_backup: FinishedBackup, enqueue: Enqueue
+) -> None:
     pinned = finished_backup(pinned=True)
     job = enqueue("backup")
     running = BackupJob.objects.create(id=job.id, user=job.user, database_name="shop", status="running")
@@ -149,7 +159,7 @@ def test_pinned_and_unfinished_backups_stay(finished_backup: FinishedBackup, enq
     assert len(keys(default_storage())) == 3
 
 
-def test_what_is_in_the_trash_or_on_its_way_out_is_not_pinned(finished_backup: FinishedBackup) -> None:
+def test_backup_in_the_trash_or_being_deleted_cannot_be_pinned(finished_backup: FinishedBackup) -> None:
     backup = finished_backup()
     trash.move_to_trash(backup, by=backup.user)
     with pytest.raises(ServiceError, match="from the trash instead"):
@@ -163,7 +173,7 @@ def test_what_is_in_the_trash_or_on_its_way_out_is_not_pinned(finished_backup: F
 # For good ----------------------------------------------------------------------------------------
 
 
-def test_a_deleted_backup_takes_its_three_objects_with_it(finished_backup: FinishedBackup) -> None:
+def test_permanent_deletion_removes_the_dump_manifest_and_globals(finished_backup: FinishedBackup) -> None:
     other, backup = finished_backup(), finished_backup()
     assert trash.delete_permanently(backup, by=backup.user)
     assert list(BackupCopy.objects.values_list("backup_id", flat=True)) == [other.id]
@@ -172,7 +182,7 @@ def test_a_deleted_backup_takes_its_three_objects_with_it(finished_backup: Finis
     assert (event.action, event.object_id, event.detail["database"]) == ("delete", str(backup.id), "shop")
 
 
-def test_what_is_gone_already_is_no_trouble(finished_backup: FinishedBackup) -> None:
+def test_permanent_deletion_succeeds_if_the_dump_is_already_missing(finished_backup: FinishedBackup) -> None:
     backup = finished_backup()
     (copy,) = require_good_copies(backup)
     open_store(copy).delete(copy.storage_key)
@@ -193,7 +203,7 @@ def no_delete(s3_storage: Storage) -> Iterator[Storage]:
     )
 
 
-def test_a_storage_that_may_not_delete_keeps_the_backup_good_and_is_asked_again(
+def test_denied_s3_deletion_keeps_the_backup_valid_and_is_retried(
     finished_backup: FinishedBackup, no_delete: Storage
 ) -> None:
     backup = finished_backup(no_delete)
@@ -209,7 +219,7 @@ def test_a_storage_that_may_not_delete_keeps_the_backup_good_and_is_asked_again(
     assert keys(no_delete) == []
 
 
-def test_a_copy_without_its_artifact_is_not_good_and_its_rest_is_removed_later(
+def test_half_deleted_copy_is_invalid_and_its_other_files_are_removed_later(
     finished_backup: FinishedBackup, nas: Storage
 ) -> None:
     """Deletion stopped half-way: the artifact went, the rest could not."""
@@ -231,7 +241,7 @@ def test_a_copy_without_its_artifact_is_not_good_and_its_rest_is_removed_later(
     assert not BackupJob.objects.exists()
 
 
-def test_a_copy_in_the_making_is_removed_once_its_writer_must_have_noticed(
+def test_copy_in_progress_of_a_deleted_backup_is_removed_after_its_lease_expires(
     finished_backup: FinishedBackup, nas: Storage
 ) -> None:
     Path(nas.folder).mkdir()
@@ -248,7 +258,7 @@ def test_a_copy_in_the_making_is_removed_once_its_writer_must_have_noticed(
 
 
 @pytest.mark.parametrize("cleared", [Now(), None], ids=["cleared away", "still there"])
-def test_what_a_run_that_died_left_behind_keeps_no_history_without_a_good_copy(
+def test_leftover_copy_of_a_dead_run_does_not_keep_a_deleted_backups_row(
     finished_backup: FinishedBackup, nas: Storage, cleared: Any
 ) -> None:
     Path(nas.folder).mkdir()
@@ -264,7 +274,9 @@ def test_what_a_run_that_died_left_behind_keeps_no_history_without_a_good_copy(
     assert not BackupJob.objects.exists()
 
 
-def test_what_a_run_under_way_writes_is_no_leftover(finished_backup: FinishedBackup, nas: Storage) -> None:
+def test_deletion_task_keeps_the_copy_that_a_running_backup_is_writing(
+    finished_backup: FinishedBackup, nas: Storage
+) -> None:
     backup = finished_backup()
     backup.copies.update(state=CopyState.DELETING)
     BackupJob.objects.update(status="running")
@@ -273,7 +285,7 @@ def test_what_a_run_under_way_writes_is_no_leftover(finished_backup: FinishedBac
     assert BackupCopy.objects.get().state == CopyState.WRITING
 
 
-def test_a_storage_that_is_away_costs_one_attempt_a_round(
+def test_deletion_task_tries_an_unreachable_storage_once_per_round(
     finished_backup: FinishedBackup, s3_storage: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backups = [finished_backup(s3_storage) for _ in range(3)]

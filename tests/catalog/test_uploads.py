@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -29,16 +29,12 @@ from jobs.services import NotFound, ServiceError
 from jobs.storage.base import StoreError
 from tests import s3server
 from tests.catalog.conftest import keys
-from tests.catalog.test_storages import environment
+from tests.catalog.helpers import DUMP, PAST, environment
 from tests.conftest import Enqueue
+from tests.stored_files import files_in
 
 pytestmark = pytest.mark.django_db
 
-DUMP = (
-    b"--\n-- PostgreSQL database dump\n--\n\n-- Dumped from database version 16.4\n"
-    b"-- Dumped by pg_dump version 17.6\n\nSET statement_timeout = 0;\n"
-)
-PAST = datetime(2026, 1, 2, tzinfo=UTC)
 MEGABYTE = b"-- and so on\n" * 80_660
 
 
@@ -48,7 +44,7 @@ def pieces(content: bytes, size: int = 40) -> Iterator[bytes]:
 
 def files(folder: Path) -> list[Path]:
     """Everything that lies in the built-in storage, unfinished files too."""
-    return [path for path in folder.rglob("*") if path.is_file()]
+    return files_in(folder)
 
 
 @pytest.fixture
@@ -59,7 +55,7 @@ def nothing_is_left(settings: Settings, user: User) -> Iterator[None]:
     assert not ActivityEvent.objects.exists()
 
 
-def test_what_is_recorded_is_what_is_stored(user: User) -> None:
+def test_upload_records_the_name_size_checksum_and_format_of_the_stored_file(user: User) -> None:
     upload = uploads_store.receive_upload(user, "C:\\dumps\\shop.sql", pieces(DUMP), len(DUMP))
     assert (upload.name, upload.size, upload.state) == ("shop.sql", len(DUMP), "good")
     assert upload.sha256 == hashlib.sha256(DUMP).hexdigest()
@@ -75,7 +71,9 @@ def test_what_is_recorded_is_what_is_stored(user: User) -> None:
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("kind", ["folder", "S3"])
-def test_no_connection_is_held_while_bytes_are_waited_for(user: User, settings: Settings, kind: str) -> None:
+def test_upload_holds_no_database_connection_while_waiting_for_data(
+    user: User, settings: Settings, kind: str
+) -> None:
     if kind == "S3":
         settings.ENVIRONMENT_STORAGE = environment(s3server.shared().new_bucket())
     held, tokens = [], []
@@ -114,7 +112,7 @@ REFUSED: dict[str, tuple[Callable[[], Iterator[bytes]], int | None, type[Excepti
 
 
 @pytest.mark.parametrize("what", REFUSED)
-def test_what_is_refused_leaves_nothing(
+def test_truncated_oversized_empty_or_invalid_upload_is_refused_and_leaves_nothing(
     user: User, settings: Settings, what: str, nothing_is_left: None
 ) -> None:
     settings.UPLOAD_MAX_BYTES = 500
@@ -123,7 +121,7 @@ def test_what_is_refused_leaves_nothing(
         uploads_store.receive_upload(user, "shop.sql", chunks(), expected)
 
 
-def test_an_error_of_any_kind_leaves_nothing(user: User, nothing_is_left: None) -> None:
+def test_interrupted_upload_leaves_no_row_or_file(user: User, nothing_is_left: None) -> None:
     def breaks() -> Iterator[bytes]:
         yield DUMP
         raise KeyboardInterrupt
@@ -137,17 +135,19 @@ def test_an_error_of_any_kind_leaves_nothing(user: User, nothing_is_left: None) 
     [("a.dump", "a.dump"), ("/etc/passwd", "passwd"), ("..\\x y.sql", "x y.sql"), (" größe 🐘 ", "größe 🐘"),
      ("x" * 255, "x" * 255)],
 )  # fmt: skip
-def test_a_name_loses_its_folders(given: str, name: str) -> None:
+def test_upload_name_is_stripped_of_directories(given: str, name: str) -> None:
     assert clean_name(given) == name
 
 
 @pytest.mark.parametrize("given", ["", " ", "a/", "..", "x" * 256, "a\0b", "a\nb", "a\u202eb"])
-def test_a_name_that_is_none_is_refused(user: User, given: str, nothing_is_left: None) -> None:
+def test_upload_with_an_empty_overlong_or_unprintable_name_is_refused(
+    user: User, given: str, nothing_is_left: None
+) -> None:
     with pytest.raises(UploadRefused, match="1 to 255 printable"):
         uploads_store.receive_upload(user, given, pieces(DUMP))
 
 
-def test_what_cannot_be_cleared_away_is_left_to_the_sweep(user: User, settings: Settings) -> None:
+def test_failed_upload_that_cannot_be_removed_is_purged_later(user: User, settings: Settings) -> None:
     folder = settings.BACKUP_FOLDER
 
     def away() -> Iterator[bytes]:
@@ -167,7 +167,7 @@ def test_what_cannot_be_cleared_away_is_left_to_the_sweep(user: User, settings: 
     assert files(folder) == []
 
 
-def test_the_lease_is_renewed_and_a_deleted_upload_ends(
+def test_running_upload_renews_its_lease_and_aborts_when_it_is_deleted(
     user: User, monkeypatch: pytest.MonkeyPatch, settings: Settings
 ) -> None:
     monkeypatch.setattr(uploads_store, "RENEW_SECONDS", 0.0)
@@ -223,7 +223,7 @@ def unfinished(user: User, storage: Storage) -> Upload:
     )
 
 
-def test_the_sweep_takes_what_is_past_its_time_and_nothing_else(user: User, upload: Upload) -> None:
+def test_upload_purge_deletes_only_expired_uploads(user: User, upload: Upload) -> None:
     assert uploads_store.purge_expired() == 0
     forever, old = (
         uploads_store.receive_upload(user, name, pieces(DUMP)) for name in ("kept.sql", "old.sql")
@@ -236,7 +236,7 @@ def test_the_sweep_takes_what_is_past_its_time_and_nothing_else(user: User, uplo
     assert sorted(keys(upload.storage)) == sorted([upload.storage_key, forever.storage_key])
 
 
-def test_the_sweep_takes_what_a_killed_web_server_was_writing(user: User, settings: Settings) -> None:
+def test_upload_purge_removes_the_partial_file_of_a_killed_web_server(user: User, settings: Settings) -> None:
     storage = default_storage()
     row = Upload.objects.create(
         user=user, name="x", storage=storage, storage_key="uploads/x", keep_until=PAST
@@ -250,7 +250,7 @@ def test_the_sweep_takes_what_a_killed_web_server_was_writing(user: User, settin
 
 
 @pytest.mark.parametrize("status", ["pending", "active"])
-def test_what_a_restore_needs_stays_until_that_has_ended(
+def test_upload_is_not_deleted_until_the_restore_that_needs_it_ends(
     user: User, upload: Upload, enqueue: Enqueue, status: str
 ) -> None:
     claimed = {"claim_id": upload.id, "locked_by": "w", "heartbeat_at": timezone.now()}
@@ -265,7 +265,9 @@ def test_what_a_restore_needs_stays_until_that_has_ended(
     assert keys(upload.storage) == []
 
 
-def test_a_storage_that_is_away_holds_up_no_other(user: User, upload: Upload, tmp_path: Path) -> None:
+def test_broken_storage_does_not_block_purging_uploads_in_other_storages(
+    user: User, upload: Upload, tmp_path: Path
+) -> None:
     (tmp_path / "file").touch()
     broken = Storage.objects.create(user=user, name="nas", kind="folder", folder=str(tmp_path / "file"))
     sealed = Storage.objects.create(
@@ -279,7 +281,7 @@ def test_a_storage_that_is_away_holds_up_no_other(user: User, upload: Upload, tm
     assert Upload.objects.count() == 3
 
 
-def test_a_storage_that_does_not_delete_is_said_and_tried_again(user: User, upload: Upload) -> None:
+def test_failed_upload_deletion_is_reported_and_retried(user: User, upload: Upload) -> None:
     folder = Path(upload.storage.folder)
     folder.rename(folder.with_name("moved"))
     with pytest.raises(ServiceError, match=r"does not exist.*keep retrying"):
@@ -299,7 +301,7 @@ def test_anothers_upload_is_not_found(upload: Upload, other_user: User, superuse
         uploads_store.keep_upload(upload, by=superuser)
 
 
-def test_only_a_complete_upload_is_kept(user: User, upload: Upload) -> None:
+def test_incomplete_upload_cannot_be_marked_to_keep(user: User, upload: Upload) -> None:
     past(upload, state="writing")
     with pytest.raises(ServiceError, match="is incomplete"):
         uploads_store.keep_upload(upload, by=user)

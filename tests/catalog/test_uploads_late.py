@@ -1,4 +1,4 @@
-"""What a store takes of an upload when nobody waits for it any more."""
+"""An upload that reaches the storage after its request has timed out."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
-from jobs.catalog.storages import store_for
+from jobs.catalog.storages import default_storage, store_for
 from jobs.catalog.uploads import store as uploads_store
 from jobs.models import Upload
 from jobs.storage.base import StoreError, Writer
@@ -16,12 +16,15 @@ from tests.catalog.conftest import keys
 pytestmark = pytest.mark.django_db
 
 
-def test_it_does_not_stay(user: User, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_upload_that_reaches_the_storage_after_a_timeout_is_purged_later(
+    user: User, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A request may lie whole in a proxy or in the store for longer than it is waited for."""
 
     def unanswered(self: Writer) -> None:
         raise StoreError("the store does not answer", transient=True)
 
+    store_for(default_storage(), to_write=True).prepare()  # This writes the marker file.
     with monkeypatch.context() as patched:
         patched.setattr(LocalWriter, "commit", unanswered)
         with pytest.raises(StoreError, match="does not answer"):

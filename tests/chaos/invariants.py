@@ -66,7 +66,7 @@ class Invariants:
 
         def all_ended() -> bool:
             if time.monotonic() - began > STARVED:
-                orphans.update(_held_by_nobody())
+                orphans.update(_stale_jobs())
             return _all_ended()
 
         try:
@@ -87,17 +87,17 @@ class Invariants:
         with direct() as session:
             found = jobs.jobs(session)
             yield from jobs.lost_or_undecided(self.scene, found)
-            yield from jobs.run_twice_in_silence(found)
+            yield from jobs.invalid_timelines(found)
             yield from jobs.slots(self.scene, session)
 
     def _stored(self) -> Iterator[str]:
         yield from stored.objects(self.scene)
         yield from stored.damaged(self.scene)
         yield from stored.false_alarms()
-        yield from stored.schedules_without(self.scene)
+        yield from stored.schedules_without_backups(self.scene)
 
     def _targets(self) -> Iterable[str]:
-        return targets.whole(self.scene)
+        return targets.inconsistent_targets(self.scene)
 
     def _leftovers(self) -> Iterable[str]:
         return leftovers.left(self.scene)
@@ -109,7 +109,7 @@ class Invariants:
                 with direct() as session:
                     return page.differences(session)  # noqa: B023
 
-            yield from leftovers.still(differences)
+            yield from leftovers.remaining_after_wait(differences)
             with direct() as session:
                 yield from page.strangers(session, self.scene.forgotten)
             if not page.streams or (page.user == self.scene.stage.user and not page.heard):
@@ -124,7 +124,7 @@ class Invariants:
 
     def _told(self) -> Iterator[str]:
         with direct() as session:
-            yield from leftovers.told(self.scene, session)
+            yield from leftovers.leaked_secrets_and_bugs(self.scene, session)
 
 
 def _all_of(proof: Iterable[str]) -> list[str]:
@@ -137,7 +137,7 @@ def _all_of(proof: Iterable[str]) -> list[str]:
     return found
 
 
-def _held_by_nobody() -> Iterator[str]:
+def _stale_jobs() -> Iterator[str]:
     held = QueuedJob.objects.filter(status="active", heartbeat_at__lt=Now() - timedelta(seconds=STARVED))
     yield from (f"job {job.pk} is held by {job.locked_by}, who is silent" for job in held)
 

@@ -19,13 +19,13 @@ from jobs.services import ServiceError, enqueue_backup
 from jobs.storage.base import StoreError
 from tests.chaos.flows import backups, browsing, moving, planning, proving, restoring
 from tests.chaos.flows.browsing import Browser
-from tests.chaos.flows.scene import Act, InVain, Scene
+from tests.chaos.flows.scene import Act, NothingToDo, Scene
 from tests.waiting import until
 from tests.website import credentials
 
 SCHEDULES = 3  # The number of schedules at the start.
 LONGEST = 300  # The maximum characters of an error message.
-AWAY = (OSError, http.client.HTTPException, psycopg.Error, StoreError)
+OUTAGE_ERRORS = (OSError, http.client.HTTPException, psycopg.Error, StoreError)
 # SQLSTATEs for a terminated session, or a server that is stopping, starting or failing over.
 STATES = ("57P01", "57P02", "57P03", "08", "25006", "25P02", "53300")
 
@@ -51,7 +51,7 @@ class People:
             | proving.acts(scene) | browsing.acts(scene, self.browser)
         )  # fmt: skip
         self.acts: dict[str, tuple[float, Act]] = {
-            name: (weight, _minding(act)) for name, (weight, act) in everything.items()
+            name: (weight, _classify_outcome(act)) for name, (weight, act) in everything.items()
         }
 
     def start(self) -> None:
@@ -90,18 +90,18 @@ def _until_completed(jobs: list[UUID]) -> None:
     until(completed, "the first jobs are completed")
 
 
-def _minding(act: Act) -> Callable[[Random], str]:
+def _classify_outcome(act: Act) -> Callable[[Random], str]:
     def acted(dice: Random) -> str:
         try:
             return act(dice)
-        except InVain:
+        except NothingToDo:
             return "in vain: there is nothing to do it to"
         except (ServiceError, PgToolsError) as error:
             return f"refused: {_short(error)}"
-        except AWAY as error:
+        except OUTAGE_ERRORS as error:
             return f"unknown: {type(error).__name__}: {_short(error)}"
         except Error as error:
-            if not _is_away(error):
+            if not _is_outage_error(error):
                 raise
             return f"unknown: {_short(error)}"
         finally:
@@ -110,7 +110,7 @@ def _minding(act: Act) -> Callable[[Random], str]:
     return acted
 
 
-def _is_away(error: Error) -> bool:
+def _is_outage_error(error: Error) -> bool:
     state = str(getattr(error.__cause__, "sqlstate", None) or "")
     return is_outage(error) or state.startswith(STATES)
 

@@ -13,7 +13,7 @@ import psycopg
 from django.db import connections
 
 from tests.chaos.chronicle import Chronicle
-from tests.chaos.faults.trouble import NotNow
+from tests.chaos.faults.trouble import FaultNotApplicable
 from tests.chaos.timetable import Event
 
 PEOPLE = 6  # The number of concurrent user actions.
@@ -62,7 +62,7 @@ class Runner:
     def _do(self, event: Event) -> None:
         try:
             told = self._does[event.kind][event.name](event.dice)
-        except NotNow as error:
+        except FaultNotApplicable as error:
             told = f"not now: {error}"
         except psycopg.OperationalError as error:
             if event.kind == "act":

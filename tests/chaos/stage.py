@@ -21,10 +21,10 @@ from tests.chaos.actors import Web, Worker
 from tests.chaos.chronicle import Chronicle
 from tests.chaos.disks import SmallDisk
 from tests.chaos.faults.databases import Databases
-from tests.chaos.faults.lines import Lines
-from tests.chaos.faults.places import Places
+from tests.chaos.faults.network import NetworkFaults
 from tests.chaos.faults.processes import Processes
-from tests.chaos.faults.trouble import Fault, Troubles
+from tests.chaos.faults.storage_faults import StorageFaults
+from tests.chaos.faults.trouble import Fault, FaultCoordinator
 from tests.chaos.servers import Server
 from tests.environment import HOME
 from tests.proxy import Proxy
@@ -85,8 +85,8 @@ class Stage:
             self.log_folder / "web.log", self._proxy(), TIMINGS | {"CHAOS_SCRATCH": self._scratch("web")}
         )
         self._ends.callback(self.web.close)
-        self._troubles = Troubles()
-        self._lines = Lines(
+        self._troubles = FaultCoordinator()
+        self._lines = NetworkFaults(
             self._troubles,
             {actor.name: actor.proxy for actor in self.actors},
             {server.name: server.proxy for server in self.servers},
@@ -96,7 +96,7 @@ class Stage:
         self._databases = Databases(
             self._troubles, self.servers, self._places_of(self.databases), self._places_of(self.targets)
         )
-        self._places = Places(self._troubles, s3server.shared(), self.disk, self.scratch_disk)
+        self._places = StorageFaults(self._troubles, s3server.shared(), self.disk, self.scratch_disk)
         kinds = (self._lines, self._processes, self._databases, self._places)
         self.faults: dict[str, tuple[float, Fault]] = {
             name: fault for kind in kinds for name, fault in kind.faults().items()

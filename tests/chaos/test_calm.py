@@ -1,4 +1,4 @@
-"""Without a fault all that people do ends well, and every invariant holds."""
+"""A chaos run with random user actions and no faults, after which every invariant must hold."""
 
 from __future__ import annotations
 
@@ -25,7 +25,9 @@ pytestmark = [pytest.mark.chaos, pytest.mark.django_db(transaction=True)]
 SECONDS, SEED = float(os.environ.get("CALM_SECONDS") or 40), 1
 
 
-def test_calm(user: User, other_user: User, tmp_path: Path) -> None:
+def test_all_invariants_hold_after_random_user_actions_without_faults(
+    user: User, other_user: User, tmp_path: Path
+) -> None:
     hurry()
     chronicle = Chronicle(SEED, SECONDS)
     stage = Stage(tmp_path, chronicle, user, other_user)

@@ -1,4 +1,4 @@
-"""Everything flows and everything fails, as a seed says; then nothing may be lost, twice or left."""
+"""Seeded random user actions and faults, after which nothing may be lost, duplicated or left over."""
 
 from __future__ import annotations
 
@@ -31,11 +31,13 @@ pytestmark = [pytest.mark.chaos, pytest.mark.django_db(transaction=True)]
 
 ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 SECONDS = float(os.environ.get("CHAOS_SECONDS") or 600)
-ONLY = os.environ.get("CHAOS_ONLY", "").split()  # of the faults, by their names
+ONLY = os.environ.get("CHAOS_ONLY", "").split()  # The names of the faults to inject. Default: all.
 SEED = int(os.environ.get("CHAOS_SEED") or random.SystemRandom().randrange(1, 10**6))
 
 
-def test_chaos(user: User, other_user: User, tmp_path: Path) -> None:
+def test_all_invariants_hold_after_random_user_actions_and_random_faults(
+    user: User, other_user: User, tmp_path: Path
+) -> None:
     hurry()
     chronicle = Chronicle(SEED, SECONDS)
     print(f"\n{chronicle.command()}", flush=True)
@@ -47,7 +49,7 @@ def test_chaos(user: User, other_user: User, tmp_path: Path) -> None:
         raise
     finally:
         connection.close()  # it may have died with the server
-        print(chronicle.table(), "", *verdicts(), sep="\n", flush=True)
+        print(chronicle.table(), "", *status_summary(), sep="\n", flush=True)
         (tmp_path / "story.txt").write_text(chronicle.story())
         stage.close()
 
@@ -67,8 +69,8 @@ def _play(stage: Stage, chronicle: Chronicle) -> None:
         Invariants(scenery, watch, SEED).check()
 
 
-def verdicts() -> list[str]:
-    """What became of the jobs, with the errors that came most often."""
+def status_summary() -> list[str]:
+    """Return the counts of final job statuses, with the most frequent errors."""
     found = list[str]()
     for kind in (BackupJob, RestoreJob, MigrationJob):
         rows = kind._default_manager.values_list("status", "error")

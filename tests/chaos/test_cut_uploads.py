@@ -1,4 +1,4 @@
-"""An upload whose web server was killed is left over only if the sweep leaves it."""
+"""An interrupted upload counts as a leftover only if the cleanup does not remove it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ from tests.chaos.proofs import stored
 pytestmark = [pytest.mark.chaos, pytest.mark.django_db(transaction=True)]
 
 
-def test_only_what_no_row_knows_is_told(user: User, tmp_path: Path) -> None:
+def test_chaos_check_reports_only_partial_uploads_that_have_no_catalog_row(
+    user: User, tmp_path: Path
+) -> None:
     storage = Storage.objects.create(user=user, name="nas", kind="folder", folder=str(tmp_path))
     Upload.objects.create(
         user=user,

@@ -1,4 +1,4 @@
-"""A small disk is full for everybody, and free again."""
+"""The small file system that simulates a full disk."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.chaos.disks import SmallDisk
 pytestmark = pytest.mark.chaos
 
 
-def test_a_disk_is_full_and_free_again(tmp_path: Path) -> None:
+def test_simulated_full_disk_raises_enospc_until_it_is_freed(tmp_path: Path) -> None:
     with SmallDisk(tmp_path / "disk", 4_000_000) as disk:
         (disk.folder / "before").write_bytes(b"x" * 1_000_000)
         assert 2_000_000 < disk.fill(0) < 3_000_000

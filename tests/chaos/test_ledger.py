@@ -1,4 +1,4 @@
-"""That a content is whole, and of which moment, is found out; and that it is not."""
+"""Self-verifying databases show whether their content is consistent and when it was current."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def source() -> Iterator[ledger.Source]:
     server.drop_database(name)
 
 
-def test_each_change_leaves_a_whole_of_its_own(source: ledger.Source) -> None:
+def test_self_verifying_database_is_consistent_and_current_after_many_changes(source: ledger.Source) -> None:
     began = datetime.now(UTC)
     source.start()
     until(lambda: len(source.seen_by) > 30, "it changes")
@@ -38,7 +38,9 @@ def test_each_change_leaves_a_whole_of_its_own(source: ledger.Source) -> None:
     source.require(found, began, datetime.now(UTC))
 
 
-def test_what_is_of_another_moment_or_torn_is_refused(source: ledger.Source) -> None:
+def test_chaos_check_rejects_snapshots_that_are_too_old_too_new_or_inconsistent(
+    source: ledger.Source,
+) -> None:
     first = ledger.look(source.url)
     assert first is not None
     source.start()

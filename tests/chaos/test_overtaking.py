@@ -1,4 +1,4 @@
-"""A worker freezes at any step of any kind of job, and wakes when its successor is at any other, or done."""
+"""A worker freezes at any step of a job, and resumes while or after another worker reruns that job."""
 
 from __future__ import annotations
 
@@ -19,12 +19,14 @@ from tests.restore.overtaking import END, REPEATABLE, Overtaking
 
 pytestmark = pytest.mark.chaos
 
-STEPS = int(os.environ.get("OVERTAKING_STEPS", "20"))  # of each way; 200 are all
+STEPS = int(os.environ.get("OVERTAKING_STEPS", "20"))  # Cases per kind of job; 200 covers all.
 SEED = int(os.environ.get("SOAK_SEED", "0")) or random.SystemRandom().randrange(1, 10**6)
 
 
 @pytest.mark.parametrize("way", REPEATABLE)
-def test_the_successor_is_not_disturbed(restores: Restores, shop: Source, way: str) -> None:
+def test_frozen_worker_that_resumes_does_not_disturb_the_worker_that_took_over(
+    restores: Restores, shop: Source, way: str
+) -> None:
     job, dice = Overtaking(restores, shop, way), _dice(way)
     steps = job.steps()
     cases = [(late, dice.choice([END, *dice.sample(steps, 2)])) for late in steps]
@@ -32,14 +34,16 @@ def test_the_successor_is_not_disturbed(restores: Restores, shop: Source, way: s
 
 
 @pytest.mark.parametrize("way", [way for way in REPEATABLE if way != "backup"])
-def test_a_job_that_loses_its_sessions_tells_the_truth(restores: Restores, shop: Source, way: str) -> None:
+def test_restore_or_migration_that_loses_its_connections_reports_its_true_outcome(
+    restores: Restores, shop: Source, way: str
+) -> None:
     job = Overtaking(restores, shop, way)
     steps = job.steps()
     _try_some(way, job.cut_off, [(step,) for step in steps[steps.index("restore.apply.apply_restore") :]])
 
 
 def _dice(way: str) -> random.Random:
-    return random.Random(f"{SEED} {way}")  # noqa: S311 - to be repeated, not to be secret
+    return random.Random(f"{SEED} {way}")  # noqa: S311 - reproducible, not secret
 
 
 def _try_some(way: str, attempt: Callable[..., bool], cases: Sequence[tuple[str, ...]]) -> None:

@@ -1,8 +1,7 @@
-"""Each proof fails where what it proves is not so."""
+"""Each invariant check of the chaos runs detects a violation of its invariant."""
 
 from __future__ import annotations
 
-import hashlib
 import random
 import shutil
 import subprocess
@@ -23,7 +22,8 @@ from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, RestoreJob, 
 from schedules.models import Schedule
 from tests import s3server, servers
 from tests.chaos import ledger
-from tests.chaos.invariants import _held_by_nobody
+from tests.chaos.copies import copy as copy
+from tests.chaos.invariants import _stale_jobs
 from tests.chaos.live import Page
 from tests.chaos.proofs import jobs, leftovers, stored, targets
 from tests.chaos.servers import Server
@@ -45,7 +45,7 @@ def job(status: str = "completed", **columns: Any) -> jobs.Job:
     return jobs.Job({**row, **columns}, [{**row, **columns}], list(GOOD))
 
 
-def scenery(**values: Any) -> Any:
+def fake_scene(**values: Any) -> Any:
     nothing: dict[str, Any] = {"promised": set(), "forgotten": set(), "slots": set(), "sources": {}}
     stage = SimpleNamespace(workers=[SimpleNamespace(concurrency=2)], servers=[], databases=[], targets=[])
     return SimpleNamespace(**({"stage": stage} | nothing | values))
@@ -63,40 +63,42 @@ def scenery(**values: Any) -> Any:
         ([*GOOD[:2], ("handed_back", ""), ("claimed", "")], "handed_back without a reason"),
     ],
 )
-def test_a_second_run_needs_its_reason(lines: list[tuple[str, str]], problem: str) -> None:
-    found = jobs.broken_story(lines)
+def test_chaos_check_rejects_timelines_with_illegal_order_or_unexplained_reruns(
+    lines: list[tuple[str, str]], problem: str
+) -> None:
+    found = jobs.timeline_error(lines)
     assert problem in found
     assert bool(found) == bool(problem)
 
 
-def test_a_job_that_is_lost_or_has_two_verdicts_or_histories_is_told() -> None:
-    def told(**broken: Any) -> str:
+def test_chaos_check_reports_lost_jobs_and_conflicting_statuses_or_history_rows() -> None:
+    def problems_with(**broken: Any) -> str:
         one = job()
         for name, value in broken.items():
             setattr(one, name, value)
-        return "; ".join(jobs.lost_or_undecided(scenery(), {ONE: one}))
+        return "; ".join(jobs.lost_or_undecided(fake_scene(), {ONE: one}))
 
-    assert told() == ""
-    assert "has no history" in told(rows=[])
-    assert "2 histories" in told(rows=job().rows * 2)
-    assert "not in the queue" in told(queued=None)
-    assert "the verdicts ['completed', 'failed']" in told(lines=[*GOOD, ("failed", "")])
-    assert "running in its history" in told(rows=job("running").rows)
-    assert "has no end" in told(rows=job(completed_at=None).rows)
-    assert "nothing says why" in told(queued=job("failed").queued)
-    assert list(jobs.lost_or_undecided(scenery(promised={TWO}), {ONE: job()}))
+    assert problems_with() == ""
+    assert "has no history" in problems_with(rows=[])
+    assert "2 histories" in problems_with(rows=job().rows * 2)
+    assert "not in the queue" in problems_with(queued=None)
+    assert "the verdicts ['completed', 'failed']" in problems_with(lines=[*GOOD, ("failed", "")])
+    assert "running in its history" in problems_with(rows=job("running").rows)
+    assert "has no end" in problems_with(rows=job(completed_at=None).rows)
+    assert "nothing says why" in problems_with(queued=job("failed").queued)
+    assert list(jobs.lost_or_undecided(fake_scene(promised={TWO}), {ONE: job()}))
 
 
-def test_a_slot_without_a_job_is_told(user: User) -> None:
+def test_chaos_check_reports_a_scheduled_time_without_a_job(user: User) -> None:
     with psycopg.connect(database_url(), autocommit=True) as session:
         database = Database.objects.create(user=user, name="shop")
         schedule = Schedule.objects.create(user=user, database=database, name="n", cron_expression="@daily")
-        assert list(jobs.slots(scenery(slots={(schedule.pk, NOW)}), session))
+        assert list(jobs.slots(fake_scene(slots={(schedule.pk, NOW)}), session))
         QueuedJob.objects.create(queue="backup", user=user, schedule_id=schedule.pk, slot=NOW)
-        assert not list(jobs.slots(scenery(slots={(schedule.pk, NOW)}), session))
+        assert not list(jobs.slots(fake_scene(slots={(schedule.pk, NOW)}), session))
 
 
-def test_two_writers_and_a_run_that_lives_on_are_told() -> None:
+def test_chaos_check_reports_two_jobs_or_attempts_writing_to_one_database() -> None:
     early, late = Session(ONE, 1, NOW, False), Session(ONE, 2, NOW + timedelta(seconds=9), True)
     other = Session(TWO, 3, NOW, True)
     once, twice = {ONE: [NOW], TWO: [NOW]}, {ONE: [NOW, NOW + timedelta(seconds=5)], TWO: [NOW]}
@@ -106,8 +108,10 @@ def test_two_writers_and_a_run_that_lives_on_are_told() -> None:
     assert not two_writers([("shop", frozenset({early, other}))], once)
 
 
-def test_the_watch_sees_writers_and_who_holds_too_much(user: User, enqueue: Enqueue) -> None:
-    watch = Watch(scenery(), SimpleNamespace())  # type: ignore[arg-type]
+def test_chaos_monitor_detects_overloaded_workers_status_mismatches_and_two_writers(
+    user: User, enqueue: Enqueue
+) -> None:
+    watch = Watch(fake_scene(), SimpleNamespace())  # type: ignore[arg-type]
     for n in range(3):
         columns = {"claim_id": uuid.uuid4(), "locked_by": "host:1:backup:a", "heartbeat_at": NOW}
         enqueue(status="active" if n else "pending", **(columns if n else {}))
@@ -136,7 +140,7 @@ def test_the_watch_sees_writers_and_who_holds_too_much(user: User, enqueue: Enqu
     assert two_writers(watch._seen, {ONE: [NOW], TWO: [NOW]})
 
 
-def test_a_page_that_shows_what_is_not_so_or_hears_of_another_is_told(
+def test_chaos_check_reports_live_pages_with_wrong_statuses_or_other_users_jobs(
     user: User, other_user: User, enqueue: Enqueue
 ) -> None:
     row, page = enqueue(), Page(SimpleNamespace(), user, "")  # type: ignore[arg-type]
@@ -149,23 +153,10 @@ def test_a_page_that_shows_what_is_not_so_or_hears_of_another_is_told(
         assert page.strangers(session, set())
 
 
-@pytest.fixture
-def copy(user: User, tmp_path: Path) -> BackupCopy:
-    storage = Storage.objects.create(user=user, name="nas", kind="folder", folder=str(tmp_path / "nas"))
-    key, content = "shop/20260101T000000Z_shop_12345678-1234.dump", b"of the backup"
-    for name in (key, f"{key}.json"):
-        path = tmp_path / "nas" / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(content)
-    facts = {"size": len(content), "sha256": hashlib.sha256(content).hexdigest()}
-    backup = BackupJob.objects.create(
-        user=user, database_name="shop", status="completed", storage_key=key, **facts
-    )
-    return BackupCopy.objects.create(backup=backup, storage=storage, storage_key=key, state="good", **facts)
-
-
-def test_a_copy_that_is_damaged_lost_or_unknown_is_told(copy: BackupCopy, tmp_path: Path) -> None:
-    scene, artifact = scenery(), tmp_path / "nas" / copy.storage_key
+def test_chaos_check_reports_corrupt_missing_orphaned_and_partial_backup_files(
+    copy: BackupCopy, tmp_path: Path
+) -> None:
+    scene, artifact = fake_scene(), tmp_path / "nas" / copy.storage_key
     assert not [*stored.damaged(scene), *stored.differences(copy.storage)]
     artifact.write_bytes(b"something else")
     assert "recorded is" in next(stored.damaged(scene))
@@ -180,7 +171,7 @@ def test_a_copy_that_is_damaged_lost_or_unknown_is_told(copy: BackupCopy, tmp_pa
     assert "no good copy" in next(stored.damaged(scene))
 
 
-def test_a_copy_that_is_not_made_and_an_open_upload_are_told(
+def test_chaos_check_reports_failed_copies_and_open_multipart_uploads(
     copy: BackupCopy, s3_storage: Storage, user: User
 ) -> None:
     assert stored.settled()
@@ -198,16 +189,18 @@ def server() -> Iterator[Server]:
     servers.discard(made.itself)
 
 
-def test_a_job_that_nobody_holds_any_more_is_told(enqueue: Enqueue) -> None:
+def test_chaos_check_reports_an_active_job_with_a_stale_heartbeat(enqueue: Enqueue) -> None:
     held = {"status": "active", "claim_id": ONE, "locked_by": "host:1:backup:a"}
     enqueue(**held, heartbeat_at=datetime.now(UTC))
-    assert not list(_held_by_nobody())
+    assert not list(_stale_jobs())
     QueuedJob.objects.update(heartbeat_at=datetime.now(UTC) - timedelta(minutes=1))
-    assert "who is silent" in next(_held_by_nobody())
+    assert "who is silent" in next(_stale_jobs())
 
 
-def test_what_a_job_is_said_to_have_made_or_kept_and_is_not_so_is_told(server: Server, user: User) -> None:
-    scene = scenery()
+def test_chaos_check_reports_restore_records_that_disagree_with_the_target_server(
+    server: Server, user: User
+) -> None:
+    scene = fake_scene()
     scene.stage.servers, scene.stage.targets = [server], [SimpleNamespace(name="copy")]
     scene.stage.at = {"copy": (server, "copy")}
     url = server.itself.create_database("copy")
@@ -224,22 +217,24 @@ def test_what_a_job_is_said_to_have_made_or_kept_and_is_not_so_is_told(server: S
         user=user, database_name="copy", target_name="copy", mode="replace", status="completed",
         landed_oid=oid, backup=backup, started_at=began, completed_at=began,
     )  # fmt: skip
-    assert not list(targets.whole(scene))
+    assert not list(targets.inconsistent_targets(scene))
     BackupJob.objects.update(completed_at=began - timedelta(hours=1))
-    assert "is newer than the backup's end" in next(targets.whole(scene))
+    assert "is newer than the backup's end" in next(targets.inconsistent_targets(scene))
     RestoreJob.objects.update(landed_oid=1, kept_name="copy_before", kept_oid=2)
-    assert f"job {row.pk} keeps copy_before, which is not there" in next(targets.whole(scene))
+    assert f"job {row.pk} keeps copy_before, which is not there" in next(targets.inconsistent_targets(scene))
     RestoreJob.objects.update(
         mode="new", status="failed", error='The database "copy" already exists and contains 3 tables'
     )
-    assert "which no other job has made" in next(targets.own_work_taken_for_anothers())
+    assert "which no other job has made" in next(targets.unrecognized_own_databases())
 
 
-def test_what_is_left_at_a_server_and_what_is_torn_there_is_told(server: Server) -> None:
-    scene = scenery()
+def test_chaos_check_reports_leftover_sessions_and_leftover_or_incomplete_databases(server: Server) -> None:
+    scene = fake_scene()
     scene.stage.servers = [server]
-    look: Callable[[str], list[str]] = lambda query: list(leftovers.asked(scene, query))  # noqa: E731
-    assert not look(leftovers.SESSIONS) + look(leftovers.TEMPORARY) + list(targets.whole(scene))
+    look: Callable[[str], list[str]] = lambda query: list(leftovers.query_all_servers(scene, query))  # noqa: E731
+    assert (
+        not look(leftovers.SESSIONS) + look(leftovers.TEMPORARY) + list(targets.inconsistent_targets(scene))
+    )
     for name in ("pgbr_0123", "copy_before_20260101_000000"):
         server.itself.create_database(name)
     assert look(leftovers.TEMPORARY)
@@ -247,12 +242,12 @@ def test_what_is_left_at_a_server_and_what_is_torn_there_is_told(server: Server)
         session.execute("CREATE TABLE goods (n int)")
         session.commit()
         assert look(leftovers.SESSIONS)
-    found = "; ".join(targets.whole(scene))
+    found = "; ".join(targets.inconsistent_targets(scene))
     assert "a part is missing" in found
     assert "was kept, and no job knows of it" in found
 
 
-def test_scratch_files_and_tools_are_told(tmp_path: Path) -> None:
+def test_chaos_check_reports_leftover_temporary_files_and_pg_dump_processes(tmp_path: Path) -> None:
     tool = tmp_path / "pg_dump"
     shutil.copy(shutil.which("sleep") or "", tool)
     assert not list(leftovers.tools([tmp_path]))
@@ -261,30 +256,30 @@ def test_scratch_files_and_tools_are_told(tmp_path: Path) -> None:
             assert until(lambda: list(leftovers.tools([tmp_path])), "it runs")
         finally:
             process.kill()
-    scene = scenery()
+    scene = fake_scene()
     scene.stage.scratch = tmp_path
     scene.stage.workers[0].scratch = tmp_path / "scratch"
     (tmp_path / "scratch").mkdir()
     before = list(leftovers.scratch_files(scene))
     (tmp_path / "scratch" / "restore-1").mkdir()
     assert len(list(leftovers.scratch_files(scene))) == len(before) + 1
-    assert leftovers.still(lambda: leftovers.scratch_files(scene), 0.1)
+    assert leftovers.remaining_after_wait(lambda: leftovers.scratch_files(scene), 0.1)
 
 
-def test_secrets_and_defects_in_logs_are_told(tmp_path: Path, user: User) -> None:
-    scene, log = scenery(), tmp_path / "web.log"
+def test_chaos_check_reports_secrets_and_unexpected_tracebacks_in_logs(tmp_path: Path, user: User) -> None:
+    scene, log = fake_scene(), tmp_path / "web.log"
     scene.stage.log_folder, scene.stage.logs = tmp_path, lambda: [log]
     outage = "    psycopg.OperationalError: server closed\n    \\tthe connection"
     with psycopg.connect(database_url(), autocommit=True) as session:
         log.write_text(f"ERROR Service Unavailable\n    Traceback (most…\n{outage}\nINFO on it goes\n")
-        assert not list(leftovers.told(scene, session))
+        assert not list(leftovers.leaked_secrets_and_bugs(scene, session))
         for line in (
             f"url {servers.PASSWORDS['restorer']}", f"key {settings.SECRET_KEY}",
             f"dsn {connection.settings_dict['PASSWORD']}", "failed with an internal error",
             f"ERROR Internal Server Error\n{outage}\n    ValueError: no",
         ):  # fmt: skip
             log.write_text(f"{line}\n")
-            assert list(leftovers.told(scene, session)), line
+            assert list(leftovers.leaked_secrets_and_bugs(scene, session)), line
         log.write_text("")
         QueuedJob.objects.create(user=user, queue="backup", last_error="x re:storer", payload={})
-        assert list(leftovers.told(scene, session))
+        assert list(leftovers.leaked_secrets_and_bugs(scene, session))

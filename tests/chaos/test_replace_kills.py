@@ -1,5 +1,5 @@
-"""Workers killed at random moments of a replace, in use all the while: the target is always wholly the old or
-wholly the new database, and what the row says is so."""
+"""Workers are killed at random moments while they replace a database that is in use. The target is always
+the complete old or the complete new database, and the job's record agrees with it."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ pytestmark = [pytest.mark.chaos, pytest.mark.django_db(transaction=True)]
 
 KILLS = int(os.environ.get("KILLS", "50"))
 SEED = int(os.environ.get("KILLS_SEED", "0")) or random.SystemRandom().randrange(1, 10**6)
-# A short stale period on a busy machine may take a job from a healthy worker: not what this is about.
+# On a busy machine, the short heartbeat timeout may requeue a healthy job, so the stall limit is high.
 TIMINGS = {"HEARTBEAT_SECONDS": 0.3, "STALE_SECONDS": 2, "POLL_SECONDS": 0.3, "STALL_LIMIT": 9}
 SHELF = """
 CREATE TABLE shelf_{n} (id int PRIMARY KEY, text text, version int DEFAULT {version});
@@ -42,14 +42,14 @@ INSERT INTO shelf_{n} SELECT n, md5((n * {version})::text) FROM generate_series(
 CREATE INDEX ON shelf_{n} (text);
 """
 VERSION = "SELECT version FROM shelf_1 LIMIT 1"
-SWAP_SECONDS = 0.1  # from what is written before the swap to the verdict, and some more
+SWAP_SECONDS = 0.1  # A little longer than from the last write before the swap to the final status.
 
 Content = dict[str, tuple[Any, ...]]
 
 
 @dataclass
-class Range:
-    """One target, in use, that is replaced by one version after the other."""
+class KilledReplaces:
+    """A target database that is in use and is replaced with two versions in turn."""
 
     server: servers.TestServer
     restores: Restores
@@ -60,11 +60,11 @@ class Range:
     contents: list[Content]
     name: str
     database: Database
-    seconds: float = 1.0  # a replace that nobody disturbs
+    seconds: float = 1.0  # The duration of an undisturbed replace.
     tally: Counter[str] = field(default_factory=Counter)
 
     def shoot(self, number: int) -> None:
-        """One replace, killed; then the next worker, until there is a verdict."""
+        """Kill the worker during one replace, then let a new worker finish the job."""
         old, new = self.contents[number % 2], self.contents[(number + 1) % 2]
         job = self.restores.order(self.database, self.backups[(number + 1) % 2], "replace", self.name)
         until(lambda: QueuedJob.objects.get(id=job).status != "pending", "the job is claimed")
@@ -127,7 +127,7 @@ def sessions(server: servers.TestServer, job: uuid.UUID) -> int:
 
 
 @pytest.fixture
-def range_(user: User, start_worker: StartWorker, tmp_path: Path) -> Iterator[Range]:
+def killed_replaces(user: User, start_worker: StartWorker, tmp_path: Path) -> Iterator[KilledReplaces]:
     server = servers.get(17)
     restores = Restores(Backups(user, STATE))
     backups, contents = [], []
@@ -140,9 +140,9 @@ def range_(user: User, start_worker: StartWorker, tmp_path: Path) -> Iterator[Ra
     def start() -> RunningWorker:
         return start_worker("--queue", "restore", **TIMINGS)
 
-    dice = random.Random(SEED)  # noqa: S311 - to be repeated, not to be secret
+    dice = random.Random(SEED)  # noqa: S311 - reproducible, not secret
     database = restores.at(server, name)
-    yield Range(server, restores, dice, start, start(), backups, contents, name, database)
+    yield KilledReplaces(server, restores, dice, start, start(), backups, contents, name, database)
     close_shared_connection()
     for _, made in restores.made:
         _drop(server, made)
@@ -155,22 +155,27 @@ def seconds_of(row: RestoreJob) -> float:
     return (ended - began).total_seconds()
 
 
-def test_fifty_kills_leave_wholly_old_or_wholly_new(range_: Range) -> None:
+def test_killing_workers_during_a_replace_leaves_the_complete_old_or_new_database(
+    killed_replaces: KilledReplaces,
+) -> None:
     print(f"\nKILLS_SEED={SEED}")
-    version = number(range_.server, range_.name, VERSION)
+    version = number(killed_replaces.server, killed_replaces.name, VERSION)
     assert version == 1
-    # Undisturbed ones first: how long it takes, and that the next kill begins with the first version.
+    # Two undisturbed replaces measure the duration and leave the target at the first version.
     for which in (1, 0):
-        job = range_.restores.order(range_.database, range_.backups[which], "replace", range_.name)
+        job = killed_replaces.restores.order(
+            killed_replaces.database, killed_replaces.backups[which], "replace", killed_replaces.name
+        )
         until(lambda job=job: QueuedJob.objects.get(id=job).completed_at, "it is replaced")  # type: ignore[misc]
         row = RestoreJob.objects.get(id=job)
-        range_.check(row, range_.contents[1 - which], range_.contents[which])
-        range_.seconds = seconds_of(row)
+        killed_replaces.check(row, killed_replaces.contents[1 - which], killed_replaces.contents[which])
+        killed_replaces.seconds = seconds_of(row)
         drop_previous(row, by=row.user)
-    with Clients(range_.server, range_.name, VERSION, 2) as clients:
+    with Clients(killed_replaces.server, killed_replaces.name, VERSION, 2) as clients:
         for shot in range(KILLS):
-            range_.shoot(shot)
+            killed_replaces.shoot(shot)
             assert all(set(seen) <= {1, 2} for seen in clients.answers)
-    print(f"a replace takes {range_.seconds:.1f} s; killed {KILLS} times, {dict(range_.tally)}")
+    print(f"a replace takes {killed_replaces.seconds:.1f} s")
+    print(f"killed {KILLS} times, {dict(killed_replaces.tally)}")
     print(f"clients were away for {clients.longest_gap:.2f} s at most")
-    assert sum(range_.tally.values()) == KILLS
+    assert sum(killed_replaces.tally.values()) == KILLS

@@ -1,4 +1,4 @@
-"""Restores and migrations whose worker sleeps through the loss of its job, or whose server goes away."""
+"""Restores and migrations whose worker is frozen until it loses the job, or whose server crashes."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from tests.backup.conftest import in_a_thread
 from tests.conftest import StartWorker
 from tests.restore.conftest import databases
 from tests.waiting import until
-from tests.worker.paused import BEFORE, Shop, Witness, opened
-from tests.worker.test_restore_faults import OVER, QUEUES, SAME_NAMES, assert_restored
+from tests.worker.faults import CLEAN_FLAGS, QUEUES, SAME_NAMES, assert_restored
+from tests.worker.paused import BEFORE, OverlapMonitor, Shop, opened
 
 pytestmark = [pytest.mark.chaos, pytest.mark.django_db(transaction=True)]
 
@@ -34,7 +34,7 @@ DELETE FROM filled;
 
 @pytest.fixture
 def lone_shop(transactional_db: None, user: User) -> Iterator[Shop]:
-    """On a server of its own, which knows prepared transactions."""
+    """Yield a shop on a dedicated server that allows prepared transactions."""
     server = servers.private(17)
     try:
         with psycopg.connect(server.superuser_url(), autocommit=True) as session:
@@ -47,18 +47,20 @@ def lone_shop(transactional_db: None, user: User) -> Iterator[Shop]:
         servers.discard(server)
 
 
-def test_frozen_workers_that_wake_neither_write_nor_swap_names(shop: Shop, start_worker: StartWorker) -> None:
+def test_frozen_worker_that_lost_its_restores_neither_writes_nor_renames_on_resuming(
+    shop: Shop, start_worker: StartWorker
+) -> None:
     shop.hold("index")
     shop.restore("new")
     shop.restore("empty")
     shop.restore("replace", statements=BEFORE)
-    shop.restore("existing", OVER, statements=SAME_NAMES)
+    shop.restore("existing", CLEAN_FLAGS, statements=SAME_NAMES)
     shop.migrate("replace", BEFORE)
     first = start_worker(*QUEUES, STALE_SECONDS=2)
     shop.wait_until_paused()
     tree = first.pids()
     first.signal(signal.SIGSTOP, tree)
-    with Witness(shop, shop.now()) as witness:
+    with OverlapMonitor(shop, shop.now()) as witness:
         start_worker(*QUEUES, STALE_SECONDS=2)
         until(lambda: all(shop.queued(job).stalls == 1 for job in shop.jobs), "the jobs are taken back")
         until(lambda: all(shop.sleepers(job, witness.mark) for job in shop.jobs), "they run again")
@@ -74,7 +76,7 @@ def test_frozen_workers_that_wake_neither_write_nor_swap_names(shop: Shop, start
     assert not shop.temporary()
 
 
-def test_a_server_that_crashes_has_its_targets_as_they_were_when_it_is_back(
+def test_target_server_crash_fails_restores_and_leaves_the_databases_unchanged(
     lone_shop: Shop, start_worker: StartWorker
 ) -> None:
     shop = lone_shop
@@ -83,7 +85,7 @@ def test_a_server_that_crashes_has_its_targets_as_they_were_when_it_is_back(
     shop.restore("empty")
     shop.restore("empty", {"jobs": 2})
     shop.restore("replace", statements=BEFORE)
-    shop.restore("existing", OVER, statements=SAME_NAMES)
+    shop.restore("existing", CLEAN_FLAGS, statements=SAME_NAMES)
     shop.migrate("replace", BEFORE)
     before = shop.state()
     start_worker(*QUEUES)
@@ -106,7 +108,7 @@ def test_a_server_that_crashes_has_its_targets_as_they_were_when_it_is_back(
     assert_restored(shop, again)
 
 
-def test_a_prepared_transaction_in_the_old_database_is_told_and_nothing_is_changed(
+def test_replace_fails_without_changes_if_the_target_has_a_prepared_transaction(
     lone_shop: Shop, start_worker: StartWorker
 ) -> None:
     shop = lone_shop
@@ -125,8 +127,8 @@ def test_a_prepared_transaction_in_the_old_database_is_told_and_nothing_is_chang
     assert (shop.state(), shop.temporary()) == (before, set())
 
 
-def test_a_database_that_is_being_vacuumed_is_dropped_all_the_same(lone_shop: Shop) -> None:
-    """By a login that is no superuser, as most are: right after a restore there is much to be analyzed."""
+def test_non_superuser_can_drop_a_database_while_autovacuum_runs_in_it(lone_shop: Shop) -> None:
+    """Most roles are not superusers, and autovacuum is usually busy right after a restore."""
     server = lone_shop.server
     server.create_database("loaded", servers.RESTORER)
     with psycopg.connect(server.superuser_url(), autocommit=True) as root:

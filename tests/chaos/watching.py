@@ -41,6 +41,7 @@ WHERE application_name LIKE 'pgbr/%%' AND backend_type = 'client backend' AND da
 AND datname <> ALL(%s)
 """
 CLAIMED = "SELECT job_id, at FROM job_timeline WHERE event = 'claimed' ORDER BY id"
+EXPIRED = "SELECT id FROM backup_jobs WHERE expired_at IS NOT NULL"
 
 
 @dataclass(frozen=True)
@@ -92,15 +93,16 @@ class Watch:
         claimed: dict[UUID, list[datetime]] = defaultdict(list)
         for job, at in session.execute(CLAIMED).fetchall():
             claimed[job].append(at)
+        expired = expired_runs(session)
         return [
             *sorted(self.seen_in_the_queue),
             *two_writers(self._seen, claimed),
-            *self._unknown_claims(claimed),
+            *self._unknown_claims(claimed, expired),
         ]
 
-    def _unknown_claims(self, claimed: dict[UUID, list[datetime]]) -> Iterable[str]:
+    def _unknown_claims(self, claimed: dict[UUID, list[datetime]], expired: set[UUID]) -> Iterable[str]:
         for job, claims in self.claims.items():
-            if len(claims) > len(claimed[job]):
+            if len(claims) > len(claimed[job]) and job not in expired:
                 yield f"job {job} had {len(claims)} claims, of which its timeline tells {len(claimed[job])}"
 
     def _looking(self, url: str, look: Callable[[psycopg.Connection[Any]], None]) -> None:
@@ -131,6 +133,11 @@ class Watch:
             with suppress(ValueError):
                 found[database].add(Session(UUID(name.removeprefix("pgbr/")), pid, since, writes))
         self._seen |= {(name, frozenset(at_once)) for name, at_once in found.items() if len(at_once) > 1}
+
+
+def expired_runs(session: psycopg.Connection[Any]) -> set[UUID]:
+    """Return the backups that retention has reduced to a record without a timeline."""
+    return {job for (job,) in session.execute(EXPIRED)}
 
 
 def two_writers(seen: Iterable[Seen], claimed: dict[UUID, list[datetime]]) -> list[str]:

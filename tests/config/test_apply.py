@@ -19,7 +19,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from dashboard.accounts.ownership_transfer import transfer_ownership
-from dashboard.accounts.transfer_scope import HandoverScope
+from dashboard.accounts.transfer_scope import TransferScope
 from dashboard.config.apply import apply_document
 from dashboard.config.document import read_document
 from dashboard.resources.databases import DATABASES
@@ -57,7 +57,7 @@ def add_backups(count: int) -> list[uuid.UUID]:
     return ids
 
 
-def test_the_documented_example_applies_and_a_second_run_writes_nothing(apply: Apply, example: str) -> None:
+def test_documented_config_file_applies_and_a_second_run_writes_nothing(apply: Apply, example: str) -> None:
     planned = apply(example, "--dry-run")
     assert not any(model.objects.exists() for model in (User, Database, ActivityEvent))
 
@@ -76,11 +76,13 @@ def test_the_documented_example_applies_and_a_second_run_writes_nothing(apply: A
     assert [each for each in queries if each["sql"].startswith(("INSERT", "UPDATE", "DELETE"))] == []
 
 
-def test_the_table_of_keys_is_current() -> None:
+def test_documented_table_of_config_keys_matches_the_code() -> None:
     assert PAGE.read_text() == with_generated(PAGE.read_text(), reference()), "run `make docs`"
 
 
-def test_omitted_settings_return_to_their_defaults(apply: Apply, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_settings_omitted_from_the_config_file_return_to_their_defaults(
+    apply: Apply, monkeypatch: pytest.MonkeyPatch
+) -> None:
     apply(SHOP + "protected = true\n" + NIGHTLY + "keep = { daily = 7, last = 2 }")
     Schedule.objects.update(next_run_at=(due := timezone.now()))
     monkeypatch.setenv("SHOP_URL", f"postgresql://app:{PASSWORD}2@db.example.com/shop")
@@ -111,7 +113,7 @@ def test_omitting_encrypt_to_does_not_turn_encryption_off(
     assert Storage.objects.get(name="disk").seal_to == Schedule.objects.get().seal_to == ""
 
 
-def test_an_existing_object_is_adopted_from_stdin(
+def test_config_from_stdin_takes_over_management_of_an_existing_database(
     apply: Apply, superuser: User, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     row = DATABASES.create(
@@ -125,7 +127,9 @@ def test_an_existing_object_is_adopted_from_stdin(
     assert Database.objects.get(pk=row.pk).managed_by == "stdin"
 
 
-def test_pruning_deletes_only_what_the_file_managed(apply: Apply, example: str, superuser: User) -> None:
+def test_config_prune_deletes_only_objects_that_the_same_file_managed(
+    apply: Apply, example: str, superuser: User
+) -> None:
     apply(example)
     apply(WIKI, name="other.toml")
     DATABASES.create({"name": "manual", "url": "postgresql://app@db.example.com/manual"}, by=superuser)
@@ -139,7 +143,7 @@ def test_pruning_deletes_only_what_the_file_managed(apply: Apply, example: str, 
     assert [row.name for row in Database.objects.all()] == ["blog", "manual", "wiki"]
 
 
-def test_pruning_keeps_backups_and_their_storage(apply: Apply, tmp_path: Path) -> None:
+def test_config_prune_keeps_backups_and_their_storage(apply: Apply, tmp_path: Path) -> None:
     apply(disk(tmp_path) + SHOP + NIGHTLY + "keep.last = 3")
     add_backups(3)
 
@@ -153,7 +157,9 @@ def test_pruning_keeps_backups_and_their_storage(apply: Apply, tmp_path: Path) -
     assert BackupCopy.objects.filter(state="good", delete_after=None, backup__trashed_at=None).count() == 3
 
 
-def test_pruning_keeps_stored_private_keys(apply: Apply, superuser: User, tmp_path: Path) -> None:
+def test_config_prune_keeps_a_storage_while_it_has_stored_private_keys(
+    apply: Apply, superuser: User, tmp_path: Path
+) -> None:
     apply(disk(tmp_path) + SHOP)
     storage, key = Storage.objects.get(name="disk"), age.generate_key()
     set_encryption(storage, [age.public_key(key)], [key], by=superuser)
@@ -163,7 +169,7 @@ def test_pruning_keeps_stored_private_keys(apply: Apply, superuser: User, tmp_pa
     assert "- storages.disk" in apply(SHOP, "--prune").out
 
 
-def test_pruning_keeps_what_other_objects_need(apply: Apply, superuser: User) -> None:
+def test_config_prune_keeps_objects_that_other_objects_depend_on(apply: Apply, superuser: User) -> None:
     blog, channel = SHOP.replace("shop", "blog"), '[channels.ops]\ntype = "webhook"\naddress.env = "HOOK"\n'
     apply(SHOP + NIGHTLY + WIKI + 'discovery.schedule = "nightly"\n' + blog)
     SCHEDULES.create({"name": "manual", "database": "wiki", "cron": "@daily"}, by=superuser)
@@ -181,7 +187,7 @@ def test_pruning_keeps_what_other_objects_need(apply: Apply, superuser: User) ->
     assert (Database.objects.count(), Schedule.objects.count()) == (4, 2)
 
 
-def test_a_renamed_file_takes_over_and_reports_the_rest(apply: Apply) -> None:
+def test_renamed_config_file_takes_over_its_objects_and_reports_those_left_behind(apply: Apply) -> None:
     apply(SHOP + WIKI)
 
     said = apply(SHOP, "--prune", name="new.toml")
@@ -192,7 +198,7 @@ def test_a_renamed_file_takes_over_and_reports_the_rest(apply: Apply) -> None:
 
 
 @pytest.mark.parametrize("trash_days", [0, 7])
-def test_backups_that_changed_retention_deletes_are_listed(
+def test_apply_config_lists_the_backups_that_a_retention_change_will_delete(
     apply: Apply, tmp_path: Path, settings: Any, trash_days: int
 ) -> None:
     settings.TRASH_DAYS = trash_days
@@ -210,7 +216,7 @@ def test_backups_that_changed_retention_deletes_are_listed(
     assert [each for each in ids if str(each) in said.out] == ids[2:4]
 
 
-def test_a_backup_whose_deletion_a_lock_only_delays_is_listed(
+def test_config_dry_run_lists_an_expiring_backup_even_while_object_lock_protects_it(
     apply: Apply, tmp_path: Path, settings: Any
 ) -> None:
     settings.TRASH_DAYS = 0
@@ -224,7 +230,9 @@ def test_a_backup_whose_deletion_a_lock_only_delays_is_listed(
     assert [each["backup"] for each in planned["expiring"]] == [str(ids[1])]
 
 
-def test_concurrent_runs_apply_once(transactional_db: None, apply: Apply, tmp_path: Path) -> None:
+def test_concurrent_apply_config_runs_make_the_changes_only_once(
+    transactional_db: None, apply: Apply, tmp_path: Path
+) -> None:
     (tmp_path / "pgbr.toml").write_text(SHOP + NIGHTLY)
     document = read_document(str(tmp_path / "pgbr.toml"))
 
@@ -233,7 +241,7 @@ def test_concurrent_runs_apply_once(transactional_db: None, apply: Apply, tmp_pa
     assert sorted(counts) == [0, 0, 2]
 
 
-def test_the_dashboard_marks_managed_objects(
+def test_dashboard_marks_objects_that_a_config_file_manages(
     apply: Apply, example: str, superuser: User, client: Client
 ) -> None:
     apply(example, "--name", "<b>.toml")
@@ -255,9 +263,11 @@ def test_the_dashboard_marks_managed_objects(
         assert client.get(page).text.count("<code>&lt;b&gt;.toml</code>. Changes made here are") == 1, page
 
 
-def test_a_transferred_object_is_no_longer_managed(apply: Apply, superuser: User, user: User) -> None:
+def test_ownership_transfer_ends_management_by_the_config_file(
+    apply: Apply, superuser: User, user: User
+) -> None:
     apply(SHOP + NIGHTLY)
 
-    transfer_ownership(HandoverScope(superuser), user, by=superuser)
+    transfer_ownership(TransferScope(superuser), user, by=superuser)
 
     assert Database.objects.get().managed_by == Schedule.objects.get().managed_by == ""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import tomllib
-from typing import Any
 
 import pytest
 from django.contrib.auth.models import User
@@ -18,19 +17,15 @@ from jobs.databases.metadata_database import REGISTRATION_ID
 from jobs.models import BackupJob, Database, Storage
 from jobs.secrets import encrypt
 from tests.config.conftest import PASSWORD, Apply
+from tests.config.snapshot import all_settings
 from tests.conftest import StartWorker
 from tests.management.conftest import Call
 from tests.waiting import until
 from tests.workers import database_url
 
 
-def all_settings() -> dict[tuple[str, str], dict[str, Any]]:
-    user = User.objects.get()
-    return {(each.plural, row.name): each.read(row) for each in ORDER for row in own_rows(each.plural, user)}
-
-
 @pytest.mark.slow
-def test_an_export_rebuilds_an_empty_instance_that_can_back_up(
+def test_exported_config_rebuilds_an_empty_instance_that_can_back_up(
     start_worker: StartWorker, apply: Apply, call: Call, example: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SHOP_URL", database_url())
@@ -65,7 +60,9 @@ def test_an_export_rebuilds_an_empty_instance_that_can_back_up(
     until(BackupJob.objects.filter(status="completed", copies__storage__name="disk").exists, "the backup")
 
 
-def test_what_a_file_cannot_hold_is_reported(call: Call, superuser: User, user: User) -> None:
+def test_export_config_warns_that_it_omits_private_keys_and_default_encryption(
+    call: Call, superuser: User, user: User
+) -> None:
     Storage.objects.filter(pk=default_storage().pk).update(seal_to="age1x", sealed_keys=encrypt(PASSWORD))
     Database.objects.create(user=user, name="other", sealed_url=encrypt("postgresql://app@db.example.com/a"))
 
@@ -77,7 +74,7 @@ def test_what_a_file_cannot_hold_is_reported(call: Call, superuser: User, user: 
     assert "[databases.other]" in call("export_config", "--user", "ada").out
 
 
-def test_variables_never_collide_or_change_their_meaning() -> None:
+def test_exported_environment_variable_names_are_valid_and_never_collide() -> None:
     names = ["a-b", "a_b", "A B", "äb", "数据", "库"]
 
     variables = name_variables([("databases", name, "url") for name in names])
@@ -87,7 +84,7 @@ def test_variables_never_collide_or_change_their_meaning() -> None:
     assert name_variables([("databases", "a-b", "url")]).keys().isdisjoint(variables)
 
 
-def test_awkward_text_survives() -> None:
+def test_toml_export_round_trips_quotes_newlines_and_control_characters() -> None:
     values = {"a": 'x\n"""\\', "b": "\x1b\r\n'", "c": [{"k.k": "\n", "n": 0.5}], "d": {}}
 
     assert tomllib.loads(format_table("t", 'a."b" = 0', values)) == {"t": {'a."b" = 0': values}}

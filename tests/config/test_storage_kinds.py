@@ -9,7 +9,7 @@ from django.contrib.auth.models import User
 
 from jobs.models import Storage
 from tests.config.conftest import PASSWORD, Apply
-from tests.config.test_export import all_settings
+from tests.config.snapshot import all_settings
 from tests.management.conftest import Call
 from tests.sshd import users_key
 
@@ -31,7 +31,7 @@ azure_secret = {{ env = "SAS_URL" }}
 """
 
 
-def test_a_generated_key_is_announced_once_and_explained_in_an_export(
+def test_generated_ssh_key_is_announced_once_by_apply_and_noted_as_omitted_by_export(
     superuser: User, apply: Apply, call: Call
 ) -> None:
     assert "ssh_key" not in call("export_config").err
@@ -48,7 +48,7 @@ def test_a_generated_key_is_announced_once_and_explained_in_an_export(
     assert (again["changed"], again["warnings"]) == (False, [])
 
 
-def test_applying_twice_keeps_a_generated_key_and_an_export_rebuilds_all(
+def test_reapplied_config_keeps_the_ssh_key_and_an_export_rebuilds_all_storage_types(
     superuser: User, apply: Apply, call: Call, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SAS_URL", f"https://acme.blob.core.windows.net/dumps?sv=1&sig={PASSWORD}")

@@ -1,4 +1,4 @@
-"""Sealing a stream: the tool `age` is the judge of the format, and nothing that was changed gets through."""
+"""Stream encryption: the format matches the `age` tool, and any modification is detected."""
 
 from __future__ import annotations
 
@@ -14,28 +14,26 @@ import pytest
 from jobs.crypto import age
 from tests.debian import program
 
-CHUNK = 64 * 1024  # of age: each is authenticated by itself
+CHUNK = 64 * 1024  # The age format authenticates each chunk separately.
 KEY, OTHER = age.generate_key(), age.generate_key()
 PUBLIC = age.public_key(KEY)
 CONTENT = os.urandom(5 * CHUNK + 7)
 
 
-def opened(sealed: bytes, *keys: str) -> bytes:
+def decrypted(sealed: bytes, *keys: str) -> bytes:
     return b"".join(age.decrypt_stream([sealed[:1000], b"", sealed[1000:]], keys or (KEY,)))
 
 
 @pytest.mark.parametrize("size", [0, 1, CHUNK - 1, CHUNK, 3 * CHUNK, 3 * CHUNK + 1])
-def test_what_was_sealed_comes_back(size: int) -> None:
+def test_age_encryption_round_trips_at_chunk_boundaries(size: int) -> None:
     content = CONTENT[:size]
-    assert opened(age.encrypt_bytes(content, [PUBLIC])) == content
+    assert decrypted(age.encrypt_bytes(content, [PUBLIC])) == content
     target = io.BytesIO()
-    with age.encrypting_writer(target, [PUBLIC]) as file:
-        file.write(content[: size // 2])
-        file.write(content[size // 2 :])
-    assert opened(target.getvalue()) == content
+    age.encrypt_stream([content[: size // 2], content[size // 2 :]], target, [PUBLIC])
+    assert decrypted(target.getvalue()) == content
 
 
-def test_the_tool_opens_ours_and_we_open_what_it_has_sealed(tmp_path: Path) -> None:
+def test_pgbr_and_the_age_tool_decrypt_each_others_output(tmp_path: Path) -> None:
     tool, key = program("age", "age"), tmp_path / "key"
     key.write_text(f"# my key\n{KEY}\n")
     ours = subprocess.run(
@@ -49,39 +47,44 @@ def test_the_tool_opens_ours_and_we_open_what_it_has_sealed(tmp_path: Path) -> N
         command = [tool, *kind, "--recipient", PUBLIC]
         theirs = subprocess.run(command, input=CONTENT, capture_output=True, check=True).stdout
         assert age.is_encrypted(theirs[: age.MAGIC_BYTES])
-        assert opened(theirs) == CONTENT
+        assert decrypted(theirs) == CONTENT
 
 
-def test_the_key_of_each_for_whom_it_was_sealed_opens_it_and_no_other() -> None:
+def test_every_recipients_key_decrypts_and_other_keys_do_not() -> None:
     sealed = age.encrypt_bytes(CONTENT, [age.public_key(OTHER), PUBLIC])
-    assert opened(sealed, KEY) == opened(sealed, OTHER) == opened(sealed, age.generate_key(), KEY) == CONTENT
+    assert (
+        decrypted(sealed, KEY)
+        == decrypted(sealed, OTHER)
+        == decrypted(sealed, age.generate_key(), KEY)
+        == CONTENT
+    )
     with pytest.raises(age.NoMatchingKey):
-        opened(sealed, age.generate_key())
+        decrypted(sealed, age.generate_key())
 
 
-def changed(sealed: bytes, at: int) -> bytes:
+def flip_bit(sealed: bytes, at: int) -> bytes:
     return sealed[:at] + bytes([sealed[at] ^ 1]) + sealed[at + 1 :]
 
 
-def test_what_was_changed_or_cut_short_is_told() -> None:
+def test_decrypting_modified_truncated_or_extended_ciphertext_raises() -> None:
     sealed = age.encrypt_bytes(CONTENT, [PUBLIC])
     last = len(sealed) - 7 - 16  # whole chunks only
     for damaged in (
-        changed(sealed, 3 * CHUNK),
-        changed(sealed, -1 + len(sealed)),
+        flip_bit(sealed, 3 * CHUNK),
+        flip_bit(sealed, -1 + len(sealed)),
         sealed[:last],
         sealed[:50],
         b"",
     ):
         with pytest.raises(age.CorruptCiphertext):
-            opened(damaged)
+            decrypted(damaged)
     whole = age.encrypt_bytes(CONTENT[:CHUNK], [PUBLIC])
     with pytest.raises(age.CorruptCiphertext):
-        opened(whole + b"and more")
+        decrypted(whole + b"and more")
 
 
-def test_nothing_comes_out_of_a_chunk_that_was_changed() -> None:
-    sealed = changed(age.encrypt_bytes(CONTENT, [PUBLIC]), 3 * CHUNK)
+def test_decryption_yields_no_plaintext_from_a_modified_chunk() -> None:
+    sealed = flip_bit(age.encrypt_bytes(CONTENT, [PUBLIC]), 3 * CHUNK)
     came: list[bytes] = []
     with pytest.raises(age.CorruptCiphertext):
         came.extend(age.decrypt_stream([sealed], [KEY]))
@@ -89,32 +92,30 @@ def test_nothing_comes_out_of_a_chunk_that_was_changed() -> None:
     assert len(b"".join(came)) <= 3 * CHUNK
 
 
-class Away(Exception):
+class StorageFailure(Exception):
     """A store that fails."""
 
 
 class Store:
     def write(self, _: bytes) -> int:
-        raise Away
+        raise StorageFailure
 
 
-def breaks_off(content: bytes) -> Iterator[bytes]:
+def fails_after(content: bytes) -> Iterator[bytes]:
     yield content
-    raise Away
+    raise StorageFailure
 
 
-def test_errors_of_both_ends_come_through_as_they_are() -> None:
-    with pytest.raises(Away):
+def test_encryption_streams_propagate_reader_and_writer_errors_unchanged() -> None:
+    with pytest.raises(StorageFailure):
         age.encrypt_stream([CONTENT], Store(), [PUBLIC])
-    with pytest.raises(Away):
-        age.encrypt_stream(breaks_off(CONTENT), io.BytesIO(), [PUBLIC])
-    with pytest.raises(Away), age.encrypting_writer(Store(), [PUBLIC]) as file:
-        file.write(CONTENT * 10)  # more than a pipe holds
-    with pytest.raises(Away):
-        list(age.decrypt_stream(breaks_off(age.encrypt_bytes(CONTENT, [PUBLIC])[: 3 * CHUNK]), [KEY]))
+    with pytest.raises(StorageFailure):
+        age.encrypt_stream(fails_after(CONTENT), io.BytesIO(), [PUBLIC])
+    with pytest.raises(StorageFailure):
+        list(age.decrypt_stream(fails_after(age.encrypt_bytes(CONTENT, [PUBLIC])[: 3 * CHUNK]), [KEY]))
 
 
-def test_who_has_seen_enough_leaves_no_thread_behind_and_gives_the_source_back() -> None:
+def test_closing_a_decryption_stream_early_ends_its_thread_and_closes_the_source() -> None:
     given_back = []
 
     def endless() -> Iterator[bytes]:
@@ -131,7 +132,7 @@ def test_who_has_seen_enough_leaves_no_thread_behind_and_gives_the_source_back()
     assert given_back == [True]
 
 
-def test_keys_are_read_from_a_key_file_and_what_is_none_is_told_without_quoting_a_secret() -> None:
+def test_age_key_files_are_parsed_and_errors_never_quote_a_private_key() -> None:
     assert age.parse_private_keys(f"# created: today\n# public key: {PUBLIC}\n{KEY}\n\n{KEY}") == [KEY]
     assert age.parse_public_keys(f"{PUBLIC}  # ada\n") == [PUBLIC]
     assert age.parse_keys(f"{PUBLIC}\n{OTHER}") == ([PUBLIC, age.public_key(OTHER)], [OTHER])

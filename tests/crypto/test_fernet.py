@@ -1,4 +1,4 @@
-"""Sealing what is kept: authenticated, and with keys that can be replaced."""
+"""Authenticated encryption of stored secrets, with master keys that can be rotated."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ OLD, NEW, OTHER = (Fernet.generate_key().decode() for _ in range(3))
 
 
 @given(st.text())
-def test_what_was_sealed_comes_back(secret: str) -> None:
+def test_any_secret_round_trips_through_master_key_encryption(secret: str) -> None:
     try:
         secret.encode()
     except UnicodeEncodeError:
@@ -25,7 +25,7 @@ def test_what_was_sealed_comes_back(secret: str) -> None:
     assert len(secret) < 4 or secret not in token
 
 
-def test_the_first_key_seals_and_all_of_them_open() -> None:
+def test_first_master_key_encrypts_and_every_master_key_decrypts() -> None:
     token = Keyring([OLD]).encrypt("secret")
     both = Keyring([NEW, OLD])
     assert both.decrypt(token, "it") == "secret"
@@ -35,7 +35,7 @@ def test_the_first_key_seals_and_all_of_them_open() -> None:
         Keyring([OLD]).decrypt(both.encrypt("secret"), "it")
 
 
-def test_without_its_key_a_value_is_told_by_name_with_the_remedy() -> None:
+def test_decrypting_with_the_wrong_master_key_names_the_secret_and_the_fix() -> None:
     token = Keyring([OLD]).encrypt("secret")
     with pytest.raises(
         CannotDecrypt, match=r"^The URL of 'shop' cannot be decrypted .*ENCRYPTION_KEY.* enter"
@@ -44,7 +44,7 @@ def test_without_its_key_a_value_is_told_by_name_with_the_remedy() -> None:
     assert token not in str(told.value)
 
 
-def test_a_changed_value_is_refused_wherever_it_was_changed() -> None:
+def test_encrypted_secret_modified_at_any_position_fails_to_decrypt() -> None:
     sealer = Keyring([OLD])
     token = sealer.encrypt("secret")
     for at in range(0, len(token) - 2, 7):
@@ -56,18 +56,18 @@ def test_a_changed_value_is_refused_wherever_it_was_changed() -> None:
             sealer.decrypt(broken, "it")
 
 
-def test_nothing_stays_nothing() -> None:
+def test_empty_secret_encrypts_and_decrypts_to_an_empty_string() -> None:
     assert Keyring([OLD]).encrypt("") == ""
     assert Keyring([OLD]).decrypt("", "it") == ""
 
 
 @pytest.mark.parametrize("keys", [["x"], [OLD, "too-short"], [OLD, OLD[:-4]], [OLD, "é" * 44], [OLD, ""]])
-def test_a_key_that_is_none_is_told_by_its_place_and_never_shown(keys: list[str]) -> None:
+def test_invalid_master_key_is_reported_by_position_without_showing_it(keys: list[str]) -> None:
     with pytest.raises(InvalidMasterKey, match=f"key number {len(keys)} of ENCRYPTION_KEY") as told:
         Keyring(keys)
     assert not keys[-1] or keys[-1] not in str(told.value)
 
 
-def test_no_keys_at_all_is_an_error() -> None:
+def test_empty_list_of_master_keys_is_rejected() -> None:
     with pytest.raises(InvalidMasterKey, match="ENCRYPTION_KEY is empty"):
         Keyring([])

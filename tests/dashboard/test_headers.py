@@ -1,4 +1,4 @@
-"""Headers of every answer: nothing of a third party, nothing inline; and what https adds."""
+"""Security headers: no third-party or inline content, and the extra settings for HTTPS."""
 
 from __future__ import annotations
 
@@ -16,8 +16,12 @@ from dashboard.middleware import CONTENT_SECURITY_POLICY
 from tests.admin.conftest import Belongings
 from tests.workers import CHECKOUT, process_environment
 
-ELSEWHERE = re.compile(r"""(?:src|href|action|poster|srcset|data)=["']?(?:https?:)?//""", re.IGNORECASE)
-SCRIPTED = re.compile(r"""(?:https?:)?//(?!(?:127\.0\.0\.1|www\.w3\.org))[a-z0-9-]+\.[a-z]{2,}/?["'`]""")
+EXTERNAL_URL_IN_HTML = re.compile(
+    r"""(?:src|href|action|poster|srcset|data)=["']?(?:https?:)?//""", re.IGNORECASE
+)
+EXTERNAL_URL_IN_ASSET = re.compile(
+    r"""(?:https?:)?//(?!(?:127\.0\.0\.1|www\.w3\.org))[a-z0-9-]+\.[a-z]{2,}/?["'`]"""
+)
 
 
 @pytest.mark.parametrize(
@@ -37,7 +41,9 @@ SCRIPTED = re.compile(r"""(?:https?:)?//(?!(?:127\.0\.0\.1|www\.w3\.org))[a-z0-9
         ("get", "/%00", 404),
     ],
 )
-def test_every_answer_has_the_policy(db: None, method: str, path: str, status: int) -> None:
+def test_every_response_has_the_content_security_policy_and_nosniff(
+    db: None, method: str, path: str, status: int
+) -> None:
     answer = getattr(Client(), method)(path)
     assert (answer.status_code, answer.headers["Content-Security-Policy"]) == (
         status,
@@ -46,7 +52,7 @@ def test_every_answer_has_the_policy(db: None, method: str, path: str, status: i
     assert answer.headers["X-Content-Type-Options"] == "nosniff"
 
 
-def test_refusals_have_the_policy(ada: Belongings) -> None:
+def test_4xx_and_csrf_error_responses_have_the_content_security_policy(ada: Belongings) -> None:
     strict = Client(enforce_csrf_checks=True)
     strict.force_login(ada.user, backend="django.contrib.auth.backends.ModelBackend")
     answers = {
@@ -65,7 +71,9 @@ def test_refusals_have_the_policy(ada: Belongings) -> None:
     assert forged.headers["Content-Security-Policy"] == CONTENT_SECURITY_POLICY
 
 
-def test_a_defect_has_the_policy_and_shows_nothing(ada: Belongings, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_500_page_has_the_content_security_policy_and_hides_the_exception(
+    ada: Belongings, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def broken(*_: object) -> None:
         raise RuntimeError("secret reason")
 
@@ -76,18 +84,18 @@ def test_a_defect_has_the_policy_and_shows_nothing(ada: Belongings, monkeypatch:
     assert "secret reason" not in answer.content.decode()
 
 
-def test_no_page_asks_anybody_else(ada: Belongings) -> None:
+def test_pages_load_no_third_party_resources(ada: Belongings) -> None:
     for path in ("/admin/", "/admin/account/", "/admin/jobs/database/", "/admin/login/"):
         page = re.sub(r"<a\s[^>]*>", "", ada.client.get(path).content.decode())
-        assert not ELSEWHERE.search(page), path
+        assert not EXTERNAL_URL_IN_HTML.search(page), path
 
 
 STATIC = [path for path in (CHECKOUT / "dashboard/static").rglob("*") if path.suffix in (".css", ".js")]
 
 
 @pytest.mark.parametrize("path", STATIC, ids=lambda path: path.name)
-def test_no_style_or_script_asks_anybody_else(path: Path) -> None:
-    assert not SCRIPTED.search(path.read_text())
+def test_stylesheets_and_scripts_reference_no_third_party_urls(path: Path) -> None:
+    assert not EXTERNAL_URL_IN_ASSET.search(path.read_text())
     assert "@import" not in path.read_text()
 
 
@@ -107,7 +115,7 @@ print(json.dumps([getattr(settings, name) for name in [*names, "SECURE_HSTS_SECO
         ("http://127.0.0.1:8000", ["pgbr_session", "pgbr_csrf", False, False, 0]),
     ],
 )
-def test_https_makes_cookies_and_browsers_strict(base: str, expected: list[object]) -> None:
+def test_https_base_url_enables_secure_host_cookies_and_hsts(base: str, expected: list[object]) -> None:
     environment = process_environment(BASE_URL=base, DJANGO_SETTINGS_MODULE="pgbr.settings")
     done = subprocess.run(
         [sys.executable, "-c", ASK], cwd=CHECKOUT, env=environment, capture_output=True, text=True, check=True
@@ -116,6 +124,6 @@ def test_https_makes_cookies_and_browsers_strict(base: str, expected: list[objec
 
 
 def test_no_cookie_has_a_domain() -> None:
-    """A __Host- cookie must not, and others would reach beside this host."""
+    """A __Host- cookie must not have one, and other cookies would also be sent to subdomains."""
     assert settings.SESSION_COOKIE_DOMAIN is None
     assert settings.CSRF_COOKIE_DOMAIN is None

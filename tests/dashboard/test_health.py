@@ -34,15 +34,15 @@ def broken_database(transactional_db: None) -> Iterator[None]:
     connection.settings_dict.update(given)
 
 
-def test_alive_asks_nothing_of_the_database(broken_database: None) -> None:
+def test_liveness_probe_succeeds_while_the_metadata_database_is_down(broken_database: None) -> None:
     assert Client().get("/api/health").json() == {"status": "ok"}
 
 
-def test_ready_means_that_the_database_answers(db: None) -> None:
+def test_readiness_probe_succeeds_when_the_metadata_database_is_reachable(db: None) -> None:
     assert Client().get("/api/ready").status_code == 200
 
 
-def test_not_ready_says_why(broken_database: None) -> None:
+def test_readiness_probe_returns_503_with_the_reason_during_a_database_outage(broken_database: None) -> None:
     response = Client().get("/api/ready")
     assert response.status_code == 503
     assert "is unreachable" in response.json()["reason"]
@@ -50,18 +50,22 @@ def test_not_ready_says_why(broken_database: None) -> None:
 
 @pytest.fixture
 def browser(user: User) -> Client:
-    """Of somebody who was logged in when the database went away, and sees what people see."""
+    """Return a client that logged in before the outage and gets error pages instead of exceptions."""
     client = Client(raise_request_exception=False)
     client.force_login(user)
     return client
 
 
-def test_probes_answer_somebody_who_is_logged_in_too(browser: Client, broken_database: None) -> None:
+def test_health_probes_answer_a_logged_in_client_during_a_database_outage(
+    browser: Client, broken_database: None
+) -> None:
     assert browser.get("/api/health").json() == {"status": "ok"}
     assert "is unreachable" in browser.get("/api/ready").json()["reason"]
 
 
-def test_without_the_database_pages_say_so(browser: Client, broken_database: None) -> None:
+def test_pages_and_api_return_503_while_the_metadata_database_is_down(
+    browser: Client, broken_database: None
+) -> None:
     page, answer = browser.get("/admin/"), browser.get("/api/status")
     assert (page.status_code, answer.status_code) == (503, 503)
     assert "metadata database is unreachable" in page.content.decode()
@@ -69,7 +73,7 @@ def test_without_the_database_pages_say_so(browser: Client, broken_database: Non
     assert page.headers["Retry-After"] == answer.headers["Retry-After"] == "5"
 
 
-def test_an_outage_is_a_line_in_the_log_and_no_traceback(
+def test_request_during_a_database_outage_logs_one_warning_without_a_traceback(
     browser: Client, broken_database: None, caplog: pytest.LogCaptureFixture
 ) -> None:
     browser.get("/admin/")
@@ -78,7 +82,9 @@ def test_an_outage_is_a_line_in_the_log_and_no_traceback(
     assert "is unreachable" in told[0].getMessage()
 
 
-def test_a_defect_is_no_outage(browser: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unexpected_exception_returns_500_and_is_not_treated_as_an_outage(
+    browser: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fall(_: object) -> None:
         raise ValueError("a defect")
 
@@ -88,7 +94,7 @@ def test_a_defect_is_no_outage(browser: Client, monkeypatch: pytest.MonkeyPatch)
     assert "Internal server error" in answer.content.decode()
 
 
-def test_status_needs_a_login_or_the_token(workers: None, settings: Any) -> None:
+def test_status_endpoint_needs_a_login_or_the_metrics_token(workers: None, settings: Any) -> None:
     client = Client()
     assert client.get("/api/status").status_code == 401
     assert client.get("/api/status", headers={"authorization": "Bearer "}).status_code == 401
@@ -125,13 +131,15 @@ def test_status_is_down_when_the_default_storage_failed_its_test(ada: Belongings
     assert default.name in response.json()["problems"][0]
 
 
-def test_status_names_only_storages_one_may_use(ada: Belongings, eve: Belongings, workers: None) -> None:
+def test_status_endpoint_omits_other_users_storages(ada: Belongings, eve: Belongings, workers: None) -> None:
     names = [storage["name"] for storage in eve.client.get("/api/status").json()["storages"]]
     assert eve.storage.name in names
     assert ada.storage.name not in names
 
 
-def test_status_tells_of_schedules_in_trouble(ada: Belongings, eve: Belongings, workers: None) -> None:
+def test_status_endpoint_reports_the_users_broken_overdue_and_failing_schedules(
+    ada: Belongings, eve: Belongings, workers: None
+) -> None:
     due = {"user": ada.user, "database": ada.database, "cron_expression": "0 0 29 2 *"}
     Schedule.objects.create(name="late", next_run_at=Now() - timedelta(hours=1), **due)
     Schedule.objects.create(name="stuck", broken="no such zone", **due)
@@ -151,7 +159,9 @@ def test_status_tells_of_schedules_in_trouble(ada: Belongings, eve: Belongings, 
     assert (other["status"], other["attention"], other["schedules"]["total"]) == ("ok", [], 0)
 
 
-def test_the_token_is_told_of_all_schedules(ada: Belongings, workers: None, settings: Any) -> None:
+def test_status_endpoint_with_the_metrics_token_covers_all_users_schedules(
+    ada: Belongings, workers: None, settings: Any
+) -> None:
     settings.METRICS_TOKEN = "token-for-metrics"
     due = {"database": ada.database, "cron_expression": "0 0 29 2 *", "broken": "by hand"}
     Schedule.objects.create(user=ada.user, name="stuck", **due)

@@ -1,4 +1,4 @@
-"""Logging in: who may guess how often, what is kept of it, and how long a session lasts."""
+"""Logging in: limits on failed attempts, the data recorded about them, and session lifetime."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ def behind_a_proxy(settings: Settings) -> None:
     settings.TRUSTED_PROXIES = [f"{PROXY}/32"]
 
 
-def enter(name: str, password: str, address: str, client: Client | None = None, **form: str) -> Any:
-    """As the proxy hands a login on that came from `address`."""
+def post_login(name: str, password: str, address: str, client: Client | None = None, **form: str) -> Any:
+    """Post a login as the trusted proxy would forward it from `address`."""
     client = client or Client()
     return client.post(
         "/admin/login/", {"username": name, "password": password} | form, REMOTE_ADDR=PROXY,
@@ -47,55 +47,55 @@ def enter(name: str, password: str, address: str, client: Client | None = None, 
 def guess(times: int, *, name: str = "ada", address: str = "203.0.113.9") -> list[int]:
     """Statuses of wrong passwords; `{}` in name and address is the number of the attempt."""
     return [
-        enter(name.format(number), f"wrong-{number}", address.format(number)).status_code
+        post_login(name.format(number), f"wrong-{number}", address.format(number)).status_code
         for number in range(times)
     ]
 
 
 def logs_in(name: str, address: str) -> bool:
-    return bool(enter(name, PASSWORD, address).status_code == 302)
+    return bool(post_login(name, PASSWORD, address).status_code == 302)
 
 
 # Limits ------------------------------------------------------------------------------------------
 
 
-def test_one_account_from_one_address_is_locked_there_and_nowhere_else(user: User) -> None:
+def test_failed_logins_lock_an_account_only_for_the_guessing_ip_address(user: User) -> None:
     statuses = guess(MAX_ACCOUNT_ADDRESS_FAILURES + 3)
     assert statuses == [200] * (MAX_ACCOUNT_ADDRESS_FAILURES - 1) + [429] * 4
     assert not logs_in("ada", "203.0.113.9")
     assert logs_in("ada", "198.51.100.7")
 
 
-def test_one_address_guessing_many_accounts_is_locked(user: User) -> None:
+def test_ip_address_that_guesses_passwords_of_many_accounts_is_locked_out(user: User) -> None:
     statuses = guess(MAX_ADDRESS_FAILURES + 1, name="somebody-{}")
     assert statuses == [200] * (MAX_ADDRESS_FAILURES - 1) + [429] * 2
     assert not logs_in("ada", "203.0.113.9")
     assert logs_in("ada", "198.51.100.7")
 
 
-def test_many_addresses_guessing_one_account_are_locked_but_not_its_owner(user: User) -> None:
+def test_distributed_guessing_locks_an_account_except_from_its_known_ip_addresses(user: User) -> None:
     assert logs_in("ada", "198.51.100.7")
     statuses = guess(MAX_ACCOUNT_FAILURES + 1, address="203.0.113.{}")
     assert statuses == [200] * (MAX_ACCOUNT_FAILURES - 1) + [429] * 2
     assert not logs_in("ada", "192.0.2.1")
     assert logs_in("ada", "198.51.100.7"), "an address that the account has logged in from"
-    assert enter("eve", "wrong", "192.0.2.1").status_code == 200, "other accounts are not concerned"
+    assert post_login("eve", "wrong", "192.0.2.1").status_code == 200, "other accounts are not concerned"
 
 
-def test_an_owners_address_has_no_more_guesses_than_others(user: User) -> None:
+def test_known_ip_address_has_the_same_failed_login_limit_as_others(user: User) -> None:
     assert logs_in("ada", "198.51.100.7")
     assert 429 in guess(MAX_ACCOUNT_ADDRESS_FAILURES, address="198.51.100.7")
 
 
-def test_a_customers_ipv6_network_counts_as_one_address(user: User) -> None:
+def test_login_lockout_treats_an_ipv6_64_network_as_one_address(user: User) -> None:
     assert 429 in guess(MAX_ACCOUNT_ADDRESS_FAILURES, address="2001:db8:1:2::{}")
     assert not logs_in("ada", "2001:db8:1:2:ffff::1")
     assert logs_in("ada", "2001:db8:1:3::1")
 
 
-def test_the_address_is_not_what_the_client_says_of_itself(user: User) -> None:
+def test_spoofed_x_forwarded_for_does_not_evade_the_login_lockout(user: User) -> None:
     for number in range(MAX_ACCOUNT_ADDRESS_FAILURES):
-        enter("ada", "wrong", f"198.51.100.{number}, 203.0.113.9")
+        post_login("ada", "wrong", f"198.51.100.{number}, 203.0.113.9")
     assert not logs_in("ada", "198.51.100.99, 203.0.113.9")
     for number in range(MAX_ACCOUNT_ADDRESS_FAILURES):
         Client().post(
@@ -105,25 +105,25 @@ def test_the_address_is_not_what_the_client_says_of_itself(user: User) -> None:
     assert AccessAttempt.objects.filter(ip_address="192.0.2.66").count() == 1
 
 
-def test_another_browser_is_no_other_address(user: User) -> None:
+def test_changing_the_user_agent_does_not_evade_the_login_lockout(user: User) -> None:
     for number in range(MAX_ACCOUNT_ADDRESS_FAILURES):
         client = Client(headers={"User-Agent": f"browser {number}"})
-        last = enter("ada", "wrong", "203.0.113.9", client)
+        last = post_login("ada", "wrong", "203.0.113.9", client)
     assert last.status_code == 429
 
 
-def test_a_lock_ends_by_itself_and_trying_does_not_prolong_it(user: User) -> None:
+def test_login_lockout_expires_and_further_attempts_do_not_extend_it(user: User) -> None:
     guess(MAX_ACCOUNT_ADDRESS_FAILURES)
     lasts = timedelta(hours=settings.AXES_COOLOFF_TIME)
     AccessAttempt.objects.update(attempt_time=timezone.now() - lasts + timedelta(minutes=3))
-    page = enter("ada", "wrong", "203.0.113.9")
+    page = post_login("ada", "wrong", "203.0.113.9")
     assert "try again in 3 minutes" in page.content.decode()
     assert page.headers["Retry-After"] == "180"
     AccessAttempt.objects.update(attempt_time=timezone.now() - lasts - timedelta(seconds=1))
     assert logs_in("ada", "203.0.113.9")
 
 
-def test_a_one_time_link_works_during_a_lock(user: User) -> None:
+def test_one_time_login_link_works_during_a_lockout(user: User) -> None:
     from dashboard.accounts.login_link import create_login_link
 
     guess(MAX_ACCOUNT_ADDRESS_FAILURES)
@@ -134,10 +134,10 @@ def test_a_one_time_link_works_during_a_lock(user: User) -> None:
 # What is said and kept ---------------------------------------------------------------------------
 
 
-def test_the_locked_page_is_calm_and_tells_nothing_of_accounts(user: User) -> None:
+def test_lockout_page_does_not_reveal_whether_the_account_exists(user: User) -> None:
     guess(MAX_ACCOUNT_ADDRESS_FAILURES)
     guess(MAX_ACCOUNT_ADDRESS_FAILURES, name="nobody", address="203.0.113.10")
-    pages = [enter("ada", "x", "203.0.113.9"), enter("nobody", "x", "203.0.113.10")]
+    pages = [post_login("ada", "x", "203.0.113.9"), post_login("nobody", "x", "203.0.113.10")]
     texts = [re.sub(r"\d\d:\d\d|\d+ minutes?", "its end", page.content.decode()) for page in pages]
     assert [page.status_code for page in pages] == [429, 429]
     assert "lockout ends automatically" in texts[0]
@@ -146,28 +146,30 @@ def test_the_locked_page_is_calm_and_tells_nothing_of_accounts(user: User) -> No
     assert pages[0].headers["Content-Security-Policy"]
 
 
-def test_a_lock_is_recorded_once_with_its_address(user: User) -> None:
+def test_login_lockout_is_recorded_once_in_the_audit_log_with_the_ip_address(user: User) -> None:
     guess(MAX_ACCOUNT_ADDRESS_FAILURES + 5)
     line = ActivityEvent.objects.get(action="lock out")
     assert (line.object_name, line.owner_id, line.address) == ("ada", user.pk, "203.0.113.9")
 
 
-def test_nothing_that_was_typed_is_kept(user: User, caplog: pytest.LogCaptureFixture) -> None:
+def test_failed_logins_never_store_or_log_a_password_even_if_typed_as_the_username(
+    user: User, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level("DEBUG")
     secret = "hunter2-is-my-password"
     for number in range(MAX_ACCOUNT_ADDRESS_FAILURES + 1):
-        enter("ada", secret, "203.0.113.9")
-        enter(secret, f"wrong-{number}", "203.0.113.9")  # in the wrong field
+        post_login("ada", secret, "203.0.113.9")
+        post_login(secret, f"wrong-{number}", "203.0.113.9")  # in the wrong field
     kept = [str(row) for row in AccessAttempt.objects.values()] + [str(ActivityEvent.objects.values())]
     assert len(kept) == 3
     assert not [row for row in kept if secret in row]
     assert secret not in caplog.text
 
 
-def test_an_unknown_account_costs_as_much_as_a_known_one(
+def test_failed_login_has_the_same_hash_count_and_page_for_known_and_unknown_users(
     user: User, monkeypatch: pytest.MonkeyPatch, settings: Settings
 ) -> None:
-    """Counted where the time goes: in hashes."""
+    """Password hashing dominates the response time, so count hashes instead of measuring time."""
     User.objects.create_user("invited", password=None, is_staff=True)
     User.objects.create_user("gone", password=PASSWORD, is_staff=True, is_active=False)
     made: list[str] = []
@@ -181,14 +183,14 @@ def test_an_unknown_account_costs_as_much_as_a_known_one(
     counts, pages = {}, {}
     for name in ("ada", "nobody", "invited", "gone"):
         made.clear()
-        page = enter(name, "wrong", "203.0.113.9").content.decode()
+        page = post_login(name, "wrong", "203.0.113.9").content.decode()
         pages[name] = re.sub(r'value="[^"]*"', "", page)
         counts[name] = len(made)
     assert set(counts.values()) == {1}
     assert len(set(pages.values())) == 1
 
 
-def test_old_logins_and_sessions_are_forgotten(user: User) -> None:
+def test_expired_sessions_and_old_login_records_are_purged(user: User) -> None:
     logs_in("ada", "203.0.113.9")
     assert sessions.purge_expired() == 0
     Session.objects.update(expire_date=timezone.now() - timedelta(seconds=1))
@@ -205,15 +207,15 @@ def test_a_session_gets_a_new_key_at_login(user: User) -> None:
     session["planted"] = "x"
     session.save()
     planted = session.session_key
-    enter("ada", PASSWORD, "203.0.113.9", client)
+    post_login("ada", PASSWORD, "203.0.113.9", client)
     assert client.session.session_key != planted
     assert not Session.objects.filter(session_key=planted).exists()
 
 
-def test_cookies_are_out_of_reach_of_scripts_and_other_sites(user: User) -> None:
+def test_session_and_csrf_cookies_are_httponly_and_samesite_lax(user: User) -> None:
     client = Client()
     client.get("/admin/login/")
-    enter("ada", PASSWORD, "203.0.113.9", client)
+    post_login("ada", PASSWORD, "203.0.113.9", client)
     session, token = client.cookies[settings.SESSION_COOKIE_NAME], client.cookies[settings.CSRF_COOKIE_NAME]
     for cookie in (session, token):
         assert (cookie["httponly"], cookie["samesite"], cookie["path"]) == (True, "Lax", "/")
@@ -222,7 +224,7 @@ def test_cookies_are_out_of_reach_of_scripts_and_other_sites(user: User) -> None
 
 def test_a_session_ends_a_week_after_its_login_however_busy_it_is(user: User) -> None:
     client = Client()
-    enter("ada", PASSWORD, "203.0.113.9", client)
+    post_login("ada", PASSWORD, "203.0.113.9", client)
     ends = Session.objects.get().expire_date
     client.get("/admin/")
     assert Session.objects.get().expire_date == ends
@@ -233,7 +235,7 @@ def test_a_session_ends_a_week_after_its_login_however_busy_it_is(user: User) ->
 @pytest.mark.parametrize(
     "where", ["https://evil.test/", "//evil.test/", r"\\evil.test", "javascript:alert(1)", "https:evil.test"]
 )
-def test_next_leads_nowhere_else(user: User, where: str) -> None:
+def test_login_next_parameter_cannot_redirect_to_another_site(user: User, where: str) -> None:
     answer = Client().post(
         "/admin/login/", {"username": "ada", "password": PASSWORD, "next": where}, REMOTE_ADDR="192.0.2.5"
     )
@@ -243,6 +245,6 @@ def test_next_leads_nowhere_else(user: User, where: str) -> None:
     assert referred.get(f"/admin/login/?next={where}").headers["Location"] == "/admin/"
 
 
-def test_throttling_asks_for_the_client_and_not_for_the_proxy() -> None:
+def test_settings_enable_login_throttling_and_put_client_address_middleware_first() -> None:
     assert f"{throttle.__name__}.ThrottleHandler" == settings.AXES_HANDLER
     assert settings.MIDDLEWARE[0] == "dashboard.middleware.ClientAddressMiddleware"

@@ -1,4 +1,4 @@
-"""What /metrics says is what the tables say, in the words of Prometheus."""
+"""/metrics reports the state of the metadata database in the Prometheus format."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ pytestmark = pytest.mark.slow
 TOKEN = "token-for-metrics"
 RULES = Path("deploy/prometheus")
 NEVER = "0 0 29 2 *"
-Told = dict[tuple[str, frozenset[str]], float]
+Samples = dict[tuple[str, frozenset[str]], float]
 
 
 @pytest.fixture
-def scrape(settings: Any, db: None) -> Callable[[], Told]:
+def scrape(settings: Any, db: None) -> Callable[[], Samples]:
     settings.METRICS_TOKEN = TOKEN
 
-    def ask() -> Told:
+    def ask() -> Samples:
         families = text_string_to_metric_families(page())
         return {
             (sample.name.removeprefix("pgbr_"), frozenset(sample.labels.values())): sample.value
@@ -72,7 +72,7 @@ def of(*labels: str) -> frozenset[str]:
     return frozenset(labels)
 
 
-def test_a_token_or_a_superuser_is_told(ada: Belongings, settings: Any) -> None:
+def test_metrics_endpoint_requires_the_metrics_token_or_a_superuser(ada: Belongings, settings: Any) -> None:
     client = Client()
     assert client.get("/metrics").status_code == 401
     assert client.get("/metrics", headers={"authorization": "Bearer "}).status_code == 401
@@ -84,7 +84,9 @@ def test_a_token_or_a_superuser_is_told(ada: Belongings, settings: Any) -> None:
     assert ada.client.get("/metrics").status_code == 200
 
 
-def test_of_a_database_the_newest_good_backup_is_told(ada: Belongings, scrape: Callable[[], Told]) -> None:
+def test_metrics_report_time_size_and_duration_of_the_last_successful_backup(
+    ada: Belongings, scrape: Callable[[], Samples]
+) -> None:
     finished = BackupJob.objects.filter(pk=ada.backup.pk)
     finished.update(started_at=Now() - timedelta(seconds=90), completed_at=Now() - timedelta(seconds=60))
     ada.backup.refresh_from_db()
@@ -99,8 +101,8 @@ def test_of_a_database_the_newest_good_backup_is_told(ada: Belongings, scrape: C
     assert told["database_failing", labels] == 0
 
 
-def test_a_failure_is_told_and_the_good_one_before_it_stays(
-    ada: Belongings, scrape: Callable[[], Told]
+def test_metrics_report_a_failed_backup_and_keep_the_last_success_timestamp(
+    ada: Belongings, scrape: Callable[[], Samples]
 ) -> None:
     before = scrape()
     failed = {"status": "failed", "started_at": Now(), "completed_at": Now() + timedelta(seconds=1)}
@@ -112,8 +114,8 @@ def test_a_failure_is_told_and_the_good_one_before_it_stays(
     assert told["jobs_last_day", of("backup", "failed")] == 1
 
 
-def test_without_a_good_backup_there_is_no_age_to_be_mistaken(
-    ada: Belongings, scrape: Callable[[], Told]
+def test_metrics_omit_the_last_success_timestamp_without_a_valid_backup(
+    ada: Belongings, scrape: Callable[[], Samples]
 ) -> None:
     BackupCopy.objects.filter(backup=ada.backup).update(state="deleting")
     told, labels = scrape(), of(ada.database.name, "ada")
@@ -121,7 +123,9 @@ def test_without_a_good_backup_there_is_no_age_to_be_mistaken(
     assert ("database_last_success_timestamp_seconds", labels) not in told
 
 
-def test_schedules_are_told_with_their_troubles(ada: Belongings, scrape: Callable[[], Told]) -> None:
+def test_metrics_report_overdue_broken_and_disabled_schedules(
+    ada: Belongings, scrape: Callable[[], Samples]
+) -> None:
     rows: dict[str, Any] = {"user": ada.user, "database": ada.database, "cron_expression": NEVER}
     fine = Schedule.objects.create(name="fine", next_run_at=Now() + timedelta(days=1), **rows)
     Schedule.objects.create(name="late", next_run_at=Now() - timedelta(hours=1), **rows)
@@ -142,7 +146,9 @@ def test_schedules_are_told_with_their_troubles(ada: Belongings, scrape: Callabl
     assert says("failures", "fine") == 0
 
 
-def test_queues_and_workers_are_told(ada: Belongings, scrape: Callable[[], Told]) -> None:
+def test_metrics_report_queue_depth_workers_and_requeued_jobs(
+    ada: Belongings, scrape: Callable[[], Samples]
+) -> None:
     QueuedJob.objects.filter(pk=ada.waiting.pk).update(run_at=Now() - timedelta(minutes=10))
     QueuedJob.objects.create(user=ada.user, queue="restore", run_at=Now() + timedelta(hours=1))
     alive = {"host": "h", "pid": 1, "role": "backup", "concurrency": 5}
@@ -164,7 +170,9 @@ def test_queues_and_workers_are_told(ada: Belongings, scrape: Callable[[], Told]
     assert told["job_put_back_last_day", of("handed_back")] == 1
 
 
-def test_durations_are_of_what_completed_within_a_day(ada: Belongings, scrape: Callable[[], Told]) -> None:
+def test_duration_metrics_cover_only_jobs_completed_in_the_last_day(
+    ada: Belongings, scrape: Callable[[], Samples]
+) -> None:
     def restored(seconds: float, **told: Any) -> None:
         end = Now() + timedelta(seconds=seconds)
         row = {"status": "completed", "started_at": Now(), "completed_at": end} | told
@@ -182,7 +190,9 @@ def test_durations_are_of_what_completed_within_a_day(ada: Belongings, scrape: C
     assert ("job_duration_max_seconds", of("migration")) not in told
 
 
-def test_storages_are_told(ada: Belongings, scrape: Callable[[], Told]) -> None:
+def test_metrics_report_storage_health_usage_and_lagging_copies(
+    ada: Belongings, scrape: Callable[[], Samples]
+) -> None:
     labels = of(ada.storage.name, "ada")
     assert ("storage_usable", labels) not in scrape()  # not tested yet
     Storage.objects.filter(pk=ada.storage.pk).update(
@@ -202,7 +212,7 @@ def test_storages_are_told(ada: Belongings, scrape: Callable[[], Told]) -> None:
     assert told["storage_copies_lagging", labels] == 1
 
 
-def test_notification_targets_are_told(ada: Belongings, scrape: Callable[[], Told]) -> None:
+def test_metrics_report_failing_notification_channels(ada: Belongings, scrape: Callable[[], Samples]) -> None:
     target = NotificationTarget.objects.create(user=ada.user, name="ops")
     assert scrape()["notification_target_failing", of("ops", "ada")] == 0
     row = {"target": target, "event": target.pk, "thread": target.pk, "kind": "failed", "at": Now()}
@@ -210,15 +220,18 @@ def test_notification_targets_are_told(ada: Belongings, scrape: Callable[[], Tol
     assert scrape()["notification_target_failing", of("ops", "ada")] == 1
 
 
-def test_names_that_people_chose_break_no_line(ada: Belongings, scrape: Callable[[], Told]) -> None:
+def test_metric_labels_escape_quotes_backslashes_and_newlines(
+    ada: Belongings, scrape: Callable[[], Samples]
+) -> None:
     name = 'a"b\\c\nd{e="f"}'
     Database.objects.filter(pk=ada.database.pk).update(name=name)
     assert scrape()["database_failing", of(name, "ada")] == 0
 
 
-def test_as_many_queries_for_many_as_for_one(
-    ada: Belongings, scrape: Callable[[], Told], django_assert_max_num_queries: Any
+def test_metrics_query_count_does_not_grow_with_databases_and_schedules(
+    ada: Belongings, scrape: Callable[[], Samples], django_assert_max_num_queries: Any
 ) -> None:
+    Schedule.objects.create(user=ada.user, database=ada.database, name="first", cron_expression=NEVER)
     scrape()
     with CaptureQueriesContext(connection) as first:
         scrape()
@@ -229,7 +242,7 @@ def test_as_many_queries_for_many_as_for_one(
         scrape()
 
 
-def test_promtool_accepts_what_is_said(ada: Belongings, scrape: Callable[[], Told]) -> None:
+def test_promtool_accepts_the_metrics_output(ada: Belongings, scrape: Callable[[], Samples]) -> None:
     scrape()
     checked = promtool("check", "metrics", input=page())
     assert (checked.returncode, checked.stdout, checked.stderr) == (0, "", "")
@@ -242,7 +255,9 @@ def test_promtool_accepts_the_alerts_and_they_fire(command: list[str]) -> None:
     assert "SUCCESS" in checked.stdout
 
 
-def test_alerts_ask_for_what_there_is(ada: Belongings, scrape: Callable[[], Told]) -> None:
+def test_shipped_alert_rules_use_only_metrics_that_exist(
+    ada: Belongings, scrape: Callable[[], Samples]
+) -> None:
     scrape()
     help_lines = [line.split()[2] for line in page().splitlines() if line.startswith("# HELP")]
     rules = (RULES / "alerts.yml").read_text()

@@ -26,7 +26,7 @@ def breadcrumbs(page: str) -> list[str]:
     return [part.strip() for part in re.sub(r"<[^>]*>", "", found[1]).split("\u203a")]
 
 
-def test_there_are_seven_sections(root: Client) -> None:
+def test_top_navigation_has_seven_sections_and_marks_the_current_one(root: Client) -> None:
     page = root.get("/admin/").content.decode()
     assert links(page, "sections") == [
         "Overview", "Databases", "Backups", "Schedules", "Jobs", "Activity", "Settings",
@@ -34,7 +34,7 @@ def test_there_are_seven_sections(root: Client) -> None:
     assert links(page, "sections", "aria-current") == ["Overview"]
 
 
-def test_every_view_of_a_model_belongs_to_a_section() -> None:
+def test_every_model_admin_view_belongs_to_a_navigation_section() -> None:
     names = {name for name, _ in patterns() if MODEL.match(name)} - ACCOUNT_VIEWS
     assert len(names) > 50
     assert [name for name in names if locate(name) is None] == []
@@ -84,7 +84,7 @@ def test_account_pages_mark_the_username_instead_of_a_section(root: Client, path
     ("path", "shown", "current"),
     [
         ("jobs/backupjob", ["All backups", "Uploads", "Point-in-time recovery"], "All backups"),
-        ("jobs/migrationjob", ["All jobs", "Restores", "Migrations"], "Migrations"),
+        ("jobs/migrationjob", ["All jobs", "Restores", "Migrations", "Report"], "Migrations"),
         (
             "auth/user",
             ["All settings", "Storages", "Notifications", "Users", "Teams", "API tokens", "Workers", "Queue"],
@@ -92,7 +92,9 @@ def test_account_pages_mark_the_username_instead_of_a_section(root: Client, path
         ),
     ],
 )
-def test_lists_link_to_their_section(root: Client, path: str, shown: list[str], current: str) -> None:
+def test_list_pages_show_their_sections_sub_navigation_and_mark_the_current_page(
+    root: Client, path: str, shown: list[str], current: str
+) -> None:
     page = root.get(f"/admin/{path}/").content.decode()
     assert links(page, "subpages") == shown
     assert links(page, "subpages", "aria-current") == [current]

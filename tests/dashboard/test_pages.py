@@ -1,6 +1,5 @@
 from __future__ import annotations
 
-import re
 from typing import Any
 
 import pytest
@@ -13,19 +12,18 @@ from dashboard.middleware import CONTENT_SECURITY_POLICY
 from jobs.models import BackupJob, Database, QueuedJob, WorkerProcess
 from jobs.roles import Role, set_role
 from tests.admin.conftest import Belongings
+from tests.dashboard.markup import INLINE
 
-INLINE = re.compile(r"<style|\sstyle=|<script(?![^>]*\ssrc=)[^>]*>|\son\w+=|javascript:", re.IGNORECASE)
 
-
-def test_the_root_leads_to_the_dashboard() -> None:
+def test_root_url_redirects_to_the_dashboard() -> None:
     assert Client().get("/").headers["Location"] == "/admin/"
 
 
-def test_applications_have_no_page_of_their_own(root: Client) -> None:
+def test_django_app_index_page_redirects_to_the_overview(root: Client) -> None:
     assert root.get("/admin/jobs/").headers["Location"] == "/admin/"
 
 
-def test_home_warns_when_no_worker_runs(ada: Belongings) -> None:
+def test_overview_warns_when_no_worker_runs(ada: Belongings) -> None:
     assert "No worker is running" in ada.client.get("/admin/").content.decode()
     for queue in settings.PROCESSORS:
         WorkerProcess.objects.create(name=queue, host="h", pid=1, role=queue, concurrency=5)
@@ -34,7 +32,7 @@ def test_home_warns_when_no_worker_runs(ada: Belongings) -> None:
     assert "5 backups at a time" in page
 
 
-def test_home_shows_the_newest_good_backup_and_how_the_last_run_ended(ada: Belongings) -> None:
+def test_overview_shows_the_last_successful_backup_and_a_later_failure(ada: Belongings) -> None:
     failed = BackupJob.objects.create(
         user=ada.user, database=ada.database, database_name="x", status="failed", error="disk full",
         completed_at="2100-01-01T00:00Z",
@@ -46,16 +44,16 @@ def test_home_shows_the_newest_good_backup_and_how_the_last_run_ended(ada: Belon
     assert "disk full" in page
 
 
-def test_a_backup_without_a_good_copy_is_no_good_backup(ada: Belongings) -> None:
+def test_overview_does_not_count_a_backup_without_a_valid_copy(ada: Belongings) -> None:
     ada.backup.copies.update(state="failed")
     assert "None yet" in ada.client.get("/admin/").content.decode()
 
 
-def test_home_counts_what_waits(ada: Belongings) -> None:
+def test_overview_counts_running_and_queued_jobs(ada: Belongings) -> None:
     assert "0 running, 1 queued" in ada.client.get("/admin/").content.decode()
 
 
-def test_home_of_a_new_account_says_what_to_do(ada: Belongings) -> None:
+def test_empty_overview_tells_admins_and_operators_how_to_get_started(ada: Belongings) -> None:
     BackupJob.objects.all().delete()
     QueuedJob.objects.all().delete()
     Database.objects.all().delete()
@@ -68,7 +66,9 @@ def test_home_of_a_new_account_says_what_to_do(ada: Belongings) -> None:
     assert "Ask a superuser to transfer" in page
 
 
-def test_every_answer_carries_the_policy_and_no_page_has_inline_code(ada: Belongings, root: Client) -> None:
+def test_pages_have_the_content_security_policy_and_no_inline_scripts_or_styles(
+    ada: Belongings, root: Client
+) -> None:
     urls = [
         "/admin/", "/admin/password_change/", "/admin/jobs/", "/admin/auth/user/", "/admin/auth/user/add/",
         *(f"/admin/jobs/{model}/" for model in ("database", "backupjob", "storage", "queuedjob")),
@@ -88,14 +88,14 @@ def test_every_answer_carries_the_policy_and_no_page_has_inline_code(ada: Belong
 
 
 @pytest.mark.parametrize(("status", "heading"), [(404, "Page not found"), (403, "Permission denied")])
-def test_error_pages_are_calm(ada: Belongings, status: int, heading: str) -> None:
+def test_403_and_404_pages_have_plain_language_headings(ada: Belongings, status: int, heading: str) -> None:
     url = {404: "/nowhere/", 403: "/admin/auth/user/"}[status]
     response = ada.client.get(url)
     assert response.status_code == status
     assert heading in response.content.decode()
 
 
-def test_error_pages_need_nothing_that_may_be_broken() -> None:
+def test_error_pages_render_without_a_database_or_session_and_hide_the_exception() -> None:
     request = HttpRequest()
     for view, arguments in ((server_error, ()), (permission_denied, (Exception("secret reason"),))):
         page: Any = view(request, *arguments)

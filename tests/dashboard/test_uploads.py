@@ -1,4 +1,4 @@
-"""/api/uploads: what is answered to whom, and what arrives through a real web server."""
+"""/api/uploads: responses, permissions, and uploads through a real web server."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from jobs.catalog.uploads import store as uploads_store
 from jobs.catalog.uploads.validation import UploadIncomplete
 from jobs.models import Upload
 from tests.admin.conftest import Belongings, browser
-from tests.catalog.test_uploads import DUMP, PAST
+from tests.catalog.helpers import DUMP, PAST
 from tests.conftest import Enqueue
 from tests.waiting import until
 from tests.website import Website, credentials
@@ -41,7 +41,7 @@ def send(client: Client, body: bytes = DUMP, query: str = "?name=shop.sql", **op
     return client.post(URL + query, body, **options)
 
 
-def test_a_file_is_taken_in_listed_and_deleted(ada: Belongings) -> None:
+def test_upload_api_stores_lists_and_deletes_a_dump(ada: Belongings) -> None:
     response = send(ada.client, query="?" + f"name={quote('größe 🐘.sql')}")
     assert response.status_code == 201
     answer = response.json()
@@ -67,7 +67,7 @@ def test_a_file_is_taken_in_listed_and_deleted(ada: Belongings) -> None:
         ('attachment; filename="é.sql"'.encode().decode("latin-1"), "é.sql"),
     ],
 )
-def test_the_name_may_come_in_a_header(ada: Belongings, header: str, name: str) -> None:
+def test_upload_file_name_can_come_from_content_disposition(ada: Belongings, header: str, name: str) -> None:
     assert send(ada.client, query="", headers={"content-disposition": header}).json()["name"] == name
 
 
@@ -84,7 +84,9 @@ REFUSED: dict[str, tuple[dict[str, Any], int, str]] = {
 
 
 @pytest.mark.parametrize("what", REFUSED)
-def test_what_is_refused_is_said_and_leaves_nothing(ada: Belongings, settings: Settings, what: str) -> None:
+def test_invalid_upload_is_rejected_with_a_reason_and_leaves_no_record(
+    ada: Belongings, settings: Settings, what: str
+) -> None:
     settings.UPLOAD_MAX_BYTES = 200
     request, status, words = REFUSED[what]
     response = send(ada.client, **request)
@@ -93,7 +95,9 @@ def test_what_is_refused_is_said_and_leaves_nothing(ada: Belongings, settings: S
     assert not Upload.objects.exists()
 
 
-def test_a_storage_that_takes_nothing_is_503_with_the_reason(ada: Belongings, settings: Settings) -> None:
+def test_upload_to_an_unwritable_storage_returns_503_with_the_reason(
+    ada: Belongings, settings: Settings
+) -> None:
     settings.BACKUP_FOLDER.parent.joinpath("backups").touch()
     response = send(ada.client)
     assert response.status_code == 503
@@ -101,7 +105,9 @@ def test_a_storage_that_takes_nothing_is_503_with_the_reason(ada: Belongings, se
     assert not Upload.objects.exists()
 
 
-def test_others_are_told_that_there_is_nothing(ada: Belongings, eve: Belongings, root: Client) -> None:
+def test_upload_is_listed_only_for_its_owner_and_deletable_also_by_a_superuser(
+    ada: Belongings, eve: Belongings, root: Client
+) -> None:
     url = f"{URL}/{send(ada.client).json()['id']}"
     assert eve.client.get(URL).json() == root.get(URL).json() == {"uploads": []}
     missing = eve.client.delete(f"{URL}/00000000-0000-4000-8000-000000000000")
@@ -110,7 +116,7 @@ def test_others_are_told_that_there_is_nothing(ada: Belongings, eve: Belongings,
     assert root.delete(url).status_code == 204
 
 
-def test_strangers_and_forged_requests_get_nowhere(ada: Belongings) -> None:
+def test_upload_requires_a_login_and_a_csrf_header(ada: Belongings) -> None:
     strict = browser(ada.user, enforce_csrf_checks=True)
     forms = ("application/x-www-form-urlencoded", "multipart/form-data; boundary=x")
     for kind in ("application/octet-stream", *forms):
@@ -132,9 +138,7 @@ def test_an_upload_in_use_is_not_deleted(ada: Belongings, enqueue: Enqueue) -> N
     assert "Cancel the restore first" in response.json()["error"]
 
 
-def test_uploads_leave_threads_to_the_others_and_turns_to_other_accounts(
-    ada: Belongings, eve: Belongings
-) -> None:
+def test_concurrent_uploads_are_limited_per_user_and_in_total(ada: Belongings, eve: Belongings) -> None:
     with ExitStack() as others:
         for _ in range(views.MAX_UPLOADS_PER_USER):
             others.enter_context(views.upload_limit.acquire(eve.user))
@@ -147,7 +151,7 @@ def test_uploads_leave_threads_to_the_others_and_turns_to_other_accounts(
     assert send(ada.client).status_code == 201
 
 
-def test_a_client_that_falls_silent_gives_its_thread_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stalled_upload_fails_after_the_idle_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(views, "IDLE_SECONDS", 0.05)
     client, server = socket.socketpair()
     with client, server, server.makefile("rb", buffering=0) as body:
@@ -170,7 +174,7 @@ def website(transactional_db: None, tmp_path: Path) -> Iterator[Website]:
     running.stop()
 
 
-def half(user: User, website: Website, *lines: str, body: bytes) -> socket.socket:
+def send_partial_request(user: User, website: Website, *lines: str, body: bytes) -> socket.socket:
     """A request whose body is never complete."""
     sock = socket.create_connection(("127.0.0.1", website.port), timeout=30)
     headers = [f"{name}: {value}" for name, value in credentials(user).items()]
@@ -179,11 +183,11 @@ def half(user: User, website: Website, *lines: str, body: bytes) -> socket.socke
     return sock
 
 
-def test_through_a_real_web_server(user: User, website: Website) -> None:
-    """One server for all of it: starting one is what takes the time."""
+def test_gunicorn_handles_chunked_oversized_and_interrupted_uploads(user: User, website: Website) -> None:
+    """All cases share one server, because starting it takes most of the time."""
     large = DUMP + b"-- x\n" * 1_000_000
     digest = hashlib.sha256(large).hexdigest()
-    # In chunks, of a length that nobody says
+    # Chunked, without a Content-Length
     parts = [large[at : at + 99_999] for at in range(0, len(large), 99_999)]
     response = website.request(user, "POST", f"{URL}?name=chunked.sql", iter(parts))
     answer = json.loads(response.read())
@@ -193,24 +197,24 @@ def test_through_a_real_web_server(user: User, website: Website) -> None:
     response = website.request(user, "POST", f"{URL}?name=whole.sql", large, content_type=kind)
     assert (response.status, json.loads(response.read())["sha256"]) == (201, digest)
 
-    # Too large: said before a byte is sent, and in the middle of chunks
-    with half(user, website, "Content-Length: 10000001", body=b"") as sock:
+    # Too large: rejected before the body is sent, or partway through a chunked body
+    with send_partial_request(user, website, "Content-Length: 10000001", body=b"") as sock:
         assert b" 413 " in sock.recv(1000).split(b"\r\n")[0]
     response = website.request(user, "POST", f"{URL}?name=x.sql", iter(parts * 3))
     assert (response.status, "10.0 MB" in response.read().decode()) == (413, True)
-    with half(user, website, body=b"") as sock:
+    with send_partial_request(user, website, body=b"") as sock:
         assert b" 411 " in sock.recv(1000).split(b"\r\n")[0]
     # Cut off
     for line, body in (
         ("Content-Length: 1000000", large[:500_000]),
         ("Transfer-Encoding: chunked", b"fffff\r\n--"),
     ):
-        with half(user, website, line, body=body):
+        with send_partial_request(user, website, line, body=body):
             until(lambda: Upload.objects.filter(state="writing"), "it is being written")
         until(lambda: not Upload.objects.filter(name="half.sql"), "nothing is left")
     folder = Path(default_storage().folder)
     assert not [path for path in folder.rglob("*half*") if path.is_file()]
-    # And then the next one
+    # The server still accepts uploads afterwards
     assert website.request(user, "POST", f"{URL}?name=small.sql", DUMP).status == 201
     assert "Traceback" not in website.log.read_text()
     Upload.objects.update(keep_until=PAST)

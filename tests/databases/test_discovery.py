@@ -1,4 +1,4 @@
-"""What a server's databases are, and registering them: by the same login, once, whatever they are called."""
+"""Discovering a server's databases, and adding each once with the same credentials, whatever its name."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from psycopg import sql
 from jobs.databases import discovery, registration
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import DiscoveredDatabase
+from jobs.databases.editing import unique_name
 from jobs.models import ActivityEvent, Database, RestoreJob
 from jobs.pgtools.errors import ConnectionFailed, PgToolsError
 from jobs.pgtools.introspect import databases
@@ -48,8 +49,8 @@ def server(request):
         servers.discard(private)
 
 
-class Places:
-    """Databases on the server, whose names begin alike."""
+class ServerDatabases:
+    """Creates databases on the server whose names share a random prefix."""
 
     def __init__(self, server: servers.TestServer) -> None:
         self.server = server
@@ -62,30 +63,32 @@ class Places:
         return self.made[-1]
 
     def of(self, found: list[DiscoveredDatabase]) -> dict[str, DiscoveredDatabase]:
-        """Those of this test; the server is others' too."""
+        """Return only this test's databases, because other tests share the server."""
         return {one.name.removeprefix(self.mark): one for one in found if one.name.startswith(self.mark)}
 
 
 @pytest.fixture
-def places(server: servers.TestServer) -> Iterator[Places]:
-    made = Places(server)
+def server_databases(server: servers.TestServer) -> Iterator[ServerDatabases]:
+    made = ServerDatabases(server)
     yield made
     for name in made.made:
         server.drop_database(name)
 
 
 @pytest.fixture
-def database(user: User, server: servers.TestServer, places: Places) -> Database:
-    url = server.url(places.make("shop"))
+def database(user: User, server: servers.TestServer, server_databases: ServerDatabases) -> Database:
+    url = server.url(server_databases.make("shop"))
     return Database.objects.create(
         user=user, name="shop", sealed_url=encrypt(url), max_parallel=2, protected=True
     )
 
 
-def test_databases_with_their_sizes_and_what_they_are_called_here(database: Database, places: Places) -> None:
-    places.make("crm")
+def test_discovery_lists_databases_with_their_sizes_and_registered_names(
+    database: Database, server_databases: ServerDatabases
+) -> None:
+    server_databases.make("crm")
 
-    found = places.of(discovery.discover(database, by=database.user))
+    found = server_databases.of(discovery.discover(database, by=database.user))
 
     assert list(found) == ["crm", "shop"]
     assert found["shop"].registered_as == "shop"
@@ -93,12 +96,16 @@ def test_databases_with_their_sizes_and_what_they_are_called_here(database: Data
     assert (found["crm"].size or 0) > 1_000_000
 
 
-def test_templates_and_closed_ones_are_left_out_and_locked_ones_explained(
-    database: Database, places: Places, server: servers.TestServer
+def test_discovery_omits_templates_and_closed_databases_and_explains_missing_connect(
+    database: Database, server_databases: ServerDatabases, server: servers.TestServer
 ) -> None:
-    closed, template, locked = places.make("closed"), places.make("template"), places.make("locked")
+    closed, template, locked = (
+        server_databases.make("closed"),
+        server_databases.make("template"),
+        server_databases.make("locked"),
+    )
     half_dropped = sql.SQL("UPDATE pg_database SET datconnlimit = -2 WHERE datname = {}")
-    server.execute(half_dropped.format(sql.Literal(places.make("half dropped"))))
+    server.execute(half_dropped.format(sql.Literal(server_databases.make("half dropped"))))
     for statement, name in (
         ("ALTER DATABASE {} ALLOW_CONNECTIONS false", closed),
         ("ALTER DATABASE {} IS_TEMPLATE true", template),
@@ -107,7 +114,7 @@ def test_templates_and_closed_ones_are_left_out_and_locked_ones_explained(
     ):
         server.execute(sql.SQL(statement).format(sql.Identifier(name)))
 
-    found = places.of(discovery.discover(database, by=database.user))
+    found = server_databases.of(discovery.discover(database, by=database.user))
     server.execute(sql.SQL("ALTER DATABASE {} IS_TEMPLATE false").format(sql.Identifier(template)))
 
     assert list(found) == ["locked", "shop"]
@@ -117,29 +124,29 @@ def test_templates_and_closed_ones_are_left_out_and_locked_ones_explained(
 
 
 @pytest.mark.parametrize(("column", "why"), [("kept_name", "kept"), ("temporary_name", "temporary")])
-def test_what_a_restore_keeps_or_makes_is_explained_and_not_offered(
-    database: Database, places: Places, column: str, why: str
+def test_discovery_does_not_offer_pre_restore_or_temporary_databases(
+    database: Database, server_databases: ServerDatabases, column: str, why: str
 ) -> None:
-    """It is dropped again: registered, and watched, it would be told as vanished."""
-    name = places.make("shop_before_20260102_030405")
+    """Such a database is dropped later, and auto-discovery would then report it as vanished."""
+    name = server_databases.make("shop_before_20260102_030405")
     RestoreJob.objects.create(user=database.user, target_name="shop", status="completed", **{column: name})
 
-    found = places.of(discovery.discover(database, by=database.user))
+    found = server_databases.of(discovery.discover(database, by=database.user))
 
     assert why in found["shop_before_20260102_030405"].reason
     assert not found["shop_before_20260102_030405"].free
 
 
-def test_sizes_that_cannot_be_told_hide_no_database(
-    database: Database, places: Places, monkeypatch: pytest.MonkeyPatch
+def test_discovery_still_lists_databases_if_the_size_query_fails(
+    database: Database, server_databases: ServerDatabases, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(databases, "SIZES_QUERY", "SELECT oid, 1 / 0 FROM pg_database WHERE oid = ANY(%s)")
 
-    found = places.of(discovery.discover(database, by=database.user))
+    found = server_databases.of(discovery.discover(database, by=database.user))
     assert (found["shop"].size, found["shop"].registered_as) == (None, "shop")
 
 
-def test_few_look_at_once(database: Database) -> None:
+def test_concurrent_discovery_requests_of_one_user_are_limited(database: Database) -> None:
     with (
         inspection_limit.acquire(database.user),
         inspection_limit.acquire(database.user),
@@ -148,9 +155,11 @@ def test_few_look_at_once(database: Database) -> None:
         discovery.discover(database, by=database.user)
 
 
-def test_spelling_of_an_address_is_no_other_server(database: Database, user: User, places: Places) -> None:
-    name = places.make("crm")
-    port = places.server.port
+def test_discovery_recognizes_a_registered_database_under_any_spelling_of_its_host(
+    database: Database, user: User, server_databases: ServerDatabases
+) -> None:
+    name = server_databases.make("crm")
+    port = server_databases.server.port
     urls = {
         "by name": f"postgres://other@LOCALHOST:0{port}/{name}",
         "by query": f"postgresql://other@/x?host=127.0.0.1&port={port}&dbname={name}",
@@ -158,24 +167,28 @@ def test_spelling_of_an_address_is_no_other_server(database: Database, user: Use
     }
     for label, url in urls.items():
         row = Database.objects.create(user=user, name=label, sealed_url=encrypt(url))
-        assert places.of(discovery.discover(database, by=user))["crm"].registered_as == label
+        assert server_databases.of(discovery.discover(database, by=user))["crm"].registered_as == label
         row.delete()
 
 
-def test_others_registrations_and_other_servers_do_not_count(
-    database: Database, other_user: User, user: User, places: Places
+def test_discovery_ignores_registrations_of_other_users_and_other_servers(
+    database: Database, other_user: User, user: User, server_databases: ServerDatabases
 ) -> None:
-    name = places.make("crm")
-    Database.objects.create(user=other_user, name="theirs", sealed_url=encrypt(places.server.url(name)))
+    name = server_databases.make("crm")
+    Database.objects.create(
+        user=other_user, name="theirs", sealed_url=encrypt(server_databases.server.url(name))
+    )
     elsewhere = f"postgresql://app@127.0.0.1:{free_port()}/{name}"
     Database.objects.create(user=user, name="elsewhere", sealed_url=encrypt(elsewhere))
     Database.objects.create(user=user, name="unreadable", sealed_url="garbage")
 
-    assert places.of(discovery.discover(database, by=user))["crm"].registered_as is None
+    assert server_databases.of(discovery.discover(database, by=user))["crm"].registered_as is None
 
 
-def test_registered_ones_log_in_as_their_connection_does(database: Database, places: Places) -> None:
-    crm = places.make("crm")
+def test_discovered_database_inherits_the_credentials_and_settings_of_its_source(
+    database: Database, server_databases: ServerDatabases
+) -> None:
+    crm = server_databases.make("crm")
 
     (row,) = discovery.register_discovered(database, [crm], by=database.user)
 
@@ -187,9 +200,11 @@ def test_registered_ones_log_in_as_their_connection_does(database: Database, pla
 
 
 @pytest.mark.parametrize("name", AWKWARD)
-def test_names_are_only_names(database: Database, places: Places, name: str) -> None:
-    full = places.make(name)
-    found = places.of(discovery.discover(database, by=database.user))[name]
+def test_database_names_with_special_characters_are_discovered_and_added_literally(
+    database: Database, server_databases: ServerDatabases, name: str
+) -> None:
+    full = server_databases.make(name)
+    found = server_databases.of(discovery.discover(database, by=database.user))[name]
     assert found.free
 
     (row,) = discovery.register_discovered(database, [found.name], by=database.user)
@@ -200,10 +215,12 @@ def test_names_are_only_names(database: Database, places: Places, name: str) -> 
     assert row.name.isprintable()
 
 
-def test_line_break_in_a_name_is_told_and_not_registered(database: Database, places: Places) -> None:
-    full = places.make("two\nlines")
+def test_discovered_database_with_a_line_break_in_its_name_cannot_be_added(
+    database: Database, server_databases: ServerDatabases
+) -> None:
+    full = server_databases.make("two\nlines")
 
-    found = places.of(discovery.discover(database, by=database.user))["two\nlines"]
+    found = server_databases.of(discovery.discover(database, by=database.user))["two\nlines"]
     assert "line break" in found.reason
     with pytest.raises(PgToolsError, match="line break"):
         discovery.register_discovered(database, [full], by=database.user)
@@ -212,16 +229,18 @@ def test_line_break_in_a_name_is_told_and_not_registered(database: Database, pla
 
 # On a shared server, the name would break other tests that list all databases.
 @pytest.mark.parametrize("server", ["private"], indirect=True)
-def test_name_that_is_no_utf8_hides_no_other(database: Database, places: Places) -> None:
-    server = places.server
-    latin = f"{places.mark}latin"
-    places.made += [latin]
+def test_database_name_with_invalid_utf8_does_not_break_discovery(
+    database: Database, server_databases: ServerDatabases
+) -> None:
+    server = server_databases.server
+    latin = f"{server_databases.mark}latin"
+    server_databases.made += [latin]
     make = sql.SQL("CREATE DATABASE {} TEMPLATE template0 ENCODING 'LATIN1' LOCALE 'C'")
     server.execute(make.format(sql.Identifier(latin)))
-    odd = sql.Identifier(f"{places.mark}café")
+    odd = sql.Identifier(f"{server_databases.mark}café")
     server.execute(sql.SQL("CREATE DATABASE {} TEMPLATE template0").format(odd), latin)
     try:
-        found = places.of(discovery.discover(database, by=database.user))
+        found = server_databases.of(discovery.discover(database, by=database.user))
     finally:
         server.execute(sql.SQL("DROP DATABASE {}").format(odd), latin)
 
@@ -229,44 +248,52 @@ def test_name_that_is_no_utf8_hides_no_other(database: Database, places: Places)
     assert found["shop"].registered_as == "shop"
 
 
-def test_nothing_is_registered_twice(database: Database, places: Places) -> None:
-    crm = places.make("crm")
+def test_discovered_database_is_not_added_twice(
+    database: Database, server_databases: ServerDatabases
+) -> None:
+    crm = server_databases.make("crm")
 
     assert len(discovery.register_discovered(database, [crm, crm], by=database.user)) == 1
-    assert discovery.register_discovered(database, [crm, places.made[0]], by=database.user) == []
+    assert discovery.register_discovered(database, [crm, server_databases.made[0]], by=database.user) == []
 
 
 @pytest.mark.django_db(transaction=True)
-def test_two_at_once_register_it_once(database: Database, places: Places) -> None:
-    names = [places.make("a"), places.make("b")]
+def test_concurrent_requests_add_each_discovered_database_once(
+    database: Database, server_databases: ServerDatabases
+) -> None:
+    names = [server_databases.make("a"), server_databases.make("b")]
     made = at_once(3, lambda: len(discovery.register_discovered(database, names, by=database.user)))
 
     assert sorted(made) == [0, 0, 2]
     assert Database.objects.count() == 3
 
 
-def test_names_here_are_unique_and_fit(database: Database, user: User, places: Places) -> None:
+def test_names_for_discovered_databases_are_unique_printable_and_within_the_limit(
+    database: Database, user: User, server_databases: ServerDatabases
+) -> None:
     taken = {"shop-crm", "shop-crm-2"}
 
-    assert discovery.unique_name("shop-crm", taken) == "shop-crm-3"
-    assert discovery.unique_name("a\nb", taken) == "a_b"
-    assert discovery.unique_name("x" * 200, {"x" * 100}) == "x" * 98 + "-2"
+    assert unique_name("shop-crm", taken) == "shop-crm-3"
+    assert unique_name("a\nb", taken) == "a_b"
+    assert unique_name("x" * 200, {"x" * 100}) == "x" * 98 + "-2"
 
 
 @pytest.mark.parametrize("names", [[], [f"n{number}" for number in range(501)]])
-def test_neither_none_nor_thousands_at_once(database: Database, names: list[str]) -> None:
+def test_adding_discovered_databases_requires_1_to_500_names(database: Database, names: list[str]) -> None:
     with pytest.raises(ServiceError, match="1 to 500"):
         discovery.register_discovered(database, names, by=database.user)
 
 
-def test_anothers_connection_is_not_found(database: Database, other_user: User) -> None:
+def test_discovery_through_another_users_database_raises_not_found(
+    database: Database, other_user: User
+) -> None:
     with pytest.raises(NotFound):
         discovery.discover(database, by=other_user)
     with pytest.raises(NotFound):
         discovery.register_discovered(database, ["x"], by=other_user)
 
 
-def test_server_that_is_away_is_told_without_the_password(user: User) -> None:
+def test_discovery_error_for_an_unreachable_server_omits_the_password(user: User) -> None:
     url = f"postgresql://app:hunter2@127.0.0.1:{free_port()}/shop"
     gone = Database.objects.create(user=user, name="gone", sealed_url=encrypt(url))
 
@@ -276,7 +303,9 @@ def test_server_that_is_away_is_told_without_the_password(user: User) -> None:
 
 
 @pytest.mark.parametrize("how", ["hangs", "chatters", ""])
-def test_hostile_server_is_cut_off(user: User, how: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_discovery_gives_up_on_a_server_that_hangs_or_sends_garbage(
+    user: User, how: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(registration, "MAX_SESSION_SECONDS", 1.0)
     started = time.monotonic()
     with FakePostgres({}, how) as server:
@@ -289,9 +318,11 @@ def test_hostile_server_is_cut_off(user: User, how: str, monkeypatch: pytest.Mon
     assert time.monotonic() - started < 10
 
 
-def test_login_really_is_tried(database: Database, places: Places) -> None:
-    """The same login: what was registered is reached with the password that the connection has."""
-    (row,) = discovery.register_discovered(database, [places.make("crm")], by=database.user)
+def test_stored_url_of_a_discovered_database_logs_in_as_the_same_role(
+    database: Database, server_databases: ServerDatabases
+) -> None:
+    """The new entry connects with the password of the entry that it was discovered through."""
+    (row,) = discovery.register_discovered(database, [server_databases.make("crm")], by=database.user)
 
     with psycopg.connect(conninfo_for(row).url()) as opened:
         assert opened.info.user == servers.APP

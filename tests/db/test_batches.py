@@ -24,18 +24,18 @@ from jobs.models import ActivityEvent, QueuedJob, RestoreJob, TimelineLine, Usag
 
 pytestmark = pytest.mark.django_db
 
-MANY, AT_ONCE = 25, 10
+MANY, BATCH_SIZE = 25, 10
 LONG_AGO = timezone.now() - timedelta(days=1000)
 
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sql, "DELETE_BATCH_SIZE", AT_ONCE)
-    monkeypatch.setattr(usage, "DELETE_BATCH_SIZE", AT_ONCE)
+    monkeypatch.setattr(sql, "DELETE_BATCH_SIZE", BATCH_SIZE)
+    monkeypatch.setattr(usage, "DELETE_BATCH_SIZE", BATCH_SIZE)
 
 
 def deletions(work: Callable[[], object]) -> list[int]:
-    """How many rows each DELETE took that took any."""
+    """Run `work` and return the row count of each DELETE that deleted any rows."""
     found: list[int] = []
 
     def see(execute: Any, sql: str, params: Any, many: bool, context: dict[str, Any]) -> Any:
@@ -49,21 +49,21 @@ def deletions(work: Callable[[], object]) -> list[int]:
     return [count for count in found if count]
 
 
-def acts(owner: User) -> None:
+def add_activity_events(owner: User) -> None:
     ActivityEvent.objects.bulk_create(
         ActivityEvent(owner=owner, username="ada", action="pin", object_type="backup", object_id=str(number))
         for number in range(MANY)
     )
 
 
-def test_lines_of_activity(superuser: User) -> None:
-    acts(superuser)
+def test_audit_log_entries_are_deleted_in_batches(superuser: User) -> None:
+    add_activity_events(superuser)
     chosen = Selection(changes=ActivityEvent.objects.all())
     assert deletions(lambda: bulk_delete.delete_selection(chosen, by=superuser)) == [10, 10, 5]
     assert ActivityEvent.objects.get().object_name == f"{MANY}"
 
 
-def test_restores_with_their_steps(superuser: User) -> None:
+def test_restore_jobs_and_their_timelines_are_deleted_in_batches(superuser: User) -> None:
     for _ in range(MANY):
         row = RestoreJob.objects.create(
             id=uuid.uuid4(), user=superuser, database_name="shop", status="failed", completed_at=LONG_AGO
@@ -75,8 +75,8 @@ def test_restores_with_their_steps(superuser: User) -> None:
     assert TimelineLine.objects.get() == other
 
 
-def test_everything_of_an_account(user: User) -> None:
-    acts(user)
+def test_deleting_all_account_data_deletes_rows_in_batches(user: User) -> None:
+    add_activity_events(user)
     storage = default_storage()
     for number in range(MANY):
         job, day = uuid.uuid4(), LONG_AGO.date() + timedelta(days=number)
@@ -85,13 +85,13 @@ def test_everything_of_an_account(user: User) -> None:
         RestoreJob.objects.create(id=job, user=user, database_name="shop", status="failed", **times)
         TimelineLine.objects.create(job_id=job, event="failed")
         UsageSample.objects.create(user=user, day=day, storage=storage, bytes=1, copies=1)
-    taken = deletions(lambda: wipe.wipe_user(user))
-    assert max(taken) == AT_ONCE
+    taken = deletions(lambda: wipe.delete_account_data(user))
+    assert max(taken) == BATCH_SIZE
     assert sum(taken) >= 5 * MANY
     assert not RestoreJob.objects.exists()
 
 
-def test_samples_of_what_was_stored_go_some_each_time(user: User) -> None:
+def test_old_usage_samples_are_deleted_one_batch_per_sampling_run(user: User) -> None:
     storage = default_storage()
     for number in range(MANY):
         day = LONG_AGO.date() + timedelta(days=number)
@@ -99,7 +99,7 @@ def test_samples_of_what_was_stored_go_some_each_time(user: User) -> None:
     assert [deletions(usage.sample_usage) for _ in range(4)] == [[10], [10], [5], []]
 
 
-def test_sessions_that_are_over_and_logins_long_ago() -> None:
+def test_expired_sessions_and_old_login_records_are_deleted_in_batches() -> None:
     for number in range(MANY):
         Session.objects.create(session_key=f"over-{number}", session_data="", expire_date=LONG_AGO)
         AccessLog.objects.create(attempt_time=LONG_AGO, username="ada")

@@ -1,4 +1,4 @@
-"""What holds for every connection to our own database."""
+"""Settings and behavior of every connection to the metadata database."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ from tests.backup.conftest import in_a_thread
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-def test_who_freezes_in_a_transaction_loses_its_locks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_metadata_session_idle_in_a_transaction_is_terminated_and_releases_its_locks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(connections, "IDLE_SECONDS", 0.3)
     storage, holds, thaw = default_storage(), threading.Event(), threading.Event()
     errors: list[Error] = []
@@ -47,15 +49,15 @@ def test_who_freezes_in_a_transaction_loses_its_locks(monkeypatch: pytest.Monkey
     assert [connections.is_outage(error) for error in errors] == [True]
 
 
-def test_a_minute_is_allowed() -> None:
+def test_metadata_connections_set_idle_in_transaction_timeout_to_one_minute() -> None:
     connection.close()
     with connection.cursor() as cursor:
         cursor.execute("SHOW idle_in_transaction_session_timeout")
         assert cursor.fetchone() == ("1min",)
 
 
-def test_the_server_compiles_nothing_for_us() -> None:
-    """The first page with 10,000 schedules took 2.0 s on Debian's server, of which 0.4 s without JIT."""
+def test_metadata_connections_disable_jit() -> None:
+    """With 10,000 schedules, the Overview took 2.0 s on Debian's server with JIT and 0.4 s without."""
     connection.close()
     with connection.cursor() as cursor:
         cursor.execute("SHOW jit")
@@ -63,7 +65,7 @@ def test_the_server_compiles_nothing_for_us() -> None:
 
 
 @pytest.mark.parametrize(("probe_after", "pauses"), [(0.0, []), (3600.0, [1.0])])
-def test_a_session_that_died_costs_one_more_try_just_after_its_use_and_none_later(
+def test_dead_connection_costs_a_backoff_only_if_used_too_recently_to_be_probed(
     monkeypatch: pytest.MonkeyPatch, probe_after: float, pauses: list[float]
 ) -> None:
     monkeypatch.setattr(connections, "PROBE_AFTER_SECONDS", probe_after)

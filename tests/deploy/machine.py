@@ -21,7 +21,7 @@ DOCS = CHECKOUT / "docs"
 PLACES = re.compile(r"(?<![\w.])/(?=(?:opt|etc|var/lib|usr/local/bin)/(?:pgbr|systemd))")
 AUTHOR = ["-c", "user.name=pgbr", "-c", "user.email=pgbr@example.com"]
 # These commands need root or Debian, and the rest of the instructions work without them.
-PASSED_OVER = ("apt-get", "useradd", "chgrp")
+SKIPPED_COMMANDS = ("apt-get", "useradd", "chgrp")
 
 
 class Machine:
@@ -81,7 +81,7 @@ class Machine:
         login |= {"PGPASSWORD": servers.PASSWORDS[servers.SUPERUSER]} | tools.environment()
         given = shlex.join(f"{name}={value}" for name, value in login.items())
         module = f'PYTHONPATH={CHECKOUT} exec {sys.executable} -m tests.deploy.systemctl {self.units} "$@"'
-        return dict.fromkeys(PASSED_OVER, ":") | {
+        return dict.fromkeys(SKIPPED_COMMANDS, ":") | {
             # Stands in for `python3 -m venv DIR`, so that pip finds the dependencies already installed.
             "python3": f'PYTHONPATH={CHECKOUT} exec {sys.executable} -m tests.package.venvs "$3"',
             "sudo": f'shift 2; program=$1; shift; exec env {given} {tools.bin}/"$program" "$@"',

@@ -44,7 +44,7 @@ def run(script: Path, *arguments: str, **environment: str) -> subprocess.Complet
 
 @pytest.fixture
 def composed(tmp_path: Path) -> Composed:
-    """With an .env as it was made for this test."""
+    """Return the Compose configuration with a newly generated .env file."""
     script = tmp_path / "pgbr" / "deploy" / "container" / "make-env"
     script.parent.mkdir(parents=True)
     shutil.copy(SCRIPTS / "make-env", script)
@@ -52,7 +52,9 @@ def composed(tmp_path: Path) -> Composed:
     return Composed.of(tmp_path / "pgbr" / ".env")
 
 
-def test_secrets_are_made_once_and_for_their_owner_alone(composed: Composed, tmp_path: Path) -> None:
+def test_make_env_writes_secrets_with_mode_600_and_never_overwrites_them(
+    composed: Composed, tmp_path: Path
+) -> None:
     path = tmp_path / "pgbr" / ".env"
     assert path.stat().st_mode & 0o777 == 0o600
     Fernet(composed.given["ENCRYPTION_KEY"])
@@ -63,31 +65,31 @@ def test_secrets_are_made_once_and_for_their_owner_alone(composed: Composed, tmp
     assert (again.returncode, path.read_text()) == (1, before)
 
 
-def test_every_secret_has_a_value(composed: Composed) -> None:
+def test_compose_db_and_storage_services_have_no_empty_variables(composed: Composed) -> None:
     for name in ("db", "storage"):
         assert all(composed.environment(name).values())
 
 
-def test_each_service_has_time_to_stop() -> None:
+def test_compose_stop_grace_periods_exceed_the_graceful_shutdown_times() -> None:
     grace = {name: int(services()[name]["stop_grace_period"].rstrip("s")) for name in ("web", "worker")}
     assert grace["worker"] > settings.SHUTDOWN_GRACE_SECONDS + 2 * CLEANUP_SECONDS
     assert grace["web"] > runpy.run_path(str(CHECKOUT / "gunicorn.conf.py"))["graceful_timeout"]
 
 
-def test_what_is_missing_is_named() -> None:
+def test_container_entrypoint_names_a_missing_required_variable() -> None:
     done = run(SCRIPTS / "entrypoint", "worker", DATABASE_URL="postgresql://h/d", SECRET_KEY_FILE="/run/s")
     assert done.returncode == 2
     assert "not set: ENCRYPTION_KEY. deploy/container/make-env" in done.stderr
 
 
-def test_the_image_is_as_its_linter_wants_it_and_has_the_tools_of_every_major() -> None:
+def test_dockerfile_passes_hadolint_and_installs_clients_for_every_major_version() -> None:
     subprocess.run([BIN / "hadolint", CHECKOUT / "Dockerfile"], check=True)
     majors = re.findall(r"postgresql-client-(\d+)", (CHECKOUT / "Dockerfile").read_text())
     assert tuple(map(int, majors)) == servers.MAJORS
 
 
 class Installation:
-    """`compose up` by hand: each role of the entrypoint as a process, all on 127.0.0.1."""
+    """A simulated `compose up` that runs each service's entrypoint as a process on 127.0.0.1."""
 
     def __init__(self, composed: Composed, server: servers.TestServer, storage: Storage, home: Path) -> None:
         self._composed, self.server, self.storage, self._home = composed, server, storage, home
@@ -96,7 +98,7 @@ class Installation:
         self.started: dict[str, subprocess.Popen[bytes]] = {}
 
     def environment(self, service: str) -> dict[str, str]:
-        """Without a folder in common here, for in containers they would not be called by the same host."""
+        """Give each service its own home directory, because containers have different host names."""
         home = self._home / service
         home.mkdir(exist_ok=True)
         found = self._composed.environment(service)
@@ -168,7 +170,9 @@ def installation(composed: Composed, tmp_path: Path) -> Iterator[Installation]:
     servers.discard(server)
 
 
-def test_it_migrates_serves_works_and_stops(installation: Installation) -> None:
+def test_compose_services_migrate_become_healthy_run_a_backup_and_stop_cleanly(
+    installation: Installation,
+) -> None:
     installation.start("migrate")
     assert installation.started["migrate"].wait(300) == 0
     for service in ("web", "worker"):

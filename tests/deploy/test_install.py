@@ -1,4 +1,4 @@
-"""docs/install.md from its first command to its last, on a machine that is a folder: behind TLS, with an
+"""Runs every command of docs/install.md on a simulated machine, behind TLS and with an
 upgrade in the middle of a job."""
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ class Migration(migrations.Migration):
 
 
 class Browser:
-    """Keeps its cookies."""
+    """An HTTP client that keeps cookies."""
 
     def __init__(self, proxy: Proxy) -> None:
         self._proxy, self._cookies = proxy, SimpleCookie()
 
     def open(self, address: str, form: dict[str, str] | None = None) -> HTTPResponse:
-        """Follows no redirect. With a form: sends it."""
+        """Send a GET, or a POST if `form` is given. Redirects are not followed."""
         cookies = {name: morsel.value for name, morsel in self._cookies.items()}
         headers = {"Cookie": "; ".join(f"{name}={value}" for name, value in cookies.items())}
         if form is not None:
@@ -67,7 +67,7 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
 
 
 def install(machine: Machine) -> int:
-    """Steps 1 to 5; the port of the dashboard."""
+    """Follow steps 1 to 5 and return the web server's port."""
     machine.follow("apt-get install")
     machine.follow("git clone")
     machine.follow("createuser", told="secret\nsecret\n")
@@ -91,7 +91,7 @@ def log_in(machine: Machine, browser: Browser) -> None:
 
 
 def upgrade_while_a_job_runs(machine: Machine) -> None:
-    """One runs and one waits; both complete afterwards, on the new version."""
+    """Upgrade with one backup running and one queued, and check that both complete."""
     own, server = psycopg.connect(machine.server.superuser_url("pgbr"), autocommit=True), machine.server
     migrations = sorted((machine.origin / "jobs" / "migrations").glob("0*.py"))
     with own, psycopg.connect(server.superuser_url("shop")) as holder:
@@ -116,7 +116,7 @@ def upgrade_while_a_job_runs(machine: Machine) -> None:
         ]
 
 
-def test_from_nothing_to_a_restored_backup_an_upgrade_and_back_to_nothing(
+def test_install_guide_works_through_install_backup_restore_upgrade_and_uninstall(
     machine: Machine, tmp_path: Path
 ) -> None:
     port, tls = install(machine), tmp_path / "tls"

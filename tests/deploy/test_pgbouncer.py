@@ -1,4 +1,4 @@
-"""Web and worker behind PgBouncer in transaction mode: they share four connections; all else is as ever."""
+"""The web server and the worker work behind PgBouncer in transaction mode, with four connections."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests import sample, servers
 from tests.backup.conftest import MakeSource
 from tests.backup.conftest import make_source as make_source
 from tests.conftest import StartWorker
-from tests.dashboard.events.conftest import tell
+from tests.dashboard.events.conftest import send_job_event
 from tests.deploy.pooler import POOL, Pooler, pgbouncer
 from tests.listeners import Listeners
 from tests.waiting import until
@@ -37,8 +37,8 @@ def pooler(transactional_db: None) -> Iterator[Pooler]:
 
 
 @pytest.fixture
-def through(pooler: Pooler) -> dict[str, str]:
-    """The environment of processes that go through it."""
+def pooled_environment(pooler: Pooler) -> dict[str, str]:
+    """Return the environment for processes that connect through PgBouncer."""
     return {"DATABASE_URL": pooler.url, "DATABASE_DIRECT_URL": database_url()}
 
 
@@ -50,11 +50,11 @@ def backed_up(job_id: uuid.UUID) -> BackupJob:
     return row
 
 
-def test_backups_and_a_restore(
-    pooler: Pooler, through: dict[str, str], start_worker: StartWorker, make_source: MakeSource, user: User,
-    make_database: Make,
+def test_backups_and_a_restore_succeed_with_the_metadata_database_behind_pgbouncer(
+    pooler: Pooler, pooled_environment: dict[str, str], start_worker: StartWorker, make_source: MakeSource,
+    user: User, make_database: Make,
 ) -> None:  # fmt: skip
-    worker = start_worker(**through)
+    worker = start_worker(**pooled_environment)
     database = make_database(make_source(17, sample.DDL).url)
     ids = [enqueue_backup(database, {}, by=user) for _ in range(6)]
     newest = [backed_up(job_id) for job_id in ids][-1]
@@ -72,26 +72,28 @@ def test_backups_and_a_restore(
     assert 0 < pooler.connections() <= POOL
 
 
-def test_a_job_is_told_of_at_once_and_a_schedule_is_planned(
-    through: dict[str, str], start_worker: StartWorker, make_source: MakeSource, user: User,
+def test_worker_behind_pgbouncer_is_woken_by_notify_and_plans_schedules(
+    pooled_environment: dict[str, str], start_worker: StartWorker, make_source: MakeSource, user: User,
     make_database: Make,
 ) -> None:  # fmt: skip
-    """LISTEN goes the direct way: with a poll of ten minutes only a notification can have told of the job."""
+    """LISTEN uses the direct URL. With a ten-minute poll, only a NOTIFY can start the job in time."""
     database = make_database(make_source(17).url)
-    start_worker(POLL_SECONDS=600, TICK_SECONDS=0.5, **through)
+    start_worker(POLL_SECONDS=600, TICK_SECONDS=0.5, **pooled_environment)
     backed_up(enqueue_backup(database, {}, by=user))
     backed_up(enqueue_backup(database, {}, by=user))
     row = Schedule.objects.create(user=user, database=database, name="often", cron_expression="* * * * *")
     until(lambda: Schedule.objects.get(pk=row.pk).next_run_at, "it is planned")
 
 
-def test_a_browser_is_told(through: dict[str, str], user: User, tmp_path: Path) -> None:
-    website = Website(tmp_path / "web.log", **through)
+def test_web_server_behind_pgbouncer_delivers_live_updates_and_pages(
+    pooled_environment: dict[str, str], user: User, tmp_path: Path
+) -> None:
+    website = Website(tmp_path / "web.log", **pooled_environment)
     try:
         with Listeners() as pages:
             page = pages.add(website.port, credentials(user))
             pages.until(lambda: bool(page.events), "it is told where it begins")
-            note = tell(user.pk)
+            note = send_job_event(user.pk)
             pages.until(lambda: any(event.data.get("id") == note.id for event in page.events), "it is told")
         assert website.request(user, "GET", "/admin/").status == 200
         assert json.loads(website.request(user, "GET", "/api/ready").read()) == {"status": "ok"}

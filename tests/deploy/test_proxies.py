@@ -1,4 +1,4 @@
-"""Behind nginx and Caddy as they are handed out: logins, live events, large uploads, whose address counts."""
+"""Logins, client addresses, live updates and uploads behind the shipped nginx and Caddy configurations."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from jobs.models import Upload
 from jobs.roles import Role, set_role
 from tests.admin.conftest import CONTENT, Belongings, MakeBelongings
 from tests.admin.conftest import belongings_of as belongings_of
-from tests.dashboard.events.conftest import tell
+from tests.dashboard.events.conftest import send_job_event
 from tests.deploy import proxies
 from tests.deploy.proxies import HOST, Proxy
 from tests.waiting import until
@@ -55,12 +55,14 @@ def ada(user: User, belongings_of: MakeBelongings) -> Belongings:
 
 
 def browser(user: User) -> dict[str, str]:
-    """The headers of one that speaks TLS to the site."""
+    """Return the headers of a browser that is logged in over HTTPS."""
     found = credentials(user)
     return found | {"Cookie": found["Cookie"].replace("pgbr_", "__Host-pgbr_")}
 
 
-def test_a_login_over_tls(proxy: Proxy, user: User) -> None:
+def test_login_behind_a_tls_proxy_ignores_spoofed_addresses_and_sets_secure_headers(
+    proxy: Proxy, user: User
+) -> None:
     form = f"username={user.username}&password=wrong&csrfmiddlewaretoken={CSRF}".encode()
     sent = {
         "Content-Type": "application/x-www-form-urlencoded",
@@ -68,14 +70,14 @@ def test_a_login_over_tls(proxy: Proxy, user: User) -> None:
         "X-Forwarded-For": "9.9.9.9",
     }
     assert proxy.request("POST", "/admin/login/", sent, form).status == 200
-    # Whose guess it was: what a client says of itself does not count.
+    # The failed attempt is recorded with the real address, not the one that the client claimed.
     assert [attempt.ip_address for attempt in AccessAttempt.objects.all()] == ["127.0.0.1"]
     page = proxy.request("GET", "/admin/login/", {})
     assert "Secure" in page.headers["Set-Cookie"]
     assert page.headers.get_all("Strict-Transport-Security") == ["max-age=31536000"]
 
 
-def test_http_leads_to_https(website: Website, tmp_path: Path) -> None:
+def test_shipped_nginx_config_redirects_http_to_https(website: Website, tmp_path: Path) -> None:
     with proxies.nginx(tmp_path, website.port) as proxy:
         connection = http.client.HTTPConnection("127.0.0.1", proxy.plain, timeout=60)
         connection.request("GET", "/admin/?x=1", headers={"Host": HOST})
@@ -83,17 +85,17 @@ def test_http_leads_to_https(website: Website, tmp_path: Path) -> None:
         assert (answer.status, answer.headers["Location"]) == (301, f"https://{HOST}/admin/?x=1")
 
 
-def test_an_event_arrives_while_the_stream_is_open(proxy: Proxy, user: User) -> None:
+def test_reverse_proxy_passes_server_sent_events_without_buffering(proxy: Proxy, user: User) -> None:
     answer = proxy.request("GET", "/api/events", browser(user))
     assert answer.status == 200
     while not answer.readline().startswith(b"data:"):  # where it begins
         pass
-    note = tell(user.pk)
+    note = send_job_event(user.pk)
     told = next(line for line in iter(answer.readline, b"") if note.id.encode() in line)
     assert json.loads(told.removeprefix(b"data:"))["id"] == note.id
 
 
-def test_an_upload_is_passed_on_as_it_comes(proxy: Proxy, user: User) -> None:
+def test_reverse_proxy_streams_uploads_without_buffering(proxy: Proxy, user: User) -> None:
     set_role(user, Role.OPERATOR)
     seen = []
 
@@ -109,7 +111,7 @@ def test_an_upload_is_passed_on_as_it_comes(proxy: Proxy, user: User) -> None:
     assert Upload.objects.get().size == 20 * 200_000
 
 
-def test_a_part_of_a_download(proxy: Proxy, ada: Belongings) -> None:
+def test_range_download_works_through_the_reverse_proxy(proxy: Proxy, ada: Belongings) -> None:
     path = f"/api/backups/{ada.backup.pk}/download"
     answer = proxy.request("GET", path, browser(ada.user) | {"Range": "bytes=5-14"})
     assert (answer.status, answer.read()) == (206, CONTENT[5:15])

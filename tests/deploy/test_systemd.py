@@ -26,7 +26,7 @@ def unit(name: str) -> Unit:
 
 @pytest.fixture
 def installed(tmp_path: Path) -> list[str]:
-    """The units, of a pgbr that lies where this test can put it."""
+    """Return copies of the unit files that point to a stub installation in `tmp_path`."""
     path = tmp_path / "pgbr" / ".venv" / "bin" / "pgbr"
     path.parent.mkdir(parents=True)
     path.write_text("#!/bin/sh\n")
@@ -43,23 +43,25 @@ def analyze(*arguments: str) -> str:
     return done.stderr
 
 
-def test_systemd_finds_nothing_to_complain_about(installed: list[str]) -> None:
+def test_unit_files_pass_systemd_analyze_verify(installed: list[str]) -> None:
     assert analyze("verify", "--man=no", "--recursive-errors=no", *installed) == ""
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_little_is_exposed(installed: list[str], name: str) -> None:
+def test_unit_files_stay_below_the_systemd_security_exposure_threshold(
+    installed: list[str], name: str
+) -> None:
     path = next(path for path in installed if path.endswith(name))
     analyze("security", "--offline=true", f"--threshold={EXPOSURE}", path)
 
 
-def test_a_worker_has_time_to_hand_its_jobs_back() -> None:
+def test_worker_unit_stop_timeout_leaves_time_to_requeue_running_jobs() -> None:
     worker = unit("pgbr-worker.service")
     assert worker.seconds("TimeoutStopSec") > settings.SHUTDOWN_GRACE_SECONDS + 2 * CLEANUP_SECONDS
     assert worker.of("KillMode") == "mixed"
 
 
-def test_the_dashboard_has_time_to_answer_what_was_asked() -> None:
+def test_web_unit_stop_timeout_and_open_file_limit_suffice_for_gunicorn() -> None:
     web, gunicorn = unit("pgbr-web.service"), runpy.run_path(str(CHECKOUT / "gunicorn.conf.py"))
     assert web.seconds("TimeoutStopSec") > gunicorn["graceful_timeout"]
     assert web.of("KillMode") == "mixed"
@@ -67,7 +69,7 @@ def test_the_dashboard_has_time_to_answer_what_was_asked() -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_what_it_starts_is_in_the_repository(name: str) -> None:
+def test_systemd_units_run_only_pgbr_commands_that_exist(name: str) -> None:
     for line in filter(None, (unit(name).of("ExecStart"), unit(name).of("ExecStartPre"))):
         executable, command = line.split()
         assert executable == "/opt/pgbr/.venv/bin/pgbr"

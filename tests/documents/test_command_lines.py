@@ -1,4 +1,4 @@
-"""Every command line in the documents is one that its command takes."""
+"""Every command line in the documentation is accepted by its command's parser."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ def full_help(parser: ArgumentParser) -> str:
     )
 
 
-def written() -> Iterator[tuple[Path, str]]:
-    """What stands after `manage.py`, or after the `pgbr` of a server, in blocks and within sentences."""
+def documented_command_lines() -> Iterator[tuple[Path, str]]:
+    """Yield each page with the arguments of each `manage.py` or `pgbr` command on it."""
     for page in pages():
         inline = re.findall(r"`(?:python )?(manage\.py [^`]+)`", page.read_text())
         for block in (*blocks(page), *inline):
@@ -44,8 +44,10 @@ def written() -> Iterator[tuple[Path, str]]:
                     yield page, found[1]
 
 
-@pytest.mark.parametrize(("page", "line"), list(written()), ids=lambda value: getattr(value, "name", value))
-def test_it_is_taken(page: Path, line: str) -> None:
+@pytest.mark.parametrize(
+    ("page", "line"), list(documented_command_lines()), ids=lambda value: getattr(value, "name", value)
+)
+def test_every_documented_command_line_is_accepted_by_its_parser(page: Path, line: str) -> None:
     name, *arguments = re.split(r" [|>;&]|\s#", line)[0].split(maxsplit=1)
     words = shlex.split(" ".join(arguments).replace("ID", ID).replace("…", "17"))
     try:
@@ -54,7 +56,7 @@ def test_it_is_taken(page: Path, line: str) -> None:
         pytest.fail(f"{page.name}: {line}: {error}")
 
 
-def test_the_table_of_commands_names_only_options_that_there_are() -> None:
+def test_cli_reference_lists_only_options_that_exist() -> None:
     page = (CHECKOUT / "docs" / "cli.md").read_text()
     sections = re.findall(r"^### (\w+)\n(.*?)(?=^#)", page, re.MULTILINE | re.DOTALL)
     assert len(sections) > 15

@@ -1,4 +1,4 @@
-"""What docs/troubleshooting.md quotes is what pgbr says."""
+"""The messages that docs/troubleshooting.md quotes exist in the source."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ VALUE = "\0"
 
 
 @cache
-def said() -> list[str]:
-    """Every text in the code, each value in it as VALUE, and what templates have between their tags."""
+def source_texts() -> list[str]:
+    """Return all string literals and template texts, with each interpolated value replaced by VALUE."""
     texts = []
     for name in SOURCES:
         place = CHECKOUT / name
@@ -44,10 +44,10 @@ def _texts(path: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("quote", QUOTED)
-def test_a_quoted_message_is_one_of_pgbrs(quote: str) -> None:
+def test_every_message_quoted_in_the_troubleshooting_guide_exists_in_the_source(quote: str) -> None:
     pattern = re.compile(".*".join(re.escape(part.strip()) for part in quote.split("…")), re.DOTALL)
-    assert any(pattern.search(text) for text in said()), "say what the code says now, or drop the row"
+    assert any(pattern.search(text) for text in source_texts()), "say what the code says now, or drop the row"
 
 
-def test_there_are_messages() -> None:
+def test_troubleshooting_guide_quotes_more_than_30_messages() -> None:
     assert len(QUOTED) > 30

@@ -58,7 +58,7 @@ class Drills:
 
     def servers(self) -> list[int]:
         """Return the PIDs of processes whose working directory is inside the scratch directory."""
-        return [pid for pid, where in working() if where.startswith(str(self.scratch))]
+        return [pid for pid, where in process_directories() if where.startswith(str(self.scratch))]
 
 
 def as_superuser(source: Source, statements: str) -> Source:
@@ -69,7 +69,7 @@ def as_superuser(source: Source, statements: str) -> Source:
     return Source(source.server, source.name, url)
 
 
-def working() -> Iterator[tuple[int, str]]:
+def process_directories() -> Iterator[tuple[int, str]]:
     """Yield the PID and working directory of each process that this user may inspect."""
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):

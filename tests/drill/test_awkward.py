@@ -1,4 +1,4 @@
-"""What a drill cannot restore neither disproves a healthy backup nor hides that one is broken."""
+"""Objects that a drill cannot restore neither fail a healthy backup nor hide a broken one."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ CREATE OR REPLACE FUNCTION fine(int) RETURNS bool LANGUAGE sql AS 'SELECT false'
     [(FOR_SUPERUSERS, "partly"), (PREPARED, "proven"), (ELSEWHERE, "proven"), (BROKEN, "failed")],
     ids=["for superusers", "an extension that needs another", "in a schema of its own", "broken"],
 )
-def test_the_proof_is_that_of_the_backup(
+def test_drill_fails_for_invalid_rows_but_not_for_extensions_or_superuser_objects(
     drills: Drills, make_source: MakeSource, format: str, statements: str, proof: str
 ) -> None:
     source = make_source(17, "SELECT")
@@ -62,7 +62,7 @@ def test_the_proof_is_that_of_the_backup(
 
 
 @pytest.mark.parametrize("extension", ["citext", "moddatetime"])
-def test_an_extension_whose_library_does_not_load_is_one_that_is_lacking(
+def test_drill_passes_with_gaps_if_an_extensions_library_fails_to_load(
     drills: Drills,
     make_source: MakeSource,
     settings: Settings,

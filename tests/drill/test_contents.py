@@ -22,8 +22,8 @@ from tests.backup.conftest import MakeSource, Source
 from tests.backup.restore_tools import toolset
 from tests.drill.awkward_values import AWKWARD, SESSIONS, url_with_settings
 from tests.drill.conftest import Drills
-from tests.restore.test_encrypted import KEY, PUBLIC
-from tests.restore.test_encrypted import vault as vault
+from tests.restore.encrypted import KEY, PUBLIC
+from tests.restore.encrypted import vault as vault
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -96,7 +96,7 @@ def compare(source: Source, script: bytes, change: str = "SELECT") -> DataCompar
 @pytest.mark.parametrize(
     "options", [[], ["--load-via-partition-root", "--quote-all-identifiers"], ["--encoding=LATIN1"]], ids=str
 )
-def test_equal_values_match_however_they_are_written(
+def test_drill_data_comparison_matches_equal_values_in_any_text_representation(
     awkward: Source, monkeypatch: pytest.MonkeyPatch, options: list[str]
 ) -> None:
     monkeypatch.setattr(dumped_data, "BLOCK_BYTES", 1000)
@@ -104,7 +104,9 @@ def test_equal_values_match_however_they_are_written(
 
 
 @pytest.mark.parametrize(("encoding", "text"), [("SJIS", "表"), ("SQL_ASCII", "é")])
-def test_names_and_values_in_other_encodings(make_source: MakeSource, encoding: str, text: str) -> None:
+def test_drill_data_comparison_works_on_sjis_and_sql_ascii_dumps(
+    make_source: MakeSource, encoding: str, text: str
+) -> None:
     source = make_source(17, f"""CREATE TABLE "{text}" AS SELECT '{text}' AS "{text}", now()""")
     script = dump(source, f"--encoding={encoding}")
     assert compare(source, script) == DataComparison(rows=1, tables=1)
@@ -112,7 +114,7 @@ def test_names_and_values_in_other_encodings(make_source: MakeSource, encoding: 
     assert list(map(str, found.differences)) == [f"table public.{text}: {DIFFER}"]
 
 
-def test_differences_and_unreadable_tables_are_named(
+def test_drill_data_comparison_names_differing_objects_and_unreadable_tables(
     make_source: MakeSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dumped_data, "MAX_NAMED_OBJECTS", 1)
@@ -140,12 +142,12 @@ def test_differences_and_unreadable_tables_are_named(
     assert (result.proof, "odd.child was not compared" in result.format_reasons()) == ("partly", True)
 
 
-def test_rows_that_the_server_cannot_parse_are_a_gap(awkward: Source) -> None:
+def test_drill_data_comparison_reports_a_table_with_unparsable_rows_as_not_compared(awkward: Source) -> None:
     found = compare(awkward, dump(awkward).replace(b"\n7\t18", b"\n7\tx18"))
     assert (list(found.unread), found.differences, found.tables) == (["table odd.zones"], [], 5)
 
 
-def test_an_extensions_rows_are_not_compared(make_source: MakeSource) -> None:
+def test_drill_data_comparison_skips_tables_that_belong_to_an_extension(make_source: MakeSource) -> None:
     source = make_source(17, "CREATE EXTENSION citext; CREATE TABLE config AS SELECT 1 AS n")
     script = dump(source)
     change = "ALTER EXTENSION citext ADD TABLE config; INSERT INTO config VALUES (2)"

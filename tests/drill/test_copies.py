@@ -1,4 +1,4 @@
-"""A damaged copy is found out, and disproves a backup only when there is no whole one."""
+"""A drill detects a corrupt copy, and fails the backup only if no intact copy exists."""
 
 from __future__ import annotations
 
@@ -41,14 +41,18 @@ def states(backup: BackupJob) -> list[str]:
     return [copy.state for copy in backup.copies.order_by("-is_first")]
 
 
-def test_damage_in_a_stream_has_the_drill_begin_again_with_the_next(drills: Drills, shop: Source) -> None:
+def test_drill_restarts_from_the_next_copy_if_the_streamed_copy_is_corrupt(
+    drills: Drills, shop: Source
+) -> None:
     backup = first_of_two_damaged(drills, shop, {"format": "plain"}, -10)
     job_id = enqueue_drill(backup, by=backup.user)
     drills.restores.run("restore").join(120)
     assert (drills.restores.finish(job_id).proof, states(backup)) == ("proven", ["failed", "good"])
 
 
-def test_one_that_was_passed_over_is_read_next(drills: Drills, shop: Source) -> None:
+def test_corrupt_copy_that_a_drill_skipped_is_verified_next_and_marked_failed(
+    drills: Drills, shop: Source
+) -> None:
     backup = first_of_two_damaged(drills, shop, {}, 0)
     assert drills.take(backup).proof == "proven"
     assert (verify_due(), states(backup)) == (1, ["failed", "good"])

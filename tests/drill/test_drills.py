@@ -1,4 +1,4 @@
-"""Backups that are proven, and some that are not what they should be."""
+"""Restore drills of healthy and of corrupt backups."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def file_of(backup: BackupJob, folder: Path) -> Path:
     return folder / "backups" / (backup.storage_key or "")
 
 
-def test_without_a_fingerprint_the_restore_itself_is_proven(drills: Drills, shop: Source) -> None:
+def test_drill_of_a_backup_without_a_fingerprint_passes_with_gaps(drills: Drills, shop: Source) -> None:
     backup = drills.restores.backups.take(shop.url, {})
     backup.manifest = (backup.manifest or {}) | {"fingerprint": None}
     backup.save(update_fields=["manifest"])
@@ -43,14 +43,16 @@ def test_without_a_fingerprint_the_restore_itself_is_proven(drills: Drills, shop
     assert backup.restore_seconds is not None
 
 
-def test_a_healthy_backup_is_proven(drills: Drills, samples: Callable[[int], Source]) -> None:
-    """Of a database with one of each kind."""
+def test_drill_of_a_healthy_backup_passes_without_warnings(
+    drills: Drills, samples: Callable[[int], Source]
+) -> None:
+    """The source has one object of each kind."""
     row = drills.take(drills.backup(samples(17)))
     assert (proof(row), row.warnings) == (("completed", "proven", None), [])
 
 
-def test_rows_that_are_missing_are_named(drills: Drills, make_source: MakeSource) -> None:
-    """What is in the archive is whole, and less than there was."""
+def test_drill_fails_and_names_the_table_if_rows_are_missing(drills: Drills, make_source: MakeSource) -> None:
+    """The archive is intact, but has fewer rows than the fingerprint records."""
     source = make_source(17, "CREATE TABLE orders AS SELECT generate_series(1, 50) AS n")
     backup = drills.backup(source)
     with psycopg.connect(source.url) as session:
@@ -63,14 +65,16 @@ def test_rows_that_are_missing_are_named(drills: Drills, make_source: MakeSource
 
 @pytest.fixture
 def server() -> Iterator[servers.TestServer]:
-    """On the shared ones, databases of other tests come and go."""
+    """Yield a private server, because other tests create and drop databases on the shared ones."""
     made = servers.private(17)
     yield made
     servers.discard(made)
 
 
-def test_at_a_server_that_was_named(server: servers.TestServer, drills: Drills, shop: Source) -> None:
-    """Whose other databases stay as they are, and where none is left."""
+def test_drill_on_a_selected_server_passes_and_leaves_no_database_behind(
+    server: servers.TestServer, drills: Drills, shop: Source
+) -> None:
+    """The server has the same databases before and after the drill."""
     restores = drills.restores
     backup, at = drills.backup(shop), restores.at(server, restores.name())
     before = databases(server)
@@ -79,7 +83,9 @@ def test_at_a_server_that_was_named(server: servers.TestServer, drills: Drills, 
     assert databases(server) == before
 
 
-def test_a_truncated_archive_is_caught_and_named(drills: Drills, shop: Source, tmp_path: Path) -> None:
+def test_drill_of_a_truncated_backup_file_fails_with_a_size_mismatch(
+    drills: Drills, shop: Source, tmp_path: Path
+) -> None:
     backup = drills.restores.backups.take(shop.url, {})
     file = file_of(backup, tmp_path)
     file.write_bytes(file.read_bytes()[:-100])
@@ -88,7 +94,9 @@ def test_a_truncated_archive_is_caught_and_named(drills: Drills, shop: Source, t
     assert f"{(backup.size or 0) - 100} bytes, but {backup.size} were stored" in (error or "")
 
 
-def test_a_flipped_byte_is_caught_and_named(drills: Drills, shop: Source, tmp_path: Path) -> None:
+def test_drill_of_a_backup_with_a_flipped_bit_fails_with_a_checksum_mismatch(
+    drills: Drills, shop: Source, tmp_path: Path
+) -> None:
     backup = drills.restores.backups.take(shop.url, {})
     file = file_of(backup, tmp_path)
     content = bytearray(file.read_bytes())
@@ -99,8 +107,10 @@ def test_a_flipped_byte_is_caught_and_named(drills: Drills, shop: Source, tmp_pa
     assert "checksum mismatch" in (error or "")
 
 
-def test_a_dump_runs_nothing_on_this_machine(drills: Drills, make_source: MakeSource, tmp_path: Path) -> None:
-    """A check is called for each row that is loaded, by whoever loads them."""
+def test_drill_does_not_let_code_in_the_dump_run_programs_as_a_superuser(
+    drills: Drills, make_source: MakeSource, tmp_path: Path
+) -> None:
+    """A CHECK constraint runs for each loaded row, with the privileges of the loading role."""
     trace = Path(drills.scratch.parent) / "trace"
     source = make_source(
         17,
@@ -115,7 +125,7 @@ def test_a_dump_runs_nothing_on_this_machine(drills: Drills, make_source: MakeSo
     assert not trace.exists()
 
 
-def test_more_than_it_may_take_says_nothing_about_the_backup(
+def test_drill_that_exceeds_drill_max_bytes_fails_without_blaming_the_backup(
     drills: Drills, shop: Source, settings: Settings
 ) -> None:
     backup = drills.restores.backups.take(shop.url, {})

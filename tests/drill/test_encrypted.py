@@ -1,4 +1,4 @@
-"""What pgbr cannot open it cannot prove, and says so."""
+"""Drills of backups that pgbr has no key to decrypt."""
 
 from __future__ import annotations
 
@@ -12,14 +12,16 @@ from schedules.drills import enqueue_due_drills
 from schedules.models import Schedule
 from tests.admin.conftest import browser
 from tests.drill.conftest import Drills
-from tests.restore.test_encrypted import KEY, PUBLIC
-from tests.restore.test_encrypted import backup as backup
-from tests.restore.test_encrypted import vault as vault
+from tests.restore.encrypted import KEY, PUBLIC
+from tests.restore.encrypted import backup as backup
+from tests.restore.encrypted import vault as vault
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
-def test_a_scheduled_drill_fails_and_blames_no_backup(drills: Drills, backup: BackupJob) -> None:
+def test_scheduled_drill_without_a_decryption_key_fails_without_blaming_the_backup(
+    drills: Drills, backup: BackupJob
+) -> None:
     assert backup.database is not None
     schedule = Schedule.objects.create(
         user=backup.user, database=backup.database, name="nightly", cron_expression="0 3 * * *", drill_every=1
@@ -36,7 +38,9 @@ def test_a_scheduled_drill_fails_and_blames_no_backup(drills: Drills, backup: Ba
     assert b"--keep" in browser(backup.user).get(f"/admin/schedules/schedule/{schedule.pk}/change/").content
 
 
-def test_what_is_advised_instead_of_a_drill_helps(drills: Drills, backup: BackupJob, vault: Storage) -> None:
+def test_drill_of_an_encrypted_backup_is_refused_until_the_private_key_is_stored(
+    drills: Drills, backup: BackupJob, vault: Storage
+) -> None:
     client, address = browser(backup.user), f"/admin/jobs/backupjob/{backup.pk}/change/"
     page = client.get(address).content
     assert b"Run drill" not in page

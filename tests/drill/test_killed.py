@@ -1,4 +1,4 @@
-"""A worker that is killed in the middle of a drill leaves a server, its folder and the job."""
+"""Cleanup of the temporary instance and its directory after a drill is killed or cancelled."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from jobs.models import BackupJob, QueuedJob, RestoreJob
 from jobs.services import cancel_job
 from tests.backup.conftest import Backups, MakeSource, Source
 from tests.conftest import StartWorker
-from tests.drill.conftest import working
+from tests.drill.conftest import process_directories
 from tests.waiting import until
 from tests.workers import descendants
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
-# To load its row takes forever, but for where it was made.
+# Loading this table's row hangs in a drill's database, but not in the source.
 ENDLESS = """
 CREATE FUNCTION wait() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
     IF current_database() LIKE 'pgbr\\_%' THEN PERFORM pg_sleep(3600); END IF; RETURN true; END $$;
@@ -36,22 +36,22 @@ def endless(make_source: MakeSource) -> Source:
 
 @pytest.fixture
 def backup(backups: Backups, endless: Source, tool_folders: list[str]) -> BackupJob:
-    """Where a worker's processes find it."""
+    """Take a backup into the directory that the worker processes use."""
     home = Path(settings.HOME_NAME_FILE).parent
     settings.BACKUP_FOLDER, settings.SCRATCH_FOLDER = home / "backups", home / "scratch"
     return backups.take(endless.url, {})
 
 
 def scratch_servers() -> list[int]:
-    return [pid for pid, where in working() if where.startswith(str(settings.SCRATCH_FOLDER))]
+    return [pid for pid, where in process_directories() if where.startswith(str(settings.SCRATCH_FOLDER))]
 
 
-def left() -> list[object]:
+def drill_leftovers() -> list[object]:
     return [*scratch_servers(), *Path(settings.SCRATCH_FOLDER).iterdir()]
 
 
-def loads() -> bool:
-    """The scratch server sleeps in the middle of the restore."""
+def drill_is_loading() -> bool:
+    """Return whether the temporary instance is in the middle of a COPY."""
     for pid in scratch_servers():
         with suppress(OSError):
             if b"COPY" in Path(f"/proc/{pid}/cmdline").read_bytes():
@@ -59,38 +59,38 @@ def loads() -> bool:
     return False
 
 
-def test_killed_in_the_middle_nothing_is_left_after_the_next_round(
+def test_maintenance_removes_the_temporary_instance_of_a_killed_drill(
     backup: BackupJob, start_worker: StartWorker, tool_folders: list[str]
 ) -> None:
     enqueue_drill(backup, by=backup.user)
     given = {"PGBR_PG_BIN": ",".join(tool_folders)}
     first = start_worker("--queue", "restore", **given)
-    until(loads, "the drill restores")
+    until(drill_is_loading, "the drill restores")
     first.signal(signal.SIGKILL, first.python_pids())
     assert scratch_servers()
     start_worker("--queue", "backup", **given)
-    until(lambda: not left(), "upkeep has cleared it away")
+    until(lambda: not drill_leftovers(), "upkeep has cleared it away")
 
 
-def test_cancelled_in_the_middle_nothing_is_left(
+def test_cancelled_drill_leaves_no_temporary_instance_and_records_no_result(
     backup: BackupJob, start_worker: StartWorker, tool_folders: list[str]
 ) -> None:
     job_id = enqueue_drill(backup, by=backup.user)
     start_worker("--queue", "restore", PGBR_PG_BIN=",".join(tool_folders))
-    until(loads, "the drill restores")
+    until(drill_is_loading, "the drill restores")
     cancel_job(job_id, by=backup.user)
     until(lambda: QueuedJob.objects.get(id=job_id).status == "cancelled", "the job has ended")
-    assert left() == []
+    assert drill_leftovers() == []
     backup.refresh_from_db()
     assert backup.proof is None
 
 
-def test_a_killed_parallel_process_of_pg_restore_is_not_the_backups_fault(
+def test_killed_pg_restore_worker_fails_the_drill_without_blaming_the_backup(
     backup: BackupJob, start_worker: StartWorker, tool_folders: list[str]
 ) -> None:
     job_id = enqueue_drill(backup, by=backup.user)
     worker = start_worker("--queue", "restore", PGBR_PG_BIN=",".join(tool_folders))
-    until(loads, "the drill restores")
+    until(drill_is_loading, "the drill restores")
     tools = [pid for pid in worker.pids() if Path(f"/proc/{pid}/comm").read_text() == "pg_restore\n"]
     worker.signal(signal.SIGKILL, [child for pid in tools for child in descendants(pid)])
     until(lambda: RestoreJob.objects.get(id=job_id).status == "failed", "the job has ended")

@@ -1,6 +1,6 @@
 """No false alarm: healthy backups of every major, in every format, with the options that people use.
 
-`make drills` proves all 100; else DRILLS (5) says how many, of each major as many.
+`make drills` runs all 100. Otherwise DRILLS (default 5) sets the number, spread over the major versions.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ OPTIONS: list[dict[str, Any]] = [
 
 
 def chosen() -> Iterator[tuple[int, dict[str, Any]]]:
-    """Each major with other options in turn, so that few of them are of all kinds."""
+    """Yield the cases with staggered options per major version, so that a small sample is varied."""
     count = int(os.environ.get("DRILLS", "5"))
     turns = [[*OPTIONS[at * 4 :], *OPTIONS[: at * 4]] for at in range(len(servers.MAJORS))]
     every = (
@@ -55,12 +55,12 @@ def chosen() -> Iterator[tuple[int, dict[str, Any]]]:
     yield from islice(every, count)
 
 
-def in_words(value: object) -> str:
+def case_id(value: object) -> str:
     return " ".join(value) if isinstance(value, dict) else str(value)
 
 
-@pytest.mark.parametrize(("major", "options"), list(chosen()), ids=in_words)
-def test_a_healthy_backup_is_proven(
+@pytest.mark.parametrize(("major", "options"), list(chosen()), ids=case_id)
+def test_drill_passes_for_healthy_backups_of_every_major_version_and_dump_option(
     drills: Drills, make_source: MakeSource, major: int, options: dict[str, Any]
 ) -> None:
     source = make_source(major, f"{sample.DDL}; {AWKWARD}", "-Samplé \"'\\")

@@ -1,4 +1,4 @@
-"""What befalls the server of a drill is not the backup's fault."""
+"""A failure of the drill's server does not count against the backup."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.drill.conftest import Drills
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
-# The check does it at the moment when a row is loaded into any other database than the source.
+# The CHECK constraint runs the statement when a row is loaded into any database but the source.
 WHILE_LOADING = """
 CREATE FUNCTION befall(home text) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
     IF current_database() <> home THEN {}; END IF;
@@ -35,7 +35,7 @@ FULL = "RAISE disk_full USING MESSAGE = 'could not extend file \"base/1/2\": No 
     ],
     ids=["session ended", "statement cancelled", "disk full", "row refused"],
 )
-def test_only_what_is_wrong_with_the_backup_takes_its_proof_away(
+def test_drill_blames_the_backup_for_bad_rows_but_not_for_server_failures(
     drills: Drills, make_source: MakeSource, format: str, statement: str, words: str, proof: str
 ) -> None:
     source, restores = make_source(17, WHILE_LOADING.format(statement)), drills.restores
@@ -53,6 +53,8 @@ def test_only_what_is_wrong_with_the_backup_takes_its_proof_away(
     ("earlier", "at_fault"),
     [("could not execute query: ERROR:  permission denied", False), ("could not uncompress data", True)],
 )
-def test_a_parallel_process_that_exits_is_judged_by_its_own_error(earlier: str, at_fault: bool) -> None:
+def test_dead_pg_restore_worker_blames_the_backup_only_if_its_own_error_does(
+    earlier: str, at_fault: bool
+) -> None:
     log = f"pg_restore: error: {earlier}\npg_restore: error: a worker process died unexpectedly"
     assert is_backup_at_fault(ToolFailed("pg_restore", 1, log, "failed")) is at_fault

@@ -1,4 +1,4 @@
-"""What follows from what a drill has seen."""
+"""How a drill's result follows from the errors and differences that it found."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ MISLEADING = (
 )
 
 
-def judged(
+def drill_result(
     errors: Sequence[str] = (),
     *differences: Difference,
     missing_extensions: Sequence[str] = (),
@@ -42,48 +42,54 @@ def judged(
 @pytest.mark.parametrize(
     ("found", "proof", "words"),
     [
-        (judged(), "proven", ""),
-        (judged([], ROWS), "failed", "table public.orders: 3 of 200 rows are missing."),
-        (judged([BROKEN]), "failed", "duplicate key"),
-        (judged([NO_SUPERUSER, NO_LOCALE]), "partly", "event trigger"),
-        (judged([NO_LOCALE], INDEX), "partly", "public.by_name"),
-        (judged([NO_ROWS], ROWS), "partly", "3 of 200"),
-        (judged([NO_SUPERUSER], ROWS), "failed", "3 of 200"),
-        (judged([NO_SUPERUSER, BROKEN]), "failed", "duplicate key"),
-        (judged(missing_extensions=["postgis"]), "partly", "lacks the extension postgis"),
-        (judged([NO_TYPE], PLACES, missing_extensions=["postgis"]), "partly", "geometry"),
-        (judged([NO_TYPE], ROWS, missing_extensions=["postgis"]), "failed", "3 of 200"),
-        (judged([BROKEN], missing_extensions=["postgis"]), "failed", "duplicate key"),
-        (judged([NO_SUPERUSER, ITS_COMMENT]), "partly", "COMMENT"),
-        (judged([NO_SUPERUSER, NO_FUNCTION]), "failed", "slug(text)"),
-        (judged([], SCHEMA_GRANT, missing_extensions=["postgis_topology"]), "partly", "schema topology"),
-        (judged([NO_SUPERUSER], SCHEMA_GRANT), "failed", "schema topology"),
-        (judged([MISLEADING]), "failed", "one_superuser"),
-        (judged([NO_ROWS.replace("orders", "orders_old")], ROWS), "failed", "3 of 200"),
+        (drill_result(), "proven", ""),
+        (drill_result([], ROWS), "failed", "table public.orders: 3 of 200 rows are missing."),
+        (drill_result([BROKEN]), "failed", "duplicate key"),
+        (drill_result([NO_SUPERUSER, NO_LOCALE]), "partly", "event trigger"),
+        (drill_result([NO_LOCALE], INDEX), "partly", "public.by_name"),
+        (drill_result([NO_ROWS], ROWS), "partly", "3 of 200"),
+        (drill_result([NO_SUPERUSER], ROWS), "failed", "3 of 200"),
+        (drill_result([NO_SUPERUSER, BROKEN]), "failed", "duplicate key"),
+        (drill_result(missing_extensions=["postgis"]), "partly", "lacks the extension postgis"),
+        (drill_result([NO_TYPE], PLACES, missing_extensions=["postgis"]), "partly", "geometry"),
+        (drill_result([NO_TYPE], ROWS, missing_extensions=["postgis"]), "failed", "3 of 200"),
+        (drill_result([BROKEN], missing_extensions=["postgis"]), "failed", "duplicate key"),
+        (drill_result([NO_SUPERUSER, ITS_COMMENT]), "partly", "COMMENT"),
+        (drill_result([NO_SUPERUSER, NO_FUNCTION]), "failed", "slug(text)"),
         (
-            judged(unread=["table public.big was not read: the time limit was reached"]),
+            drill_result([], SCHEMA_GRANT, missing_extensions=["postgis_topology"]),
+            "partly",
+            "schema topology",
+        ),
+        (drill_result([NO_SUPERUSER], SCHEMA_GRANT), "failed", "schema topology"),
+        (drill_result([MISLEADING]), "failed", "one_superuser"),
+        (drill_result([NO_ROWS.replace("orders", "orders_old")], ROWS), "failed", "3 of 200"),
+        (
+            drill_result(unread=["table public.big was not read: the time limit was reached"]),
             "partly",
             "time limit was reached",
         ),
     ],
 )
-def test_what_was_seen_decides(found: DrillResult, proof: str, words: str) -> None:
+def test_drill_result_is_passed_gaps_or_failed_depending_on_errors_and_differences(
+    found: DrillResult, proof: str, words: str
+) -> None:
     assert found.proof == proof
     assert words in found.format_reasons()
 
 
-def test_without_a_fingerprint_only_the_restore_is_proven() -> None:
+def test_drill_result_without_a_comparison_is_passed_with_gaps() -> None:
     found = evaluate_drill(missing_extensions=[], errors=[], compared=None)
     assert (found.proof, found.reasons) == ("partly", [NOT_COMPARED])
 
 
-def test_errors_beyond_those_that_were_kept_are_owned_up_to() -> None:
+def test_drill_result_reports_the_number_of_unlisted_errors() -> None:
     found = evaluate_drill(
         missing_extensions=[], errors=[NO_SUPERUSER], unlisted=7, compared=FingerprintComparison([PLACES], [])
     )
     assert (found.proof, "7 more" in found.format_reasons()) == ("partly", True)
 
 
-def test_many_reasons_are_cut_short() -> None:
+def test_drill_result_lists_ten_reasons_and_counts_the_rest() -> None:
     tables = [Difference("table", f"t{number}", "it is missing") for number in range(99)]
-    assert judged([], *tables).format_reasons().endswith("And 89 more.")
+    assert drill_result([], *tables).format_reasons().endswith("And 89 more.")

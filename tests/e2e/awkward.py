@@ -66,18 +66,18 @@ def fill(tmp_path: Path) -> Belongings:
         }  # fmt: skip
         RestoreJob.objects.create(database=database, database_name=NAME, backup=backup, **written)
         MigrationJob.objects.create(source_database_name=NAME, target_database_name=NAME, **written)
-    scheduled(root, database, storage, backup)
-    discarded(storage, backup)
-    sealed(storage, backup)
+    add_schedules(root, database, storage, backup)
+    add_trash_and_scan_findings(storage, backup)
+    mark_encrypted(storage, backup)
     watched(database, register(root, "reachable", database_url(), by=root))
-    told(root, backup)
-    streamed(database, tmp_path)
+    add_failed_notification(root, backup)
+    add_pitr_server(database, tmp_path)
     WorkerProcess.objects.create(name="host:1:" + "f" * 60, host="host", pid=1, role="backup", concurrency=5)
     waiting = root.queuedjob_set.get(pk=job)
     return Belongings(root, None, database, storage, backup, waiting)  # type: ignore[arg-type]
 
 
-def scheduled(root: User, database: Database, storage: Storage, backup: BackupJob) -> None:
+def add_schedules(root: User, database: Database, storage: Storage, backup: BackupJob) -> None:
     """Create one schedule with an entry in each of its lists, and one healthy schedule."""
     rules = Policy(keep_last=3, keep_daily=7, keep_bytes=10**11)
     plan = Plan(
@@ -101,7 +101,7 @@ def scheduled(root: User, database: Database, storage: Storage, backup: BackupJo
     Schedule.objects.filter(pk=made.pk).update(retention_error=ERROR, next_run_at=backup.started_at)
 
 
-def discarded(storage: Storage, backup: BackupJob) -> None:
+def add_trash_and_scan_findings(storage: Storage, backup: BackupJob) -> None:
     """Add trashed backups, an expired but locked copy, and every kind of sweep finding."""
     BackupJob.objects.filter(status="failed").update(trashed_at=backup.created_at)
     BackupCopy.objects.filter(backup=backup, storage=storage).update(
@@ -113,14 +113,14 @@ def discarded(storage: Storage, backup: BackupJob) -> None:
     Storage.objects.filter(pk=storage.pk).update(swept=swept.as_json(), swept_at=backup.created_at)
 
 
-def sealed(storage: Storage, backup: BackupJob) -> None:
+def mark_encrypted(storage: Storage, backup: BackupJob) -> None:
     """Mark the storage and backup as encrypted to several recipients whose keys pgbr lacks."""
     keys = [age.public_key(age.generate_key()) for _ in range(3)]
     Storage.objects.filter(pk=storage.pk).update(seal_to="\n".join(keys))
     BackupJob.objects.filter(pk=backup.pk).update(manifest={"sealed": keys})
 
 
-def told(root: User, backup: BackupJob) -> None:
+def add_failed_notification(root: User, backup: BackupJob) -> None:
     """Create a notification channel with a failed delivery."""
     target = NotificationTarget.objects.create(user=root, name=NAME, channel="webhook")
     message: dict[str, Any] = {
@@ -133,7 +133,7 @@ def told(root: User, backup: BackupJob) -> None:
     Notification.objects.create(event=backup.pk, facts=facts, error=ERROR, attempts=3, **message)
 
 
-def streamed(database: Database, tmp_path: Path) -> None:
+def add_pitr_server(database: Database, tmp_path: Path) -> None:
     """Add a server with two recovery windows, an error, and recovery points inside and outside them."""
     server = stored.make_server(database.user, stored.folder_storage(tmp_path / "wal"), NAME)
     address = "a-host-with-a-long-name.internal.example.com:5432"

@@ -11,7 +11,7 @@ from typing import Any
 
 from playwright.sync_api import Page
 
-GRAVE = ("serious", "critical")
+SERIOUS_IMPACTS = ("serious", "critical")
 RUN = """async ([rules, preload]) => {
   const only = rules.length ? { runOnly: { type: "rule", values: rules } } : {};
   const found = await axe.run(document, { resultTypes: ["violations"], preload, ...only });
@@ -37,6 +37,6 @@ def findings(page: Page, *rules: str, preload: bool = True) -> list[str]:
     return [
         f"{each['id']}: {html[:300]} ({summary})"
         for each in found
-        if each["impact"] in GRAVE
+        if each["impact"] in SERIOUS_IMPACTS
         for html, summary in each["nodes"]
     ]

@@ -17,8 +17,8 @@ from jobs.models import BackupJob, Database
 from jobs.services import enqueue_backup
 from tests import sample, servers
 from tests.e2e.walking import PASSWORD as PASSWORD
+from tests.e2e.walking import horizontal_overflow
 from tests.e2e.walking import log_in as log_in
-from tests.e2e.walking import sticks_out
 from tests.waiting import until
 
 # The timeout in milliseconds for steps with a preflight check, which connects to a server.
@@ -105,7 +105,7 @@ def clicks(page: Page) -> int:
 
 def shot(page: Page, name: str) -> None:
     """Assert that the page does not overflow sideways; save a screenshot if SCREENSHOTS is set."""
-    assert sticks_out(page) == 0, name
+    assert horizontal_overflow(page) == 0, name
     if folder := os.environ.get("SCREENSHOTS"):
         width = page.evaluate("innerWidth")
         dark = page.evaluate("matchMedia('(prefers-color-scheme: dark)').matches")

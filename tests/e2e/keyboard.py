@@ -84,7 +84,7 @@ def press(page: Page, name: str, key: str = "Enter") -> None:
     page.press(":focus", key)
 
 
-def around(page: Page) -> list[Stop]:
+def all_tab_stops(page: Page) -> list[Stop]:
     """Return all tab stops, from the top until the focus leaves the page or wraps around."""
     page.evaluate(START)
     stops: list[Stop] = []

@@ -13,7 +13,7 @@ from tests.e2e.conftest import Site
 from tests.e2e.story import Story
 from tests.e2e.story.people import PASSWORD
 from tests.e2e.story.present import stay_alive
-from tests.e2e.story.shop import shop_database, tell_with
+from tests.e2e.story.shop import create_demo_with_real_shop, shop_database
 from tests.e2e.walking import log_in
 from tests.workers import CHECKOUT
 
@@ -26,7 +26,7 @@ MOST_BYTES = 3_000_000
 @pytest.fixture
 def story(site: Site) -> Iterator[Story]:
     with shop_database() as url:
-        yield tell_with(url, site)
+        yield create_demo_with_real_shop(url, site)
 
 
 def pages(told: Story) -> dict[str, str]:
@@ -37,7 +37,9 @@ def pages(told: Story) -> dict[str, str]:
     }
 
 
-def test_screenshots(chromium: Browser, site: Site, story: Story) -> None:
+def test_manual_screenshots_are_generated_within_the_size_limit(
+    chromium: Browser, site: Site, story: Story
+) -> None:
     IMAGES.mkdir(parents=True, exist_ok=True)
     for scheme in SCHEMES:
         options: Any = {"color_scheme": scheme, "viewport": VIEWPORT}

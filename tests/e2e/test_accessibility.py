@@ -20,12 +20,12 @@ from tests.e2e.awkward import PASSWORD, fill, urls_of
 from tests.e2e.axe import findings
 from tests.e2e.conftest import Site
 from tests.e2e.flows import backed_up, real_server, registered
-from tests.e2e.walking import LOOKS, give_name, log_in, look, sticks_out, walk
+from tests.e2e.walking import LOOKS, horizontal_overflow, log_in, look, submit_login_form, walk
 
-OF_LOOKS = ("color-contrast", "link-in-text-block", "scrollable-region-focusable", "target-size")
+APPEARANCE_RULES = ("color-contrast", "link-in-text-block", "scrollable-region-focusable", "target-size")
 UNFOLD = "document.querySelectorAll('details').forEach((part) => { part.open = true; })"
 NOWHERE = "postgresql://backup:secret@127.0.0.1:1/away"
-# Pages for what a test cannot bring about without breaking something.
+# Error pages that are rendered directly, because a test cannot easily trigger them.
 BROKEN = {
     "400.html": {},
     "403.html": {},
@@ -37,43 +37,45 @@ BROKEN = {
 
 @pytest.fixture
 def page(chromium: Browser, site: Site) -> Iterator[Page]:
-    """Past the Content-Security-Policy, which would complain of what axe-core does to measure colours."""
+    """Yield a page that bypasses the Content-Security-Policy, which axe-core's contrast check violates."""
     context = chromium.new_context(base_url=site.url, bypass_csp=True, reduced_motion="reduce")
     yield context.new_page()
     context.close()
 
 
-def grave(page: Page) -> Iterator[str]:
-    """With everything unfolded: all rules in the light, then on a phone in the dark what that can change."""
+def accessibility_violations(page: Page) -> Iterator[str]:
+    """Expand all sections, check all rules in light mode, then the appearance rules in narrow dark mode."""
     page.evaluate(UNFOLD)
     rules: tuple[str, ...] = ()
     for width, scheme in LOOKS:
         look(page, width, scheme)
-        if pixels := sticks_out(page):
+        if pixels := horizontal_overflow(page):
             yield f"{width} {scheme}: {pixels} pixels stick out"
         yield from (f"{width} {scheme}: {finding}" for finding in findings(page, *rules))
-        rules = OF_LOOKS
+        rules = APPEARANCE_RULES
 
 
 def assert_none(found: list[str]) -> None:
     assert not found, "\n".join(found)
 
 
-def test_every_page(page: Page, tmp_path: Path) -> None:
+def test_every_page_has_no_serious_accessibility_violations(page: Page, tmp_path: Path) -> None:
     full = fill(tmp_path)
     log_in(page, "root", PASSWORD)
     kinds = walk(page, urls_of(full).values(), filters=False)
-    assert_none([f"{kind} {finding}" for kind in kinds for finding in grave(page)])
+    assert_none([f"{kind} {finding}" for kind in kinds for finding in accessibility_violations(page)])
 
 
-def test_api_reference_with_an_operation_open(page: Page) -> None:
+def test_expanded_api_reference_has_no_serious_accessibility_violations(page: Page) -> None:
     page.goto("/api/v1/docs")
     page.locator(".opblock-post .opblock-summary-control").first.click()
     page.locator(".opblock-body .responses-table").wait_for()
-    assert_none(list(grave(page)))
+    assert_none(list(accessibility_violations(page)))
 
 
-def test_nothing_is_there_yet(page: Page, site: Site) -> None:
+def test_first_login_and_empty_overview_have_no_serious_accessibility_violations(
+    page: Page, site: Site
+) -> None:
     found = []
     for step in ("login link", "first page"):
         if step == "login link":
@@ -83,7 +85,7 @@ def test_nothing_is_there_yet(page: Page, site: Site) -> None:
             page.get_by_label("Confirm password").fill(PASSWORD)
             page.get_by_role("button", name="Set password and log in").click()
             page.wait_for_url("**/admin/")
-        found += [f"{step}: {finding}" for finding in grave(page)]
+        found += [f"{step}: {finding}" for finding in accessibility_violations(page)]
     assert_none(found)
 
 
@@ -91,12 +93,12 @@ def answering(body: str) -> Callable[[Route], None]:
     return lambda route: route.fulfill(body=body, content_type="text/html; charset=utf-8")
 
 
-def refused(page: Page) -> Iterator[str]:
-    """Goes from one refusal to the next; which one it is."""
+def visit_error_pages(page: Page) -> Iterator[str]:
+    """Visit the login form and each error page, and yield a label for each."""
     page.goto("/admin/login/")
     yield "the login form"
     page.context.clear_cookies()
-    give_name(page, "viewer", PASSWORD)
+    submit_login_form(page, "viewer", PASSWORD)
     yield "no security token"
     log_in(page, "viewer", PASSWORD)
     page.goto("/admin/jobs/database/add/")
@@ -109,29 +111,31 @@ def refused(page: Page) -> Iterator[str]:
         yield name
 
 
-def test_refusals(page: Page) -> None:
+def test_login_and_error_pages_have_no_serious_accessibility_violations(page: Page) -> None:
     viewer = User.objects.create_user("viewer", password=PASSWORD, is_staff=True)
     set_role(viewer, Role.VIEWER)
     found = []
-    for case in refused(page):
+    for case in visit_error_pages(page):
         assert page.title().endswith(" · pgbr"), (case, page.title())
         expect(page.locator("h1")).to_have_count(1)
-        found += [f"{case}: {finding}" for finding in grave(page)]
+        found += [f"{case}: {finding}" for finding in accessibility_violations(page)]
     assert_none(found)
 
 
-def test_locked_out(page: Page) -> None:
+def test_lockout_page_has_no_serious_accessibility_violations(page: Page) -> None:
     User.objects.create_user("viewer", password=PASSWORD, is_staff=True)
     AccessAttempt.objects.create(
         username="viewer", ip_address="127.0.0.1", failures_since_start=1000, attempt_time=timezone.now()
     )
     page.goto("/admin/login/")
-    give_name(page, "viewer", "wrong")
+    submit_login_form(page, "viewer", "wrong")
     expect(page.get_by_label("Password:")).to_have_count(0)
-    assert_none(list(grave(page)))
+    assert_none(list(accessibility_violations(page)))
 
 
-def test_what_takes_a_worker(page: Page, start_worker: Any) -> None:
+def test_preflight_results_and_toasts_have_no_serious_accessibility_violations(
+    page: Page, start_worker: Any
+) -> None:
     with real_server() as server:
         database = registered(server)
         away = register(database.user, "away", NOWHERE, by=database.user)
@@ -139,7 +143,7 @@ def test_what_takes_a_worker(page: Page, start_worker: Any) -> None:
         backup = backed_up(database)
         log_in(page, "root", PASSWORD)
         page.goto(f"/admin/jobs/backupjob/{backup.pk}/restore/?check=1")
-        found = [f"checked: {finding}" for finding in grave(page)]
+        found = [f"checked: {finding}" for finding in accessibility_violations(page)]
         page.goto("about:blank")  # so that the stream below is not the previous page's
         with page.expect_response(
             "**/api/events?**"
@@ -147,4 +151,4 @@ def test_what_takes_a_worker(page: Page, start_worker: Any) -> None:
             page.goto("/admin/password_change/")
         enqueue_backup(away, {}, by=database.user)
         expect(page.get_by_role("alert").filter(has_text="away failed")).to_be_visible(timeout=90_000)
-        assert_none(found + [f"with a toast: {finding}" for finding in grave(page)])
+        assert_none(found + [f"with a toast: {finding}" for finding in accessibility_violations(page)])

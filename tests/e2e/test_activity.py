@@ -1,4 +1,4 @@
-"""The Activity page in a browser: filtered by keyboard, read page by page, and emptied by ticks."""
+"""The Activity page in a browser: filtering by keyboard, paging, and deleting selected entries."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ def enter(page: Page, address: str) -> Page:
     return page
 
 
-def is_narrow(page: Page) -> bool:
+def fits_viewport(page: Page) -> bool:
     return bool(page.evaluate("document.documentElement.scrollWidth <= innerWidth"))
 
 
-def test_a_filter_by_keyboard_and_a_way_back(open_page: OpenPage, ada: User) -> None:
+def test_activity_page_is_filtered_by_keyboard_and_links_to_an_entry(open_page: OpenPage, ada: User) -> None:
     record_event("change", "database", "shop", by=ada)
     page = enter(open_page(1280, "light"), FEED)
     page.locator("summary", has_text="Filter").focus()
@@ -57,21 +57,21 @@ def test_a_filter_by_keyboard_and_a_way_back(open_page: OpenPage, ada: User) -> 
     expect(page.get_by_role("heading", level=1)).to_have_text("ada changed the database shop")
 
 
-def test_ticked_entries_go_after_the_question(open_page: OpenPage, ada: User) -> None:
+def test_selected_activity_entries_are_deleted_after_confirmation(open_page: OpenPage, ada: User) -> None:
     page = enter(open_page(390, "dark"), FEED)
-    assert is_narrow(page)
+    assert fits_viewport(page)
     boxes = page.locator(".feed-restore input.action-select")
     for number in range(2):
         boxes.nth(number).check()
     page.get_by_role("button", name="Delete selected").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Delete 2 restores")
-    assert is_narrow(page)
+    assert fits_viewport(page)
     page.get_by_role("button", name="Delete").click()
     expect(page.locator(".messagelist")).to_contain_text("2 restores deleted from the history")
     assert RestoreJob.objects.count() == 58
 
 
-def test_a_job_shows_its_start_and_its_end_without_a_reload(open_page: OpenPage, ada: User) -> None:
+def test_activity_page_shows_a_job_start_and_fail_without_a_reload(open_page: OpenPage, ada: User) -> None:
     page = enter(open_page(1280, "light"), FEED)
     expect(page.locator("html.live")).to_have_count(1)
     claim = {"claim_id": uuid.uuid4(), "locked_by": "test", "heartbeat_at": Now()}
@@ -86,7 +86,7 @@ def test_a_job_shows_its_start_and_its_end_without_a_reload(open_page: OpenPage,
     expect(entry).to_contain_text("disk full")
 
 
-def test_an_older_page_stays_where_it_is(open_page: OpenPage, ada: User) -> None:
+def test_older_activity_page_is_not_shifted_by_new_entries(open_page: OpenPage, ada: User) -> None:
     page = enter(open_page(1280, "light"), FEED)
     page.get_by_role("link", name="Older").click()
     shown = page.locator("ol.feed").inner_text()
@@ -97,10 +97,12 @@ def test_an_older_page_stays_where_it_is(open_page: OpenPage, ada: User) -> None
     expect(page.locator(".feed-backup")).to_have_count(1)
 
 
-def test_all_data_is_wiped_by_name_and_password(open_page: OpenPage, ada: User) -> None:
+def test_user_deletes_all_their_data_by_confirming_username_and_password(
+    open_page: OpenPage, ada: User
+) -> None:
     page = enter(open_page(390, "light"), "/admin/wipe/")
     expect(page.locator(".losses")).to_contain_text("60 restores (history only).")
-    assert is_narrow(page)
+    assert fits_viewport(page)
     page.get_by_label("Type your username").fill("ada")
     page.get_by_label("Your password").fill(PASSWORD)
     page.get_by_role("button", name="Delete all my data").click()

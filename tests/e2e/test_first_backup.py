@@ -1,4 +1,4 @@
-"""From an empty instance to a deleted backup, as its first user goes, on a desk and on a phone."""
+"""The first user's path from an empty instance to a deleted backup, at desktop and phone widths."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def delete(page: Page) -> None:
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(1280, "light"), (390, "dark")])
-def test_the_first_backup(
+def test_first_user_adds_a_database_then_backs_up_downloads_and_deletes_in_a_browser(
     site: Site, open_page: OpenPage, start_worker: Any, tmp_path: Path, width: int, scheme: str
 ) -> None:
     page = open_page(width, scheme)

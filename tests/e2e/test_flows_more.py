@@ -1,4 +1,4 @@
-"""Migrations, files that are brought along, schedules with their preview, storages with their test."""
+"""Browser flows for migrations, uploaded dumps, retention previews and storage tests."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def shop() -> Iterator[Server]:
         yield server
 
 
-def test_a_database_is_migrated_to_a_new_one(
+def test_database_is_migrated_to_a_new_database_in_the_browser(
     site: Site, open_page: OpenPage, start_worker: Any, shop: Server
 ) -> None:
     database = registered(shop)
@@ -38,7 +38,7 @@ def test_a_database_is_migrated_to_a_new_one(
     page.get_by_label("New database:").check()
     page.get_by_role("button", name="Run pre-flight checks").click()
     name = page.get_by_label("Target database name")
-    taken = re.compile(rf"{shop.name}_\d{{4}}_\d\d_\d\d")  # its own name is, there
+    taken = re.compile(rf"{shop.name}_\d{{4}}_\d\d_\d\d")  # The source's name is taken on that server.
     expect(name).to_have_value(taken, timeout=PATIENCE)
     target = name.input_value()
     shot(page, "migrate-checked")
@@ -48,7 +48,7 @@ def test_a_database_is_migrated_to_a_new_one(
     assert (shop.count(), shop.count(name=target)) == (1000, 1000)
 
 
-def test_a_migration_that_replaces_asks_for_the_name(
+def test_migration_that_replaces_a_database_requires_typing_its_name(
     site: Site, open_page: OpenPage, start_worker: Any, shop: Server
 ) -> None:
     database = registered(shop)
@@ -67,7 +67,7 @@ def test_a_migration_that_replaces_asks_for_the_name(
         assert other.count() == 1000
 
 
-def test_a_file_is_restored_from_the_page_of_a_database(
+def test_dump_is_uploaded_and_restored_from_the_database_page(
     site: Site, open_page: OpenPage, start_worker: Any, shop: Server, tmp_path: Path
 ) -> None:
     database = registered(shop)
@@ -96,7 +96,7 @@ def test_a_file_is_restored_from_the_page_of_a_database(
     assert shop.count() == 1000
 
 
-def test_a_schedule_says_what_it_would_delete(
+def test_schedule_form_previews_the_copies_that_new_retention_rules_would_expire(
     site: Site, open_page: OpenPage, shop: Server, tmp_path: Path
 ) -> None:
     database = registered(shop)
@@ -138,7 +138,7 @@ def checks(page: Page) -> list[str]:
     return page.locator("[aria-labelledby=checks] .badge-text").all_text_contents()
 
 
-def test_storages_are_tested_and_say_how_to_mend_them(
+def test_saving_a_storage_tests_it_and_explains_a_missing_s3_permission(
     site: Site, open_page: OpenPage, shop: Server, tmp_path: Path
 ) -> None:
     registered(shop)

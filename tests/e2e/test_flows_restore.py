@@ -1,4 +1,4 @@
-"""Getting data back: the newest backup into a new database, in place of what is there, table by table."""
+"""Browser flows that restore into a new database, replace a database, or restore selected tables."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def see_restored(page: Page, shop: Server) -> None:
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(1280, "light"), (390, "dark")])
-def test_newest_backup_into_a_new_database_in_four_clicks(
+def test_newest_backup_is_restored_into_a_new_database_in_four_clicks(
     open_page: OpenPage, shop: Server, width: int, scheme: str
 ) -> None:
     page = counting(open_page(width, scheme))
@@ -70,7 +70,7 @@ def test_newest_backup_into_a_new_database_in_four_clicks(
     shot(page, "restored")
 
 
-def test_newest_backup_into_a_new_database_without_a_script(
+def test_restore_into_a_new_database_can_be_started_without_javascript(
     chromium: Browser, site: Site, shop: Server
 ) -> None:
     page = chromium.new_context(base_url=site.url, java_script_enabled=False).new_page()
@@ -79,13 +79,13 @@ def test_newest_backup_into_a_new_database_without_a_script(
     page.get_by_label("New database:").check()
     page.get_by_role("button", name="Run pre-flight checks").click()
     expect(page.get_by_label("Target database name")).to_have_value(new_name(shop), timeout=PATIENCE)
-    page.get_by_role("button", name="Restore", exact=True).click()  # the fourth
+    page.get_by_role("button", name="Restore", exact=True).click()  # The fourth click.
     page.wait_for_url("**/restorejob/*/change/**")
     page.context.close()
 
 
 def to(page: Page, what: str) -> None:
-    """By the tab key alone, until that has the focus."""
+    """Press Tab until an element that matches the selector has the focus."""
     for _ in range(150):
         page.keyboard.press("Tab")
         if page.evaluate("(what) => document.activeElement.matches(what)", what):
@@ -93,7 +93,9 @@ def to(page: Page, what: str) -> None:
     raise AssertionError(f"the tab key does not come to {what}")
 
 
-def test_newest_backup_into_a_new_database_by_the_keyboard(open_page: OpenPage, shop: Server) -> None:
+def test_newest_backup_is_restored_into_a_new_database_by_keyboard_only(
+    open_page: OpenPage, shop: Server
+) -> None:
     page = open_page(1280, "dark")
     log_in(page)
     to(page, "a[href*='/restore/?check=1']")
@@ -111,14 +113,14 @@ def test_newest_backup_into_a_new_database_by_the_keyboard(open_page: OpenPage, 
     see_restored(page, shop)
 
 
-def decide(page: Page, link: str, name: str) -> None:
+def confirm_swap(page: Page, link: str, name: str) -> None:
     page.get_by_role("link", name=link).click()
     shot(page, link.lower())
     page.get_by_label(f"Type {name} to swap the databases").fill(name)
     page.get_by_role("button", name=link).click()
 
 
-def test_a_replace_its_undo_and_its_redo(open_page: OpenPage, shop: Server) -> None:
+def test_replacing_restore_can_be_undone_and_redone_in_the_browser(open_page: OpenPage, shop: Server) -> None:
     page = open_page(390, "dark")
     log_in(page)
     page.get_by_role("link", name="Restore …").first.click()
@@ -130,16 +132,18 @@ def test_a_replace_its_undo_and_its_redo(open_page: OpenPage, shop: Server) -> N
     assert shop.count() == 1000
     shot(page, "replaced")
     expect(page.get_by_text("available until")).to_be_visible()
-    decide(page, "Undo", shop.name)
+    confirm_swap(page, "Undo", shop.name)
     expect(page.get_by_text(f"{shop.name} is back in its state before the restore.")).to_be_visible()
     assert shop.count() == 3
-    decide(page, "Redo", shop.name)
+    confirm_swap(page, "Redo", shop.name)
     expect(page.get_by_text(f"{shop.name} has the restored data again.")).to_be_visible()
     assert shop.count() == 1000
     expect(page.get_by_role("link", name="Undo")).to_be_visible()
 
 
-def test_single_tables_are_found_ticked_and_restored(open_page: OpenPage, shop: Server) -> None:
+def test_tables_selected_across_searches_are_restored_into_a_new_database(
+    open_page: OpenPage, shop: Server
+) -> None:
     page = open_page(390, "light")
     log_in(page)
     page.goto(f"/admin/jobs/backupjob/{BackupJob.objects.get().pk}/contents/")

@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 from jobs.models import BackupJob, QueuedJob, RestoreJob
 from jobs.queue import notify
 from tests.e2e.conftest import OpenPage
-from tests.e2e.walking import PASSWORD, log_in, sticks_out
+from tests.e2e.walking import PASSWORD, horizontal_overflow, log_in
 
 
 def test_a_job_appears_without_a_reload_and_can_be_filtered_out(open_page: OpenPage) -> None:
@@ -24,7 +24,7 @@ def test_a_job_appears_without_a_reload_and_can_be_filtered_out(open_page: OpenP
     QueuedJob.objects.create(id=backup.id, user=root, queue="backup", status="failed")
     notify.send_event("failed", backup.id)
     expect(rows).to_contain_text(["disk full", "Drill of crm"])
-    assert sticks_out(page) == 0
+    assert horizontal_overflow(page) == 0
 
     page.get_by_label("Type").select_option(label="Drills")
     page.get_by_role("button", name="Filter").click()

@@ -15,7 +15,7 @@ from jobs.services import enqueue_backup
 from tests.e2e import awkward
 from tests.e2e.conftest import OpenPage, Site
 from tests.e2e.flows import PASSWORD, Server, backed_up, real_server, registered, see_completed
-from tests.e2e.keyboard import around, focused, press, tab, tab_to
+from tests.e2e.keyboard import all_tab_stops, focused, press, tab, tab_to
 from tests.e2e.walking import log_in
 from tests.waiting import until
 
@@ -40,7 +40,7 @@ def type_log_in(page: Page) -> None:
     page.wait_for_url("**/admin/")
 
 
-def test_in_past_the_navigation_and_to_a_finished_backup(
+def test_keyboard_user_logs_in_skips_the_navigation_and_runs_a_backup(
     open_page: OpenPage, shop: Server, start_worker: Any
 ) -> None:
     registered(shop)
@@ -64,7 +64,7 @@ def test_in_past_the_navigation_and_to_a_finished_backup(
     page.wait_for_url("**/account/")
 
 
-def test_a_backup_is_cancelled(open_page: OpenPage, shop: Server) -> None:
+def test_queued_backup_can_be_cancelled_by_keyboard(open_page: OpenPage, shop: Server) -> None:
     database = registered(shop)
     job = enqueue_backup(database, {}, by=database.user)
     page = open_page(390, "dark")
@@ -78,7 +78,9 @@ def test_a_backup_is_cancelled(open_page: OpenPage, shop: Server) -> None:
     expect(page.locator(".badge-cancelled").first).to_be_visible()
 
 
-def test_what_pops_up_is_reached_and_closed(open_page: OpenPage, shop: Server, start_worker: Any) -> None:
+def test_toast_can_be_reached_and_closed_by_keyboard(
+    open_page: OpenPage, shop: Server, start_worker: Any
+) -> None:
     root = registered(shop).user
     away = register(root, "away", NOWHERE, by=root)
     start_worker("--queue", "backup")
@@ -92,7 +94,9 @@ def test_what_pops_up_is_reached_and_closed(open_page: OpenPage, shop: Server, s
     expect(toast).to_have_count(0)
 
 
-def test_the_newest_backup_is_restored(open_page: OpenPage, shop: Server, start_worker: Any) -> None:
+def test_database_can_be_replaced_with_its_newest_backup_by_keyboard(
+    open_page: OpenPage, shop: Server, start_worker: Any
+) -> None:
     database = registered(shop)
     start_worker()
     backed_up(database)
@@ -112,18 +116,20 @@ def test_the_newest_backup_is_restored(open_page: OpenPage, shop: Server, start_
     assert shop.count() == 1000
 
 
-def test_every_page_can_be_gone_through_and_left(open_page: OpenPage, site: Site, tmp_path: Path) -> None:
+def test_tab_key_goes_through_each_kind_of_page_in_order_without_a_focus_trap(
+    open_page: OpenPage, site: Site, tmp_path: Path
+) -> None:
     urls = awkward.urls_of(awkward.fill(tmp_path))
     page = open_page(1280, "light")
     log_in(page, "root", PASSWORD)
     for name in PAGES:
         page.goto(urls[name])
-        stops = around(page)
+        stops = all_tab_stops(page)
         assert stops[0].name == "Skip to main content"
         assert len(stops) > 15, (name, stops)
 
 
-def test_what_is_folded_opens_and_its_fields_come_next(
+def test_collapsed_section_opens_by_keyboard_and_its_fields_are_next_in_tab_order(
     open_page: OpenPage, site: Site, tmp_path: Path
 ) -> None:
     urls = awkward.urls_of(awkward.fill(tmp_path))

@@ -1,4 +1,4 @@
-"""What Chromium's own parser makes of pages whose texts are markup: the pages are parsed and not run."""
+"""Chromium parses, without running them, pages whose user-supplied texts contain HTML."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from typing import Any
 
 from playwright.sync_api import Browser
 
-from tests.abuse.acting import house
 from tests.abuse.hostile import MARK, fill
-from tests.abuse.test_web_markup import pages
+from tests.abuse.markup import pages
+from tests.abuse.role_requests import owned_objects
 from tests.admin.conftest import Belongings, ada, belongings_of
 
 __all__ = ["ada", "belongings_of"]
@@ -31,8 +31,10 @@ FOREIGN = """(texts) => texts.map((text) => {
 })"""
 
 
-def test_no_page_has_anything_that_came_in_as_text(chromium: Browser, ada: Belongings) -> None:
-    made = house(ada)
+def test_html_in_user_supplied_text_never_becomes_elements_or_attributes_in_chromium(
+    chromium: Browser, ada: Belongings
+) -> None:
+    made = owned_objects(ada)
     fill(made)
     texts: dict[str, Any] = {
         path: answer.content.decode()

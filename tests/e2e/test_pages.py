@@ -1,5 +1,5 @@
-"""Every page, wide and narrow, light and dark, for every role: no complaint of the browser, no link that
-leads to a refusal, and nothing sticks out."""
+"""Every page, wide and narrow, light and dark, for every role: no browser errors, no links to
+forbidden pages, and no horizontal overflow."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from jobs.roles import Role, set_role
 from tests.admin.conftest import Belongings
 from tests.e2e.awkward import PASSWORD, fill, urls_of
 from tests.e2e.conftest import OpenPage, Site
-from tests.e2e.walking import LOOKS, log_in, sticks_out, walk
+from tests.e2e.walking import LOOKS, horizontal_overflow, log_in, walk
 
 
 @pytest.fixture
@@ -22,13 +22,15 @@ def full_instance(site: Site, tmp_path: Path) -> Belongings:
 
 
 @pytest.mark.parametrize(("width", "scheme"), LOOKS)
-def test_every_page(open_page: OpenPage, full_instance: Belongings, width: int, scheme: str) -> None:
+def test_every_page_loads_without_browser_errors_or_horizontal_overflow(
+    open_page: OpenPage, full_instance: Belongings, width: int, scheme: str
+) -> None:
     page = open_page(width, scheme)
     log_in(page, "root", PASSWORD)
     shots = os.environ.get("SCREENSHOTS")
     too_wide = {}
     for kind in walk(page, urls_of(full_instance).values()):
-        if pixels := sticks_out(page):
+        if pixels := horizontal_overflow(page):
             too_wide[kind] = pixels
         if shots:
             name = kind.strip("/").replace("/", "-")
@@ -36,7 +38,9 @@ def test_every_page(open_page: OpenPage, full_instance: Belongings, width: int, 
     assert too_wide == {}
 
 
-def test_what_is_listed_here_leads_where_it_says(open_page: OpenPage, full_instance: Belongings) -> None:
+def test_start_urls_of_the_page_crawl_load_without_redirecting(
+    open_page: OpenPage, full_instance: Belongings
+) -> None:
     page = open_page(1280, "light")
     log_in(page, "root", PASSWORD)
     for name, url in urls_of(full_instance).items():
@@ -45,7 +49,7 @@ def test_what_is_listed_here_leads_where_it_says(open_page: OpenPage, full_insta
 
 
 @pytest.mark.parametrize("role", [Role.ADMIN, Role.OPERATOR, Role.VIEWER], ids=lambda role: role.group)
-def test_no_link_leads_further_than_the_role(
+def test_no_page_links_to_a_page_that_the_users_role_cannot_open(
     open_page: OpenPage, full_instance: Belongings, role: Role
 ) -> None:
     owner = full_instance.user
@@ -54,14 +58,16 @@ def test_no_link_leads_further_than_the_role(
     set_role(owner, role)
     page = open_page(390, "light")
     log_in(page, "root", PASSWORD)
-    seen = {kind: sticks_out(page) for kind in walk(page, ["/admin/"])}
+    seen = {kind: horizontal_overflow(page) for kind in walk(page, ["/admin/"])}
     assert {kind: pixels for kind, pixels in seen.items() if pixels} == {}
     assert len(seen) > 25, sorted(seen)
 
 
-def test_an_empty_instance(open_page: OpenPage, site: Site) -> None:
+def test_pages_of_an_empty_instance_load_without_errors_or_horizontal_overflow(
+    open_page: OpenPage, site: Site
+) -> None:
     User.objects.create_superuser("root", password=PASSWORD)
     page = open_page(390, "dark")
     log_in(page, "root", PASSWORD)
-    seen = {kind: sticks_out(page) for kind in walk(page, ["/admin/"])}
+    seen = {kind: horizontal_overflow(page) for kind in walk(page, ["/admin/"])}
     assert {kind: pixels for kind, pixels in seen.items() if pixels} == {}

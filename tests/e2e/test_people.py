@@ -1,4 +1,4 @@
-"""Accounts in the browser: invited by a link, shown what their role may, handed over to, locked out."""
+"""Users in the browser: invitation links, roles, ownership transfer and ending sessions."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ def log_in(page: Page, name: str, password: str = PASSWORD) -> None:
     page.get_by_role("button", name="Log in").click()
 
 
-def fits(page: Page) -> None:
-    """Nothing is to be scrolled to the side."""
+def assert_no_overflow(page: Page) -> None:
+    """Assert that the page does not scroll horizontally."""
     wide, seen = page.evaluate("[document.documentElement.scrollWidth, document.documentElement.clientWidth]")
     assert wide <= seen, page.url
 
 
 @pytest.mark.parametrize(("width", "scheme"), SIZES)
-def test_a_new_viewer_is_invited_and_only_looks(
+def test_invited_viewer_sets_a_password_and_is_not_offered_admin_actions(
     open_page: OpenPage, site: Site, superuser: User, width: int, scheme: str
 ) -> None:
     page = open_page(width, scheme)
@@ -43,12 +43,12 @@ def test_a_new_viewer_is_invited_and_only_looks(
     page.goto("/admin/auth/user/add/")
     page.get_by_label("Username").fill("grace")
     page.get_by_label("Viewer").check()
-    fits(page)
+    assert_no_overflow(page)
     page.get_by_role("button", name="Save", exact=True).click()
     link = page.locator("#one-time-link").inner_text()
     page.get_by_role("button", name="Copy").click()
     expect(page.get_by_role("button", name=re.compile("Copied|Selected"))).to_be_visible()
-    fits(page)
+    assert_no_overflow(page)
 
     invited = open_page(width, scheme)
     invited.goto(link)
@@ -60,11 +60,11 @@ def test_a_new_viewer_is_invited_and_only_looks(
     invited.get_by_role("link", name="Your account").click()
     expect(invited.get_by_text("view the user's own objects")).to_be_visible()
     expect(invited.get_by_text("this session")).to_be_visible()
-    fits(invited)
+    assert_no_overflow(invited)
 
 
 @pytest.mark.parametrize(("width", "scheme"), SIZES)
-def test_a_database_is_handed_over_and_the_account_deleted(
+def test_superuser_transfers_a_database_and_deletes_its_old_owner_in_the_browser(
     open_page: OpenPage, site: Site, superuser: User, ada: Belongings, width: int, scheme: str
 ) -> None:
     Database.objects.create(user=ada.user, name="crm", sealed_url=ada.database.sealed_url)
@@ -75,17 +75,17 @@ def test_a_database_is_handed_over_and_the_account_deleted(
     page.get_by_role("link", name="Transfer ownership …").click()
     expect(page.get_by_label("shop-ada")).to_be_checked()
     page.get_by_label("New owner").select_option(label="root (superuser)")
-    fits(page)
+    assert_no_overflow(page)
     page.get_by_role("button", name="Next").click()
     expect(page.get_by_text("root will own shop-ada")).to_be_visible()
-    fits(page)
+    assert_no_overflow(page)
     page.get_by_label("Type root").fill("root")
     page.get_by_role("button", name="Transfer ownership").click()
     expect(page.get_by_text("Ownership was transferred to root.")).to_be_visible()
     assert Schedule.objects.get(pk=schedule.pk).user == superuser
 
     page.goto(f"/admin/auth/user/{ada.user.pk}/change/")
-    fits(page)
+    assert_no_overflow(page)
     page.get_by_role("link", name="Delete …").click()
     page.get_by_label("New owner").select_option(label="root (superuser)")
     page.get_by_role("button", name="Next").click()

@@ -1,8 +1,7 @@
-"""At three in the morning: from the home page to a restored database, and back again."""
+"""Restores, their undo and migrations in a browser, starting from the Overview."""
 
 from __future__ import annotations
 
-import os
 import uuid
 from collections.abc import Iterator
 from typing import Any
@@ -18,7 +17,8 @@ from jobs.services import enqueue_backup
 from tests import sample, servers
 from tests.e2e.conftest import OpenPage, Site
 from tests.e2e.flows import see_queued
-from tests.e2e.walking import PASSWORD, log_in, sticks_out
+from tests.e2e.results import completed, shot
+from tests.e2e.walking import PASSWORD, log_in
 from tests.waiting import until
 
 STATEMENTS = "CREATE TABLE items (id int PRIMARY KEY); INSERT INTO items SELECT generate_series(1, 1000);"
@@ -26,7 +26,7 @@ STATEMENTS = "CREATE TABLE items (id int PRIMARY KEY); INSERT INTO items SELECT 
 
 @pytest.fixture
 def url() -> Iterator[str]:
-    """Of a database on a real server."""
+    """Yield the URL of a database on a real server."""
     server, name = servers.get(17), f"night {uuid.uuid4().hex[:8]}"
     sample.make(server, name, STATEMENTS)
     yield server.superuser_url(name)
@@ -43,21 +43,8 @@ def count(url: str) -> int:
     return int(row[0]) if row else -1
 
 
-def shot(page: Page, name: str, scheme: str, width: int) -> None:
-    assert sticks_out(page) == 0, name
-    if shots := os.environ.get("SCREENSHOTS"):
-        page.screenshot(path=f"{shots}/night-{name}-{scheme}-{width}.png", full_page=True)
-
-
-def completed(page: Page, row: RestoreJob | MigrationJob) -> bool:
-    page.reload()
-    row.refresh_from_db()
-    assert row.status != "failed", row.error
-    return row.status == "completed"
-
-
 @pytest.mark.parametrize(("width", "scheme"), [(1280, "light"), (390, "dark")])
-def test_a_damaged_database_is_restored_in_three_steps_and_the_restore_undone(
+def test_database_is_restored_from_the_overview_and_the_restore_is_undone(
     site: Site, open_page: OpenPage, start_worker: Any, url: str, width: int, scheme: str
 ) -> None:
     root = User.objects.create_superuser("root", password=PASSWORD)
@@ -94,7 +81,7 @@ def test_a_damaged_database_is_restored_in_three_steps_and_the_restore_undone(
     expect(page.get_by_text("Previous databases")).to_be_visible()
 
 
-def test_a_table_is_picked_into_a_scratch_database_and_a_database_is_migrated(
+def test_single_table_restore_and_migration_to_new_databases_work_in_the_browser(
     site: Site, open_page: OpenPage, start_worker: Any, url: str
 ) -> None:
     root = User.objects.create_superuser("root", password=PASSWORD)

@@ -1,4 +1,4 @@
-"""The form of a schedule in a real browser: what it means is read as it is typed."""
+"""The schedule form in a real browser, including its live preview of run times."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from playwright.sync_api import Browser, Page, expect
 from jobs.databases.registration import register
 from schedules.models import Schedule
 from tests.e2e.conftest import OpenPage, Site
-from tests.e2e.walking import PASSWORD, give_name, look, sticks_out
+from tests.e2e.walking import PASSWORD, horizontal_overflow, look, submit_login_form
 
 
 @pytest.fixture
@@ -26,11 +26,11 @@ def open_form(page: Page) -> None:
     ada = User.objects.create_user("ada", password=PASSWORD, is_staff=True)
     register(ada, "shop", "postgresql://app:secret@db.example.com/shop", by=ada)
     page.goto("/admin/schedules/schedule/add/")
-    give_name(page, "ada")
+    submit_login_form(page, "ada")
     page.wait_for_url("**/schedule/add/")
 
 
-def test_a_schedule_is_read_as_it_is_typed(page: Page) -> None:
+def test_schedule_form_previews_the_cron_expression_and_run_times_while_typing(page: Page) -> None:
     reading = page.locator(".reading")
     zone = page.get_by_label("Time zone")
     expect(zone).to_have_value("America/New_York")
@@ -67,7 +67,7 @@ def test_a_schedule_is_read_as_it_is_typed(page: Page) -> None:
     assert (made.cron_expression, made.timezone) == ("0 12 * * fri", "Asia/Tokyo")
 
 
-def test_storages_and_the_preview_and_the_switch(page: Page) -> None:
+def test_schedule_is_saved_with_custom_retention_and_disabled_from_the_list(page: Page) -> None:
     page.locator("#advanced > summary").click()
     page.get_by_role("button", name="Add a storage").click()
     expect(page.locator(".storage-row")).to_have_count(2)
@@ -95,19 +95,19 @@ def visible_fields(page: Page) -> set[str]:
     return set(controls.evaluate_all("all => all.filter(e => e.checkVisibility()).map(e => e.name)"))
 
 
-def test_the_form_shows_at_most_eight_fields_by_default(page: Page) -> None:
+def test_schedule_form_shows_at_most_eight_fields_by_default(page: Page) -> None:
     basic = {"name", "database", "preset", "time", "timezone", "storages-0-storage", "keep_preset"}
     for width in (1280, 390):
         look(page, width, "light")
         assert visible_fields(page) == basic
-        assert not sticks_out(page)
+        assert not horizontal_overflow(page)
     for frequency in ("Hourly", "Weekly", "Monthly", "Custom", "Daily"):
         page.get_by_role("radio", name=frequency).check()
         assert len(visible_fields(page)) <= 8, frequency
 
     page.locator("#advanced > summary").press("Enter")
     assert visible_fields(page) > basic | {"seal_to", "drill_days", "keep_failed", "format"}
-    assert not sticks_out(page)
+    assert not horizontal_overflow(page)
 
 
 def test_custom_retention_starts_from_the_preset_and_keeps_typed_rules(page: Page) -> None:
@@ -124,7 +124,7 @@ def test_custom_retention_starts_from_the_preset_and_keeps_typed_rules(page: Pag
     expect(monthly).to_have_value("24")
 
 
-def test_without_a_script_buttons_do_the_same(chromium: Browser, site: Site) -> None:
+def test_schedule_form_previews_and_saves_without_javascript(chromium: Browser, site: Site) -> None:
     context = chromium.new_context(base_url=site.url, java_script_enabled=False)
     page = context.new_page()
     open_form(page)

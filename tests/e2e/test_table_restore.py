@@ -15,7 +15,7 @@ from tests.backup.conftest import make_source as make_source
 from tests.conftest import StartWorker
 from tests.e2e.conftest import OpenPage, Site
 from tests.e2e.flows import see_queued
-from tests.e2e.test_restore import completed, shot
+from tests.e2e.results import completed, shot
 from tests.e2e.walking import PASSWORD, log_in
 from tests.restore.conftest import number
 from tests.restore.tables.conftest import STORE

@@ -9,9 +9,9 @@ from django.contrib.auth.models import User
 from playwright.sync_api import FilePayload, Page
 
 from jobs.models import Upload
-from tests.catalog.test_uploads import DUMP
+from tests.catalog.helpers import DUMP
 from tests.e2e.conftest import OpenPage
-from tests.e2e.walking import PASSWORD, give_name
+from tests.e2e.walking import PASSWORD, submit_login_form
 from tests.waiting import until
 
 DROP = """(text) => {
@@ -28,12 +28,12 @@ def page(open_page: OpenPage) -> Page:
     User.objects.create_user("ada", password=PASSWORD, is_staff=True)
     opened = open_page(390, "light")
     opened.goto("/admin/jobs/upload/add/")
-    give_name(opened, "ada")
+    submit_login_form(opened, "ada")
     opened.wait_for_url("**/upload/add/")
     return opened
 
 
-def test_a_file_is_chosen_sent_and_found_again(page: Page) -> None:
+def test_browser_uploads_a_selected_file_and_a_dropped_file(page: Page) -> None:
     file = FilePayload(name="größe 1.sql", mimeType="", buffer=DUMP)
     page.get_by_label("File", exact=True).set_input_files(file)
     status = page.get_by_role("status")
@@ -49,14 +49,14 @@ def test_a_file_is_chosen_sent_and_found_again(page: Page) -> None:
     }
 
 
-def test_what_cannot_be_used_is_said_before_anything_is_sent(page: Page, tmp_path: Path) -> None:
+def test_browser_rejects_an_empty_file_without_uploading_it(page: Page, tmp_path: Path) -> None:
     (tmp_path / "empty.sql").touch()
     page.get_by_label("File", exact=True).set_input_files(tmp_path / "empty.sql")
     page.get_by_role("status").get_by_text("empty.sql is empty").wait_for()
     assert not Upload.objects.exists()
 
 
-def test_an_upload_under_way_is_cancelled(page: Page, tmp_path: Path) -> None:
+def test_cancelling_a_running_upload_in_the_browser_leaves_no_record(page: Page, tmp_path: Path) -> None:
     slow = {"offline": False, "latency": 0, "downloadThroughput": -1, "uploadThroughput": 500_000}
     page.context.new_cdp_session(page).send("Network.emulateNetworkConditions", slow)
     file = tmp_path / "large.sql"

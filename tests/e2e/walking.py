@@ -14,7 +14,7 @@ LINKS = """Array.from(document.querySelectorAll("a[href]:not([download])"),
 ID = re.compile(r"/(?:[0-9a-f]{8}-[0-9a-f-]{27}|\d+)(?=/|$)")
 SENT_AS_FILE = re.compile(r"/(?:download|openapi\.json)$")
 # Query parameters that only sort or paginate a list, or lead back to it.
-ASIDE = {"o", "p", "_facets", "_changelist_filters", "_popup", "_to_field"}
+IGNORED_PARAMETERS = {"o", "p", "_facets", "_changelist_filters", "_popup", "_to_field"}
 PASSWORD = "a-long-passphrase"  # The password of every test user.
 LOOKS = ((1280, "light"), (390, "dark"))
 
@@ -40,26 +40,28 @@ def walk(page: Page, urls: Iterable[str], *, filters: bool = True) -> Iterator[s
         page.goto(url)
         page.locator("main[aria-busy]").wait_for(state="detached")  # A script may still be drawing the page.
         most = 1 if filters else 0
-        waiting += [link for link in page.evaluate(LINKS) if _is_way(link, page.url, most)]
+        waiting += [link for link in page.evaluate(LINKS) if _should_follow(link, page.url, most)]
         yield this
 
 
-def _is_way(link: str, here: str, most: int) -> bool:
+def _should_follow(link: str, here: str, most: int) -> bool:
     same_site = urlsplit(link)[:2] == urlsplit(here)[:2]
     return same_site and len(_parameters(link)) <= most and not SENT_AS_FILE.search(urlsplit(link).path)
 
 
 def _parameters(url: str) -> list[str]:
-    return sorted({name.split("__")[0] for name, _ in parse_qsl(urlsplit(url).query, True)} - ASIDE)
+    return sorted(
+        {name.split("__")[0] for name, _ in parse_qsl(urlsplit(url).query, True)} - IGNORED_PARAMETERS
+    )
 
 
 def log_in(page: Page, name: str = "root", password: str = PASSWORD) -> None:
     page.goto("/admin/login/")
-    give_name(page, name, password)
+    submit_login_form(page, name, password)
     page.wait_for_url("**/admin/")
 
 
-def give_name(page: Page, name: str, password: str = PASSWORD) -> None:
+def submit_login_form(page: Page, name: str, password: str = PASSWORD) -> None:
     """Fill in and submit the login form on the current page."""
     page.get_by_label("Username:").fill(name)
     page.get_by_label("Password:").fill(password)
@@ -71,7 +73,7 @@ def look(page: Page, width: int, scheme: str) -> None:
     page.emulate_media(color_scheme=scheme, reduced_motion="reduce")  # type: ignore[arg-type]
 
 
-def sticks_out(page: Page) -> int:
+def horizontal_overflow(page: Page) -> int:
     """Return the page's horizontal overflow in pixels."""
     found: int = page.evaluate("document.documentElement.scrollWidth - window.innerWidth")
     return max(found, 0)

@@ -1,4 +1,4 @@
-"""Making accounts takes root; collected for root only."""
+"""Creating OS accounts requires root, so these tests are only collected for root."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def nobody() -> Account:
     return account
 
 
-def test_missing_account_is_made_once_by_many_processes_at_once(name: str) -> None:
+def test_concurrent_processes_create_the_servers_os_account_only_once(name: str) -> None:
     code = "import sys; from pgbr.postgres import os_user; print(os_user.server_account(sys.argv[1]).uid)"
     uids = {output_of(process) for process in [python(code, name) for _ in range(6)]}
     found = find_account(name)
@@ -44,7 +44,7 @@ def test_missing_account_is_made_once_by_many_processes_at_once(name: str) -> No
     )
 
 
-def test_account_is_a_system_account_that_cannot_log_in(name: str) -> None:
+def test_servers_os_account_is_a_system_account_without_a_login_shell(name: str) -> None:
     made = os_user.server_account(name)
     assert made is not None
     entry = subprocess.run(["getent", "passwd", name], check=True, capture_output=True, text=True).stdout
@@ -53,12 +53,14 @@ def test_account_is_a_system_account_that_cannot_log_in(name: str) -> None:
     assert made.groups() == {made.gid}
 
 
-def test_account_with_uid_0_is_refused() -> None:
+def test_os_account_with_uid_0_is_refused_for_running_the_server() -> None:
     with pytest.raises(AccountError, match="uid 0"):
         os_user.server_account("root")
 
 
-def test_account_that_cannot_be_made_says_how_to_make_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failure_to_create_the_os_account_suggests_the_useradd_command(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(os_user, "CREATE_SECONDS", 0.0)
     with pytest.raises(AccountError, match="useradd --system"):
         os_user.server_account("not a name")
@@ -67,7 +69,7 @@ def test_account_that_cannot_be_made_says_how_to_make_it(monkeypatch: pytest.Mon
 @pytest.mark.parametrize(
     ("mode", "reached"), [(0o755, True), (0o711, True), (0o750, False), (0o700, False), (0o754, False)]
 )
-def test_reaching_follows_the_modes_of_all_folders_above(
+def test_file_access_check_considers_the_modes_of_all_parent_directories(
     place: Path, nobody: Account, mode: int, reached: bool
 ) -> None:
     file = place / "above" / "folder" / "file"
@@ -82,7 +84,7 @@ def test_reaching_follows_the_modes_of_all_folders_above(
     assert can_access(nobody, place / "link") is reached
 
 
-def test_reaching_counts_owner_and_group(place: Path, nobody: Account) -> None:
+def test_file_access_check_considers_owner_and_group_permissions(place: Path, nobody: Account) -> None:
     file = place / "file"
     file.touch()
     for mode, uid, gid, reached in [
@@ -96,7 +98,9 @@ def test_reaching_counts_owner_and_group(place: Path, nobody: Account) -> None:
         assert can_access(nobody, file) is reached
 
 
-def test_private_folder_is_opened_for_the_account_alone(place: Path, nobody: Account) -> None:
+def test_grant_traversal_opens_a_private_directory_only_to_the_servers_account(
+    place: Path, nobody: Account
+) -> None:
     place.chmod(0o700)
     grant_traversal(nobody, place)
     found = place.stat()
@@ -104,7 +108,9 @@ def test_private_folder_is_opened_for_the_account_alone(place: Path, nobody: Acc
     assert not can_access(OTHER_USER, place)
 
 
-def test_folder_of_others_or_above_is_never_opened(place: Path, nobody: Account) -> None:
+def test_grant_traversal_refuses_to_change_parent_or_group_shared_directories(
+    place: Path, nobody: Account
+) -> None:
     inner = place / "inner"
     inner.mkdir(mode=0o700)
     place.chmod(0o700)

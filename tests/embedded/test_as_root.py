@@ -31,19 +31,19 @@ from tests.embedded.conftest import (
 pytestmark = pytest.mark.slow
 
 
-def test_private_home_of_root_works_and_stays_private(new_home: Path) -> None:
+def test_embedded_server_starts_in_roots_private_home_which_stays_closed_to_others(new_home: Path) -> None:
     new_home.mkdir(mode=0o700)
     leave_row(server.ensure(new_home))
     assert new_home.stat().st_mode & 0o777 == 0o710
 
 
-def test_unreachable_home_is_refused_with_the_remedy(place: Path) -> None:
+def test_home_that_the_server_account_cannot_reach_is_refused_with_a_chmod_hint(place: Path) -> None:
     (place / "private").mkdir(mode=0o700)
     with pytest.raises(LocalServerError, match=r"chmod o\+x .*private"):
         server.ensure(place / "private" / "deep" / "home")
 
 
-def test_programs_the_account_cannot_read_are_copied_once_to_where_it_can(
+def test_postgresql_binaries_that_the_server_account_cannot_read_are_copied_once(
     place: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shutil.copytree(
@@ -52,7 +52,7 @@ def test_programs_the_account_cannot_read_are_copied_once_to_where_it_can(
     (place / "private").chmod(0o700)
     monkeypatch.setenv("PGBR_PG_BIN", str(place / "private" / "pg" / "bin"))
     home = place / "home"
-    # no newer minor goes before it
+    # Hide the system's installations, so that a newer minor release is not preferred.
     alone = "from pgbr.postgres import server_tools; server_tools.SYSTEM_GLOBS = ()"
     for _ in range(2):
         output_of(python(f"{alone}; {ENSURE}", home))
@@ -62,7 +62,7 @@ def test_programs_the_account_cannot_read_are_copied_once_to_where_it_can(
     assert len(list((home / "embedded" / "binaries").iterdir())) == 1
 
 
-def test_default_home_leaves_a_checkout_the_account_cannot_pass(place: Path) -> None:
+def test_default_home_is_in_var_lib_if_the_server_account_cannot_enter_the_checkout(place: Path) -> None:
     checkout = place / "private" / "checkout"
     checkout.mkdir(parents=True)
     assert default_home(checkout) == checkout / "var"
@@ -73,7 +73,7 @@ def test_default_home_leaves_a_checkout_the_account_cannot_pass(place: Path) -> 
     assert default_home(checkout) == checkout / "var"
 
 
-def test_ordinary_user_runs_a_server_of_their_own(place: Path) -> None:
+def test_non_root_user_runs_the_embedded_server_under_their_own_account(place: Path) -> None:
     user = ordinary_user()
     assert user is not None
     os.chown(place, user.uid, user.gid)
@@ -90,7 +90,7 @@ def test_ordinary_user_runs_a_server_of_their_own(place: Path) -> None:
     assert Path(f"/proc/{server_pid(home)}").stat().st_uid == user.uid
 
 
-def test_root_works_on_a_users_state_as_that_user(place: Path) -> None:
+def test_root_starts_another_users_embedded_server_as_that_user(place: Path) -> None:
     user = ordinary_user()
     assert user is not None
     os.chown(place, user.uid, user.gid)
@@ -104,7 +104,7 @@ def test_root_works_on_a_users_state_as_that_user(place: Path) -> None:
     assert as_user(user, lambda: server.stop(home)) is None
 
 
-def test_state_of_root_is_refused_to_others_with_the_remedy(home: Path) -> None:
+def test_other_users_are_refused_roots_embedded_server_with_a_pgbr_home_hint(home: Path) -> None:
     server.ensure(home)
 
     def attempt() -> list[str]:
@@ -122,7 +122,7 @@ def test_state_of_root_is_refused_to_others_with_the_remedy(home: Path) -> None:
     assert all("belongs to root" in message and "PGBR_HOME" in message for message in messages)
 
 
-def test_account_that_got_another_number_owns_its_data_again(home: Path) -> None:
+def test_embedded_server_starts_with_its_data_after_its_accounts_uid_has_changed(home: Path) -> None:
     leave_row(server.ensure(home))
     server.stop(home)
     data = home / "embedded" / "data"
@@ -134,7 +134,7 @@ def test_account_that_got_another_number_owns_its_data_again(home: Path) -> None
 WITHOUT_PTRACE = ("setpriv", "--bounding-set", "-sys_ptrace", "--inh-caps", "-sys_ptrace")
 
 
-def test_killed_server_is_replaced_where_root_may_not_look_into_processes(home: Path) -> None:
+def test_killed_embedded_server_is_restarted_by_root_without_cap_sys_ptrace(home: Path) -> None:
     output_of(python(ENSURE, home, prefix=WITHOUT_PTRACE))
     state = (
         f"{ENSURE}; import json; from pgbr.embedded import server; "

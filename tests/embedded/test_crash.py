@@ -72,13 +72,15 @@ def test_killed_postmaster_is_replaced_within_seconds(home: Path) -> None:
     assert has_row(known)
 
 
-def test_power_cut_is_recovered_from(home: Path, crashed: Connection) -> None:
+def test_embedded_server_recovers_its_data_after_all_its_processes_are_killed(
+    home: Path, crashed: Connection
+) -> None:
     assert not server.status(home).running
     assert server.ensure(home) == crashed
     assert has_row(crashed)
 
 
-def test_reused_pid_in_the_lock_files_does_not_keep_the_server_out(
+def test_embedded_server_starts_although_its_lock_files_name_a_reused_pid(
     home: Path, crashed: Connection, stranger: int
 ) -> None:
     put_pid(home / "embedded" / "data" / "postmaster.pid", stranger)
@@ -89,7 +91,7 @@ def test_reused_pid_in_the_lock_files_does_not_keep_the_server_out(
     assert alive(stranger)
 
 
-def test_stopping_a_dead_server_spares_the_stranger_with_its_pid(
+def test_stopping_a_dead_server_does_not_kill_the_process_that_reused_its_pid(
     home: Path, crashed: Connection, stranger: int
 ) -> None:
     put_pid(home / "embedded" / "data" / "postmaster.pid", stranger)
@@ -98,13 +100,20 @@ def test_stopping_a_dead_server_spares_the_stranger_with_its_pid(
     assert server.ensure(home) == crashed
 
 
-def test_unreadable_lock_file_is_survived(home: Path, crashed: Connection) -> None:
-    (home / "embedded" / "data" / "postmaster.pid").unlink()
+@pytest.mark.parametrize("content", [None, b"", b"\xff\x00garbage\n"], ids=["missing", "empty", "garbage"])
+def test_crashed_embedded_server_restarts_when_postmaster_pid_is_missing_or_corrupt(
+    home: Path, crashed: Connection, content: bytes | None
+) -> None:
+    lock = home / "embedded" / "data" / "postmaster.pid"
+    if content is None:
+        lock.unlink()
+    else:
+        lock.write_bytes(content)
     assert server.ensure(home) == crashed
     assert has_row(crashed)
 
 
-def test_orphaned_backend_that_does_not_react_is_ended(home: Path) -> None:
+def test_restart_kills_a_frozen_backend_left_by_a_dead_postmaster(home: Path) -> None:
     known = server.ensure(home)
     leave_row(known)
     conn = connect(known)
@@ -136,7 +145,7 @@ print(pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0
 """
 
 
-def test_zombie_postmaster_nobody_waits_for_does_not_keep_the_server_out(home: Path) -> None:
+def test_embedded_server_restarts_although_the_old_postmaster_is_a_zombie(home: Path) -> None:
     assert output_of(python(ZOMBIE, home)) == "Z"
     assert server.status(home).running
 
@@ -150,7 +159,9 @@ STAGES: dict[str, Callable[[Path], bool]] = {
 
 
 @pytest.mark.parametrize("stage", STAGES)
-def test_first_start_that_is_killed_is_taken_up_by_the_next(new_home: Path, stage: str) -> None:
+def test_embedded_server_starts_after_its_first_start_was_killed_at_any_stage(
+    new_home: Path, stage: str
+) -> None:
     first = python(ENSURE, new_home)
     wait_until(lambda: STAGES[stage](new_home / "embedded"))
     kill(first.pid)
@@ -159,7 +170,7 @@ def test_first_start_that_is_killed_is_taken_up_by_the_next(new_home: Path, stag
     assert not list((new_home / "embedded").glob("data.init-*"))
 
 
-def test_initialised_data_survive_kills_at_any_moment_of_later_starts(home: Path) -> None:
+def test_embedded_server_keeps_its_data_when_restarts_are_killed_midway(home: Path) -> None:
     known = server.ensure(home)
     leave_row(known)
     for _ in range(3):
@@ -171,7 +182,7 @@ def test_initialised_data_survive_kills_at_any_moment_of_later_starts(home: Path
     assert has_row(server.ensure(home))
 
 
-def test_taken_port_is_given_up_for_another(home: Path, crashed: Connection) -> None:
+def test_embedded_server_moves_to_another_port_if_its_port_is_taken(home: Path, crashed: Connection) -> None:
     with ExitStack() as stack:
         taken = stack.enter_context(socket.socket())
         taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -183,7 +194,7 @@ def test_taken_port_is_given_up_for_another(home: Path, crashed: Connection) -> 
         assert server.connection(home) == moved
 
 
-def test_two_servers_of_one_account_do_not_end_each_other(place: Path) -> None:
+def test_recovering_or_stopping_one_embedded_server_leaves_another_running(place: Path) -> None:
     one, two = server.ensure(place / "one"), server.ensure(place / "two")
     with connect(one) as conn:
         end_server(place / "two" / "embedded" / "data")
@@ -192,7 +203,7 @@ def test_two_servers_of_one_account_do_not_end_each_other(place: Path) -> None:
         assert conn.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_data_of_a_major_nobody_has_are_not_touched(home: Path) -> None:
+def test_data_directory_of_an_unavailable_major_version_is_refused_and_unchanged(home: Path) -> None:
     server.ensure(home)
     server.stop(home)
     data = home / "embedded" / "data"
@@ -204,13 +215,15 @@ def test_data_of_a_major_nobody_has_are_not_touched(home: Path) -> None:
     assert {path: path.lstat().st_mtime_ns for path in data.rglob("*")} == before
 
 
-def test_no_process_is_left_after_stop(home: Path) -> None:
+def test_stopping_the_embedded_server_leaves_no_process(home: Path) -> None:
     server.ensure(home)
     server.stop(home)
     assert working_in(home / "embedded" / "data") == []
 
 
-def test_a_crash_is_told_from_a_stop(home: Path, crashed: Connection) -> None:
+def test_has_crashed_distinguishes_a_crash_from_a_running_or_cleanly_stopped_server(
+    home: Path, crashed: Connection
+) -> None:
     assert server.has_crashed(home)
     server.ensure(home)
     assert not server.has_crashed(home)

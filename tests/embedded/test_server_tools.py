@@ -9,33 +9,17 @@ import pytest
 from jobs.pgtools.programs import binaries
 from pgbr.embedded import server
 from pgbr.embedded.home import Config
-from pgbr.postgres import conda, server_tools
+from pgbr.postgres import conda
 from pgbr.postgres.cluster import Cluster
 from pgbr.postgres.free_port import free_port, port_is_free
 from pgbr.postgres.os_user import server_account
 from pgbr.postgres.server_tools import ClusterError, ServerTools, ensure_server_tools, find_server_tools
 from tests import servers
 from tests.embedded.conftest import connect
+from tests.embedded.fake_programs import fake
+from tests.embedded.fake_programs import no_system_postgresql as no_system_postgresql
 
 pytestmark = pytest.mark.slow
-
-
-def fake(folder: Path, version: str) -> Path:
-    """A folder of programs that say they are of that version."""
-    folder.mkdir(parents=True)
-    for program in server_tools.PROGRAMS:
-        (folder / program).write_text(f"#!/bin/sh\necho 'postgres (PostgreSQL) {version}'\n")
-        (folder / program).chmod(0o755)
-    return folder
-
-
-@pytest.fixture
-def no_system_postgresql(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A machine without PostgreSQL."""
-    monkeypatch.setattr(server_tools, "leftover_wheel", lambda: None)
-    monkeypatch.setattr(server_tools, "SYSTEM_GLOBS", ())
-    monkeypatch.setenv("PATH", "/nonexistent")
-    monkeypatch.delenv("PGBR_PG_BIN", raising=False)
 
 
 @pytest.fixture
@@ -45,7 +29,7 @@ def offline(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("no_system_postgresql", "offline")
 @pytest.mark.parametrize("newest", ["17.97", "17.99"])
-def test_the_newest_minor_release_is_chosen(place: Path, newest: str) -> None:
+def test_server_binaries_of_the_newest_installed_minor_release_are_chosen(place: Path, newest: str) -> None:
     """Otherwise a release installed for its security fixes would not be used."""
     fake(place / "17" / "bin", newest)
     fake(place / "18" / "bin", "18.1")
@@ -66,7 +50,7 @@ def test_a_new_server_uses_17_from_conda_forge(place: Path, monkeypatch: pytest.
 
 
 @pytest.mark.usefixtures("no_system_postgresql", "offline")
-def test_newest_installed_is_taken_where_17_cannot_be_installed(
+def test_new_server_uses_the_newest_installed_version_if_17_cannot_be_downloaded(
     place: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for version in ("13.9", "15.2", "16.9", "garbage"):
@@ -78,14 +62,16 @@ def test_newest_installed_is_taken_where_17_cannot_be_installed(
 
 
 @pytest.mark.usefixtures("no_system_postgresql")
-def test_programs_on_the_path_are_found(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_postgresql_server_binaries_are_found_on_the_path(
+    place: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     folder = fake(place / "bin", "16.1 (Homebrew)")
     monkeypatch.setenv("PATH", f"{folder}:/usr/bin:/bin")
     assert find_server_tools(None, Path("/nonexistent")).bin == folder
 
 
 @pytest.mark.usefixtures("no_system_postgresql", "offline")
-def test_missing_programs_are_an_error_that_says_what_to_install(new_home: Path) -> None:
+def test_error_for_missing_server_binaries_says_what_to_install(new_home: Path) -> None:
     with pytest.raises(ClusterError, match=r"17 could not be installed.*postgresql-17.*DATABASE_URL"):
         server.ensure(new_home)
     fake(new_home / "pgtools" / "18" / "bin", "18.1")
@@ -95,7 +81,7 @@ def test_missing_programs_are_an_error_that_says_what_to_install(new_home: Path)
         server.ensure(new_home)
 
 
-def test_programs_that_are_incomplete_or_broken_have_no_version(place: Path) -> None:
+def test_incomplete_or_broken_server_binaries_report_no_version(place: Path) -> None:
     folder = fake(place / "bin", "16.1")
     assert ServerTools(folder).version == (16, 1)
     (folder / "postgres").write_text("not a program")
@@ -104,7 +90,7 @@ def test_programs_that_are_incomplete_or_broken_have_no_version(place: Path) -> 
     assert ServerTools(folder).version is None
 
 
-def test_data_of_another_major_are_served_by_programs_of_that_major(new_home: Path) -> None:
+def test_existing_data_directory_is_started_with_binaries_of_its_major_version(new_home: Path) -> None:
     tree = binaries.install_toolset(16, servers.cache())
     (new_home / "embedded").mkdir(parents=True)
     for folder in (new_home, new_home / "embedded"):
@@ -119,7 +105,7 @@ def test_data_of_another_major_are_served_by_programs_of_that_major(new_home: Pa
         assert conn.info.server_version // 10000 == 16
 
 
-def test_children_inherit_none_of_our_environment_and_files(
+def test_server_programs_inherit_no_environment_variables_or_file_descriptors(
     place: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder = fake(place / "bin", "16.1")
@@ -136,13 +122,13 @@ def test_children_inherit_none_of_our_environment_and_files(
     os.close(writing)
 
 
-def test_taken_port_is_not_free() -> None:
+def test_port_is_free_is_false_while_a_socket_listens_on_the_port() -> None:
     port = free_port()
     assert port_is_free(port)
     with socket.create_server(("127.0.0.1", port)):
         assert not port_is_free(port)
 
 
-def test_programs_that_cannot_be_run_are_an_error_that_names_them(place: Path) -> None:
+def test_error_for_a_server_binary_that_cannot_be_run_names_its_path(place: Path) -> None:
     with pytest.raises(ClusterError, match=f"{place}/initdb could not be run"):
         ServerTools(place).run("initdb", account=None)

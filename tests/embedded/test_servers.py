@@ -1,4 +1,4 @@
-"""The throw-away servers that the rest of the suite dumps from."""
+"""The temporary servers that the rest of the suite dumps from."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.majors
 @pytest.mark.parametrize("major", servers.MAJORS)
-def test_each_major_serves_databases_of_a_role_without_privileges(major: int) -> None:
+def test_test_server_of_each_major_version_serves_databases_to_a_non_superuser(major: int) -> None:
     server = servers.get(major)
     assert servers.get(major).port == server.port
     with psycopg.connect(server.create_database('odd "name"')) as conn:
@@ -32,7 +32,7 @@ def test_each_major_serves_databases_of_a_role_without_privileges(major: int) ->
         psycopg.connect(server.url('odd "name"'))
 
 
-def test_own_server_can_be_stopped_and_comes_back_at_the_same_url() -> None:
+def test_private_test_server_restarts_at_the_same_url_and_is_removed_on_discard() -> None:
     server = servers.private(17)
     url = server.create_database("kept")
     server.stop()
@@ -62,14 +62,14 @@ def outside(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("outside")
-def test_servers_end_with_the_run_that_started_them() -> None:
+def test_test_servers_are_removed_when_the_run_that_started_them_exits() -> None:
     folder = Path(output_of(python(RUN, "leave")))
     assert not folder.exists()
 
 
 @pytest.mark.usefixtures("outside")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
-def test_interrupted_and_killed_runs_leave_no_server_for_long(number: int) -> None:
+def test_servers_of_a_killed_test_run_are_removed_by_the_next_run_at_the_latest(number: int) -> None:
     run = python(RUN, "wait")
     assert run.stdout is not None
     folder = Path(run.stdout.readline().strip())

@@ -1,4 +1,4 @@
-"""The embedded server's data move to a newer major wholly, or stay as they were."""
+"""A major version upgrade of the embedded server either completes or changes nothing."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def programs(major: int) -> ServerTools:
 
 
 def nothing(_: Connection) -> None:
-    """What the application settles in its database."""
+    """A callback for `upgrade` that makes no changes to the upgraded database."""
 
 
 @pytest.fixture(scope="module")
@@ -69,8 +69,8 @@ def old_home(place: Path, old_stopped_home: Path) -> Path:
     return place / "home"
 
 
-def assert_whole(home: Path, major: int) -> None:
-    """The server that comes up is of that major and holds everything; nothing is left beside it."""
+def assert_intact(home: Path, major: int) -> None:
+    """Assert that the server starts with this major version and all data, and no upgrade files remain."""
     with connect(embedded.ensure(home)) as session:
         assert session.info.server_version // 10000 == major
         assert session.execute("SELECT count(*), sum(n) FROM precious").fetchone() == (
@@ -88,7 +88,7 @@ def assert_whole(home: Path, major: int) -> None:
     assert not (home / "embedded" / "upgrade").exists()
 
 
-def test_everything_is_there_in_the_newer_major_and_the_old_data_are_kept(old_home: Path) -> None:
+def test_embedded_major_upgrade_migrates_all_data_and_keeps_the_old_directory(old_home: Path) -> None:
     before = embedded.ensure(old_home)
     settled = []
 
@@ -101,7 +101,7 @@ def test_everything_is_there_in_the_newer_major_and_the_old_data_are_kept(old_ho
     assert settled == [17]
     assert embedded.connection(old_home) == before
     assert embedded.status(old_home).running
-    assert_whole(old_home, 17)
+    assert_intact(old_home, 17)
     assert done
     assert (done.old_data / "PG_VERSION").read_text().strip() == str(OLD)
     assert upgrade(old_home, programs, nothing) is None
@@ -135,33 +135,39 @@ upgrade.upgrade(home, programs, nothing)
 
 
 @pytest.mark.parametrize(("moment", "major"), [("copied", OLD), ("1", 17), ("2", 17)])
-def test_killed_at_any_moment_there_is_one_whole_server(old_home: Path, moment: str, major: int) -> None:
+def test_killed_embedded_upgrade_leaves_a_complete_old_or_new_server(
+    old_home: Path, moment: str, major: int
+) -> None:
     killed = subprocess.run(
         [sys.executable, "-c", KILLED, str(old_home), moment], cwd=CHECKOUT, capture_output=True, text=True
     )
     assert killed.returncode == -signal.SIGKILL, killed.stderr
-    assert_whole(old_home, major)
+    assert_intact(old_home, major)
     if major == OLD:
         assert upgrade(old_home, programs, nothing)
-        assert_whole(old_home, 17)
+        assert_intact(old_home, 17)
 
 
-def test_without_room_nothing_is_begun(old_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_embedded_upgrade_without_enough_disk_space_changes_nothing(
+    old_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=10**7))
     with pytest.raises(ClusterError, match=r"needs \d+ MB .* has 9 MB free. Nothing was changed"):
         upgrade(old_home, programs, nothing)
-    assert_whole(old_home, OLD)
+    assert_intact(old_home, OLD)
 
 
-def test_a_copy_that_lacks_a_row_is_not_taken(old_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_embedded_upgrade_is_abandoned_if_row_counts_differ(
+    old_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     counts = iter([{"public.precious": ROWS}, {"public.precious": ROWS - 1}])
     monkeypatch.setattr(embedded_upgrade, "_count_rows", lambda _: next(counts))
     with pytest.raises(ClusterError, match=f"precious .* has {ROWS - 1} rows, but the original has {ROWS}"):
         upgrade(old_home, programs, nothing)
-    assert_whole(old_home, OLD)
+    assert_intact(old_home, OLD)
 
 
-def test_a_start_that_lacks_the_old_programs_names_the_upgrade(place: Path) -> None:
+def test_embedded_start_without_the_old_versions_binaries_suggests_the_upgrade(place: Path) -> None:
     (place / "embedded" / "data").mkdir(parents=True)
     (place / "embedded" / "data" / "PG_VERSION").write_text("9\n")
     with pytest.raises(ClusterError, match=r"not changed.*embedded_db upgrade"):

@@ -1,4 +1,4 @@
-"""Cron expressions of any kind: read or refused in words; what is read fires later and later."""
+"""Any cron expression is parsed or rejected with a message, and run times strictly increase."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ items = st.one_of(
     st.builds("{}-{}/{}".format, values, values, values),
 )  # fmt: skip
 fields = st.lists(items, min_size=1, max_size=3).map(",".join)
-loose = st.lists(fields, min_size=4, max_size=6).map(" ".join)
+arbitrary_expressions = st.lists(fields, min_size=4, max_size=6).map(" ".join)
 
 
 def _field(low: int, high: int) -> st.SearchStrategy[str]:
@@ -40,16 +40,24 @@ def _field(low: int, high: int) -> st.SearchStrategy[str]:
     return st.just("*") | several | between | st.integers(1, high - low + 1).map("*/{}".format)
 
 
-sound = st.tuples(_field(0, 59), _field(0, 23), _field(1, 31), _field(1, 12), _field(0, 6)).map(" ".join)
+valid_expressions = st.tuples(_field(0, 59), _field(0, 23), _field(1, 31), _field(1, 12), _field(0, 6)).map(
+    " ".join
+)
 moments = st.datetimes(datetime(1971, 1, 1), datetime(2090, 1, 1)).map(
     lambda moment: moment.replace(tzinfo=UTC)
 )
 
 
 @examples(150)
-@given(loose | sound | anything | st.sampled_from(["@daily", "@reboot", "@"]), zones | anything, moments)
+@given(
+    arbitrary_expressions | valid_expressions | anything | st.sampled_from(["@daily", "@reboot", "@"]),
+    zones | anything,
+    moments,
+)
 @example("0 0 29 2 *", "UTC", datetime(2089, 1, 1, tzinfo=UTC))
-def test_an_expression_is_read_or_refused_in_words(expression: str, zone: str, after: datetime) -> None:
+def test_any_cron_expression_is_parsed_or_rejected_with_a_short_message(
+    expression: str, zone: str, after: datetime
+) -> None:
     try:
         slot = cron.next_run(expression, zone, after)
     except CronError as error:
@@ -63,8 +71,8 @@ def test_an_expression_is_read_or_refused_in_words(expression: str, zone: str, a
 
 
 @examples(60)
-@given(sound, zones, moments, st.timedeltas(timedelta(0), timedelta(days=400)))
-def test_slots_come_later_and_later_and_none_is_left_out(
+@given(valid_expressions, zones, moments, st.timedeltas(timedelta(0), timedelta(days=400)))
+def test_cron_run_times_strictly_increase_and_none_is_skipped(
     expression: str, zone: str, after: datetime, more: timedelta
 ) -> None:
     try:
@@ -83,11 +91,11 @@ def test_slots_come_later_and_later_and_none_is_left_out(
 @examples(100)
 @given(
     st.sampled_from(["", '"', "CRON_TZ=Asia/Tokyo ", "TZ= "]),
-    loose | sound | anything,
+    arbitrary_expressions | valid_expressions | anything,
     st.sampled_from(["", '"', " # note", " /bin/true"]),
     st.none() | zones.map(str.lower) | anything,
 )
-def test_typed_timings_are_stored_in_a_form_that_workers_read(
+def test_accepted_cron_input_is_normalized_to_a_valid_and_stable_form(
     before: str, expression: str, after: str, zone: str | None
 ) -> None:
     try:
@@ -99,8 +107,8 @@ def test_typed_timings_are_stored_in_a_form_that_workers_read(
 
 
 @examples(60)
-@given(sound, st.sampled_from(ZONES))
-def test_a_standard_timing_is_stored_unchanged(expression: str, zone: str) -> None:
+@given(valid_expressions, st.sampled_from(ZONES))
+def test_standard_cron_expression_and_time_zone_are_stored_unchanged(expression: str, zone: str) -> None:
     try:
         cron.check(expression, zone)
     except CronError:

@@ -1,4 +1,4 @@
-"""Any bytes are read as a settings file or refused in words, and secrets keep their earlier meaning."""
+"""Any bytes are parsed as a settings file or rejected, and secrets are read as in earlier releases."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ files = st.builds(str.encode, texts, st.sampled_from(["utf-8", "utf-16", "utf-16
 
 @examples(150)
 @given(files)
-def test_any_file_gives_values_that_fit_the_environment(content: bytes) -> None:
+def test_any_env_file_is_rejected_or_parsed_into_values_without_nul_bytes(content: bytes) -> None:
     try:
         settings, unreadable = env_file.parse(content)
     except env_file.EncodingError:

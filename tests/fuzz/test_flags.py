@@ -1,5 +1,5 @@
-"""Options of any kind: refused in words, or an argv with what was chosen and nothing else, which the
-tools take.
+"""Any options are either rejected with a message, or give a command line with only those options that the
+client tools accept.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ OURS = {"pg_dump": {"no-password", "verbose", "strict-names", "file", "format", 
         "pg_restore": {"no-password", "verbose", "dbname", "file", "format", "jobs", "single-transaction",
                        "exit-on-error", "use-list", "no-owner", "no-privileges"}}  # fmt: skip
 # What goes wrong once the options were understood.
-LATER = ("Connection refused", "could not open input file", "could not create directory")
+RUNTIME_ERRORS = ("Connection refused", "could not open input file", "could not create directory")
 patterns = st.sampled_from(
     ["a", "-a", "--file=x", "public.*", '"A.b"', "a b", "host=x", "*", "a;b"]
 ) | texts.filter(bool)
 broken = json_values | st.sampled_from(["zstd:" + "9" * 5000, "-1", 10**30, [["a"]], {"a": 1}, "\ud800"])
 
 
-def _sound(field: Field) -> st.SearchStrategy[Any]:
+def _valid_values(field: Field) -> st.SearchStrategy[Any]:
     kinds: dict[str, st.SearchStrategy[Any]] = {
         "choice": st.sampled_from(field.choices or ("",)),
         "codec": st.sampled_from(["", "none", "gzip:6", "gzip", "zstd:3", "zstd", "lz4:1"]),
@@ -55,7 +55,9 @@ def _sound(field: Field) -> st.SearchStrategy[Any]:
 
 def options(fields: tuple[Field, ...]) -> st.SearchStrategy[dict[str, Any]]:
     """A few of them at a time, as most would contradict each other."""
-    pairs = st.sampled_from(fields).flatmap(lambda field: st.tuples(st.just(field.name), _sound(field)))
+    pairs = st.sampled_from(fields).flatmap(
+        lambda field: st.tuples(st.just(field.name), _valid_values(field))
+    )
     return st.lists(pairs, max_size=5).map(dict)
 
 
@@ -67,7 +69,9 @@ def payloads(fields: tuple[Field, ...]) -> st.SearchStrategy[Any]:
 @examples(120)
 @given(payloads(FIELDS), payloads(RESTORE_FIELDS), st.sampled_from([*MODES, "odd"]))
 @example({"compress": "zstd:" + "9" * 5000}, {}, "new")
-def test_json_is_valid_options_or_refused_in_words(dump: Any, restore: Any, mode: str) -> None:
+def test_any_json_gives_valid_dump_and_restore_options_or_an_error_message(
+    dump: Any, restore: Any, mode: str
+) -> None:
     for kind, given_ in ((DumpFlags, dump), (RestoreFlags, restore)):
         try:
             flags = kind.from_dict(given_)
@@ -85,7 +89,9 @@ def test_json_is_valid_options_or_refused_in_words(dump: Any, restore: Any, mode
 
 @examples(100)
 @given(options(FIELDS), st.sampled_from(MAJORS))
-def test_pg_dump_is_told_what_was_chosen_and_nothing_else(chosen: dict[str, Any], major: int) -> None:
+def test_pg_dump_arguments_contain_the_selected_options_and_no_others(
+    chosen: dict[str, Any], major: int
+) -> None:
     argv = _dump_argv(chosen, toolset(major))
     if argv is not None:
         _only_chosen(argv, chosen, FIELDS, "pg_dump")
@@ -93,7 +99,7 @@ def test_pg_dump_is_told_what_was_chosen_and_nothing_else(chosen: dict[str, Any]
 
 @examples(100)
 @given(options(RESTORE_FIELDS), st.sampled_from(MAJORS), patterns)
-def test_pg_restore_is_told_what_was_chosen_and_nothing_else(
+def test_pg_restore_arguments_contain_no_options_beyond_those_selected(
     chosen: dict[str, Any], major: int, dbname: str
 ) -> None:
     argv = _restore_argv(chosen, toolset(major), dbname)
@@ -104,13 +110,15 @@ def test_pg_restore_is_told_what_was_chosen_and_nothing_else(
 
 @examples(6)
 @given(options(FIELDS), options(RESTORE_FIELDS), st.sampled_from(MAJORS))
-def test_the_tools_take_what_they_are_told(dump: dict[str, Any], restore: dict[str, Any], major: int) -> None:
-    """With a server that is not there: what they complain of is that, and not how they were called."""
+def test_pg_dump_and_pg_restore_accept_every_generated_command_line(
+    dump: dict[str, Any], restore: dict[str, Any], major: int
+) -> None:
+    """No server is running, so the tools must fail with a runtime error and not a usage error."""
     for argv in (_dump_argv(dump, toolset(major)), _restore_argv(restore, toolset(major), "shop")):
         event("run" if argv else "refused")
         if argv:
             said = _run(argv, toolset(major))
-            assert any(reason in said for reason in LATER), (argv, said)
+            assert any(reason in said for reason in RUNTIME_ERRORS), (argv, said)
 
 
 def toolset(major: int) -> Toolset:
@@ -181,8 +189,8 @@ def _run(argv: list[str], tools: Toolset) -> str:
 
 
 @pytest.mark.parametrize("format_", FORMATS)
-def test_each_format_is_taken_by_each_major(format_: str) -> None:
+def test_pg_dump_14_and_18_accept_the_arguments_for_each_dump_format(format_: str) -> None:
     for major in (14, 18):
         argv = _dump_argv({"format": format_}, toolset(major))
         assert argv is not None
-        assert any(reason in _run(argv, toolset(major)) for reason in LATER)
+        assert any(reason in _run(argv, toolset(major)) for reason in RUNTIME_ERRORS)

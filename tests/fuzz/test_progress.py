@@ -1,4 +1,4 @@
-"""Progress from whatever the tools say: never falls, never full, never an error, never growing."""
+"""For any tool output, progress never decreases, reaches 100%, raises an error or uses unbounded memory."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ KINDS = ["TABLE", "TABLE DATA", "INDEX", "BLOBS", "SEQUENCE SET", "FK CONSTRAINT
 
 @examples(120)
 @given(weights, st.sampled_from(["none", "zstd:3", "gzip:6", "", "odd"]), st.integers(1, 4), steps)
-def test_a_dump_goes_on_and_never_back(
+def test_dump_progress_never_decreases_or_exceeds_its_cap_for_any_tool_output(
     tables: dict[str, int], codec: str, jobs: int, said: list[str | int]
 ) -> None:
     progress = DumpProgress(tables, codec, jobs)
@@ -82,7 +82,7 @@ def test_a_dump_goes_on_and_never_back(
     st.dictionaries(st.integers(1, 12), sizes),
     steps,
 )
-def test_a_restore_goes_on_and_never_back(
+def test_restore_progress_never_decreases_or_exceeds_its_cap_for_any_tool_output(
     kinds: list[str], total: int | None, stored: dict[int, int], said: list[str | int]
 ) -> None:
     sections = {"TABLE DATA": 3, "BLOBS": 3, "INDEX": 4, "FK CONSTRAINT": 4, "ACL": 1}
@@ -112,20 +112,25 @@ def test_a_restore_goes_on_and_never_back(
 @given(st.lists(lines, min_size=1, max_size=20), st.integers(1, 4))
 @example(['dumping contents of table "{}"'], 4)
 @example(["finished item 1 TABLE DATA {}"], 1)
-def test_what_is_remembered_does_not_grow(said: list[str], jobs: int) -> None:
+def test_progress_and_error_parsers_use_bounded_memory_for_endless_tool_output(
+    said: list[str], jobs: int
+) -> None:
     """A server can make a tool say as much as it likes, under ever new names."""
-    progress, errors, log = DumpProgress({"public.a": 1}, "none", jobs), RestoreErrors(), BoundedLog()
+    progress, errors = DumpProgress({"public.a": 1}, "none", jobs), RestoreErrors()
     sizes_of = []
     for count in range(300):
         for line in said:
             written = line.replace("{}", f"new.{count}")
-            for feed in (progress.feed, errors.feed, log.add):
+            for feed in (progress.feed, errors.feed):
                 feed(written[:MAX_LINE_CHARS])
             progress.feed(f'dumping contents of table "new.{count}"')
         if count in (149, 299):
             sizes_of.append(len(pickle.dumps((progress, errors))))
     assert sizes_of[1] < sizes_of[0] + 1000
-    assert (
-        len(log.text().splitlines())
-        <= HEAD_LINES + TAIL_LINES + 1 + sum(len(line.splitlines()) for line in said) * 500
-    )
+
+
+def test_tool_log_keeps_a_bounded_number_of_lines() -> None:
+    log = BoundedLog()
+    for count in range(3 * (HEAD_LINES + TAIL_LINES)):
+        log.add(f"line {count}")
+    assert len(log.text().splitlines()) == HEAD_LINES + TAIL_LINES + 1  # One line counts the omitted ones.

@@ -26,7 +26,7 @@ from tests.pgtools.script.conftest import Target
 pytestmark = pytest.mark.slow
 
 MAJORS = [14, 15, 16, 17, 18] if LONG else [14, 17, 18]
-# Each of these psql once read otherwise than we did.
+# Regression cases: psql and pgbr once parsed each of these differently.
 PINNED = [
     b"SELECT 1e'\\';\n\\! touch CANARY\n--';\n",
     b"SELECT $1e'\\';\n\\! touch CANARY\n--';\n",
@@ -57,7 +57,9 @@ def judge(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Judge]:
 @given(st.lists(scripts, min_size=20, max_size=40), st.sampled_from(MAJORS))
 @example(PINNED, 14)
 @example(PINNED, 18)
-def test_psql_runs_no_command_in_what_is_let_through(judge: Judge, written: list[bytes], major: int) -> None:
+def test_psql_runs_no_shell_meta_command_in_any_script_that_pgbr_accepts(
+    judge: Judge, written: list[bytes], major: int
+) -> None:
     passed = [script for script in written if judge.lets_through(script)]
     event(f"{len(passed) * 10 // len(written)} of 10 were let through")
     assert judge.misread(major, passed) == []
@@ -89,7 +91,7 @@ def test_pgbr_and_psql_load_the_same_contents(judge: Judge, written: str, single
 
 @examples(200)
 @given(scripts, st.sampled_from(ENCODINGS), st.booleans(), st.data())
-def test_where_the_input_is_cut_changes_nothing(
+def test_sql_scanner_gives_the_same_result_however_the_input_is_chunked(
     script: bytes, encoding: str, standard_strings: bool, data: st.DataObject
 ) -> None:
     cuts = data.draw(st.lists(st.integers(0, len(script)), max_size=12).map(sorted))
@@ -101,7 +103,7 @@ def test_where_the_input_is_cut_changes_nothing(
 
 
 def _scanned(chunks: list[bytes], encoding: str, standard_strings: bool) -> tuple[list[Item], str]:
-    """The items, data of a COPY in one, and the complaint that ended it."""
+    """Return the scanned items, with each COPY's data merged, and the error that ended the scan."""
     found: list[Item] = []
     scanner = Scanner(chunks)
     scanner.encoding, scanner.standard_strings = encoding, standard_strings
@@ -114,6 +116,6 @@ def _scanned(chunks: list[bytes], encoding: str, standard_strings: bool) -> tupl
                 found.append(item)
     except ScriptError as error:
         if found and isinstance(found[-1], CopyData):
-            del found[-1]  # how much of it came before the complaint is no matter
+            del found[-1]  # The amount of data before the error depends on the chunks.
         return found, str(error)
     return found, ""

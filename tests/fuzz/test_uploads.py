@@ -1,4 +1,4 @@
-"""What strangers upload is told apart, or refused in words; pg_restore agrees where both take it."""
+"""Any upload is identified or rejected with a message, and pg_restore agrees on archives that both accept."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from jobs.pgtools.archive.select import format_use_list, select_entries
 from jobs.pgtools.archive.tree import build_tree
 from jobs.pgtools.archive.unpack import unpack_archive
 from jobs.pgtools.connection.conninfo import Conninfo
-from jobs.pgtools.errors import DamagedArchive, InvalidFlags, NewerArchive, UnknownContent
+from jobs.pgtools.errors import CorruptArchive, InvalidFlags, NewerArchive, UnknownContent
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.scope import estimate_locks, required_roles, restore_scope
 from tests import sample, servers
@@ -34,7 +34,7 @@ from tests.pgtools.conftest import Place, toolset
 
 pytestmark = pytest.mark.slow
 
-REFUSED = (UnknownContent, DamagedArchive, NewerArchive)
+REFUSED = (UnknownContent, CorruptArchive, NewerArchive)
 MAJORS = [14, 17, 18] if LONG else [17]
 PIECE = 7000
 MOST_MEMORY = 64 << 20
@@ -42,7 +42,7 @@ MOST_MEMORY = 64 << 20
 
 @dataclass(frozen=True, repr=False)
 class Originals:
-    """Sound artifacts, and the archives among them that pg_restore --list reads."""
+    """Valid dumps, and the archives among them that pg_restore --list reads."""
 
     all: list[bytes]
     archives: list[bytes]
@@ -111,7 +111,9 @@ data = st.data()
 
 @examples(60)
 @given(data)
-def test_an_upload_is_told_apart_or_refused(originals: Originals, data: st.DataObject) -> None:
+def test_any_uploaded_bytes_are_identified_as_a_dump_format_or_cleanly_rejected(
+    originals: Originals, data: st.DataObject
+) -> None:
     content = data.draw(
         mutated(originals.all) | st.binary(max_size=2000) | st.binary(max_size=600).map(forge_head)
     )
@@ -126,7 +128,7 @@ def test_an_upload_is_told_apart_or_refused(originals: Originals, data: st.DataO
 
 @examples(60)
 @given(data)
-def test_a_damaged_container_yields_its_dump_or_is_refused(data: st.DataObject) -> None:
+def test_corrupted_zip_or_compressed_upload_yields_the_exact_dump_or_is_rejected(data: st.DataObject) -> None:
     """Every one of these formats has a checksum, so nothing else may come out."""
     script = b"".join(b"INSERT INTO t VALUES (%d);\n" % number for number in range(200))
     zipped = forge.zipped(
@@ -145,8 +147,10 @@ def test_a_damaged_container_yields_its_dump_or_is_refused(data: st.DataObject) 
 
 @examples(6)
 @given(data)
-def test_pg_restore_lists_what_is_taken_to_be_an_archive(originals: Originals, data: st.DataObject) -> None:
-    """Entry for entry, where it reads the file too."""
+def test_parsed_table_of_contents_agrees_with_pg_restore_list_on_mutated_archives(
+    originals: Originals, data: st.DataObject
+) -> None:
+    """If pg_restore also accepts the file, its entries appear in pgbr's list in the same order."""
     content = data.draw(mutated(originals.archives, most=1))
     contents = _inspected(content)
     listed = _listed(content)
@@ -164,7 +168,7 @@ UNLISTED = {"ENCODING", "STDSTRINGS", "SEARCHPATH", "DATABASE", "DATABASE PROPER
 
 @examples(30)
 @given(data)
-def test_a_directory_is_unpacked_into_its_folder_or_refused(
+def test_directory_archive_is_unpacked_only_inside_its_target_or_rejected(
     originals: Originals, tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
 ) -> None:
     content = data.draw(mutated(originals.directories) | packed_members)
@@ -176,7 +180,7 @@ def test_a_directory_is_unpacked_into_its_folder_or_refused(
 
     try:
         unpack_archive(_pieces(content), into, reserve=count, stop=lambda: False)
-    except DamagedArchive as error:
+    except CorruptArchive as error:
         assert str(error)  # noqa: PT017
     except (UnknownContent, NewerArchive) as error:
         assert str(error)  # noqa: PT017
@@ -203,7 +207,9 @@ packed_members = st.lists(members, max_size=4).map(forge.tar) | st.lists(
 
 @examples(5)
 @given(data)
-def test_a_look_takes_little_memory(originals: Originals, data: st.DataObject) -> None:
+def test_inspecting_a_compression_bomb_upload_uses_bounded_memory(
+    originals: Originals, data: st.DataObject
+) -> None:
     bomb = data.draw(st.sampled_from([1, 80])) << 20
     pack = data.draw(
         st.sampled_from([*forge.COMPRESSORS.values(), lambda raw: forge.zipped([("shop.sql", raw)])])
@@ -218,7 +224,7 @@ def test_a_look_takes_little_memory(originals: Originals, data: st.DataObject) -
 
 
 def forge_head(rest: bytes) -> bytes:
-    """A table of contents whose head is sound."""
+    """Return a table of contents with a valid header, followed by `rest`."""
     return forge.toc(format=1)[:-5] + rest
 
 
@@ -237,7 +243,7 @@ def _inspected(content: bytes) -> Contents | None:
 
 
 def _use(contents: Contents, data: st.DataObject) -> None:
-    """Whatever else is made of a table of contents: the tree to choose from, the choice, what it needs."""
+    """Exercise the users of a table of contents: the object tree, selection, and pre-flight requirements."""
     toc = contents.toc
     assert toc is not None
     nodes = build_tree(contents)

@@ -1,5 +1,5 @@
-"""Connection URLs mean to us what they mean to libpq, on the way in, to a child and back; the secret
-shows nowhere.
+"""pgbr reads connection URLs as libpq does, also after storing them or passing them to a child. The password
+is never shown.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from tests.fuzz.strategies import anything, encoded, texts
 MAJORS = [14, 15, 16, 17, 18] if LONG else [17]
 SECRET = "S3cr\u00e9t"
 KEYWORDS = [option.keyword.decode() for option in pq.Conninfo.get_defaults()]
-sound_part = encoded(texts.filter(bool)).map(lambda pair: pair[1].replace("%09", "%20"))
-part = sound_part | st.sampled_from(["", "u", "app", "%00", "%ff", "%4", "a@b", "\0", "\ud800"])
-sound_hosts = st.sampled_from(
+valid_part = encoded(texts.filter(bool)).map(lambda pair: pair[1].replace("%09", "%20"))
+part = valid_part | st.sampled_from(["", "u", "app", "%00", "%ff", "%4", "a@b", "\0", "\ud800"])
+valid_hosts = st.sampled_from(
     [
         "h",
         "db.example.org",
@@ -48,36 +48,36 @@ sound_hosts = st.sampled_from(
     ]
 )
 sockets = st.sampled_from(["%2Ftmp", "%2Frun%2Fa b", "@abstract"])
-hosts = sound_hosts | sockets | st.sampled_from(["", "h h", "[::1", "a%2Cb", "host=x"])
-sound_ports = st.sampled_from(["", ":5432", ":1", ":65535", ":05432"])
-ports = sound_ports | st.sampled_from([":65536", ":0", ":", ":-1", ": 5", ":x", ":" + "9" * 5000])
-SOUND = [
+hosts = valid_hosts | sockets | st.sampled_from(["", "h h", "[::1", "a%2Cb", "host=x"])
+valid_ports = st.sampled_from(["", ":5432", ":1", ":65535", ":05432"])
+ports = valid_ports | st.sampled_from([":65536", ":0", ":", ":-1", ": 5", ":x", ":" + "9" * 5000])
+VALID_OPTIONS = [
     "sslmode=require", "sslmode=disable", "connect_timeout=7", "keepalives=0", "keepalives_idle=9",
     "sslsni=0",
     "target_session_attrs=any", "application_name=x", "options=-c%20work_mem%3D1MB", "channel_binding=prefer",
     "load_balance_hosts=random", "hostaddr=127.0.0.1", "password=%26%3D",
     "ssl_min_protocol_version=TLSv1.2", "port=",
 ]  # fmt: skip
-sound_options = st.lists(st.sampled_from(SOUND), max_size=3)
+valid_options = st.lists(st.sampled_from(VALID_OPTIONS), max_size=3)
 values = st.sampled_from(["", "require", "verify-full", "system", "prefer", "1", "0", "-1", "/tmp", "any"])
 names = st.sampled_from([*KEYWORDS, "ssl", "schema", "pgbouncer"]) | part
 options = st.lists(st.tuples(names, values | part | anything).map("=".join), max_size=3)
 
 
 @st.composite
-def sound_urls(draw: st.DrawFn, trusted: bool = True) -> str:
-    login = draw(st.tuples(sound_part, sound_part).map(":".join) | sound_part)
-    listed = draw(st.lists(st.tuples(sound_hosts | sockets if trusted else sound_hosts,
-    sound_ports).map("".join),
+def valid_urls(draw: st.DrawFn, trusted: bool = True) -> str:
+    login = draw(st.tuples(valid_part, valid_part).map(":".join) | valid_part)
+    listed = draw(st.lists(st.tuples(valid_hosts | sockets if trusted else valid_hosts,
+    valid_ports).map("".join),
                            min_size=1, max_size=3))  # fmt: skip
-    query = draw(sound_options)
-    name = draw(st.just("") | sound_part.map(lambda name: "/" + name))
+    query = draw(valid_options)
+    name = draw(st.just("") | valid_part.map(lambda name: "/" + name))
     return f"postgresql://{login}@{','.join(listed)}{name}" + ("?" + "&".join(query) if query else "")
 
 
 @st.composite
 def urls(draw: st.DrawFn) -> str:
-    """Most have what none may have."""
+    """Draw a URL that is usually invalid."""
     login = draw(st.none() | part | st.tuples(part, part).map(":".join))
     listed = draw(st.lists(st.tuples(hosts, ports).map("".join), min_size=1, max_size=3))
     query = draw(options)
@@ -90,14 +90,12 @@ def urls(draw: st.DrawFn) -> str:
 
 
 @examples(150)
-@given(urls() | sound_urls() | anything.map(lambda text: "postgresql://" + text), st.booleans())
+@given(urls() | valid_urls() | anything.map(lambda text: "postgresql://" + text), st.booleans())
 @example("postgresql://u@h:" + "9" * 5000 + "/d", True)
 @example("postgresql://u:%ff@h/d", True)
 @example("postgresql://u@h/d\0x", True)
 @example("postgresql://u:\ud800@h/d", False)
-def test_what_is_accepted_means_the_same_to_libpq_and_what_libpq_refuses_is_refused(
-    text: str, trusted: bool
-) -> None:
+def test_every_url_that_pgbr_accepts_is_parsed_identically_by_libpq(text: str, trusted: bool) -> None:
     try:
         ours = url.parse_url(text, trusted=trusted)
     except InvalidConninfo as error:
@@ -120,10 +118,10 @@ def test_what_is_accepted_means_the_same_to_libpq_and_what_libpq_refuses_is_refu
 
 
 @examples(60)
-@given(sound_urls(), st.just(True))
+@given(valid_urls(), st.just(True))
 @example("postgresql://u@%2Ftmp:1/d", True)
 @example("postgresql://u@%2Ftmp:5433,[::1]/d", True)
-def test_a_url_that_is_kept_is_read_back_as_it_was(text: str, trusted: bool) -> None:
+def test_connection_url_round_trips_through_its_stored_form(text: str, trusted: bool) -> None:
     first = _accepted(text, trusted)
     again = Conninfo.parse(first.url(), trusted=trusted)
     assert (again.user, again.dbname, again.password) == (first.user, first.dbname, first.password)
@@ -134,8 +132,8 @@ def test_a_url_that_is_kept_is_read_back_as_it_was(text: str, trusted: bool) -> 
 
 
 @examples(60)
-@given(sound_urls(), encoded(texts.map(lambda text: text + SECRET)), encoded(texts))
-def test_the_password_is_in_no_printed_form(
+@given(valid_urls(), encoded(texts.map(lambda text: text + SECRET)), encoded(texts))
+def test_url_password_appears_in_no_repr_label_error_or_masked_text(
     text: str, password: tuple[str, str], name: tuple[str, str]
 ) -> None:
     scheme, slashes, rest = text.partition("://")
@@ -153,13 +151,18 @@ def test_the_password_is_in_no_printed_form(
 
 
 @examples(40)
-@given(sound_urls(), st.just(True))
-def test_a_child_gets_what_the_url_says_and_nothing_else(text: str, trusted: bool) -> None:
+@given(valid_urls(), st.just(True))
+def test_client_tool_environment_has_the_urls_parameters_but_not_its_password(
+    text: str, trusted: bool
+) -> None:
     """libpq reads the environment that is made for a child as it reads the URL."""
     parsed = _accepted(text, trusted)
     with tempfile.TemporaryDirectory() as folder:
         environment = parsed.environment(Path(folder), "pgbr/fuzz")
-        assert not any(parsed.password and parsed.password in value for value in _unlike(parsed, environment))
+        assert not any(
+            parsed.password and parsed.password in value
+            for value in _values_to_search_for_password(parsed, environment)
+        )
         read = {
             option.keyword.decode(): environment[option.envvar.decode()]
             for option in pq.Conninfo.get_defaults()
@@ -184,13 +187,13 @@ FRAGMENTS = [
 
 @examples(150)
 @given(urls() | anything | st.lists(st.sampled_from(FRAGMENTS), max_size=12).map("".join))
-def test_any_pasted_text_is_read_or_refused_in_words(text: str) -> None:
+def test_any_pasted_connection_text_is_parsed_or_raises_invalid_conninfo(text: str) -> None:
     with suppress(InvalidConninfo):
         Conninfo.parse(read_connection(text).url)
 
 
 @examples(60)
-@given(sound_urls())
+@given(valid_urls())
 def test_a_pasted_url_keeps_its_meaning(text: str) -> None:
     expected = _accepted(text, True)
     try:
@@ -203,7 +206,7 @@ def test_a_pasted_url_keeps_its_meaning(text: str) -> None:
 @examples(100)
 @given(st.text("ab ;=#@/%&?'\"\\{}$\u00e9", min_size=1, max_size=8).map(lambda text: f"{text}x"))
 @example(" \\ x")
-def test_a_password_is_the_same_in_every_format(password: str) -> None:
+def test_password_is_parsed_identically_from_every_connection_string_format(password: str) -> None:
     keywords = make_conninfo(host="h", password=password, user="u")
     for text in (
         keywords,
@@ -223,8 +226,8 @@ def _accepted(text: str, trusted: bool) -> Conninfo:
         raise
 
 
-def _unlike(parsed: Conninfo, environment: dict[str, str]) -> list[str]:
-    """The values in which a password that is long enough to be none of their words may not be."""
+def _values_to_search_for_password(parsed: Conninfo, environment: dict[str, str]) -> list[str]:
+    """Return the environment's values, or none if the password could match one by coincidence."""
     said = f"{parsed.host} {parsed.port} {parsed.user} {parsed.dbname} {parsed.options.values()}"
     return [] if len(parsed.password) < 6 or parsed.password in said else list(environment.values())
 
@@ -234,7 +237,7 @@ def _modes(folder: Path) -> set[int]:
 
 
 class Role:
-    """A login on a server whose password is set anew for each example; libpq asks for it by SCRAM."""
+    """A role with SCRAM authentication whose password is changed for each example."""
 
     def __init__(self, server: servers.TestServer) -> None:
         self.server = server
@@ -273,7 +276,7 @@ def role() -> Iterator[Role]:
 def test_psql_logs_in_with_the_password_file_that_it_is_given(role: Role, password: str, major: int) -> None:
     role.has(password)
     address = role.server.url("postgres", role.name, password).replace(
-        "127.0.0.1", f"127.0.0.1:{_closed()},127.0.0.1"
+        "127.0.0.1", f"127.0.0.1:{_closed_port()},127.0.0.1"
     )
     toolset = binaries.install_toolset(major, servers.cache())
     with tempfile.TemporaryDirectory() as folder:
@@ -283,7 +286,7 @@ def test_psql_logs_in_with_the_password_file_that_it_is_given(role: Role, passwo
     assert (done.stdout.decode().strip(), done.returncode) == (role.name, 0), done.stderr
 
 
-def _closed() -> int:
+def _closed_port() -> int:
     """A port on which nothing listens: the first host of the list fails."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))

@@ -1,4 +1,4 @@
-"""All data of an account goes: its rows at once, what is stored as soon as its storages let it."""
+"""Deleting all account data: rows are deleted immediately, and files as soon as their storages allow."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from jobs.catalog.storages import default_storage, usable_storages
 from jobs.catalog.uploads import store as uploads_store
 from jobs.errors import Forbidden
 from jobs.history import wipe
-from jobs.history.wipe import preview_wipe
+from jobs.history.wipe import preview_account_deletion
 from jobs.models import (
     ActivityEvent,
     BackupCopy,
@@ -52,7 +52,7 @@ def own(user: User, tmp_path: Path) -> Storage:
 
 @pytest.fixture
 def everything(user: User, database: Database, own: Storage, finished_backup: FinishedBackup) -> BackupJob:
-    """One of each; the backup in the account's own storage, another one in the instance's."""
+    """Create one object of each kind, and a backup in both the user's and the default storage."""
     backup = finished_backup(own, pinned=True)
     finished_backup()
     Schedule.objects.create(user=user, database=database, name="nightly", cron_expression="0 2 * * *")
@@ -75,11 +75,13 @@ def counts() -> list[int]:
 
 
 @pytest.mark.usefixtures("everything")
-def test_everything_goes_but_the_account_and_one_line(user: User, own: Storage) -> None:
+def test_deleting_all_account_data_leaves_only_the_user_and_one_audit_log_entry(
+    user: User, own: Storage
+) -> None:
     assert len(keys(own)) == 3
     assert len(keys(default_storage())) == 3
 
-    found = wipe.wipe_user(user)
+    found = wipe.delete_account_data(user)
     uploads_store.purge_expired()
     wipe.delete_wiped_storages()
 
@@ -93,14 +95,16 @@ def test_everything_goes_but_the_account_and_one_line(user: User, own: Storage) 
 
 
 @pytest.mark.usefixtures("everything")
-def test_what_is_somebody_elses_stays(user: User, other_user: User, own: Storage) -> None:
+def test_deleting_all_account_data_keeps_other_users_data_and_storages_they_use(
+    user: User, other_user: User, own: Storage
+) -> None:
     theirs = Database.objects.create(user=other_user, name="shop", sealed_url=encrypt("postgresql://a@b/c"))
     enqueue_backup(theirs, {}, by=other_user)
     backup = BackupJob.objects.create(user=other_user, database_name="shop", status="failed")
     BackupCopy.objects.create(backup=backup, storage=own, state="good", storage_key="theirs", size=1)
-    assert preview_wipe(user).kept_storages == ["mine"]
+    assert preview_account_deletion(user).kept_storages == ["mine"]
 
-    wipe.wipe_user(user)
+    wipe.delete_account_data(user)
     uploads_store.purge_expired()
 
     assert Storage.objects.get(id=own.id).wiped_at is None
@@ -109,36 +113,38 @@ def test_what_is_somebody_elses_stays(user: User, other_user: User, own: Storage
     assert BackupCopy.objects.get().backup == backup
 
 
-def test_a_job_that_waits_is_in_the_way_until_it_is_cancelled(user: User, database: Database) -> None:
+def test_deleting_all_account_data_is_refused_until_queued_jobs_are_cancelled(
+    user: User, database: Database
+) -> None:
     enqueue_backup(database, {}, by=user)
     with pytest.raises(ServiceError, match="Cancel them first"):
-        wipe.wipe_user(user)
+        wipe.delete_account_data(user)
     assert Database.objects.exists()
     assert wipe.cancel_user_jobs(user) == 1
-    wipe.wipe_user(user)
+    wipe.delete_account_data(user)
     assert not Database.objects.exists()
     assert not QueuedJob.objects.exists()
 
 
-def test_a_restore_of_somebody_else_from_its_backup_is_in_the_way(
+def test_account_data_deletion_is_refused_while_another_user_restores_its_backup(
     user: User, superuser: User, finished_backup: FinishedBackup
 ) -> None:
     backup = finished_backup()
     QueuedJob.objects.create(user=superuser, queue="restore", payload={"backup_id": str(backup.id)})
     with pytest.raises(ServiceError, match="Another user is restoring"):
-        wipe.wipe_user(user)
+        wipe.delete_account_data(user)
     backup.refresh_from_db()
     assert backup.trashed_at is None
 
 
-def test_a_viewer_wipes_nothing(user: User, database: Database) -> None:
+def test_operator_is_forbidden_to_delete_all_account_data(user: User, database: Database) -> None:
     set_role(user, Role.OPERATOR)
     with pytest.raises(Forbidden):
-        wipe.wipe_user(user)
+        wipe.delete_account_data(user)
     assert Database.objects.exists()
 
 
-def test_a_storage_that_refuses_stays_hidden_until_its_last_object_is_gone(
+def test_account_data_deletion_hides_a_failing_storage_until_its_files_are_deleted(
     user: User, database: Database, own: Storage, finished_backup: FinishedBackup
 ) -> None:
     backup = finished_backup(own)
@@ -147,7 +153,7 @@ def test_a_storage_that_refuses_stays_hidden_until_its_last_object_is_gone(
     moved = place.rename(place.with_name("elsewhere"))
     place.write_text("a file where the folder was")
 
-    wipe.wipe_user(user)
+    wipe.delete_account_data(user)
 
     row = Storage.objects.get(id=own.id)
     assert row.wiped_at is not None
@@ -168,7 +174,9 @@ def test_a_storage_that_refuses_stays_hidden_until_its_last_object_is_gone(
     assert list(place.rglob("*.dump*")) == []
 
 
-def test_nothing_new_is_written_to_a_wiped_storage(user: User, database: Database, own: Storage) -> None:
+def test_storage_pending_account_data_deletion_cannot_be_used_for_new_backups(
+    user: User, database: Database, own: Storage
+) -> None:
     Storage.objects.filter(id=own.id).update(wiped_at=Now())
     with pytest.raises(NotFound):
         find_storage(database, "mine")
@@ -176,12 +184,14 @@ def test_nothing_new_is_written_to_a_wiped_storage(user: User, database: Databas
         enqueue_backup(database, {}, by=user, storage=own)
 
 
-def test_a_locked_copy_waits_for_its_lock(user: User, own: Storage, finished_backup: FinishedBackup) -> None:
+def test_account_data_deletion_removes_a_locked_copy_only_after_its_lock_expires(
+    user: User, own: Storage, finished_backup: FinishedBackup
+) -> None:
     finished_backup(own)
     BackupCopy.objects.update(locked_until=timezone.now() + timedelta(days=30))
-    assert preview_wipe(user).locked == 1
+    assert preview_account_deletion(user).locked == 1
 
-    wipe.wipe_user(user)
+    wipe.delete_account_data(user)
     trash.delete_expired()
     assert len(keys(own)) == 3
     assert wipe.remaining_copies(user).count() == 1
@@ -192,31 +202,37 @@ def test_a_locked_copy_waits_for_its_lock(user: User, own: Storage, finished_bac
     assert wipe.delete_wiped_storages() == 1
 
 
-def test_a_kept_database_is_told_of_before_and_after(user: User, database: Database) -> None:
+def test_account_data_deletion_previews_and_records_leftover_pre_restore_databases(
+    user: User, database: Database
+) -> None:
     RestoreJob.objects.create(
         user=user, database=database, database_name="shop", status="completed", kept_name="shop_before"
     )
-    (behind,) = preview_wipe(user).leftovers
+    (behind,) = preview_account_deletion(user).leftovers
     assert str(behind).startswith("shop_before at db.example.com")
-    wipe.wipe_user(user)
+    wipe.delete_account_data(user)
     assert ActivityEvent.objects.get().detail["left behind"] == [str(behind)]
 
 
-def test_wiping_twice_does_no_harm(user: User, everything: BackupJob) -> None:
-    wipe.wipe_user(user)
-    assert wipe.wipe_user(user).databases == 0
+def test_deleting_all_account_data_twice_is_harmless(user: User, everything: BackupJob) -> None:
+    wipe.delete_account_data(user)
+    assert wipe.delete_account_data(user).databases == 0
 
 
-def test_what_was_left_behind_the_first_time_is_known_after_a_second(user: User, database: Database) -> None:
+def test_repeated_account_data_deletion_keeps_the_list_of_databases_left_behind(
+    user: User, database: Database
+) -> None:
     for kept in ("shop_before", "shop_earlier"):
         RestoreJob.objects.create(user=user, database_name="shop", status="completed", kept_name=kept)
         for _ in range(2):
-            wipe.wipe_user(user)
+            wipe.delete_account_data(user)
     detail = ActivityEvent.objects.get().detail
     assert detail["left behind"] == ["shop_before at its server", "shop_earlier at its server"]
 
 
-def test_a_storage_that_something_names_by_now_stays(own: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_removing_a_wiped_storage_is_postponed_while_a_row_still_references_it(
+    own: Storage, monkeypatch: pytest.MonkeyPatch
+) -> None:
     Storage.objects.filter(pk=own.pk).update(wiped_at=Now())
 
     def named_by_now(_: Storage) -> None:
@@ -228,26 +244,26 @@ def test_a_storage_that_something_names_by_now_stays(own: Storage, monkeypatch: 
     assert wipe.delete_wiped_storages() == 1
 
 
-def test_what_was_queued_meanwhile_is_in_the_way(
+def test_account_data_deletion_is_refused_if_a_job_is_queued_concurrently(
     transactional_db: None, user: User, database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The job of a request that saw the database last: a worker may hold it already."""
-    real = wipe._wipe_backups
+    """A concurrent request can enqueue a job just before the deletion, and a worker may already run it."""
+    real = wipe._delete_backups
 
     def late(owner: User) -> None:
         at_once(1, lambda: enqueue_backup(database, {}, by=owner))
         real(owner)
 
-    monkeypatch.setattr(wipe, "_wipe_backups", late)
+    monkeypatch.setattr(wipe, "_delete_backups", late)
     with pytest.raises(ServiceError, match="Cancel them first"):
-        wipe.wipe_user(user)
+        wipe.delete_account_data(user)
     assert QueuedJob.objects.get().status == "pending"
     assert Database.objects.filter(pk=database.pk).exists()
 
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("everything")
-def test_a_failure_after_the_commit_loses_nothing(
+def test_maintenance_finishes_an_account_data_deletion_that_failed_after_commit(
     user: User, own: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: Any, **__: Any) -> int:
@@ -256,26 +272,26 @@ def test_a_failure_after_the_commit_loses_nothing(
     with monkeypatch.context() as patched:
         patched.setattr(deletion, "delete_marked", fail)
         with pytest.raises(RuntimeError):
-            wipe.wipe_user(user)
-    _gone_after_the_duties(user, own)
+            wipe.delete_account_data(user)
+    _assert_maintenance_finishes_wipe(user, own)
 
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("everything")
-def test_a_process_killed_after_the_commit_loses_nothing(user: User, own: Storage) -> None:
+def test_maintenance_finishes_an_account_data_deletion_killed_after_commit(user: User, own: Storage) -> None:
     connection.close()
     child = os.fork()
     if not child:
         deletion.delete_marked = lambda *_, **__: os.kill(os.getpid(), signal.SIGKILL)  # type: ignore[assignment]
-        wipe.wipe_user(user)
+        wipe.delete_account_data(user)
         os._exit(0)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == -signal.SIGKILL
-    _gone_after_the_duties(user, own)
+    _assert_maintenance_finishes_wipe(user, own)
 
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("everything")
-def test_a_failure_before_the_commit_changes_nothing(
+def test_account_data_deletion_that_fails_before_commit_changes_nothing(
     user: User, own: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: Any, **__: Any) -> None:
@@ -284,12 +300,12 @@ def test_a_failure_before_the_commit_changes_nothing(
     before = counts()
     monkeypatch.setattr(wipe, "record_event", fail)
     with pytest.raises(RuntimeError):
-        wipe.wipe_user(user)
+        wipe.delete_account_data(user)
     assert counts() == before
     assert len(keys(own)) == 3
 
 
-def _gone_after_the_duties(user: User, own: Storage) -> None:
+def _assert_maintenance_finishes_wipe(user: User, own: Storage) -> None:
     assert not Database.objects.exists()
     assert len(keys(own)) == 3
     assert BackupCopy.objects.filter(state=CopyState.DELETING).count() == 2

@@ -1,4 +1,4 @@
-"""Machines with a PGBR_HOME each: nobody judges, deletes or takes over what lies in another's folder."""
+"""Hosts with separate PGBR_HOMEs never scan, delete or take over each other's local backups."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ from jobs.catalog.storages import default_storage, require_reachable, stored_pri
 from jobs.catalog.sweep.task import sweep_due
 from jobs.crypto import age
 from jobs.health.doctor import connectivity
-from jobs.health.doctor.finding import Level
 from jobs.models import BackupCopy, BackupJob, Storage, WorkerProcess
 from jobs.processors.base import HandBack, JobFailed
+from jobs.restore.preflight.finding import Level
 from jobs.storage.base import StoreError
 from tests.catalog.conftest import CONTENT, FinishedBackup
 
 pytestmark = pytest.mark.django_db
 
-GoTo = Callable[[str], None]
+SwitchHost = Callable[[str], None]
 
 
 @pytest.fixture
-def go_to(settings: Settings, tmp_path: Path) -> GoTo:
-    """To another machine, which calls its folder the same."""
+def switch_host(settings: Settings, tmp_path: Path) -> SwitchHost:
+    """Return a function that simulates moving to another host with the same backup directory path."""
     at = ["nowhere"]
     Storage.objects.all().delete()
 
@@ -48,16 +48,18 @@ def read(backup: BackupJob) -> bytes:
     return b"".join(open_store(copy).read(copy.storage_key))
 
 
-def test_a_new_state_directory_inherits_the_encryption_of_the_local_folder(go_to: GoTo, superuser) -> None:
+def test_a_new_state_directory_inherits_the_encryption_of_the_local_folder(
+    switch_host: SwitchHost, superuser
+) -> None:
     def warned() -> list[str]:
         return [one.subject for one in connectivity.check_storages() if one.subject.startswith("encryption")]
 
     key, folders = age.generate_key(), {}
     for name in ("earlier", "encrypted"):
-        go_to(name)
+        switch_host(name)
         folders[name] = default_storage()
     set_encryption(folders["encrypted"], [age.public_key(key)], [key], by=superuser)
-    go_to("new")
+    switch_host("new")
     new = default_storage()
     assert new not in folders.values()
     assert (new.seal_to, stored_private_keys(new)) == (age.public_key(key), [key])
@@ -67,12 +69,12 @@ def test_a_new_state_directory_inherits_the_encryption_of_the_local_folder(go_to
     assert warned() == []
 
 
-def test_each_has_a_folder_of_its_own_whatever_it_is_called(
-    go_to: GoTo, finished_backup: FinishedBackup
+def test_hosts_with_the_same_backup_path_get_separate_local_storages(
+    switch_host: SwitchHost, finished_backup: FinishedBackup
 ) -> None:
     backups = {}
     for name in ("alpha", "beta", "alpha", "beta"):
-        go_to(name)
+        switch_host(name)
         sync_from_settings()
         backups[name] = finished_backup()
     assert Storage.objects.filter(origin="built_in").count() == Storage.objects.count() == 2
@@ -81,64 +83,68 @@ def test_each_has_a_folder_of_its_own_whatever_it_is_called(
         read(backups["alpha"])
 
 
-def test_what_another_has_is_neither_lost_nor_deleted_from_here(
-    go_to: GoTo, finished_backup: FinishedBackup
+def test_host_neither_marks_missing_nor_deletes_another_hosts_local_backups(
+    switch_host: SwitchHost, finished_backup: FinishedBackup
 ) -> None:
-    go_to("alpha")
+    switch_host("alpha")
     kept, unwanted = finished_backup(), finished_backup()
-    go_to("beta")
+    switch_host("beta")
     finished_backup()
     sweep_due()
     assert set(BackupCopy.objects.values_list("state", flat=True)) == {"good"}
     deletion.mark_copies(unwanted.copies.all())
     assert deletion.delete_due() == 0
-    go_to("alpha")
+    switch_host("alpha")
     assert deletion.delete_due() == 1
     assert read(kept) == CONTENT
 
 
-def test_a_copy_is_made_where_its_source_is(
-    go_to: GoTo, finished_backup: FinishedBackup, s3_storage: Storage
+def test_copy_of_a_local_backup_is_claimed_only_by_the_host_that_stores_it(
+    switch_host: SwitchHost, finished_backup: FinishedBackup, s3_storage: Storage
 ) -> None:
-    go_to("alpha")
+    switch_host("alpha")
     backup = finished_backup()
     copy = BackupCopy.objects.create(
         backup=backup, storage=s3_storage, storage_key="k", is_first=False, next_attempt_at=backup.created_at
     )
-    go_to("beta")
+    switch_host("beta")
     assert claim_next_copy() is None
-    go_to("alpha")
+    switch_host("alpha")
     lease = claim_next_copy()
     assert lease is not None
     assert lease.copy_id == copy.id
 
 
-def test_a_folder_that_two_share_is_one_storage(
-    go_to: GoTo, finished_backup: FinishedBackup, settings: Settings, tmp_path: Path
+def test_backup_directory_shared_by_two_hosts_is_one_storage(
+    switch_host: SwitchHost, finished_backup: FinishedBackup, settings: Settings, tmp_path: Path
 ) -> None:
-    go_to("alpha")
+    switch_host("alpha")
     backup = finished_backup()
     settings.HOME_NAME_FILE = tmp_path / "beta" / "name"
     assert default_storage() == backup.copies.get().storage
     assert read(backup) == CONTENT
 
 
-def test_a_machine_that_stores_into_a_bucket_needs_no_folder(go_to: GoTo, settings: Settings) -> None:
+def test_additional_host_with_a_default_bucket_gets_no_local_storage_of_its_own(
+    switch_host: SwitchHost, settings: Settings
+) -> None:
     settings.ENVIRONMENT_STORAGE = {
         "endpoint": "", "region": "", "bucket": "b", "prefix": "", "access_key_id": "k",
         "secret_access_key": "s", "force_path_style": False,
     }  # fmt: skip
     for name in ("alpha", "beta"):
-        go_to(name)
+        switch_host(name)
         sync_from_settings()
     assert sorted(Storage.objects.values_list("origin", flat=True)) == ["built_in", "environment"]
 
 
-def test_a_job_says_which_machine_has_its_backup(go_to: GoTo, finished_backup: FinishedBackup) -> None:
-    go_to("alpha")
+def test_job_needing_another_hosts_backup_is_requeued_or_fails_naming_that_host(
+    switch_host: SwitchHost, finished_backup: FinishedBackup
+) -> None:
+    switch_host("alpha")
     storage = finished_backup().copies.get().storage
     require_reachable([storage])
-    go_to("beta")
+    switch_host("beta")
     machine = storage.home.split()[0]
     with pytest.raises(JobFailed, match=f"on the host {machine}, where no worker is running"):
         require_reachable([storage])
@@ -147,9 +153,11 @@ def test_a_job_says_which_machine_has_its_backup(go_to: GoTo, finished_backup: F
         require_reachable([storage])
 
 
-def test_doctor_names_it_and_advises_a_bucket(go_to: GoTo, finished_backup: FinishedBackup) -> None:
+def test_doctor_warns_of_another_hosts_local_storage_and_advises_a_bucket(
+    switch_host: SwitchHost, finished_backup: FinishedBackup
+) -> None:
     for name in ("alpha", "beta"):
-        go_to(name)
+        switch_host(name)
         finished_backup()
     found = {finding.subject: finding for finding in connectivity.check_storages()}
     assert found["storage 'local folder'"].level is Level.WARNING
@@ -157,10 +165,10 @@ def test_doctor_names_it_and_advises_a_bucket(go_to: GoTo, finished_backup: Fini
     assert len(found) == 2
 
 
-def test_an_empty_folder_of_another_home_on_this_machine_is_within_reach(
+def test_empty_local_storage_of_another_pgbr_home_on_the_same_host_is_reachable(
     settings: Settings, tmp_path: Path
 ) -> None:
-    """A dashboard and a worker may have been given different ones."""
+    """The web server and a worker may be configured with different homes."""
     Storage.objects.all().delete()
     settings.BACKUP_FOLDER, settings.HOME_NAME_FILE = tmp_path / "one" / "backups", tmp_path / "one" / "name"
     storage = default_storage()

@@ -18,16 +18,16 @@ def root(tmp_path: Path, settings: Settings) -> Path:
     return tmp_path
 
 
-def test_a_folder_in_use_stays_and_is_gone_afterwards(root: Path) -> None:
-    with scratch.temporary_folder("backup-1") as folder:
+def test_temporary_directory_survives_cleanup_while_in_use_and_is_removed_on_exit(root: Path) -> None:
+    with scratch.make_temporary_directory("backup-1") as folder:
         (folder / "passfile").write_text("secret")
         assert scratch.sweep_orphans() == 0
         assert folder.is_dir()
     assert list(root.iterdir()) == []
 
 
-def test_killed_while_it_was_being_removed(root: Path) -> None:
-    """Its lock may be what was removed first."""
+def test_cleanup_removes_a_half_deleted_temporary_directory_without_a_lock_file(root: Path) -> None:
+    """A process that was killed during the removal may already have deleted the lock file."""
     (root / "backup-1").mkdir()
     (root / "backup-1" / "passfile").write_text("secret")
     assert scratch.sweep_orphans() == 1
@@ -35,7 +35,9 @@ def test_killed_while_it_was_being_removed(root: Path) -> None:
 
 
 @pytest.mark.parametrize("locked", [False, True])
-def test_killed_before_it_had_its_name(root: Path, locked: bool) -> None:
+def test_cleanup_removes_a_half_created_temporary_directory_only_once_it_is_old(
+    root: Path, locked: bool
+) -> None:
     draft = root / ".new-backup-1"
     draft.mkdir()
     if locked:
@@ -47,11 +49,13 @@ def test_killed_before_it_had_its_name(root: Path, locked: bool) -> None:
     assert list(root.iterdir()) == []
 
 
-def test_a_folder_that_cannot_be_locked_is_not_left(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_temporary_directory_is_removed_if_locking_it_fails(
+    root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr("fcntl.flock", full)
-    with pytest.raises(OSError, match="No space"), scratch.temporary_folder("backup-1"):
+    with pytest.raises(OSError, match="No space"), scratch.make_temporary_directory("backup-1"):
         pass
     assert list(root.iterdir()) == []

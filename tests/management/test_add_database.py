@@ -12,12 +12,14 @@ from jobs.secrets import decrypt
 from pgbr.postgres.free_port import free_port
 from tests import servers
 from tests.management.conftest import Call
-from tests.pgtools.connection.test_tls import Authority
+from tests.pgtools.connection.certificates import Authority
 
 SECRET = "s3cret-passw0rd"
 
 
-def test_url_from_stdin_is_logged_in_to_and_kept_sealed(call: Call, superuser: User, url: str) -> None:
+def test_add_database_tests_a_url_from_stdin_and_stores_it_encrypted(
+    call: Call, superuser: User, url: str
+) -> None:
     said = call("add_database", "shop", "--url", "-", stdin=f"{url}\n")
 
     assert said.code == 0
@@ -31,7 +33,7 @@ def test_url_from_stdin_is_logged_in_to_and_kept_sealed(call: Call, superuser: U
     assert password not in database.sealed_url
 
 
-def test_json_is_all_that_goes_to_stdout(call: Call, superuser: User, url: str) -> None:
+def test_add_database_with_json_prints_only_one_json_object(call: Call, superuser: User, url: str) -> None:
     said = call("add_database", "shop", "--url", "-", "--json", stdin=url)
 
     (printed,) = said.objects
@@ -40,21 +42,23 @@ def test_json_is_all_that_goes_to_stdout(call: Call, superuser: User, url: str) 
     assert printed["id"] == str(Database.objects.get().id)
 
 
-def test_password_in_an_argument_is_warned_of(call: Call, superuser: User, url: str) -> None:
+def test_add_database_warns_about_a_password_on_the_command_line(
+    call: Call, superuser: User, url: str
+) -> None:
     said = call("add_database", "shop", "--url", url)
 
     assert said.code == 0
     assert "--url -" in said.err
 
 
-def test_no_check_registers_what_cannot_be_reached(call: Call, superuser: User) -> None:
+def test_add_database_with_no_check_accepts_an_unreachable_server(call: Call, superuser: User) -> None:
     unreachable = f"postgresql://u:{SECRET}@127.0.0.1:{free_port()}/x"
 
     assert call("add_database", "later", "--url", "-", "--no-check", stdin=unreachable).code == 0
     assert Database.objects.get().facts is None
 
 
-def test_user_option_says_whose_it_is(call: Call, superuser: User, user: User) -> None:
+def test_add_database_user_option_sets_the_owner(call: Call, superuser: User, user: User) -> None:
     url = servers.get(17).superuser_url()
     assert call("add_database", "shop", "--url", "-", "--user", user.username, stdin=url).code == 0
     assert Database.objects.get().user == user
@@ -73,7 +77,9 @@ def _refusals() -> dict[str, tuple[str, str]]:
 
 
 @pytest.mark.parametrize("case", _refusals())
-def test_bad_url_is_refused_and_nothing_is_kept(call: Call, user: User, url: str, case: str) -> None:
+def test_add_database_rejects_a_bad_url_and_saves_nothing(
+    call: Call, user: User, url: str, case: str
+) -> None:
     given, expected = _refusals()[case]
     address = urlsplit(url).netloc.rpartition("@")[2]
 
@@ -87,7 +93,9 @@ def test_bad_url_is_refused_and_nothing_is_kept(call: Call, user: User, url: str
     assert not Database.objects.exists()
 
 
-def test_missing_database_is_named(call: Call, superuser: User, url: str) -> None:
+def test_add_database_error_names_a_database_that_does_not_exist(
+    call: Call, superuser: User, url: str
+) -> None:
     said = call("add_database", "shop", "--url", "-", stdin=f"{url.rpartition('/')[0]}/dropped_meanwhile")
 
     assert said.code == 2
@@ -95,7 +103,7 @@ def test_missing_database_is_named(call: Call, superuser: User, url: str) -> Non
     assert not Database.objects.exists()
 
 
-def test_name_is_unique_per_user(call: Call, shop: str, url: str) -> None:
+def test_add_database_rejects_a_name_that_the_user_already_has(call: Call, shop: str, url: str) -> None:
     said = call("add_database", shop, "--url", "-", stdin=url)
 
     assert said.code == 2
@@ -103,14 +111,18 @@ def test_name_is_unique_per_user(call: Call, shop: str, url: str) -> None:
     assert Database.objects.count() == 1
 
 
-def test_without_a_terminal_it_does_not_ask(call: Call, superuser: User) -> None:
+def test_add_database_without_a_url_or_terminal_fails_instead_of_prompting(
+    call: Call, superuser: User
+) -> None:
     said = call("add_database", "shop")
 
     assert said.code == 2
     assert "--url -" in said.err
 
 
-def test_unreadable_certificate_file_is_named(call: Call, superuser: User, url: str, tmp_path: Path) -> None:
+def test_add_database_error_names_a_missing_ca_file(
+    call: Call, superuser: User, url: str, tmp_path: Path
+) -> None:
     missing = str(tmp_path / "ca.pem")
 
     said = call("add_database", "shop", "--url", "-", "--ca-file", missing, stdin=url)
@@ -119,7 +131,9 @@ def test_unreadable_certificate_file_is_named(call: Call, superuser: User, url: 
     assert missing in said.err
 
 
-def test_a_pasted_command_is_read_from_stdin(call: Call, superuser: User, url: str) -> None:
+def test_add_database_reads_the_connection_from_a_psql_command_on_stdin(
+    call: Call, superuser: User, url: str
+) -> None:
     pasted = f"# production\npsql \\\n  '{url}?schema=public'\n"
 
     said = call("add_database", "shop", "--url", "-", stdin=pasted)
@@ -128,7 +142,9 @@ def test_a_pasted_command_is_read_from_stdin(call: Call, superuser: User, url: s
     assert Database.objects.get().checked_at is not None
 
 
-def test_a_failed_login_explains_percent_signs(call: Call, superuser: User, url: str) -> None:
+def test_failed_login_with_a_percent_sign_in_the_password_explains_url_encoding(
+    call: Call, superuser: User, url: str
+) -> None:
     wrong = url.replace(f":{urlsplit(url).password}@", ":p%41ss@")
 
     assert "write % as %25" in call("add_database", "shop", "--url", "-", stdin=wrong).err

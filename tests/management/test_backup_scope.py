@@ -13,7 +13,7 @@ from jobs.management.arguments import backup_to_restore
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.secrets import encrypt
 from tests.management.conftest import Call
-from tests.management.test_enqueue_restore import a_backup
+from tests.management.helpers import a_backup
 
 pytestmark = pytest.mark.django_db
 
@@ -52,7 +52,7 @@ def test_without_a_full_backup_latest_is_the_newest_with_data(shop: Database) ->
     assert "no full backup. Using the newest backup with data: selected objects (only tables orders)" in note
 
 
-def test_a_complete_newest_backup_needs_no_note(shop: Database) -> None:
+def test_restore_prints_a_scope_note_for_a_partial_backup_but_not_a_full_latest_one(shop: Database) -> None:
     older = backup(shop, hours_ago=5, schema_only=True)
     full = backup(shop, hours_ago=2)
     assert backup_to_restore(shop.user, "latest:shop") == (full, "")

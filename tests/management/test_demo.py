@@ -41,13 +41,13 @@ def test_demo_backs_up_restores_and_compares(manage: Call, own_server: None) -> 
 
 @pytest.fixture
 def own_server() -> Iterator[None]:
-    """The demo as a process of its own has a server of its own too."""
+    """Stop the separate embedded server that the demo's process starts."""
     yield
     embedded.stop(STATE)
 
 
 def databases_of_the_demo() -> list[str]:
-    """What it leaves on the server: neither a replaced copy nor an unfinished one."""
+    """Return the names of the databases that the demo's role owns."""
     with sample.connect(embedded.superuser(STATE)) as session:
         query = "SELECT datname FROM pg_database WHERE pg_get_userbyid(datdba) = %s ORDER BY datname"
         return [str(name) for (name,) in session.execute(query, [sample.ROLE]).fetchall()]
@@ -69,7 +69,7 @@ def copy_of(role: str) -> Iterator[sample.DemoServer]:
             session.execute(sql.SQL("DROP DATABASE {}").format(name))
 
 
-def test_a_copy_that_differs_is_noticed(db: None) -> None:
+def test_demo_comparison_detects_a_missing_table_and_differing_indexes(db: None) -> None:
     with copy_of(sample.ROLE) as server:
         ours, theirs = (sample.connect(server.role_connection(name)) for name in (sample.COPY, sample.COPY))
         with ours, theirs:
@@ -81,7 +81,7 @@ def test_a_copy_that_differs_is_noticed(db: None) -> None:
                 assert compare.compare_definitions(ours, source)["indexes"][1] is False
 
 
-def test_a_database_of_somebody_else_is_left_alone(db: None) -> None:
+def test_demo_refuses_to_replace_a_database_that_another_role_owns(db: None) -> None:
     with (
         copy_of("pgbr") as server,
         pytest.raises(sample.DemoFailed, match="belongs to pgbr"),

@@ -1,4 +1,4 @@
-"""What the documents list is what there is."""
+"""The commands and tests that the documentation lists match those that exist."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.workers import CHECKOUT
 OURS = ("jobs", "schedules", "dashboard")
 
 
-def test_every_command_is_described() -> None:
+def test_every_management_command_has_a_section_in_the_cli_reference() -> None:
     page = (CHECKOUT / "docs" / "cli.md").read_text()
     ours = {name for name, app in get_commands().items() if str(app) in OURS}
 
@@ -20,7 +20,7 @@ def test_every_command_is_described() -> None:
     assert {name for name in ours - set(ALIASES) if f"### {name}\n" not in page} == set()
 
 
-def test_promises_name_tests_that_there_are() -> None:
+def test_guarantee_table_in_the_tests_readme_refers_only_to_files_that_exist() -> None:
     tests = CHECKOUT / "tests"
     table = (tests / "README.md").read_text().partition("| Guarantee |")[2].partition("\n\n")[0]
     proofs = [line.split("|")[2] for line in table.splitlines()[2:]]

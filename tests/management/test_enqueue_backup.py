@@ -12,7 +12,7 @@ from jobs.pgtools.options import Field
 from tests.management.conftest import Call
 
 
-def test_job_is_queued_and_shown_as_json(call: Call, shop: str, superuser: User) -> None:
+def test_enqueue_backup_queues_a_job_and_prints_it_as_json(call: Call, shop: str, superuser: User) -> None:
     said = call("enqueue_backup", shop, "--format", "directory", "--jobs", "2", "--json")
 
     (printed,) = said.objects
@@ -23,7 +23,7 @@ def test_job_is_queued_and_shown_as_json(call: Call, shop: str, superuser: User)
     assert list(printed) == [
         "id", "queue", "status", "database", "size", "sha256", "storage_key", "error", "created_at",
         "started_at", "completed_at", "failed_statements", "proof", "label", "pinned", "expires_at",
-        "kept_name", "undone_at", "recovery", "kind", "target_database", "scope",
+        "kept_name", "undone_at", "recovery", "expired_at", "kind", "target_database", "scope",
         "selection", "omissions", "warnings",
     ]  # fmt: skip
     assert job.payload["flags"] == {"format": "directory", "jobs": 2}
@@ -50,7 +50,7 @@ COMPANIONS = {
 
 
 @pytest.mark.parametrize("field", FIELDS, ids=lambda field: field.name)
-def test_every_option_of_a_backup_can_be_given(call: Call, shop: str, field: Field) -> None:
+def test_enqueue_backup_has_a_flag_for_every_dump_option(call: Call, shop: str, field: Field) -> None:
     words, value = SAMPLES[field.kind]
 
     said = call("enqueue_backup", shop, f"--{field.option}", *words, *COMPANIONS.get(field.name, []))
@@ -59,14 +59,14 @@ def test_every_option_of_a_backup_can_be_given(call: Call, shop: str, field: Fie
     assert QueuedJob.objects.get().payload["flags"][field.name] == value
 
 
-def test_storage_is_taken_by_name(call: Call, shop: str) -> None:
+def test_enqueue_backup_selects_a_storage_by_name(call: Call, shop: str) -> None:
     storage = default_storage()
 
     assert call("enqueue_backup", shop, "--storage", storage.name).code == 0
     assert QueuedJob.objects.get().payload["storage_id"] == str(storage.id)
 
 
-def test_nobody_to_run_it_is_said(call: Call, shop: str) -> None:
+def test_enqueue_backup_warns_if_no_worker_is_running(call: Call, shop: str) -> None:
     said = call("enqueue_backup", shop)
 
     assert said.code == 0
@@ -91,7 +91,7 @@ def test_nobody_to_run_it_is_said(call: Call, shop: str) -> None:
         ([], "arguments are required"),
     ],
 )
-def test_refusal_names_the_object_and_enqueues_nothing(
+def test_enqueue_backup_with_invalid_arguments_explains_why_and_queues_nothing(
     call: Call, shop: str, arguments: list[str], expected: str
 ) -> None:
     said = call("enqueue_backup", *arguments)
@@ -102,14 +102,16 @@ def test_refusal_names_the_object_and_enqueues_nothing(
         assert said.code == 2
 
 
-def test_all_problems_are_told_at_once(call: Call, shop: str) -> None:
+def test_enqueue_backup_reports_all_option_conflicts_together(call: Call, shop: str) -> None:
     said = call("enqueue_backup", shop, "--if-exists", "--jobs=3")
 
     assert "`--if-exists` requires `--clean`" in said.err
     assert "requires the directory format. Use `--format directory`." in said.err
 
 
-def test_anothers_database_is_unknown(call: Call, shop: str, user: User, other_user: User, url: str) -> None:
+def test_enqueue_backup_treats_another_users_database_as_unknown(
+    call: Call, shop: str, user: User, other_user: User, url: str
+) -> None:
     registration.register(user, "private", url, by=user)
 
     said = call("enqueue_backup", "private", "--user", other_user.username)
@@ -119,7 +121,9 @@ def test_anothers_database_is_unknown(call: Call, shop: str, user: User, other_u
     assert not QueuedJob.objects.exists()
 
 
-def test_anothers_storage_is_unknown(call: Call, user: User, other_user: User, url: str) -> None:
+def test_enqueue_backup_treats_another_users_storage_as_unknown(
+    call: Call, user: User, other_user: User, url: str
+) -> None:
     registration.register(user, "mine", url, by=user)
     Storage.objects.create(name="theirs", user=other_user, bucket="b")
 
@@ -129,7 +133,9 @@ def test_anothers_storage_is_unknown(call: Call, user: User, other_user: User, u
     assert "There is no storage named 'theirs'" in said.err
 
 
-def test_a_second_superuser_changes_nothing_for_scripts(call: Call, shop: str, superuser: User) -> None:
+def test_commands_act_as_the_first_active_superuser_when_there_are_several(
+    call: Call, shop: str, superuser: User
+) -> None:
     second = User.objects.create_superuser("a-second", password=None)
 
     assert call("enqueue_backup", shop).code == 0
@@ -139,21 +145,21 @@ def test_a_second_superuser_changes_nothing_for_scripts(call: Call, shop: str, s
     assert acting_user(None) == second
 
 
-def test_no_superuser_is_an_error_with_the_way_out(call: Call, db: None) -> None:
+def test_command_without_any_superuser_fails_and_suggests_login_link(call: Call, db: None) -> None:
     said = call("list_jobs")
 
     assert said.code == 2
     assert "manage.py login_link" in said.err
 
 
-def test_usage_errors_end_with_2_and_leave_stdout_empty(manage: Call) -> None:
+def test_usage_error_exits_with_2_and_leaves_stdout_empty(manage: Call) -> None:
     said = manage("enqueue_backup", "shop", "--format", "zip", "--json")
 
     assert (said.code, said.out) == (2, "")
     assert "invalid choice: 'zip'" in said.err
 
 
-def test_unknown_name_ends_with_2_and_leaves_stdout_empty(manage: Call, superuser: User) -> None:
+def test_unknown_database_name_exits_with_2_and_leaves_stdout_empty(manage: Call, superuser: User) -> None:
     said = manage("enqueue_backup", "nosuch", "--json", "--wait")
 
     assert (said.code, said.out) == (2, "")

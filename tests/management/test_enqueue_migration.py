@@ -27,24 +27,26 @@ def parsed(*arguments: str) -> tuple[dict[str, Any], dict[str, Any]]:
     parser = command.create_parser("manage.py", "enqueue_migration")
     options = vars(parser.parse_args(["--from=x", "--to=y", *arguments]))
     dumped = given_options(enqueue_migration.DUMP_OPTIONS, options, enqueue_migration.DUMP_PREFIX)
-    return dumped, command.flags(options)
+    return dumped, dict(command.choices(options).flags)
 
 
-def test_each_side_has_its_options() -> None:
+def test_enqueue_migration_separates_dump_options_from_restore_options() -> None:
     assert parsed("--dump-table", "a*", "--table", "b*", "--no-dump-large-objects", "--no-analyze") == (
         {"tables": ["a*"], "large_objects": False},
         {"tables": ["b*"], "analyze": False},
     )
 
 
-def test_auto_jobs_are_stored_as_the_default() -> None:
+def test_jobs_option_auto_or_0_is_stored_as_the_default() -> None:
     assert parsed("--jobs", "auto") == parsed("--jobs", "0") == ({}, {})
     form = RestoreOptionsForm({"jobs": "auto", "analyze": "on", "exit_on_error": "on"})
     assert form.is_valid(), form.errors
     assert form.cleaned_data["given"] == {}
 
 
-def test_registered_databases_are_named(call: Call, shop: Target, make_target: MakeTarget) -> None:
+def test_enqueue_migration_accepts_registered_databases_by_name(
+    call: Call, shop: Target, make_target: MakeTarget
+) -> None:
     target = make_target("new home")
 
     said = call(
@@ -60,7 +62,7 @@ def test_registered_databases_are_named(call: Call, shop: Target, make_target: M
     assert MigrationJob.objects.get().target_database == target.row
 
 
-def test_urls_come_by_standard_input_and_are_sealed(
+def test_enqueue_migration_reads_urls_from_stdin_and_stores_them_encrypted(
     call: Call, shop: Target, make_target: MakeTarget, superuser: User
 ) -> None:
     target = make_target("elsewhere")
@@ -80,14 +82,16 @@ def test_urls_come_by_standard_input_and_are_sealed(
     assert "is visible to" not in said.err
 
 
-def test_a_password_among_the_arguments_is_remarked_on(call: Call, shop: Target) -> None:
+def test_enqueue_migration_warns_about_a_password_on_the_command_line(call: Call, shop: Target) -> None:
     said = call("enqueue_migration", "--to", "shop", "--from", "postgresql://u:hunter2@127.0.0.1:1/x")
 
     assert "The password in --from is visible to all users" in said.err
     assert (said.code, "hunter2" in said.err) == (2, False)
 
 
-def test_data_is_replaced_only_with_consent(call: Call, shop: Target, make_target: MakeTarget) -> None:
+def test_enqueue_migration_requires_yes_to_replace_a_database_with_data(
+    call: Call, shop: Target, make_target: MakeTarget
+) -> None:
     target = make_target("elsewhere", DDL)
     migrate = ["enqueue_migration", "--from", "shop", "--to", "elsewhere"]
 
@@ -102,7 +106,7 @@ def test_data_is_replaced_only_with_consent(call: Call, shop: Target, make_targe
     assert (payload["mode"], payload["flags"]["staged"]) == ("replace", True)
 
 
-def test_source_and_target_may_not_be_the_same(call: Call, shop: Target) -> None:
+def test_enqueue_migration_rejects_a_target_that_is_the_source_database(call: Call, shop: Target) -> None:
     url = shop.server.url(shop.name, RESTORER).replace("127.0.0.1", "localhost")
 
     said = call("enqueue_migration", "--from", "shop", "--to", "-", "--yes", stdin=url)
@@ -127,7 +131,9 @@ def test_source_and_target_may_not_be_the_same(call: Call, shop: Target) -> None
         ),
     ],
 )
-def test_refusals_queue_nothing(call: Call, shop: Target, arguments: list[str], expected: str) -> None:
+def test_enqueue_migration_with_invalid_arguments_explains_why_and_queues_nothing(
+    call: Call, shop: Target, arguments: list[str], expected: str
+) -> None:
     said = call("enqueue_migration", *arguments)
 
     assert said.code == 2

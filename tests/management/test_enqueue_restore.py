@@ -12,14 +12,14 @@ from django.contrib.auth.models import User
 from django.core.management import CommandError, call_command
 
 from jobs import services
-from jobs.catalog.storages import default_storage
 from jobs.management.arguments import find_backup
 from jobs.management.commands import enqueue_restore
-from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Upload
+from jobs.models import BackupJob, Database, QueuedJob, Upload
 from jobs.pgtools.options import Field
 from jobs.pgtools.restore.options import PRESETS, RESTORE_FIELDS
 from jobs.secrets import encrypt
 from tests.management.conftest import Call
+from tests.management.helpers import a_backup
 from tests.management.targets import DDL, MakeTarget, Terminal
 from tests.management.targets import dump as dump
 from tests.management.targets import make_target as make_target
@@ -43,24 +43,24 @@ def parsed(*arguments: str) -> dict[str, Any]:
     """The flags that the command makes of its arguments."""
     command = enqueue_restore.Command()
     options = command.create_parser("manage.py", "enqueue_restore").parse_args(["--into=x", "id", *arguments])
-    return command.flags(vars(options))
+    return dict(command.choices(vars(options)).flags)
 
 
 @pytest.mark.parametrize(
     "field", [field for field in RESTORE_FIELDS if field.name not in DEFAULTS], ids=lambda field: field.name
 )
-def test_every_option_of_a_restore_can_be_given(field: Field) -> None:
+def test_enqueue_restore_has_a_flag_for_every_restore_option(field: Field) -> None:
     words, value = SAMPLES[field.kind]
 
     assert parsed(f"--{field.option}", *words, *COMPANIONS.get(field.name, []))[field.name] == value
 
 
-def test_what_is_on_can_be_turned_off_and_presets_are_overruled_by_nothing() -> None:
+def test_default_restore_options_can_be_negated_and_presets_combine_with_flags() -> None:
     assert parsed("--no-analyze", "--no-exit-on-error") == {"analyze": False, "exit_on_error": False}
     assert parsed("--preset=managed", "--keep-days=0") == {**PRESETS["managed"], "keep_days": 0}
 
 
-def test_an_empty_target_is_filled_without_a_question(
+def test_enqueue_restore_into_an_empty_database_needs_no_confirmation(
     call: Call, make_target: MakeTarget, dump: Path
 ) -> None:
     target = make_target("shop")
@@ -77,7 +77,9 @@ def test_an_empty_target_is_filled_without_a_question(
     assert upload.user == target.row.user
 
 
-def test_data_is_replaced_only_with_consent(call: Call, make_target: MakeTarget, dump: Path) -> None:
+def test_enqueue_restore_requires_yes_to_replace_a_database_with_data(
+    call: Call, make_target: MakeTarget, dump: Path
+) -> None:
     target = make_target("shop", DDL)
     restore = ["enqueue_restore", "--file", str(dump), "--into", "shop"]
 
@@ -93,7 +95,7 @@ def test_data_is_replaced_only_with_consent(call: Call, make_target: MakeTarget,
 
 
 @pytest.mark.parametrize("right", [True, False])
-def test_on_a_terminal_the_targets_name_is_asked_for(
+def test_replacing_restore_on_a_terminal_requires_typing_the_targets_name(
     make_target: MakeTarget, dump: Path, monkeypatch: pytest.MonkeyPatch, right: bool
 ) -> None:
     target = make_target("shop", DDL)
@@ -107,7 +109,9 @@ def test_on_a_terminal_the_targets_name_is_asked_for(
     assert QueuedJob.objects.exists() is right
 
 
-def test_a_restore_is_listed_cancelled_and_run_again(call: Call, make_target: MakeTarget, dump: Path) -> None:
+def test_queued_restore_can_be_listed_cancelled_and_rerun_with_the_same_payload(
+    call: Call, make_target: MakeTarget, dump: Path
+) -> None:
     make_target("shop")
     (queued,) = call("enqueue_restore", "--file", str(dump), "--into", "shop", "--no-owner", "--json").objects
     assert [row["id"] for row in call("list_jobs", "--queue=restore", "--json").objects] == [queued["id"]]
@@ -121,7 +125,9 @@ def test_a_restore_is_listed_cancelled_and_run_again(call: Call, make_target: Ma
     assert second["flags"] == {"no_owner": True}
 
 
-def test_another_name_means_a_new_database(call: Call, make_target: MakeTarget, dump: Path) -> None:
+def test_enqueue_restore_as_another_name_selects_the_new_database_mode(
+    call: Call, make_target: MakeTarget, dump: Path
+) -> None:
     make_target("shop", DDL)
 
     assert call("enqueue_restore", "--file", str(dump), "--into", "shop", "--as", "shop copy").code == 0
@@ -130,7 +136,9 @@ def test_another_name_means_a_new_database(call: Call, make_target: MakeTarget, 
     assert (payload["mode"], payload["target_name"]) == ("new", "shop copy")
 
 
-def test_a_check_tells_and_does_nothing(call: Call, make_target: MakeTarget, dump: Path) -> None:
+def test_enqueue_restore_check_prints_preflight_results_and_queues_nothing(
+    call: Call, make_target: MakeTarget, dump: Path
+) -> None:
     target = make_target("shop", DDL)
     restore = ["enqueue_restore", "--file", str(dump), "--into", "shop", "--check"]
 
@@ -148,7 +156,7 @@ def test_a_check_tells_and_does_nothing(call: Call, make_target: MakeTarget, dum
     assert not Upload.objects.exists()
 
 
-def test_what_stands_against_it_refuses_with_the_remedy(
+def test_restore_as_new_into_an_existing_database_is_refused_and_suggests_replace(
     call: Call, make_target: MakeTarget, dump: Path
 ) -> None:
     target = make_target("shop", DDL)
@@ -162,7 +170,9 @@ def test_what_stands_against_it_refuses_with_the_remedy(
     assert not Upload.objects.exists()
 
 
-def test_a_protected_database_is_refused(call: Call, make_target: MakeTarget, dump: Path) -> None:
+def test_enqueue_restore_into_a_protected_database_is_refused(
+    call: Call, make_target: MakeTarget, dump: Path
+) -> None:
     make_target("shop", protected=True)
 
     said = call("enqueue_restore", "--file", str(dump), "--into", "shop")
@@ -184,7 +194,7 @@ def test_a_protected_database_is_refused(call: Call, make_target: MakeTarget, du
         ([], "--into"),
     ],
 )
-def test_refusals_queue_nothing(
+def test_enqueue_restore_with_invalid_arguments_explains_why_and_queues_nothing(
     call: Call, make_target: MakeTarget, dump: Path, arguments: list[str], expected: str
 ) -> None:
     make_target("shop")
@@ -197,7 +207,7 @@ def test_refusals_queue_nothing(
     assert not Upload.objects.exists()
 
 
-def test_files_that_cannot_be_restored_are_refused(
+def test_enqueue_restore_rejects_a_missing_file_and_a_file_that_is_not_a_dump(
     call: Call, make_target: MakeTarget, tmp_path: Path
 ) -> None:
     make_target("shop")
@@ -214,19 +224,7 @@ def test_files_that_cannot_be_restored_are_refused(
 # Which backup ------------------------------------------------------------------------------------
 
 
-def a_backup(user: User, database: Database | None, *, hours: int, state: str = "good") -> BackupJob:
-    row = BackupJob.objects.create(
-        user=user, database=database, database_name="shop", status="completed", storage_key="shop/x.dump",
-        size=1, sha256="0" * 64, completed_at=f"2026-01-01T{hours:02}:00Z",
-    )  # fmt: skip
-    BackupCopy.objects.create(
-        backup=row, storage=default_storage(), storage_key=f"shop/{row.id}.dump", state=state,
-        is_first=True, size=1, sha256="0" * 64,
-    )  # fmt: skip
-    return row
-
-
-def test_the_newest_good_backup_is_taken(superuser: User) -> None:
+def test_latest_selects_the_newest_valid_backup_even_after_its_database_is_removed(superuser: User) -> None:
     shop = Database.objects.create(user=superuser, name="shop", sealed_url=encrypt("postgresql://u@h/shop"))
     a_backup(superuser, shop, hours=1)
     newest = a_backup(superuser, shop, hours=2)
@@ -239,7 +237,7 @@ def test_the_newest_good_backup_is_taken(superuser: User) -> None:
     assert find_backup(superuser, "latest:shop") == newest, "its backups outlive the database"
 
 
-def test_anothers_backup_is_unknown(superuser: User, user: User) -> None:
+def test_finding_another_users_backup_raises_not_found(superuser: User, user: User) -> None:
     theirs = a_backup(superuser, None, hours=1)
 
     for wanted in (str(theirs.id), "latest:shop", str(uuid.uuid4())):
@@ -247,7 +245,9 @@ def test_anothers_backup_is_unknown(superuser: User, user: User) -> None:
             find_backup(user, wanted)
 
 
-def test_what_is_no_id_is_explained(call: Call, make_target: MakeTarget) -> None:
+def test_enqueue_restore_with_an_invalid_backup_id_explains_the_latest_syntax(
+    call: Call, make_target: MakeTarget
+) -> None:
     make_target("shop")
 
     said = call("enqueue_restore", "shop", "--into", "shop")

@@ -11,7 +11,8 @@ import pytest
 from django.contrib.auth.models import User
 from django.db import connection
 
-from jobs.management import listing, progress_display
+from jobs.history import listing
+from jobs.management import progress_display
 from jobs.models import BackupJob, QueuedJob
 from tests.conftest import Enqueue
 from tests.management.conftest import Call
@@ -23,7 +24,7 @@ def a_backup(user: User, **columns: Any) -> BackupJob:
     return BackupJob.objects.create(user=user, database_name="shop", **(done | columns))
 
 
-def test_waiting_and_ended_jobs_are_listed(call: Call, superuser: User, enqueue: Enqueue) -> None:
+def test_list_jobs_includes_queued_and_finished_jobs(call: Call, superuser: User, enqueue: Enqueue) -> None:
     ended = a_backup(superuser)
     waiting = enqueue(payload={"database_name": "later"})
 
@@ -45,7 +46,9 @@ def test_a_claimed_job_is_listed_once(call: Call, superuser: User, enqueue: Enqu
 
 
 @pytest.mark.parametrize("look", ["find", "newest"])
-def test_a_job_that_ends_while_we_look_is_seen(superuser: User, enqueue: Enqueue, look: str) -> None:
+def test_job_that_finishes_between_two_listing_queries_is_still_found(
+    superuser: User, enqueue: Enqueue, look: str
+) -> None:
     job = enqueue()
     looks: list[str] = []
 
@@ -66,7 +69,7 @@ def test_a_job_that_ends_while_we_look_is_seen(superuser: User, enqueue: Enqueue
     assert (seen.id, seen.status) == (job.id, "completed")
 
 
-def test_filters_narrow_the_list(call: Call, superuser: User, enqueue: Enqueue) -> None:
+def test_list_jobs_filters_by_status_queue_and_limit(call: Call, superuser: User, enqueue: Enqueue) -> None:
     failed = a_backup(superuser, status="failed", error="disk full", size=None, storage_key=None, sha256=None)
     a_backup(superuser)
     enqueue(queue="restore")
@@ -78,7 +81,9 @@ def test_filters_narrow_the_list(call: Call, superuser: User, enqueue: Enqueue) 
     assert len(call("list_jobs", "--json", "--limit=2").objects) == 2
 
 
-def test_the_table_shows_why_a_job_failed(call: Call, superuser: User) -> None:
+def test_list_jobs_shows_a_failed_jobs_error_with_control_characters_escaped(
+    call: Call, superuser: User
+) -> None:
     a_backup(superuser, status="failed", error="disk full\x1b[31m", size=None, storage_key=None, sha256=None)
     a_backup(superuser)
 
@@ -90,7 +95,9 @@ def test_the_table_shows_why_a_job_failed(call: Call, superuser: User) -> None:
 
 
 @pytest.mark.parametrize("tried", [True, False])
-def test_a_waiting_job_says_why_it_waits(call: Call, superuser: User, enqueue: Enqueue, tried: bool) -> None:
+def test_list_jobs_shows_why_a_queued_job_is_waiting(
+    call: Call, superuser: User, enqueue: Enqueue, tried: bool
+) -> None:
     reason = "1 dump is running on db:5432, at most 1 at once: it waits for its turn."
     job = enqueue(last_error=reason)
     if tried:  # its history row says only that it waits
@@ -102,7 +109,7 @@ def test_a_waiting_job_says_why_it_waits(call: Call, superuser: User, enqueue: E
     assert progress_display.format_progress(listing.find_job(superuser, job.id)) == f"queued: {reason}"
 
 
-def test_what_a_running_job_once_waited_for_is_not_shown(
+def test_list_jobs_omits_the_earlier_wait_reason_of_a_running_job(
     call: Call, superuser: User, enqueue: Enqueue
 ) -> None:
     held = {"claim_id": uuid.uuid4(), "locked_by": "w", "heartbeat_at": "2026-01-01T00:00Z"}
@@ -113,14 +120,18 @@ def test_what_a_running_job_once_waited_for_is_not_shown(
     assert (printed["status"], printed["error"]) == ("running", None)
 
 
-def test_a_payload_of_nonsense_is_listed_all_the_same(call: Call, superuser: User, enqueue: Enqueue) -> None:
+def test_list_jobs_includes_jobs_with_malformed_payloads(
+    call: Call, superuser: User, enqueue: Enqueue
+) -> None:
     enqueue(payload=["not", "an", "object"])
     enqueue(payload={"database_name": 7})
 
     assert [row["database"] for row in call("list_jobs", "--json").objects] == ["", ""]
 
 
-def test_others_jobs_are_not_listed(call: Call, user: User, other_user: User, enqueue: Enqueue) -> None:
+def test_other_users_jobs_can_be_neither_listed_nor_cancelled(
+    call: Call, user: User, other_user: User, enqueue: Enqueue
+) -> None:
     job = enqueue()
     a_backup(user)
 
@@ -141,7 +152,7 @@ def test_cancelling_a_waiting_job_ends_it_at_once(call: Call, shop: str) -> None
     assert (said.code, printed["status"], printed["error"]) == (0, "cancelled", "Cancelled by root.")
 
 
-def test_what_has_ended_or_is_unknown_cannot_be_cancelled(call: Call, shop: str) -> None:
+def test_cancel_job_rejects_finished_and_unknown_jobs(call: Call, shop: str) -> None:
     (queued,) = call("enqueue_backup", shop, "--json").objects
     call("cancel_job", queued["id"])
 
@@ -164,7 +175,9 @@ def test_rerun_queues_the_same_flags_as_a_new_job(call: Call, shop: str) -> None
     assert QueuedJob.objects.get(id=printed["id"]).payload["flags"] == {"schema_only": True}
 
 
-def test_rerun_refuses_what_is_unknown_or_under_way(call: Call, superuser: User) -> None:
+def test_rerun_job_rejects_unknown_jobs_running_jobs_and_removed_databases(
+    call: Call, superuser: User
+) -> None:
     running = BackupJob.objects.create(user=superuser, database_name="shop", status="running")
     orphan = a_backup(superuser)
 
@@ -177,14 +190,16 @@ def test_rerun_refuses_what_is_unknown_or_under_way(call: Call, superuser: User)
     assert not QueuedJob.objects.exists()
 
 
-def test_an_id_that_is_none_is_a_usage_error(manage: Call, superuser: User) -> None:
+def test_malformed_job_id_is_a_usage_error(manage: Call, superuser: User) -> None:
     said = manage("cancel_job", "42")
 
     assert (said.code, said.out) == (2, "")
     assert "'42' is not a job ID" in said.err
 
 
-def test_a_reader_that_leaves_early_is_no_defect(transactional_db: None, user: User) -> None:
+def test_list_jobs_into_a_closed_pipe_exits_with_141_and_no_traceback(
+    transactional_db: None, user: User
+) -> None:
     for _ in range(3):
         a_backup(user)
     read, write = os.pipe()

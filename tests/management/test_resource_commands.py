@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import json
 import sys
 import threading
@@ -28,17 +27,13 @@ from jobs.secrets import decrypt
 from pgbr.postgres.free_port import free_port
 from schedules.models import Schedule, ScheduleStorage
 from tests.management.conftest import Call
+from tests.management.helpers import Terminal
 from tests.schedules.conftest import PUBLIC_KEY
 
 pytestmark = pytest.mark.django_db
 
 BUCKET = ("--bucket", "dumps", "--access-key-id", "AKID", "--secret-file", "-", "--no-check")
 NAMES = {"database": "shop", "storage": "nas", "schedule": "nightly", "channel": "ops"}
-
-
-class Terminal(io.StringIO):
-    def isatty(self) -> bool:
-        return True
 
 
 @pytest.fixture
@@ -67,12 +62,16 @@ def backups(objects: None) -> list[BackupJob]:
 
 
 @pytest.mark.parametrize("kind", ["database", "storage", "channel"])
-def test_an_empty_list_says_how_to_add(call: Call, superuser: User, kind: str) -> None:
+def test_list_command_without_results_suggests_the_add_command(
+    call: Call, superuser: User, kind: str
+) -> None:
     assert f"add_{kind} NAME" in call(f"list_{kind}s").out
 
 
 @pytest.mark.parametrize("kind", ["database", "storage", "channel"])
-def test_lists_show_only_visible_objects(call: Call, backups: None, other_user: User, kind: str) -> None:
+def test_list_commands_hide_secrets_and_other_users_objects(
+    call: Call, backups: None, other_user: User, kind: str
+) -> None:
     table, lines = call(f"list_{kind}s"), call(f"list_{kind}s", "--json")
 
     assert f"\n{NAMES[kind]} " in table.out
@@ -82,7 +81,9 @@ def test_lists_show_only_visible_objects(call: Call, backups: None, other_user: 
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_bucket_is_tested_and_added(call: Call, s3_storage: Storage, tmp_path: Path, encoding: str) -> None:
+def test_add_storage_tests_and_saves_a_bucket_with_a_utf8_or_utf16_secret_file(
+    call: Call, s3_storage: Storage, tmp_path: Path, encoding: str
+) -> None:
     secret, file = decrypt(s3_storage.sealed_secret, ""), tmp_path / "secret"
     file.write_bytes(f"{secret}\r\n".encode(encoding))
 
@@ -110,7 +111,9 @@ def test_a_failed_storage_test_saves_nothing(call: Call, objects: None, tmp_path
     assert "It can store backups" in call("edit_storage", "new", "--directory", str(tmp_path / "good")).out
 
 
-def test_a_preset_fills_in_settings_that_can_be_unset(call: Call, superuser: User) -> None:
+def test_storage_provider_preset_fills_in_settings_and_edit_storage_unsets_them(
+    call: Call, superuser: User
+) -> None:
     preset = ("--provider", "scaleway", "--region", "nl-ams", "--prefix", "pg", "--encrypt-to", PUBLIC_KEY)
     assert call("add_storage", "s", *BUCKET, *preset, stdin="\ufeffhunter2\r\n").code == 0
     row = Storage.objects.get(name="s")
@@ -169,7 +172,9 @@ def test_a_preset_fills_in_settings_that_can_be_unset(call: Call, superuser: Use
     ],
     ids=ascii,
 )
-def test_an_error_names_the_option(call: Call, objects: None, line: str, expected: str) -> None:
+def test_add_and_edit_commands_name_the_invalid_option_and_change_nothing(
+    call: Call, objects: None, line: str, expected: str
+) -> None:
     events = ActivityEvent.objects.count()
 
     said = call(*line.split(), stdin="hunter2\n")
@@ -180,7 +185,7 @@ def test_an_error_names_the_option(call: Call, objects: None, line: str, expecte
 
 
 @pytest.mark.parametrize("kind", NAMES)
-def test_changes_need_an_admin_who_can_see_the_object(
+def test_edit_and_delete_commands_refuse_other_users_objects_and_invalid_names(
     call: Call, objects: None, other_user: User, kind: str
 ) -> None:
     events = ActivityEvent.objects.count()
@@ -237,7 +242,9 @@ def test_database_settings_can_be_set_and_unset(call: Call, objects: None) -> No
     assert DATABASES.read(Database.objects.get()) == before
 
 
-def test_a_new_connection_is_tested(call: Call, shop: str, url: str, tmp_path: Path) -> None:
+def test_edit_database_tests_a_new_url_before_saving_it(
+    call: Call, shop: str, url: str, tmp_path: Path
+) -> None:
     sealed = Database.objects.get().sealed_url
 
     said = call(
@@ -274,6 +281,7 @@ def test_schedule_settings_can_be_set_and_unset(call: Call, objects: None) -> No
         "--timezone=Asia/Tokyo", "--storage=nas", f"--encrypt-to={PUBLIC_KEY}", "--skip-missed",
         "--skip-overlap", "--keep-bytes=5GB", "--keep-tested", "--keep-failed=0", "--drill-every=2",
         "--drill-days=3", "--health-check-failure=https://monitor.test/", "--schema-only", "--format=plain",
+        "--rerun-failed=2",
     ]  # fmt: skip
 
     for option in options:
@@ -288,7 +296,7 @@ def test_schedule_settings_can_be_set_and_unset(call: Call, objects: None) -> No
     assert SCHEDULES.read(Schedule.objects.get()) == before
 
 
-def test_a_storage_keeps_its_own_retention(call: Call, objects: None) -> None:
+def test_edit_schedule_keeps_per_storage_retention_and_warns_about_it(call: Call, objects: None) -> None:
     nas = Storage.objects.get(name="nas")
     ScheduleStorage.objects.create(schedule=Schedule.objects.get(), storage=nas, position=0, keep_last=30)
 
@@ -380,7 +388,9 @@ def test_deleting_a_managed_object_needs_confirmation_and_keeps_backups(
     assert BackupCopy.objects.filter(state="good", backup__trashed_at=None).count() == 3
 
 
-def test_a_storage_in_use_is_refused_before_confirmation(call: Call, objects: None) -> None:
+def test_deleting_a_storage_in_use_is_refused_before_asking_for_confirmation(
+    call: Call, objects: None
+) -> None:
     call("edit_database", "shop", "--storage", "nas")
 
     said = call("delete_storage", "nas")
@@ -389,7 +399,9 @@ def test_a_storage_in_use_is_refused_before_confirmation(call: Call, objects: No
 
 
 @pytest.mark.parametrize("blank", ["", " ", "# no key"])
-def test_a_blank_key_never_means_no_encryption(call: Call, objects: None, blank: str) -> None:
+def test_blank_encryption_key_is_refused_instead_of_disabling_encryption(
+    call: Call, objects: None, blank: str
+) -> None:
     options = ("--database", "shop", "--cron", "@daily", "--encrypt-to", blank)
 
     said = call("add_schedule", "new", *options)
@@ -411,5 +423,7 @@ def test_deleting_a_database_names_the_tokens_that_lose_access(call: Call, objec
     assert "access for 1 API token limited to it (deploy)" in call("delete_database", "shop").err
 
 
-def test_deleting_the_last_channel_says_so(call: Call, objects: None) -> None:
+def test_deleting_the_last_notification_channel_warns_that_no_other_is_enabled(
+    call: Call, objects: None
+) -> None:
     assert "their history (no other channel is enabled)" in call("delete_channel", "ops").err

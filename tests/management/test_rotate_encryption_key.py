@@ -15,13 +15,13 @@ from tests.management.conftest import Call
 pytestmark = pytest.mark.django_db
 
 COLUMNS = [(model, column) for model, columns in ENCRYPTED_COLUMNS for column in columns]
-EVERYTHING = [f"postgresql://a:{column}@h/d" for _, column in COLUMNS]
+ALL_SECRETS = [f"postgresql://a:{column}@h/d" for _, column in COLUMNS]
 Read = Callable[[], list[str]]
 
 
 @pytest.fixture
 def read(user: User) -> Read:
-    """There is a secret in every column that holds any, sealed with the key of now; reads them all."""
+    """Store a secret in every encrypted column, and return a function that decrypts them all."""
     for model, columns in ENCRYPTED_COLUMNS:
         sealed = {column: encrypt(f"postgresql://a:{column}@h/d") for column in columns}
         needed: dict[str, object] = {"queue": "restore"} if model is QueuedJob else {}
@@ -38,21 +38,21 @@ def read(user: User) -> Read:
     return values
 
 
-def test_with_the_old_key_and_the_new_one_and_then_without_the_old(
+def test_key_rotation_reencrypts_every_secret_so_only_the_new_key_decrypts_it(
     call: Call, read: Read, settings: Settings
 ) -> None:
     old, new = settings.ENCRYPTION_KEYS, Fernet.generate_key().decode()
     settings.ENCRYPTION_KEYS = [new, *old]
-    assert read() == EVERYTHING
+    assert read() == ALL_SECRETS
     assert "remove the other keys" in call("rotate_encryption_key").out
     settings.ENCRYPTION_KEYS = [new]
-    assert read() == EVERYTHING
+    assert read() == ALL_SECRETS
     settings.ENCRYPTION_KEYS = old
     with pytest.raises(CannotDecrypt):
         read()
 
 
-def test_a_key_that_is_missing_changes_nothing(
+def test_key_rotation_without_the_old_key_fails_and_changes_nothing(
     call: Call, make_database: Callable[..., Database], settings: Settings
 ) -> None:
     database = make_database("postgresql://a:secret@h/d")

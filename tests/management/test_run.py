@@ -1,4 +1,4 @@
-"""`manage.py run`: two children that live and end together."""
+"""`manage.py run`: the web server and the worker start and stop together."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Running:
         return self._log.read_text()
 
     def until_ready(self) -> list[int]:
-        """The processes it consists of, once the dashboard answers and a worker is there."""
+        """Wait for the web server and a worker, and return the ids of all descendant processes."""
         until(lambda: "Press Ctrl-C" in self.said(), "the dashboard answers")
         until(lambda: WorkerProcess.objects.filter(role="backup").exists(), "the worker signs on")
         return descendants(self.process.pid)
@@ -68,14 +68,16 @@ def all_gone(pids: list[int]) -> bool:
     return not any(Path(f"/proc/{pid}").exists() for pid in pids)
 
 
-def test_it_serves_tells_how_to_log_in_and_leaves_no_orphan(running: Running) -> None:
+def test_run_command_serves_pages_prints_a_login_link_and_leaves_no_process_on_sigint(
+    running: Running,
+) -> None:
     pids = running.until_ready()
     with urllib.request.urlopen(f"{running.url}/admin/login/") as answer:
         assert answer.status == 200
     assert f"Dashboard: {running.url}" in running.said()
     assert f"{running.url}/login/" in running.said()
     assert len(pids) > 4
-    # A database with an address is nobody's to take care of.
+    # With DATABASE_URL set, the supervisor gets no argument for an embedded database.
     assert Path(f"/proc/{running.process.pid}/cmdline").read_text().rstrip("\0").endswith(running.url)
 
     running.process.send_signal(signal.SIGINT)
@@ -84,7 +86,7 @@ def test_it_serves_tells_how_to_log_in_and_leaves_no_orphan(running: Running) ->
     until(lambda: all_gone(pids), "all processes are gone")
 
 
-def test_the_end_of_one_is_the_end_of_both(running: Running) -> None:
+def test_run_command_stops_the_worker_and_exits_1_when_the_web_server_dies(running: Running) -> None:
     pids = running.until_ready()
 
     subprocess.run(["kill", "-KILL", str(running.children()["dashboard"])], check=True)
@@ -94,7 +96,7 @@ def test_the_end_of_one_is_the_end_of_both(running: Running) -> None:
     until(lambda: all_gone(pids), "all processes are gone")
 
 
-def test_killed_it_takes_both_along(running: Running) -> None:
+def test_killing_the_run_command_also_ends_the_web_server_and_the_worker(running: Running) -> None:
     pids = running.until_ready()
 
     running.process.kill()
@@ -103,7 +105,7 @@ def test_killed_it_takes_both_along(running: Running) -> None:
     until(lambda: all_gone(pids), "all processes are gone", seconds=60)
 
 
-def test_a_taken_port_is_named_before_anything_starts(manage: Call) -> None:
+def test_run_command_refuses_to_start_and_names_the_port_that_is_in_use(manage: Call) -> None:
     with socket.socket() as holder:
         holder.bind(("127.0.0.1", 0))
         holder.listen()
@@ -124,7 +126,7 @@ def test_a_taken_port_is_named_before_anything_starts(manage: Call) -> None:
         ("http://10.0.0.7:9000", ("127.0.0.1", 8000)),
     ],
 )
-def test_it_listens_where_the_base_url_says_if_that_is_this_machine(
+def test_listen_address_follows_a_local_base_url_and_otherwise_uses_port_8000(
     base_url: str, expected: tuple[str, int]
 ) -> None:
     assert listen_address(base_url) == expected

@@ -10,14 +10,14 @@ from django.core.management import call_command
 
 from jobs.models import Storage
 from tests.management.conftest import Call
-from tests.management.test_resource_commands import Terminal
+from tests.management.helpers import Terminal
 from tests.sshd import running_sshd
 from tests.storage.fake_aws import fake_aws
 
 pytestmark = pytest.mark.django_db
 
 
-def test_a_bucket_switches_between_a_role_and_a_key(
+def test_s3_storage_can_switch_from_instance_credentials_to_an_access_key(
     call: Call, superuser: User, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with fake_aws(monkeypatch) as aws:

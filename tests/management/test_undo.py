@@ -1,4 +1,4 @@
-"""A backup, its restore in two ways, and the way back: by commands alone, with a real worker."""
+"""Back up, restore in two modes and undo the restore, using only commands and a real worker."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.management.targets import make_target as make_target
 
 
 @pytest.mark.django_db(transaction=True)
-def test_restored_replaced_undone_and_dropped(
+def test_commands_restore_undo_redo_and_drop_the_previous_database(
     call: Call, make_target: MakeTarget, start_worker: StartWorker
 ) -> None:
     shop = make_target("shop", DDL)
@@ -62,7 +62,9 @@ def test_restored_replaced_undone_and_dropped(
     assert (again.code, f"Job {row.id} has no previous database" in again.err) == (2, True)
 
 
-def test_what_is_unknown_or_anothers_is_not_touched(call: Call, superuser: User, user: User) -> None:
+def test_undo_restore_reports_an_unknown_or_another_users_job_as_not_found(
+    call: Call, superuser: User, user: User
+) -> None:
     theirs = RestoreJob.objects.create(
         user=superuser, database_name="shop", target_name="shop", status="completed", kept_name="shop_before"
     )

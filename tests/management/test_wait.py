@@ -21,7 +21,9 @@ from tests.workers import CHECKOUT, process_environment
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
-def test_waiting_ends_with_0_and_the_finished_job(manage: Call, shop: str, start_worker: StartWorker) -> None:
+def test_wait_option_exits_0_and_prints_the_completed_job(
+    manage: Call, shop: str, start_worker: StartWorker
+) -> None:
     start_worker("--queue", "backup")
 
     said = manage("enqueue_backup", shop, "--wait", "--json")
@@ -35,7 +37,9 @@ def test_waiting_ends_with_0_and_the_finished_job(manage: Call, shop: str, start
     assert printed["completed_at"] == backup.completed_at.isoformat() if backup.completed_at else False
 
 
-def test_waiting_for_a_job_that_fails_ends_with_1(manage: Call, shop: str, start_worker: StartWorker) -> None:
+def test_wait_option_exits_1_and_prints_the_error_of_a_failed_job(
+    manage: Call, shop: str, start_worker: StartWorker
+) -> None:
     start_worker("--queue", "backup")
 
     said = manage("enqueue_backup", shop, "--table", "nosuchtable", "--wait", "--json")
@@ -45,8 +49,8 @@ def test_waiting_for_a_job_that_fails_ends_with_1(manage: Call, shop: str, start
     assert "nosuchtable" in printed["error"]
 
 
-# A run in the background of a shell inherits that SIGINT is ignored, and so would all it starts.
-HEEDING = """
+# A shell's background job ignores SIGINT, and its children inherit that, so restore the default.
+EXEC_WITH_DEFAULT_SIGINT = """
 import os, signal, sys
 signal.signal(signal.SIGINT, signal.SIG_DFL)
 os.execv(sys.executable, [sys.executable, *sys.argv[1:]])
@@ -55,7 +59,7 @@ os.execv(sys.executable, [sys.executable, *sys.argv[1:]])
 
 def start_waiting(*arguments: str, stderr: int = subprocess.PIPE) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
-        [sys.executable, "-c", HEEDING, "manage.py", *arguments, "--wait"],
+        [sys.executable, "-c", EXEC_WITH_DEFAULT_SIGINT, "manage.py", *arguments, "--wait"],
         cwd=CHECKOUT,
         env=process_environment(COLUMNS=100),
         stdin=subprocess.DEVNULL,
@@ -64,7 +68,9 @@ def start_waiting(*arguments: str, stderr: int = subprocess.PIPE) -> subprocess.
     )
 
 
-def test_without_a_worker_it_says_so_and_waits_on(shop: str, start_worker: StartWorker) -> None:
+def test_wait_option_warns_that_no_worker_is_running_and_keeps_waiting(
+    shop: str, start_worker: StartWorker
+) -> None:
     waiting = start_waiting("enqueue_backup", shop, "--json")
     assert waiting.stdout is not None
     assert waiting.stderr is not None
@@ -79,7 +85,7 @@ def test_without_a_worker_it_says_so_and_waits_on(shop: str, start_worker: Start
         waiting.communicate()
 
 
-def test_a_cancelled_job_ends_the_wait_with_1(manage: Call, shop: str) -> None:
+def test_wait_option_exits_1_when_the_job_is_cancelled(manage: Call, shop: str) -> None:
     waiting = start_waiting("enqueue_backup", shop)
     assert waiting.stdout is not None
     try:
@@ -106,7 +112,7 @@ def test_ctrl_c_ends_the_wait_but_not_the_job(shop: str) -> None:
         waiting.communicate()
 
 
-def test_a_terminal_gets_a_bar(shop: str, start_worker: StartWorker) -> None:
+def test_wait_option_draws_a_progress_bar_on_a_terminal(shop: str, start_worker: StartWorker) -> None:
     start_worker("--queue", "backup")
     until(lambda: live_workers("backup").exists(), "the worker signs on")
     ours, theirs = pty.openpty()
@@ -114,7 +120,7 @@ def test_a_terminal_gets_a_bar(shop: str, start_worker: StartWorker) -> None:
     os.close(theirs)
     try:
         assert waiting.wait(60) == 0
-        drawn = _all_of(ours)
+        drawn = _read_terminal(ours)
         assert "\r\x1b[K" in drawn
         assert "\n" not in drawn
         assert waiting.stdout is not None
@@ -125,7 +131,7 @@ def test_a_terminal_gets_a_bar(shop: str, start_worker: StartWorker) -> None:
         os.close(ours)
 
 
-def _all_of(terminal: int) -> str:
+def _read_terminal(terminal: int) -> str:
     drawn = b""
     with suppress(OSError):  # Linux says EIO once the other side is closed
         while chunk := os.read(terminal, 65536):

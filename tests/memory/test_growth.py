@@ -9,7 +9,7 @@ import pytest
 from django.contrib.auth.models import User
 
 from bench import data
-from bench.processes import GROWTH_LIMIT, MB, at_rest, own_processes, watched
+from bench.processes import GROWTH_LIMIT, MB, own_processes, stable_memory, watched
 from jobs import services
 from jobs.catalog.storages import default_storage
 from jobs.models import BackupJob, Database, Storage, WorkerProcess
@@ -19,7 +19,7 @@ from tests.waiting import until
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 MEGABYTES = 240  # some 70 MB stored: many times what is ever held in memory
-PROCESSES = 4  # beside the supervisor
+PROCESSES = 4  # not counting the supervisor
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +39,7 @@ def storage(request: pytest.FixtureRequest, user: User) -> Storage:
     return chosen
 
 
-def test_a_worker_grows_by_at_most_60_mb_during_a_backup(
+def test_worker_memory_grows_by_at_most_60_mb_during_a_backup(
     large_database: str,
     storage: Storage,
     make_database: Callable[..., Database],
@@ -50,7 +50,7 @@ def test_a_worker_grows_by_at_most_60_mb_during_a_backup(
     worker = start_worker()
     until(lambda: WorkerProcess.objects.count() == PROCESSES, "all of the worker has signed on")
     pids = own_processes(worker.pid)
-    idle = at_rest(pids)
+    idle = stable_memory(pids)
     with watched(pids) as watch:
         job_id = services.enqueue_backup(database, {}, by=user, storage=storage)
         until(lambda: BackupJob.objects.filter(id=job_id, completed_at__isnull=False), "it ends", seconds=120)

@@ -1,6 +1,6 @@
 """The web process stays small however large the files are that pass through it.
 
-With WEB_GROWTH_MB=2000 it shows that for a larger one.
+Set WEB_GROWTH_MB=2000 to test with a 2 GB file.
 """
 
 from __future__ import annotations
@@ -16,12 +16,11 @@ import pytest
 from django.contrib.auth.models import User
 from pytest_django.fixtures import Settings
 
-from bench.processes import MB, at_rest, own_processes, watched
+from bench.processes import MB, own_processes, stable_memory, watched
 from jobs.catalog.storages import default_storage, store_for
 from jobs.models import BackupCopy, BackupJob, Database, Storage, Upload
 from tests import s3server
-from tests.catalog.test_storages import environment
-from tests.catalog.test_uploads import DUMP
+from tests.catalog.helpers import DUMP, environment
 from tests.website import Website
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -80,12 +79,12 @@ def streamed(response: HTTPResponse) -> Iterator[bytes]:
         yield piece
 
 
-def test_a_download_that_is_uploaded_again_grows_the_web_process_by_at_most_40_mb(
+def test_web_server_memory_grows_by_at_most_40_mb_during_a_large_download_and_upload(
     website: Website, large_backup: BackupJob, user: User, other_user: User
 ) -> None:
     url, size = f"/api/backups/{large_backup.pk}/download", large_backup.size or 0
     pids = own_processes(website.process.pid)
-    idle = at_rest(pids, seconds=0.3)
+    idle = stable_memory(pids, seconds=0.3)
     with watched(pids) as watch:
         artifact = streamed(website.request(user, "GET", url))
         answer = website.request(

@@ -1,4 +1,4 @@
-"""From one server to another in one operation."""
+"""Migrations, which copy a database from one server to another in one job."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def source(samples: Callable[[int], Source]) -> Source:
 
 
 @pytest.mark.parametrize("staged", [False, True])
-def test_a_new_database_on_another_server_is_like_the_source(
+def test_migration_to_a_new_database_on_a_newer_server_copies_rows_and_cleans_up(
     restores: Restores, source: Source, staged: bool
 ) -> None:
     server, name = servers.get(18), restores.name()
@@ -47,7 +47,7 @@ def test_a_new_database_on_another_server_is_like_the_source(
     assert not restores.backups.scratch()
 
 
-def test_a_replacing_migration_keeps_what_was_there(restores: Restores, source: Source) -> None:
+def test_migration_in_replace_mode_keeps_the_previous_database(restores: Restores, source: Source) -> None:
     server = servers.get(17)
     name = restores.target(server, "CREATE TABLE old AS SELECT 1 AS n")
     row = completed(restores.migrate(MigrationOrder(source.url, restores.at(server, name), "replace", name)))
@@ -55,7 +55,9 @@ def test_a_replacing_migration_keeps_what_was_there(restores: Restores, source: 
     assert number(server, row.kept_name or "", "SELECT n FROM old") == 1
 
 
-def test_into_itself_is_refused_however_it_is_spelled(restores: Restores, source: Source) -> None:
+def test_migrating_a_database_into_itself_fails_even_through_another_host_name(
+    restores: Restores, source: Source
+) -> None:
     server = source.server
     elsewhere = server.url(source.name, servers.RESTORER).replace("127.0.0.1", "localhost")
     row = restores.migrate(MigrationOrder(source.url, elsewhere, "replace", source.name))
@@ -64,7 +66,7 @@ def test_into_itself_is_refused_however_it_is_spelled(restores: Restores, source
     assert source.name in databases(server)
 
 
-def test_what_ends_the_dump_at_its_beginning_is_told_and_not_taken_for_a_damaged_archive(
+def test_migration_reports_pg_dumps_connection_error_instead_of_a_corrupt_archive(
     restores: Restores, make_source: Callable[..., Source], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = make_source(17, "CREATE TABLE goods AS SELECT 1 AS n")
@@ -84,7 +86,9 @@ def test_what_ends_the_dump_at_its_beginning_is_told_and_not_taken_for_a_damaged
     assert name not in databases(server)
 
 
-def test_the_check_tells_what_would_be_met(restores: Restores, source: Source) -> None:
+def test_migration_preflight_blocks_a_non_empty_target_and_suggests_replace_mode(
+    restores: Restores, source: Source
+) -> None:
     server = servers.get(17)
     name = restores.target(server, "CREATE TABLE old AS SELECT 1 AS n")
     order = MigrationOrder(source.url, restores.at(server, name), "empty", name)

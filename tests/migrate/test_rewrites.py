@@ -33,13 +33,17 @@ def migrate_during(restores, source, monkeypatch, statement, *, staged=False):
 
 
 @pytest.mark.parametrize(("statement", "staged"), [(REWRITE, False), (RELOAD, True)])
-def test_the_dump_restarts(restores, make_source, monkeypatch, statement, staged):
+def test_migration_restarts_its_dump_when_a_table_is_rewritten_as_it_starts(
+    restores, make_source, monkeypatch, statement, staged
+):
     source = make_source(17, PRICES)
     row = completed(migrate_during(restores, source, monkeypatch, statement, staged=staged))
     assert number(source.server, row.target_name, "SELECT count(*) FROM prices") == 1000
 
 
-def test_the_guard_yields_its_connection_to_a_staged_dump(restores, make_source, monkeypatch):
+def test_staged_migration_succeeds_without_a_spare_connection_for_the_rewrite_guard(
+    restores, make_source, monkeypatch
+):
     source, name = make_source(17, PRICES), restores.name()
     leave_no_slot_for_the_guard(source, monkeypatch)
     target = restores.at(source.server, name, servers.SUPERUSER)
@@ -47,7 +51,9 @@ def test_the_guard_yields_its_connection_to_a_staged_dump(restores, make_source,
     assert number(source.server, name, "SELECT count(*) FROM prices") == 1000
 
 
-def test_the_migration_fails_when_no_restart_is_left(restores, make_source, monkeypatch):
+def test_migration_fails_on_a_table_rewrite_once_the_restart_limit_is_reached(
+    restores, make_source, monkeypatch
+):
     monkeypatch.setattr(rewrite_guard, "MAX_RESTARTS", 0)
     source = make_source(17, PRICES)
     row = migrate_during(restores, source, monkeypatch, RELOAD)

@@ -117,7 +117,7 @@ def state() -> dict[str, Any]:
     return found | {"User": sorted(User.objects.values_list("username", "is_active"))}
 
 
-def nobody_writes() -> None:
+def wait_for_rollbacks() -> None:
     """Wait until the transactions of a killed process have been rolled back."""
 
     def quiet() -> bool:

@@ -1,4 +1,4 @@
-"""kill -9 of the web process in the middle: what it did is done as a whole, or not at all."""
+"""A request during which the web server is killed takes effect completely or not at all."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from jobs.history import wipe
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage, Upload
 from tests import s3server
 from tests.admin.conftest import Belongings, stored_backup
-from tests.mishaps.conftest import Site, StartSite, held, nobody_writes, real_password, state
+from tests.mishaps.conftest import Site, StartSite, held, real_password, state, wait_for_rollbacks
 from tests.proxy import Proxy
 from tests.waiting import until
 from tests.website import credentials
@@ -39,11 +39,11 @@ def idle(ada: Belongings) -> Belongings:
     return ada
 
 
-def wiping_all(ada: Belongings, _: Belongings, __: User) -> Order:
+def delete_all_data_request(ada: Belongings, _: Belongings, __: User) -> Order:
     return ada.user, "/admin/wipe/", {"word": "ada", "password": PASSWORD}
 
 
-def clearing_many(ada: Belongings, _: Belongings, __: User) -> Order:
+def clear_history_request(ada: Belongings, _: Belongings, __: User) -> Order:
     BackupJob.objects.bulk_create(
         BackupJob(user=ada.user, database_name="many", status="failed") for _ in range(MANY)
     )
@@ -51,17 +51,20 @@ def clearing_many(ada: Belongings, _: Belongings, __: User) -> Order:
     return ada.user, ada.client.get(path).headers["Location"], {}
 
 
-def handing_over(ada: Belongings, eve: Belongings, root: User) -> Order:
+def transfer_ownership_request(ada: Belongings, eve: Belongings, root: User) -> Order:
     path = f"/admin/auth/user/{ada.user.pk}/hand-over/?to={eve.user.pk}&what=everything"
     return root, path, {"word": "eve"}
 
 
-def deleting_account(ada: Belongings, eve: Belongings, root: User) -> Order:
+def delete_account_request(ada: Belongings, eve: Belongings, root: User) -> Order:
     return root, f"/admin/auth/user/{ada.user.pk}/delete/?to={eve.user.pk}", {"word": "ada"}
 
 
-@pytest.mark.parametrize("order", [wiping_all, clearing_many, handing_over, deleting_account])
-def test_rows_change_as_a_whole_or_not_at_all(
+@pytest.mark.parametrize(
+    "order",
+    [delete_all_data_request, clear_history_request, transfer_ownership_request, delete_account_request],
+)
+def test_bulk_deletion_or_transfer_is_rolled_back_when_the_web_server_is_killed(
     site: Site, idle: Belongings, eve: Belongings, superuser: User, order: Callable[..., Order]
 ) -> None:
     by, path, form = order(idle, eve, superuser)
@@ -72,7 +75,7 @@ def test_rows_change_as_a_whole_or_not_at_all(
         site.kill()
         assert sock.recv(100) == b"", "the browser says that the connection broke"
         sock.close()
-    nobody_writes()
+    wait_for_rollbacks()
     after = state()
     assert {kind: rows for kind, rows in after.items() if rows != before[kind]} == {}
     assert idle.stored() == stored
@@ -80,10 +83,10 @@ def test_rows_change_as_a_whole_or_not_at_all(
     assert state() != before
 
 
-def test_a_wipe_that_was_killed_while_objects_go_is_finished_by_a_worker(
+def test_worker_finishes_deleting_account_files_after_the_web_server_is_killed(
     start_site: StartSite, idle: Belongings, s3_storage: Storage
 ) -> None:
-    """Its rows are gone already: what is stored is marked, and its storage stays until it is empty."""
+    """The rows are already deleted. The files are marked for deletion, and the storage is kept until then."""
     copy, store = idle.copy, store_for(s3_storage)
     store.put_bytes(copy.storage_key, b"x")
     with Proxy(("127.0.0.1", s3server.shared().port)) as proxy:
@@ -98,14 +101,16 @@ def test_a_wipe_that_was_killed_while_objects_go_is_finished_by_a_worker(
         text = site.text(idle.user, "/admin/wipe/")
         assert "All data of this account was deleted" in text
         assert "bucket (wiped" in text, "what is still to be removed"
-        BackupCopy.objects.update(next_attempt_at=None)  # the lease of whoever was killed is over
+        BackupCopy.objects.update(next_attempt_at=None)  # expire the killed process's lease
         assert deletion.delete_due() == 1
     assert wipe.delete_wiped_storages() == 1
     assert not Storage.objects.filter(user=idle.user).exists()
     assert list(store.list("")) == []
 
 
-def test_an_upload_that_was_killed_is_shown_and_swept(site: Site, idle: Belongings) -> None:
+def test_upload_interrupted_by_a_web_server_kill_is_listed_and_purged_on_expiry(
+    site: Site, idle: Belongings
+) -> None:
     lines = f"POST /api/uploads?name=half.sql HTTP/1.1\r\nHost: 127.0.0.1:{site.website.port}\r\n"
     lines += "".join(f"{name}: {value}\r\n" for name, value in credentials(idle.user).items())
     with socket.create_connection(("127.0.0.1", site.website.port)) as sock:
@@ -123,7 +128,9 @@ def test_an_upload_that_was_killed_is_shown_and_swept(site: Site, idle: Belongin
     assert site.website.request(idle.user, "POST", "/api/uploads?name=whole.sql", DUMP).status == 201
 
 
-def test_a_download_that_was_killed_is_continued(site: Site, idle: Belongings) -> None:
+def test_download_interrupted_by_a_web_server_kill_resumes_with_a_range_request(
+    site: Site, idle: Belongings
+) -> None:
     content = bytes(20_000_000)
     backup = stored_backup(idle.database, idle.storage, content)
     path = f"/api/backups/{backup.pk}/download"

@@ -20,7 +20,7 @@ from jobs.notifications import outbox
 from jobs.notifications.message import new_secret
 from jobs.secrets import encrypt
 from schedules.models import Schedule
-from tests.pgtools.connection.test_tls import Authority
+from tests.pgtools.connection.certificates import Authority
 from tests.schedules.conftest import database, make_schedule
 from tests.schedules.monitor import Monitor
 from tests.schedules.outbox import run_of
@@ -91,7 +91,7 @@ def later(**age: float) -> None:
         message.save(update_fields=["at"])
 
 
-def tell() -> list[tuple[str, str]]:
+def collect_notifications() -> list[tuple[str, str]]:
     """Collect new notifications and return them as sorted (target, title) pairs.
 
     They are marked as sent without being delivered.

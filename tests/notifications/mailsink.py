@@ -14,7 +14,7 @@ from types import TracebackType
 from typing import Self
 
 
-class _Talk(socketserver.StreamRequestHandler):
+class _SmtpHandler(socketserver.StreamRequestHandler):
     server: MailSink
 
     def handle(self) -> None:
@@ -88,7 +88,7 @@ class MailSink(socketserver.ThreadingTCPServer):
     daemon_threads = True
 
     def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _Talk)
+        super().__init__(("127.0.0.1", 0), _SmtpHandler)
         self.tls: ssl.SSLContext | None = None
         self.implicit_tls = False
         self.mechanisms = "PLAIN LOGIN"

@@ -1,4 +1,4 @@
-"""Each channel for real, with names that would like to be more than names."""
+"""Delivery through each type of channel, with database names that attempt injection."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def hostile(database: Database) -> Database:
 
 
 def verified(secret: str, called: Called) -> Any:
-    """By the code that the documentation gives."""
+    """Verify a webhook's signature with the example code from the documentation."""
     page = (CHECKOUT / "docs" / "monitoring.md").read_text()
     (code,) = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     names: dict[str, Any] = {}
@@ -82,7 +82,7 @@ def test_every_field_of_a_webhook_is_documented(
     assert [name for name in [*body, *body["data"]] if f"`{name}`" not in page] == []
 
 
-def test_mail_has_one_subject_and_one_recipient_whatever_a_name_holds(
+def test_database_name_cannot_inject_headers_into_a_notification_email(
     hostile: Database, make_target: MakeTarget, mails: MailSink
 ) -> None:
     make_target(channel="email", sealed_address=encrypt("ops@example.com"))
@@ -96,21 +96,23 @@ def test_mail_has_one_subject_and_one_recipient_whatever_a_name_holds(
     assert str(Notification.objects.get().pk) in mail["Message-ID"]
 
 
-def test_mail_that_is_refused_says_why(make_target: MakeTarget, mails: MailSink, user: User) -> None:
+def test_rejected_email_reports_the_smtp_servers_reason(
+    make_target: MakeTarget, mails: MailSink, user: User
+) -> None:
     target = make_target(channel="email", sealed_address=encrypt("nobody@example.com"))
     with pytest.raises(RequestFailed, match="no such person"):
         channel_settings.send_test(target, by=user)
 
 
-def test_without_a_mail_server_it_says_what_to_set(make_target: MakeTarget, user: User) -> None:
+def test_sending_email_without_a_server_says_to_set_email_url(make_target: MakeTarget, user: User) -> None:
     target = make_target(channel="email", sealed_address=encrypt("ops@example.com"))
     with pytest.raises(RequestFailed, match="Set EMAIL_URL"):
         channel_settings.send_test(target, by=user)
 
 
 @pytest.fixture(autouse=True)
-def patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a busy machine it takes long until a process begins."""
+def long_apprise_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Allow for the slow start of a process on a busy machine."""
     monkeypatch.setattr(channel_senders, "APPRISE_SECONDS", 120.0)
 
 
@@ -118,7 +120,9 @@ def apprise(make_target: MakeTarget, url: str) -> NotificationTarget:
     return make_target(channel="apprise", sealed_address=encrypt(url))
 
 
-def test_apprise_takes_the_message(hostile: Database, make_target: MakeTarget, sink: Monitor) -> None:
+def test_apprise_channel_delivers_the_notification_with_a_one_line_title(
+    hostile: Database, make_target: MakeTarget, sink: Monitor
+) -> None:
     apprise(make_target, f"{sink.url}/chat".replace("http", "json"))
     ended(hostile)
     deliver()
@@ -138,12 +142,16 @@ def test_apprise_takes_the_message(hostile: Database, make_target: MakeTarget, s
         ("syslog://", "does not recognize|on this host"),
     ],
 )
-def test_apprise_that_fails_says_why(make_target: MakeTarget, user: User, url: str, expected: str) -> None:
+def test_failed_apprise_delivery_reports_the_reason(
+    make_target: MakeTarget, user: User, url: str, expected: str
+) -> None:
     with pytest.raises(RequestFailed, match=expected):
         channel_settings.send_test(apprise(make_target, url.format(port=free_port())), by=user)
 
 
-def test_apprise_is_an_option(make_target: MakeTarget, user: User, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_apprise_channel_without_the_package_says_how_to_install_it(
+    make_target: MakeTarget, user: User, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(channel_senders, "find_spec", lambda _: None)
     with pytest.raises(RequestFailed, match=r"pip install -r \S+/requirements-extra"):
         channel_settings.send_test(apprise(make_target, "json://127.0.0.1"), by=user)

@@ -1,4 +1,4 @@
-"""What jobs give cause for: told once, to their owner, as it was wished."""
+"""Job notifications are sent once, to the job's owner, according to the channel's filters."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from django.db.models.functions import Now
 from jobs.models import BackupJob, Database, Instance, Notification, QueuedJob
 from jobs.models.instance import instance_key
 from jobs.notifications import outbox
-from tests.notifications.conftest import ALL, MakeTarget, ended, later, runs, tell
+from tests.notifications.conftest import ALL, MakeTarget, collect_notifications, ended, later, runs
 from tests.schedules.conftest import MakeSchedule
 
 pytestmark = pytest.mark.django_db
@@ -21,49 +21,53 @@ AGAIN = ("ops", "The backup of shop succeeded again")
 COMPLETED = ("ops", "The backup of shop completed")
 
 
-def test_each_job_by_hand_is_told_once(database: Database, make_target: MakeTarget) -> None:
+def test_each_failed_or_completed_manual_job_is_notified_once(
+    database: Database, make_target: MakeTarget
+) -> None:
     make_target()
     ended(database)
     ended(database)
     ended(database, "completed", queue="restore")
     ended(database, "cancelled")
 
-    assert tell() == [FAILED, FAILED, ("ops", "The restore into shop completed")]
-    assert tell() == []
+    assert collect_notifications() == [FAILED, FAILED, ("ops", "The restore into shop completed")]
+    assert collect_notifications() == []
 
 
-def test_schedule_that_goes_on_failing_is_told_once_a_day_and_when_it_is_good_again(
+def test_failing_schedule_is_notified_once_a_day_and_again_when_it_recovers(
     make_schedule: MakeSchedule, make_target: MakeTarget
 ) -> None:
     make_target()
     schedule = make_schedule()
     runs(schedule, "completed", "failed", "failed", "failed", ago=60)
-    assert tell() == [COMPLETED, FAILED]
+    assert collect_notifications() == [COMPLETED, FAILED]
 
     later(hours=21)
     runs(schedule, "failed", ago=50)
-    assert tell() == [FAILED]
+    assert collect_notifications() == [FAILED]
 
     BackupJob.objects.filter(status="failed").delete()  # as retention may
     runs(schedule, "completed", ago=40)
-    assert tell() == [AGAIN]
+    assert collect_notifications() == [AGAIN]
     assert len(set(Notification.objects.exclude(kind="success").values_list("thread"))) == 1
 
     runs(schedule, "completed", ago=30)
-    assert tell() == [COMPLETED]
+    assert collect_notifications() == [COMPLETED]
 
 
-def test_after_days_without_a_look_nothing_is_lost(database: Database, make_target: MakeTarget) -> None:
+def test_job_failure_is_still_notified_after_days_without_collecting_notifications(
+    database: Database, make_target: MakeTarget
+) -> None:
     make_target(since=Now() - timedelta(days=5))
     ended(database, completed_at=Now() - timedelta(days=2))
     instance_key()
     Instance.objects.update(notified_until=Now() - timedelta(days=3))
     outbox.collect_problems()
 
-    assert tell() == [FAILED]
+    assert collect_notifications() == [FAILED]
 
 
-def test_who_was_not_told_of_the_failure_is_not_told_of_its_end(
+def test_channel_added_after_a_failure_gets_no_recovery_notification(
     make_schedule: MakeSchedule, make_target: MakeTarget
 ) -> None:
     schedule = make_schedule()
@@ -71,10 +75,10 @@ def test_who_was_not_told_of_the_failure_is_not_told_of_its_end(
     make_target(since=Now() - timedelta(seconds=50))
     runs(schedule, "completed", ago=40)
 
-    assert tell() == [COMPLETED]
+    assert collect_notifications() == [COMPLETED]
 
 
-def test_only_the_owner_is_told_not_even_a_superuser(
+def test_job_failure_is_notified_only_to_its_owner_and_not_to_superusers(
     database: Database, make_target: MakeTarget, other_user: User, superuser: User
 ) -> None:
     make_target()
@@ -82,10 +86,10 @@ def test_only_the_owner_is_told_not_even_a_superuser(
     make_target("root", user=superuser, kinds=["failed"])
     ended(database)
 
-    assert tell() == [FAILED]
+    assert collect_notifications() == [FAILED]
 
 
-def test_only_what_was_wished(
+def test_channel_is_notified_only_of_its_selected_events_databases_and_schedules(
     database: Database, make_target: MakeTarget, make_schedule: MakeSchedule
 ) -> None:
     nightly = make_schedule()
@@ -98,23 +102,23 @@ def test_only_what_was_wished(
     runs(nightly, "failed", ago=60)
     ended(database)
 
-    assert [name[0] for name, _ in tell()] == ["1", "1", "4", "4", "5"]
+    assert [name[0] for name, _ in collect_notifications()] == ["1", "1", "4", "4", "5"]
 
 
-def test_account_that_is_switched_off_is_told_nothing(database: Database, make_target: MakeTarget) -> None:
+def test_disabled_user_gets_no_notifications(database: Database, make_target: MakeTarget) -> None:
     make_target()
     ended(database)
     User.objects.update(is_active=False)
 
-    assert tell() == []
+    assert collect_notifications() == []
 
 
-def test_message_says_what_happened_and_where_to_look(
+def test_job_notification_contains_the_job_details_and_a_link_to_its_page(
     make_schedule: MakeSchedule, make_target: MakeTarget
 ) -> None:
     make_target()
     runs(make_schedule(), "completed", ago=60)
-    assert tell() == [COMPLETED]
+    assert collect_notifications() == [COMPLETED]
 
     facts = Notification.objects.get().facts
     job = QueuedJob.objects.get()

@@ -1,4 +1,4 @@
-"""A message arrives once, in its order, though the sink refuses, two workers send and one dies."""
+"""Notifications arrive once and in order despite HTTP errors, concurrent workers and dead workers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from jobs.notifications import outbox
 from tests.notifications.conftest import MakeTarget, deliver, ended, runs, titles
 from tests.schedules.conftest import MakeSchedule
 from tests.schedules.monitor import Monitor
-from tests.schedules.pings.test_pings import in_a_thread
+from tests.schedules.pings.threads import in_a_thread
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -22,7 +22,9 @@ def due_now() -> None:
     Notification.objects.filter(next_attempt_at__isnull=False).update(next_attempt_at=Now())
 
 
-def test_sink_that_answers_500_twice(database: Database, make_target: MakeTarget, sink: Monitor) -> None:
+def test_webhook_is_retried_with_the_same_id_after_http_500_until_it_is_delivered(
+    database: Database, make_target: MakeTarget, sink: Monitor
+) -> None:
     make_target()
     sink.answers["/ops"] = [500, 500]
     ended(database)
@@ -43,7 +45,9 @@ def test_sink_that_answers_500_twice(database: Database, make_target: MakeTarget
     assert NotificationTarget.objects.get().proven_at is not None
 
 
-def test_after_a_day_it_is_given_up(database: Database, make_target: MakeTarget, sink: Monitor) -> None:
+def test_failing_notification_is_not_retried_after_a_day(
+    database: Database, make_target: MakeTarget, sink: Monitor
+) -> None:
     make_target()
     sink.answers["/ops"] = [500]
     ended(database)
@@ -56,7 +60,7 @@ def test_after_a_day_it_is_given_up(database: Database, make_target: MakeTarget,
     assert "500" in str(message.error)
 
 
-def test_the_end_of_a_trouble_waits_for_its_begin(
+def test_recovery_notification_is_sent_only_after_the_failure_notification(
     make_schedule: MakeSchedule, make_target: MakeTarget, sink: Monitor
 ) -> None:
     make_target(kinds=["failed", "recovered"])
@@ -90,7 +94,7 @@ def test_three_workers_deliver_each_message_once(
     assert len({called.headers["webhook-id"] for called in sink.calls}) == 20
 
 
-def test_lease_of_a_worker_that_died_runs_out(
+def test_notification_leased_by_a_dead_worker_is_sent_after_the_lease_expires(
     database: Database, make_target: MakeTarget, sink: Monitor
 ) -> None:
     make_target()
@@ -103,7 +107,7 @@ def test_lease_of_a_worker_that_died_runs_out(
     assert outbox.send_due() == 1
 
 
-def test_target_that_is_switched_off_meanwhile_gets_nothing(
+def test_queued_notification_is_dropped_when_its_channel_is_disabled(
     database: Database, make_target: MakeTarget, sink: Monitor
 ) -> None:
     make_target()
@@ -116,7 +120,7 @@ def test_target_that_is_switched_off_meanwhile_gets_nothing(
     assert Notification.objects.get().next_attempt_at is None
 
 
-def test_old_messages_are_forgotten(database: Database, make_target: MakeTarget) -> None:
+def test_notifications_older_than_30_days_are_purged(database: Database, make_target: MakeTarget) -> None:
     make_target()
     ended(database)
     ended(database)

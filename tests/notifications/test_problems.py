@@ -1,4 +1,4 @@
-"""What lasts is told once it has lasted for a while, once a day, and when it is over."""
+"""An ongoing problem is notified after a delay, then once a day, and when it is resolved."""
 
 from __future__ import annotations
 
@@ -10,28 +10,20 @@ from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
 from jobs.catalog.storages import default_storage
-from jobs.models import LastingTrouble, NotificationTarget, Storage, WorkerProcess
+from jobs.models import LastingTrouble, NotificationTarget, Storage
 from jobs.notifications import outbox
-from tests.notifications.conftest import MakeTarget, later, tell
+from tests.notifications.conftest import MakeTarget, collect_notifications, later
+from tests.notifications.workers import NO_WORKER_ALERT, ROLES, set_running_workers
 from tests.schedules.conftest import MakeSchedule, ago
 
 pytestmark = pytest.mark.django_db
 
-ROLES = ("backup", "restore", "migration", "upkeep")
-NOBODY = ("root", "No worker is running")
 
-
-def works(*roles: str) -> None:
-    WorkerProcess.objects.all().delete()
-    for role in roles:
-        WorkerProcess.objects.create(name=role, host="h", pid=1, role=role)
-
-
-def after(**age: float) -> list[tuple[str, str]]:
-    """What is told when that which is wrong now has been wrong for so long."""
-    assert tell() == []
+def notifications_after(**age: float) -> list[tuple[str, str]]:
+    """Return the notifications that are sent once the current problems have lasted for `age`."""
+    assert collect_notifications() == []
     LastingTrouble.objects.update(began_at=Now() - timedelta(**age), steady_since=Now() - timedelta(**age))
-    return tell()
+    return collect_notifications()
 
 
 @pytest.fixture
@@ -45,54 +37,54 @@ def mine(make_target: MakeTarget) -> NotificationTarget:
 
 
 @pytest.mark.usefixtures("root", "mine")
-def test_nobody_works() -> None:
-    """A worker that restarts is no trouble."""
-    works()
-    assert after(minutes=2) == []
-    assert after(minutes=4) == [NOBODY]
-    assert tell() == []
+def test_missing_workers_are_notified_to_superusers_after_a_delay_and_on_recovery() -> None:
+    """The delay keeps a worker's restart from causing an alert."""
+    set_running_workers()
+    assert notifications_after(minutes=2) == []
+    assert notifications_after(minutes=4) == [NO_WORKER_ALERT]
+    assert collect_notifications() == []
 
-    works(*ROLES)
-    assert tell() == [("root", "A worker is running again")]
-    assert tell() == []
+    set_running_workers(*ROLES)
+    assert collect_notifications() == [("root", "A worker is running again")]
+    assert collect_notifications() == []
 
 
 @pytest.mark.usefixtures("root")
-def test_one_queue_without_a_worker_and_then_all() -> None:
-    works("backup", "migration", "upkeep")
-    assert after(minutes=4) == [("root", "The restore queue has no worker")]
-    works()
-    assert after(minutes=4) == [NOBODY]
-    works(*ROLES)
+def test_one_queue_without_a_worker_and_no_workers_at_all_are_separate_alerts() -> None:
+    set_running_workers("backup", "migration", "upkeep")
+    assert notifications_after(minutes=4) == [("root", "The restore queue has no worker")]
+    set_running_workers()
+    assert notifications_after(minutes=4) == [NO_WORKER_ALERT]
+    set_running_workers(*ROLES)
     over = ["A worker is running again", "The restore queue has a worker again"]
-    assert tell() == [("root", title) for title in over]
+    assert collect_notifications() == [("root", title) for title in over]
 
 
 @pytest.mark.usefixtures("root")
-def test_after_a_gap_without_a_look_it_has_to_last_again() -> None:
-    """A machine that was off all night says nothing in its first seconds."""
-    works()
-    tell()
+def test_alert_delay_restarts_after_hours_without_problem_checks() -> None:
+    """A machine that was off all night must not send alerts as soon as it starts."""
+    set_running_workers()
+    collect_notifications()
     long_ago = Now() - timedelta(hours=9)
     LastingTrouble.objects.update(began_at=long_ago, steady_since=long_ago, seen_at=long_ago)
 
-    assert tell() == []
+    assert collect_notifications() == []
 
 
 @pytest.mark.usefixtures("root", "mine")
-def test_storages_are_told_to_whom_they_belong(user: User) -> None:
-    works(*ROLES)
+def test_unhealthy_storage_is_notified_to_its_owner_or_if_shared_to_superusers(user: User) -> None:
+    set_running_workers(*ROLES)
     broken = {"put": "access denied", "get": None, "list": None, "delete": None}
     own = Storage.objects.create(user=user, name="nas", test_result=broken)
     shared = default_storage()
     Storage.objects.filter(pk=shared.pk).update(swept={"error": "it is away"})
-    assert after(minutes=4) == [
+    assert notifications_after(minutes=4) == [
         ("mine", "The storage nas is unhealthy"),
         ("root", f"The storage {shared.name} is unhealthy"),
     ]
 
     Storage.objects.filter(pk=own.pk).update(test_result=dict.fromkeys(broken))
-    assert tell() == [("mine", "The storage nas is healthy again")]
+    assert collect_notifications() == [("mine", "The storage nas is healthy again")]
 
 
 @pytest.mark.usefixtures("mine")
@@ -103,47 +95,50 @@ def test_storages_are_told_to_whom_they_belong(user: User) -> None:
         ({"broken": "no such zone"}, "cannot run", "can run again"),
     ],
 )
-def test_schedules_that_do_not_run(
+def test_overdue_or_broken_schedule_is_notified_and_so_is_its_recovery(
     columns: dict[str, Any], told: str, over: str, make_schedule: MakeSchedule
 ) -> None:
-    works(*ROLES)
+    set_running_workers(*ROLES)
     ages = {name: Now() - value for name, value in columns.items() if isinstance(value, timedelta)}
     schedule = make_schedule(**(columns | ages))
-    assert after(minutes=4) == [("mine", f"Schedule nightly (shop) {told}")]
+    assert notifications_after(minutes=4) == [("mine", f"Schedule nightly (shop) {told}")]
 
     type(schedule).objects.update(next_run_at=ago(hours=-1), broken=None)
-    assert tell() == [("mine", f"Schedule nightly (shop) {over}")]
+    assert collect_notifications() == [("mine", f"Schedule nightly (shop) {over}")]
 
 
-def test_what_follows_from_another_trouble_is_not_told_beside_it(
+def test_overdue_alert_is_suppressed_for_channels_that_get_the_no_worker_alert(
     make_target: MakeTarget, make_schedule: MakeSchedule, user: User
 ) -> None:
     User.objects.filter(pk=user.pk).update(is_superuser=True)
     make_target("root")
     make_target("schedules", kinds=["overdue", "failed"])
-    works()
+    set_running_workers()
     make_schedule(next_run_at=ago(hours=1))
 
-    assert after(minutes=4) == [NOBODY, ("schedules", "Schedule nightly (shop) is overdue")]
+    assert notifications_after(minutes=4) == [
+        NO_WORKER_ALERT,
+        ("schedules", "Schedule nightly (shop) is overdue"),
+    ]
 
 
 @pytest.mark.usefixtures("root")
-def test_what_goes_on_is_told_once_a_day() -> None:
-    works()
-    assert after(minutes=4) == [NOBODY]
+def test_ongoing_problem_is_notified_again_once_a_day() -> None:
+    set_running_workers()
+    assert notifications_after(minutes=4) == [NO_WORKER_ALERT]
     later(hours=21)
-    assert after(hours=21) == [NOBODY]
-    assert tell() == []
+    assert notifications_after(hours=21) == [NO_WORKER_ALERT]
+    assert collect_notifications() == []
 
 
-def test_what_was_wrong_before_there_was_the_target_is_told_a_day_later(
+def test_new_channel_is_notified_of_an_existing_problem_only_a_day_later(
     make_target: MakeTarget, superuser: User
 ) -> None:
-    works()
+    set_running_workers()
     outbox.catch_up()
     make_target("root", user=superuser, since=Now() - timedelta(minutes=3))
-    assert after(minutes=4) == []
+    assert notifications_after(minutes=4) == []
 
     LastingTrouble.objects.update(began_at=Now() - timedelta(hours=22))
     NotificationTarget.objects.update(since=Now() - timedelta(hours=21))
-    assert tell() == [NOBODY]
+    assert collect_notifications() == [NO_WORKER_ALERT]

@@ -12,9 +12,9 @@ import pytest
 from django.contrib.auth.models import User
 from pytest_django.fixtures import Settings
 
-from jobs.health.doctor.finding import Finding, Level
 from jobs.health.doctor.run import run_checks
 from jobs.notifications import channel_settings
+from jobs.restore.preflight.finding import Finding, Level
 from jobs.secrets import encrypt
 from jobs.util.http import RequestFailed, RequestTimeout
 from pgbr import env
@@ -53,7 +53,7 @@ def email_findings() -> list[Finding]:
     return [finding for finding in run_checks() if finding.subject == "email"]
 
 
-def test_password_is_encrypted_even_with_an_unverifiable_certificate(
+def test_smtp_password_is_sent_over_starttls_even_with_an_unverifiable_certificate(
     server: MailSink, send: Send, tls: ssl.SSLContext
 ) -> None:
     server.tls = tls
@@ -97,7 +97,7 @@ def test_starttls_is_not_tried_without_a_password(server: MailSink, send: Send) 
 
 
 @pytest.mark.parametrize("scheme", ["smtp+tls", "smtp+ssl"])
-def test_tls_schemes_verify_the_certificate(
+def test_smtp_tls_and_ssl_url_schemes_verify_the_server_certificate(
     server: MailSink, send: Send, tls: ssl.SSLContext, scheme: str, tmp_path: Path
 ) -> None:
     server.tls, server.implicit_tls = tls, scheme == "smtp+ssl"
@@ -110,7 +110,7 @@ def test_tls_schemes_verify_the_certificate(
     assert (server.logins, len(server.mails)) == ([("ann", "secret")], 1)
 
 
-def test_doctor_recommends_required_tls_and_its_advice_works(
+def test_doctor_recommends_required_tls_for_smtp_and_its_advice_works(
     server: MailSink, send: Send, tls: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     server.tls = tls
@@ -126,7 +126,7 @@ def test_doctor_recommends_required_tls_and_its_advice_works(
 
 
 @pytest.mark.parametrize("mechanisms", ["PLAIN", "LOGIN", "CRAM-MD5 PLAIN"])
-def test_non_ascii_credentials_arrive_as_utf8(
+def test_non_ascii_smtp_credentials_are_sent_as_utf8(
     server: MailSink, send: Send, tls: ssl.SSLContext, mechanisms: str
 ) -> None:
     server.tls, server.mechanisms = tls, mechanisms
@@ -135,7 +135,7 @@ def test_non_ascii_credentials_arrive_as_utf8(
 
 
 @pytest.mark.parametrize(("mechanisms", "reason"), [("PLAIN", "wrong password"), ("CRAM-MD5", "AUTH PLAIN")])
-def test_rejected_non_ascii_password_names_the_cause(
+def test_failed_smtp_login_with_a_non_ascii_password_reports_the_cause(
     server: MailSink, send: Send, mechanisms: str, reason: str
 ) -> None:
     server.mechanisms = mechanisms
@@ -153,7 +153,7 @@ def test_email_accepted_after_twelve_seconds_succeeds(
 
 
 @pytest.mark.parametrize("limit", ["reply", "session"])
-def test_silent_server_is_reported_as_a_timeout(
+def test_unresponsive_smtp_server_is_reported_as_a_timeout(
     server: MailSink, send: Send, settings: Settings, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:
     if limit == "reply":

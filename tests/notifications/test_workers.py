@@ -1,4 +1,4 @@
-"""Real workers and a real dashboard, which die: everything is told, and once."""
+"""Every notification is delivered exactly once, even when real workers and web servers are stopped."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ SHORT = {"HEARTBEAT_SECONDS": "0.3", "STALE_SECONDS": "3"}
 Runs = Callable[[], list[tuple[uuid.UUID, str]]]
 
 
-def told(count: int) -> bool:
-    """Are there so many messages, all delivered? Pauses between two tries, shorter than a lease, are cut."""
+def all_delivered(count: int) -> bool:
+    """Return whether exactly `count` notifications exist and are delivered. Skip the retry delays."""
     owed = Notification.objects.filter(next_attempt_at__isnull=False)
     pause = Now() + timedelta(seconds=100)
     owed.filter(error__isnull=False, next_attempt_at__lt=pause).update(next_attempt_at=Now())
     return Notification.objects.count() == count and not owed.exists()
 
 
-def test_each_job_is_told_once_whoever_dies(
+def test_each_job_is_notified_once_despite_a_killed_worker_and_http_errors(
     database: Database, make_schedule: MakeSchedule, make_target: MakeTarget, sink: Monitor, enqueue: Enqueue,
     start_worker: StartWorker, runs: Runs, tmp_path: Path,
 ) -> None:  # fmt: skip
@@ -45,7 +45,7 @@ def test_each_job_is_told_once_whoever_dies(
     failing = enqueue(payload={"fail": "out of luck"}).id
     make_schedule(next_run_at=ago(seconds=5))
     worker = start_worker(noop=True, TICK_SECONDS=0.5)
-    until(lambda: told(3), "the first ones are told")
+    until(lambda: all_delivered(3), "the first three notifications are delivered")
 
     through_web, killed = Website(tmp_path / "web.log"), enqueue(payload={"seconds": 2}).id
     until(lambda: len(runs()) == 4, "the next one runs")
@@ -57,7 +57,7 @@ def test_each_job_is_told_once_whoever_dies(
         start_worker(noop=True)
     ended = QueuedJob.objects.filter(completed_at__isnull=False)
     until(lambda: ended.count() == 5, "all jobs have ended")
-    until(lambda: told(5), "all is told")
+    until(lambda: all_delivered(5), "all notifications are delivered")
 
     events = Counter(Notification.objects.values_list("event", flat=True))
     assert events == Counter(BackupJob.objects.values_list("id", flat=True))
@@ -67,16 +67,16 @@ def test_each_job_is_told_once_whoever_dies(
     assert sum(tries.values()) == 7, "two of them were refused"
 
 
-def test_nobody_works_and_then_somebody(
+def test_two_web_servers_send_one_no_worker_alert_and_one_recovery_notification(
     make_target: MakeTarget, superuser: User, sink: Monitor, start_worker: StartWorker, tmp_path: Path
 ) -> None:
-    """Two dashboards, and no worker that could tell it."""
+    """The web servers must send the alert, because no worker is running."""
     make_target(user=superuser, since=Now() - timedelta(hours=1))
     sites = [Website(tmp_path / f"{number}.log", **SHORT) for number in range(2)]
     begin, end = "No worker is running", "A worker is running again"
-    until(lambda: begin in titles(sink), "it is told")
+    until(lambda: begin in titles(sink), "the alert is delivered")
     start_worker(noop=True)
-    until(lambda: end in titles(sink), "its end is told")
+    until(lambda: end in titles(sink), "the resolution is delivered")
     for site in sites:
         site.stop()
 

@@ -6,7 +6,7 @@ import sys
 
 from tests.workers import CHECKOUT
 
-# As many threads at once as a worker may have, each of which takes and frees something; then glibc counts.
+# Allocate memory in as many concurrent threads as a worker may have, then print glibc's arenas.
 SCRIPT = """
 import ctypes, sys, threading
 from pgbr.allocator import limit_malloc_arenas
@@ -42,7 +42,7 @@ def arenas(*arguments: str, **environment: str) -> int:
     return done.stdout.count("<heap nr=")
 
 
-def test_threads_share_few_arenas_unless_somebody_has_chosen_their_number() -> None:
+def test_malloc_arenas_are_limited_to_two_unless_malloc_arena_max_is_set() -> None:
     usual = arenas()
     assert usual > 3
     assert arenas("few") <= 2

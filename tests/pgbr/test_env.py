@@ -1,4 +1,4 @@
-"""Every variable: a value that does not parse is an error that names it; nothing falls back in silence."""
+"""Parsing of environment variables. An invalid value is an error and never selects the default."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Load = Callable[..., dict[str, Any]]
 
 @pytest.fixture
 def load(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Load:
-    """The settings as they are under these variables and no others."""
+    """Return a function that loads the settings with only the given variables set."""
 
     def run(**variables: str) -> dict[str, Any]:
         for name in list(os.environ):
@@ -66,7 +66,7 @@ WRONG = [
 
 
 @pytest.mark.parametrize(("name", "value", "expected"), WRONG)
-def test_a_value_that_does_not_parse_is_told_with_name_value_and_what_it_should_be(
+def test_invalid_environment_variable_error_gives_name_value_and_expected_format(
     load: Load, name: str, value: str, expected: str
 ) -> None:
     with pytest.raises(ImproperlyConfigured) as refused:
@@ -80,7 +80,7 @@ def test_a_value_that_does_not_parse_is_told_with_name_value_and_what_it_should_
     ["secret.example.com", "mysql://u:secret@h/d", "postgres://u:secret@h:port/d", "postgres://u:secret@h:99999/d",
      "postgres://u:secret@h", "postgres://u:secret@h/", "postgresql://u:secret@[::1/d", "sqlite:///secret.db"],
 )  # fmt: skip
-def test_a_wrong_database_url_is_told_without_its_password(load: Load, url: str) -> None:
+def test_invalid_database_url_is_reported_without_its_password(load: Load, url: str) -> None:
     with pytest.raises(ImproperlyConfigured, match="DATABASE_URL is not of the form") as refused:
         load(DATABASE_URL=url)
     assert "secret" not in str(refused.value)
@@ -88,7 +88,7 @@ def test_a_wrong_database_url_is_told_without_its_password(load: Load, url: str)
     assert refused.value.__suppress_context__ or refused.value.__context__ is None
 
 
-def test_a_wrong_direct_url_is_told_without_its_password(load: Load) -> None:
+def test_invalid_database_direct_url_is_reported_without_its_password(load: Load) -> None:
     with pytest.raises(ImproperlyConfigured, match="DATABASE_DIRECT_URL is not of the form") as refused:
         load(DATABASE_DIRECT_URL="host=db password=secret")
     assert "secret" not in str(refused.value)
@@ -103,12 +103,14 @@ def test_a_wrong_direct_url_is_told_without_its_password(load: Load) -> None:
         ("postgres://u@%2Frun%2Fpg/d", ("u", "", "/run/pg", "", "d")),
     ],
 )
-def test_a_database_url_is_taken_apart(load: Load, url: str, expected: tuple[Any, ...]) -> None:
+def test_database_url_is_parsed_into_user_password_host_port_and_name(
+    load: Load, url: str, expected: tuple[Any, ...]
+) -> None:
     found = load(DATABASE_URL=url)["DATABASES"]["default"]
     assert tuple(found[key] for key in ("USER", "PASSWORD", "HOST", "PORT", "NAME")) == expected
 
 
-def test_options_of_the_url_win_over_ours(load: Load) -> None:
+def test_database_url_options_override_the_default_connection_options(load: Load) -> None:
     options = load(DATABASE_URL=f"{URL}?sslmode=require&connect_timeout=3")["DATABASES"]["default"]["OPTIONS"]
     assert (options["sslmode"], int(options["connect_timeout"]), options["application_name"]) == (
         "require", 3, "pgbr",
@@ -122,7 +124,9 @@ SECRETS = ("DATABASE_URL", "DATABASE_DIRECT_URL", "SECRET_KEY", "ENCRYPTION_KEY"
 
 
 @pytest.mark.parametrize("name", SECRETS)
-def test_a_secret_may_lie_in_a_file(load: Load, tmp_path: Path, name: str) -> None:
+def test_secret_setting_is_read_from_the_file_named_by_its_file_variable(
+    load: Load, tmp_path: Path, name: str
+) -> None:
     value = "postgresql://from:file@host/db" if "URL" in name else "from-file"
     (tmp_path / "secret").write_text(f"{value}\n")
     given = {name: "", f"{name}_FILE": str(tmp_path / "secret"), "STORAGE_BUCKET": "b"}
@@ -161,14 +165,14 @@ def test_a_secret_given_twice_or_in_a_file_that_cannot_be_read_is_an_error(
         ("smtp+ssl://u:p@[::1]", ("::1", 465, "u", "p", False, True)),
     ],
 )
-def test_a_mail_server_is_taken_apart(load: Load, url: str, expected: tuple[Any, ...]) -> None:
+def test_email_url_is_parsed_into_smtp_settings(load: Load, url: str, expected: tuple[Any, ...]) -> None:
     found = load(EMAIL_URL=url)
     names = ("HOST", "PORT", "HOST_USER", "HOST_PASSWORD", "USE_TLS", "USE_SSL")
     assert tuple(found[f"EMAIL_{name}"] for name in names) == expected
 
 
 @pytest.mark.parametrize("url", ["mail.example.com", "http://u:secret@h", "smtp://u:secret@h:x", "smtp://"])
-def test_a_wrong_mail_server_is_told_without_its_password(load: Load, url: str) -> None:
+def test_invalid_email_url_is_reported_without_its_password(load: Load, url: str) -> None:
     with pytest.raises(ImproperlyConfigured, match="EMAIL_URL is not of the form") as refused:
         load(EMAIL_URL=url)
     assert "secret" not in str(refused.value)
@@ -187,12 +191,12 @@ def test_invalid_webhook_proxy_is_reported_without_its_password(load: Load, url:
     assert "secret" not in str(refused.value)
 
 
-def test_a_secret_that_begins_with_a_dollar_is_itself(load: Load) -> None:
+def test_secret_starting_with_a_dollar_sign_is_not_expanded_as_a_variable(load: Load) -> None:
     """django-environ would look for a variable of that name, and find nothing."""
     assert load(METRICS_TOKEN="$token", token="another")["METRICS_TOKEN"] == "$token"
 
 
-def test_keys_are_a_list_around_which_spaces_do_not_count(load: Load) -> None:
+def test_encryption_key_variable_is_split_on_commas_and_stripped(load: Load) -> None:
     assert load(ENCRYPTION_KEY=" one, two,,")["ENCRYPTION_KEYS"] == ["one", "two"]
 
 
@@ -200,12 +204,12 @@ def test_keys_are_a_list_around_which_spaces_do_not_count(load: Load) -> None:
 
 
 @pytest.mark.parametrize("name", ["STORAGE_ENDPOINT", "STORAGE_ACCESS_KEY_ID", "STORAGE_SECRET_ACCESS_KEY"])
-def test_half_a_storage_is_an_error_and_not_the_folder(load: Load, name: str) -> None:
+def test_s3_storage_variables_without_storage_bucket_are_an_error(load: Load, name: str) -> None:
     with pytest.raises(ImproperlyConfigured, match=f"{name} is set without STORAGE_BUCKET"):
         load(**{name: "http://127.0.0.1:9000"})
 
 
-def test_a_storage_from_the_environment(load: Load) -> None:
+def test_storage_variables_are_normalized_into_s3_settings_with_defaults(load: Load) -> None:
     assert load(STORAGE_REGION="eu-central-1", STORAGE_PREFIX="x")["ENVIRONMENT_STORAGE"] is None
     given = load(STORAGE_BUCKET=" b ", STORAGE_PREFIX="/a/b/", STORAGE_ENDPOINT="https://s3.example.com/")
     assert given["ENVIRONMENT_STORAGE"] == {
@@ -217,7 +221,7 @@ def test_a_storage_from_the_environment(load: Load) -> None:
     assert aws["force_path_style"] is False
 
 
-def test_empty_is_unset_and_lists_are_split(load: Load) -> None:
+def test_empty_variables_use_their_defaults_and_lists_are_split_on_commas(load: Load) -> None:
     settings = load(WORKER_CONCURRENCY="", BASE_URL=" ", ALLOWED_HOSTS="a.example, b.example,", DEBUG="")
     assert (settings["WORKER_CONCURRENCY"], settings["BASE_URL"]) == (5, "http://127.0.0.1:8000")
     assert (settings["ALLOWED_HOSTS"], settings["DEBUG"]) == (["a.example", "b.example"], False)
@@ -226,7 +230,7 @@ def test_empty_is_unset_and_lists_are_split(load: Load) -> None:
 
 
 def test_the_defaults_of_env_example_are_those_of_the_code(load: Load) -> None:
-    takes = read_by_pgbr()  # of a secret there is an example, and no default
+    takes = read_by_pgbr()  # secrets have an example but no default
     listed = {row.name: row.example for row in described() if row.example and takes[row.name] != "secret"}
     given, unset = load(**listed), load()
     assert len(listed) > 15
@@ -235,14 +239,16 @@ def test_the_defaults_of_env_example_are_those_of_the_code(load: Load) -> None:
     }
 
 
-def test_the_home_is_absolute(load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_relative_or_tilde_pgbr_home_is_expanded_to_an_absolute_path(
+    load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     assert load(PGBR_HOME="state")["PGBR_HOME"] == tmp_path / "state"
     monkeypatch.setenv("HOME", "/home/ada")
     assert load(PGBR_HOME="~/pgbr")["BACKUP_FOLDER"] == Path("/home/ada/pgbr/backups")
 
 
-def test_a_command_with_a_wrong_value_says_so_and_starts_nothing(tmp_path: Path) -> None:
+def test_command_with_an_invalid_variable_fails_before_starting_the_embedded_database(tmp_path: Path) -> None:
     home = tmp_path / "home"
     told = subprocess.run(
         [sys.executable, "manage.py", "check"],

@@ -47,20 +47,20 @@ MIXED_UP = "pg_dump:pg_dump: reading indexes\n error: a worker process died unex
         ("pg_dump", 1, "", "pg_dump exited with status 1: no error message"),
     ],
 )  # fmt: skip
-def test_a_failed_tool_gives_one_message_with_what_to_do(
+def test_client_tool_failure_is_summarized_in_one_message_with_a_hint(
     tool: str, returncode: int, log: str, message: str
 ) -> None:
     assert format_tool_error(tool, returncode, log) == message
 
 
-def test_a_message_does_not_quote_thousands_of_table_names() -> None:
+def test_pg_dump_error_with_thousands_of_table_names_is_shortened() -> None:
     names = ", ".join(f"public.t{n}" for n in range(3000))
     message = format_tool_error("pg_dump", 1, f"pg_dump: error: timeout: LOCK TABLE {names}")
     assert len(message) < 800
     assert message.endswith("increase the lock wait timeout.")
 
 
-def test_a_failed_login_is_one_line_without_the_address_again() -> None:
+def test_connection_error_is_one_line_with_a_hint_and_without_libpqs_host_prefix() -> None:
     text = (
         'connection failed: connection to server at "127.0.0.1", port 5432 failed: Connection refused\n'
         "\tIs the server running on that host and accepting TCP/IP connections?"
@@ -71,8 +71,8 @@ def test_a_failed_login_is_one_line_without_the_address_again() -> None:
 
 
 @pytest.mark.parametrize("text", ["the connection is lost", "the connection is closed"])
-def test_a_session_that_broke_off_is_told_with_where_to_look(text: str) -> None:
-    """So psycopg says it of a session that others found broken first."""
+def test_lost_connection_error_advises_checking_the_server_log(text: str) -> None:
+    """psycopg uses these messages for a connection that an earlier call found to be broken."""
     assert format_connection_error(text) == f"{text}. The server closed the connection. Check its log."
 
 
@@ -86,11 +86,13 @@ def test_a_session_that_broke_off_is_told_with_where_to_look(text: str) -> None:
         ("nothing", [""], "nothing"),
     ],
 )
-def test_secrets_are_masked_however_they_are_spelt(text: str, secrets: list[str], expected: str) -> None:
+def test_secrets_are_masked_in_both_plain_and_percent_encoded_form(
+    text: str, secrets: list[str], expected: str
+) -> None:
     assert mask_secrets(text, secrets) == expected
 
 
-def test_a_log_keeps_its_beginning_and_its_end() -> None:
+def test_bounded_log_keeps_its_first_and_last_lines_and_omits_the_middle() -> None:
     log = BoundedLog(["s3cret"])
     for number in range(1000):
         log.add(f"line {number}")

@@ -1,5 +1,5 @@
-"""What servers, tools and people write is read in one go, however it repeats itself: an expression that tries
-every way to read it would hold the whole process, and with it the heartbeats of its jobs, for years."""
+"""Repetitive text from servers, tools and users is parsed quickly. A regular expression that backtracks
+catastrophically would block the whole process, including the heartbeats of its jobs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LINES = [
     "pg_restore: creating " + 'A "' * 600, 'pg_dump: dumping contents of table "' + '"' * 1900,
     "export " * 300, "a = " * 500, "jdbc:" * 400, "postgresql+" + "a" * 2000,
 ]  # fmt: skip
-# In a process of its own, which can be given up: an expression cannot be interrupted.
+# This runs in a subprocess with a timeout, because a regular expression cannot be interrupted.
 READ = """
 import contextlib, json, re, sys
 from jobs.pgtools.errors import InvalidConninfo
@@ -43,7 +43,7 @@ for line in lines:
 """
 
 
-def test_lines_that_repeat_themselves_are_read_at_once() -> None:
+def test_log_and_url_parsers_have_no_catastrophic_backtracking_on_repetitive_lines() -> None:
     expressions = [each.pattern for each in vars(progress).values() if isinstance(each, re.Pattern)]
     assert expressions
     given = json.dumps([expressions, LINES])

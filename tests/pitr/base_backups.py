@@ -17,7 +17,7 @@ from jobs.crypto import age
 from jobs.models import BackupJob, Database
 from jobs.models.pitr import PitrServer
 from jobs.pitr.base_backup.enqueue import enqueue_base_backup
-from jobs.pitr.layout import server_folder
+from jobs.pitr.layout import server_directory
 from jobs.queue.claim import claim
 from jobs.worker.runner import JobRun
 from tests.servers import TestServer
@@ -38,7 +38,7 @@ def server_row(owner: User, database: Database | None, **columns: Any) -> PitrSe
         id=server_id,
         user=owner,
         database=database,
-        folder=server_folder("", "main", server_id),
+        folder=server_directory("", "main", server_id),
         segment_bytes=2**24,
         slot_name="unused",
         **(defaults | columns),

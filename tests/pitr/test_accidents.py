@@ -60,7 +60,9 @@ def destroy(url, statement):
 
 
 @pytest.mark.parametrize(("major", "encrypted"), [(14, False), (18, True)])
-def test_dropped_table_comes_back_and_other_tables_keep_later_rows(run, protect, tmp_path, major, encrypted):
+def test_pitr_commands_recover_a_dropped_table_while_other_tables_keep_later_rows(
+    run, protect, tmp_path, major, encrypted
+):
     key = []
     if encrypted:
         private = age.generate_key()
@@ -80,7 +82,7 @@ def test_dropped_table_comes_back_and_other_tables_keep_later_rows(run, protect,
     assert ids(url, "visits") == set(visits.acknowledged)
 
 
-def test_truncated_table_then_dropped_database_come_back(run, protect):
+def test_pitr_commands_recover_a_truncated_table_and_then_a_dropped_database(run, protect):
     source = protect(18)
     url = source.url(SHOP)
     with Ledger(url, "visits") as visits:

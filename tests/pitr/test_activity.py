@@ -10,8 +10,8 @@ from jobs.models import BackupJob
 from jobs.models.pitr import PitrServer
 from jobs.pgtools.wal import indexer, waldump
 from jobs.pitr import wal_manifest
+from jobs.pitr.activity import activity
 from jobs.pitr.importer import import_servers
-from jobs.pitr.status import activity
 from jobs.pitr.stored_metadata import parse_wal_manifest
 from jobs.pitr.streaming import parts
 from jobs.pitr.wal_files import WalRange
@@ -50,7 +50,7 @@ def server(superuser, tmp_path) -> PitrServer:
     return stored.make_server(superuser, stored.folder_storage(tmp_path / "storage"))
 
 
-def test_quiet_minutes_stay_empty_beside_older_files_that_are_estimated(server):
+def test_commit_chart_uses_per_minute_counts_and_estimates_wal_files_without_them(server):
     put_wal(server, 1, 2, 2, **counted({0: 30, 4: 10}))
     put_wal(server, 2, 3, 2, commits=8, first_commit_at=START + 5 * MINUTE, last_commit_at=START + 7 * MINUTE)
     assert activity(server, START, START + 7 * MINUTE, 7) == [30, 0, 0, 0, 10, 4, 4]
@@ -60,7 +60,7 @@ def test_quiet_minutes_stay_empty_beside_older_files_that_are_estimated(server):
 
 
 @pytest.mark.slow
-def test_a_pause_survives_merges_a_restart_and_an_import(
+def test_idle_minutes_in_the_commit_chart_survive_wal_merges_a_restart_and_an_import(
     transactional_db, shop, source, superuser, monkeypatch
 ):
     protected = protect(shop, superuser)
@@ -102,25 +102,25 @@ def test_a_pause_survives_merges_a_restart_and_an_import(
     assert_pause(PitrServer.objects.get(folder=protected.folder), 6)
 
 
-def test_a_single_commit_is_not_lost_among_short_buckets(server):
+def test_commit_chart_keeps_a_single_commit_when_buckets_are_shorter_than_a_minute(server):
     put_wal(server, 1, 2, 2, **counted({0: 1, 1: 1}))
     counts = activity(server, START, START + 2 * MINUTE, 120)
     assert (sum(counts[:60]), sum(counts[60:])) == (1, 1)
 
 
-def test_merged_parts_add_their_minutes_up_to_a_limit(monkeypatch):
+def test_merging_wal_parts_sums_per_minute_commit_counts_up_to_a_limit(monkeypatch):
     ranges = [part({0: 2, 1: 1}), part({1: 3, 5: 1})]
     assert parts.join_ranges(ranges).commit_minutes == {key(0): 2, key(1): 4, key(5): 1}
     monkeypatch.setattr(parts, "MAX_COMMIT_MINUTES", 2)
     assert parts.join_ranges([parts.join_ranges(ranges), part({6: 1})]).commit_minutes is None
 
 
-def test_the_largest_counts_leave_room_in_a_manifest():
+def test_maximum_per_minute_commit_counts_fit_in_a_wal_manifest():
     minutes = dict.fromkeys(map(key, range(wal_manifest.MAX_COMMIT_MINUTES)), 999)
     assert len(encode_manifest({"commit_minutes": minutes})) < MAX_MANIFEST_BYTES / 3
 
 
-def test_an_import_drops_counts_that_contradict_the_file_but_keeps_the_file(server):
+def test_wal_import_drops_invalid_per_minute_commit_counts_but_keeps_the_file(server):
     file = put_wal(server, 1, 2, 2, **counted({0: 2, 4: 1}))
     content = json.loads(path_of(server, f"{file.storage_key}.json").read_text())
 

@@ -31,7 +31,7 @@ def valid(model, response, status=200):
 
 
 @pytest.mark.slow
-def test_a_server_is_checked_enabled_changed_disabled_and_deleted(api, shop, source):
+def test_api_checks_enables_updates_disables_and_deletes_a_pitr_server(api, shop, source):
     body, path = {"database": "shop", "keep_days": 14}, "/pitr/servers/shop"
     query(source, "ALTER ROLE app NOREPLICATION")
     assert valid(pitr_schemas.PitrCheck, api.post("/pitr/check", body))["stops"]
@@ -72,7 +72,9 @@ def test_a_server_is_checked_enabled_changed_disabled_and_deleted(api, shop, sou
 
 
 @pytest.mark.slow
-def test_a_dropped_table_is_found_and_recovered(transactional_db, api, source, superuser, tmp_path):
+def test_api_lists_the_recovery_point_of_a_dropped_table_and_recovers_it(
+    transactional_db, api, source, superuser, tmp_path
+):
     shop = Protected(source, superuser, tmp_path)
     shop.run("CREATE TABLE orders AS SELECT 1 AS id; CREATE TABLE other ()")
     shop.back_up()
@@ -104,7 +106,7 @@ def test_a_dropped_table_is_found_and_recovered(transactional_db, api, source, s
     assert again["recovery"]["stop_lsn"]
 
 
-def test_servers_points_and_drills(api, superuser):
+def test_api_shows_pitr_servers_paginates_recovery_points_and_queues_one_drill(api, superuser):
     server = recorded_server(superuser, "eu/main", drill_result="failed", drill_id=uuid4())
     path = f"/pitr/servers/{quote(server.name, safe='')}"
     status = valid(pitr_schemas.PitrServer, api.get(path))
@@ -124,7 +126,7 @@ def test_servers_points_and_drills(api, superuser):
     assert (jobs[0]["id"], jobs[0]["kind"]) == (jobs[1]["id"], "drill")
 
 
-def test_only_an_unlimited_superuser_sees_servers_or_their_jobs(user, superuser):
+def test_pitr_servers_and_jobs_are_hidden_from_non_superusers_and_limited_tokens(user, superuser):
     job_id = request_pitr_drill(recorded_server(user))  # Its owner is no longer a superuser.
     limited = [client_for(user), client_for(superuser, "operator"), client_for(superuser, "viewer")]
     for api in limited:

@@ -10,7 +10,6 @@ from django.utils import timezone
 
 from jobs.catalog.encryption import set_encryption
 from jobs.databases.registration import register
-from jobs.health.doctor.finding import Level
 from jobs.health.doctor.pitr import check_pitr
 from jobs.models import BackupCopy, BaseBackup, PitrServer, QueuedJob, RestoreJob, WalFile, WalTimeline
 from jobs.models.base import Queue
@@ -21,13 +20,14 @@ from jobs.pitr.recovery.drill import enqueue_pitr_drill
 from jobs.pitr.windows import chains_of
 from jobs.processors.control import Stop
 from jobs.queue.enqueue import enqueue
+from jobs.restore.preflight.finding import Level
 from schedules.pitr import fire_due
 from tests.management.conftest import call as call
+from tests.pitr.importing import RECIPIENT
 from tests.pitr.recorded import SEGMENT, base_backup_job, record_segment, recorded_server
 from tests.pitr.recovering import start_queued
 from tests.pitr.streamed import run
 from tests.pitr.streaming import protect, streaming
-from tests.pitr.test_drills import RECIPIENT
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -80,7 +80,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("name", CHANGES)
-def test_the_first_window_and_a_change_each_cause_one_drill(server, name):
+def test_first_recovery_window_and_each_relevant_change_queue_one_automatic_drill(server, name):
     assert (is_tested(server), fire_due(), fire_due()) == (False, 1, 0)
     end_drill(server)
     assert (is_tested(server), fire_due()) == (True, 0)
@@ -92,7 +92,7 @@ def test_the_first_window_and_a_change_each_cause_one_drill(server, name):
     assert (is_tested(server), fire_due()) == (True, 0)
 
 
-def test_other_settings_new_base_backups_and_retention_are_no_change(server):
+def test_unrelated_settings_new_base_backups_and_retention_trigger_no_pitr_drill(server):
     fire_due()
     end_drill(server)
     change(server, source_settings=SETTINGS | {"TimeZone": "Europe/Berlin"})
@@ -103,7 +103,7 @@ def test_other_settings_new_base_backups_and_retention_are_no_change(server):
     assert (is_tested(server), fire_due()) == (True, 0)
 
 
-def test_a_failed_drill_is_repeated_only_after_a_change_that_it_cannot_have_caused(server):
+def test_failed_pitr_drill_is_repeated_after_a_settings_change_but_not_a_new_window(server):
     fire_due()
     end_drill(server, "failed")
     assert fire_due() == 0
@@ -113,7 +113,7 @@ def test_a_failed_drill_is_repeated_only_after_a_change_that_it_cannot_have_caus
     assert fire_due() == 1
 
 
-def test_a_change_during_a_drill_gets_the_next_one(server):
+def test_settings_change_during_a_pitr_drill_queues_another_drill_afterwards(server):
     fire_due()
     CHANGES["replay_setting"](server)
     assert fire_due() == 0
@@ -122,14 +122,14 @@ def test_a_change_during_a_drill_gets_the_next_one(server):
 
 
 @pytest.mark.parametrize("result", ["proven", "failed"])
-def test_a_drill_of_an_earlier_release_does_not_count(server, result):
+def test_pitr_drill_result_from_an_earlier_release_does_not_count_as_tested(server, result):
     change(server, drill_result=result, drill_at=timezone.now(), source_settings={})
     assert (is_tested(server), fire_due()) == (False, 0)
     change(server, source_settings=SETTINGS)
     assert fire_due() == 1
 
 
-def test_no_drill_starts_if_it_is_turned_off_or_lacks_the_wal_or_a_key(server, superuser):
+def test_no_automatic_pitr_drill_if_disabled_or_wal_lags_or_the_key_is_missing(server, superuser):
     change(server, drill_cron="")
     assert fire_due() == 0
     change(server, drill_cron="0 4 * * 0", caught_up_at=timezone.now() - timedelta(minutes=5))
@@ -140,7 +140,7 @@ def test_no_drill_starts_if_it_is_turned_off_or_lacks_the_wal_or_a_key(server, s
     assert (fire_due(), QueuedJob.objects.count()) == (0, 0)
 
 
-def test_workers_enqueue_one_drill_between_them(transactional_db, server):
+def test_concurrent_workers_enqueue_only_one_automatic_pitr_drill(transactional_db, server):
     barrier = threading.Barrier(4)
 
     def fire():
@@ -195,26 +195,28 @@ def held_drill(transactional_db, server, monkeypatch):
     thread.join()
 
 
-def test_an_automatic_drill_makes_way_for_a_recovery(server, held_drill):
+def test_running_automatic_drill_is_requeued_when_a_recovery_is_waiting(server, held_drill):
     enqueue(Queue.RESTORE, server.user_id, {"mode": "new", "pitr_server_id": str(server.pk)})
     queued = QueuedJob.objects.filter(id=held_drill.id, status="pending")
     assert "behind a recovery" in until(queued.first, "the drill is queued again").last_error
     assert RestoreJob.objects.get(id=held_drill.id).proof is None
 
 
-def test_an_automatic_drill_does_not_block_the_deletion_of_the_data(server, held_drill, call):
+def test_deleting_pitr_data_cancels_a_running_automatic_drill(server, held_drill, call):
     said = call("disable_pitr", server.name, "--delete-data", "--yes")
     assert (said.code, PitrServer.objects.exclude(keep_days=0).count()) == (0, 0), said.err
     assert QueuedJob.objects.get().cancel_requested_at
 
 
-def test_a_drill_that_a_user_started_survives_disabling(server, superuser):
+def test_manually_queued_drill_stays_queued_when_pitr_is_disabled(server, superuser):
     enqueue_pitr_drill(server, by=superuser)
     teardown.disable(server, by=superuser)
     assert QueuedJob.objects.get().status == "pending"
 
 
-def test_a_streamed_server_is_drilled_at_once_and_after_a_change(transactional_db, make_source, superuser):
+def test_real_pitr_server_is_drilled_immediately_and_after_wal_compression_changes(
+    transactional_db, make_source, superuser
+):
     source = make_source(14)  # Its dumps are compressed with gzip, and later ones with zstd.
     shop = register(superuser, "shop", source.url("shop", "app"), by=superuser)
     run(source, "CREATE TABLE orders AS SELECT md5(id::text) FROM generate_series(1, 20000) id")

@@ -137,7 +137,7 @@ def assert_nothing_left(source, tmp_path):
 
 
 @pytest.mark.parametrize("major", [14, 18])
-def test_backup_keeps_its_manifest_and_ignores_a_failing_archive_command(
+def test_base_backup_passes_pg_verifybackup_despite_a_failing_archive_command(
     major, start_source, protect, tmp_path
 ):
     source = start_source(major)
@@ -158,7 +158,9 @@ def test_backup_keeps_its_manifest_and_ignores_a_failing_archive_command(
     assert backup.size < base.data_bytes / 3
 
 
-def test_encrypted_backup_in_s3_has_a_manifest_for_imports(server, source, s3_storage, superuser, tmp_path):
+def test_encrypted_base_backup_in_s3_has_a_valid_manifest_for_imports(
+    server, source, s3_storage, superuser, tmp_path
+):
     key = age.generate_key()
     set_encryption(s3_storage, [age.public_key(key)], [key], by=superuser)
     PitrServer.objects.update(storage=s3_storage)
@@ -185,7 +187,7 @@ def test_encrypted_backup_in_s3_has_a_manifest_for_imports(server, source, s3_st
             parse_base_manifest(manifest | damage, backup.storage_key, backup.size)
 
 
-def test_temporary_slot_keeps_the_wal_through_writes_and_checkpoints(server, source, gate, tmp_path):
+def test_temporary_slot_retains_wal_through_checkpoints_during_a_base_backup(server, source, gate, tmp_path):
     running = gate.hold(server)
     assert query(source, "SELECT temporary FROM pg_replication_slots") == [True]
     write_and_checkpoint(source)
@@ -199,7 +201,9 @@ def test_temporary_slot_keeps_the_wal_through_writes_and_checkpoints(server, sou
     assert_verifies(source, backup, tmp_path / "data")
 
 
-def test_without_the_temporary_slot_the_wal_is_recycled(server, source, gate, monkeypatch, tmp_path):
+def test_base_backup_without_its_temporary_slot_fails_when_wal_is_recycled(
+    server, source, gate, monkeypatch, tmp_path
+):
     monkeypatch.setattr(source_module.SourceSession, "create_slot", lambda _: None)
     monkeypatch.setattr(source_module, "POLL_SECONDS", 600)
     running = gate.hold(server)
@@ -209,7 +213,7 @@ def test_without_the_temporary_slot_the_wal_is_recycled(server, source, gate, mo
     assert_nothing_left(source, tmp_path)
 
 
-def test_consistent_time_comes_from_the_source_after_the_end(server, source, monkeypatch):
+def test_base_backup_consistent_time_is_read_from_the_source_clock_after_it_ends(server, source, monkeypatch):
     clock, seen = source_module.SourceSession.clock, []
 
     def read_clock(session):
@@ -223,7 +227,9 @@ def test_consistent_time_comes_from_the_source_after_the_end(server, source, mon
     assert base.consistent_at > timezone.now() + timedelta(minutes=50)
 
 
-def test_slot_is_given_up_at_the_limit_while_the_storage_hangs(server, source, gate, tmp_path):
+def test_stalled_base_backup_drops_its_slot_and_fails_at_the_retained_wal_limit(
+    server, source, gate, tmp_path
+):
     PitrServer.objects.update(max_retained_bytes=3 * 2**24)
     running = gate.hold(server)
     write_and_checkpoint(source, 4)
@@ -233,7 +239,7 @@ def test_slot_is_given_up_at_the_limit_while_the_storage_hangs(server, source, g
     assert_nothing_left(source, tmp_path)
 
 
-def test_lost_slot_stops_the_backup(server, source, gate, tmp_path):
+def test_base_backup_fails_when_its_temporary_slot_is_lost(server, source, gate, tmp_path):
     running = gate.hold(server)
     query(source, "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots")
     until(lambda: not query(source, SESSIONS), "pg_basebackup is stopped")
@@ -243,7 +249,9 @@ def test_lost_slot_stops_the_backup(server, source, gate, tmp_path):
     assert_nothing_left(source, tmp_path)
 
 
-def test_wal_from_before_the_backup_does_not_count_against_the_servers_limit(server, source, gate, tmp_path):
+def test_wal_from_before_a_base_backup_does_not_count_toward_max_slot_wal_keep_size(
+    server, source, gate, tmp_path
+):
     query(source, "ALTER SYSTEM SET max_slot_wal_keep_size = '64MB'")
     query(source, "SELECT pg_reload_conf()")
     try:
@@ -263,7 +271,7 @@ def test_wal_from_before_the_backup_does_not_count_against_the_servers_limit(ser
     assert_verifies(source, running.result(), tmp_path / "data")
 
 
-def test_database_can_be_replaced_during_the_backup(server, source, gate):
+def test_base_backup_completes_while_its_database_is_swapped_by_a_restore(server, source, gate):
     running = gate.hold(server)
     source.create_database("restored")
     with psycopg.connect(source.superuser_url(), autocommit=True) as conn:
@@ -276,7 +284,7 @@ def test_database_can_be_replaced_during_the_backup(server, source, gate):
     assert backup.status == "completed", backup.error
 
 
-def test_cancel_leaves_nothing(server, source, gate, tmp_path):
+def test_cancelled_base_backup_leaves_no_slot_session_or_file(server, source, gate, tmp_path):
     running = gate.hold(server)
     running.run.control.stop(Stop.CANCEL)
     gate.released.set()
@@ -284,14 +292,16 @@ def test_cancel_leaves_nothing(server, source, gate, tmp_path):
     assert_nothing_left(source, tmp_path)
 
 
-def test_storage_outage_leaves_nothing(server, source, gate, tmp_path):
+def test_storage_outage_fails_the_base_backup_and_leaves_no_slot_or_file(server, source, gate, tmp_path):
     gate.error = StoreError("The storage is unreachable.", transient=True)
     gate.released.set()
     assert start(server).result().error == "The storage is unreachable."
     assert_nothing_left(source, tmp_path)
 
 
-def test_disabling_during_the_backup_leaves_nothing(server, source, gate, tmp_path):
+def test_disabling_pitr_during_a_base_backup_fails_it_and_leaves_no_slot_or_file(
+    server, source, gate, tmp_path
+):
     running = gate.hold(server)
     PitrServer.objects.update(enabled=False)
     gate.released.set()
@@ -299,7 +309,7 @@ def test_disabling_during_the_backup_leaves_nothing(server, source, gate, tmp_pa
     assert_nothing_left(source, tmp_path)
 
 
-def test_killed_worker_leaves_no_slot_and_the_next_run_cleans_up(
+def test_killed_base_backup_leaves_no_slot_and_its_retry_deletes_partial_files(
     server, source, start_worker, settings, tmp_path
 ):
     folder = tmp_path / "shared"
@@ -320,7 +330,7 @@ def test_killed_worker_leaves_no_slot_and_the_next_run_cleans_up(
     assert not list(folder.rglob("*.part"))
 
 
-def test_bandwidth_limit_of_the_database_applies(server, monkeypatch):
+def test_base_backup_is_throttled_by_the_databases_bandwidth_limit(server, monkeypatch):
     Database.objects.update(bandwidth_limit=10_000)
     pauses = []
     monkeypatch.setattr(processor, "ByteMeter", lambda limit, _: ByteMeter(limit, pauses.append))
@@ -343,7 +353,9 @@ def test_bandwidth_limit_of_the_database_applies(server, monkeypatch):
     ],
     ids=["tablespace", "privilege", "slots"],
 )
-def test_later_change_on_the_server_fails_with_the_fix(server, source, change, undo, message, tmp_path):
+def test_base_backup_explains_a_new_tablespace_missing_privilege_or_no_free_slot(
+    server, source, change, undo, message, tmp_path
+):
     query(source, "ALTER DATABASE shop SET allow_in_place_tablespaces = on")
     query(source, change)
     try:
@@ -353,7 +365,7 @@ def test_later_change_on_the_server_fails_with_the_fix(server, source, change, u
     assert_nothing_left(source, tmp_path)
 
 
-def test_another_server_at_the_address_is_refused(server, source, tmp_path):
+def test_base_backup_refuses_a_server_with_a_different_system_identifier(server, source, tmp_path):
     PitrServer.objects.update(system_identifier="42")
     assert f"system identifier is {server.system_identifier}, not 42" in start(server).result().error
     assert_nothing_left(source, tmp_path)

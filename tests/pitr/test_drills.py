@@ -17,12 +17,12 @@ from jobs.pitr.recovery import drill_processor
 from jobs.pitr.recovery.drill import enqueue_pitr_drill, request_pitr_drill
 from jobs.services import rerun_job
 from tests.management.conftest import call as call
+from tests.pitr.importing import RECIPIENT
 from tests.pitr.recorded import recorded_server
 from tests.pitr.recovering import Protected, complete_queued, run_queued, shared_source
 from tests.servers import TestServer
 
 pytestmark = pytest.mark.slow
-RECIPIENT = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"
 
 
 @pytest.fixture(scope="module")
@@ -51,7 +51,7 @@ def drill_problems(server):
     return [one.detail for one in problems_of(server) if one.kind == "drill_failed"]
 
 
-def test_a_drill_recovers_the_latest_commit_and_dumps_every_database(shop, call):
+def test_pitr_drill_recovers_the_latest_commit_and_dumps_every_database(shop, call):
     failed = drill(shop)
     assert (failed.status, failed.proof) == ("failed", "failed")
     assert drill_problems(shop.server) == [failed.error]
@@ -90,7 +90,7 @@ def test_an_unreadable_table_fails_the_drill(shop):
     assert "invalid page" in row.error
 
 
-def test_a_commit_that_is_not_reached_or_a_corrupt_file_fails_the_drill(shop):
+def test_pitr_drill_fails_if_replay_misses_the_last_commit_or_a_wal_file_is_corrupt(shop):
     shop.back_up()
     shop.run("INSERT INTO orders VALUES (0)")
     shop.store()
@@ -106,7 +106,7 @@ def test_a_commit_that_is_not_reached_or_a_corrupt_file_fails_the_drill(shop):
     assert "checksum mismatch" in row.error
 
 
-def test_a_drill_of_an_old_point_passes_only_with_gaps(shop, monkeypatch):
+def test_pitr_drill_passes_only_with_gaps_if_the_newest_recoverable_time_is_old(shop, monkeypatch):
     monkeypatch.setattr(drill_processor, "MAX_POINT_AGE", timedelta(0))
     shop.back_up()
     shop.store()
@@ -115,7 +115,7 @@ def test_a_drill_of_an_old_point_passes_only_with_gaps(shop, monkeypatch):
     assert "were not tested" in row.warnings[0]
 
 
-def test_a_drill_that_cannot_run_is_refused(user, superuser):
+def test_pitr_drill_is_refused_without_a_superuser_private_key_or_recovery_window(user, superuser):
     server = recorded_server(superuser)
     with pytest.raises(Forbidden):
         enqueue_pitr_drill(server, by=user)

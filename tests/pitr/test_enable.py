@@ -22,6 +22,7 @@ from jobs.pitr.servers import databases_on, find_server, server_for
 from jobs.pitr.windows import windows_of
 from jobs.storage.base import StoreError
 from schedules.pitr import enable_pitr, fire_due
+from tests import stored_files
 from tests.config.conftest import apply
 from tests.management.conftest import call
 from tests.pitr import stored
@@ -50,10 +51,10 @@ def queued(queue="backup"):
 
 
 def files_in(storage):
-    return [path.name for path in Path(storage.folder).rglob("*") if path.is_file()]
+    return [path.name for path in stored_files.files_in(storage.folder)]
 
 
-def test_enabling_creates_the_slot_and_description_and_queues_a_base_backup(server, source, storage):
+def test_enabling_pitr_creates_the_slot_and_server_json_and_queues_a_base_backup(server, source, storage):
     described = json.loads((Path(storage.folder) / server.folder / "server.json").read_text())
 
     assert slots(source) == [server.slot_name]
@@ -77,7 +78,9 @@ def test_a_slot_retains_wal_until_it_is_advanced(server, shop, source):
     assert (after.restart_lsn, after.is_lost) == (before.current_lsn, False)
 
 
-def test_a_server_is_covered_once_however_it_is_registered(server, source, superuser, user, call):
+def test_enabling_pitr_through_several_databases_of_one_server_creates_one_slot(
+    server, source, superuser, user, call
+):
     wiki = add(user, "wiki", source.url("wiki").replace("127.0.0.1", "localhost"))
     alias = add(superuser, "alias", other_address(source))
     assert call("enable_pitr", "wiki", "--keep-days", "30").code == 0
@@ -92,7 +95,9 @@ def test_a_server_is_covered_once_however_it_is_registered(server, source, super
     assert (slots(source), queued()) == ([server.slot_name], 1)
 
 
-def test_a_clone_at_another_address_is_another_server(server, source, storage, superuser):
+def test_cloned_cluster_at_another_address_gets_its_own_pitr_server_and_slot(
+    server, source, storage, superuser
+):
     with clone_of(source) as clone:
         copy = add(superuser, "copy", clone.url("shop"))
         assert server_for(copy) is None
@@ -103,7 +108,9 @@ def test_a_clone_at_another_address_is_another_server(server, source, storage, s
     assert slots(source) == [server.slot_name]
 
 
-def test_a_second_instance_has_its_own_slot_even_for_an_imported_server(server, shop, source, superuser):
+def test_second_pgbr_instance_uses_its_own_slot_even_for_an_imported_pitr_server(
+    server, shop, source, superuser
+):
     PitrServer.objects.update(enabled=False, slot_exists=False, database=None)
     Instance.objects.update(key=uuid4())
 
@@ -114,7 +121,7 @@ def test_a_second_instance_has_its_own_slot_even_for_an_imported_server(server, 
     assert slots(source) == [server.slot_name]
 
 
-def test_enabling_again_continues_with_the_stored_data_and_settings(server, source, call):
+def test_reenabling_pitr_reuses_the_same_server_record_storage_and_settings(server, source, call):
     PitrServer.objects.update(keep_days=30)
     assert "slot is gone" in call("disable_pitr", "shop").out
     assert (slots(source), queued()) == ([], 0)
@@ -126,7 +133,9 @@ def test_enabling_again_continues_with_the_stored_data_and_settings(server, sour
 
 
 @pytest.mark.parametrize("change", ["storage", "rebuilt", "rewound"])
-def test_wal_of_another_history_or_storage_gets_a_new_folder(server, shop, superuser, tmp_path, change):
+def test_reenabling_pitr_after_a_rebuild_rewind_or_storage_change_uses_a_new_directory(
+    server, shop, superuser, tmp_path, change
+):
     disable(server, by=superuser)
     settings = PitrSettings(storage=stored.folder_storage(tmp_path, "new") if change == "storage" else None)
     if change == "rebuilt":
@@ -142,7 +151,9 @@ def test_wal_of_another_history_or_storage_gets_a_new_folder(server, shop, super
     assert server.name.startswith("shop-until-")
 
 
-def test_a_failure_leaves_nothing_enabled(shop, source, storage, superuser, tmp_path, monkeypatch):
+def test_failure_while_enabling_pitr_leaves_no_server_slot_or_file(
+    shop, source, storage, superuser, tmp_path, monkeypatch
+):
     (tmp_path / "file").touch()
     broken = Storage.objects.create(name="broken", kind="folder", folder=str(tmp_path / "file"))
     with pytest.raises(StoreError):
@@ -153,7 +164,7 @@ def test_a_failure_leaves_nothing_enabled(shop, source, storage, superuser, tmp_
     assert (PitrServer.objects.count(), slots(source), files_in(storage)) == (0, [], [])
 
 
-def test_only_superusers_may_use_it(server, shop, source, user, call):
+def test_only_superusers_may_enable_disable_delete_or_look_up_pitr_servers(server, shop, source, user, call):
     add(user, "mine", source.url("wiki"))
     for attempt in (
         lambda: enable_pitr(shop, PitrSettings(), by=user),
@@ -167,7 +178,9 @@ def test_only_superusers_may_use_it(server, shop, source, user, call):
     assert (said.code, said.out) == (2, "")
 
 
-def test_bad_options_are_refused_by_name(server, superuser, user, tmp_path, call):
+def test_enable_pitr_refuses_invalid_options_by_name_and_changes_nothing(
+    server, superuser, user, tmp_path, call
+):
     Storage.objects.filter(pk=stored.folder_storage(tmp_path, "hers").pk).update(user=user)
     stored.folder_storage(tmp_path, "second")
     for option, value in (
@@ -189,7 +202,7 @@ def test_bad_options_are_refused_by_name(server, superuser, user, tmp_path, call
     assert PitrSettings.of(PitrServer.objects.get()) == PitrSettings.of(server)
 
 
-def test_the_check_changes_nothing(shop, source, call):
+def test_enable_pitr_check_reports_blockers_and_creates_no_server_or_slot(shop, source, call):
     assert call("enable_pitr", "shop", "--check").code == 0
     run(source, "ALTER ROLE app NOREPLICATION")
     said = call("enable_pitr", "shop", "--check", "--json")
@@ -210,13 +223,15 @@ def test_a_slot_that_cannot_be_dropped_is_reported_and_dropped_later(server, sou
     assert (slots(source), PitrServer.objects.get().slot_exists) == ([], False)
 
 
-def test_the_user_can_confirm_that_the_slot_is_gone(server, call):
+def test_disable_pitr_with_slot_dropped_stops_asking_to_drop_the_slot(server, call):
     Database.objects.all().delete()
     assert call("disable_pitr", "shop", "--json").objects[0]["drop_slot_sql"]
     assert call("disable_pitr", "shop", "--json", "--slot-dropped").objects[0]["drop_slot_sql"] is None
 
 
-def test_deleting_the_data_empties_the_storage(server, storage, superuser, call, monkeypatch):
+def test_disable_pitr_with_delete_data_removes_all_wal_and_base_backups(
+    server, storage, superuser, call, monkeypatch
+):
     stored.put_days(with_small_segments(server), 1, 2)
     stored.put_base(server, 1.5)
     stored.put_history(server, 2, (1, 2.5))
@@ -237,7 +252,7 @@ def test_deleting_the_data_empties_the_storage(server, storage, superuser, call,
         find_server("shop", superuser)
 
 
-def test_schedules_fire_once_and_drills_wait_for_a_base_backup(server):
+def test_pitr_schedules_fire_once_and_drills_wait_for_a_base_backup(server):
     QueuedJob.objects.all().delete()
     assert fire_due() == 0
     past = timezone.now() - timedelta(days=30)
@@ -251,7 +266,9 @@ def test_schedules_fire_once_and_drills_wait_for_a_base_backup(server):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_file_enables_without_the_network_and_prunes(source, storage, superuser, apply, call, monkeypatch):
+def test_config_file_enables_pitr_without_connecting_and_prune_disables_it(
+    source, storage, superuser, apply, call, monkeypatch
+):
     monkeypatch.setenv("SHOP_URL", source.url("shop"))
     text = FILE + f'[pitr.main]\ndatabase = "shop"\nstorage = "{storage.name}"\nmax_retained_wal = "2GB"\n'
     assert "+ pitr.main" in apply(text).out
@@ -278,7 +295,7 @@ def test_a_file_enables_without_the_network_and_prunes(source, storage, superuse
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_receiver_activates_a_server_whose_windows_survive_disabling_and_import(shop, storage, superuser):
+def test_wal_receiver_activates_pitr_and_windows_survive_disabling_and_an_import(shop, storage, superuser):
     server = enable_pitr(shop, PitrSettings(storage=storage), by=superuser, connect=False)
     with streaming(server) as streamer:
         streamer.step()
@@ -307,6 +324,6 @@ def test_a_receiver_activates_a_server_whose_windows_survive_disabling_and_impor
     assert files_in(storage) == []
 
 
-def test_a_file_of_another_user_cannot_enable_it(user, superuser, apply):
+def test_config_file_applied_by_a_non_superuser_cannot_enable_pitr(user, superuser, apply):
     said = apply(FILE + "[pitr.shop]\n", "--user", user.username)
     assert (said.code, "requires a superuser" in said.err) == (2, True)

@@ -65,7 +65,7 @@ def recovered(call, source, name, *target):
         return [row[0] for row in conn.execute("SELECT id FROM orders ORDER BY 1")], said.err
 
 
-def test_both_histories_of_a_reset_server_are_recovered_also_after_an_import(
+def test_both_wal_histories_of_a_server_reset_to_a_snapshot_are_recovered_and_imported(
     transactional_db, shop, source, superuser, call, tmp_path
 ):
     old = protect(shop, superuser, keep_days=3, drill_cron="", storage=folder_storage(tmp_path / "storage"))
@@ -118,7 +118,9 @@ def test_both_histories_of_a_reset_server_are_recovered_also_after_an_import(
         pytest.param(1, True, False, id="earlier release and encrypted"),
     ],
 )
-def test_a_reset_is_told_from_a_crash(shop, source, superuser, segments, is_encrypted, has_digests):
+def test_wal_streaming_continues_after_a_crash_but_starts_a_new_history_after_a_reset(
+    shop, source, superuser, segments, is_encrypted, has_digests
+):
     if is_encrypted:
         encrypt(superuser)
     server = enable(shop, PitrSettings(), by=superuser)
@@ -141,7 +143,9 @@ def test_a_reset_is_told_from_a_crash(shop, source, superuser, segments, is_encr
     assert rows_of(server) == files
 
 
-def test_a_reset_to_the_same_segment_boundary_does_not_extend_the_window(shop, source, superuser):
+def test_source_reset_that_reaches_the_same_wal_segment_boundary_starts_a_new_history(
+    shop, source, superuser
+):
     server = enable(shop, PitrSettings(), by=superuser)
     copy = snapshot(source)
     with streaming(server) as streamer:
@@ -158,7 +162,9 @@ def test_a_reset_to_the_same_segment_boundary_does_not_extend_the_window(shop, s
 
 
 @pytest.mark.parametrize("is_reset", [False, True], ids=["restarted", "reset"])
-def test_wal_after_a_removed_segment_is_joined_only_with_the_slot_as_proof(shop, source, superuser, is_reset):
+def test_wal_after_a_recycled_segment_continues_the_history_only_if_the_slot_survived(
+    shop, source, superuser, is_reset
+):
     copy = snapshot(source)
     server = enable(shop, PitrSettings(), by=superuser)
 
@@ -186,7 +192,7 @@ def test_wal_after_a_removed_segment_is_joined_only_with_the_slot_as_proof(shop,
         assert not WalGap.objects.exists()
 
 
-def test_a_reset_after_which_the_stored_position_was_removed_is_a_gap(shop, source, superuser):
+def test_source_reset_is_a_wal_gap_if_the_last_stored_position_was_recycled(shop, source, superuser):
     copy = snapshot(source)
     server = enable(shop, PitrSettings(), by=superuser)
     insert(source, 1, 5)
@@ -200,7 +206,7 @@ def test_a_reset_after_which_the_stored_position_was_removed_is_a_gap(shop, sour
     assert "is missing" in WalGap.objects.get().reason
 
 
-def test_a_timeline_that_branches_from_another_past_is_kept_apart(shop, source, superuser):
+def test_timeline_that_branches_from_diverged_wal_starts_a_new_history(shop, source, superuser):
     encrypt(superuser)
     server = enable(shop, PitrSettings(), by=superuser)
     first = snapshot(source)
@@ -214,7 +220,7 @@ def test_a_timeline_that_branches_from_another_past_is_kept_apart(shop, source, 
     assert not stored(server, timeline=2)
 
 
-def test_enabling_a_reset_server_again_starts_a_new_history(shop, source, superuser):
+def test_reenabling_pitr_on_a_server_reset_to_a_snapshot_starts_a_new_history(shop, source, superuser):
     server = enable(shop, PitrSettings(), by=superuser)
     copy = snapshot(source)
     insert(source, 1, 5)
@@ -238,7 +244,7 @@ def test_a_base_backup_is_not_completed_with_the_wal_of_another_history(
     assert windows_of(server) == []
 
 
-def test_a_standby_and_an_old_primary_are_only_reported(shop, source, superuser):
+def test_lagging_standby_or_old_primary_is_reported_without_changing_the_stored_wal(shop, source, superuser):
     server = enable(shop, PitrSettings(), by=superuser)
     lagging = snapshot(source)
     commit(source)
@@ -263,7 +269,9 @@ def test_a_standby_and_an_old_primary_are_only_reported(shop, source, superuser)
 
 
 @pytest.mark.parametrize("is_same_branch", [True, False], ids=["same branch", "other branch"])
-def test_a_second_timeline_with_a_stored_number_is_kept_apart(shop, source, superuser, is_same_branch):
+def test_different_timeline_that_reuses_a_stored_timeline_id_starts_a_new_history(
+    shop, source, superuser, is_same_branch
+):
     server = enable(shop, PitrSettings(), by=superuser)
     first = snapshot(source)
     second = first if is_same_branch else snapshot(source)
@@ -278,7 +286,7 @@ def test_a_second_timeline_with_a_stored_number_is_kept_apart(shop, source, supe
     assert rows_of(server) == files
 
 
-def test_two_recovered_servers_go_into_service_with_the_lower_timeline_last(
+def test_both_histories_are_recoverable_after_switching_to_a_lower_recovered_timeline(
     transactional_db, shop, source, superuser, call
 ):
     old, folder = protect(shop, superuser), source.cluster.data.parent
@@ -312,7 +320,9 @@ def test_two_recovered_servers_go_into_service_with_the_lower_timeline_last(
 
 
 @pytest.mark.parametrize("is_promoted", [False, True], ids=["crash", "failover"])
-def test_a_torn_record_at_the_end_of_the_stored_wal_is_no_other_history(shop, source, superuser, is_promoted):
+def test_torn_last_wal_record_after_a_crash_or_failover_causes_no_gap_or_new_history(
+    shop, source, superuser, is_promoted
+):
     encrypt(superuser)
     server = enable(shop, PitrSettings(), by=superuser)
     ((writer,),) = run(source, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer'")

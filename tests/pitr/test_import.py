@@ -1,6 +1,5 @@
 """Rebuilding servers and their windows from a storage alone."""
 
-import io
 import json
 import os
 from pathlib import Path
@@ -8,34 +7,21 @@ from typing import Any
 
 import pytest
 from django.contrib.auth.models import User
-from django.core.management import call_command
 
+from jobs.catalog import deletion
 from jobs.catalog.encryption import set_encryption
 from jobs.catalog.sweep.task import sweep_storage
 from jobs.crypto import age
 from jobs.errors import Forbidden
 from jobs.models import BackupJob, Database, Storage
 from jobs.models.pitr import PitrServer, RecoveryPoint, WalFile
-from jobs.pitr.enable import write_description
 from jobs.pitr.importer import import_servers
 from jobs.pitr.retention import prune_due
 from jobs.pitr.wal_files import fetch_wal, live_files
 from jobs.pitr.windows import plan_recovery
 from tests.pitr import stored
-from tests.pitr.stored import content, day, drop_table, path_of, put_base, put_history, put_wal, spans
-
-
-def fill(owner: User, storage: Storage) -> PitrServer:
-    """Store a window from day 1.5 to 4 that crosses a promotion."""
-    server = stored.make_server(owner, storage)
-    write_description(server)
-    put_base(server, 1.5)
-    put_wal(server, 1, 1.8, 1.8, points=(drop_table(1.75),))
-    put_wal(server, 1, 2, 2)
-    put_wal(server, 2, 2.5, 2.5)
-    put_history(server, 2, (1, 2.5))
-    stored.put_days(server, 2, 3, timeline=2)
-    return server
+from tests.pitr.importing import fill, lose_metadata, run_import
+from tests.pitr.stored import content, day, path_of, put_wal, spans
 
 
 @pytest.fixture
@@ -43,21 +29,9 @@ def server(superuser: User, tmp_path: Path) -> PitrServer:
     return fill(superuser, stored.folder_storage(tmp_path / "storage"))
 
 
-def lose_metadata() -> None:
-    BackupJob.objects.all().delete()
-    PitrServer.objects.all().delete()
-
-
-def run_import(server: PitrServer, *arguments: str) -> str:
-    output = io.StringIO()
-    user = server.user.get_username()
-    call_command(
-        "import_storage", server.storage.name, "--user", user, *arguments, stdout=output, stderr=output
-    )
-    return output.getvalue()
-
-
-def test_an_import_rebuilds_windows_and_points_from_a_bucket(superuser: User, s3_storage: Storage) -> None:
+def test_storage_import_rebuilds_recovery_windows_and_points_from_a_bucket(
+    superuser: User, s3_storage: Storage
+) -> None:
     s3_storage.user, s3_storage.prefix = superuser, "some/prefix"
     s3_storage.save()
     old = fill(superuser, s3_storage)
@@ -79,7 +53,7 @@ def test_an_import_rebuilds_windows_and_points_from_a_bucket(superuser: User, s3
     assert (prune_due(), sweep_storage(s3_storage).strays.count, stored.stored_keys(new)) == (0, 0, before)
 
 
-def test_json_lists_the_imported_base_backups(server: PitrServer) -> None:
+def test_import_storage_json_output_lists_the_imported_base_backups(server: PitrServer) -> None:
     job_id = BackupJob.objects.get().id
     lose_metadata()
     assert json.loads(run_import(server, "--json").splitlines()[0])["id"] == str(job_id)
@@ -102,7 +76,7 @@ def test_encrypted_wal_is_imported_without_its_key(superuser: User, tmp_path: Pa
         assert (tmp_path / folder / "000000020000000000000003").read_bytes() == content(2, 3)
 
 
-def test_an_import_adds_what_a_restored_metadata_database_lacks(server: PitrServer) -> None:
+def test_storage_import_adds_wal_files_missing_from_a_restored_metadata_database(server: PitrServer) -> None:
     for key in stored.stored_keys(server):
         os.utime(path_of(server, key), (day(4).timestamp(),) * 2)
     put_wal(server, 4, 5, 5, timeline=2)  # The receiver is about to save this one's row.
@@ -116,13 +90,27 @@ def test_an_import_adds_what_a_restored_metadata_database_lacks(server: PitrServ
     )
 
 
-def test_a_taken_name_gets_a_suffix(server: PitrServer) -> None:
+def test_an_import_revives_an_expired_base_backup_whose_file_survived(server: PitrServer) -> None:
+    base = BackupJob.objects.get()
+    os.utime(path_of(server, str(base.storage_key)), (day(4).timestamp(),) * 2)  # Not a running upload.
+    base.copies.all().delete()
+    assert deletion.purge_if_empty(base.id)
+    assert spans(server) == []
+
+    import_servers(server.storage, by=server.user)
+
+    assert (BackupJob.objects.get(), spans(server)) == (base, [(1.5, 4)])
+
+
+def test_imported_pitr_server_gets_a_suffix_if_its_name_is_taken(server: PitrServer) -> None:
     lose_metadata()
     stored.make_server(server.user, server.storage)
     assert import_servers(server.storage, by=server.user).servers[0].server.name == "main-imported"
 
 
-def test_only_superusers_import_and_only_from_their_storages(server: PitrServer, user: User) -> None:
+def test_only_superusers_import_pitr_data_and_only_from_superuser_storages(
+    server: PitrServer, user: User
+) -> None:
     lose_metadata()
     superuser, server.user, server.storage.user = server.user, user, user
     server.storage.save()
@@ -174,7 +162,7 @@ def test_an_invalid_wal_manifest_is_skipped_and_ends_the_window(server: PitrServ
         ("base/*.json", '"17.0"', '"\\u0000"', []),
     ],
 )
-def test_other_invalid_files_are_skipped(
+def test_pitr_import_skips_invalid_server_json_timeline_history_and_base_manifests(
     server: PitrServer, pattern: str, old: str, new: str, windows: object
 ) -> None:
     (path,) = path_of(server, server.folder).glob(pattern)

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import psycopg
 import pytest
 
-from jobs.catalog.storages import store_for
+from jobs.catalog.storages import default_storage, store_for
 from jobs.catalog.sweep.task import sweep_storage
 from jobs.databases.registration import register
 from jobs.models import ActivityEvent, BackupJob, PitrServer, WalTimeline
@@ -40,7 +40,7 @@ SELECT rolname::text FROM pg_roles UNION ALL SELECT datname || datallowconn FROM
 COMMITTED_AT = "SELECT pg_xact_commit_timestamp(xmin) FROM orders WHERE id = 1"
 
 
-def test_following_the_steps_brings_back_a_server_with_many_needs(
+def test_steps_printed_by_recover_server_put_a_complex_server_back_into_service(
     transactional_db, make_source, superuser, tmp_path, call
 ):
     assert not locales.is_available(LOCALE)
@@ -98,7 +98,7 @@ def test_following_the_steps_brings_back_a_server_with_many_needs(
             query(re.sub(r"app:[^@]*", "app:wrong", shop_url), "SELECT 1")
 
 
-def test_results_of_a_plain_server_get_own_timelines_and_standbys_also_after_an_import(
+def test_recovered_servers_get_unique_timelines_across_an_import_and_standbys_follow(
     transactional_db, make_source, superuser, tmp_path, call
 ):
     source = make_source(14)
@@ -159,9 +159,9 @@ def test_results_of_a_plain_server_get_own_timelines_and_standbys_also_after_an_
         assert enabled.code == 0, enabled.out + enabled.err
 
 
-def test_a_timeline_is_well_above_those_of_every_server_of_the_same_cluster(superuser):
+def test_timeline_reserved_for_a_recovery_is_well_above_all_known_ones_of_the_cluster(superuser):
+    store_for(default_storage()).prepare()  # A missing directory is refused once it should hold a backup.
     server, moved = recorded_server(superuser), recorded_server(superuser, "moved")
-    store_for(server.storage).prepare()
     WalTimeline.objects.create(server=moved, timeline=99, history="1\t0/1\t\n")
     assert [reserve_timeline(each) for each in (server, moved, server)] == [200, 300, 400]
 
@@ -178,11 +178,11 @@ def test_a_read_only_storage_does_not_prevent_unique_timelines(superuser, tmp_pa
     assert sorted(event.detail["timeline"] for event in events) == [100, 200]
 
 
-def test_missing_programs_come_first_and_libraries_of_an_absent_configuration_are_named(tmp_path):
+def test_post_recovery_steps_list_missing_programs_first_and_name_preload_libraries(tmp_path):
     (tmp_path / "present.so").touch()
     databases = [DatabaseFacts("shop", missing_extensions=["postgis"]), DatabaseFacts("crm", "No ICU.")]
     server = RecoveredServer(
-        PitrServer(major=16), tmp_path, tmp_path, [], ServerFacts(databases, library_folder=str(tmp_path)),
+        PitrServer(major=16), tmp_path, tmp_path, [], ServerFacts(databases, library_directory=str(tmp_path)),
         SourceConfig([], {}, {}, []), {"shared_preload_libraries": "present, absent"}, {}, None,
     )  # fmt: skip
     steps = {step.kind: step for step in next_steps(server)}
@@ -192,7 +192,7 @@ def test_missing_programs_come_first_and_libraries_of_an_absent_configuration_ar
     assert "replication_slots" in steps  # An older base backup did not record them.
 
 
-def test_included_files_are_read_only_inside_the_directory(tmp_path):
+def test_postgresql_conf_includes_outside_the_data_directory_are_not_read(tmp_path):
     data = tmp_path / "data"
     (data / "conf.d").mkdir(parents=True)
     (tmp_path / "outside.conf").write_text("port = 1\n")
@@ -205,7 +205,7 @@ def test_included_files_are_read_only_inside_the_directory(tmp_path):
     assert config.missing_includes == ["../outside.conf"]
 
 
-def test_commands_connections_and_an_applications_settings_may_be_secret():
+def test_conninfo_command_and_custom_postgresql_settings_are_treated_as_secret():
     secret = ["primary_conninfo", "archive_command", "ssl_passphrase_command", "app.pin", "cron.api_key"]
     public = ["work_mem", "password_encryption", "ssl_key_file", "cron.database_name"]
     assert [name for name in secret + public if may_be_secret(name, ["cron"])] == secret

@@ -20,8 +20,8 @@ def test_segment_names_match_postgresql(shop, source):
             assert lsn.parse_segment_name(name, 2**24) == (1, lsn.segment_start(position, 2**24))
 
 
-def test_keys_are_told_apart_from_dumps():
-    folder = layout.server_folder("a/b", "Shop / EU", uuid4())
+def test_pitr_object_paths_are_distinguished_from_those_of_dumps():
+    folder = layout.server_directory("a/b", "Shop / EU", uuid4())
     base = layout.base_backup_key(folder, timezone.now(), uuid4(), uuid4(), encrypted=True)
     wal = layout.new_wal_key(folder, 2, 2**24 + 40, 2**25, 2**24, encrypted=False)
     assert "/wal/000000020000000000000001.40-16777216." in wal

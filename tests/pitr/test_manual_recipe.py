@@ -49,7 +49,9 @@ def replace_data(source, data):
     source.start()
 
 
-def test_an_encrypted_server_with_large_segments_is_recovered_to_a_time(make_source, superuser, tmp_path):
+def test_documented_manual_recovery_script_handles_encryption_and_64_mb_segments(
+    make_source, superuser, tmp_path
+):
     source, key = make_source(18), age.generate_key()
     sources.configure(source, min_wal_size="128MB")
     source.stop("fast")
@@ -72,7 +74,7 @@ def test_an_encrypted_server_with_large_segments_is_recovered_to_a_time(make_sou
     assert recover_by_hand(source, folder, 0, TARGET=str(target), KEY=key) == [1, 2]
 
 
-def test_both_histories_are_recovered_after_a_recovered_server_was_in_service(
+def test_documented_manual_recovery_script_recovers_the_old_and_the_new_timeline(
     make_source, superuser, tmp_path, call
 ):
     source, storage = make_source(14), stored.folder_storage(tmp_path / "storage")

@@ -46,7 +46,7 @@ def recovered_rows(server, shop, source, at, name):
         return [number for (number,) in conn.execute("SELECT n FROM t ORDER BY n")]
 
 
-def test_the_window_ends_before_the_period_and_a_new_one_follows(
+def test_period_with_wal_level_minimal_ends_the_recovery_window_and_a_new_one_follows(
     transactional_db, shop, source, superuser, monkeypatch
 ):
     sources.configure(source, wal_keep_size="1GB")
@@ -87,7 +87,9 @@ def refuse(*_, **__):
     raise StoreError("The storage is down.", transient=True)
 
 
-def test_a_base_backup_right_after_the_period_starts_a_window(transactional_db, shop, source, superuser):
+def test_base_backup_right_after_wal_level_minimal_starts_a_new_recovery_window(
+    transactional_db, shop, source, superuser
+):
     sources.configure(source, wal_keep_size="1GB")
     server = protect(shop, superuser)
     with streaming(server) as streamer:
@@ -103,7 +105,7 @@ def test_a_base_backup_right_after_the_period_starts_a_window(transactional_db, 
     assert after in second
 
 
-def test_replay_of_a_period_that_an_earlier_release_stored_says_what_to_do(
+def test_recovery_across_wal_level_minimal_fails_and_advises_a_new_base_backup(
     transactional_db, superuser, tmp_path
 ):
     with shared_source(14) as source:

@@ -9,14 +9,14 @@ from django.test import Client
 from django.utils import timezone
 
 from dashboard.metrics import collect_metrics
-from jobs.health.doctor.finding import Level
 from jobs.health.doctor.pitr import check_pitr
 from jobs.health.pitr import pitr_problems, server_path
 from jobs.models import BackupCopy, LastingTrouble, PitrServer, QueuedJob, RestoreJob, WalGap
 from jobs.pitr.problems import problems_of
+from jobs.restore.preflight.finding import Level
 from tests.api.conftest import client_for
-from tests.notifications.conftest import make_target, sink, tell
-from tests.notifications.test_problems import ROLES, works
+from tests.notifications.conftest import collect_notifications, make_target, sink
+from tests.notifications.workers import ROLES, set_running_workers
 from tests.pitr.recorded import base_backup_job, record_segment, recorded_server
 
 __all__ = ["make_target", "sink"]
@@ -51,9 +51,9 @@ def metrics():
 
 def notified():
     """Return the notifications once the current problems have lasted long enough."""
-    first = tell()
+    first = collect_notifications()
     LastingTrouble.objects.update(steady_since=Now() - timedelta(minutes=4))
-    return first + tell()
+    return first + collect_notifications()
 
 
 def page_for(user, path):
@@ -62,7 +62,7 @@ def page_for(user, path):
     return client.get(path).content.decode()
 
 
-def test_a_healthy_server_shows_its_window_and_lag(server):
+def test_doctor_and_metrics_show_the_window_and_lag_of_a_healthy_pitr_server(server):
     assert kinds(server) == []
     (finding,) = check_pitr()
     assert finding.level is Level.OK
@@ -86,7 +86,9 @@ def test_a_healthy_server_shows_its_window_and_lag(server):
         ({"enabled": False, "slot_exists": True}, "slot_left", Level.WARNING, "disable_pitr pg-main"),
     ],
 )
-def test_a_problem_is_shown_everywhere(server, superuser, columns, kind, level, text):
+def test_pitr_problem_appears_in_metrics_doctor_and_the_overview(
+    server, superuser, columns, kind, level, text
+):
     change(server, **columns)
     assert kinds(server) == [kind]
     assert metrics()["problem", kind] == 1
@@ -99,7 +101,7 @@ def test_a_problem_is_shown_everywhere(server, superuser, columns, kind, level, 
     assert "<full>" not in overview
 
 
-def test_new_and_disabled_servers_are_not_late(server):
+def test_new_and_disabled_pitr_servers_are_not_reported_as_lagging(server):
     change(server, caught_up_at=None, created_at=Now())
     assert kinds(server) == []
     change(server, enabled=False, caught_up_at=ago(days=3), error="old", drill_result="failed")
@@ -107,19 +109,19 @@ def test_new_and_disabled_servers_are_not_late(server):
     assert ("lag_seconds", None) not in metrics()
 
 
-def test_wal_after_a_gap_is_no_window_until_a_base_backup_is_under_way(server):
+def test_wal_gap_is_reported_as_no_recovery_window_until_a_base_backup_is_queued(server):
     record_segment(server, 3)
     assert kinds(server) == ["no_window"]
     QueuedJob.objects.create(user=server.user, queue="backup", payload={"pitr_server_id": str(server.pk)})
     assert kinds(server) == []
 
 
-def test_a_corrupt_base_backup_is_no_window(server):
+def test_corrupt_base_backup_is_reported_as_no_recovery_window(server):
     BackupCopy.objects.update(state="failed")
     assert kinds(server) == ["no_window"]
 
 
-def test_failed_jobs_are_problems_with_their_errors(server):
+def test_failed_base_backup_and_drill_are_listed_as_pitr_problems_with_their_errors(server):
     base_backup_job(server, "failed", error="No free slot.")
     base_backup_job(server, "cancelled")
     drill = RestoreJob.objects.create(user=server.user, mode="drill", status="failed", error="Bad page.")
@@ -128,8 +130,8 @@ def test_failed_jobs_are_problems_with_their_errors(server):
     assert list(pitr_problems()) == []  # The jobs' own failures are notified.
 
 
-def test_every_gap_is_notified_and_stays_a_problem_for_a_day(server, superuser, make_target):
-    works(*ROLES)
+def test_every_wal_gap_is_notified_and_stays_a_problem_for_a_day(server, superuser, make_target):
+    set_running_workers(*ROLES)
     make_target("root", user=superuser)
     for _ in range(2):
         WalGap.objects.create(server=server, reason="The slot was lost.")
@@ -143,8 +145,8 @@ def test_every_gap_is_notified_and_stays_a_problem_for_a_day(server, superuser, 
     assert notified() == [("root", "The alert about a gap in the WAL of pg-main has ended")] * 2
 
 
-def test_only_superusers_learn_of_problems_even_if_the_owner_was_demoted(user, superuser, make_target):
-    works(*ROLES)
+def test_only_superusers_see_pitr_problems_even_if_the_owner_was_demoted(user, superuser, make_target):
+    set_running_workers(*ROLES)
     make_target("root", user=superuser)
     make_target("demoted")
     server = recorded_server(superuser, error="The slot was lost.")
@@ -152,7 +154,7 @@ def test_only_superusers_learn_of_problems_even_if_the_owner_was_demoted(user, s
     payload = {"pitr_server_id": str(server.pk), "mode": "drill", "database_name": server.name}
     QueuedJob.objects.create(user=user, queue="restore", status="failed", payload=payload, completed_at=Now())
     assert sorted(notified()) == [
-        ("root", "The drill of pg-main failed"),
+        ("root", "The recovery drill of pg-main failed"),
         ("root", "The server pg-main is not streaming WAL"),
     ]
     for path in ("/admin/", "/api/status", "/metrics"):
@@ -161,6 +163,6 @@ def test_only_superusers_learn_of_problems_even_if_the_owner_was_demoted(user, s
     assert b"pg-main" in client_for(superuser, "viewer").client.get("/metrics").content
 
 
-def test_an_instance_without_pitr_pays_one_query_for_each_check(db, django_assert_num_queries):
+def test_pitr_health_checks_run_one_query_each_when_pitr_is_unused(db, django_assert_num_queries):
     with django_assert_num_queries(2):
         assert [*pitr_problems(), *check_pitr()] == []

@@ -7,12 +7,12 @@ import pytest
 from django.urls import reverse
 
 from dashboard.resources.databases import DATABASES
-from jobs.health.doctor.finding import Level
 from jobs.health.doctor.pitr import check_pitr
 from jobs.health.pitr import pitr_problems, server_path
 from jobs.models import PitrServer
 from jobs.pitr.enable import PitrSettings
 from jobs.pitr.windows import windows_of
+from jobs.restore.preflight.finding import Level
 from schedules.pitr import enable_pitr
 from tests.api.conftest import client_for
 from tests.config.conftest import SHOP, apply
@@ -78,7 +78,7 @@ def move(call, url):
 
 
 @pytest.mark.parametrize("through", ["shop", "wiki", "shop alone"])
-def test_the_loss_is_reported_until_the_new_server_is_enabled(
+def test_database_moved_to_another_server_is_reported_until_pitr_is_enabled_there(
     through, shop, source, new, storage, superuser, call, reports
 ):
     wiki = None if through == "shop alone" else add(superuser, "wiki", source.url("wiki"))
@@ -99,7 +99,7 @@ def test_the_loss_is_reported_until_the_new_server_is_enabled(
     assert slots(source) == ([old.slot_name] if wiki else [])
 
 
-def test_the_old_server_keeps_its_window_and_a_recovery_from_it_warns(
+def test_after_a_database_moves_the_old_window_is_kept_and_recovering_from_it_warns(
     server, wiki, source, new, superuser, call
 ):
     with streaming(server) as streamer:
@@ -134,7 +134,7 @@ def test_the_old_server_keeps_its_window_and_a_recovery_from_it_warns(
 
 
 @pytest.mark.parametrize("way", ["command", "api", "page"])
-def test_dismissing_leaves_the_old_server_enabled(
+def test_dismissing_a_moved_databases_pitr_alert_leaves_the_old_server_enabled(
     way, server, shop, wiki, source, new, superuser, call, client, reports
 ):
     advice = move(call, new.url("shop"))
@@ -155,7 +155,9 @@ def test_dismissing_leaves_the_old_server_enabled(
     assert [each.subject for each in check_pitr()] == ["point-in-time recovery of 'wiki'"]
 
 
-def test_another_address_of_the_same_server_is_no_loss(shop, wiki, source, storage, superuser, call, reports):
+def test_changing_a_url_to_another_address_of_the_same_server_keeps_pitr(
+    shop, wiki, source, storage, superuser, call, reports
+):
     server = enable_pitr(wiki, PitrSettings(storage=storage), by=superuser)
     DATABASES.update(shop, {"url": other_address(source)}, by=superuser)
     assert reports() == set()
@@ -163,7 +165,7 @@ def test_another_address_of_the_same_server_is_no_loss(shop, wiki, source, stora
 
 
 @pytest.mark.parametrize("has_wiki", [True, False])
-def test_a_new_server_that_was_down_during_the_change_can_be_enabled(
+def test_pitr_can_be_enabled_on_a_new_server_that_was_down_when_the_url_changed(
     has_wiki, server, source, new, superuser, call, reports
 ):
     if has_wiki:
@@ -186,20 +188,24 @@ def test_a_new_server_that_was_down_during_the_change_can_be_enabled(
     assert reports() == set()
 
 
-def test_moving_back_ends_the_report(server, wiki, source, new, call, reports):
+def test_moving_a_database_back_to_its_server_clears_the_lost_pitr_alert(
+    server, wiki, source, new, call, reports
+):
     move(call, new.url("shop"))
     move(call, source.url("shop"))
     assert reports() == set()
     assert call("pitr_status", "shop", "--json").objects[0]["id"] == str(server.pk)
 
 
-def test_an_ordinary_users_move_is_reported_only_to_superusers(server, source, new, user, call):
+def test_pitr_lost_by_an_ordinary_users_url_change_is_reported_only_to_superusers(
+    server, source, new, user, call
+):
     add(user, "hers", source.url("wiki"))
     assert "warnings" not in client_for(user).patch("/databases/hers", {"url": new.url("shop")}).json()
     assert f"The database hers {LOST}" in call("pitr_status", "shop", "--user", server.user.username).out
 
 
-def test_a_file_that_moves_two_databases_enables_the_new_server_when_applied_again(
+def test_config_file_that_moves_two_databases_enables_pitr_there_on_the_second_apply(
     source, new, superuser, apply, call, monkeypatch
 ):
     text = SHOP + '[databases.wiki]\nurl = { env = "WIKI_URL" }\n[pitr.shop]\n'

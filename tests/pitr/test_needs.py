@@ -11,13 +11,13 @@ import psycopg
 import pytest
 from django.utils import timezone
 
-from jobs.health.doctor.finding import Level
 from jobs.health.doctor.pitr import check_pitr
 from jobs.health.pitr import pitr_problems
 from jobs.host.programs import recovery_programs
 from jobs.models import BackupJob, PitrServer, WorkerProcess
 from jobs.pitr.problems import problems_of
 from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery
+from jobs.restore.preflight.finding import Level
 from jobs.worker.registry import host_facts
 from pgbr.postgres import conda, server_tools
 from pgbr.postgres.features import find_builds, most_capable
@@ -64,13 +64,15 @@ def details(server):
 
 
 @pytest.mark.parametrize("major", server_tools.INSTALLABLE)
-def test_the_features_found_are_those_that_the_programs_were_configured_with(major, tmp_path):
+def test_detected_lz4_zstd_and_icu_support_matches_pg_config(major, tmp_path):
     build = find_builds(tmp_path, [download(major)])[0]
     options = build.tools.run("pg_config", "--configure", account=None).stdout
     assert build.features == {name for name in ("lz4", "zstd", "ICU") if f"--with-{name.lower()}" in options}
 
 
-def test_programs_with_a_library_are_preferred_to_those_with_more_features(debian, install, tmp_path):
+def test_recovery_prefers_a_build_with_the_needed_library_to_one_with_more_features(
+    debian, install, tmp_path
+):
     package = debian.cluster.tools.bin
     assert recovery_programs(15, None).tools.bin == download(15)
     install(package)
@@ -86,7 +88,9 @@ def test_programs_with_a_library_are_preferred_to_those_with_more_features(debia
     assert most_capable(find_builds(tmp_path, [plain]), 15, ["$libdir/tally"]).tools.bin == plain
 
 
-def test_the_check_names_each_feature_and_the_package(db, debian, install, superuser, call):
+def test_pitr_preflight_names_missing_build_features_and_the_package_to_install(
+    db, debian, install, superuser, call
+):
     add(superuser, "shop", debian.url("shop"))
     assert "Recoveries need" not in call("enable_pitr", "shop", "--check").out
     run(
@@ -105,7 +109,7 @@ def test_the_check_names_each_feature_and_the_package(db, debian, install, super
     assert "Recoveries need" not in call("enable_pitr", "shop", "--check").out
 
 
-def test_compression_that_was_on_for_a_while_is_reported_until_the_package_is_installed(
+def test_past_lz4_wal_compression_is_reported_until_a_build_with_lz4_is_installed(
     transactional_db, debian, install, superuser
 ):
     shop = add(superuser, "shop", debian.url("shop"))
@@ -140,7 +144,7 @@ def test_compression_that_was_on_for_a_while_is_reported_until_the_package_is_in
         assert conn.execute("SELECT id FROM orders").fetchall() == [(7,)]
 
 
-def test_the_workers_that_recover_decide_and_not_this_host(superuser, install):
+def test_missing_build_features_are_judged_by_restore_workers_not_the_local_host(superuser, install):
     server = recorded_server(superuser, major=15, recovery_needs={LZ4_WAL: None})
 
     def worker(host, queue, facts):
@@ -156,7 +160,7 @@ def test_the_workers_that_recover_decide_and_not_this_host(superuser, install):
     assert "on bare was built without" in details(server)["missing_feature"]
 
 
-def test_a_need_lasts_as_long_as_something_stored_has_it(superuser, install):
+def test_missing_build_feature_is_reported_only_while_stored_wal_or_backups_need_it(superuser, install):
     server = recorded_server(superuser, major=15, enabled=False)  # Its base backup is an hour old.
     for minutes, is_reported in [(30, True), (90, False)]:
         server.recovery_needs = {LZ4_WAL: (timezone.now() - timedelta(minutes=minutes)).isoformat()}
@@ -165,7 +169,7 @@ def test_a_need_lasts_as_long_as_something_stored_has_it(superuser, install):
     assert "wal_compression = zstd" in details(server)["missing_feature"]
 
 
-def test_a_plain_role_sees_a_resource_manager_and_naming_its_library_ends_the_report(
+def test_custom_wal_resource_manager_is_reported_until_its_library_is_configured(
     transactional_db, shop, source, call
 ):
     library = source.cluster.data / "tally.so"

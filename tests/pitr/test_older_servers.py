@@ -1,4 +1,4 @@
-"""A server that gave up its name is named, and recovered, where users ask for the current one."""
+"""A replaced PITR server is listed with its successor, and is used for targets that only it covers."""
 
 import pytest
 from django.urls import reverse
@@ -33,7 +33,7 @@ def servers(superuser, tmp_path):
     return new, old
 
 
-def test_the_older_server_is_named_wherever_the_current_one_is_shown(servers, superuser, call):
+def test_pitr_status_pages_and_errors_point_to_the_servers_earlier_history(servers, superuser, call):
     new, old = servers
     assert f"{old.name}, recoverable from" in call("pitr_status", "main").out
     assert call("pitr_status", "main", "--json").objects[0]["older_servers"] == [old.name]
@@ -44,7 +44,7 @@ def test_the_older_server_is_named_wherever_the_current_one_is_shown(servers, su
         plan_recovery(new, at=day(5))
 
 
-def test_a_target_that_only_the_older_server_has_is_recovered_from_it(servers, call):
+def test_recovery_target_that_only_an_earlier_history_covers_resolves_to_that_history(servers, call):
     new, old = servers
     notes = []
     assert [find_target(new, day(number), None, notes.append)[0] for number in (2, 5, 12)] == [old, new, new]
@@ -56,7 +56,7 @@ def test_a_target_that_only_the_older_server_has_is_recovered_from_it(servers, c
         find_target(new, None, "1-1-1")
 
 
-def test_a_url_that_alternates_between_servers_does_not_start_histories_forever(superuser, tmp_path):
+def test_new_pitr_histories_per_hour_are_capped_when_a_url_alternates_between_servers(superuser, tmp_path):
     stored.make_server(superuser, stored.folder_storage(tmp_path / "storage"))
     PitrServer.objects.update(database=register(superuser, "main", unreachable_url(), by=superuser))
     retired = []

@@ -26,8 +26,8 @@ from jobs.pitr.servers import addresses_of, join_addresses
 from jobs.secrets import decrypt, encrypt
 from pgbr.postgres.free_port import free_port
 from tests.abuse.hostile import MARK, TEXT
+from tests.abuse.markup import injected_markup
 from tests.abuse.pages import Page
-from tests.abuse.test_web_markup import trouble
 from tests.admin.conftest import browser
 from tests.pitr import sources, stored
 from tests.pitr.stored import day
@@ -98,7 +98,7 @@ def review(root: Client, server: PitrServer, point: RecoveryPoint | None = None,
     return root.post(url("recover", server), open_form(root, server, point) | {"step": "check"} | changes)
 
 
-def test_only_superusers_see_anything(server: PitrServer, user: User) -> None:
+def test_pitr_pages_and_links_are_available_only_to_superusers(server: PitrServer, user: User) -> None:
     add_point(server)
     Database.objects.update(user=user)
     client = browser(user)
@@ -110,7 +110,9 @@ def test_only_superusers_see_anything(server: PitrServer, user: User) -> None:
         assert not re.search("/admin/pitr/|point.in.time|DROP TABLE", page.content.decode(), re.IGNORECASE)
 
 
-def test_the_servers_page_offers_only_points_inside_a_window(root: Client, server: PitrServer) -> None:
+def test_pitr_server_page_offers_recovery_only_for_points_inside_a_window(
+    root: Client, server: PitrServer
+) -> None:
     inside, lost = add_point(server), add_point(server, 5.5, table_name="lost", kind="truncate")
     page = root.get(url("server", server))
     for start, end in ((1.5, 4), (7.5, 10)):
@@ -122,7 +124,7 @@ def test_the_servers_page_offers_only_points_inside_a_window(root: Client, serve
     assert "is outside the recovery window" in text(review(root, server, lost))
 
 
-def test_a_failover_shows_the_sql_for_the_old_primary(
+def test_failover_shows_the_sql_to_drop_the_slot_on_the_old_primary(
     root: Client, server: PitrServer, caplog: pytest.LogCaptureFixture
 ) -> None:
     statement = f"SELECT pg_drop_replication_slot('{server.slot_name}');"
@@ -135,7 +137,7 @@ def test_a_failover_shows_the_sql_for_the_old_primary(
         assert ("old primary" in shown, shown.count(statement)) == (True, 1)
 
 
-def test_the_databases_page_leads_to_its_own_points(root: Client, server: PitrServer) -> None:
+def test_database_page_links_only_to_its_own_recovery_points(root: Client, server: PitrServer) -> None:
     own, other = add_point(server), add_point(server, 8.6, database_name="crm", database_oid=6)
     page = root.get(f"/admin/jobs/database/{server.database_id}/change/").content.decode()
     assert f"{url('recover', server)}?before={own.public_id}" in page
@@ -143,7 +145,7 @@ def test_the_databases_page_leads_to_its_own_points(root: Client, server: PitrSe
     assert url("server", server) in root.get(reverse("start-restore")).content.decode()
 
 
-def test_a_time_is_offered_for_the_database_that_the_user_came_from(
+def test_recovery_form_opened_from_a_database_page_preselects_that_database(
     root: Client, server: PitrServer, source: TestServer
 ) -> None:
     crm = register(server.user, "customers", source.superuser_url("crm"), by=server.user)
@@ -153,7 +155,9 @@ def test_a_time_is_offered_for_the_database_that_the_user_came_from(
     assert (form["source_database"], form["database"], form["mode"]) == ("crm", str(crm.pk), "new")
 
 
-def test_older_points_are_found_by_name(root: Client, server: PitrServer) -> None:
+def test_recovery_points_beyond_the_page_limit_are_found_by_searching_the_table_name(
+    root: Client, server: PitrServer
+) -> None:
     add_point(server)
     for number in range(MAX_POINTS):
         add_point(server, 9 + number / 100, table_name="staging", kind="truncate")
@@ -177,7 +181,7 @@ def test_older_points_are_found_by_name(root: Client, server: PitrServer) -> Non
     ],
     ids=["table", "quoted table", "unregistered database", "unknown table", "dropped database"],
 )
-def test_the_form_starts_with_the_safe_choice(
+def test_recovery_form_defaults_to_the_affected_table_or_else_a_new_database(
     root: Client, server: PitrServer, columns: dict[str, Any], expected: tuple[str, ...]
 ) -> None:
     form = open_form(root, server, add_point(server, **columns))
@@ -185,14 +189,18 @@ def test_the_form_starts_with_the_safe_choice(
     assert form["database"] == str(server.database_id)
 
 
-def test_tables_of_one_statement_are_recovered_together(root: Client, server: PitrServer) -> None:
+def test_recovery_form_preselects_all_tables_truncated_by_the_same_statement(
+    root: Client, server: PitrServer
+) -> None:
     point = add_point(server, kind="truncate")
     add_point(server, kind="truncate", table_name="items", relation_oid=16500)
     add_point(server, 8.6, table_name="later")
     assert open_form(root, server, point)["tables"] == "public.orders\npublic.items"
 
 
-def test_a_live_database_is_changed_only_after_its_name_is_typed(root: Client, server: PitrServer) -> None:
+def test_recovery_into_a_live_database_is_queued_only_after_its_name_is_typed(
+    root: Client, server: PitrServer
+) -> None:
     page = review(root, server, add_point(server))
     assert "pgbr recovers public.orders in shop" in text(page)
     assert fields(submit(root, page, step="edit"))["tables"] == "public.orders"
@@ -207,27 +215,33 @@ def test_a_live_database_is_changed_only_after_its_name_is_typed(root: Client, s
         assert "Recovery of public.orders into shop" in text(root.get(path)), path
 
 
-def test_the_form_can_ask_for_missing_roles_to_be_created(root: Client, server: PitrServer) -> None:
+def test_recovery_form_passes_the_create_missing_roles_option_to_the_job(
+    root: Client, server: PitrServer
+) -> None:
     page = review(root, server, add_point(server), missing_roles="create")
     submit(root, page, step="go", word="shop")
     assert QueuedJob.objects.get().payload["flags"]["missing_roles"] == "create"
 
 
-def test_replacing_another_database_is_spelled_out(root: Client, server: PitrServer) -> None:
+def test_recovery_form_warns_when_a_database_is_replaced_with_anothers_data(
+    root: Client, server: PitrServer
+) -> None:
     page = text(review(root, server, add_point(server), mode="replace", source_database="crm"))
     assert "The whole database shop is replaced with the contents of crm" in page
     assert 'The data comes from "crm", but is written to "shop"' in page
     assert ("Type shop to confirm" in page, "`--" in page) == (True, False)
 
 
-def test_a_blocked_recovery_cannot_be_started(root: Client, server: PitrServer) -> None:
+def test_recovery_form_does_not_start_a_recovery_with_a_preflight_blocker(
+    root: Client, server: PitrServer
+) -> None:
     page = review(root, server, add_point(server), mode="new", name="shop", step="go")
     assert (page.status_code, QueuedJob.objects.count()) == (400, 0)
     assert "The recovery cannot start" in text(page)
     assert 'value="go"' not in page.content.decode()
 
 
-def test_a_role_without_createdb_can_follow_the_advice(
+def test_recovery_form_advises_an_empty_database_without_createdb_and_accepts_it(
     root: Client, server: PitrServer, source: TestServer
 ) -> None:
     source.execute(sql.SQL("CREATE ROLE plain LOGIN PASSWORD 'secret'"))
@@ -246,7 +260,7 @@ def test_a_role_without_createdb_can_follow_the_advice(
     assert QueuedJob.objects.get().payload["mode"] == "empty"
 
 
-def test_the_jobs_page_shows_local_times(root: Client, server: PitrServer) -> None:
+def test_recovery_job_page_shows_times_in_the_browsers_time_zone(root: Client, server: PitrServer) -> None:
     submit(root, review(root, server, add_point(server)), step="go", word="shop")
     row = RestoreJob.objects.get()
     recovery = (row.recovery or {}) | {"last_commit_at": day(8.4).isoformat()}
@@ -257,7 +271,9 @@ def test_the_jobs_page_shows_local_times(root: Client, server: PitrServer) -> No
     assert f"Last commit recovered{day(8.4).astimezone(TOKYO):%F %T} JST" in page
 
 
-def test_a_typed_time_is_read_and_shown_in_its_time_zone(root: Client, server: PitrServer) -> None:
+def test_recovery_form_parses_and_shows_the_target_time_in_the_users_time_zone(
+    root: Client, server: PitrServer
+) -> None:
     root.cookies["pgbr_zone"] = "Asia/Tokyo"
     local = day(8).astimezone(TOKYO)
     form = fields(root.get(url("recover", server), {"at": day(8 - 1e-6).isoformat()}))
@@ -270,7 +286,9 @@ def test_a_typed_time_is_read_and_shown_in_its_time_zone(root: Client, server: P
     assert RestoreJob.objects.filter(recovery__at=day(8).isoformat()).exists()
 
 
-def test_a_relative_time_does_not_move_while_the_user_confirms(root: Client, server: PitrServer) -> None:
+def test_relative_recovery_time_is_fixed_to_an_absolute_time_before_confirmation(
+    root: Client, server: PitrServer
+) -> None:
     page = review(root, server, at="22 days ago")
     assert fields(submit(root, page, step="check"))["at"] == fields(page)["at"] != "22 days ago"
 
@@ -298,7 +316,7 @@ def test_a_relative_time_does_not_move_while_the_user_confirms(root: Client, ser
         "invalid key",
     ],
 )
-def test_bad_input_is_refused_in_the_form(
+def test_recovery_form_refuses_invalid_input_and_queues_no_job(
     root: Client, server: PitrServer, changes: dict[str, str], message: str
 ) -> None:
     page = review(root, server, **{"at": f"{day(8):%F %T}", "step": "go", **changes})
@@ -306,14 +324,18 @@ def test_bad_input_is_refused_in_the_form(
     assert message in text(page)
 
 
-def test_an_unknown_point_leads_back_to_the_server(root: Client, server: PitrServer) -> None:
+def test_recovery_form_redirects_for_an_unknown_point_and_ignores_an_invalid_time(
+    root: Client, server: PitrServer
+) -> None:
     for before in ("1-FF-1", "\0", "9" * 5000):
         assert root.get(url("recover", server), {"before": before})["Location"] == url("server", server)
     for at in ("0001-01-01T00:00:00+14:00", "2026-13-45T00:00:00Z"):
         assert fields(root.get(url("recover", server), {"at": at}))["at"] == ""
 
 
-def test_a_private_key_reaches_the_job_but_no_page(root: Client, server: PitrServer) -> None:
+def test_private_key_from_the_recovery_form_reaches_the_job_but_is_never_rendered(
+    root: Client, server: PitrServer
+) -> None:
     key, point = age.generate_key(), add_point(server)
     assert "private_key" not in open_form(root, server, point)
     WalFile.objects.update(recipients=[age.public_key(key)])
@@ -327,17 +349,19 @@ def test_a_private_key_reaches_the_job_but_no_page(root: Client, server: PitrSer
     assert decrypt(QueuedJob.objects.get().sealed_key, "The key") == key
 
 
-def test_names_from_the_server_stay_text(root: Client, server: PitrServer) -> None:
+def test_pitr_pages_escape_html_in_table_server_and_slot_names(root: Client, server: PitrServer) -> None:
     point = add_point(server, schema_name=TEXT, table_name=TEXT)
     PitrServer.objects.update(name=TEXT[:100], error=TEXT, slot_name=TEXT[:63])
     paths = [url(view, server) for view in ("server", "settings", "disable")]
     paths += [f"{url('recover', server)}?before={point.public_id}", reverse("pitr-list")]
     for path in (*paths, f"/admin/jobs/database/{server.database_id}/change/"):
         page = root.get(path).content.decode()
-        assert (MARK in page, trouble(page)) == (True, []), path
+        assert (MARK in page, injected_markup(page)) == (True, []), path
 
 
-def test_settings_are_changed_and_refused_by_field(root: Client, server: PitrServer) -> None:
+def test_pitr_settings_form_saves_valid_values_and_reports_errors_per_field(
+    root: Client, server: PitrServer
+) -> None:
     page = root.get(url("settings", server))
     for changes in ({"base_backup_cron": "often"}, {"max_retained_bytes": "1 MB"}, {"keep_days": "0"}):
         refused = submit(root, page, **changes)
@@ -370,7 +394,9 @@ def test_a_slot_that_cannot_be_dropped_is_shown_with_its_sql(root: Client, serve
     assert not PitrServer.objects.get().slot_exists
 
 
-def test_an_imported_server_is_listed_recovered_and_deleted(root: Client, server: PitrServer) -> None:
+def test_pages_list_an_imported_pitr_server_offer_its_recovery_and_delete_it(
+    root: Client, server: PitrServer
+) -> None:
     PitrServer.objects.update(enabled=False, database=None)
     assert "None" not in text(root.get(reverse("pitr-list")))
     assert re.search(rf"main {server.address} .disabled {day(1.5):%F}", text(root.get(reverse("pitr-list"))))
@@ -380,7 +406,9 @@ def test_an_imported_server_is_listed_recovered_and_deleted(root: Client, server
     assert not BackupJob.objects.filter(trashed_at=None).exists()
 
 
-def test_enabling_shows_the_fix_for_each_blocker(root: Client, source: TestServer, shop: Database) -> None:
+def test_enable_pitr_page_shows_the_fix_for_each_blocker_and_then_enables_it(
+    root: Client, source: TestServer, shop: Database
+) -> None:
     path = reverse("pitr-enable", args=[shop.pk])
     assert path in root.get(f"/admin/jobs/database/{shop.pk}/change/").content.decode()
     source.execute(sql.SQL("ALTER ROLE app NOREPLICATION"))

@@ -81,7 +81,7 @@ def watched(source, superuser, tmp_path, monkeypatch) -> Iterator[Watched]:
         yield watched
 
 
-def test_drop_and_truncate_are_named(watched):
+def test_drop_table_and_truncate_create_recovery_points_with_the_table_name(watched):
     assert watched.found(ORDERS) == []
     assert watched.found("TRUNCATE orders") == ["TRUNCATE orders"]
     (point,) = watched.points("DROP TABLE orders")
@@ -89,7 +89,7 @@ def test_drop_and_truncate_are_named(watched):
     assert abs(watched.conn.execute("SELECT now()").fetchone()[0] - point.time) < timedelta(minutes=5)
 
 
-def test_changes_that_keep_the_rows_raise_no_alarm(watched):
+def test_ddl_that_loses_no_recoverable_rows_creates_no_recovery_point(watched):
     watched.found(
         ORDERS,
         "CREATE INDEX by_note ON orders (note); CREATE INDEX again ON orders (note)",
@@ -123,7 +123,7 @@ def test_changes_that_keep_the_rows_raise_no_alarm(watched):
     assert watched.found("DROP TABLE orders") == ["DROP TABLE orders"]
 
 
-def test_backlog_is_classified_although_the_table_is_long_gone(watched):
+def test_recovery_points_are_found_in_a_wal_backlog_after_the_table_is_gone(watched):
     assert watched.found(
         ORDERS,
         "CREATE INDEX by_note ON orders (note)",
@@ -136,13 +136,13 @@ def test_backlog_is_classified_although_the_table_is_long_gone(watched):
     ) == ["TRUNCATE orders", "TRUNCATE orders", "DROP TABLE orders"]
 
 
-def test_table_that_lived_for_an_instant_is_named_from_the_wal(watched):
+def test_recovery_point_of_a_short_lived_table_gets_its_name_from_the_wal(watched):
     watched.source.execute(sql.SQL("CHECKPOINT"))  # The next rows are logged as page images.
     create = 'CREATE SCHEMA "Ünï"; CREATE TABLE "Ünï"."a b" (n int); CREATE TABLE "Ünï".c (n int)'
     assert watched.found(create, 'DROP SCHEMA "Ünï" CASCADE') == ["DROP TABLE Ünï.a b", "DROP TABLE Ünï.c"]
 
 
-def test_table_in_a_compressed_page_image_is_named(watched):
+def test_recovery_point_gets_its_table_name_from_a_compressed_full_page_image(watched):
     with psycopg.connect(watched.source.superuser_url(sources.SHOP), autocommit=True) as conn:
         (methods,) = conn.execute(
             "SELECT enumvals FROM pg_settings WHERE name = 'wal_compression'"
@@ -165,20 +165,20 @@ def test_table_in_a_compressed_page_image_is_named(watched):
         ["CREATE UNLOGGED TABLE t (n int)", "ALTER TABLE t SET LOGGED"],
     ],
 )
-def test_table_that_is_gone_before_the_catalog_is_read_has_its_points(watched, creation):
+def test_table_dropped_before_the_catalog_is_read_still_gets_recovery_points(watched, creation):
     assert watched.found(*creation, "TRUNCATE t", "DROP TABLE t") == ["TRUNCATE t", "DROP TABLE t"]
 
 
-def test_partitioned_table_that_is_gone_before_the_catalog_is_read_has_its_point(watched):
+def test_partitioned_table_dropped_before_the_catalog_is_read_gets_recovery_points(watched):
     found = watched.found(PARTITIONED, "DROP TABLE log")
     assert sorted(found) == [f"DROP TABLE {name}" for name in ("log", "log_1", "log_2", "log_2a")]
 
 
-def test_table_that_was_made_unlogged_before_the_catalog_is_read_has_no_point(watched):
+def test_table_made_unlogged_and_dropped_before_a_catalog_read_gets_no_recovery_point(watched):
     assert watched.found("CREATE TABLE t (n int)", "ALTER TABLE t SET UNLOGGED", "DROP TABLE t") == []
 
 
-def test_renamed_and_recreated_tables(watched):
+def test_recovery_points_name_renamed_and_recreated_tables_correctly(watched):
     watched.found(ORDERS, "CREATE TABLE items (id int REFERENCES orders); CREATE TABLE kept (n int)")
     assert watched.found("ALTER TABLE items RENAME TO lines") == []
     assert watched.found("DROP TABLE lines") == ["DROP TABLE lines"]  # It also locks orders.
@@ -186,7 +186,7 @@ def test_renamed_and_recreated_tables(watched):
     assert watched.found(mixed) == ["DROP TABLE orders", "TRUNCATE kept"]
 
 
-def test_savepoints_and_prepared_transactions(watched):
+def test_savepoints_and_prepared_transactions_create_one_recovery_point_at_commit(watched):
     watched.found(ORDERS)
     nested = "BEGIN; SAVEPOINT a; SAVEPOINT b; TRUNCATE orders; RELEASE b; TRUNCATE orders; COMMIT"
     assert watched.found(nested) == ["TRUNCATE orders"]
@@ -195,7 +195,7 @@ def test_savepoints_and_prepared_transactions(watched):
     assert watched.found("COMMIT PREPARED 'x'") == ["DROP TABLE orders"]
 
 
-def test_partitions_and_their_parents(watched):
+def test_drop_or_truncate_creates_a_recovery_point_for_each_affected_partition(watched):
     watched.found(PARTITIONED, "CREATE TABLE log_3 PARTITION OF log FOR VALUES FROM (20) TO (30)")
     assert watched.found("DROP TABLE log_3") == ["DROP TABLE log_3"]
     assert watched.found("TRUNCATE log_1") == ["TRUNCATE log_1"]
@@ -204,7 +204,9 @@ def test_partitions_and_their_parents(watched):
     assert sorted(watched.found("DROP TABLE log")) == [f"DROP TABLE {name}" for name in tables]
 
 
-def test_schema_with_many_tables_costs_few_queries(watched, django_assert_max_num_queries):
+def test_recovery_points_for_a_dropped_schema_with_1000_tables_take_few_queries(
+    watched, django_assert_max_num_queries
+):
     watched.found(";".join(f"CREATE TABLE t{number} ()" for number in range(1000)))
     with django_assert_max_num_queries(12):
         found = watched.found(f"DROP SCHEMA {watched.schema} CASCADE")
@@ -214,7 +216,7 @@ def test_schema_with_many_tables_costs_few_queries(watched, django_assert_max_nu
     assert "t999" not in str(CatalogNames.objects.get(database_name="shop").relations)
 
 
-def test_transaction_that_spans_segments_or_a_takeover(watched):
+def test_recovery_point_is_found_when_its_transaction_spans_segments_or_a_takeover(watched):
     watched.found(ORDERS)
     watched.run("BEGIN", "TRUNCATE orders")
     watched.source.execute(sql.SQL("SELECT pg_switch_wal()"))
@@ -232,7 +234,7 @@ def test_transaction_that_spans_segments_or_a_takeover(watched):
         assert watched.found("COMMIT") == expected
 
 
-def test_database_that_the_role_cannot_connect_to(watched):
+def test_recovery_points_without_connect_privilege_are_named_from_wal_or_by_oid(watched):
     source = watched.source
     source.create_database("closed", "postgres")
     source.execute(sql.SQL("REVOKE CONNECT ON DATABASE closed FROM PUBLIC"))
@@ -246,7 +248,7 @@ def test_database_that_the_role_cannot_connect_to(watched):
     source.drop_database("closed")
 
 
-def test_dropped_databases_are_named_and_not_blocked(watched):
+def test_drop_database_gets_a_recovery_point_and_is_not_blocked_by_catalog_reads(watched):
     watched.run("CREATE DATABASE model")
     watched.source.execute(sql.SQL("CREATE TABLE copied ()"), "model")
     watched.found()
@@ -267,7 +269,7 @@ def test_dropped_databases_are_named_and_not_blocked(watched):
     assert not CatalogNames.objects.filter(database_name__in=["copy", "model"]).exists()
 
 
-def test_server_ends_the_session_of_a_frozen_reader(source):
+def test_idle_catalog_reader_session_times_out_so_drop_database_succeeds(source):
     with psycopg.connect(source.url(sources.SHOP), autocommit=True) as frozen:
         frozen.execute("CREATE DATABASE busy")
     with psycopg.connect(source.url("busy"), autocommit=True) as frozen:
@@ -275,7 +277,7 @@ def test_server_ends_the_session_of_a_frozen_reader(source):
         source.execute(sql.SQL("DROP DATABASE busy"))
 
 
-def test_stored_names_serve_while_the_source_is_unreachable(watched, monkeypatch):
+def test_recovery_points_use_cached_table_names_while_the_source_is_unreachable(watched, monkeypatch):
     watched.found(ORDERS)
     conninfo = Conninfo.parse(watched.source.url(sources.SHOP, password="changed"))
     watched.finder = points.PointFinder(watched.server, conninfo, watched.folder)
@@ -283,21 +285,23 @@ def test_stored_names_serve_while_the_source_is_unreachable(watched, monkeypatch
     assert watched.found("TRUNCATE orders", "DROP TABLE orders") == ["TRUNCATE orders", "DROP TABLE orders"]
 
 
-def test_catalog_of_a_lagging_standby_does_not_hide_a_new_table(watched, monkeypatch):
+def test_new_table_gets_a_recovery_point_despite_a_lagging_standbys_stale_catalog(watched, monkeypatch):
     stale = catalog.read_catalog(Conninfo.parse(watched.source.url(sources.SHOP)), watched.folder, None)
     monkeypatch.setattr(names, "read_catalog", lambda *_: stale)
     watched.found(ORDERS)
     assert watched.found("DROP TABLE orders") == ["DROP TABLE orders"]
 
 
-def test_idle_server_and_temporary_tables_open_no_session(watched, monkeypatch, django_assert_num_queries):
+def test_recovery_point_finder_does_not_connect_for_an_idle_server_or_temp_tables(
+    watched, monkeypatch, django_assert_num_queries
+):
     monkeypatch.setattr(names, "read_catalog", lambda *_: pytest.fail("a session was opened"))
     with django_assert_num_queries(0):
         watched.refresh()
     assert watched.found("CREATE TEMP TABLE work (n int PRIMARY KEY)", "DROP TABLE work") == []
 
 
-def test_points_are_listed_and_found_once(watched):
+def test_recovery_points_are_listed_found_by_id_and_not_duplicated_by_a_new_timeline(watched):
     watched.run(ORDERS, "TRUNCATE orders", "DROP TABLE orders")
     ranges = watched.follower.catch_up()
     first, second = RecoveryPoint.objects.bulk_create(p for r in ranges for p in watched.finder.points_in(r))

@@ -35,7 +35,9 @@ def apply_fixes(source, findings):
 
 @pytest.mark.majors
 @pytest.mark.parametrize("major", [14, 18])
-def test_an_unprepared_server_gets_every_fix_at_once(make_source, superuser, storage, major):
+def test_pitr_preflight_lists_all_blockers_together_and_their_sql_fixes_work(
+    make_source, superuser, storage, major
+):
     source = make_source(major)
     shop = add(superuser, "shop", source.url(sources.SHOP))
     run(source, "ALTER ROLE app NOREPLICATION")
@@ -62,7 +64,9 @@ def test_an_unprepared_server_gets_every_fix_at_once(make_source, superuser, sto
     assert (server.major, server.segment_bytes, slots(source)) == (major, 2**24, [server.slot_name])
 
 
-def test_a_slot_that_could_fill_the_disk_is_refused_unless_allowed(source, shop, storage, superuser):
+def test_unlimited_max_slot_wal_keep_size_blocks_pitr_unless_explicitly_allowed(
+    source, shop, storage, superuser
+):
     run(source, "ALTER SYSTEM RESET max_slot_wal_keep_size", "SELECT pg_reload_conf()")
     (stop,) = until(lambda: found(shop), "the reload")
     settings = PitrSettings(storage=storage)
@@ -81,7 +85,7 @@ def test_a_slot_that_could_fill_the_disk_is_refused_unless_allowed(source, shop,
     assert not enable_pitr(shop, settings, by=superuser).allow_unlimited_wal
 
 
-def test_the_hba_line_names_the_address_that_the_server_sees(source, shop):
+def test_suggested_pg_hba_replication_line_uses_the_client_address_the_server_sees(source, shop):
     path = source.cluster.data / "pg_hba.conf"
     kept = [line for line in path.read_text().splitlines() if "replication" not in line]
     path.write_text("\n".join([*kept, ""]))
@@ -101,7 +105,7 @@ def test_the_hba_line_names_the_address_that_the_server_sees(source, shop):
     assert preflight.hba_line(conninfo, facts) == 'hostssl replication "My App" 2001:db8::5/128 scram-sha-256'
 
 
-def test_a_managed_service_is_named_only_if_replication_fails(source, shop):
+def test_pitr_preflight_blames_amazon_rds_only_if_replication_is_unavailable(source, shop):
     run(source, "CREATE ROLE rds_superuser")
     assert not found(shop)
     run(source, "ALTER ROLE app NOREPLICATION")
@@ -111,14 +115,14 @@ def test_a_managed_service_is_named_only_if_replication_fails(source, shop):
     assert "rules out" in stops[0].detail
 
 
-def test_extra_tablespaces_rule_it_out(source, shop):
+def test_pitr_preflight_refuses_a_server_with_additional_tablespaces(source, shop):
     run(source, "SET allow_in_place_tablespaces = on", "CREATE TABLESPACE fast LOCATION ''")
     stops = found(shop)
     run(source, "DROP TABLESPACE fast")
     assert [each.title for each in stops] == ["The server has additional tablespaces: fast"]
 
 
-def test_a_standby_is_refused(source, shop):
+def test_pitr_preflight_refuses_a_standby(source, shop):
     source.stop("fast")
     (source.cluster.data / "standby.signal").touch(0o644)
     source.start()
@@ -129,7 +133,7 @@ def test_a_standby_is_refused(source, shop):
 
 
 @pytest.mark.parametrize("mode", ["transaction", "session"])
-def test_a_pooler_is_refused(source, superuser, mode):
+def test_pitr_preflight_refuses_a_connection_through_pgbouncer(source, superuser, mode):
     login = f"user={servers.RESTORER} password={servers.PASSWORDS[servers.RESTORER]}"
     entry = f"shop = host=127.0.0.1 port={source.port} {login}"
     with run_pgbouncer(entry, mode) as pooler_port:
@@ -137,7 +141,7 @@ def test_a_pooler_is_refused(source, superuser, mode):
     assert preflight.POOLER in stops
 
 
-def test_an_old_or_unreachable_server_is_a_finding(superuser):
+def test_pitr_preflight_refuses_postgresql_13_and_an_unreachable_server(superuser):
     (old,) = found(add(superuser, "old", servers.get(13).url("postgres", APP)))
     assert old.title == "PostgreSQL 13 is not supported"
     (down,) = found(add(superuser, "down", unreachable_url()))
@@ -145,7 +149,7 @@ def test_an_old_or_unreachable_server_is_a_finding(superuser):
     assert "secret" not in down.text
 
 
-def test_another_instances_slot_and_a_missing_key_are_warnings(source, shop, storage):
+def test_pitr_preflight_warns_of_another_instances_slot_and_a_missing_private_key(source, shop, storage):
     run(source, "SELECT pg_create_physical_replication_slot('pgbr_0123abcd_0123abcd')")
     Storage.objects.filter(pk=storage.pk).update(seal_to=age.public_key(age.generate_key()))
 

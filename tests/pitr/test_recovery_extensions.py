@@ -65,10 +65,10 @@ def test_an_extension_created_after_the_base_backup_is_recovered_and_drilled(pro
         assert 'dumped "without"' in drill.log
 
 
-def test_an_offline_worker_names_the_package_and_recovers_once_it_has_the_programs(
+def test_offline_recovery_names_the_missing_extension_package_and_works_once_installed(
     protect, settings, monkeypatch
 ):
-    with protect(17, "pgvector") as shop, scratch.temporary_folder("programs") as empty:
+    with protect(17, "pgvector") as shop, scratch.make_temporary_directory("programs") as empty:
         shop.run(TABLES["pgvector"])
         shop.back_up()
         at = shop.store()
@@ -84,7 +84,9 @@ def test_an_offline_worker_names_the_package_and_recovers_once_it_has_the_progra
         assert shop.run(ROWS, "copy") == shop.run(ROWS)
 
 
-def test_the_real_locale_is_preferred_and_a_stand_in_gives_the_same_rows(protect, tmp_path, monkeypatch):
+def test_recovery_prefers_the_sources_locale_and_a_substitute_gives_the_same_rows(
+    protect, tmp_path, monkeypatch
+):
     orders, dump_database = [], processor.dump_database
 
     def sort_and_dump(job, recovered, name, *arguments):

@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from jobs.errors import ServiceError
-from jobs.pgtools.errors import DamagedArchive
+from jobs.pgtools.errors import CorruptArchive
 from jobs.pitr.recovery import times, unpack
 from jobs.pitr.recovery.times import format_time, parse_time
 from jobs.processors.base import JobFailed
@@ -32,16 +32,16 @@ BERLIN = ZoneInfo("Europe/Berlin")
         format_time(MOMENT),
     ],
 )
-def test_times_are_read_as_people_type_them(text):
+def test_recovery_time_is_parsed_in_iso_offset_and_zone_name_formats(text):
     assert parse_time(text) == MOMENT
 
 
-def test_the_default_zone_applies_only_without_a_typed_one():
+def test_default_time_zone_applies_only_if_the_typed_time_has_none():
     assert parse_time("2025-03-01 09:30", BERLIN) == parse_time("2025-03-01 08:30Z", BERLIN)
     assert format_time(MOMENT, BERLIN) == "2025-03-01 09:30:05.250000 CET"
 
 
-def test_a_displayed_time_can_be_pasted_in_its_zone():
+def test_displayed_time_with_a_zone_abbreviation_parses_back_to_the_same_moment():
     repeated = [datetime(2025, 10, 26, hour, 30, tzinfo=UTC) for hour in (0, 1)]
     for moment in (MOMENT, *repeated):
         assert parse_time(format_time(moment, BERLIN), BERLIN) == moment
@@ -71,7 +71,7 @@ def test_a_time_without_a_date_is_the_most_recent_one_in_its_zone(monkeypatch):
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("now", 0), ("90s ago", 90), ("2 Hours ago", 7200)])
-def test_relative_times(text, seconds):
+def test_relative_times_such_as_2_hours_ago_are_parsed(text, seconds):
     before = datetime.now(UTC)
     assert before <= parse_time(text) + timedelta(seconds=seconds) <= datetime.now(UTC)
 
@@ -96,7 +96,7 @@ def test_relative_times(text, seconds):
         ("2025-03-30 02:30 Europe/Berlin", "clocks change"),
     ],
 )
-def test_unclear_times_are_refused(text, message):
+def test_invalid_or_ambiguous_recovery_times_are_refused(text, message):
     with pytest.raises(ServiceError, match=message):
         parse_time(text)
 
@@ -126,10 +126,10 @@ def packed(*members: tuple[str, bytes], size: int = 1) -> list[bytes]:
         ("PG_VERSION/below", tarfile.REGTYPE),
     ],
 )
-def test_members_that_are_not_plain_new_files_inside_are_refused(tmp_path, name, kind):
+def test_base_backup_extraction_refuses_links_path_traversal_and_duplicate_members(tmp_path, name, kind):
     data = tmp_path / "data"
     data.mkdir()
-    with pytest.raises(DamagedArchive, match="cannot be unpacked"):
+    with pytest.raises(CorruptArchive, match="cannot be unpacked"):
         unpack.extract_tar(
             iter(packed(("PG_VERSION", tarfile.REGTYPE), (name.format(tmp=tmp_path), kind))), data
         )

@@ -10,7 +10,9 @@ from tests.pitr.recovering import Protected
 pytestmark = pytest.mark.slow
 
 
-def test_recovered_jobs_are_active_only_in_their_source(transactional_db, superuser, tmp_path, monkeypatch):
+def test_recovered_pg_cron_jobs_are_active_in_the_source_database_but_not_in_a_copy(
+    transactional_db, superuser, tmp_path, monkeypatch
+):
     with pg_cron_server(sources.SHOP) as source, sources._programs_of(source):
         monkeypatch.setattr(server_tools, "SYSTEM_GLOBS", (str(source.cluster.tools.bin).lstrip("/"),))
         sources.configure(source, **sources.SETTINGS, wal_keep_size="1GB", autovacuum="off")

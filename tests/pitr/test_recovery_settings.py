@@ -71,7 +71,9 @@ def follow_advice(call, error: str, **values: str) -> None:
 
 
 @pytest.mark.parametrize("megabytes", SEGMENTS)
-def test_any_segment_size_is_streamed_and_recovered(transactional_db, superuser, source, megabytes):
+def test_non_default_wal_segment_sizes_are_streamed_and_recovered(
+    transactional_db, superuser, source, megabytes
+):
     limits = {"min_wal_size": f"{2 * megabytes}MB", "max_wal_size": "8GB", "max_slot_wal_keep_size": "8GB"}
     for name, value in limits.items():
         query(source, f"ALTER SYSTEM SET {name} = '{value}'")
@@ -101,7 +103,7 @@ def test_any_segment_size_is_streamed_and_recovered(transactional_db, superuser,
 
 
 @pytest.mark.parametrize("major", MAJORS)
-def test_origins_and_commit_timestamps_from_after_an_old_base_backup_are_recovered(
+def test_replication_origins_and_commit_timestamps_added_after_a_base_backup_recover(
     transactional_db, superuser, tmp_path, major
 ):
     with shared_source(major) as source:
@@ -127,7 +129,7 @@ def test_origins_and_commit_timestamps_from_after_an_old_base_backup_are_recover
             assert ask(committed) == shop.admin(committed) != [None]
 
 
-def test_capacity_raised_after_the_base_backup_is_used_or_else_named(shop, call):
+def test_recovery_uses_a_raised_max_prepared_transactions_or_says_how_to_set_it(shop, call):
     shop.back_up()
     sources.configure(shop.source, max_prepared_transactions="201")
     with psycopg.connect(shop.source.url("shop"), autocommit=True) as conn:
@@ -145,7 +147,7 @@ def test_capacity_raised_after_the_base_backup_is_used_or_else_named(shop, call)
     assert shop.run(IDS, "copy") == shop.run(IDS, "seen") == list(range(1, 203))
 
 
-def test_settings_of_databases_and_roles_do_not_reach_the_dump(shop):
+def test_database_and_role_settings_do_not_affect_the_dump_of_a_recovered_server(shop):
     shop.run(
         "CREATE TABLE notes (body text, price money, tags text[] DEFAULT '{NULL}');"
         "INSERT INTO notes VALUES ('Привет', 19.99, DEFAULT)"
@@ -170,7 +172,7 @@ def test_settings_of_databases_and_roles_do_not_reach_the_dump(shop):
     assert shop.run("SELECT notes::text FROM notes") == before
 
 
-def test_library_with_a_resource_manager_replays_once_named_and_starts_no_worker(shop, call):
+def test_custom_wal_resource_manager_replays_once_preloaded_and_starts_no_bgworker(shop, call):
     source, folder = shop.source, shop.source.cluster.data.parent / "tally"
     folder.mkdir()
     headers = tools_of(source).run("pg_config", "--includedir-server", account=None).stdout.strip()

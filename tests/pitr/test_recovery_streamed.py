@@ -21,7 +21,9 @@ CLIENTS = 2
 INSERT = "INSERT INTO ledger (filler) VALUES (repeat('x', 1900)) RETURNING id"
 
 
-def test_rows_at_random_times_are_those_committed_by_then(transactional_db, superuser, source, shop):
+def test_recovery_to_a_random_time_returns_exactly_the_rows_committed_by_then(
+    transactional_db, superuser, source, shop
+):
     ledger: dict[int, tuple[datetime, datetime]] = {}  # when each row's statement was sent and answered
     done = threading.Event()
 

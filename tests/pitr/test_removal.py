@@ -6,14 +6,14 @@ import pytest
 from django.contrib.auth.models import User
 from django.urls import reverse
 
-from dashboard.accounts.ownership_transfer import HandoverBlocked
+from dashboard.accounts.ownership_transfer import TransferBlocked
 from dashboard.accounts.views import delete_account
 from dashboard.resources.databases import DATABASES
 from dashboard.resources.storages import STORAGES
 from jobs import tokens
 from jobs.catalog.deletion import abandon_deletions
 from jobs.errors import Conflict, InvalidValue
-from jobs.history.wipe import wipe_user
+from jobs.history.wipe import delete_account_data
 from jobs.models import Database, Storage
 from jobs.models.pitr import PitrServer
 from jobs.pitr import slot, teardown
@@ -38,6 +38,7 @@ from tests.pitr.enabling import (
     unreachable_url,
     with_small_segments,
 )
+from tests.stored_files import files_in
 
 __all__ = ["call", "server", "shared_source", "source", "storage"]
 
@@ -48,7 +49,9 @@ def state():
     return PitrServer.objects.values_list("enabled", "database__name", "slot_exists").get()
 
 
-def test_the_slot_is_dropped_only_with_the_last_database(server, source, superuser, user, call):
+def test_replication_slot_is_dropped_only_when_the_servers_last_database_is_removed(
+    server, source, superuser, user, call
+):
     add(superuser, "wiki", source.url("wiki"))
     add(user, "hers", source.url("wiki"))  # Another user's credentials are not used unasked.
 
@@ -60,7 +63,9 @@ def test_the_slot_is_dropped_only_with_the_last_database(server, source, superus
     assert (state(), slots(source)) == ((False, None, False), [])
 
 
-def test_a_successor_that_cannot_replicate_gets_the_fix(server, source, superuser, call):
+def test_removing_the_pitr_database_shows_the_fix_if_the_next_role_lacks_replication(
+    server, source, superuser, call
+):
     add(superuser, "wiki", source.url("wiki", "restorer"))
     assert "ALTER ROLE restorer REPLICATION;" in call("delete_database", "shop", "--yes").err
 
@@ -74,7 +79,9 @@ def test_the_slot_is_dropped_even_if_the_database_is_gone_from_the_server(source
 
 
 @pytest.mark.parametrize("way", ["page", "api", "command"])
-def test_the_sql_is_shown_if_the_slot_cannot_be_dropped(server, shop, source, superuser, client, call, way):
+def test_removing_a_database_shows_the_drop_slot_sql_if_pgbr_cannot_drop_the_slot(
+    server, shop, source, superuser, client, call, way
+):
     run(source, "ALTER ROLE app NOLOGIN")
     if way == "page":
         client.force_login(superuser)
@@ -93,7 +100,9 @@ def test_the_sql_is_shown_if_the_slot_cannot_be_dropped(server, shop, source, su
     assert state() == (False, None, True)
 
 
-def test_upkeep_notices_a_database_that_was_deleted_directly(server, shop, source, superuser):
+def test_upkeep_reconnects_or_disables_pitr_after_its_database_record_is_deleted(
+    server, shop, source, superuser
+):
     wiki = add(superuser, "wiki", source.url("wiki"))
     shop.delete()
     assert (reconnect_orphans(), state()) == (1, (True, "wiki", True))
@@ -104,20 +113,24 @@ def test_upkeep_notices_a_database_that_was_deleted_directly(server, shop, sourc
     assert slots(source) == []
 
 
-def test_another_address_of_the_same_server_is_followed(server, shop, source, superuser):
+def test_pitr_keeps_its_slot_when_the_url_changes_to_another_address_of_the_server(
+    server, shop, source, superuser
+):
     DATABASES.update(shop, {"url": other_address(source)}, by=superuser)
     assert (state(), slots(source)) == ((True, "shop", True), [server.slot_name])
     assert server_for(add(superuser, "wiki", source.url("wiki"))) == server
 
 
-def test_a_mistyped_address_keeps_the_slot(server, shop, source, superuser, call):
+def test_pitr_keeps_its_slot_when_the_url_is_mistyped_and_then_corrected(
+    server, shop, source, superuser, call
+):
     said = call("edit_database", "shop", "--no-check", "--url", "-", stdin=unreachable_url())
     assert slot.drop_sql(server.slot_name) in said.err
     DATABASES.update(shop, {"url": source.url("shop")}, by=superuser)
     assert (state(), slots(source)) == ((True, "shop", True), [server.slot_name])
 
 
-def test_a_clone_is_not_followed_but_a_promoted_standby_is(server, shop, source, superuser):
+def test_pitr_follows_a_url_change_to_a_promoted_standby_but_not_to_a_clone(server, shop, source, superuser):
     with clone_of(source) as clone:
         DATABASES.update(shop, {"url": clone.url("shop")}, by=superuser)
         assert (state(), slots(source), slots(clone)) == ((False, None, False), [], [])
@@ -134,36 +147,40 @@ def test_a_clone_is_not_followed_but_a_promoted_standby_is(server, shop, source,
         assert server_for(add(superuser, "wiki", source.url("wiki"))) is None
 
 
-def test_an_ordinary_user_cannot_redirect_it(source, storage, superuser, user):
+def test_url_change_by_a_non_superuser_disables_pitr_instead_of_redirecting_it(
+    source, storage, superuser, user
+):
     hers = add(user, "hers", source.url("shop"))
     enable_pitr(hers, PitrSettings(storage=storage), by=superuser)
     DATABASES.update(hers, {"url": unreachable_url()}, by=user)
     assert (state(), slots(source)) == ((False, None, False), [])
 
 
-def test_wiping_the_databases_owner_drops_the_slot_and_keeps_the_wal(source, storage, superuser, user):
+def test_deleting_the_database_owners_data_drops_the_slot_and_keeps_the_wal(source, storage, superuser, user):
     server = enable_pitr(add(user, "hers", source.url("shop")), PitrSettings(storage=storage), by=superuser)
     file = stored.put_wal(with_small_segments(server), 1, 2, 2)
-    wipe_user(user)
+    delete_account_data(user)
     assert (state(), slots(source)) == ((False, None, False), [])
     assert (Path(storage.folder) / file.storage_key).exists()
 
 
-def test_wiping_the_servers_owner_deletes_everything(server, source, storage, superuser):
+def test_deleting_the_pitr_owners_data_removes_the_slot_wal_and_base_backups(
+    server, source, storage, superuser
+):
     Storage.objects.filter(pk=storage.pk).update(user=superuser)
     server.refresh_from_db()
     teardown.unfinished_jobs(server).delete()
     stored.put_wal(with_small_segments(server), 1, 2, 2)
     stored.put_base(server, 1)
 
-    wipe_user(superuser)
+    delete_account_data(superuser)
 
     assert (slots(source), PitrServer.objects.count()) == ([], 0)
     assert not Storage.objects.filter(user=superuser).exists()
-    assert not [path for path in Path(storage.folder).rglob("*") if path.is_file()]
+    assert not files_in(storage.folder)
 
 
-def test_a_storage_stays_until_its_data_is_deleted_or_abandoned(
+def test_storage_cannot_be_deleted_or_moved_until_its_pitr_data_is_deleted_or_abandoned(
     server, storage, superuser, tmp_path, monkeypatch
 ):
     disable(server, by=superuser)
@@ -182,13 +199,15 @@ def test_a_storage_stays_until_its_data_is_deleted_or_abandoned(
     STORAGES.delete(storage, by=superuser)
 
 
-def test_a_server_always_belongs_to_a_superuser(server, source, superuser, user, client):
+def test_pitr_server_owner_cannot_be_demoted_or_replaced_by_a_non_superuser(
+    server, source, superuser, user, client
+):
     boss = User.objects.create_superuser("boss", password="a long password")
     client.force_login(boss)
     demotion = {"username": superuser.username, "role": "admin", "is_active": "on"}
     page = client.post(reverse("admin:auth_user_change", args=[superuser.pk]), demotion)
     assert "owns the point-in-time recovery of shop" in page.text
-    with pytest.raises(HandoverBlocked, match="Choose a superuser"):
+    with pytest.raises(TransferBlocked, match="Choose a superuser"):
         delete_account(superuser, user, by=boss)
 
     delete_account(superuser, boss, by=boss)

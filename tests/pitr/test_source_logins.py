@@ -78,7 +78,9 @@ def work(source, server):
 
 
 @pytest.mark.parametrize("barrier", ["pg_hba.conf", "CONNECT"])
-def test_a_refused_login_is_not_repeated_and_another_database_takes_over(source, shop, superuser, barrier):
+def test_pitr_does_not_repeat_a_refused_login_and_connects_through_another_database(
+    source, shop, superuser, barrier
+):
     for name in ("crm", "wiki"):
         source.create_database(name)
     if barrier == "CONNECT":
@@ -106,7 +108,7 @@ def test_a_refused_login_is_not_repeated_and_another_database_takes_over(source,
 
 
 @pytest.mark.parametrize(("major", "name"), [(14, "shop"), (18, "postgres")])
-def test_the_only_database_can_be_dropped_during_a_base_backup(
+def test_pitr_continues_when_the_only_accessible_database_is_dropped_in_a_base_backup(
     make_source, superuser, monkeypatch, major, name
 ):
     source = make_source(major)
@@ -168,7 +170,7 @@ def test_the_only_database_can_be_dropped_during_a_base_backup(
     assert not WalGap.objects.exists()
 
 
-def test_a_check_whose_session_is_terminated_reports_no_error(source, shop, superuser, monkeypatch):
+def test_pitr_monitor_reports_no_error_when_its_session_is_terminated(source, shop, superuser, monkeypatch):
     with streaming(protect(shop, superuser)) as streamer:
         streamer.catch_up()
         evict = "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE application_name = 'pgbr'"

@@ -7,7 +7,7 @@ from tests.management.conftest import call as call
 from tests.pitr.recorded import record_drop, recorded_server
 
 
-def test_status_shows_windows_lag_and_problems(superuser, call):
+def test_pitr_status_shows_recovery_windows_lag_and_problems(superuser, call):
     assert "enable_pitr" in call("pitr_status").out
     assert call("pitr_status", "--json").out == ""
     server = recorded_server(superuser)
@@ -24,7 +24,7 @@ def test_status_shows_windows_lag_and_problems(superuser, call):
     assert "has a gap in its WAL" in said.out
 
 
-def test_points_are_listed_newest_first_and_say_whether_they_can_be_recovered(superuser, call):
+def test_list_recovery_points_is_newest_first_and_shows_which_are_recoverable(superuser, call):
     server = recorded_server(superuser)
     assert "No recovery points" in call("list_recovery_points", "pg-main").out
     old, new = record_drop(server, "old\x1b", 30), record_drop(server, "orders")
@@ -46,7 +46,9 @@ def test_points_are_listed_newest_first_and_say_whether_they_can_be_recovered(su
 
 
 @pytest.mark.parametrize("command", ["pitr_status", "list_recovery_points", "drill_pitr"])
-def test_others_cannot_tell_whether_a_server_exists(user, superuser, call, command):
+def test_pitr_commands_do_not_reveal_to_non_superusers_whether_a_server_exists(
+    user, superuser, call, command
+):
     recorded_server(superuser)
     known, unknown = (call(command, name, "--user", user.username) for name in ("pg-main", "none"))
     assert (known, known.code) == (unknown, 2)

@@ -18,9 +18,10 @@ from jobs.pgtools.wal import receive
 from jobs.pgtools.wal.lsn import parse_lsn, segment_name
 from jobs.pitr import slot
 from jobs.pitr.enable import PitrSettings, enable
+from jobs.pitr.position import Position
 from jobs.pitr.streaming import lease, monitor, parts, receiver, resume, uploader
 from jobs.pitr.streaming.lease import LeaseLost
-from jobs.pitr.streaming.progress import Position, Progress, Sample
+from jobs.pitr.streaming.progress import Progress, Sample
 from jobs.pitr.windows import windows_of
 from jobs.storage.base import StoreError
 from tests.pitr import sources
@@ -81,7 +82,7 @@ def spooled(settings):
 
 
 @pytest.mark.parametrize("major", [14, 18])
-def test_partial_segments_are_stored_merged_and_superseded(
+def test_partial_wal_segments_are_stored_merged_and_superseded_by_the_full_segment(
     major, make_source, superuser, tmp_path, monkeypatch
 ):
     monkeypatch.setattr(parts, "FANOUT", 3)
@@ -114,7 +115,9 @@ def test_partial_segments_are_stored_merged_and_superseded(
     assert_same_as_source(server, source.cluster.data, tmp_path / "whole")
 
 
-def test_an_idle_server_uploads_nothing_while_its_window_advances(transactional_db, shop, source, superuser):
+def test_recovery_window_of_an_idle_server_advances_without_wal_uploads(
+    transactional_db, shop, source, superuser
+):
     server = protect(shop, superuser)
     with streaming(server) as streamer:
 
@@ -129,7 +132,7 @@ def test_an_idle_server_uploads_nothing_while_its_window_advances(transactional_
         assert server.caught_up_at > datetime.now(UTC) - timedelta(seconds=30)
 
 
-def test_an_unflushed_asynchronous_commit_holds_the_window_back(server, source):
+def test_recovery_window_does_not_advance_past_an_unflushed_asynchronous_commit(server, source):
     with streaming(server) as streamer:
         ((walwriter,),) = run(source, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'")
         streamer.catch_up()
@@ -173,7 +176,7 @@ def test_the_slot_advances_only_after_the_upload_so_a_lost_spool_leaves_no_gap(
     assert not WalGap.objects.exists()
 
 
-def test_a_slot_over_the_limit_is_given_up_and_the_gap_is_healed(
+def test_slot_over_the_retained_wal_limit_is_dropped_and_a_new_window_follows_the_gap(
     transactional_db, shop, source, superuser, storage_down
 ):
     server = protect(shop, superuser)
@@ -229,7 +232,9 @@ def test_a_lost_slot_is_a_gap_only_if_wal_is_missing(server, source):
     assert not slot_state(source, server).is_lost
 
 
-def test_a_record_that_spans_segments_is_indexed_after_a_takeover(server, source, monkeypatch):
+def test_commit_record_that_spans_wal_segments_is_indexed_after_a_receiver_restart(
+    server, source, monkeypatch
+):
     """The record is a commit, which a long list of subtransactions makes larger than the segment's rest."""
     run(source, "CREATE TABLE numbers (n int)", "SELECT pg_switch_wal()")
     with psycopg.connect(source.superuser_url(sources.SHOP)) as conn:
@@ -264,7 +269,7 @@ def test_the_receiver_never_becomes_a_synchronous_standby(server, source, names)
         assert run(source, "SELECT sync_state, flush_lsn FROM pg_stat_replication") == [("async", None)]
 
 
-def test_the_source_shuts_down_promptly_and_streaming_resumes(server, source):
+def test_wal_receiver_does_not_block_a_smart_shutdown_and_resumes_after_the_restart(server, source):
     with streaming(server) as streamer:
         streamer.catch_up()
         lsn = commit(source)
@@ -282,7 +287,7 @@ def test_the_source_shuts_down_promptly_and_streaming_resumes(server, source):
     assert not WalGap.objects.exists()
 
 
-def test_a_connection_that_silently_died_is_replaced(server, source, monkeypatch):
+def test_wal_receiver_reconnects_when_the_walsender_stalls(server, source, monkeypatch):
     with streaming(server) as streamer:
         streamer.catch_up()
         ((sender,),) = run(source, "SELECT pid FROM pg_stat_replication")
@@ -294,7 +299,7 @@ def test_a_connection_that_silently_died_is_replaced(server, source, monkeypatch
             )
 
 
-def test_a_server_from_a_configuration_file_is_activated_and_a_takeover_fences_its_receiver(
+def test_wal_receiver_activates_a_configured_server_and_stops_after_losing_its_lease(
     shop, source, superuser, monkeypatch
 ):
     server = enable(shop, PitrSettings(), by=superuser, connect=False)
@@ -329,7 +334,7 @@ def raise_outage(*_):
     raise OperationalError("the metadata database is down")
 
 
-def test_merging_bounds_the_number_of_parts_and_of_uploaded_bytes():
+def test_merging_partial_wal_files_bounds_their_number_and_the_bytes_uploaded():
     sizes, uploaded = [], 0
     for count in range(20_000):
         kept = len(sizes) - parts.parts_to_merge(count)
@@ -340,7 +345,7 @@ def test_merging_bounds_the_number_of_parts_and_of_uploaded_bytes():
     assert uploaded < 4 * 20_000
 
 
-def test_only_samples_of_stored_wal_on_the_same_timeline_count():
+def test_streaming_progress_uses_only_lsn_samples_covered_by_stored_wal_on_its_timeline():
     progress, position = Progress(), Position(1, 100, 100)
     for timeline, lsn in ((1, 50), (1, 100), (1, 300), (2, 200)):
         progress.add(Sample(timeline, lsn, lsn, None, 0.0), position)

@@ -7,8 +7,8 @@ import pytest
 from jobs.models import QueuedJob
 from jobs.models.pitr import BaseBackup, WalGap
 from jobs.pitr.enable import disable
+from jobs.pitr.position import Position
 from jobs.pitr.streaming import monitor, resume
-from jobs.pitr.streaming.progress import Position
 from jobs.pitr.windows import windows_of
 from tests.pitr.streamed import commit, remove_old_wal, run, stored
 from tests.pitr.streaming import protect, run_base_backups, streaming
@@ -31,7 +31,9 @@ def write_until_stored(source, streamer):
     until(is_stored, "new WAL is stored")
 
 
-def test_enabling_again_starts_a_window_at_its_first_base_backup(transactional_db, shop, source, superuser):
+def test_reenabling_pitr_starts_a_new_recovery_window_without_reporting_a_gap(
+    transactional_db, shop, source, superuser
+):
     server = protect(shop, superuser)
     with streaming(server) as streamer:
         before = streamer.catch_up()
@@ -55,7 +57,7 @@ def test_enabling_again_starts_a_window_at_its_first_base_backup(transactional_d
         assert WalGap.objects.all().delete()[0] == 1
 
 
-def test_a_new_tablespace_ends_the_window_until_the_next_base_backup(
+def test_new_tablespace_ends_the_recovery_window_until_the_next_base_backup(
     transactional_db, shop, source, superuser
 ):
     create = "SET allow_in_place_tablespaces = on", "CREATE TABLESPACE fast LOCATION ''"

@@ -7,7 +7,7 @@ import pytest
 import zstandard
 from django.contrib.auth.models import User
 
-from jobs.catalog.artifact import ArtifactCorrupt
+from jobs.catalog.artifact import BackupFileCorrupt
 from jobs.catalog.encryption import set_encryption
 from jobs.crypto import age
 from jobs.errors import Conflict
@@ -45,7 +45,7 @@ def fetch(server: PitrServer, folder: Path, *keys: str) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in folder.iterdir()}
 
 
-def test_parts_in_a_bucket_become_full_size_segments(
+def test_partial_wal_files_in_s3_are_assembled_into_full_size_segments(
     superuser: User, s3_storage: Storage, tmp_path: Path
 ) -> None:
     server = stored.make_server(superuser, s3_storage)
@@ -57,7 +57,9 @@ def test_parts_in_a_bucket_become_full_size_segments(
     }
 
 
-def test_a_whole_segment_supersedes_its_parts_and_keeps_their_points(server: PitrServer) -> None:
+def test_full_wal_segment_supersedes_its_partial_files_and_keeps_their_recovery_points(
+    server: PitrServer,
+) -> None:
     put_wal(server, 1, 1.5, 1.5, points=(drop_table(1.25),), complete_until=day(8))
     following = put_wal(server, 2, 2.5, 2.5)
     whole = put_wal(server, 1, 2, 2)
@@ -69,7 +71,7 @@ def test_a_whole_segment_supersedes_its_parts_and_keeps_their_points(server: Pit
     assert zstandard.decompress(path_of(whole).read_bytes()) == content(1, 1)
 
 
-def test_a_part_deleted_after_planning_is_read_from_the_merged_file(
+def test_partial_wal_file_deleted_after_planning_is_read_from_the_merged_file(
     server: PitrServer, tmp_path: Path
 ) -> None:
     part = put_wal(server, 1, 1.5, 1.5)
@@ -80,7 +82,7 @@ def test_a_part_deleted_after_planning_is_read_from_the_merged_file(
     assert not WalGap.objects.exists()
 
 
-def test_a_new_timeline_s_first_segment_starts_with_its_parent_s_wal(
+def test_first_segment_of_a_new_timeline_is_assembled_starting_with_its_parents_wal(
     server: PitrServer, tmp_path: Path
 ) -> None:
     put_wal(server, 1, 1.75, 1.75)
@@ -105,14 +107,14 @@ def test_encrypted_wal_needs_a_supplied_or_stored_key(server: PitrServer, tmp_pa
     assert fetch(server, tmp_path / "stored") == {FIRST: content(1, 1)}
 
 
-@pytest.mark.parametrize("error", [ObjectMissing, ArtifactCorrupt])
-def test_a_lost_file_fails_the_recovery_and_ends_the_window(
+@pytest.mark.parametrize("error", [ObjectMissing, BackupFileCorrupt])
+def test_missing_or_corrupt_wal_file_fails_the_fetch_and_ends_the_recovery_window(
     server: PitrServer, tmp_path: Path, error: type[Exception]
 ) -> None:
     put_base(server, 1.5)
     files = put_days(server, 1, 3)
     path_of(files[2]).unlink()
-    if error is ArtifactCorrupt:
+    if error is BackupFileCorrupt:
         path_of(files[2]).write_bytes(path_of(files[3]).read_bytes())
     with pytest.raises(error, match="window now ends"):
         fetch(server, tmp_path / "wal")

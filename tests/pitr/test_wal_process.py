@@ -48,7 +48,7 @@ def current(process):
     return PitrServer.objects.get()
 
 
-def test_a_worker_streams_only_while_needed_and_survives_a_kill_and_an_outage(
+def test_wal_process_runs_only_while_pitr_is_enabled_and_survives_a_kill_and_an_outage(
     start_worker, shop, source, superuser
 ):
     port = connection.settings_dict["PORT"]
@@ -83,7 +83,7 @@ def test_a_worker_streams_only_while_needed_and_survives_a_kill_and_an_outage(
     assert "WAL monitor" not in worker.text()
 
 
-def test_a_shutdown_stores_the_tail_and_hands_over_at_once(
+def test_wal_process_stores_remaining_wal_and_releases_its_lease_on_shutdown(
     make_process, shop, source, superuser, monkeypatch
 ):
     server = enable(shop, PitrSettings(), by=superuser)
@@ -100,7 +100,9 @@ def test_a_shutdown_stores_the_tail_and_hands_over_at_once(
     assert current(second).worker == "second"
 
 
-def test_a_worker_that_cannot_reach_the_storage_only_guards_the_slot(make_process, shop, source, superuser):
+def test_worker_without_access_to_the_wal_storage_still_drops_a_slot_over_the_limit(
+    make_process, shop, source, superuser
+):
     server = enable(shop, PitrSettings(), by=superuser)
     Storage.objects.update(home="elsewhere 1", folder="/nonexistent/backups")
     process = make_process("here")
@@ -117,6 +119,6 @@ def test_a_worker_that_cannot_reach_the_storage_only_guards_the_slot(make_proces
     ("queues", "drain", "streams"),
     [(["backup"], False, True), (["restore", "migration"], False, False), (["backup"], True, False)],
 )
-def test_only_lasting_workers_of_the_backup_queue_stream(queues, drain, streams):
+def test_only_backup_queue_workers_without_drain_run_a_wal_streaming_process(queues, drain, streams):
     children = supervisor.create_supervisor(queues, 1, drain=drain)._children
     assert (supervisor.WAL in [child.role for child in children]) == streams

@@ -14,7 +14,8 @@ from dashboard.pitr.overview import ServerView
 from jobs.errors import Conflict, ServiceError
 from jobs.models import BackupCopy, BackupJob
 from jobs.models.pitr import PitrServer, WalTimeline
-from jobs.pitr.status import activity, status_of
+from jobs.pitr.activity import activity
+from jobs.pitr.status import status_of
 from jobs.pitr.windows import RecoveryPlan, Window, lacks_base_backup, plan_recovery
 from tests.pitr import stored
 from tests.pitr.stored import SEGMENT, day, drop_table, lsn, put_base, put_days, put_history, put_wal, spans
@@ -29,7 +30,7 @@ def positions(plan: RecoveryPlan) -> list[tuple[int, float]]:
     return [(file.timeline, file.start_lsn / SEGMENT) for file in plan.files]
 
 
-def test_a_window_needs_a_base_backup_and_its_wal(server: PitrServer) -> None:
+def test_recovery_window_needs_a_base_backup_and_its_wal(server: PitrServer) -> None:
     put_days(server, 1, 2)
     assert (spans(server), lacks_base_backup(server)) == ([], True)
     with pytest.raises(ServiceError, match="has no recovery window"):
@@ -40,7 +41,7 @@ def test_a_window_needs_a_base_backup_and_its_wal(server: PitrServer) -> None:
     assert spans(server) == [(3.5, 5)]
 
 
-def test_a_gap_ends_the_window_until_the_next_base_backup(server: PitrServer) -> None:
+def test_wal_gap_ends_the_recovery_window_until_the_next_base_backup(server: PitrServer) -> None:
     put_base(server, 1.5)
     put_days(server, 1, 2)
     put_wal(server, 3, 3.25, 3.25)
@@ -55,7 +56,9 @@ def test_a_gap_ends_the_window_until_the_next_base_backup(server: PitrServer) ->
             plan_recovery(server, at=day(outside))
 
 
-def test_the_bounds_in_a_refusal_are_accepted(server: PitrServer) -> None:
+def test_window_bounds_printed_in_an_out_of_range_error_are_valid_recovery_targets(
+    server: PitrServer,
+) -> None:
     put_base(server, 1.123456789)
     put_wal(server, 1, 2, 1.987654321)
     with pytest.raises(ServiceError) as refusal:
@@ -66,7 +69,9 @@ def test_the_bounds_in_a_refusal_are_accepted(server: PitrServer) -> None:
         assert plan_recovery(server, at=datetime.fromisoformat(f"{bound}+00:00")).files
 
 
-def test_a_plan_reads_from_the_newest_base_backup_to_just_past_the_target(server: PitrServer) -> None:
+def test_recovery_plan_reads_from_the_newest_prior_base_backup_to_just_past_the_target(
+    server: PitrServer,
+) -> None:
     old, new = put_base(server, 1.5), put_base(server, 3.5, start=2.5)
     put_days(server, 1, 6)
     plan = plan_recovery(server, at=day(4.5))
@@ -78,7 +83,7 @@ def test_a_plan_reads_from_the_newest_base_backup_to_just_past_the_target(server
             plan_recovery(server, point=drop_table(outside))
 
 
-def test_an_idle_server_s_window_lasts_until_it_was_last_checked(server: PitrServer) -> None:
+def test_recovery_window_of_an_idle_server_extends_to_its_last_check(server: PitrServer) -> None:
     put_base(server, 1.25)
     put_wal(server, 1, 1.5, 9, commits=0, first_commit_at=None, last_commit_at=None)
     assert spans(server) == [(1.25, 9)]
@@ -86,7 +91,9 @@ def test_an_idle_server_s_window_lasts_until_it_was_last_checked(server: PitrSer
 
 
 @pytest.mark.parametrize("fate", ["failed", "deleting", "trashed"])
-def test_an_unusable_base_backup_is_replaced_by_an_older_one(server: PitrServer, fate: str) -> None:
+def test_recovery_plan_falls_back_to_an_older_base_backup_if_the_newest_is_unusable(
+    server: PitrServer, fate: str
+) -> None:
     old, new = put_base(server, 1.5), put_base(server, 2.5)
     put_days(server, 1, 3)
     for base, expected in ((new, [(1.5, 4)]), (old, [])):
@@ -98,7 +105,7 @@ def test_an_unusable_base_backup_is_replaced_by_an_older_one(server: PitrServer,
         assert spans(server) == expected
 
 
-def test_a_window_continues_across_promotions(server: PitrServer) -> None:
+def test_recovery_window_continues_across_promotions_given_the_timeline_history(server: PitrServer) -> None:
     base = put_base(server, 1.5)
     put_days(server, 1, 1)
     put_wal(server, 2, 2.25, 2.25)
@@ -111,7 +118,7 @@ def test_a_window_continues_across_promotions(server: PitrServer) -> None:
     assert plan_recovery(server, at=day(2.1)).timeline == 1
 
 
-def test_a_gap_before_a_promotion_is_not_bridged(server: PitrServer) -> None:
+def test_wal_gap_just_before_a_promotion_ends_the_recovery_window(server: PitrServer) -> None:
     put_base(server, 1.5)
     put_wal(server, 1, 1.75, 1.75)
     put_history(server, 2, (1, 2.5))
@@ -119,7 +126,7 @@ def test_a_gap_before_a_promotion_is_not_bridged(server: PitrServer) -> None:
     assert (spans(server), lacks_base_backup(server)) == ([(1.5, 1.75)], True)
 
 
-def test_times_on_an_abandoned_branch_recover_that_branch(server: PitrServer) -> None:
+def test_target_time_on_an_abandoned_timeline_is_recovered_from_that_timeline(server: PitrServer) -> None:
     shared, abandoned = put_base(server, 1.5), put_base(server, 3.5)
     files = put_days(server, 1, 4)
     put_history(server, 2, (1, 2.5))  # On day 5, the server went back to day 2.5.
@@ -136,7 +143,7 @@ def test_times_on_an_abandoned_branch_recover_that_branch(server: PitrServer) ->
     assert spans(server) == [(1.5, 3), (5, 7)]
 
 
-def test_a_different_timeline_with_a_stored_number_is_refused(server: PitrServer) -> None:
+def test_conflicting_history_file_for_a_stored_timeline_id_is_refused(server: PitrServer) -> None:
     put_history(server, 2, (1, 2.5))
     put_history(server, 2, (1, 2.5))
     with pytest.raises(Conflict, match="a different timeline 2"):
@@ -145,7 +152,9 @@ def test_a_different_timeline_with_a_stored_number_is_refused(server: PitrServer
     assert path.read_text() == WalTimeline.objects.get().history
 
 
-def test_a_plan_among_many_files_takes_a_few_queries(server: PitrServer) -> None:
+def test_recovery_plan_among_20000_wal_files_takes_four_queries(server: PitrServer) -> None:
+    put_base(server, 1.5)
+    put_base(server, 19000.5)
     with connection.cursor() as cursor:
         cursor.execute(
             """
@@ -157,14 +166,14 @@ def test_a_plan_among_many_files_takes_a_few_queries(server: PitrServer) -> None
             """,
             {"server": server.pk, "size": SEGMENT, "start": day(0)},
         )
-    put_base(server, 1.5)
-    put_base(server, 19000.5)
     with CaptureQueriesContext(connection) as queries:
         plan = plan_recovery(server, at=day(19001.5))
     assert (positions(plan), len(queries)) == ([(1, 19000), (1, 19001)], 4)
 
 
-def test_activity_spreads_commits_and_counts_overlaps_once(server: PitrServer) -> None:
+def test_commit_chart_spreads_commits_over_buckets_and_counts_overlapping_wal_once(
+    server: PitrServer,
+) -> None:
     put_wal(server, 1, 2, 3, commits=100, first_commit_at=day(1))
     put_wal(server, 1, 1.5, 2, commits=50, first_commit_at=day(1))
     put_wal(server, 2, 2.5, 5)
@@ -184,7 +193,7 @@ def test_the_chart_leaves_out_commits_before_the_window(server: PitrServer) -> N
     assert min(bar.start for bar in chart.bars) >= day(1.5)
 
 
-def test_the_status_is_json(server: PitrServer) -> None:
+def test_pitr_status_serializes_to_json_with_windows_state_size_and_lag(server: PitrServer) -> None:
     assert status_of(server).as_dict()["state"] == "starting"
     base, file = put_base(server, 1.5), put_wal(server, 1, 2, 2)
     server.caught_up_at, server.leased_until = day(29), day(31)

@@ -43,7 +43,7 @@ def source(make_source: MakeSource) -> Source:
 
 
 @pytest.fixture
-def eager(monkeypatch: pytest.MonkeyPatch) -> None:
+def fast_lock_watch(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("STALL_SECONDS", "RECHECK_SECONDS", "TICK_SECONDS", "MAX_INTERVAL_SECONDS"):
         monkeypatch.setattr(lock_watch, name, 0.2)
 
@@ -77,8 +77,8 @@ def until_blocked(model: type[HistoryRow], job_id: uuid.UUID, pid: int, phase: s
     assert {key: found[key] for key in expected} == expected
 
 
-def test_a_blocked_backup_is_reported_on_its_pages_and_by_wait(
-    backups: Backups, source: Source, eager: None, client: Client, monkeypatch: pytest.MonkeyPatch
+def test_backup_blocked_by_a_lock_is_reported_on_its_pages_and_by_the_wait_option(
+    backups: Backups, source: Source, fast_lock_watch: None, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backups.user.is_staff = True
     backups.user.save()
@@ -130,8 +130,8 @@ def test_a_blocked_backup_is_reported_on_its_pages_and_by_wait(
     backups.assert_whole(BackupJob.objects.get(id=job_id))
 
 
-def test_a_preliminary_query_is_covered(
-    backups: Backups, source: Source, eager: None, monkeypatch: pytest.MonkeyPatch
+def test_lock_that_blocks_a_query_before_pg_dump_starts_is_reported(
+    backups: Backups, source: Source, fast_lock_watch: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def count_rows(session: psycopg.Connection[Any], flags: object) -> dict[str, int]:
         """Wait for the lock as the real query does, but without giving up after two seconds."""
@@ -148,7 +148,7 @@ def test_a_preliminary_query_is_covered(
 
 
 def test_a_lock_timeout_names_the_blocking_session(
-    backups: Backups, source: Source, eager: None, monkeypatch: pytest.MonkeyPatch
+    backups: Backups, source: Source, fast_lock_watch: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lock_watch, "LINGER_SECONDS", 120.0)
     with holding(source.server, source.name) as pid:
@@ -160,7 +160,7 @@ def test_a_lock_timeout_names_the_blocking_session(
     assert "LOCK TABLE" in rest
 
 
-def test_nested_blocks_name_the_lock_once() -> None:
+def test_nested_job_failure_handlers_add_the_blocking_lock_to_the_error_only_once() -> None:
     control, wait = Mock(), LockWait("shop", "public.orders", 5, 7)
     control.progress.lock_wait = wait
     with pytest.raises(JobFailed) as caught, as_job_failure(control), as_job_failure(control):
@@ -168,7 +168,9 @@ def test_nested_blocks_name_the_lock_once() -> None:
     assert str(caught.value) == f"{wait.message}\ntimed out"
 
 
-def test_a_blocked_restore_is_reported(restores: Restores, source: Source, eager: None) -> None:
+def test_restore_blocked_by_a_lock_reports_the_table_and_the_blocking_session(
+    restores: Restores, source: Source, fast_lock_watch: None
+) -> None:
     backup = restores.backups.take(source.url, {})
     name = restores.target(source.server, "CREATE TABLE orders (n int)")
     job_id = restores.order(restores.at(source.server, name), backup, "existing", name, {"data_only": True})
@@ -185,8 +187,8 @@ def migration(restores: Restores, source: Source) -> MigrationOrder:
     return MigrationOrder(source.url, target, "new", name)
 
 
-def test_a_migration_that_is_blocked_before_its_transfer_is_reported(
-    restores: Restores, source: Source, eager: None
+def test_migration_blocked_by_a_lock_before_its_transfer_reports_the_blocking_session(
+    restores: Restores, source: Source, fast_lock_watch: None
 ) -> None:
     job_id = enqueue_migration(migration(restores, source), by=restores.backups.user)
     with holding(source.server, source.name) as pid:
@@ -196,8 +198,8 @@ def test_a_migration_that_is_blocked_before_its_transfer_is_reported(
     assert MigrationJob.objects.values_list("status", "error").get(id=job_id) == ("completed", None)
 
 
-def test_the_checks_of_a_migration_blame_the_lock_and_not_the_server(
-    restores: Restores, source: Source, eager: None, monkeypatch: pytest.MonkeyPatch
+def test_migration_preflight_timeout_names_the_blocking_lock_instead_of_a_slow_server(
+    restores: Restores, source: Source, fast_lock_watch: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(request_limits, "TIMEOUT_SECONDS", 20.0)
     with (
@@ -208,7 +210,7 @@ def test_the_checks_of_a_migration_blame_the_lock_and_not_the_server(
     assert request_limits.TIMEOUT_HINT not in str(caught.value)
 
 
-def test_a_job_that_has_not_stalled_is_not_searched(
+def test_no_lock_lookup_runs_for_a_job_that_is_making_progress(
     backups: Backups, source: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     searches: list[object] = []
@@ -220,8 +222,8 @@ def test_a_job_that_has_not_stalled_is_not_searched(
     assert searches == []
 
 
-def test_a_failing_search_does_not_affect_the_job(
-    backups: Backups, source: Source, eager: None, monkeypatch: pytest.MonkeyPatch
+def test_error_in_the_lock_lookup_does_not_fail_the_backup(
+    backups: Backups, source: Source, fast_lock_watch: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     searches: list[object] = []
 
@@ -239,7 +241,7 @@ def test_a_failing_search_does_not_affect_the_job(
 
 
 @pytest.mark.parametrize("major", [min(servers.MAJORS), max(servers.MAJORS)])
-def test_a_row_lock_is_found_from_another_database(
+def test_blocking_row_lock_is_found_through_a_connection_to_another_database(
     make_source: MakeSource, tmp_path: Path, major: int
 ) -> None:
     source = make_source(major, ORDERS)
@@ -270,7 +272,7 @@ def test_a_row_lock_is_found_from_another_database(
         ),
     ],
 )
-def test_the_message_has_the_facts_that_are_known(wait: LockWait, message: str) -> None:
+def test_lock_wait_message_includes_the_known_details_of_the_blocker(wait: LockWait, message: str) -> None:
     assert wait.message.endswith(message)
 
 
@@ -278,7 +280,7 @@ def test_the_message_has_the_facts_that_are_known(wait: LockWait, message: str) 
     ("moved_at", "searched_at", "blocked", "due"),
     [(0, 0, False, 4), (50, 0, False, 54), (0, 8, False, 16), (0, 600, False, 630), (0, 600, True, 602)],
 )
-def test_searches_back_off_unless_the_job_is_blocked(
+def test_lock_lookups_back_off_unless_the_job_is_known_to_be_blocked(
     moved_at: float, searched_at: float, blocked: bool, due: float
 ) -> None:
     assert next_search(moved_at, searched_at, blocked) == due
@@ -297,5 +299,5 @@ def test_only_real_progress_clears_a_lock_wait() -> None:
 
 
 @pytest.mark.parametrize("progress", [None, [], {"blocked": 1}, {"blocked": {"message": []}}])
-def test_malformed_progress_is_not_blocked(progress: object) -> None:
+def test_malformed_job_progress_yields_no_blocked_by_lock_message(progress: object) -> None:
     assert blocked_message(progress) == ""

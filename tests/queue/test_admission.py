@@ -15,7 +15,7 @@ from django.utils import timezone
 
 from jobs.databases.needs import update_queued_dumps
 from jobs.db.sql import execute, fetch_rows
-from jobs.management.listing import find_job
+from jobs.history.listing import find_job
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import Database, QueuedJob
 from jobs.queue import admission, finish
@@ -50,7 +50,7 @@ def claimed(slots: int = 5, queue: str = "backup") -> list[UUID]:
     return [job.id for job in claim(queue, slots, "w")]
 
 
-def test_jobs_take_turns_in_order_and_say_what_they_wait_for(user: User) -> None:
+def test_jobs_over_a_servers_concurrency_limit_wait_in_order_and_show_the_reason(user: User) -> None:
     jobs = [order(user, 2) for _ in range(4)]
     first, second = claim("backup", 5, "w")
     assert [first.id, second.id, *claimed()] == jobs[:2]
@@ -60,7 +60,9 @@ def test_jobs_take_turns_in_order_and_say_what_they_wait_for(user: User) -> None
     assert QueuedJob.objects.get(id=jobs[2]).last_error is None
 
 
-def test_blocked_jobs_do_not_delay_those_behind_them(user: User, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_jobs_waiting_on_a_concurrency_limit_do_not_delay_unrelated_later_jobs(
+    user: User, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(admission, "BATCH_SIZE", 1)
     first, *_ = (order(user, 1) for _ in range(8))
     stranger = User.objects.create(username="stranger", is_superuser=True)
@@ -94,7 +96,7 @@ def test_every_end_of_a_migration_wakes_a_waiting_backup(user: User, end: Callab
     assert claimed(queue="migration") == []
 
 
-def test_workers_that_claim_at_once_keep_the_limit(user: User) -> None:
+def test_concurrent_claims_do_not_exceed_a_servers_concurrency_limit(user: User) -> None:
     database = register(user, 2)
     enqueue_many([plan_backup(database, {}) for _ in range(20)])
     together = threading.Barrier(6)
@@ -114,7 +116,7 @@ def test_workers_that_claim_at_once_keep_the_limit(user: User) -> None:
     assert QueuedJob.objects.filter(status="active").count() == 2
 
 
-def test_scheduled_backups_wait_too(user: User) -> None:
+def test_scheduled_backups_respect_the_servers_concurrency_limit(user: User) -> None:
     due = timezone.now() - timedelta(seconds=1)
     for name in "abc":
         Schedule.objects.create(
@@ -125,7 +127,7 @@ def test_scheduled_backups_wait_too(user: User) -> None:
 
 
 @pytest.mark.parametrize("limit", [2, None])
-def test_a_changed_limit_applies_to_queued_jobs(user: User, limit: int | None) -> None:
+def test_changed_concurrency_limit_applies_to_already_queued_jobs(user: User, limit: int | None) -> None:
     database = register(user, 1)
     first, second = (enqueue_backup(database, {}, by=user) for _ in range(2))
     assert claimed() == [first]
@@ -134,7 +136,7 @@ def test_a_changed_limit_applies_to_queued_jobs(user: User, limit: int | None) -
     assert claimed() == [second]
 
 
-def test_a_claim_does_not_read_the_blocked_jobs(user: User) -> None:
+def test_claim_reads_few_rows_with_3000_jobs_waiting_on_a_concurrency_limit(user: User) -> None:
     database = register(user, 1)
     planned = plan_backup(database, {})
     columns = {"user": user, "queue": "backup", "needs": planned.needs, "waits_for": planned.waits_for}
@@ -153,7 +155,9 @@ def test_a_claim_does_not_read_the_blocked_jobs(user: User) -> None:
 @pytest.mark.parametrize(
     "interrupt", [lambda job: finish.requeue(job, "Shut down."), lambda job: reap_dead_worker(job.worker)]
 )
-def test_an_interrupted_job_keeps_its_turn_at_the_target(user: User, interrupt: Callable[[Job], Any]) -> None:
+def test_requeued_migration_runs_before_a_later_one_into_the_same_target(
+    user: User, interrupt: Callable[[Job], Any]
+) -> None:
     """Otherwise it would overwrite what a later job wrote."""
     migration = MigrationOrder(register(user, None), f"{OTHER_SERVER}/shop", "replace", "shop")
     first, _ = (enqueue_migration(migration, by=user) for _ in range(2))

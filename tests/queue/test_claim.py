@@ -31,10 +31,10 @@ def bulk(first: QueuedJob, count: int) -> None:
 
 @pytest.mark.parametrize("known", [1, 2, 5, 50])
 @pytest.mark.parametrize("slots", [1, 3])
-def test_claims_no_more_than_asked_whatever_the_planner_knows(
+def test_claim_takes_no_more_jobs_than_requested_despite_stale_planner_statistics(
     enqueue: Enqueue, known: int, slots: int
 ) -> None:
-    """Statistics of a nearly empty table led a plain subselect to run once per candidate (trap 1)."""
+    """Statistics of a nearly empty table led a plain subselect to run once per candidate."""
     first = enqueue()
     bulk(first, known - 1)
     analyse()
@@ -43,7 +43,7 @@ def test_claims_no_more_than_asked_whatever_the_planner_knows(
     assert QueuedJob.objects.filter(status="active").count() == slots
 
 
-def test_a_claim_fills_in_who_when_and_a_fresh_id(enqueue: Enqueue) -> None:
+def test_claiming_a_job_records_worker_time_attempt_and_claim_id(enqueue: Enqueue) -> None:
     job = enqueue(payload={"flags": {"format": "tar"}})
     (taken,) = claim("backup", 5, "host:1:aa")
     row = QueuedJob.objects.get(id=job.id)
@@ -61,7 +61,7 @@ def test_a_claim_fills_in_who_when_and_a_fresh_id(enqueue: Enqueue) -> None:
     )
 
 
-def test_oldest_due_first_and_only_of_its_queue(enqueue: Enqueue) -> None:
+def test_claim_takes_due_jobs_oldest_first_and_only_from_the_given_queue(enqueue: Enqueue) -> None:
     now = timezone.now()
     late = enqueue(run_at=now - timedelta(minutes=1))
     early = enqueue(run_at=now - timedelta(hours=1))
@@ -70,7 +70,7 @@ def test_oldest_due_first_and_only_of_its_queue(enqueue: Enqueue) -> None:
     assert [job.id for job in claim("backup", 9, "w")] == [early.id, late.id]
 
 
-def test_no_slots_claim_nothing(enqueue: Enqueue) -> None:
+def test_worker_with_no_free_slots_claims_no_job(enqueue: Enqueue) -> None:
     enqueue()
     assert claim("backup", 0, "w") == []
 

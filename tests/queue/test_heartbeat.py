@@ -16,8 +16,8 @@ FROM pg_stat_xact_user_tables WHERE relname = 'job_queue'
 """
 
 
-def test_a_sign_of_life_writes_to_no_index(enqueue: Enqueue) -> None:
-    """A job of a day is stamped 5760 times: were heartbeat_at in an index, each would go into all of them."""
+def test_job_heartbeats_are_mostly_hot_updates_that_write_to_no_index(enqueue: Enqueue) -> None:
+    """A job sends 5760 heartbeats a day. If heartbeat_at were indexed, each would update every index."""
     for _ in range(5):
         enqueue()
     claims = [job.claim_id for job in claim("backup", 5, "w")]
@@ -27,5 +27,5 @@ def test_a_sign_of_life_writes_to_no_index(enqueue: Enqueue) -> None:
             assert len(send_heartbeats(claims)) == 5
         (after,) = fetch_rows(WRITTEN, {})
     assert after["times"] - before["times"] == 30
-    # Not where a page is full: the row goes to another one, and into the indexes.
+    # An update is not HOT if the page is full, because the row then moves to another page.
     assert after["past_the_indexes"] - before["past_the_indexes"] >= 15

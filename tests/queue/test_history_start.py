@@ -1,4 +1,4 @@
-"""The history rows that a claim makes: what is in them, and what a payload of any shape cannot do."""
+"""The history rows that claiming a job creates, including those for malformed payloads."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ def shop(user: User) -> Database:
 
 
 def values(row: Any) -> dict[str, Any]:
-    """All but what the moment and the job itself say."""
+    """Return the row's fields, except its id, user and start time."""
     left_out = {"id", "user", "started_at"}
     return {name: value for name, value in model_to_dict(row).items() if name not in left_out}
 
 
-def test_a_claimed_backup_runs_as_far_as_its_history_says(
+def test_claiming_a_backup_creates_a_running_history_row_from_its_payload(
     enqueue: Enqueue, user: User, shop: Database
 ) -> None:
     schedule, slot = uuid.uuid4(), timezone.now()
@@ -54,7 +54,7 @@ def test_a_claimed_backup_runs_as_far_as_its_history_says(
     assert row.started_at is not None
 
 
-def test_a_claimed_restore_and_migration_name_what_they_work_on(
+def test_claiming_a_restore_or_migration_records_source_and_target_in_its_history_row(
     enqueue: Enqueue, user: User, shop: Database
 ) -> None:
     backup = BackupJob.objects.create(id=uuid.uuid4(), user=user)
@@ -76,7 +76,9 @@ def test_a_claimed_restore_and_migration_name_what_they_work_on(
     assert (moved.target_database, moved.target_database_name) == (None, "t")
 
 
-def test_what_belongs_to_somebody_else_is_not_linked(enqueue: Enqueue, user: User) -> None:
+def test_history_row_does_not_link_another_users_database_or_backup_from_the_payload(
+    enqueue: Enqueue, user: User
+) -> None:
     eve = User.objects.create(username="eve")
     hers = Database.objects.create(user=eve, name="secret name")
     backup = BackupJob.objects.create(id=uuid.uuid4(), user=eve)
@@ -103,7 +105,7 @@ ODD = [
 
 @pytest.mark.parametrize("queue", ["backup", "restore", "migration"])
 @pytest.mark.parametrize("number", range(len(ODD)))
-def test_a_payload_of_any_shape_is_claimed_and_ends_with_its_history(
+def test_job_with_a_malformed_payload_is_claimed_and_failed_with_a_history_row(
     enqueue: Enqueue, queue: str, number: int
 ) -> None:
     queued = enqueue(queue=queue, payload=ODD[number])
@@ -115,7 +117,7 @@ def test_a_payload_of_any_shape_is_claimed_and_ends_with_its_history(
 
 
 @pytest.mark.parametrize("queue", ["backup", "restore", "migration"])
-def test_taken_up_again_a_row_starts_anew(enqueue: Enqueue, queue: str) -> None:
+def test_reclaiming_a_requeued_job_resets_its_history_row(enqueue: Enqueue, queue: str) -> None:
     queued = enqueue(queue=queue, payload={"flags": {}})
     rows = HISTORY[queue].objects.filter(id=queued.id)
     (job,) = claim(queue, 1, "w")
@@ -128,7 +130,7 @@ def test_taken_up_again_a_row_starts_anew(enqueue: Enqueue, queue: str) -> None:
     assert rows.values_list("started_at").get() > began
 
 
-def test_the_owner_is_told_that_it_begins(enqueue: Enqueue, user: User) -> None:
+def test_claiming_jobs_sends_a_progress_notify_event_for_each(enqueue: Enqueue, user: User) -> None:
     with psycopg.connect(database_url(), autocommit=True) as listening:
         listening.execute("LISTEN pgbr_events")
         jobs = [enqueue(), enqueue()]
@@ -139,8 +141,10 @@ def test_the_owner_is_told_that_it_begins(enqueue: Enqueue, user: User) -> None:
     ]
 
 
-def test_a_slot_that_another_row_has_stays_its(enqueue: Enqueue, user: User) -> None:
-    """Nobody queues one twice, but who may write to the table could: the job ends like any other."""
+def test_job_with_a_duplicate_scheduled_time_completes_without_recording_that_time(
+    enqueue: Enqueue, user: User
+) -> None:
+    """pgbr never queues a scheduled time twice, but a direct write to the table could."""
     schedule, slot = uuid.uuid4(), timezone.now()
     first = BackupJob.objects.create(id=uuid.uuid4(), user=user, schedule_id=schedule, slot=slot)
     queued = enqueue()
@@ -154,7 +158,7 @@ def test_a_slot_that_another_row_has_stays_its(enqueue: Enqueue, user: User) -> 
 
 @pytest.fixture
 def refused() -> Iterator[None]:
-    """No row of that name can be written."""
+    """Make the database reject history rows for the database name 'poison'."""
     with connection.cursor() as cursor:
         cursor.execute("ALTER TABLE backup_jobs ADD CONSTRAINT odd CHECK (database_name <> 'poison')")
         yield
@@ -162,7 +166,7 @@ def refused() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("refused")
-def test_a_job_whose_row_cannot_be_written_holds_up_no_other(enqueue: Enqueue) -> None:
+def test_job_whose_history_row_cannot_be_written_does_not_block_other_jobs(enqueue: Enqueue) -> None:
     odd, good = enqueue(payload={"database_name": "poison"}), enqueue(payload={"database_name": "shop"})
     jobs = {job.id: job for job in claim("backup", 5, "w")}
     assert [job.begun for job in jobs.values()] == [False, False]
@@ -173,7 +177,7 @@ def test_a_job_whose_row_cannot_be_written_holds_up_no_other(enqueue: Enqueue) -
         finish.start(jobs[odd.id])
 
 
-def test_a_verdict_makes_the_row_that_somebody_has_deleted(enqueue: Enqueue) -> None:
+def test_completing_a_job_recreates_its_deleted_history_row(enqueue: Enqueue) -> None:
     queued = enqueue(payload={"database_name": "shop"})
     (job,) = claim("backup", 1, "w")
     BackupJob.objects.all().delete()

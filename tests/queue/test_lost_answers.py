@@ -1,4 +1,4 @@
-"""Statements that got through while their answers did not, and verdicts that meet a cancel."""
+"""Queue statements whose responses were lost, and final statuses that race with a cancellation."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.processors_for_tests import STORED
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-def test_jobs_of_a_claim_without_an_answer_go_back_and_count_no_stall(enqueue: Enqueue) -> None:
+def test_jobs_whose_claim_response_was_lost_are_requeued_without_counting_a_stall(enqueue: Enqueue) -> None:
     enqueue(), enqueue()
     (known,) = claim("backup", 1, "w")
     (unknown,) = claim("backup", 1, "w")
@@ -31,7 +31,7 @@ def test_jobs_of_a_claim_without_an_answer_go_back_and_count_no_stall(enqueue: E
     assert set(active) == {known.id, of_another.id}
 
 
-def test_a_cancel_during_the_hand_back_is_honoured(enqueue: Enqueue) -> None:
+def test_requeueing_a_job_with_a_pending_cancel_request_cancels_it(enqueue: Enqueue) -> None:
     row = enqueue()
     (job,) = claim("backup", 1, "w")
     finish.start(job)
@@ -52,8 +52,10 @@ def test_a_cancelled_job_that_fails_is_not_tried_again(enqueue: Enqueue) -> None
     assert QueuedJob.objects.get(id=row.id).status == "failed"
 
 
-def test_the_reapers_verdict_is_not_taken_for_ones_own(enqueue: Enqueue, settings: Settings) -> None:
-    """It ends the job under the claim of the worker that went silent, which may wake up and be done."""
+def test_worker_gets_claim_lost_when_it_completes_a_job_that_the_reaper_failed(
+    enqueue: Enqueue, settings: Settings
+) -> None:
+    """The reaper ends the job under the stalled worker's claim, and that worker may still resume."""
     settings.STALL_LIMIT = 1
     enqueue()
     (job,) = claim("backup", 1, "w")
@@ -66,7 +68,9 @@ def test_the_reapers_verdict_is_not_taken_for_ones_own(enqueue: Enqueue, setting
 
 
 @pytest.mark.parametrize("payload", ['{"n": 1' + "0" * 5000 + "}", "[" * 5000 + "]" * 5000])
-def test_a_payload_that_python_cannot_read_stops_nobody(enqueue: Enqueue, payload: str) -> None:
+def test_unparsable_job_payload_does_not_break_claiming_reaping_or_cancelling(
+    enqueue: Enqueue, payload: str
+) -> None:
     poison, sound = enqueue(), enqueue()
     with connection.cursor() as cursor:
         cursor.execute("UPDATE job_queue SET payload = %s::jsonb WHERE id = %s", [payload, poison.id])
@@ -79,7 +83,7 @@ def test_a_payload_that_python_cannot_read_stops_nobody(enqueue: Enqueue, payloa
     finish.fail(replace(again[0]), "no")
 
 
-def test_a_verdict_may_quote_anything(enqueue: Enqueue) -> None:
+def test_nul_bytes_and_surrogates_in_a_jobs_error_log_and_warnings_are_replaced(enqueue: Enqueue) -> None:
     enqueue()
     (job,) = claim("backup", 1, "w")
     finish.start(job)

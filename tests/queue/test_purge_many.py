@@ -1,4 +1,4 @@
-"""A queue that nobody purged for long, on a server that ends every statement after two seconds."""
+"""Purging a large backlog of finished jobs under a statement timeout of two seconds."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ FROM (
 @pytest.fixture
 def many_finished(user: User) -> None:
     with connection.cursor() as cursor:
-        cursor.execute("ALTER TABLE job_queue DISABLE TRIGGER USER")  # nobody waits for what has ended
+        cursor.execute("ALTER TABLE job_queue DISABLE TRIGGER USER")  # finished jobs need no NOTIFY
         cursor.execute(FINISHED, {"user": user.pk, "many": MANY})
         cursor.execute("ALTER TABLE job_queue ENABLE TRIGGER USER")
         cursor.execute("ANALYZE job_queue")
@@ -56,7 +56,7 @@ def test_a_queue_is_purged_of_300000_rows_while_jobs_are_claimed(
 
     def work() -> None:
         with connection.cursor() as cursor:
-            cursor.execute("SET lock_timeout = '100ms'")  # whoever waits for the purge fails
+            cursor.execute("SET lock_timeout = '100ms'")  # fail if the purge blocks this session
         while not over.is_set():
             enqueue()
             (job,) = claim("backup", 1, "w")

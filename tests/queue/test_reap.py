@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -30,8 +31,8 @@ def _short_stale_period(settings: Settings) -> None:
     )
 
 
-def silent(enqueue: Enqueue, **columns: Any) -> Job:
-    """A started job whose worker was last heard of an hour ago."""
+def stalled_job(enqueue: Enqueue, **columns: Any) -> Job:
+    """Return a started job whose last heartbeat was an hour ago."""
     row = enqueue(**columns)
     (job,) = claim("backup", 1, "host:1:aa")
     finish.start(job)
@@ -39,8 +40,8 @@ def silent(enqueue: Enqueue, **columns: Any) -> Job:
     return job
 
 
-def test_a_stalled_job_waits_again_with_its_attempt_refunded(enqueue: Enqueue) -> None:
-    job = silent(enqueue)
+def test_stalled_job_is_requeued_with_its_attempt_refunded(enqueue: Enqueue) -> None:
+    job = stalled_job(enqueue)
     assert reap_stale() == 1
     queued, row = QueuedJob.objects.get(id=job.id), BackupJob.objects.get(id=job.id)
     assert (queued.status, queued.attempts, queued.stalls, queued.claim_id) == ("pending", 0, 1, None)
@@ -49,7 +50,7 @@ def test_a_stalled_job_waits_again_with_its_attempt_refunded(enqueue: Enqueue) -
 
 
 def test_second_stall_fails_the_job_with_the_reason(enqueue: Enqueue) -> None:
-    job = silent(enqueue, stalls=1)
+    job = stalled_job(enqueue, stalls=1)
     assert reap_stale() == 1
     queued, row = QueuedJob.objects.get(id=job.id), BackupJob.objects.get(id=job.id)
     assert (queued.status, queued.stalls, row.status) == ("failed", 2, "failed")
@@ -57,7 +58,7 @@ def test_second_stall_fails_the_job_with_the_reason(enqueue: Enqueue) -> None:
     assert "Stalled 2 times" in (row.error or "")
 
 
-def test_a_stalled_out_job_that_never_started_gets_a_history_row(enqueue: Enqueue) -> None:
+def test_job_that_reaches_the_stall_limit_without_starting_gets_a_history_row(enqueue: Enqueue) -> None:
     row = enqueue(stalls=1, payload={"database_name": "shop"})
     claim("backup", 1, "w")
     QueuedJob.objects.filter(id=row.id).update(heartbeat_at=timezone.now() - timedelta(hours=1))
@@ -66,21 +67,21 @@ def test_a_stalled_out_job_that_never_started_gets_a_history_row(enqueue: Enqueu
 
 
 def test_a_stalled_job_that_was_to_be_cancelled_is_cancelled(enqueue: Enqueue) -> None:
-    job = silent(enqueue, cancel_requested_at=timezone.now())
+    job = stalled_job(enqueue, cancel_requested_at=timezone.now())
     reap_stale()
     assert QueuedJob.objects.get(id=job.id).status == BackupJob.objects.get(id=job.id).status == "cancelled"
 
 
-def test_a_job_with_a_heartbeat_is_left_alone(enqueue: Enqueue) -> None:
+def test_reaper_ignores_a_job_with_a_recent_heartbeat(enqueue: Enqueue) -> None:
     enqueue()
     claim("backup", 1, "w")
     assert reap_stale() == 0
 
 
-def test_a_zombie_writes_nothing_after_the_reaper_even_when_its_own_process_claims_again(
+def test_reaped_job_run_cannot_write_even_after_the_same_worker_reclaims_the_job(
     enqueue: Enqueue,
 ) -> None:
-    zombie = silent(enqueue)
+    zombie = stalled_job(enqueue)
     reap_stale()
     (owner,) = claim("backup", 1, "host:1:aa")
     finish.start(owner)
@@ -94,25 +95,33 @@ def test_a_zombie_writes_nothing_after_the_reaper_even_when_its_own_process_clai
 
 
 def test_nothing_is_reaped_for_one_stale_period_after_an_outage(enqueue: Enqueue) -> None:
-    silent(enqueue)
+    stalled_job(enqueue)
     reap_pause.after_reconnect()
     assert reap_stale() == 0
     until(lambda: reap_stale() == 1, "the quiet period ends")
 
 
-def test_nothing_is_reaped_while_the_server_is_younger_than_a_stale_period(
+def test_no_job_is_reaped_until_the_metadata_server_has_been_up_for_stale_seconds(
     enqueue: Enqueue, settings: Settings
 ) -> None:
     settings.STALE_SECONDS = 86400  # Longer than any test run, and so than the age of its server.
-    job = silent(enqueue)
+    job = stalled_job(enqueue)
     QueuedJob.objects.filter(id=job.id).update(heartbeat_at=timezone.now() - timedelta(days=2))
     assert reap_stale() == 0
     assert QueuedJob.objects.get(id=job.id).status == "active"
 
 
-def test_quiet_lasts_one_stale_period(settings: Settings) -> None:
-    calm = ReapPause()
-    assert not calm
+def test_reaper_pause_lasts_one_stale_period_after_a_reconnect(
+    settings: Settings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now = 1000.0
+    monkeypatch.setattr("jobs.queue.reap.time", SimpleNamespace(monotonic=lambda: now))
     settings.STALE_SECONDS = 100
-    calm.after_reconnect()
-    assert calm
+    pause = ReapPause()
+    assert not pause
+    pause.after_reconnect()
+    assert pause.until == 1100
+    now = 1099.9
+    assert pause
+    now = 1100.0
+    assert not pause

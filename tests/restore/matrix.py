@@ -50,7 +50,7 @@ def samples() -> dict[int, Source]:
 
 
 @contextmanager
-def house() -> Iterator[Restores]:
+def temporary_instance() -> Iterator[Restores]:
     call_command("migrate", verbosity=0)
     with tempfile.TemporaryDirectory(dir=tests.environment.HOME) as root:
         settings.PGBR_PG_BIN = [str(toolset(major).bin) for major in servers.MAJORS]
@@ -69,7 +69,7 @@ def line(result: Result) -> str:
 def main() -> int:
     logging.disable(logging.INFO)
     wrong: list[str] = []
-    with house() as restores:
+    with temporary_instance() as restores:
         comparison = Comparison(restores, samples().__getitem__)
         print(HEADER)
         for case in ALL:

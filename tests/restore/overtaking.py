@@ -20,12 +20,12 @@ from pathlib import Path
 from types import FrameType
 
 from django.db import connection, connections
+from django.utils.module_loading import import_string
 
 from jobs.db.connections import close_shared_connection
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import BackupJob, QueuedJob
 from jobs.processors import lock_watch, progress_writer
-from jobs.processors.base import processor_for
 from jobs.queue.claim import claim
 from jobs.queue.reap import reap_dead_worker
 from jobs.restore.target import lock
@@ -157,7 +157,7 @@ class Overtaking:
 
         Yield a function that resumes the process and waits for it to exit.
         """
-        processor_for(job.queue)  # import it now, so that the import is not traced as steps
+        import_string(job.kind.processor)  # import it now, so that the import is not traced as steps
         connections.close_all()
         close_shared_connection()
         arguments = (job.queue, name, step, self._trace(name))

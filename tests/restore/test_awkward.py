@@ -1,4 +1,4 @@
-"""Databases, schemas, tables and roles whose names are anything but words."""
+"""Databases, schemas, tables and roles with very long names or special characters."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ INSIDE = (*NAMES, REPLACED, "line\nbreak", "tab\ttab", "a.b", "--\n\\! id", "-T 
 @pytest.fixture(scope="module")
 def source() -> Iterator[Source]:
     """A schema for each of INSIDE and in it a table, a sequence, an index, a view, a function and a comment
-    of that name, all of them of awkward owners; rows, too."""
+    of that name. The owners have unusual names too, and the tables have rows."""
     server, name = servers.get(17), "-Awkward 'source' \"é\\"
     for role in ROLES:
         server.execute(sql.SQL("CREATE ROLE {}").format(sql.Identifier(role)))
@@ -75,7 +75,9 @@ def _objects(word: str, role: str) -> sql.Composed:
     )
 
 
-def test_from_one_awkward_database_to_the_next(restores: Restores, source: Source) -> None:
+def test_migrations_preserve_databases_objects_and_roles_with_unusual_names(
+    restores: Restores, source: Source
+) -> None:
     server, before = source.server, source.name
     for name in NAMES:
         target = restores.at(server, name, servers.SUPERUSER)
@@ -92,7 +94,7 @@ def test_from_one_awkward_database_to_the_next(restores: Restores, source: Sourc
 @pytest.mark.parametrize(
     ("name", "flags"), [(LONG, {"format": "plain"}), (REPLACED, {})], ids=["longest", "oddest"]
 )
-def test_replaced_under_an_awkward_name_and_back(
+def test_replace_restore_and_undo_work_for_long_or_unusual_database_names(
     restores: Restores, source: Source, name: str, flags: dict[str, object]
 ) -> None:
     server = source.server
@@ -112,7 +114,7 @@ def test_replaced_under_an_awkward_name_and_back(
 
 
 def settings(server: servers.TestServer, name: str) -> set[str]:
-    """Setting by setting, with the role they are for."""
+    """Return the database's settings, each prefixed with the role that it applies to."""
     with psycopg.connect(server.superuser_url(), autocommit=True) as session:
         found = session.execute(
             """SELECT COALESCE(setrole::regrole::text, ''), unnest(setconfig) FROM pg_db_role_setting

@@ -1,4 +1,4 @@
-"""What is no dump, is damaged, was changed or is somebody else's: said clearly, and nothing is touched."""
+"""Invalid, corrupt, modified and other users' files fail clearly and leave the target unchanged."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ MYSQL = b"-- MySQL dump 10.13  Distrib 8.0.36\n--\nCREATE TABLE `t` (`a` int);\n
 CUSTOM = {"format": "custom", "compress": "none"}
 STREAMED: dict[str, object] = {"jobs": 1}
 STAGED: dict[str, object] = {"jobs": 2}
-# How the bytes go decides what tells that something is wrong with them, and when.
+# Streamed and staged restores detect corruption at different points.
 WAYS: list[tuple[str, dict[str, object]]] = [("empty", {}), ("replace", STREAMED), ("replace", STAGED)]
 
 
@@ -81,7 +81,7 @@ def tar_of(*members: Member) -> bytes:
     return into.getvalue()
 
 
-# At the door ------------------------------------------------------------------------------------
+# Refused at upload ------------------------------------------------------------------------------------
 
 
 NO_DUMPS = [
@@ -95,7 +95,9 @@ NO_DUMPS = [
 ]
 
 
-def test_what_is_no_dump_is_refused_saying_what_it_looks_like(restores: Restores) -> None:
+def test_upload_that_is_not_a_dump_is_refused_with_its_detected_type_and_not_stored(
+    restores: Restores,
+) -> None:
     for name, content, words in NO_DUMPS:
         with pytest.raises(UploadRefused, match=words):
             restores.upload(content, name)
@@ -103,17 +105,17 @@ def test_what_is_no_dump_is_refused_saying_what_it_looks_like(restores: Restores
     assert restores.backups.files() == set()
 
 
-def test_an_archive_newer_than_every_client_or_without_its_list_is_refused(
+def test_upload_with_a_too_new_archive_version_or_a_truncated_toc_is_refused(
     restores: Restores, artifact: bytes
 ) -> None:
-    """Its version is in three bytes behind the magic word."""
+    """The archive's version is in the three bytes after PGDMP."""
     with pytest.raises(NotADump, match=r"version 1\.19.*versions up to 1\.16"):
         restores.upload(artifact[:5] + bytes([1, 19, 0]) + artifact[8:])
     with pytest.raises(NotADump, match="truncated"):
         restores.upload(artifact[:700])
 
 
-def test_no_client_that_reads_it_says_what_to_install(
+def test_restore_without_a_new_enough_pg_restore_fails_and_says_what_to_install(
     failing: Failing, backup: BackupJob, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from tests.backup.restore_tools import toolset
@@ -127,13 +129,17 @@ def test_no_client_that_reads_it_says_what_to_install(
 # Damaged or changed -----------------------------------------------------------------------------
 
 
-def test_a_truncated_archive(failing: Failing, artifact: bytes) -> None:
+def test_restore_of_a_truncated_archive_fails_and_leaves_the_target_unchanged(
+    failing: Failing, artifact: bytes
+) -> None:
     cut = failing.restores.upload(artifact[: artifact.index(MARK + b" 1500")])
     for mode, flags in WAYS:
         failing.take(cut, mode, flags, "end of file", "corrupt or truncated", "is unchanged")
 
 
-def test_a_truncated_script(failing: Failing, source: Source) -> None:
+def test_restore_of_a_truncated_sql_script_fails_and_leaves_the_target_unchanged(
+    failing: Failing, source: Source
+) -> None:
     whole = failing.restores.backups.take(source.url, {"format": "plain"}, name="plain")
     script = failing.restores.backups.artifact(whole)
     cut = failing.restores.upload(script[: script.index(MARK + b" 1500")], "shop.sql")
@@ -148,8 +154,10 @@ def stored(row: BackupJob) -> Path:
     return Path(copy.storage.folder or settings.BACKUP_FOLDER, copy.storage_key)
 
 
-def test_a_stored_object_changed_by_one_byte(failing: Failing, backup: BackupJob) -> None:
-    """In a row's text: to pg_restore all is well with it."""
+def test_restore_of_a_modified_backup_file_fails_its_checksum_and_changes_nothing(
+    failing: Failing, backup: BackupJob
+) -> None:
+    """The change is inside a row's text, so pg_restore itself would not notice it."""
     path = stored(backup)
     content = path.read_bytes()
     assert content.count(MARK + b" 2999") == 1
@@ -160,7 +168,9 @@ def test_a_stored_object_changed_by_one_byte(failing: Failing, backup: BackupJob
         )
 
 
-def test_a_stored_object_cut_short_or_deleted_behind_our_back(failing: Failing, backup: BackupJob) -> None:
+def test_restore_of_a_truncated_or_deleted_backup_file_fails_and_changes_nothing(
+    failing: Failing, backup: BackupJob
+) -> None:
     path = stored(backup)
     os.truncate(path, 5000)
     failing.take(backup, "replace", {}, "has 5000 bytes", path.name, "is unchanged")
@@ -168,13 +178,15 @@ def test_a_stored_object_cut_short_or_deleted_behind_our_back(failing: Failing, 
     failing.take(backup, "replace", {}, str(backup.id), "No copy", path.name, "is unchanged")
 
 
-# That would do harm -----------------------------------------------------------------------------
+# Malicious files -----------------------------------------------------------------------------
 
 
 EVIL = (Member("../evil", b"x"), Member("/tmp/evil", b"x"), Member("1.dat", link="/etc/passwd"))
 
 
-def test_a_tar_that_climbs_out(failing: Failing, source: Source) -> None:
+def test_restore_of_a_tar_with_path_traversal_or_a_symlink_fails_and_changes_nothing(
+    failing: Failing, source: Source
+) -> None:
     good, name = members(failing, source), failing.target("replace")
     for evil in EVIL:
         upload = failing.restores.upload(tar_of(*good, evil), "shop.tar")
@@ -190,7 +202,7 @@ def members(failing: Failing, source: Source) -> list[Member]:
 
 
 class SmallDisk:
-    """So much is free beyond what pgbr leaves to others, less what lies in the scratch folder."""
+    """Fakes a disk that has `size` bytes free above pgbr's reserve, minus the temporary files."""
 
     def __init__(self, scratch: Path, size: int) -> None:
         self.scratch, self.size, self.most = scratch, size, 0
@@ -201,7 +213,7 @@ class SmallDisk:
         return type("Usage", (), {"free": scratch.RESERVE_BYTES + self.size - used})()
 
 
-def test_a_bomb_stops_where_the_disk_would_be_full(
+def test_restore_of_a_decompression_bomb_fails_before_the_disk_is_full(
     failing: Failing, source: Source, artifact: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Some kilobytes that unpack to 200 MB."""
@@ -218,20 +230,20 @@ def test_a_bomb_stops_where_the_disk_would_be_full(
         assert 0 < disk.most < 64 << 20
 
 
-def test_of_a_disk_that_is_full_nothing_is_free(
+def test_restore_on_a_full_disk_reports_0_bytes_free_instead_of_a_negative_size(
     failing: Failing, source: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Not less than nothing, though less is left than what pgbr leaves to others."""
+    """The free space is below pgbr's reserve, so the difference would be negative."""
     upload = failing.restores.upload(tar_of(*members(failing, source)), "shop.tar")
     full = SmallDisk(failing.restores.backups.root / "scratch", -scratch.RESERVE_BYTES)
     monkeypatch.setattr("shutil.disk_usage", full)
     failing.take(upload, "replace", {}, "and 0 B is free", "Free up space")
 
 
-# Somebody else's --------------------------------------------------------------------------------
+# Other users' files --------------------------------------------------------------------------------
 
 
-def test_an_upload_of_another_user_or_one_that_is_swept_meanwhile(
+def test_restore_from_another_users_upload_or_a_deleted_upload_fails(
     restores: Restores, failing: Failing, artifact: bytes, other_user: User
 ) -> None:
     from jobs.catalog.uploads.store import receive_upload

@@ -1,4 +1,4 @@
-"""Targets that cannot take a restore, or must not: refused with the reason and a remedy, and left alone."""
+"""An unsuitable or protected target is refused with the reason and a fix, and is left unchanged."""
 
 from __future__ import annotations
 
@@ -45,7 +45,9 @@ def backup(restores: Restores, source: Source) -> BackupJob:
 # What the target lacks --------------------------------------------------------------------------
 
 
-def test_a_missing_extension(failing: Failing, make_source: MakeSource) -> None:
+def test_restore_fails_on_a_missing_extension_unless_errors_are_allowed(
+    failing: Failing, make_source: MakeSource
+) -> None:
     old = make_source(16, ORDERS)
     old.server.execute(sql.SQL("CREATE EXTENSION old_snapshot"), old.name)
     backup = failing.restores.backups.take(old.server.superuser_url(old.name), {}, name="old")
@@ -61,7 +63,7 @@ def test_a_missing_extension(failing: Failing, make_source: MakeSource) -> None:
 
 @pytest.fixture
 def orphaned(restores: Restores, make_source: MakeSource) -> Iterator[tuple[BackupJob, str]]:
-    """A backup and the role that owned its table, which is there no more."""
+    """Yield a backup and the name of the dropped role that owned its table."""
     role = f"gone {uuid.uuid4().hex[:6]}"
     source = make_source(17, ORDERS)
     source.server.execute(sql.SQL("CREATE ROLE {} NOLOGIN").format(sql.Identifier(role)))
@@ -73,7 +75,9 @@ def orphaned(restores: Restores, make_source: MakeSource) -> Iterator[tuple[Back
     source.server.execute(sql.SQL("DROP ROLE IF EXISTS {}").format(sql.Identifier(role)))
 
 
-def test_a_missing_role_and_the_ways_around_it(failing: Failing, orphaned: tuple[BackupJob, str]) -> None:
+def test_restore_fails_on_a_missing_role_and_each_suggested_option_fixes_it(
+    failing: Failing, orphaned: tuple[BackupJob, str]
+) -> None:
     backup, role = orphaned
     remedies = ("--missing-roles create", "--role NAME", "--missing-roles skip")
     failing.take(backup, "replace", {}, "missing 1 role", role, *remedies)
@@ -94,7 +98,9 @@ def test_a_missing_role_and_the_ways_around_it(failing: Failing, orphaned: tuple
         failing.server.drop_database(name)
 
 
-def test_a_login_that_may_not_create_there(failing: Failing, backup: BackupJob) -> None:
+def test_restore_by_a_role_without_create_or_createdb_fails_and_names_the_privilege(
+    failing: Failing, backup: BackupJob
+) -> None:
     server, name = failing.server, failing.target("empty")
     with psycopg.connect(server.superuser_url(name), autocommit=True) as session:
         session.execute(sql.SQL("ALTER DATABASE {} OWNER TO postgres").format(sql.Identifier(name)))
@@ -107,7 +113,7 @@ def test_a_login_that_may_not_create_there(failing: Failing, backup: BackupJob) 
 # What is in the way -----------------------------------------------------------------------------
 
 
-def test_objects_that_are_there_already(failing: Failing, backup: BackupJob) -> None:
+def test_restore_over_existing_objects_fails_and_is_rolled_back(failing: Failing, backup: BackupJob) -> None:
     failing.before = "CREATE TABLE orders (n int); INSERT INTO orders VALUES (7)"
     row = failing.take(
         backup,
@@ -121,7 +127,7 @@ def test_objects_that_are_there_already(failing: Failing, backup: BackupJob) -> 
     assert row.log
 
 
-def test_data_are_only_written_over_where_that_was_asked_for(
+def test_restore_and_migration_do_not_overwrite_data_without_replace_or_clean(
     failing: Failing, backup: BackupJob, source: Source
 ) -> None:
     name = failing.target("replace")
@@ -142,8 +148,8 @@ def test_data_are_only_written_over_where_that_was_asked_for(
 
 
 @pytest.fixture
-def meanwhile(monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[], object]], None]:
-    """Have something done once everything has been restored, and before names are changed or it commits."""
+def before_load(monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[], object]], None]:
+    """Return a function that registers an action to run just before `ArchiveLoader.begin`."""
 
     def plan(act: Callable[[], object]) -> None:
         begin = ArchiveLoader.begin
@@ -157,17 +163,17 @@ def meanwhile(monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[], object]
     return plan
 
 
-def test_a_target_that_is_dropped_meanwhile(
-    failing: Failing, backup: BackupJob, meanwhile: Callable[..., None]
+def test_restore_fails_clearly_when_its_target_is_dropped_during_the_job(
+    failing: Failing, backup: BackupJob, before_load: Callable[..., None]
 ) -> None:
     server, name = failing.server, failing.target("replace")
-    meanwhile(lambda: server.drop_database(name))
+    before_load(lambda: server.drop_database(name))
     at = failing.restores.at(server, name)
     failing.require(
         failing.restores.take(at, backup, "replace", name), "was dropped or renamed while the job", name
     )
     empty = failing.target("empty")
-    meanwhile(lambda: server.drop_database(empty))
+    before_load(lambda: server.drop_database(empty))
     at = failing.restores.at(server, empty)
     row = failing.restores.take(at, backup, "empty", empty)
     failing.require(row, empty, "was dropped or renamed while the job")
@@ -175,24 +181,24 @@ def test_a_target_that_is_dropped_meanwhile(
     assert not {name, empty} & databases(server)
 
 
-def test_a_new_name_that_is_taken_meanwhile(
-    failing: Failing, backup: BackupJob, meanwhile: Callable[..., None]
+def test_restore_to_a_new_database_fails_if_that_name_is_taken_during_the_job(
+    failing: Failing, backup: BackupJob, before_load: Callable[..., None]
 ) -> None:
     server, name = failing.server, failing.target("new")
     at = failing.restores.at(server, name)
-    meanwhile(lambda: failing.restores.target(server, "CREATE TABLE theirs ()", name))
+    before_load(lambda: failing.restores.target(server, "CREATE TABLE theirs ()", name))
     failing.require(failing.restores.take(at, backup, "new", name), "created", "while the job", "not changed")
     assert number(server, name, "SELECT count(*) FROM theirs") == 0
 
 
-def test_a_source_that_ends_in_mid_stream(
-    failing: Failing, make_source: MakeSource, meanwhile: Callable[..., None]
+def test_migration_that_loses_its_source_connection_leaves_the_target_unchanged(
+    failing: Failing, make_source: MakeSource, before_load: Callable[..., None]
 ) -> None:
     """One table is larger than what fits into a pipe, and another one comes after it."""
     big = "CREATE TABLE big AS SELECT repeat('x', 1000) FROM generate_series(1, 6000); CREATE TABLE small ()"
     source = make_source(17, big)
     end = sql.SQL("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = {}")
-    meanwhile(lambda: source.server.execute(end.format(sql.Literal(source.name))))
+    before_load(lambda: source.server.execute(end.format(sql.Literal(source.name))))
     for mode in ("replace", "empty"):
         name = failing.target(mode)
         at, state = failing.restores.at(failing.server, name), sample.rows(failing.server, name)
@@ -204,8 +210,8 @@ def test_a_source_that_ends_in_mid_stream(
 # What must not be touched -----------------------------------------------------------------------
 
 
-def spellings(server: servers.TestServer, name: str) -> list[str]:
-    """Addresses of one database: by number, by another name of the host, by its socket, as another login."""
+def equivalent_urls(server: servers.TestServer, name: str) -> list[str]:
+    """Return URLs of one database: by IP address, by host name, by socket, and as another role."""
     socket = f"postgresql://{servers.SUPERUSER}:{quote(servers.PASSWORDS[servers.SUPERUSER], safe='')}@"
     return [
         server.superuser_url(name),
@@ -215,30 +221,30 @@ def spellings(server: servers.TestServer, name: str) -> list[str]:
     ]
 
 
-def become(user: User, failing: Failing, backup: BackupJob) -> None:
+def act_as(user: User, failing: Failing, backup: BackupJob) -> None:
     """Only a superuser may use sockets."""
     failing.restores.backups.user = user
     BackupJob.objects.filter(id=backup.id).update(user=user)
     backup.refresh_from_db()
 
 
-def test_a_protected_database_is_not_touched_however_it_is_spelt(
+def test_protected_database_cannot_be_replaced_through_another_host_socket_or_role(
     failing: Failing, backup: BackupJob, source: Source, superuser: User
 ) -> None:
     """It is protected by somebody else's registration."""
     name = failing.target("replace")
     url = failing.server.url(name)
     Database.objects.create(user=superuser, name="production", sealed_url=encrypt(url), protected=True)
-    become(superuser, failing, backup)
+    act_as(superuser, failing, backup)
     before = sample.rows(failing.server, name)
-    for spelling in spellings(failing.server, name):
+    for spelling in equivalent_urls(failing.server, name):
         at = failing.restores.backups.register(spelling)
         try:
             refusal = failing.restores.take(at, backup, "replace", name).error
-        except ServiceError as error:  # at the door, where the address tells it
+        except ServiceError as error:  # refused when queued, if the URL matches
             refusal = str(error)
         assert "protected" in (refusal or "")
-    order = MigrationOrder(source.url, spellings(failing.server, name)[1], "replace", name)
+    order = MigrationOrder(source.url, equivalent_urls(failing.server, name)[1], "replace", name)
     failing.require(failing.restores.migrate(order), "protected")
     assert sample.rows(failing.server, name) == before
 
@@ -251,23 +257,25 @@ def test_a_database_stays_protected_if_its_url_cannot_be_decrypted(
     row = Database.objects.create(user=superuser, name="production", sealed_url=encrypt(url), protected=True)
     check_connection(row)
     Database.objects.filter(id=row.id).update(sealed_url="encrypted with a lost key")
-    become(superuser, failing, backup)
+    act_as(superuser, failing, backup)
     before = sample.rows(failing.server, name)
     register = failing.restores.backups.register
     with pytest.raises(ServiceError, match="protected"):
         failing.restores.take(register(url), backup, "replace", name)
-    another_address = register(spellings(failing.server, name)[1])
+    another_address = register(equivalent_urls(failing.server, name)[1])
     failing.require(failing.restores.take(another_address, backup, "replace", name), "protected")
     assert sample.rows(failing.server, name) == before
     completed(failing.restores.take(another_address, backup, "replace", failing.target("replace")))
 
 
-def test_the_database_that_pgbr_runs_on(failing: Failing, backup: BackupJob, superuser: User) -> None:
+def test_restore_into_pgbrs_metadata_database_is_refused(
+    failing: Failing, backup: BackupJob, superuser: User
+) -> None:
     own = {key: str(value) for key, value in connection.settings_dict.items()}
     login = f"{quote(own['USER'], safe='')}:{quote(own['PASSWORD'], safe='')}"
     address = f"host={quote(own['HOST'], safe='')}&port={own['PORT'] or 5432}"
     url = f"postgresql://{login}@/{quote(own['NAME'], safe='')}?{address}"
-    become(superuser, failing, backup)
+    act_as(superuser, failing, backup)
     at = failing.restores.backups.register(url)
     row = failing.restores.take(at, backup, "existing", own["NAME"], {"tables": ["orders"]})
     failing.require(row, "pgbr's metadata database")
@@ -275,7 +283,7 @@ def test_the_database_that_pgbr_runs_on(failing: Failing, backup: BackupJob, sup
 
 def test_a_database_is_not_migrated_into_itself(failing: Failing, source: Source, superuser: User) -> None:
     failing.restores.backups.user = superuser
-    for spelling in spellings(source.server, source.name)[1:]:
+    for spelling in equivalent_urls(source.server, source.name)[1:]:
         order = MigrationOrder(source.url, spelling, "replace", source.name)
         failing.require(failing.restores.migrate(order), "same database", source.name)
     assert number(source.server, source.name, "SELECT count(*) FROM orders") == 50

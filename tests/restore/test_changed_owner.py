@@ -1,4 +1,4 @@
-"""What an account has backed up is restored by whoever takes over, after the account is gone."""
+"""After an account is deleted, the new owner can use its schedules and backups."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.schedules.conftest import RARELY, ago
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-def test_a_schedule_fires_and_an_old_backup_restores_after_its_account_was_deleted(
+def test_new_owner_runs_schedules_and_restores_backups_of_a_deleted_account(
     restores: Restores, samples: Callable[[int], Source], superuser: User
 ) -> None:
     source, server, name = samples(17), servers.get(17), restores.name()

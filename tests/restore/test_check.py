@@ -1,4 +1,4 @@
-"""What is asked before a restore or migration, on a machine where it cannot be."""
+"""Pre-flight checks of restores and migrations on a host whose temporary directory is unusable."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from tests.restore.conftest import Restores
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-TOLD = r"temporary directory .* cannot be used"
+UNUSABLE_DIRECTORY = r"temporary directory .* cannot be used"
 
 
-def test_a_scratch_folder_that_cannot_be_used_is_told(
+def test_preflight_checks_report_an_unusable_temporary_directory(
     restores: Restores, shop: Source, settings: Settings, tmp_path: Path
 ) -> None:
     backup = restores.backups.take(shop.url, {})
@@ -28,9 +28,9 @@ def test_a_scratch_folder_that_cannot_be_used_is_told(
     assert database is not None
     (tmp_path / "file").touch()
     settings.SCRATCH_FOLDER = tmp_path / "file" / "scratch"
-    with pytest.raises(ServiceError, match=TOLD):
+    with pytest.raises(ServiceError, match=UNUSABLE_DIRECTORY):
         list_database_names(database, by=user)
-    with pytest.raises(ServiceError, match=TOLD):
+    with pytest.raises(ServiceError, match=UNUSABLE_DIRECTORY):
         check_restore(RestoreOrder(database, "new", "copy", backup=backup), by=user)
-    with pytest.raises(ServiceError, match=TOLD):
+    with pytest.raises(ServiceError, match=UNUSABLE_DIRECTORY):
         check_migration(MigrationOrder(database, database, "new", "copy"), by=user)

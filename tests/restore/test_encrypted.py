@@ -1,4 +1,4 @@
-"""Sealed backups: readable by the holder of the key and by nobody else, with pgbr or without."""
+"""Encrypted backups can be read only with the private key, with or without pgbr."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from typing import Any
 import pytest
 from django.contrib.auth.models import User
 from django.db import connection
-from django.db.models.functions import Now
 
-from jobs.catalog.artifact import backup_artifacts
-from jobs.catalog.copier.task import copy_due
-from jobs.catalog.copies import mark_damaged
+from jobs.catalog.artifact import backup_files
+from jobs.catalog.copies import mark_corrupt
 from jobs.catalog.encryption import delete_private_keys, needs_private_key, set_encryption
 from jobs.crypto import age
-from jobs.models import BackupCopy, BackupJob, QueuedJob, RestoreJob, Storage
+from jobs.models import BackupJob, QueuedJob, RestoreJob, Storage
 from jobs.restore.check import read_contents
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore, rerun_restore
 from jobs.services import ServiceError, cancel_job
-from jobs.storage.object_names import artifact_key, key_with_prefix
+from jobs.storage.object_names import backup_file_key
 from tests import sample, servers
 from tests.backup.conftest import Backups, MakeSource, Source
 from tests.backup.restore_tools import restore as restore_with_tools
 from tests.debian import program
-from tests.restore.conftest import Failing, Restores, completed, databases
+from tests.restore.conftest import Failing, Restores, databases
+from tests.restore.encrypted import KEY, PUBLIC, assert_restored, copy_to, path_of, restore
+from tests.restore.encrypted import backup as backup
+from tests.restore.encrypted import vault as vault
+from tests.stored_files import files_in
 
 pytestmark = pytest.mark.slow
 
-KEY = age.generate_key()
-PUBLIC = age.public_key(KEY)
 FORMATS: dict[str, dict[str, Any]] = {
     "custom": {},
     "directory": {"format": "directory", "jobs": 2},
@@ -40,45 +40,8 @@ FORMATS: dict[str, dict[str, Any]] = {
 }
 
 
-@pytest.fixture
-def vault(backups: Backups) -> Storage:
-    """A storage that is sealed to PUBLIC; pgbr does not know the private key."""
-    folder = str(backups.root / "vault")
-    storage = Storage.objects.create(user=backups.user, name="vault", kind="folder", folder=folder)
-    set_encryption(storage, [PUBLIC], by=backups.user)
-    storage.refresh_from_db()
-    return storage
-
-
-@pytest.fixture
-def backup(backups: Backups, shop: Source, vault: Storage) -> BackupJob:
-    row = backups.take(shop.url, {}, vault)
-    assert (row.status, row.error) == ("completed", None)
-    return row
-
-
-def restore(
-    restores: Restores, backup: BackupJob, flags: dict[str, Any] | None = None, key: str = KEY
-) -> RestoreJob:
-    name = restores.name()
-    at = restores.at(servers.get(17), name)
-    order = RestoreOrder(at, "new", name, flags or {}, backup=backup, keys=[key] if key else [])
-    return restores.finish(enqueue_restore(order, by=restores.backups.user))
-
-
-def assert_restored(row: RestoreJob, source: Source) -> None:
-    completed(row)
-    assert sample.rows(servers.get(17), row.target_name) == sample.rows(source.server, source.name)
-
-
-def path_of(copy: BackupCopy) -> Path:
-    path = Path(copy.storage.folder, copy.storage_key)
-    path.chmod(0o600)
-    return path
-
-
 @pytest.mark.parametrize("kind", FORMATS)
-def test_with_the_key_the_tools_alone_bring_the_data_back(
+def test_encrypted_backup_restores_with_age_and_postgres_tools_without_pgbr(
     backups: Backups, vault: Storage, shop: Source, restores: Restores, kind: str, tmp_path: Path
 ) -> None:
     row = backups.take(shop.url, FORMATS[kind], vault)
@@ -98,17 +61,17 @@ def test_with_the_key_the_tools_alone_bring_the_data_back(
     assert b"CREATE ROLE app" in decrypted(backups.read(row, f"{key}.globals.sql.age"))
     manifest = json.loads(backups.read(row, f"{key}.json"))
     assert manifest["sealed"] == [PUBLIC]
-    assert {artifact_key(path) for path in stored_in(vault)} == {key}
+    assert {backup_file_key(path) for path in stored_in(vault)} == {key}
 
 
 def stored_in(storage: Storage) -> list[str]:
     root = Path(storage.folder)
-    return [str(path.relative_to(root)) for path in root.rglob("*") if path.is_file()]
+    return [str(path.relative_to(root)) for path in files_in(root)]
 
 
 @pytest.mark.parametrize("kind", FORMATS)
 @pytest.mark.parametrize("jobs", [1, 2])
-def test_a_key_for_one_restore_brings_it_back_and_is_forgotten(
+def test_private_key_given_for_one_restore_decrypts_the_backup_and_is_not_kept(
     backups: Backups, vault: Storage, shop: Source, restores: Restores, kind: str, jobs: int
 ) -> None:
     row = restore(
@@ -123,7 +86,7 @@ def test_a_key_for_one_restore_brings_it_back_and_is_forgotten(
         assert KEY not in text
 
 
-def test_a_key_that_pgbr_keeps_spares_the_question_until_it_is_forgotten(
+def test_stored_private_key_decrypts_backups_until_it_is_deleted(
     restores: Restores, backup: BackupJob, vault: Storage, shop: Source
 ) -> None:
     by = restores.backups.user
@@ -138,7 +101,9 @@ def test_a_key_that_pgbr_keeps_spares_the_question_until_it_is_forgotten(
         restore(restores, backup, key="")
 
 
-def test_without_the_right_key_nothing_is_queued(restores: Restores, backup: BackupJob) -> None:
+def test_restore_of_an_encrypted_backup_is_not_queued_with_a_missing_or_wrong_key(
+    restores: Restores, backup: BackupJob
+) -> None:
     with pytest.raises(ServiceError, match=f"encrypted to {PUBLIC}, and pgbr stores no key"):
         restore(restores, backup, key="")
     with pytest.raises(ServiceError, match="private key does not match"):
@@ -148,7 +113,7 @@ def test_without_the_right_key_nothing_is_queued(restores: Restores, backup: Bac
         read_contents(backup, by=backup.user)
 
 
-def test_a_cancelled_restore_forgets_its_key_and_a_new_run_asks_for_it(
+def test_cancelled_restore_erases_its_private_key_and_a_rerun_asks_for_it(
     restores: Restores, backup: BackupJob
 ) -> None:
     name = restores.name()
@@ -167,7 +132,7 @@ def cut(path: Path) -> None:
 
 
 def change(path: Path) -> None:
-    """Far behind the table of contents, in data that are on their way into the target by then."""
+    """Flip a bit long after the table of contents, so that loading has begun when it is read."""
     content = path.read_bytes()
     at = len(content) * 3 // 4
     path.write_bytes(content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :])
@@ -175,7 +140,7 @@ def change(path: Path) -> None:
 
 @pytest.fixture(scope="session")
 def wide(make_source: MakeSource) -> Source:
-    """So large that it is sealed in many pieces."""
+    """A database whose dump spans many encryption chunks."""
     return make_source(
         17, "CREATE TABLE sums AS SELECT n, sha256(n::text::bytea) FROM generate_series(1, 30000) n"
     )
@@ -183,7 +148,7 @@ def wide(make_source: MakeSource) -> Source:
 
 @pytest.mark.parametrize("damage", [cut, change])
 @pytest.mark.parametrize("jobs", [1, 2])
-def test_what_was_changed_is_refused_before_the_target_is_committed(
+def test_truncated_or_tampered_encrypted_backup_fails_and_leaves_the_target_unchanged(
     failing: Failing, vault: Storage, wide: Source, jobs: int, damage: Callable[[Path], None]
 ) -> None:
     backup = failing.restores.backups.take(wide.url, {}, vault)
@@ -201,14 +166,6 @@ def test_what_was_changed_is_refused_before_the_target_is_committed(
     assert name in databases(failing.server)
 
 
-def copy_to(folder: Storage, backup: BackupJob) -> None:
-    key = key_with_prefix(backup.storage_key or "", folder.prefix)
-    BackupCopy.objects.create(
-        backup=backup, storage=folder, storage_key=key, is_first=False, next_attempt_at=Now()
-    )
-    assert copy_due() == 1
-
-
 @pytest.mark.parametrize(
     ("whose", "lost", "is_superuser", "opens"),
     [
@@ -217,7 +174,7 @@ def copy_to(folder: Storage, backup: BackupJob) -> None:
         ("the instance's", "deleted", False, False), ("another's", "deleted", True, False),
     ],
 )  # fmt: skip
-def test_a_kept_key_opens_the_other_copy_when_that_of_its_storage_is_lost(
+def test_stored_key_decrypts_another_copy_only_if_the_user_may_use_the_keys_storage(
     restores: Restores, backup: BackupJob, shop: Source, vault: Storage, folder: Storage, other_user: User,
     whose: str, lost: str, is_superuser: bool, opens: bool,
 ) -> None:  # fmt: skip
@@ -226,7 +183,7 @@ def test_a_kept_key_opens_the_other_copy_when_that_of_its_storage_is_lost(
     Storage.objects.filter(pk=vault.pk).update(user={"own": backup.user, "another's": other_user}.get(whose))
     User.objects.filter(pk=backup.user_id).update(is_superuser=is_superuser)
     first = backup.copies.get(storage=vault)
-    mark_damaged(first.id, "It was changed.")
+    mark_corrupt(first.id, "It was changed.")
     if lost == "deleted":
         first.delete()
     backup = BackupJob.objects.get(pk=backup.pk)
@@ -235,18 +192,18 @@ def test_a_kept_key_opens_the_other_copy_when_that_of_its_storage_is_lost(
         assert_restored(restore(restores, backup, key=""), shop)
 
 
-def test_a_copy_is_the_same_bytes_and_restores_alone(
+def test_copy_of_an_encrypted_backup_is_identical_and_restores_without_the_original(
     restores: Restores, backup: BackupJob, shop: Source, folder: Storage
 ) -> None:
     copy_to(folder, backup)
     first, second = backup.copies.select_related("storage").order_by("-is_first")
     assert path_of(first).read_bytes() == path_of(second).read_bytes()
     path_of(first).unlink()
-    assert b"CREATE ROLE app" in backup_artifacts(backup, keys=[KEY])[1].globals_sql()
+    assert b"CREATE ROLE app" in backup_files(backup, keys=[KEY])[1].globals_sql()
     assert_restored(restore(restores, backup), shop)
 
 
-def test_a_sealed_file_can_be_uploaded_and_restored(
+def test_uploaded_age_encrypted_dump_restores_only_with_the_right_key(
     restores: Restores, backups: Backups, backup: BackupJob, shop: Source
 ) -> None:
     upload = restores.upload(backups.artifact(backup), "shop.dump.age")

@@ -13,7 +13,7 @@ from jobs.restore.target import settings
 from tests import servers
 from tests.backup.conftest import MakeSource
 from tests.restore.conftest import Restores, completed
-from tests.restore.test_resume import again
+from tests.restore.helpers import again
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -1,4 +1,4 @@
-"""Any good copy will do: one that is away or damaged is passed over as long as nothing was touched."""
+"""A restore falls back from an unreachable or corrupt copy to another, if it has not written anything yet."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from django.db.models.functions import Now
 
-from jobs.catalog.artifact import ArtifactCorrupt, backup_artifacts, read_globals
+from jobs.catalog.artifact import BackupFileCorrupt, backup_files, read_globals
 from jobs.catalog.copier.task import copy_due
 from jobs.models import BackupCopy, BackupJob, RestoreJob, Storage
 from jobs.restore.check import read_contents
@@ -71,7 +71,7 @@ def assert_restored(row: RestoreJob, shop: Source) -> None:
 
 
 @pytest.mark.parametrize("damage", [Path.unlink, lambda path: os.truncate(path, 100), change_the_head])
-def test_one_that_cannot_be_read_is_passed_over_with_a_warning(
+def test_restore_falls_back_from_an_unreadable_backup_copy_with_a_warning(
     restores: Restores, backup: BackupJob, shop: Source, damage: Callable[[Path], None]
 ) -> None:
     damage(path_of(first(backup)))
@@ -81,7 +81,7 @@ def test_one_that_cannot_be_read_is_passed_over_with_a_warning(
     assert any("'local folder'" in warning and "cannot be read" in warning for warning in row.warnings)
 
 
-def test_of_a_staged_restore_one_that_is_not_what_was_stored_is_passed_over(
+def test_staged_restore_falls_back_to_another_copy_after_a_checksum_mismatch(
     restores: Restores, backup: BackupJob, shop: Source
 ) -> None:
     change_a_row(path_of(first(backup)))
@@ -91,7 +91,7 @@ def test_of_a_staged_restore_one_that_is_not_what_was_stored_is_passed_over(
     assert first(backup).state == "failed"
 
 
-def test_one_found_damaged_while_it_streams_is_not_taken_again(
+def test_copy_found_corrupt_in_a_streamed_restore_is_skipped_next_time_and_repaired(
     restores: Restores, backup: BackupJob, shop: Source
 ) -> None:
     change_a_row(path_of(first(backup)))
@@ -101,21 +101,23 @@ def test_one_found_damaged_while_it_streams_is_not_taken_again(
     assert first(backup).state == "failed"
     assert_restored(restore(restores, backup, STREAMED), shop)
     BackupCopy.objects.filter(backup=backup).update(next_attempt_at=Now())
-    assert copy_due() == 1  # made anew from the other one
+    assert copy_due() == 1  # copied again from the intact copy
     assert first(backup).state == "good"
 
 
-def test_the_roles_come_from_the_copy_that_has_them_as_they_were_stored(backup: BackupJob) -> None:
-    stored = backup_artifacts(backup)
+def test_globals_are_read_from_another_copy_when_the_first_is_corrupt(backup: BackupJob) -> None:
+    stored = backup_files(backup)
     whole = stored[0].globals_sql()
     path = path_of(first(backup))
     path.with_name(f"{path.name}.globals.sql").write_text("-- others")
-    with pytest.raises(ArtifactCorrupt, match="roles cannot be created"):
+    with pytest.raises(BackupFileCorrupt, match="roles cannot be created"):
         stored[0].globals_sql()
     assert read_globals(stored) == whole
 
 
-def test_with_no_copy_left_the_reasons_are_told(restores: Restores, backup: BackupJob) -> None:
+def test_restore_fails_with_an_explanation_when_no_backup_copy_is_readable(
+    restores: Restores, backup: BackupJob
+) -> None:
     for copy in backup.copies.select_related("storage"):
         path_of(copy).unlink()
     row = restore(restores, backup, STREAMED)

@@ -1,4 +1,4 @@
-"""One writer at a time on a target, whatever it is and through whichever login; nobody waits in a slot."""
+"""Only one job writes to a target at a time, with any role. Waiting jobs do not occupy a worker slot."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ def backup(restores: Restores, shop: Source) -> BackupJob:
 
 @contextmanager
 def gate(server: servers.TestServer, name: str) -> Iterator[None]:
-    """While inside, whoever wants to write into `orders` waits."""
+    """Lock `orders`, so that any job that writes to it blocks."""
     with psycopg.connect(server.superuser_url(name)) as holder:
         holder.execute("LOCK TABLE orders IN ACCESS EXCLUSIVE MODE")
         yield
 
 
 def start(*queues: str) -> list[threading.Thread]:
-    """Whatever is due, all at once."""
+    """Start every due job concurrently."""
     runs = [JobRun(job) for queue in queues for job in claim(queue, 50, "tests")]
     threads = [threading.Thread(target=run.run) for run in runs]
     for thread in threads:
@@ -62,7 +62,7 @@ def start(*queues: str) -> list[threading.Thread]:
 
 
 def writer(server: servers.TestServer, name: str) -> uuid.UUID:
-    """The job that waits at the gate."""
+    """Return the ID of the job that is blocked by `gate`."""
 
     def found() -> str | None:
         with psycopg.connect(server.superuser_url()) as session:
@@ -73,7 +73,7 @@ def writer(server: servers.TestServer, name: str) -> uuid.UUID:
 
 
 def assert_waits(job: uuid.UUID, for_job: uuid.UUID) -> None:
-    """Handed back with the reason, the attempt refunded, in nobody's slot, and not due at once."""
+    """Assert that the job is requeued with a reason and a delay, and has not used up an attempt."""
     until(lambda: QueuedJob.objects.filter(id=job, status="pending").exists(), "it is handed back")
     queued = QueuedJob.objects.get(id=job)
     assert (queued.attempts, queued.stalls, queued.locked_by) == (0, 0, None)
@@ -112,7 +112,7 @@ def test_jobs_for_a_busy_target_are_not_claimed(restores: Restores, shop: Source
     assert claim("restore", 5, "tests") == []
 
 
-def test_two_into_one_target_take_turns_and_one_into_another_is_not_delayed(
+def test_jobs_for_one_target_are_serialized_and_do_not_delay_other_targets(
     restores: Restores, shop: Source, backup: BackupJob
 ) -> None:
     server = servers.get(17)
@@ -149,12 +149,12 @@ def own_server() -> Iterator[servers.TestServer]:
 
 @pytest.fixture
 def confined(own_server: servers.TestServer) -> Iterator[str]:
-    """A login that may enter no database from which orders are given."""
+    """A role that cannot connect to any maintenance database."""
     server, role = own_server, f"confined {uuid.uuid4().hex[:8]}"
     name = sql.Identifier(role)
     server.execute(sql.SQL("CREATE ROLE {} LOGIN PASSWORD 'secret' IN ROLE app").format(name))
     for place in ("postgres", "template1"):
-        # As if it lacked CONNECT there, which can only be taken from all.
+        # This imitates a missing CONNECT privilege, which could only be revoked from PUBLIC.
         bars = sql.SQL("ALTER ROLE {} IN DATABASE {} SET session_preload_libraries = 'bars'")
         server.execute(bars.format(name, sql.Identifier(place)))
         with pytest.raises(psycopg.OperationalError):
@@ -164,7 +164,7 @@ def confined(own_server: servers.TestServer) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("confined_first", [True, False])
-def test_logins_that_meet_only_in_the_target_itself_take_turns_too(
+def test_restores_by_roles_without_a_common_maintenance_database_are_serialized(
     restores: Restores, backup: BackupJob, own_server: servers.TestServer, confined: str, confined_first: bool
 ) -> None:
     server = own_server
@@ -190,7 +190,7 @@ def test_logins_that_meet_only_in_the_target_itself_take_turns_too(
     assert number(server, name, "SELECT count(*) FROM orders") == 100
 
 
-def test_the_lock_of_a_machine_that_vanished_is_taken_from_it(
+def test_idle_target_lock_session_of_a_vanished_worker_is_terminated(
     restores: Restores, backup: BackupJob, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lock, "MAX_IDLE_SECONDS", 0.3)
@@ -209,7 +209,7 @@ def test_the_lock_of_a_machine_that_vanished_is_taken_from_it(
             holder.execute("SELECT 1")
 
 
-def test_a_migration_that_reads_from_a_target_goes_on_and_one_that_is_over_is_ended(
+def test_restore_terminates_sessions_of_finished_migrations_but_not_of_running_ones(
     restores: Restores, shop: Source, backup: BackupJob
 ) -> None:
     server = servers.get(17)
@@ -228,7 +228,7 @@ def test_a_migration_that_reads_from_a_target_goes_on_and_one_that_is_over_is_en
             reader.execute("SELECT 1")
 
 
-def test_an_outage_of_our_own_database_while_the_lock_is_taken_is_waited_for(
+def test_locking_the_target_retries_through_a_metadata_database_outage(
     restores: Restores, backup: BackupJob, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = servers.get(17)
@@ -248,8 +248,8 @@ def test_an_outage_of_our_own_database_while_the_lock_is_taken_is_waited_for(
         stranger.execute("SELECT 1")
 
 
-def test_a_server_that_is_away_for_a_moment_is_locked_where_the_others_meet(tmp_path: Path) -> None:
-    """Not in the database that the login names, where nobody else would look."""
+def test_maintenance_connection_retries_the_postgres_database_after_a_brief_outage(tmp_path: Path) -> None:
+    """The fallback is the database in the URL, where other jobs would not see the lock."""
     server = servers.get(17)
     name = f"entered {uuid.uuid4().hex[:8]}"
     server.create_database(name)

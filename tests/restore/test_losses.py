@@ -12,7 +12,7 @@ from jobs.restore import inventories
 from tests.restore.cli import Cli, findings_text
 from tests.restore.cli import call as call
 from tests.restore.cli import cli as cli
-from tests.restore.test_resume import again
+from tests.restore.helpers import again
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -58,7 +58,7 @@ def reported(name: str, removed: list[str], emptied: list[str]) -> list[str]:
     ]
 
 
-def test_the_check_lists_losses_for_every_format_of_backup_and_upload(cli: Cli) -> None:
+def test_preflight_lists_removed_and_emptied_tables_for_every_dump_format(cli: Cli) -> None:
     source, target = cli.target(SOURCE), cli.target(SOURCE + LATER)
     for flags in FORMATS:
         backup = cli.backup(source, **flags)
@@ -67,7 +67,9 @@ def test_the_check_lists_losses_for_every_format_of_backup_and_upload(cli: Cli) 
 
 
 @pytest.mark.parametrize("kind", ["archive", "plain", "migration"])
-def test_a_default_replace_names_its_losses_before_and_after(cli: Cli, kind: str) -> None:
+def test_replace_lists_removed_and_emptied_tables_in_preflight_and_in_job_warnings(
+    cli: Cli, kind: str
+) -> None:
     source, target = cli.target(SOURCE), cli.target(SOURCE + LATER)
     given = source if kind == "migration" else cli.backup(source, format=kind.replace("archive", "custom"))
 
@@ -86,7 +88,7 @@ def test_a_replace_that_loses_no_table_has_no_warnings(cli: Cli) -> None:
     assert cli.succeeds(backup, target) == []
 
 
-def test_long_lists_are_complete(cli: Cli) -> None:
+def test_long_list_of_tables_that_a_restore_removes_is_not_truncated(cli: Cli) -> None:
     names = [f"public.t{number:02}" for number in range(60)]
     backup = cli.backup(cli.target(SOURCE))
     target = cli.target(SOURCE + "".join(f"CREATE TABLE {name} ();" for name in names))
@@ -128,7 +130,7 @@ def test_an_in_place_restore_names_only_the_tables_that_it_empties(cli: Cli) -> 
     assert target.rows()["public.one"] == ["(1)"]
 
 
-def test_a_script_that_drops_truncates_and_deletes_is_understood(cli: Cli) -> None:
+def test_tables_that_a_sql_script_drops_truncates_or_empties_are_reported(cli: Cli) -> None:
     target = cli.target(SOURCE + LATER)
     script = cli.file(
         b"drop table if exists Newer, missing; TRUNCATE parts; DELETE FROM big WHERE n = 1;\n"
@@ -140,7 +142,9 @@ def test_a_script_that_drops_truncates_and_deletes_is_understood(cli: Cli) -> No
     assert cli.succeeds(script, target, "--mode=existing")[:2] == reported(target.name, removed, emptied)
 
 
-def test_tables_that_the_check_had_no_time_for_are_named(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_preflight_lists_tables_as_unverified_when_the_dump_scan_times_out(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
     target = cli.target("CREATE TABLE one AS SELECT 1 AS n")
     script = cli.file(cli.backup(target, format="plain"))
     monkeypatch.setattr(inventories, "SCAN_SECONDS", -1.0)
@@ -151,7 +155,7 @@ def test_tables_that_the_check_had_no_time_for_are_named(cli: Cli, monkeypatch: 
     assert "1 table may be removed or become empty" in findings_text(check, "warn")
 
 
-def test_locked_and_unreadable_tables_count_as_having_rows(cli: Cli) -> None:
+def test_preflight_assumes_that_locked_and_unreadable_target_tables_have_rows(cli: Cli) -> None:
     tables = "CREATE TABLE hidden (n int); CREATE TABLE locked (n int); CREATE TABLE secured (n int);"
     backup, target = cli.backup(cli.target(tables)), cli.target(tables)
     target.execute(
@@ -165,14 +169,14 @@ def test_locked_and_unreadable_tables_count_as_having_rows(cli: Cli) -> None:
     assert check["tables_emptied"] == ["public.hidden", "public.locked", "public.secured"]
 
 
-def test_losses_are_reported_when_another_worker_completes_the_job(cli: Cli) -> None:
+def test_resumed_restore_still_reports_removed_and_emptied_tables(cli: Cli) -> None:
     source, target = cli.target(SOURCE), cli.target(SOURCE + LATER)
     first = cli.run(cli.backup(source), target)
     assert isinstance(first, RestoreJob)
     assert again(cli.restores, first).warnings[:2] == reported(target.name, REMOVED, EMPTIED)
 
 
-def test_a_failed_drill_is_reported_before_and_after(cli: Cli) -> None:
+def test_preflight_and_restore_warn_that_the_backup_failed_its_drill(cli: Cli) -> None:
     target = cli.target(SOURCE)
     backup = cli.backup(target)
     BackupJob.objects.filter(id=backup.id).update(proof="failed", proof_at="2026-01-02T03:04Z")

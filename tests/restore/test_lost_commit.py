@@ -1,5 +1,5 @@
-"""A restore in place that ends around its COMMIT does not pass the target off as untouched: who believed that
-would run it again, and have each row twice."""
+"""An in-place restore that is interrupted near its COMMIT must not report the target as unchanged. The user
+would run it again and duplicate every row."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ ANALYZE = "restore.apply._analyze"  # comes after the COMMIT, and may take an ho
         ("custom", b"WHERE n.nspname <> 'pg_toast'", "was already committed"),
     ],
 )
-def test_what_is_committed_is_not_called_rolled_back(
+def test_restore_that_loses_its_connection_at_or_after_commit_reports_no_rollback(
     restores: Restores, shop: Source, monkeypatch: pytest.MonkeyPatch,
     format_: str, unanswered: bytes, said: str,
 ) -> None:  # fmt: skip
@@ -57,7 +57,7 @@ def test_what_is_committed_is_not_called_rolled_back(
 
 
 @pytest.mark.parametrize(("format_", "flags"), [("custom", DATA_ONLY), ("plain", {})])
-def test_a_commit_that_the_server_refuses_is_rolled_back(
+def test_restore_whose_commit_fails_a_deferred_constraint_is_reported_as_rolled_back(
     restores: Restores, shop: Source, format_: str, flags: dict[str, bool]
 ) -> None:
     deferred = (
@@ -72,14 +72,14 @@ def test_a_commit_that_the_server_refuses_is_rolled_back(
 
 @dataclass
 class InPlace:
-    """A restore of 50 rows into a table that is there and empty."""
+    """A restore of 50 rows into an existing empty table."""
 
     restores: Restores
     shop: Source
     name: str
 
     def order(self, flags: Flags, padding: int = 0, dump: Flags | None = None) -> UUID:
-        """Of a backup; with `padding` of an upload that has so many bytes after its end."""
+        """Queue a restore of a backup, or of an upload with `padding` extra bytes at its end."""
         backups, at = self.restores.backups, self.restores.at(self.shop.server, self.name)
         backup = backups.take(self.shop.url, dump or {})
         source = self.restores.upload(backups.artifact(backup) + bytes(padding)) if padding else backup
@@ -109,7 +109,7 @@ def place(restores: Restores, shop: Source) -> InPlace:
 
 @pytest.mark.parametrize("why", list(Stop))
 @pytest.mark.parametrize("at_once", [True, False])
-def test_a_cancel_after_the_commit_says_so_whoever_ends_the_job(
+def test_restore_cancelled_after_commit_warns_that_it_may_have_been_committed(
     place: InPlace, why: Stop, at_once: bool
 ) -> None:
     job_id = place.order(DATA_ONLY)
@@ -121,14 +121,18 @@ def test_a_cancel_after_the_commit_says_so_whoever_ends_the_job(
 
 
 @pytest.mark.parametrize("single", [True, False])
-def test_a_cancel_before_the_first_statement_warns_of_nothing(place: InPlace, single: bool) -> None:
+def test_restore_cancelled_before_its_first_statement_gives_no_commit_warning(
+    place: InPlace, single: bool
+) -> None:
     job_id = place.order(DATA_ONLY | {"single_transaction": single})
     place.run_until("restore.target.lock.TargetLock.confirm", Stopped(Stop.CANCEL))
     assert place.outcome(job_id) == (0, "Cancelled.")
 
 
 @pytest.mark.parametrize("error", [JobFailed("Broken."), Stopped(Stop.CANCEL)])
-def test_a_second_claim_does_not_deny_what_the_first_has_committed(place: InPlace, error: Exception) -> None:
+def test_failed_retry_after_a_committed_attempt_does_not_call_the_target_unchanged(
+    place: InPlace, error: Exception
+) -> None:
     job_id = place.order({"clean": True, "if_exists": True})
     place.run_until(ANALYZE, Stopped(Stop.SHUTDOWN))
     place.run_until("restore.loader.feed_stdin", error)
@@ -136,23 +140,25 @@ def test_a_second_claim_does_not_deny_what_the_first_has_committed(place: InPlac
     assert (rows, "may have been committed" in said, "is unchanged" in said) == (50, True, False), said
 
 
-def test_an_archive_that_ends_before_its_file_does_is_not_restored_twice(place: InPlace) -> None:
-    """pg_restore commits at the end of the archive, and does not wait for what is held back."""
+def test_interrupted_restore_of_an_archive_with_trailing_bytes_adds_no_rows_twice(place: InPlace) -> None:
+    """pg_restore commits at the end of the archive, without waiting for the rest of the file."""
     job_id = place.order(DATA_ONLY, padding=20 << 20)
     place.run_until("catalog.artifact.VerifyingReader.require_intact", Stopped(Stop.SHUTDOWN))
     rows, said = place.outcome(job_id)
     assert (rows, "could duplicate rows" in said) == (50, True), said
 
 
-def test_an_upload_that_is_stopped_anywhere_is_not_added_again(place: InPlace) -> None:
-    """When its COMMIT comes, nobody knows of a file that pgbr has not written itself."""
+def test_interrupted_data_only_restore_of_an_upload_is_not_retried(place: InPlace) -> None:
+    """pgbr cannot know where the COMMIT occurs in a file that it did not write."""
     job_id = place.order(DATA_ONLY, padding=20 << 20)
     place.run_until("restore.loader.feed_stdin", Stopped(Stop.SHUTDOWN))
     assert "could duplicate rows" in place.outcome(job_id)[1]
 
 
 @pytest.mark.parametrize(("dump", "flags"), [(DATA_ONLY, {}), ({}, {"section": ["data"]})])
-def test_clean_that_drops_no_table_is_not_done_twice(place: InPlace, dump: Flags, flags: Flags) -> None:
+def test_data_only_restore_with_clean_is_not_retried_after_its_commit(
+    place: InPlace, dump: Flags, flags: Flags
+) -> None:
     job_id = place.order({"clean": True, "if_exists": True, **flags}, dump=dump)
     place.run_until(ANALYZE, Stopped(Stop.SHUTDOWN))
     rows, said = place.outcome(job_id)
@@ -160,7 +166,9 @@ def test_clean_that_drops_no_table_is_not_done_twice(place: InPlace, dump: Flags
 
 
 @pytest.mark.parametrize("error", [JobFailed("It is not registered any more."), KeyError("a defect")])
-def test_a_second_claim_that_fails_at_once_tells_of_the_first(place: InPlace, error: Exception) -> None:
+def test_retry_that_fails_immediately_warns_that_the_first_attempt_may_have_committed(
+    place: InPlace, error: Exception
+) -> None:
     job_id = place.order(DATA_ONLY)
     place.run_until(ANALYZE, Stopped(Stop.SHUTDOWN))
     place.run_until("restore.processor.load_request", error)
@@ -168,7 +176,7 @@ def test_a_second_claim_that_fails_at_once_tells_of_the_first(place: InPlace, er
 
 
 @pytest.mark.parametrize("dump", [DATA_ONLY, {"section": ["data"]}])
-def test_a_migration_of_rows_alone_is_not_done_twice(place: InPlace, dump: Flags) -> None:
+def test_data_only_migration_is_not_retried_after_its_commit(place: InPlace, dump: Flags) -> None:
     restores, shop = place.restores, place.shop
     at, clean = restores.at(shop.server, place.name), {"clean": True, "if_exists": True}
     enqueue_migration(MigrationOrder(shop.url, at, "existing", place.name, dump, clean), by=at.user)
@@ -177,7 +185,7 @@ def test_a_migration_of_rows_alone_is_not_done_twice(place: InPlace, dump: Flags
     assert "could duplicate rows" in (MigrationJob.objects.get().error or "")
 
 
-def test_a_shorter_archive_in_the_place_of_a_backup_is_not_called_rolled_back(place: InPlace) -> None:
+def test_checksum_mismatch_found_after_commit_reports_the_restore_as_committed(place: InPlace) -> None:
     job_id, copy = place.order(DATA_ONLY), BackupCopy.objects.get()
     size = 20 << 20
     BackupCopy.objects.update(size=size)

@@ -1,4 +1,4 @@
-"""Versions, formats and codecs: the few cases that go ways of their own; `make matrix` runs all of them."""
+"""Versions, formats and codecs that take distinct code paths. `make matrix` runs every combination."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ from tests.restore.conftest import Restores
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
-def test_rows_and_definitions_come_back(restores: Restores, samples: Samples) -> None:
+def test_rows_and_schema_survive_restore_across_versions_formats_and_codecs(
+    restores: Restores, samples: Samples
+) -> None:
     comparison = Comparison(restores, samples)
     found = {str(case): comparison.run(case).differences for case in SOME}
     assert {case: differences for case, differences in found.items() if differences} == {}

@@ -1,4 +1,4 @@
-"""The four ways to restore, each from a backup that pgbr made: what is there afterwards, and what is not."""
+"""The state of the target after restoring a pgbr backup in each of the four modes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def backup(restores: Restores, sample_source: Source) -> BackupJob:
     return restores.backups.take(sample_source.url, {}, name="sample")
 
 
-def test_a_new_database_is_like_its_source_settings_and_all(
+def test_restore_to_a_new_database_matches_the_source_including_settings(
     restores: Restores, sample_source: Source, backup: BackupJob
 ) -> None:
     server, name = servers.get(17), restores.name()
@@ -44,7 +44,7 @@ def test_a_new_database_is_like_its_source_settings_and_all(
     assert not stray(server)
 
 
-def test_an_empty_database_is_filled_in_one_transaction(
+def test_restore_into_an_empty_database_loads_it_in_place(
     restores: Restores, sample_source: Source, backup: BackupJob
 ) -> None:
     server = servers.get(17)
@@ -55,7 +55,7 @@ def test_an_empty_database_is_filled_in_one_transaction(
     assert number(server, "postgres", f"SELECT oid FROM pg_database WHERE datname = '{name}'") == oid
 
 
-def test_an_empty_database_is_filled_in_parallel_beside_it(
+def test_parallel_restore_into_an_empty_database_keeps_no_previous_database(
     restores: Restores, sample_source: Source, backup: BackupJob
 ) -> None:
     server = servers.get(17)
@@ -66,7 +66,7 @@ def test_an_empty_database_is_filled_in_parallel_beside_it(
     assert not [found for found in databases(server) if found.startswith(f"{name}_before")]
 
 
-def test_a_replaced_database_is_kept_and_comes_back(
+def test_replace_keeps_the_previous_database_and_undo_swaps_it_back(
     restores: Restores, sample_source: Source, backup: BackupJob
 ) -> None:
     from jobs.restore.undo import drop_previous, undo
@@ -88,7 +88,7 @@ def test_a_replaced_database_is_kept_and_comes_back(
     assert number(server, name, "SELECT n FROM old") == 1
 
 
-def test_clean_restores_over_what_is_there(
+def test_clean_restore_overwrites_dumped_objects_and_keeps_other_tables(
     restores: Restores, sample_source: Source, backup: BackupJob
 ) -> None:
     server = servers.get(17)
@@ -103,7 +103,9 @@ def test_clean_restores_over_what_is_there(
     assert found == sample.rows(sample_source.server, sample_source.name)
 
 
-def test_what_fails_in_a_new_database_leaves_none(restores: Restores, backup: BackupJob) -> None:
+def test_restore_to_a_new_database_without_createdb_fails_and_leaves_no_database(
+    restores: Restores, backup: BackupJob
+) -> None:
     server, name = servers.get(17), restores.name()
     row = restores.take(restores.at(server, name, servers.APP), backup, "new", name)
     assert row.status == "failed"
@@ -112,7 +114,9 @@ def test_what_fails_in_a_new_database_leaves_none(restores: Restores, backup: Ba
     assert not stray(server)
 
 
-def test_one_statement_that_fails_rolls_everything_back(restores: Restores, backup: BackupJob) -> None:
+def test_failed_statement_rolls_back_a_restore_into_an_existing_database(
+    restores: Restores, backup: BackupJob
+) -> None:
     server = servers.get(17)
     name = restores.target(server, BEFORE)
     row = restores.take(restores.at(server, name), backup, "existing", name, {"data_only": True})
@@ -122,7 +126,9 @@ def test_one_statement_that_fails_rolls_everything_back(restores: Restores, back
     assert number(server, name, "SELECT count(*) FROM pg_class WHERE relname = 'kinds'") == 0
 
 
-def test_accepted_errors_complete_with_what_failed(restores: Restores, backup: BackupJob) -> None:
+def test_continue_on_error_completes_the_restore_and_lists_the_failed_statements(
+    restores: Restores, backup: BackupJob
+) -> None:
     server = servers.get(17)
     name = restores.target(server, "CREATE TABLE cache (other int)")
     flags = {"tables": ["cache", "empty"], "accept_errors": True}

@@ -1,4 +1,4 @@
-"""Names of databases that lie aside."""
+"""Names of previous databases, which a replace keeps for undo."""
 
 from __future__ import annotations
 
@@ -23,6 +23,8 @@ CASES = [
 
 
 @pytest.mark.parametrize(("name", "taken", "expected"), CASES)
-def test_a_name_aside_is_free_and_fits(name: str, taken: list[str], expected: str) -> None:
+def test_name_for_a_replaced_database_is_unique_and_within_the_identifier_limit(
+    name: str, taken: list[str], expected: str
+) -> None:
     assert names.replaced_name(name, "before", MOMENT, taken.__contains__) == expected
     assert len(expected.encode()) <= names.MAX_NAME_BYTES

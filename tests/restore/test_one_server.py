@@ -1,4 +1,4 @@
-"""Source and target of a migration on one server, with one login: what the job holds there for each."""
+"""Locks and sessions of a migration whose source and target share a server and a role."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import psycopg
 from django.db.models.functions import Now
 
 from jobs.backup import concurrency_limit
-from jobs.management import listing
+from jobs.history import listing
 from jobs.migrate.check import check_migration
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import MigrationJob, QueuedJob
@@ -22,7 +22,7 @@ def order_of(restores: Restores, shop: Source) -> MigrationOrder:
     return MigrationOrder(source, restores.at(shop.server, name, servers.APP), "empty", name)
 
 
-def test_a_migration_waits_for_its_sources_turn_and_then_holds_that_beside_the_targets_lock(
+def test_same_server_migration_waits_for_the_sources_concurrency_limit_then_completes(
     restores: Restores, shop: Source
 ) -> None:
     order = order_of(restores, shop)
@@ -41,7 +41,9 @@ def test_a_migration_waits_for_its_sources_turn_and_then_holds_that_beside_the_t
     assert number(shop.server, order.target_name, "SELECT count(*) FROM orders") == 50
 
 
-def test_a_check_leaves_others_checks_alone(restores: Restores, shop: Source) -> None:
+def test_migration_preflight_does_not_terminate_the_sessions_of_other_checks(
+    restores: Restores, shop: Source
+) -> None:
     order = order_of(restores, shop)
     with psycopg.connect(shop.server.url("postgres"), application_name=APPLICATION_NAME) as other:
         assert not check_migration(order, by=restores.backups.user).stops

@@ -1,4 +1,4 @@
-"""Steps at which a worker that woke late has done harm. `tests/chaos/test_overtaking.py` looks for more."""
+"""Regressions in which a stale worker resumed and did harm. `tests/chaos/test_overtaking.py` seeks more."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from tests.restore.overtaking import END, Overtaking
 pytestmark = pytest.mark.slow
 
 
-def test_it_leaves_the_artifact_that_waits_for_its_verdict(restores: Restores, shop: Source) -> None:
+def test_stale_worker_does_not_delete_the_backup_file_that_its_successor_just_wrote(
+    restores: Restores, shop: Source
+) -> None:
     assert Overtaking(restores, shop, "backup").play(
         "catalog.copies.leftover_copies", "backup.manifest.build_manifest"
     )
@@ -25,7 +27,7 @@ def test_it_leaves_the_artifact_that_waits_for_its_verdict(restores: Restores, s
         ("migrate", "databases.source.inspect_source", "databases.metadata_database.reject_own_database"),
     ],
 )
-def test_it_ends_no_session_of_its_successor(
+def test_stale_worker_does_not_terminate_its_successors_sessions(
     restores: Restores, shop: Source, way: str, late: str, successor: str
 ) -> None:
     assert Overtaking(restores, shop, way).play(late, successor)
@@ -40,13 +42,13 @@ def test_it_ends_no_session_of_its_successor(
         ("migrate-clean", "restore.apply._load_and_promote"),
     ],
 )
-def test_it_does_not_restore_once_more_over_what_was_written_since(
+def test_stale_worker_does_not_restore_again_over_newer_writes(
     restores: Restores, shop: Source, way: str, late: str
 ) -> None:
     assert Overtaking(restores, shop, way).play(late, END)
 
 
-def test_a_script_is_not_sent_through_a_session_opened_after_the_loss(
+def test_worker_that_lost_its_target_lock_does_not_run_sql_in_a_new_session(
     restores: Restores, shop: Source
 ) -> None:
     assert Overtaking(restores, shop, "append").cut_off("restore.loader.ArchiveLoader._run_sql")

@@ -18,6 +18,7 @@ from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.roles import RoleCheck
 from jobs.restore.preflight.run import blocking_findings, collect_findings, sort_by_severity
 from jobs.restore.role_sources import SourceRoles
+from tests.restore.helpers import EMPTY, ROLES
 
 CODECS = frozenset({"none", "gzip", "lz4", "zstd"})
 TOOLS = [Toolset(major, (major, 5), Path(f"/pg{major}"), None, CODECS) for major in (14, 15, 16, 17)]
@@ -47,14 +48,6 @@ POSTGIS = (
     entry(8, "COMMENT", "EXTENSION postgis", schema="", owner="", droppable=False, depends_on=(7,)),
 )
 ARCHIVE = Toc("custom", (1, 15, 0), "zstd", "shop", "16.4", "16.4", None, ENTRIES)
-ROLES = frozenset({"ada", "eve", "reader", "clerk", "app"})
-EMPTY = TargetFacts(
-    name="shop", version_num=160004, version="16.4", system_identifier="7", in_recovery=False,
-    read_only=False, user="app", superuser=False, may_create_database=True, may_create_roles=False,
-    lock_budget=7808, roles=ROLES, assumable=ROLES, tablespaces=frozenset({"pg_default", "fast"}),
-    extensions=frozenset({"plpgsql", "hstore"}), superuser_extensions=frozenset(), exists=True, oid=5,
-    owner="app", encoding="UTF8", size_bytes=8_000_000, owns=True, may_create=True, empty=True,
-)  # fmt: skip
 FULL = replace(EMPTY, empty=False, tables=214, objects=300, size_bytes=3_200_000_000)
 ABSENT = replace(EMPTY, exists=False, oid=None, owner="", size_bytes=None, owns=False, empty=False)
 GIVEN: dict[str, Any] = {
@@ -90,9 +83,9 @@ def many(count: int) -> Toc:
     return with_entries(*(entry(number, "TABLE", f"t{number}") for number in range(10, 10 + count)))
 
 
-# What is asked, and words of the one finding that is to be there.
+# Each case has the request, and the level and part of the text of the one expected finding.
 CASES: list[tuple[dict[str, Any], str, str]] = [
-    # The target and the way
+    # Target and mode
     ({"protected": True}, "stop", 'The database "shop" is protected'),
     ({"facts": replace(EMPTY, in_recovery=True)}, "stop", "read-only standby"),
     ({"facts": replace(EMPTY, read_only=True)}, "stop", "The connection is read-only"),
@@ -188,7 +181,7 @@ CASES: list[tuple[dict[str, Any], str, str]] = [
     ({"free_bytes": 3_000_000_000, "needed_bytes": 1000}, "ok", "the worker: the dump needs 1.00 kB"),
     ({"flags": {"accept_errors": True}}, "warn", "continues after errors"),
 ]  # fmt: skip
-# What would be a false alarm.
+# Requests that must produce no warning or blocker.
 QUIET: list[dict[str, Any]] = [
     {},
     {"facts": ABSENT, "mode": "new"},
@@ -209,25 +202,27 @@ QUIET: list[dict[str, Any]] = [
 
 
 @pytest.mark.parametrize(("asked", "level", "expected"), CASES)
-def test_what_matters_is_found_and_said(asked: dict[str, Any], level: str, expected: str) -> None:
+def test_preflight_reports_each_condition_with_the_expected_severity_and_text(
+    asked: dict[str, Any], level: str, expected: str
+) -> None:
     seen = [words(finding) for finding in found(**asked)]
     matching = [text for text in seen if expected in text]
     assert [text.partition(":")[0] for text in matching] == [level], "\n".join(seen)
 
 
 @pytest.mark.parametrize("asked", QUIET)
-def test_what_is_well_stops_nobody(asked: dict[str, Any]) -> None:
+def test_preflight_gives_no_warning_or_blocker_for_a_valid_restore(asked: dict[str, Any]) -> None:
     assert [words(finding) for finding in found(**asked) if finding.level != "ok"] == []
 
 
-def test_only_what_comes_needs_its_roles() -> None:
+def test_preflight_requires_only_the_roles_of_objects_being_restored() -> None:
     nobody = replace(FULL, roles=frozenset(), assumable=frozenset())
     assert blocking_findings(found(nobody, "existing", {"data_only": True})) == []
     without_eve = replace(FULL, roles=ROLES - {"eve"})
     assert blocking_findings(found(without_eve, "existing", {"tables": ["orders"]})) == []
 
 
-def test_what_stops_comes_first_and_says_what_to_do() -> None:
+def test_preflight_blockers_are_listed_first_and_each_has_advice() -> None:
     facts = replace(FULL, roles=frozenset(), tablespaces=frozenset(), in_recovery=True)
     seen = found(facts, "empty", flags={"create": True})
     levels = [finding.level for finding in seen]
@@ -236,7 +231,7 @@ def test_what_stops_comes_first_and_says_what_to_do() -> None:
     assert all(finding.remedy or "Omit" in finding.title for finding in blocking_findings(seen))
 
 
-def test_of_many_missing_roles_ten_are_named() -> None:
+def test_preflight_names_ten_missing_roles_and_counts_the_rest() -> None:
     toc = with_entries(*(entry(n, "TABLE", f"t{n}", owner=f"role{n}") for n in range(10, 30)))
     title = next(one.title for one in found(toc=toc) if "roles" in one.title)
     assert title.startswith("The server is missing 20 roles: role10, role11, ")

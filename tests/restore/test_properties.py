@@ -1,4 +1,4 @@
-"""What belongs to the database itself, whatever it does to those who want to enter."""
+"""Database-level properties are restored, even those that block connections."""
 
 from __future__ import annotations
 
@@ -51,7 +51,9 @@ def _drop(server: servers.TestServer, name: str) -> None:
         create.drop_database(session, name)
 
 
-def test_a_login_that_the_copy_lets_in_no_more_restores_it(restores: Restores, source: Source) -> None:
+def test_database_properties_are_restored_even_with_connection_limit_zero(
+    restores: Restores, source: Source
+) -> None:
     server, name = source.server, restores.name()
     backup = restores.backups.take(server.superuser_url(source.name), {}, name="properties")
     row = completed(restores.take(restores.at(server, name), backup, "new", name))
@@ -63,7 +65,7 @@ def test_a_login_that_the_copy_lets_in_no_more_restores_it(restores: Restores, s
     assert name not in databases(server)
 
 
-def test_what_new_databases_are_copied_from_is_left_alone(failing: Failing, source: Source) -> None:
+def test_restore_into_template1_is_refused(failing: Failing, source: Source) -> None:
     upload = failing.restores.upload(b"CREATE TABLE everywhere (n int);", "shop.sql")
     for mode in ("existing", "replace"):
         words = ("is a template", "template1")

@@ -1,4 +1,4 @@
-"""A dump of the schema public by name creates it, and a new database has it already."""
+"""A dump made with `--schema=public` creates that schema, which a new database already has."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def source(make_source: MakeSource) -> Source:
 @pytest.mark.parametrize(
     ("mode", "before"), [("replace", "DROP SCHEMA public"), ("empty", ""), ("empty", "DROP SCHEMA public")]
 )
-def test_it_restores_whether_the_target_has_the_schema_or_not(
+def test_public_schema_dump_restores_whether_or_not_the_target_has_that_schema(
     restores: Restores, source: Source, flags: dict[str, Any], mode: str, before: str
 ) -> None:
     backup = restores.backups.take(source.url, PUBLIC | flags)
@@ -38,14 +38,18 @@ def test_it_restores_whether_the_target_has_the_schema_or_not(
 
 
 @pytest.mark.parametrize("staged", [False, True])
-def test_it_migrates(restores: Restores, source: Source, staged: bool) -> None:
+def test_migration_of_only_the_public_schema_to_a_new_database_succeeds(
+    restores: Restores, source: Source, staged: bool
+) -> None:
     name = restores.name()
     order = MigrationOrder(source.url, restores.at(source.server, name), "new", name, PUBLIC, staged=staged)
     completed(restores.migrate(order))
     assert number(source.server, name, COUNT) == 50
 
 
-def test_an_owner_that_is_not_given_it_back_is_told(restores: Restores, make_source: MakeSource) -> None:
+def test_restore_warns_when_the_owner_of_the_public_schema_is_not_restored(
+    restores: Restores, make_source: MakeSource
+) -> None:
     source = make_source(17, f"{ORDERS}; ALTER SCHEMA public OWNER TO app")
     backup, name = restores.backups.take(source.url, PUBLIC), restores.name()
     row = completed(restores.take(restores.at(source.server, name), backup, "new", name))

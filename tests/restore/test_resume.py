@@ -1,5 +1,5 @@
-"""A job that comes again though all was done: its worker died between the last write to the target and the
-verdict, which the tests play by taking the verdict back."""
+"""A restore is retried although its work is done, because its worker died before it recorded the final
+status. The tests simulate this by resetting the status."""
 
 from __future__ import annotations
 
@@ -8,37 +8,26 @@ from typing import Any
 
 import psycopg
 import pytest
-from django.db.models.functions import Now
 
-from jobs.models import BackupJob, QueuedJob, RestoreJob
+from jobs.models import BackupJob
 from jobs.queue.job import Job
 from jobs.restore.target import destination
 from jobs.restore.undo import drop_previous
 from tests import servers
 from tests.backup.conftest import Source
 from tests.restore.conftest import Restores, completed, databases, number
+from tests.restore.helpers import again
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 COUNT = "SELECT count(*) FROM orders"
-NO_OID = 4_000_000_000  # of no database
+NO_OID = 4_000_000_000  # belongs to no database
 OID = "SELECT oid FROM pg_database WHERE datname = '{}'"
 
 
 @pytest.fixture
 def backup(restores: Restores, shop: Source) -> BackupJob:
     return restores.backups.take(shop.url, {}, name="shop")
-
-
-def again(restores: Restores, row: RestoreJob, **columns: Any) -> RestoreJob:
-    """Its row after the second claim."""
-    QueuedJob.objects.filter(id=row.id).update(
-        status="pending", completed_at=None, claim_id=None, locked_by=None, attempts=0, stalls=1, run_at=Now()
-    )
-    RestoreJob.objects.filter(id=row.id).update(
-        status="pending", completed_at=None, warnings=[], log="", **columns
-    )
-    return restores.finish(row.id)
 
 
 @pytest.mark.parametrize(
@@ -49,7 +38,7 @@ def again(restores: Restores, row: RestoreJob, **columns: Any) -> RestoreJob:
         ("replace", {}, "CREATE TABLE orders AS SELECT 1 AS n", "right after the swap"),
     ],
 )
-def test_what_is_done_is_not_done_again_but_told(
+def test_resumed_restore_that_had_finished_completes_with_a_warning_without_reloading(
     restores: Restores,
     backup: BackupJob,
     mode: str,
@@ -78,7 +67,7 @@ def test_what_is_done_is_not_done_again_but_told(
     [("replace", False), ("replace", True), ("new", False)],
     ids=["kept", "dropped", "new"],
 )
-def test_what_another_job_has_replaced_meanwhile_is_not_replaced_again(
+def test_resumed_restore_does_not_overwrite_a_database_that_another_job_replaced(
     restores: Restores, backup: BackupJob, mode: str, dropped: bool
 ) -> None:
     server = servers.get(17)
@@ -99,7 +88,9 @@ def test_what_another_job_has_replaced_meanwhile_is_not_replaced_again(
     assert {found for found in databases(server) if found.startswith(name)} == before
 
 
-def test_rows_are_not_added_twice(restores: Restores, backup: BackupJob) -> None:
+def test_resumed_data_only_restore_fails_instead_of_duplicating_rows(
+    restores: Restores, backup: BackupJob
+) -> None:
     server = servers.get(17)
     name = restores.target(server, "CREATE TABLE orders (n int)")
     first = completed(restores.take(restores.at(server, name), backup, "existing", name, {"data_only": True}))
@@ -109,7 +100,7 @@ def test_rows_are_not_added_twice(restores: Restores, backup: BackupJob) -> None
     assert number(server, name, COUNT) == 50
 
 
-def test_what_was_written_down_before_a_swap_that_never_came_is_done_again(
+def test_resumed_restore_starts_over_if_its_recorded_swap_never_happened(
     restores: Restores, backup: BackupJob
 ) -> None:
     server = servers.get(17)
@@ -122,7 +113,7 @@ def test_what_was_written_down_before_a_swap_that_never_came_is_done_again(
     assert {kept, row.kept_name, name} <= databases(server)
 
 
-def test_what_a_claim_that_woke_up_opens_is_ended_before_the_next_one_writes(
+def test_restore_terminates_a_late_session_of_a_stale_attempt_before_writing(
     restores: Restores, backup: BackupJob, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server, really, late = servers.get(17), destination.save_history, []

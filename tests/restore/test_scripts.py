@@ -1,5 +1,5 @@
-r"""Plain SQL that somebody sends: commands of psql do nothing but fail the job, and dumps that only look as
-if they held some restore."""
+r"""Uploaded SQL scripts. Unsafe psql meta-commands fail the job without running, and dumps whose data only
+resembles such commands restore normally."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ CREATE TABLE t (a text);
 INSERT INTO t VALUES ('one');
 """
 LINE = HEAD.count("\n") + 1
-# What hides the command, and the command, which is on the line after it.
+# Each case has SQL that might confuse the parser, and the command on the line after it.
 HIDDEN = {
     "a shell": ("", r"\! touch {sentinel}"),
     "output to a program, after quotes": (
@@ -55,7 +55,7 @@ HIDDEN = {
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    """Where commands would leave something, open to the server's account as well."""
+    """A directory that the commands would write to. The server's OS user can write to it too."""
     made = tmp_path / "worker"
     made.mkdir()
     made.chmod(0o777)
@@ -69,7 +69,9 @@ def attack(folder: Path, before: str, command: str, end: str = "\n") -> bytes:
     return script.replace("\n", end).encode()
 
 
-def test_a_command_fails_the_job_and_does_nothing_else(failing: Failing, folder: Path) -> None:
+def test_shell_or_file_command_in_a_sql_script_fails_the_restore_without_running(
+    failing: Failing, folder: Path
+) -> None:
     name = failing.target("existing")
     for before, command in HIDDEN.values():
         upload = failing.restores.upload(attack(folder, before, command), "shop.sql")
@@ -80,8 +82,10 @@ def test_a_command_fails_the_job_and_does_nothing_else(failing: Failing, folder:
         assert {path.name: path.read_text() for path in folder.iterdir()} == {"secret": "the worker's own"}
 
 
-def test_lines_that_end_as_elsewhere_hide_nothing(failing: Failing, folder: Path) -> None:
-    """Nor does it help to have accepted errors."""
+def test_psql_shell_command_is_refused_in_scripts_with_cr_or_crlf_line_endings(
+    failing: Failing, folder: Path
+) -> None:
+    """The job fails even with continue on error."""
     for end in ("\r", "\r\n"):
         upload = failing.restores.upload(attack(folder, "", r"\! touch {sentinel}", end), "shop.sql")
         failing.take(upload, "new", {"accept_errors": True}, f"Line {LINE}: ", user=servers.SUPERUSER)
@@ -109,7 +113,7 @@ def source(make_source: Callable[..., Source]) -> Source:
     [(["--create"], "empty"), (["--create", "--clean", "--if-exists", "--inserts"], "replace")],
     ids=str,
 )
-def test_a_harmless_dump_restores(
+def test_dump_whose_data_resembles_psql_meta_commands_restores_exactly(
     restores: Restores, source: Source, tmp_path: Path, options: list[str], mode: str
 ) -> None:
     r"""With \restrict, with the \connect of --create, with rows and texts that look like commands."""
@@ -124,7 +128,7 @@ def test_a_harmless_dump_restores(
     assert source.name in databases(source.server)
 
 
-def test_a_dump_of_strangers_restores_without_them(restores: Restores) -> None:
+def test_script_with_unknown_owners_and_grantees_restores_with_the_managed_preset(restores: Restores) -> None:
     """Owners, grants and comments on extensions are left out of SQL too."""
     foreign = b"""CREATE EXTENSION citext; COMMENT ON EXTENSION citext IS 'theirs';
         CREATE TABLE t (a text); ALTER TABLE public.t OWNER TO "some one"; GRANT SELECT ON t TO nobody;
@@ -138,7 +142,7 @@ def test_a_dump_of_strangers_restores_without_them(restores: Restores) -> None:
     assert number(server, name, "SELECT tableowner FROM pg_tables WHERE tablename = 't'") == servers.RESTORER
 
 
-def test_errors_that_nobody_accepted_fail_the_job_that_went_on_after_them(failing: Failing) -> None:
+def test_restore_without_exit_on_error_runs_to_the_end_and_fails_listing_the_errors(failing: Failing) -> None:
     upload = failing.restores.upload(
         b"CREATE TABLE a (n int); CREATE TABLE a (); SELECT x; CREATE TABLE b ();"
     )

@@ -1,4 +1,4 @@
-"""Some schemas and tables of a dump, whole: with what belongs to them, and nothing else."""
+"""Selected schemas and tables are restored with their dependent objects, and nothing else is."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def backup(restores: Restores, source: Source) -> BackupJob:
 def restored(
     restores: Restores, source: BackupJob | str, mode: str, flags: Mapping[str, Any], before: str = ""
 ) -> tuple[str, list[str]]:
-    """The target's name, and the warnings."""
+    """Restore or migrate, and return the target's name and the warnings."""
     server, name = servers.get(17), restores.name()
     if mode != "new":
         restores.target(server, before, name)
@@ -65,7 +65,7 @@ def restored(
 
 
 def definitions(source: Source, name: str, *words: str) -> tuple[dict[Any, Any], dict[Any, Any]]:
-    """Of those whose name holds one of `words`: as they are in `name`, and as they are in the source."""
+    """Return the definitions of objects whose name contains one of `words`, in `name` and in the source."""
 
     def told(database: str) -> dict[Any, Any]:
         found = sample.definitions(source.server, database)
@@ -74,7 +74,7 @@ def definitions(source: Source, name: str, *words: str) -> tuple[dict[Any, Any],
     return told(name), told(source.name)
 
 
-def test_a_table_comes_with_all_that_belongs_to_it(
+def test_selected_table_is_restored_with_its_indexes_triggers_sequences_and_comments(
     restores: Restores, source: Source, backup: BackupJob
 ) -> None:
     expected = sample.rows(source.server, source.name)
@@ -89,8 +89,10 @@ def test_a_table_comes_with_all_that_belongs_to_it(
         assert len([warning for warning in warnings if "Orders_customer_fkey" in warning]) == 1, warnings
 
 
-def test_into_a_database_that_has_the_rest(restores: Restores, source: Source, backup: BackupJob) -> None:
-    """What is there and was not chosen stays as it is."""
+def test_selected_table_restores_into_a_database_that_already_has_its_dependencies(
+    restores: Restores, source: Source, backup: BackupJob
+) -> None:
+    """Existing objects that were not selected are unchanged."""
     before = (
         SHOP.partition("CREATE INDEX by_state")[0].replace('"Orders"', "orders_of_old")
         + "CREATE FUNCTION other.touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';"
@@ -102,7 +104,9 @@ def test_into_a_database_that_has_the_rest(restores: Restores, source: Source, b
     assert number(source.server, name, "SELECT count(*) FROM pg_indexes WHERE indexname = 'by_state'") == 1
 
 
-def test_both_tables_bring_what_joins_them(restores: Restores, source: Source, backup: BackupJob) -> None:
+def test_selecting_two_tables_also_restores_the_foreign_key_between_them(
+    restores: Restores, source: Source, backup: BackupJob
+) -> None:
     flags = {"tables": ['"Orders"', "shop.c*"], "jobs": 2}
     name, warnings = restored(restores, backup, "new", flags)
     found, wanted = definitions(source, name, "fkey", "customers")
@@ -110,7 +114,9 @@ def test_both_tables_bring_what_joins_them(restores: Restores, source: Source, b
     assert warnings == []
 
 
-def test_schemas_and_exclusions(restores: Restores, source: Source, backup: BackupJob) -> None:
+def test_schema_selection_and_exclude_patterns_restore_exactly_the_matching_tables(
+    restores: Restores, source: Source, backup: BackupJob
+) -> None:
     everything = set(sample.rows(source.server, source.name))
     cases: list[tuple[dict[str, Any], set[str]]] = [
         ({"schemas": ["shop"]}, {key for key in everything if key.startswith('"shop"')}),
@@ -122,7 +128,9 @@ def test_schemas_and_exclusions(restores: Restores, source: Source, backup: Back
         assert set(sample.rows(source.server, name)) == expected, flags
 
 
-def test_a_pattern_that_matches_nothing_is_named(failing: Failing, backup: BackupJob, source: Source) -> None:
+def test_table_or_schema_pattern_without_a_match_fails_the_restore_and_is_named(
+    failing: Failing, backup: BackupJob, source: Source
+) -> None:
     flags = {"tables": ["shop.customers", "orders"]}
     failing.take(backup, "replace", flags, "Nothing", "orders", "double quotes")
     failing.take(backup, "existing", {"schemas": ["shup"]}, "Nothing", "shup")
@@ -133,6 +141,6 @@ def test_a_pattern_that_matches_nothing_is_named(failing: Failing, backup: Backu
     failing.require(failing.restores.migrate(order), "Nothing", "orders")
 
 
-def test_plain_sql_is_all_or_nothing(failing: Failing, source: Source) -> None:
+def test_table_selection_is_refused_for_a_plain_sql_dump(failing: Failing, source: Source) -> None:
     plain = failing.restores.backups.take(source.url, {"format": "plain"}, name="plain")
     failing.take(plain, "replace", {"tables": ["customers"]}, "`--table` does not apply")

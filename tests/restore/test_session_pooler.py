@@ -15,6 +15,7 @@ from tests import servers
 from tests.backup.conftest import Source
 from tests.deploy.pooler import run_pgbouncer
 from tests.restore.conftest import Restores, completed, databases, number, stray
+from tests.restore.helpers import pooled_url, route
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -22,20 +23,10 @@ OLD_ROWS = "CREATE TABLE orders AS SELECT 1 AS n"
 COUNT = "SELECT count(*) FROM orders"
 
 
-def route(name: str, extra: str = "") -> str:
-    login = f"user={servers.RESTORER} password={servers.PASSWORDS[servers.RESTORER]}"
-    return f"{name} = host=127.0.0.1 port={servers.get(17).port} {login} {extra}\n"
-
-
 @pytest.fixture
 def port() -> Iterator[int]:
     with run_pgbouncer(route("*"), "session") as found:
         yield found
-
-
-def pooled_url(port: int, name: str) -> str:
-    server = servers.get(17)
-    return server.url(name, servers.RESTORER).replace(f":{server.port}/", f":{port}/")
 
 
 def make_target(restores: Restores, port: int, mode: str) -> tuple[Database, str]:
@@ -62,7 +53,7 @@ def test_the_pooler_reports_a_pid_that_is_not_the_backends(port: int) -> None:
         ("existing", {"tables": ["orders"]}),
     ],
 )
-def test_every_restore_mode_works(
+def test_every_restore_mode_works_through_a_session_pooler(
     restores: Restores, shop: Source, port: int, mode: str, flags: dict
 ) -> None:
     backup = restores.backups.take(pooled_url(port, shop.name), {})
@@ -97,7 +88,7 @@ def test_a_migration_through_a_pooler_uses_a_single_pipe(
     assert f"a single pipe, because the {side} is behind a pooler" in row.log
 
 
-def test_a_pooler_with_a_fixed_list_of_databases_is_named_as_the_cause(
+def test_restore_error_blames_a_pooler_that_does_not_route_new_databases(
     restores: Restores, shop: Source
 ) -> None:
     backup = restores.backups.take(shop.url, {})

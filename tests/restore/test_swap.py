@@ -1,4 +1,4 @@
-"""Names change hands under those who use the database: how long they wait, and what stands in the way."""
+"""Swapping databases by renaming them while clients are connected: downtime, blockers and recovery."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def oid(server: servers.TestServer, name: str) -> int:
     return found
 
 
-def test_a_database_in_use_is_away_for_a_moment_and_comes_back_as_quickly(
+def test_replace_and_undo_of_a_database_in_use_cause_at_most_two_seconds_of_downtime(
     restores: Restores, backup: BackupJob
 ) -> None:
     server = servers.get(17)
@@ -76,7 +76,7 @@ def test_a_database_in_use_is_away_for_a_moment_and_comes_back_as_quickly(
     assert all(seen == [BEFORE, AFTER, BEFORE] for seen in clients.answers), "never back and forth"
 
 
-def test_whoever_cannot_be_sent_away_is_named_and_nobody_else_is_disturbed(
+def test_swap_fails_naming_a_session_it_cannot_terminate_and_disconnects_no_others(
     restores: Restores, backup: BackupJob, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(swap, "BLOCKER_WAIT_SECONDS", 1)
@@ -103,7 +103,7 @@ def test_whoever_cannot_be_sent_away_is_named_and_nobody_else_is_disturbed(
 
 @pytest.fixture
 def proxy(monkeypatch: pytest.MonkeyPatch) -> Iterator[Proxy]:
-    """It loses the server's answer to the swap."""
+    """A proxy that drops the server's reply to the COMMIT of the swap."""
     rename_all = swap._rename_all
     with Proxy(("127.0.0.1", servers.get(17).port)) as lossy:
 
@@ -120,7 +120,7 @@ def behind(proxy: Proxy, restores: Restores, server: servers.TestServer, name: s
     return restores.backups.register(url)
 
 
-def test_a_swap_whose_answer_got_lost_has_taken_place(
+def test_replace_completes_when_the_reply_to_the_swaps_commit_is_lost(
     restores: Restores, backup: BackupJob, proxy: Proxy
 ) -> None:
     server = servers.get(17)
@@ -132,7 +132,7 @@ def test_a_swap_whose_answer_got_lost_has_taken_place(
     assert not stray(server)
 
 
-def test_what_nobody_could_tell_at_the_end_is_told_later(
+def test_unknown_swap_outcome_is_reconciled_once_the_server_is_reachable_again(
     restores: Restores, backup: BackupJob, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(destination, "SWAP_CHECK_ATTEMPTS", 1)
@@ -161,10 +161,10 @@ def test_what_nobody_could_tell_at_the_end_is_told_later(
     assert (row.kept_name, number(server, name, WHICH)) == (aside, BEFORE), "it had been done"
 
 
-def test_a_swap_that_never_began_keeps_nothing(
+def test_swap_that_fails_to_connect_records_no_previous_database_and_changes_nothing(
     restores: Restores, backup: BackupJob, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What would be kept is written down before the swap, for which the server then takes no connection."""
+    """The job records the previous database, and then the server refuses the connection for the swap."""
     server, really = servers.get(17), swap.swap_databases
     name = restores.target(server, OLD)
     with Proxy(("127.0.0.1", server.port)) as line:
@@ -180,8 +180,10 @@ def test_a_swap_that_never_began_keeps_nothing(
     assert (number(server, name, WHICH), stray(server)) == (BEFORE, set())
 
 
-def test_a_database_whose_making_was_cut_off_is_not_left(restores: Restores, backup: BackupJob) -> None:
-    """The server does not notice that nobody waits for it any more, and has no such database yet."""
+def test_connection_loss_during_create_database_leaves_no_temporary_database(
+    restores: Restores, backup: BackupJob
+) -> None:
+    """The server continues CREATE DATABASE after the disconnect, and the database is not visible yet."""
     server = servers.get(17)
     name = restores.target(server, OLD)
     with Proxy(("127.0.0.1", server.port)) as line, psycopg.connect(server.superuser_url()) as other:
@@ -223,7 +225,7 @@ def test_a_temporary_database_left_by_a_job_that_is_over_is_dropped(
     assert RestoreJob.objects.get(id=row.id).temporary_name is None
 
 
-def test_a_kept_database_goes_when_its_time_is_over_but_not_another_of_its_name(
+def test_expired_previous_database_is_dropped_but_not_another_with_the_same_name(
     restores: Restores, backup: BackupJob
 ) -> None:
     server = servers.get(17)
@@ -247,7 +249,7 @@ def test_a_kept_database_goes_when_its_time_is_over_but_not_another_of_its_name(
     assert swapped.kept_name == kept
 
 
-def test_nobody_gets_a_database_that_could_not_be_dropped_from_them_again() -> None:
+def test_new_database_stays_droppable_when_the_role_does_not_inherit_from_the_owner() -> None:
     server, token = servers.get(17), uuid.uuid4().hex[:8]
     owner, login, name = f"owner {token}", f"login {token}", f"lent {token}"
     with psycopg.connect(server.superuser_url(), autocommit=True) as root:
@@ -265,7 +267,9 @@ def test_nobody_gets_a_database_that_could_not_be_dropped_from_them_again() -> N
             root.execute(f'DROP ROLE "{login}", "{owner}"')
 
 
-def test_whoever_has_lost_the_lock_sends_nobody_away_and_runs_nothing(restores: Restores) -> None:
+def test_job_that_lost_its_target_lock_terminates_no_sessions_and_kills_its_program(
+    restores: Restores,
+) -> None:
     server = servers.get(17)
     name = restores.target(server)
     with (

@@ -25,8 +25,7 @@ from tests.backup.conftest import Source
 from tests.catalog.copier.conftest import file_of
 from tests.deploy.pooler import run_pgbouncer
 from tests.restore.conftest import Failing, Restores, completed, number
-from tests.restore.test_preflight import EMPTY
-from tests.restore.test_session_pooler import pooled_url, route
+from tests.restore.helpers import EMPTY, pooled_url, route
 from tests.waiting import until
 
 GIB = 1024 * MIB
@@ -62,7 +61,9 @@ COUNT = "SELECT count(*) FROM orders"
         ({"database_free_connections": 0}, 4, None),
     ],
 )  # fmt: skip
-def test_jobs_and_memory_follow_the_target(facts: dict[str, Any], jobs: int, memory: str | None) -> None:
+def test_restore_jobs_and_maintenance_work_mem_are_sized_to_the_target_server(
+    facts: dict[str, Any], jobs: int, memory: str | None
+) -> None:
     tuning = tune_for(replace(EMPTY, **facts), via_swap=True)
     assert (tuning.jobs, tuning.settings(jobs, via_swap=True).get("maintenance_work_mem")) == (jobs, memory)
 
@@ -77,19 +78,21 @@ def test_jobs_and_memory_follow_the_target(facts: dict[str, Any], jobs: int, mem
         ({"client_settings": frozenset({"max_parallel_maintenance_workers"})}, 4, None),
     ],
 )
-def test_only_a_busy_small_server_builds_indexes_without_workers(facts, jobs, workers) -> None:
+def test_parallel_index_builds_are_disabled_only_for_many_jobs_on_a_small_server(
+    facts, jobs, workers
+) -> None:
     settings = tune_for(replace(EMPTY, **facts), via_swap=True).settings(jobs, via_swap=True)
     assert settings.get("max_parallel_maintenance_workers") == workers
 
 
-def test_the_target_databases_own_limits_apply_to_a_direct_restore() -> None:
+def test_direct_restore_respects_the_databases_connection_limit_and_memory_setting() -> None:
     facts = replace(EMPTY, database_free_connections=3, database_maintenance_bytes=GIB)
     tuning = tune_for(facts, via_swap=False)
     assert (tuning.jobs, tuning.settings(1, via_swap=False)) == (1, {})
 
 
 @pytest.fixture(scope="module")
-def roomy() -> Iterator[servers.TestServer]:
+def large_memory_server() -> Iterator[servers.TestServer]:
     server = servers.private(17)
     for setting in ("shared_buffers = '512MB'", "synchronous_commit = on", "wal_writer_delay = '10s'"):
         server.execute(sql.SQL("ALTER SYSTEM SET {}").format(sql.SQL(setting)))
@@ -104,10 +107,12 @@ def source(make_source: Callable[..., Source]) -> Source:
     return make_source(17, SEEN)
 
 
-def test_connection_limits_are_read(roomy: servers.TestServer) -> None:
-    roomy.execute(sql.SQL("CREATE ROLE few LOGIN PASSWORD 'x' CONNECTION LIMIT 6"))
-    roomy.execute(sql.SQL("CREATE DATABASE few CONNECTION LIMIT 3"))
-    with psycopg.connect(roomy.url("few", "few", "x"), autocommit=True) as session:
+def test_target_inspection_reads_role_and_database_connection_limits(
+    large_memory_server: servers.TestServer,
+) -> None:
+    large_memory_server.execute(sql.SQL("CREATE ROLE few LOGIN PASSWORD 'x' CONNECTION LIMIT 6"))
+    large_memory_server.execute(sql.SQL("CREATE DATABASE few CONNECTION LIMIT 3"))
+    with psycopg.connect(large_memory_server.url("few", "few", "x"), autocommit=True) as session:
         facts = inspect_target(session, session, "few")
     assert (facts.free_connections, facts.database_free_connections, facts.pooled) == (5, 2, False)
 
@@ -124,43 +129,52 @@ def test_connection_limits_are_read(roomy: servers.TestServer) -> None:
         ("plain", "new", "-c synchronous_commit%3Dlocal", "512MB local"),
     ],
 )
-def test_the_settings_reach_the_load_and_do_not_remain(
-    restores: Restores, source: Source, roomy: servers.TestServer,
+def test_tuned_settings_apply_during_the_restore_and_are_not_left_on_the_database(
+    restores: Restores, source: Source, large_memory_server: servers.TestServer,
     format_: str, mode: str, options: str, seen: str,
 ) -> None:  # fmt: skip
     backup = restores.backups.take(source.url, {"format": format_})
-    name = restores.target(roomy) if mode == "empty" else restores.name()
-    url = roomy.url(name, servers.RESTORER)
+    name = restores.target(large_memory_server) if mode == "empty" else restores.name()
+    url = large_memory_server.url(name, servers.RESTORER)
     url += f"{'&' if '?' in url else '?'}options={options.replace(' ', '%20')}" if options else ""
     completed(restores.take(restores.backups.register(url), backup, mode, name))
-    assert (number(roomy, name, "TABLE seen"), number(roomy, name, DEFAULTS)) == (seen, 0)
+    assert (number(large_memory_server, name, "TABLE seen"), number(large_memory_server, name, DEFAULTS)) == (
+        seen,
+        0,
+    )
 
 
 @pytest.mark.django_db(transaction=True)
-def test_the_settings_pass_a_session_pooler(
-    restores: Restores, source: Source, roomy: servers.TestServer
+def test_tuned_restore_settings_apply_through_pgbouncer_and_are_not_left_behind(
+    restores: Restores, source: Source, large_memory_server: servers.TestServer
 ) -> None:
     backup = restores.backups.take(source.url, {})
-    routes = route("*").replace(f"port={source.server.port} ", f"port={roomy.port} ")
+    routes = route("*").replace(f"port={source.server.port} ", f"port={large_memory_server.port} ")
     with run_pgbouncer(routes, "session") as port:
         completed(
             restores.take(restores.backups.register(pooled_url(port, "pooled")), backup, "new", "pooled")
         )
         with psycopg.connect(pooled_url(port, "pooled")) as session:
             assert session.execute("SHOW synchronous_commit").fetchone() == ("on",)
-    assert (number(roomy, "pooled", "TABLE seen"), number(roomy, "pooled", DEFAULTS)) == ("128MB off", 0)
+    assert (
+        number(large_memory_server, "pooled", "TABLE seen"),
+        number(large_memory_server, "pooled", DEFAULTS),
+    ) == ("128MB off", 0)
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_completed_restore_survives_a_crash(
-    restores: Restores, source: Source, roomy: servers.TestServer
+def test_restore_with_synchronous_commit_off_survives_a_server_crash_after_it_ends(
+    restores: Restores, source: Source, large_memory_server: servers.TestServer
 ) -> None:
     """The WAL writer is slow here, so commits that nothing has waited for are lost."""
     backup, name = restores.backups.take(source.url, {}), restores.name()
-    completed(restores.take(restores.at(roomy, name), backup, "new", name))
-    roomy.stop("immediate")
-    roomy.start()
-    assert (number(roomy, name, COUNT), number(roomy, name, "TABLE seen")) == (50, "128MB off")
+    completed(restores.take(restores.at(large_memory_server, name), backup, "new", name))
+    large_memory_server.stop("immediate")
+    large_memory_server.start()
+    assert (number(large_memory_server, name, COUNT), number(large_memory_server, name, "TABLE seen")) == (
+        50,
+        "128MB off",
+    )
 
 
 def restore(restores: Restores, backup: BackupJob, flags: dict[str, Any]) -> RestoreJob:
@@ -169,7 +183,7 @@ def restore(restores: Restores, backup: BackupJob, flags: dict[str, Any]) -> Res
 
 
 @pytest.mark.django_db(transaction=True)
-def test_large_tables_are_analyzed_in_several_sessions(
+def test_restore_with_a_large_table_analyzes_every_table_in_several_sessions(
     restores: Restores, make_source: Callable[..., Source], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tables = """
@@ -178,9 +192,14 @@ def test_large_tables_are_analyzed_in_several_sessions(
         INSERT INTO root VALUES (1); CREATE MATERIALIZED VIEW view AS TABLE small"""
     backup = restores.backups.take(make_source(17, tables).url, {})
     execute, plain = psycopg.Connection.execute, []
+    backend_pids: set[int] = set()
 
     def spy(session: Any, query: Any, *arguments: Any, **keywords: Any) -> Any:
         plain.append(query == "ANALYZE")
+        if isinstance(query, sql.Composed) and query.as_string(session).startswith("ANALYZE "):
+            backend_pids.add(session.info.backend_pid)
+            # Otherwise one session could finish every table before the other one starts.
+            until(lambda: len(backend_pids) > 1, "a second session runs ANALYZE")
         return execute(session, query, *arguments, **keywords)
 
     monkeypatch.setattr(psycopg.Connection, "execute", spy)
@@ -190,10 +209,11 @@ def test_large_tables_are_analyzed_in_several_sessions(
     )
     assert number(servers.get(17), row.target_name, analyzed) == ["Big %s", "leaf", "root", "small", "view"]
     assert (row.warnings, any(plain)) == ([], False)
+    assert len(backend_pids) > 1
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_local_file_is_verified_during_the_load_and_before_the_swap(
+def test_checksum_mismatch_found_after_the_load_fails_the_restore_before_the_swap(
     failing: Failing, shop: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backup = failing.restores.backups.take(shop.url, {"compress": "none"})
@@ -219,7 +239,7 @@ def test_a_local_file_is_verified_during_the_load_and_before_the_swap(
     ("noticed", "flags"),
     [("before", {"jobs": 2}), ("before", {"tables": ["orders"]}), ("by the guard", {}), ("by a write", {})],
 )
-def test_a_dump_that_does_not_fit_is_streamed(
+def test_restore_streams_the_dump_with_one_job_when_temporary_disk_space_runs_out(
     restores: Restores, shop: Source, monkeypatch: pytest.MonkeyPatch, noticed: str, flags: dict[str, Any]
 ) -> None:
     def full(*_: object) -> None:

@@ -1,4 +1,4 @@
-"""Between majors: what goes without a complaint, and what is refused or attempted with its reason."""
+"""Restores across major versions: which succeed, which are refused and which give warnings."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def backup(restores: Restores, newer: Source) -> BackupJob:
     return restores.backups.take(newer.url, {}, name="newer")
 
 
-def test_into_an_older_major_is_refused_with_the_reason(
+def test_restore_or_migration_to_an_older_major_version_is_refused_with_the_reason(
     restores: Restores, newer: Source, backup: BackupJob
 ) -> None:
     server, name = servers.get(16), restores.name()
@@ -46,7 +46,7 @@ def test_into_an_older_major_is_refused_with_the_reason(
     assert name not in databases(server)
 
 
-def test_with_errors_accepted_it_is_attempted_and_what_failed_is_told(
+def test_continue_on_error_restores_to_an_older_version_and_reports_failed_objects(
     restores: Restores, backup: BackupJob
 ) -> None:
     server = servers.get(16)
@@ -71,14 +71,14 @@ def test_with_errors_accepted_it_is_attempted_and_what_failed_is_told(
     ],
     ids=str,
 )
-def test_an_archive_of_a_newer_pg_dump_goes_back_to_its_old_server(
+def test_dump_made_by_a_newer_pg_dump_restores_to_its_older_source_server(
     restores: Restores,
     samples: Callable[[int], Source],
     tmp_path: Path,
     options: list[str],
     flags: dict[str, object],
 ) -> None:
-    """pg_restore of its major would begin with a setting that the server does not know."""
+    """The newer pg_restore would first set a parameter that the older server does not know."""
     source = samples(16)
     upload: Upload = restores.upload(dumped(18, source, tmp_path, *options), "from a newer pg_dump")
     name = restores.target(source.server)
@@ -87,10 +87,10 @@ def test_an_archive_of_a_newer_pg_dump_goes_back_to_its_old_server(
     same(source.server, source, name)
 
 
-def test_everybody_may_go_on_creating_in_public_after_a_migration_from_14(
+def test_migration_from_14_keeps_the_create_privilege_on_schema_public_for_all_roles(
     restores: Restores, make_source: MakeSource
 ) -> None:
-    """As it was there; new databases are stricter since 15."""
+    """The source's privileges are kept, although new databases are stricter since PostgreSQL 15."""
     source = make_source(14, "CREATE TABLE t AS SELECT 1 AS n")
     server, name = servers.get(17), restores.name()
     row = completed(restores.migrate(MigrationOrder(source.url, restores.at(server, name), "new", name)))

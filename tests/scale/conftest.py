@@ -19,7 +19,7 @@ from tests import database
 def crowd(django_db_setup: None, django_db_blocker: DjangoDbBlocker) -> Iterator[Crowd]:
     with django_db_blocker.unblock():
         made = making.make()
-        making.settle()
+        making.vacuum_analyze()
     yield made
     with django_db_blocker.unblock():
         database.reset()

@@ -11,7 +11,7 @@ from schedules.models import Schedule
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
-def test_a_schedule_that_fails_is_not_looked_for_among_all_that_ever_failed(crowd: Crowd) -> None:
+def test_failing_schedule_query_does_not_scan_all_failed_backups_by_status_index(crowd: Crowd) -> None:
     with CaptureQueriesContext(connection) as seen:
         found = schedules_with_problems(Schedule.objects.all())
     assert len([health for _, health in found if health.failures]) > 5
@@ -19,5 +19,5 @@ def test_a_schedule_that_fails_is_not_looked_for_among_all_that_ever_failed(crow
     with connection.cursor() as cursor:
         cursor.execute("EXPLAIN " + statement.replace("%", "%%"), [])
         plan = "\n".join(row[0] for row in cursor.fetchall())
-    assert "backup_jobs_schedule_ended" in plan
+    assert "backup_jobs_live_ended" in plan
     assert "backup_jobs_status" not in plan

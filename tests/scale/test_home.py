@@ -1,4 +1,4 @@
-"""The first page with 500 databases and 200,000 backups: no query walks through a history."""
+"""The Overview with 500 databases and 200,000 backups: no query scans a whole history table."""
 
 from __future__ import annotations
 
@@ -24,16 +24,18 @@ ADDRESSES = [
 
 @pytest.mark.parametrize("address", ADDRESSES)
 @pytest.mark.parametrize("account", ["superuser", "ordinary"])
-def test_no_query_walks_through_a_history(crowd: Crowd, account: str, address: str) -> None:
+def test_overview_runs_few_queries_and_no_sequential_scan_of_job_history(
+    crowd: Crowd, account: str, address: str
+) -> None:
     visit = Visit(getattr(crowd, account), address)
     assert visit.answer.status_code == 200
     assert 5 < len(visit.queries) < 40, "as with one database (tests/dashboard/home/test_page.py)"
-    # Where all samples are drawn, one a day, all are read.
+    # A chart that shows every daily usage sample has to read them all.
     assert [scan for scan in visit.read_whole if not scan.startswith("usage_samples:")] == []
 
 
-def test_the_days_of_a_page_are_counted_from_an_index_alone(crowd: Crowd) -> None:
-    """Thousands of runs: in the table they lie on as many pages."""
+def test_overview_counts_backups_per_day_with_an_index_only_scan(crowd: Crowd) -> None:
+    """Reading thousands of runs from the table would touch as many heap pages."""
     visit = Visit(crowd.superuser, "/admin/")
     (counting,) = (sql for sql in visit.queries if "width_bucket" in sql)
     assert "Index Only Scan" in visit.nodes(counting)
@@ -41,12 +43,12 @@ def test_the_days_of_a_page_are_counted_from_an_index_alone(crowd: Crowd) -> Non
 
 
 @pytest.mark.parametrize("address", ["/admin/", "/live/now/"])
-def test_an_account_with_many_databases_takes_no_more_queries(crowd: Crowd, address: str) -> None:
+def test_overview_query_count_does_not_grow_with_the_number_of_databases(crowd: Crowd, address: str) -> None:
     few = Visit(User.objects.get(username="crowd-0"), address)
     assert len(Visit(crowd.ordinary, address).queries) == len(few.queries)
 
 
-def test_every_database_is_counted_and_those_in_trouble_come_first(crowd: Crowd) -> None:
+def test_overview_counts_all_databases_and_lists_failing_ones_first(crowd: Crowd) -> None:
     shown: Any = browser(crowd.superuser).get("/admin/").context
     assert shown["total"] == 500
     assert sum(choice.count for choice in shown["choices"][1:]) == 500
@@ -57,7 +59,7 @@ def test_every_database_is_counted_and_those_in_trouble_come_first(crowd: Crowd)
     assert all(not line.row.owner for line in mine["lines"])
 
 
-def test_what_is_stored_is_counted_in_one_statement(crowd: Crowd) -> None:
+def test_storage_usage_sampling_counts_all_copies_in_one_statement(crowd: Crowd) -> None:
     UsageSample.objects.all().delete()
     with CaptureQueriesContext(connection) as seen:
         assert usage.sample_usage() > 800

@@ -1,4 +1,4 @@
-"""Every list of the admin with 200,000 backups: few queries, and none that reads history as a whole."""
+"""Every list of the admin with 200,000 backups: few queries, and no sequential scan of history."""
 
 from __future__ import annotations
 
@@ -61,10 +61,10 @@ OTHERS = [
     "/admin/schedules/schedule/?database=shop_0010", "/admin/jobs/storage/", "/admin/jobs/upload/",
     "/admin/jobs/workerprocess/", "/admin/auth/user/", "/metrics",
 ]  # fmt: skip
-OF_SUPERUSERS = {"/admin/auth/user/": 403, "/metrics": 401}  # and what others get
+STATUS_FOR_NON_SUPERUSERS = {"/admin/auth/user/": 403, "/metrics": 401}  # superuser-only pages
 MOST_QUERIES = 20
-# The crowd's restores and migrations, twenty and thirty times over.
-LONGER = """
+# Copies the data set's restores 20 times and its migrations 30 times.
+ADD_HISTORY = """
 INSERT INTO restore_jobs (id, user_id, created_at, status, flags, log, warnings, error, started_at,
     completed_at, mode, target_name, database_id, database_name, source_name)
 SELECT gen_random_uuid(), user_id, created_at - make_interval(mins => 7 * turn), status, flags, log, warnings,
@@ -80,7 +80,7 @@ SELECT gen_random_uuid(), user_id, created_at - make_interval(mins => 7 * turn),
 FROM migration_jobs CROSS JOIN generate_series(1, 30) AS turn;
 ANALYZE restore_jobs; ANALYZE migration_jobs
 """
-SHORTER = """
+REMOVE_HISTORY = """
 DELETE FROM restore_jobs WHERE target_name = 'longer';
 DELETE FROM migration_jobs WHERE target_name = 'longer';
 ANALYZE restore_jobs; ANALYZE migration_jobs
@@ -89,11 +89,11 @@ ANALYZE restore_jobs; ANALYZE migration_jobs
 
 @pytest.fixture(scope="module")
 def long_histories(crowd: Crowd, django_db_blocker: DjangoDbBlocker) -> Iterator[Crowd]:
-    """As many restores and migrations as no list counts to the end."""
-    for statement in (LONGER, SHORTER):
+    """Add more restores and migrations than a list counts exactly."""
+    for statement in (ADD_HISTORY, REMOVE_HISTORY):
         with django_db_blocker.unblock(), connection.cursor() as cursor:
             cursor.execute(statement)
-        if statement is LONGER:
+        if statement is ADD_HISTORY:
             yield crowd
 
 
@@ -105,9 +105,9 @@ def person(request: pytest.FixtureRequest, long_histories: Crowd) -> User:
 
 
 @pytest.mark.parametrize("url", [*HISTORY, *FEEDS, *OTHERS])
-def test_no_list_reads_history_as_a_whole(person: User, url: str) -> None:
+def test_admin_lists_run_few_queries_and_no_sequential_scan_of_history_tables(person: User, url: str) -> None:
     visit = Visit(person, url)
-    expected = 200 if person.is_superuser else OF_SUPERUSERS.get(url, 200)
+    expected = 200 if person.is_superuser else STATUS_FOR_NON_SUPERUSERS.get(url, 200)
     assert visit.answer.status_code == expected
     assert len(visit.queries) <= MOST_QUERIES
     assert visit.read_whole == []
@@ -117,15 +117,19 @@ def test_no_list_reads_history_as_a_whole(person: User, url: str) -> None:
     "url", [BACKUPS, RESTORES, MIGRATIONS, FEED, "/admin/jobs/database/", "/admin/schedules/schedule/",
             "/admin/jobs/queuedjob/", "/admin/jobs/storage/", "/admin/jobs/upload/"],
 )  # fmt: skip
-def test_many_rows_take_no_more_queries_than_a_page_of_them(long_histories: Crowd, url: str) -> None:
+def test_admin_list_query_count_does_not_grow_with_the_number_of_rows(
+    long_histories: Crowd, url: str
+) -> None:
     few = Visit(User.objects.get(username="crowd-0"), url)
     many = Visit(long_histories.ordinary, url)
     assert len(many.queries) == len(few.queries)
 
 
 @pytest.mark.parametrize("url", [FEED, BACKUPS, RESTORES, MIGRATIONS])
-def test_jobs_that_wait_never_have_history_joined_as_a_whole(long_histories: Crowd, url: str) -> None:
-    """With 10,000 of them and a million backups the planner takes a hash join for cheaper, as here."""
+def test_listing_queued_jobs_scans_no_history_table_even_without_nested_loops(
+    long_histories: Crowd, url: str
+) -> None:
+    """With 10,000 queued jobs and a million backups the planner prefers a hash join, as forced here."""
     with connection.cursor() as cursor:
         cursor.execute("SET LOCAL enable_nestloop = off")
     read = Visit(long_histories.superuser, url).read_whole

@@ -1,5 +1,5 @@
-"""Queue and scheduler beside a crowd, with ten thousand jobs that wait and a thousand that run: each looks at
-what it is about, and at nothing else."""
+"""The queue and the scheduler with 10,000 queued and 1,000 running jobs: each statement reads
+only the rows that it needs."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ def busy(crowd: Crowd) -> Crowd:
     return crowd
 
 
-def looked_at(statement: str, parameters: Mapping[str, Any]) -> Counter[str]:
-    """How many rows of each table it reads; it is carried out."""
+def rows_read(statement: str, parameters: Mapping[str, Any]) -> Counter[str]:
+    """Execute the statement and return the number of rows that it read from each table."""
     with connection.cursor() as cursor:
         cursor.execute(f"EXPLAIN (ANALYZE, FORMAT JSON) {statement}", parameters)
         answer: Any = cursor.fetchall()[0][0]
@@ -56,41 +56,41 @@ def _nodes(plan: dict[str, Any]) -> Iterator[dict[str, Any]]:
 
 
 @pytest.mark.usefixtures("busy")
-def test_a_claim_looks_at_the_jobs_that_it_takes() -> None:
+def test_claiming_jobs_from_a_large_queue_reads_only_the_claimed_rows() -> None:
     given = {"slots": 5, "worker": "w", "channel": "pgbr_events"}
-    taken = looked_at(sql.CLAIM_WITH_HISTORY["backup"], given | {"queue": "backup"})
+    taken = rows_read(sql.CLAIM_WITH_HISTORY["backup"], given | {"queue": "backup"})
     assert taken["job_queue"] == 10, "each to choose it and to write it"
     assert taken["backup_jobs"] == 0
-    nothing = looked_at(sql.CLAIM_WITH_HISTORY["migration"], given | {"queue": "migration"})
+    nothing = rows_read(sql.CLAIM_WITH_HISTORY["migration"], given | {"queue": "migration"})
     assert nothing["job_queue"] == 0
 
 
 @pytest.mark.usefixtures("busy")
-def test_a_verdict_looks_at_its_own_rows() -> None:
+def test_recording_a_jobs_final_status_reads_only_that_jobs_rows() -> None:
     job = claim("backup", 1, "w")[0]
     given = {"id": job.id, "claim_id": job.claim_id, "status": "failed", "error": "e", "stalled": 0}
-    taken = looked_at(
+    taken = rows_read(
         sql.finish_statement("backup", ()), given | {"worker": "w", "channel": "c", "event": "failed"}
     )
     assert (taken["job_queue"], taken["backup_jobs"]) == (2, 1)
 
 
 @pytest.mark.usefixtures("busy")
-def test_a_heartbeat_looks_at_its_own_jobs() -> None:
+def test_worker_heartbeat_reads_only_the_queue_rows_of_its_own_jobs() -> None:
     claims = [job.claim_id for job in claim("backup", 5, "w")]
-    assert looked_at(sql.HEARTBEAT, {"claims": claims})["job_queue"] == 10
+    assert rows_read(sql.HEARTBEAT, {"claims": claims})["job_queue"] == 10
 
 
 @pytest.mark.usefixtures("busy")
-def test_the_reaper_looks_at_what_runs() -> None:
+def test_stale_job_query_reads_only_the_rows_of_running_jobs() -> None:
     running = QueuedJob.objects.filter(status="active").count()
     assert running > RUNNING
-    assert looked_at(sql.STALE, {"stale": 0, "batch": 50})["job_queue"] <= running
+    assert rows_read(sql.STALE, {"stale": 0, "batch": 50})["job_queue"] <= running
 
 
 @pytest.mark.usefixtures("busy")
-def test_the_reaper_does_not_look_again_at_what_has_ended_since_the_last_vacuum() -> None:
-    """Only a scan in the order of the index marks there what is over."""
+def test_stale_job_query_uses_a_plain_index_scan_and_no_bitmap_scan() -> None:
+    """Only a plain index scan marks the entries of finished jobs as dead, so later scans skip them."""
     with connection.cursor() as cursor:
         cursor.execute(f"EXPLAIN {sql.STALE}", {"stale": 90, "batch": 50})
         plan = "\n".join(row[0] for row in cursor.fetchall())
@@ -99,16 +99,16 @@ def test_the_reaper_does_not_look_again_at_what_has_ended_since_the_last_vacuum(
 
 
 @pytest.mark.usefixtures("busy")
-def test_what_a_schedule_has_under_way_is_found_without_what_has_ended() -> None:
+def test_query_for_unfinished_scheduled_jobs_reads_no_finished_jobs() -> None:
     schedules = list(Schedule.objects.values_list("id", flat=True))
     under_way = QueuedJob.objects.filter(schedule_id__in=schedules, status__in=["pending", "active"]).count()
-    seen = looked_at(tick_sql.UNFINISHED_JOBS, {"schedules": schedules})
+    seen = rows_read(tick_sql.UNFINISHED_JOBS, {"schedules": schedules})
     assert seen["job_queue"] == under_way
     assert QueuedJob.objects.filter(schedule_id__in=schedules).count() > FINISHED
 
 
 @pytest.mark.usefixtures("busy")
-def test_a_tick_makes_as_many_queries_whatever_is_due() -> None:
+def test_scheduler_tick_query_count_does_not_grow_with_the_number_of_due_schedules() -> None:
     asked = []
     tick()
     for due in (1, DUE):

@@ -14,10 +14,9 @@ from django.test.utils import CaptureQueriesContext
 from jobs.catalog.storages import default_storage
 from jobs.databases import registration
 from jobs.models import BackupJob, Database, QueuedJob, Storage
-from schedules import cron, services
+from schedules import cron, listing, services
 from schedules.cron.describe import describe_cron
 from schedules.health import ScheduleHealth
-from schedules.management import listing
 from schedules.management.commands.add_schedule import Command
 from schedules.models import PingKind, Schedule
 from schedules.retention import Policy
@@ -41,7 +40,9 @@ ALIASES = ("--seal-to", "--keep-proven", *(f"--ping-{kind}" for kind in PingKind
 
 
 @pytest.mark.parametrize("flags", [FLAGS, ALIASES])
-def test_flags_and_their_aliases_do_the_same(call: Call, shop: str, flags: tuple[str, ...]) -> None:
+def test_add_schedule_flags_and_their_old_aliases_store_the_same_settings(
+    call: Call, shop: str, flags: tuple[str, ...]
+) -> None:
     encrypt, keep, *checks = flags
     urls = [f"https://monitor.test/{kind}" for kind in PingKind]
 
@@ -53,19 +54,20 @@ def test_flags_and_their_aliases_do_the_same(call: Call, shop: str, flags: tuple
     assert [made.ping_start_url, made.ping_success_url, made.ping_failure_url] == urls
 
 
-def test_help_lists_the_flags_but_not_their_aliases() -> None:
+def test_add_schedule_help_lists_the_flags_but_not_their_old_aliases() -> None:
     text = Command().create_parser("manage.py", "add_schedule").format_help()
 
     assert [flag for flag in (*FLAGS, *ALIASES) if flag in text] == list(FLAGS)
 
 
-def test_everything_can_be_said(call: Call, shop: str, superuser: User) -> None:
+def test_add_schedule_stores_every_option(call: Call, shop: str, superuser: User) -> None:
     bucket = Storage.objects.create(user=superuser, name="bucket", bucket="b")
 
     said = call(
         *ADD, "--timezone", "Europe/Berlin", "--storage", "bucket", "--storage", default_storage().name,
         "--skip-missed", "--skip-overlap", "--disabled", "--keep-last=1", "--keep-days=2", "--keep-hourly=3",
         "--keep-daily=4", "--keep-weekly=5", "--keep-monthly=6", "--keep-yearly=7", "--keep-bytes=50GB",
+        "--rerun-failed=3",
         "--keep-failed=0", "--ping-start=https://a.example/", "--ping-success=https://b.example/",
         "--ping-failure=https://c.example/", "--format=directory", "--jobs=2", "--seal-to", PUBLIC_KEY,
     )  # fmt: skip
@@ -77,12 +79,14 @@ def test_everything_can_be_said(call: Call, shop: str, superuser: User) -> None:
         flags={"format": "directory", "jobs": 2}, skip_missed=True, overlap="skip",
         policy=Policy(1, 2, 3, 4, 5, 6, 7, 50 * 10**9), keep_failed=0, seal_to=PUBLIC_KEY,
         storages=(Target(bucket), Target(default_storage())), ping_start_url="https://a.example/",
-        ping_success_url="https://b.example/", ping_failure_url="https://c.example/",
+        ping_success_url="https://b.example/", ping_failure_url="https://c.example/", rerun_failed=3,
     )  # fmt: skip
     assert (schedule.user, schedule.database.name) == (superuser, "shop")
 
 
-def test_little_need_be_said(call: Call, shop: str) -> None:
+def test_add_schedule_with_only_required_options_uses_defaults_and_prints_next_run(
+    call: Call, shop: str
+) -> None:
     said = call(*ADD)
 
     schedule = Schedule.objects.get()
@@ -93,7 +97,9 @@ def test_little_need_be_said(call: Call, shop: str) -> None:
     ]
 
 
-def test_json_tells_the_next_run_and_nothing_else(call: Call, shop: str) -> None:
+def test_add_schedule_json_prints_one_object_with_the_schedule_and_its_next_run(
+    call: Call, shop: str
+) -> None:
     said = call(*ADD, "--keep-last=7", "--json")
 
     (told,) = said.objects
@@ -105,7 +111,7 @@ def test_json_tells_the_next_run_and_nothing_else(call: Call, shop: str) -> None
     assert (told["state"], told["last_success"], told["broken"]) == ("no backup yet", None, None)
 
 
-def test_what_may_not_be_meant_is_remarked(call: Call, shop: str) -> None:
+def test_add_schedule_warns_when_day_of_month_and_day_of_week_are_both_set(call: Call, shop: str) -> None:
     said = call("add_schedule", "odd", "--database", "shop", "--cron", "0 3 1 * mon", "--json")
 
     assert "warning: Day of month and day of week are both set" in said.err
@@ -129,7 +135,7 @@ def test_what_may_not_be_meant_is_remarked(call: Call, shop: str) -> None:
         (["--keep-bytes=fifty"], "such as 50 GB"),
     ],
 )
-def test_refusal_says_what_is_wrong_and_makes_nothing(
+def test_add_schedule_rejects_invalid_options_with_the_reason_and_creates_nothing(
     call: Call, shop: str, arguments: list[str], expected: str
 ) -> None:
     said = call(*ADD, *arguments)
@@ -142,7 +148,7 @@ def test_refusal_says_what_is_wrong_and_makes_nothing(
         assert said.code == 2
 
 
-def test_taken_name_is_refused(call: Call, shop: str) -> None:
+def test_add_schedule_rejects_a_duplicate_name(call: Call, shop: str) -> None:
     call(*ADD)
 
     said = call(*ADD)
@@ -162,7 +168,9 @@ def several(database: Database, user: User) -> list[Schedule]:
     ]
 
 
-def test_list_says_how_each_does(call: Call, several: list[Schedule], user: User) -> None:
+def test_list_schedules_shows_the_health_timing_and_next_run_of_each_schedule(
+    call: Call, several: list[Schedule], user: User
+) -> None:
     broken, failing, fine, _ = several
     Schedule.objects.filter(id=broken.id).update(cron_expression="nonsense", next_run_at=ago(minutes=9))
     tick()
@@ -193,13 +201,13 @@ def test_list_says_how_each_does(call: Call, several: list[Schedule], user: User
         ({}, "no backup yet"),
     ],
 )
-def test_health_in_words(columns: dict[str, Any], words: str) -> None:
+def test_schedule_health_is_summarized_as_a_short_status_text(columns: dict[str, Any], words: str) -> None:
     found = ScheduleHealth(None, None, 0, "", None, False, False, 0, None)
 
     assert listing.describe_health(Schedule(), replace(found, **columns)) == words
 
 
-def test_retention_that_fails_is_told() -> None:
+def test_schedule_health_text_reports_failing_retention() -> None:
     found = ScheduleHealth(NOON, None, 0, "", None, False, False, 0, None)
 
     assert (
@@ -207,28 +215,30 @@ def test_retention_that_fails_is_told() -> None:
     )
 
 
-def test_list_as_json_has_one_object_a_line(call: Call, several: list[Schedule]) -> None:
+def test_list_schedules_json_prints_one_object_per_line(call: Call, several: list[Schedule]) -> None:
     told = call("list_schedules", "--user", "ada", "--json").objects
 
     assert [each["name"] for each in told] == ["broken", "failing", "fine", "off"]
     assert {each["words"] for each in told} == {f"{AT_NIGHT} (Europe/Berlin)"}
 
 
-def test_list_takes_few_queries_for_many(call: Call, several: list[Schedule]) -> None:
+def test_list_schedules_runs_few_queries_for_several_schedules(call: Call, several: list[Schedule]) -> None:
     with CaptureQueriesContext(connection) as queries:
         call("list_schedules", "--user", "ada", "--json")
 
     assert len(queries) <= 5
 
 
-def test_others_schedules_are_not_listed(call: Call, several: list[Schedule], other_user: User) -> None:
+def test_list_schedules_omits_other_users_schedules(
+    call: Call, several: list[Schedule], other_user: User
+) -> None:
     assert call("list_schedules", "--user", "eve").out.startswith("No schedules yet")
 
 
 # run_schedule -----------------------------------------------------------------------------------
 
 
-def test_run_queues_a_job_at_once(call: Call, several: list[Schedule]) -> None:
+def test_run_schedule_queues_a_backup_immediately(call: Call, several: list[Schedule]) -> None:
     said = call("run_schedule", "fine", "--user", "ada", "--json")
 
     (told,) = said.objects
@@ -237,7 +247,9 @@ def test_run_queues_a_job_at_once(call: Call, several: list[Schedule]) -> None:
     assert (job.schedule_id, job.slot) == (several[2].id, None)
 
 
-def test_unknown_schedule_is_refused(call: Call, several: list[Schedule]) -> None:
+def test_run_schedule_rejects_an_unknown_name_and_lists_the_available_ones(
+    call: Call, several: list[Schedule]
+) -> None:
     said = call("run_schedule", "fin", "--user", "ada")
 
     assert said.code == 2
@@ -246,7 +258,9 @@ def test_unknown_schedule_is_refused(call: Call, several: list[Schedule]) -> Non
 
 
 @pytest.mark.django_db(transaction=True)
-def test_made_run_and_waited_for(manage: Call, start_worker: StartWorker, superuser: User, url: str) -> None:
+def test_run_schedule_wait_completes_a_backup_and_the_schedule_is_listed_healthy(
+    manage: Call, start_worker: StartWorker, superuser: User, url: str
+) -> None:
     registration.register(superuser, "shop", url, by=superuser)
     assert manage(*ADD).code == 0
     start_worker("--queue", "backup")
@@ -260,7 +274,7 @@ def test_made_run_and_waited_for(manage: Call, start_worker: StartWorker, superu
     assert (listed["state"], listed["last_success_id"]) == ("healthy", told["id"])
 
 
-def test_a_pasted_timing_is_stored_in_standard_form(call: Call, shop: str) -> None:
+def test_add_schedule_normalizes_a_pasted_cron_expression_and_time_zone(call: Call, shop: str) -> None:
     said = call(*ADD[:-1], "CRON_TZ=etc/gmt+2 0 3 ? * Monday")
 
     assert (said.code, "is UTC-2" in said.err) == (0, True)

@@ -1,4 +1,4 @@
-"""Which copies are planned: what is missing in a schedule's storages and would stay there."""
+"""A copy is planned if it is missing from one of a schedule's storages and retention would keep it."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def schedule(make_schedule: MakeSchedule, here: Storage, there: Storage) -> Sche
 
 @pytest.fixture
 def completed(schedule: Schedule, here: Storage) -> Completed:
-    """`completed(age, **columns)`: a backup of the schedule, so many hours before NOON, stored here."""
+    """`completed(age, **columns)`: a backup in the primary storage, `age` hours before NOON."""
 
     def make(age: float = 0, **columns: Any) -> BackupJob:
         key, moment = f"a/shop/{uuid.uuid4()}.dump", NOON - timedelta(hours=age)
@@ -76,7 +76,7 @@ def planned(there: Storage) -> set[uuid.UUID]:
     return set(rows.values_list("backup_id", flat=True))
 
 
-def test_each_backup_gets_a_row_for_each_storage_once(completed: Completed, there: Storage) -> None:
+def test_one_copy_is_planned_per_backup_and_additional_storage(completed: Completed, there: Storage) -> None:
     backups = [completed(age) for age in range(3)]
     assert plan_missing_copies() == 3
     assert plan_missing_copies() == 0
@@ -98,14 +98,16 @@ def test_each_backup_gets_a_row_for_each_storage_once(completed: Completed, ther
         {"schedule_id": ELSEWHERE},
     ],
 )
-def test_what_is_not_a_good_backup_of_the_schedule_is_left_out(
+def test_no_copy_is_planned_for_failed_running_trashed_or_unscheduled_backups(
     completed: Completed, there: Storage, columns: dict[str, Any]
 ) -> None:
     completed(**columns)
     assert (plan_missing_copies(), planned(there)) == (0, set())
 
 
-def test_a_planned_copy_rests_while_its_backup_is_in_the_trash(completed: Completed, there: Storage) -> None:
+def test_planned_copy_is_not_started_while_its_backup_is_in_the_trash(
+    completed: Completed, there: Storage
+) -> None:
     backup = completed()
     assert (plan_missing_copies(), plan_missing_copies()) == (1, 0)
     BackupJob.objects.update(trashed_at=Now())
@@ -116,12 +118,12 @@ def test_a_planned_copy_rests_while_its_backup_is_in_the_trash(completed: Comple
     assert claim_next_copy() is not None
 
 
-def test_without_anything_to_copy_from_nothing_is_planned(completed: Completed) -> None:
+def test_no_copy_is_planned_for_a_backup_without_a_valid_source_copy(completed: Completed) -> None:
     completed().copies.update(state="failed")
     assert plan_missing_copies() == 0
 
 
-def test_what_the_storages_own_policy_would_delete_at_once_is_not_planned(
+def test_no_copy_is_planned_that_per_storage_retention_would_expire_immediately(
     completed: Completed, there: Storage
 ) -> None:
     keep(there, keep_daily=2)
@@ -130,7 +132,7 @@ def test_what_the_storages_own_policy_would_delete_at_once_is_not_planned(
     assert planned(there) == {ages[0].id, ages[20].id}
 
 
-def test_what_is_not_wanted_is_looked_at_again_only_when_something_changes(
+def test_copy_planning_reconsiders_skipped_backups_only_after_a_pin_or_policy_change(
     completed: Completed, there: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keep(there, keep_last=1)
@@ -152,7 +154,7 @@ def test_what_is_not_wanted_is_looked_at_again_only_when_something_changes(
     assert plan_missing_copies() == 1
 
 
-def test_the_schedules_policy_holds_where_the_storage_has_none(
+def test_copy_planning_uses_the_schedules_retention_if_the_storage_has_none(
     completed: Completed, schedule: Schedule, there: Storage
 ) -> None:
     Schedule.objects.filter(id=schedule.id).update(keep_last=1)
@@ -162,7 +164,9 @@ def test_the_schedules_policy_holds_where_the_storage_has_none(
     assert planned(there) == {newest.id, pinned.id}
 
 
-def test_what_lies_there_counts(completed: Completed, there: Storage) -> None:
+def test_copy_planning_counts_existing_copies_towards_the_storages_retention(
+    completed: Completed, there: Storage
+) -> None:
     keep(there, keep_last=2)
     rows = [completed(age) for age in range(4)]
     for backup in rows[1:3]:
@@ -173,7 +177,7 @@ def test_what_lies_there_counts(completed: Completed, there: Storage) -> None:
     assert planned(there) == {rows[0].id}
 
 
-def test_after_a_long_outage_only_what_would_stay_is_still_copied(
+def test_after_a_storage_outage_only_backups_that_retention_keeps_are_copied(
     completed: Completed, there: Storage
 ) -> None:
     keep(there, keep_last=2)
@@ -189,10 +193,10 @@ def test_after_a_long_outage_only_what_would_stay_is_still_copied(
 
 
 @pytest.mark.parametrize("gives_up", ["its policy", "the storage"])
-def test_what_nobody_wants_any_more_is_forgotten_but_for_what_may_lie_there(
+def test_unneeded_planned_copies_are_dropped_and_files_of_attempted_ones_deleted(
     completed: Completed, there: Storage, gives_up: str, tmp_path: Path
 ) -> None:
-    """A try that was stopped may have stored the object, and nobody else would ever speak of it."""
+    """An interrupted attempt may have stored the file, which would otherwise be orphaned."""
     there.folder = str(tmp_path / "there")
     there.save()
     never, writing, tried = completed(1), completed(2), completed(3)
@@ -219,7 +223,7 @@ def test_what_nobody_wants_any_more_is_forgotten_but_for_what_may_lie_there(
     assert BackupJob.objects.filter(id=tried.id).exists()
 
 
-def test_a_storage_that_the_schedule_gives_up_is_waited_for_no_longer(
+def test_removing_a_storage_from_a_schedule_drops_only_its_pending_copies(
     completed: Completed, there: Storage, schedule: Schedule
 ) -> None:
     kept = completed(1)
@@ -242,7 +246,7 @@ def test_the_copies_of_a_deleted_schedule_are_still_made(
     assert planned(there) == {backup.id}
 
 
-def test_a_broken_zone_holds_up_nobody_else(
+def test_invalid_time_zone_of_one_schedule_does_not_block_copy_planning_for_others(
     completed: Completed, there: Storage, make_schedule: MakeSchedule, here: Storage
 ) -> None:
     broken = make_schedule("broken", timezone="Mars/Olympus")
@@ -263,7 +267,9 @@ def test_several_workers_plan_each_copy_once(completed: Completed, there: Storag
 
 
 @pytest.mark.django_db(transaction=True)
-def test_what_somebody_held_is_planned_at_the_next_look(completed: Completed, there: Storage) -> None:
+def test_copy_planning_skips_a_locked_backup_row_and_plans_it_on_the_next_pass(
+    completed: Completed, there: Storage
+) -> None:
     backup = completed()
     with transaction.atomic():
         BackupJob.objects.select_for_update().get(pk=backup.pk)
@@ -273,8 +279,10 @@ def test_what_somebody_held_is_planned_at_the_next_look(completed: Completed, th
     assert planned(there) == {backup.pk}
 
 
-def test_another_backup_of_the_same_kind_is_looked_at_anew(completed: Completed, there: Storage) -> None:
-    """The newest gone and another one back between two looks: as many as before, but not the same."""
+def test_copy_planning_reruns_when_the_backups_change_but_their_count_does_not(
+    completed: Completed, there: Storage
+) -> None:
+    """Between two passes one backup is trashed and another undeleted, so the count is unchanged."""
     keep(there, keep_last=1)
     newest, older, oldest = completed(1), completed(2), completed(3)
     for backup in (older, oldest):

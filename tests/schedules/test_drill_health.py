@@ -7,16 +7,15 @@ from django.db.models.functions import Now
 
 from dashboard import metrics as metrics
 from dashboard.views.health import instance_status
-from jobs.health.doctor.finding import Level
 from jobs.models import BackupJob, RestoreJob
-from schedules import doctor
+from jobs.restore.preflight.finding import Level
+from schedules import doctor, listing
 from schedules.drills import enqueue_due_drills
 from schedules.health import health_by_schedule, schedules_with_problems
-from schedules.management import listing
 from schedules.models import Schedule
 from tests.admin.conftest import browser
 from tests.schedules.conftest import MakeSchedule, ago, clock, fresh
-from tests.schedules.test_drills import backup, end_all
+from tests.schedules.runs import backup, end_all
 
 pytestmark = pytest.mark.django_db
 
@@ -47,11 +46,14 @@ def state(schedule: Schedule) -> str:
 
 
 @pytest.mark.parametrize(("proof", "label"), [("failed", "drill failed"), (None, "drill could not run")])
-def test_every_view_reports_the_drill(nightly: Schedule, proof: str | None, label: str) -> None:
+def test_failed_drill_shows_in_schedule_health_doctor_metrics_status_and_overview(
+    nightly: Schedule, proof: str | None, label: str
+) -> None:
     drill(nightly, "failed", days_ago=2, proof=proof)
     assert state(nightly) == label
     (finding,) = doctor.check_schedules()
-    assert (finding.level, finding.message) == (Level.FAILED, f"The last {label}: No key can decrypt it.")
+    assert finding.level is Level.FAILED
+    assert finding.message.endswith(f"The last {label}: No key can decrypt it.")
     (gauge,) = (
         family for family in metrics.collect_metrics() if family.name == "pgbr_schedule_drill_failing"
     )
@@ -64,7 +66,7 @@ def test_every_view_reports_the_drill(nightly: Schedule, proof: str | None, labe
     assert overview.count("did not pass its last drill") + overview.count("that failed its drill") == 1
 
 
-def test_the_failure_lasts_until_a_later_drill_passes(nightly: Schedule) -> None:
+def test_schedule_stays_unhealthy_after_a_failed_drill_until_a_later_drill_passes(nightly: Schedule) -> None:
     drill(nightly, "failed", days_ago=5).delete()
     assert RestoreJob.objects.get().backup is None
     drill(nightly, "cancelled", days_ago=4)
@@ -74,7 +76,9 @@ def test_the_failure_lasts_until_a_later_drill_passes(nightly: Schedule) -> None
     assert state(nightly) == "healthy"
 
 
-def test_a_manual_drill_of_the_same_backup_clears_the_failure(nightly: Schedule) -> None:
+def test_passing_manual_drill_of_the_same_backup_clears_the_schedules_drill_failure(
+    nightly: Schedule,
+) -> None:
     older = drill(nightly, "completed", days_ago=3, proof="proven")
     tested = drill(nightly, "failed", days_ago=2)
     (finding,) = doctor.check_schedules()
@@ -84,7 +88,7 @@ def test_a_manual_drill_of_the_same_backup_clears_the_failure(nightly: Schedule)
         assert state(nightly) == expected
 
 
-def test_disabling_drills_clears_the_failure(nightly: Schedule) -> None:
+def test_disabling_drills_clears_the_schedules_drill_failure(nightly: Schedule) -> None:
     drill(nightly, "failed", days_ago=2)
     Schedule.objects.update(drill_every=None)
     assert state(nightly) == "healthy"

@@ -1,48 +1,32 @@
-"""Whose turn it is to be proven."""
+"""When scheduled restore drills are queued, and for which backup."""
 
 from __future__ import annotations
 
-from datetime import datetime
-
 import pytest
 from django.contrib.auth.models import Group, User
-from django.db.models.functions import Now
 
-from jobs.catalog.storages import default_storage
-from jobs.models import BackupCopy, BackupJob, Database, QueuedJob
+from jobs.models import Database, QueuedJob
 from schedules.drills import enqueue_due_drills
-from schedules.models import Schedule
 from tests.schedules.conftest import MakeSchedule, ago
+from tests.schedules.runs import backup, end_all
 
 pytestmark = pytest.mark.django_db
 
 
-def backup(schedule: Schedule, ended: datetime, status: str = "completed") -> BackupJob:
-    made = BackupJob.objects.create(
-        user=schedule.user, database=schedule.database, database_name="shop", schedule_id=schedule.id,
-        status=status, started_at=ended, completed_at=ended, storage_key="k", size=1, sha256="0" * 64,
-    )  # fmt: skip
-    state = "good" if status == "completed" else "failed"
-    BackupCopy.objects.create(backup=made, storage=default_storage(), storage_key=str(made.id), state=state)
-    return made
-
-
 def drilled() -> list[str]:
-    """The backups that drills were asked for, in that order."""
+    """Return the backup IDs of the queued drills, in the order they were queued."""
     jobs = QueuedJob.objects.filter(payload__mode="drill").order_by("created_at", "id")
     return list(jobs.values_list("payload__backup_id", flat=True))
 
 
-def end_all() -> None:
-    QueuedJob.objects.update(status="completed", completed_at=Now())
-
-
-def test_nobody_asked(make_schedule: MakeSchedule) -> None:
+def test_no_drill_is_queued_for_a_schedule_without_drill_settings(make_schedule: MakeSchedule) -> None:
     backup(make_schedule(), ago(days=1))
     assert enqueue_due_drills() == 0
 
 
-def test_each_backup_once_and_one_at_a_time(make_schedule: MakeSchedule) -> None:
+def test_scheduled_drills_run_one_at_a_time_and_test_the_newest_backup_once(
+    make_schedule: MakeSchedule,
+) -> None:
     schedule = make_schedule(drill_every=1)
     assert enqueue_due_drills() == 0
     first = backup(schedule, ago(days=3))
@@ -57,7 +41,7 @@ def test_each_backup_once_and_one_at_a_time(make_schedule: MakeSchedule) -> None
     assert drilled() == [str(first.id), str(newest.id)]
 
 
-def test_one_of_three_of_which_failed_runs_are_none(make_schedule: MakeSchedule) -> None:
+def test_drill_every_third_backup_does_not_count_failed_backups(make_schedule: MakeSchedule) -> None:
     schedule = make_schedule(drill_every=3)
     backup(schedule, ago(days=5))
     backup(schedule, ago(days=4), "failed")
@@ -68,7 +52,9 @@ def test_one_of_three_of_which_failed_runs_are_none(make_schedule: MakeSchedule)
     assert drilled() == [str(third.id)]
 
 
-def test_once_a_week_though_the_backup_ends_a_little_earlier(make_schedule: MakeSchedule) -> None:
+def test_weekly_drill_is_due_for_a_backup_that_ends_just_under_a_week_later(
+    make_schedule: MakeSchedule,
+) -> None:
     schedule = make_schedule(drill_days=7)
     backup(schedule, ago(days=8))
     assert enqueue_due_drills() == 1
@@ -79,14 +65,18 @@ def test_once_a_week_though_the_backup_ends_a_little_earlier(make_schedule: Make
     assert enqueue_due_drills() == 1
 
 
-def test_an_owner_who_may_only_look_has_them_all_the_same(make_schedule: MakeSchedule, user: User) -> None:
-    """Whoever set it up might."""
+def test_scheduled_drill_is_queued_even_if_the_owner_has_only_the_viewer_role(
+    make_schedule: MakeSchedule, user: User
+) -> None:
+    """The user who configured the drills had the permission to do so."""
     user.groups.add(Group.objects.get_or_create(name="viewer")[0])
     backup(make_schedule(drill_every=1), ago(days=1))
     assert enqueue_due_drills() == 1
 
 
-def test_a_backup_of_another_database_is_none_of_its_own(make_schedule: MakeSchedule, user: User) -> None:
+def test_schedule_does_not_drill_a_backup_that_belongs_to_another_database(
+    make_schedule: MakeSchedule, user: User
+) -> None:
     schedule = make_schedule(drill_every=1)
     made = backup(schedule, ago(days=1))
     made.database = Database.objects.create(user=user, name="other", sealed_url="")

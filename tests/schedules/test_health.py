@@ -1,9 +1,8 @@
-"""How schedules do, in one query."""
+"""The health of schedules, and the queries that compute it."""
 
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -18,32 +17,13 @@ from schedules.health import ScheduleHealth, health_by_schedule, schedules_with_
 from schedules.models import Schedule
 from schedules.tick import tick
 from tests.schedules.conftest import MakeSchedule, ago, clock
+from tests.schedules.runs import Run
+from tests.schedules.runs import run as run
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
-STORED = {"storage_key": "k", "size": 1, "sha256": "0" * 64}
-Run = Callable[..., BackupJob]
 
-
-@pytest.fixture
-def run(database: Database) -> Run:
-    """A row of history: `run(schedule, "failed", hours_ago=3)`."""
-
-    def make(schedule: Schedule, status: str, *, hours_ago: float, **columns: Any) -> BackupJob:
-        at = ago(hours=hours_ago)
-        stored = STORED if status == "completed" else {}
-        row = BackupJob.objects.create(
-            user=database.user, database=database, database_name="shop", status=status,
-            schedule_id=schedule.id, completed_at=at, **stored, **columns,
-        )  # fmt: skip
-        BackupJob.objects.filter(id=row.id).update(created_at=at)
-        row.refresh_from_db()
-        return row
-
-    return make
-
-
-def of(schedule: Schedule) -> ScheduleHealth:
+def health_of(schedule: Schedule) -> ScheduleHealth:
     return health_by_schedule(Schedule.objects.filter(id=schedule.id))[schedule.id]
 
 
@@ -57,15 +37,17 @@ def queue(schedule: Schedule, *, created_at: datetime | None = None, **columns: 
 ACTIVE: dict[str, Any] = {"status": "active", "claim_id": uuid.uuid4(), "locked_by": "w"}
 
 
-def test_schedule_that_never_ran(make_schedule: MakeSchedule) -> None:
+def test_health_of_a_schedule_that_never_ran_has_only_its_next_run_time(make_schedule: MakeSchedule) -> None:
     later = clock() + timedelta(hours=1)
 
-    assert of(make_schedule(next_run_at=later)) == ScheduleHealth(
+    assert health_of(make_schedule(next_run_at=later)) == ScheduleHealth(
         None, None, 0, "", later, False, False, 0, None
     )
 
 
-def test_failures_are_those_since_the_last_success(make_schedule: MakeSchedule, run: Run) -> None:
+def test_schedule_health_counts_failures_since_the_last_success(
+    make_schedule: MakeSchedule, run: Run
+) -> None:
     schedule = make_schedule()
     run(schedule, "failed", hours_ago=9)
     good = run(schedule, "completed", hours_ago=8)
@@ -73,77 +55,91 @@ def test_failures_are_those_since_the_last_success(make_schedule: MakeSchedule, 
         run(schedule, "failed", hours_ago=hours)
     run(schedule, "cancelled", hours_ago=4)
 
-    found = of(schedule)
+    found = health_of(schedule)
 
     assert (found.last_success_id, found.last_success) == (good.id, good.completed_at)
     assert (found.failures, found.last_status) == (3, "cancelled")
 
 
-def test_failures_without_any_success(make_schedule: MakeSchedule, run: Run) -> None:
+def test_schedule_health_counts_failures_when_no_backup_ever_succeeded(
+    make_schedule: MakeSchedule, run: Run
+) -> None:
     schedule = make_schedule()
     run(schedule, "failed", hours_ago=1)
 
-    assert (of(schedule).failures, of(schedule).last_success) == (1, None)
+    assert (health_of(schedule).failures, health_of(schedule).last_success) == (1, None)
 
 
-def test_success_in_the_trash_is_none_to_fall_back_on(make_schedule: MakeSchedule, run: Run) -> None:
+def test_trashed_backup_is_not_the_last_success_but_resets_the_failure_count(
+    make_schedule: MakeSchedule, run: Run
+) -> None:
     schedule = make_schedule()
     older = run(schedule, "completed", hours_ago=9)
     run(schedule, "failed", hours_ago=8)
     run(schedule, "completed", hours_ago=7, trashed_at=clock())
 
-    assert (of(schedule).last_success_id, of(schedule).failures) == (older.id, 0)
+    assert (health_of(schedule).last_success_id, health_of(schedule).failures) == (older.id, 0)
 
 
-def test_other_schedules_and_manual_backups_do_not_count(make_schedule: MakeSchedule, run: Run) -> None:
+def test_schedule_health_ignores_manual_backups_and_those_of_other_schedules(
+    make_schedule: MakeSchedule, run: Run
+) -> None:
     schedule, other = make_schedule(), make_schedule("other")
     run(other, "completed", hours_ago=1)
     BackupJob.objects.create(user=other.user, database_name="shop", status="failed")
 
-    assert of(schedule) == ScheduleHealth(None, None, 0, "", None, False, False, 0, None)
+    assert health_of(schedule) == ScheduleHealth(None, None, 0, "", None, False, False, 0, None)
 
 
-def test_waiting_and_running_are_told_from_the_queue(make_schedule: MakeSchedule, run: Run) -> None:
+def test_schedule_health_reads_queued_and_running_status_from_the_job_queue(
+    make_schedule: MakeSchedule, run: Run
+) -> None:
     waiting, running = make_schedule("waiting"), make_schedule("running")
     for schedule in (waiting, running):
         run(schedule, "completed", hours_ago=24)
     queue(waiting)
     queue(running, heartbeat_at=clock(), **ACTIVE)
 
-    assert (of(waiting).last_status, of(waiting).running) == ("pending", False)
-    assert (of(running).last_status, of(running).running) == ("running", True)
+    assert (health_of(waiting).last_status, health_of(waiting).running) == ("pending", False)
+    assert (health_of(running).last_status, health_of(running).running) == ("running", True)
 
 
-def test_overdue_is_what_nobody_looked_at(make_schedule: MakeSchedule) -> None:
+def test_enabled_schedule_is_overdue_five_minutes_after_its_next_run_time(
+    make_schedule: MakeSchedule,
+) -> None:
     passed, just, off = (
         make_schedule("passed", next_run_at=ago(minutes=6)),
         make_schedule("just", next_run_at=ago(minutes=4)),
         make_schedule("off", next_run_at=ago(days=1), enabled=False),
     )
 
-    assert [of(schedule).overdue for schedule in (passed, just, off)] == [True, False, False]
+    assert [health_of(schedule).overdue for schedule in (passed, just, off)] == [True, False, False]
 
 
-def test_overdue_is_what_waits_for_over_an_hour_but_not_what_runs(make_schedule: MakeSchedule) -> None:
+def test_schedule_is_overdue_if_its_job_is_queued_for_over_an_hour_but_not_running(
+    make_schedule: MakeSchedule,
+) -> None:
     stuck, fresh, running = make_schedule("stuck"), make_schedule("fresh"), make_schedule("running")
     queue(stuck, created_at=ago(minutes=61))
     queue(fresh, created_at=ago(minutes=59))
     queue(running, created_at=ago(hours=6), heartbeat_at=clock(), **ACTIVE)
 
-    assert [of(schedule).overdue for schedule in (stuck, fresh, running)] == [True, False, False]
+    assert [health_of(schedule).overdue for schedule in (stuck, fresh, running)] == [True, False, False]
 
 
-def test_broken_row_says_why(make_schedule: MakeSchedule) -> None:
+def test_schedule_with_an_invalid_cron_expression_is_reported_broken_and_overdue(
+    make_schedule: MakeSchedule,
+) -> None:
     schedule = make_schedule(cron_expression="every day", next_run_at=ago(hours=1))
     tick()
 
-    found = of(schedule)
+    found = health_of(schedule)
 
     assert found.broken
     assert found.overdue
 
 
-def test_copies_that_failed_or_take_long_are_counted(
+def test_schedule_health_counts_failed_and_slow_copies_as_lagging(
     make_schedule: MakeSchedule, run: Run, user: User
 ) -> None:
     schedule = make_schedule()
@@ -164,13 +160,13 @@ def test_copies_that_failed_or_take_long_are_counted(
     copy(good, "5", state="deleting", is_first=False, error="away", **late)
     copy(trashed, "6", state="failed", is_first=False, error="full", **late)
 
-    assert of(schedule).copies_lagging == 2
+    assert health_of(schedule).copies_lagging == 2
 
 
-def test_those_with_problems_are_found_without_the_health_of_all(
+def test_query_for_problem_schedules_agrees_with_the_full_health_check(
     make_schedule: MakeSchedule, run: Run, user: User
 ) -> None:
-    """One of each kind of problem, and beside each of them one that is near to it and has none."""
+    """Each kind of problem has one schedule with it and a similar schedule without it."""
     now = clock()
     for name in ("fails", "failed before", "cancelled since", "trashed since", "never ran"):
         make_schedule(name)
@@ -213,7 +209,7 @@ def test_those_with_problems_are_found_without_the_health_of_all(
     }  # fmt: skip
 
 
-def test_two_queries_for_any_number_of_schedules(make_schedule: MakeSchedule, run: Run) -> None:
+def test_health_of_many_schedules_is_read_in_two_queries(make_schedule: MakeSchedule, run: Run) -> None:
     for number in range(20):
         schedule = make_schedule(f"s{number}")
         run(schedule, "completed", hours_ago=2)
@@ -229,11 +225,11 @@ def test_two_queries_for_any_number_of_schedules(make_schedule: MakeSchedule, ru
     assert {each.failures for each in found.values()} == {1}
 
 
-def test_no_schedules_no_health(db: None) -> None:
+def test_health_lookup_for_no_schedules_returns_an_empty_result(db: None) -> None:
     assert health_by_schedule(Schedule.objects.none()) == {}
 
 
-def test_history_is_read_through_the_index_of_schedules(
+def test_schedule_health_reads_backup_history_by_index_without_a_sequential_scan(
     make_schedule: MakeSchedule, database: Database
 ) -> None:
     schedules = [make_schedule(f"s{number}") for number in range(20)]
@@ -257,5 +253,5 @@ def test_history_is_read_through_the_index_of_schedules(
             cursor.execute("EXPLAIN " + query["sql"])
             plan += "".join(f"{line}\n" for (line,) in cursor.fetchall())
 
-    assert "backup_jobs_schedule_ended" in plan
+    assert "backup_jobs_live_ended" in plan
     assert "Seq Scan on backup_jobs" not in plan

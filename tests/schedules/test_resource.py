@@ -24,8 +24,11 @@ from tests.schedules.conftest import PUBLIC_KEY, actions, fresh
 MINIMAL = {"name": "nightly", "database": "shop", "cron": "30 2 * * *"}
 
 
-def test_every_setting_survives_a_round_trip(database: Database, user: User, full: Plan) -> None:
-    plan = Plan(**vars(full) | {"enabled": False, "drill_every": 3, "drill_days": 7, "keep_proven": True})
+def test_every_schedule_setting_survives_a_json_round_trip(
+    database: Database, user: User, full: Plan
+) -> None:
+    drills = {"drill_every": 3, "drill_days": 7, "keep_proven": True}
+    plan = Plan(**vars(full) | drills | {"enabled": False, "rerun_failed": 2})
     default = Plan("", "")
     assert all(getattr(plan, each.name) != getattr(default, each.name) for each in fields(Plan))
     first = services.create(database, plan, by=user)
@@ -47,17 +50,23 @@ def test_every_retention_rule_has_a_setting() -> None:
 @pytest.mark.parametrize(
     ("given", "normal"), [("50 gb", "50GB"), ("2GiB", "2GiB"), ("1.5TB", "1500GB"), (1001, 1001)]
 )
-def test_sizes_are_read_back_exactly(database: Database, user: User, given: Any, normal: Any) -> None:
+def test_retention_size_limit_is_read_back_exactly_in_normalized_units(
+    database: Database, user: User, given: Any, normal: Any
+) -> None:
     row = SCHEDULES.create(MINIMAL | {"keep": {"bytes": given}}, by=user)
     assert SCHEDULES.read(row)["keep"] == {"bytes": normal}
 
 
-def test_a_zone_in_the_expression_is_used(database: Database, user: User) -> None:
+def test_cron_tz_prefix_in_the_cron_setting_sets_the_schedules_time_zone(
+    database: Database, user: User
+) -> None:
     row = SCHEDULES.create(MINIMAL | {"cron": "CRON_TZ=Asia/Tokyo 0 3 * * *"}, by=user)
     assert (row.cron_expression, row.timezone) == ("0 3 * * *", "Asia/Tokyo")
 
 
-def test_repeating_an_update_writes_nothing(schedule: Schedule, bucket: Storage, user: User) -> None:
+def test_repeating_the_same_schedule_update_writes_nothing(
+    schedule: Schedule, bucket: Storage, user: User
+) -> None:
     changes = {
         "name": " nightly ", "timezone": "europe/berlin", "options": {"format": "custom", "no_owner": True},
         "keep": {"bytes": "1 GB"}, "storages": [{"name": "bucket"}], "encrypt_to": [PUBLIC_KEY] * 2,
@@ -71,22 +80,26 @@ def test_repeating_an_update_writes_nothing(schedule: Schedule, bucket: Storage,
 
 
 @pytest.mark.parametrize("change", [{"cron": "@daily"}, {"timezone": "UTC"}, {"enabled": False}])
-def test_timing_moves_the_next_run(schedule: Schedule, user: User, change: dict[str, Any]) -> None:
+def test_changing_cron_time_zone_or_enabled_recomputes_the_next_run(
+    schedule: Schedule, user: User, change: dict[str, Any]
+) -> None:
     assert SCHEDULES.update(schedule, change, by=user).next_run_at != schedule.next_run_at
 
 
-def test_invalid_settings_are_named(schedule: Schedule, bucket: Storage, user: User) -> None:
+def test_invalid_schedule_setting_is_rejected_and_its_field_is_named(
+    schedule: Schedule, bucket: Storage, user: User
+) -> None:
     cases: list[tuple[dict[str, Any], str, str]] = [
         ({"name": "nightly"}, "name", "already exists"),
         ({"name": "a\nb"}, "name", "printable"),
         ({"database": "nope"}, "database", "no database named"),
         ({"cron": "61 * * * *"}, "cron", "minute"),
         ({"timezone": "Mars/Base"}, "timezone", "not a known time zone"),
-        ({"options": {"jobs": 4}}, "options.jobs", "Use `format: directory`"),
+        ({"options": {"jobs": 4}}, "options.jobs", "Use `--format directory`"),
         (
             {"options": {"exclude_tables": "logs"}},
             "options.exclude_tables",
-            "`exclude_tables` must be a list",
+            "`--exclude-table` must be a list",
         ),
         ({"options": {"speed": 1}}, "options.speed", "does not exist"),
         ({"keep": {"daily": 0}}, "keep.daily", "1"),
@@ -109,7 +122,9 @@ def test_invalid_settings_are_named(schedule: Schedule, bucket: Storage, user: U
     assert Schedule.objects.count() == 1
 
 
-def test_health_check_urls_are_secret(schedule: Schedule, user: User) -> None:
+def test_health_check_urls_are_hidden_from_schedule_output_and_the_audit_log(
+    schedule: Schedule, user: User
+) -> None:
     row = SCHEDULES.update(schedule, {"health_check_success": "https://example.com/hunter2"}, by=user)
     described = SCHEDULES.describe(row)
     assert described["health_checks"] == ["success"]
@@ -117,7 +132,9 @@ def test_health_check_urls_are_secret(schedule: Schedule, user: User) -> None:
     assert SCHEDULES.settings.model_fields.keys() - described.keys() == SCHEDULES.secrets
 
 
-def test_changes_need_the_admin_role_and_ownership(schedule: Schedule, user: User, other_user: User) -> None:
+def test_changing_a_schedule_requires_the_admin_role_and_ownership(
+    schedule: Schedule, user: User, other_user: User
+) -> None:
     with pytest.raises(NotFound):
         SCHEDULES.update(schedule, {}, by=other_user)
     set_role(user, Role.OPERATOR)

@@ -1,4 +1,4 @@
-"""One command, or one click, and pgbr's own database is backed up from then on."""
+"""One command or one click schedules backups of pgbr's metadata database."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ from pytest_django.fixtures import Settings
 from jobs.databases import metadata_database, registration
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import Forbidden
-from jobs.health.doctor.finding import Level
+from jobs.health.doctor.run import check_problems
 from jobs.models import BackupCopy, Database
 from jobs.pgtools.errors import InvalidConninfo
+from jobs.restore.preflight.finding import Level
 from schedules import doctor, self_backup, services
 from schedules.models import Schedule
 from schedules.services import Plan
@@ -30,7 +31,9 @@ __all__ = ["backups", "call", "tool_folders"]
 
 
 @pytest.mark.django_db(transaction=True)
-def test_one_command_registers_and_schedules_it(call: Call, backups: Backups) -> None:
+def test_add_self_backup_adds_the_metadata_database_with_a_working_schedule(
+    call: Call, backups: Backups
+) -> None:
     backups.user.is_superuser = True
     backups.user.save()
     said = call("add_self_backup")
@@ -48,7 +51,9 @@ def test_one_command_registers_and_schedules_it(call: Call, backups: Backups) ->
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("flag", ["schema_only", "data_only"])
-def test_a_schedule_of_partial_backups_is_not_reused(superuser: User, flag: str) -> None:
+def test_catalog_backup_setup_does_not_reuse_a_schedule_of_partial_backups(
+    superuser: User, flag: str
+) -> None:
     partial = self_backup.ensure_schedule(by=superuser)
     Schedule.objects.update(flags={flag: True})
 
@@ -63,7 +68,7 @@ def test_a_schedule_of_partial_backups_is_not_reused(superuser: User, flag: str)
 @pytest.mark.django_db
 @pytest.mark.parametrize("by_url", [False, True])
 @pytest.mark.parametrize("flags", [{"data_only": True}, {"schema_only": True}, {"tables": ["auth_user"]}])
-def test_a_schedule_of_partial_backups_does_not_count(
+def test_schedule_of_partial_backups_does_not_count_as_a_catalog_backup(
     superuser: User, make_database: Any, flags: dict[str, Any], by_url: bool
 ) -> None:
     if by_url:
@@ -82,7 +87,9 @@ def test_a_schedule_of_partial_backups_does_not_count(
 
 
 @pytest.mark.django_db
-def test_its_address_is_the_settings_of_the_moment(superuser: User, settings: Settings) -> None:
+def test_catalog_backup_takes_its_connection_from_the_current_settings(
+    superuser: User, settings: Settings
+) -> None:
     database = self_backup.ensure_schedule(by=superuser).database
     assert conninfo_for(database).host_label == "{HOST}:{PORT}".format(**connection.settings_dict)
     settings.DATABASE_DIRECT_URL = database_url().replace("127.0.0.1", "direct.test")
@@ -90,7 +97,9 @@ def test_its_address_is_the_settings_of_the_moment(superuser: User, settings: Se
 
 
 @pytest.mark.django_db
-def test_nobody_but_a_superuser_gets_at_it(user: User, make_database: Any) -> None:
+def test_only_a_superuser_can_access_or_schedule_backups_of_the_metadata_database(
+    user: User, make_database: Any
+) -> None:
     with pytest.raises(InvalidConninfo, match="superuser"):
         conninfo_for(make_database(metadata_database.PLACEHOLDER_URL))
     with pytest.raises(Forbidden, match="Only a superuser"):
@@ -98,7 +107,7 @@ def test_nobody_but_a_superuser_gets_at_it(user: User, make_database: Any) -> No
 
 
 @pytest.mark.django_db
-def test_the_first_page_asks_for_it_until_it_is_there(
+def test_overview_and_doctor_ask_for_a_catalog_backup_until_one_is_scheduled(
     superuser: User, make_database: Any, client: Client
 ) -> None:
     client.force_login(superuser)
@@ -106,16 +115,19 @@ def test_the_first_page_asks_for_it_until_it_is_there(
     assert press not in client.get(home).content.decode(), "nothing is backed up yet"
     services.create(make_database("postgresql://h/x"), Plan("nightly", "@daily"), by=superuser)
     assert press in client.get(home).content.decode()
-    findings = [(found.level, found.subject) for found in doctor.check_self_backup()]
+    assert list(doctor.check_self_backup()) == list(check_problems())
+    findings = [(found.level, found.subject) for found in check_problems()]
     assert findings == [(Level.WARNING, "backup of pgbr itself")]  # A released value of `doctor --json`.
     followed = client.post(press, follow=True)
     assert "are now scheduled" in followed.content.decode()
     assert press not in client.get(home).content.decode()
-    assert list(doctor.check_self_backup()) == []
+    assert list(check_problems()) == []
 
 
 @pytest.mark.django_db
-def test_a_registration_by_its_url_counts_too(superuser: User, make_database: Any) -> None:
+def test_scheduled_metadata_database_added_by_url_counts_as_a_catalog_backup(
+    superuser: User, make_database: Any
+) -> None:
     database = make_database(database_url())
     Database.objects.update(user=superuser)
     services.create(database, Plan("by hand", "@daily"), by=superuser)

@@ -1,4 +1,4 @@
-"""Making schedules, and whose they are."""
+"""Creating schedules, and their ownership."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from tests.schedules.conftest import NIGHTLY, actions, clock, fresh
 
 pytestmark = pytest.mark.django_db
 
-# Making -----------------------------------------------------------------------------------------
+# Creation ---------------------------------------------------------------------------------------
 
 
-def test_new_schedule_fires_at_its_next_time(database: Database, user: User) -> None:
+def test_creating_a_schedule_sets_its_next_run_time_and_queues_no_job(database: Database, user: User) -> None:
     schedule = services.create(database, NIGHTLY, by=user)
 
     row = fresh(schedule)
@@ -35,24 +35,26 @@ def test_new_schedule_fires_at_its_next_time(database: Database, user: User) -> 
     assert not QueuedJob.objects.exists()
 
 
-def test_plan_comes_back_as_it_was_given(database: Database, user: User, full: Plan) -> None:
+def test_created_schedule_reads_back_with_all_the_given_settings(
+    database: Database, user: User, full: Plan
+) -> None:
     schedule = services.create(database, full, by=user)
 
     assert services.plan_of(fresh(schedule)) == full
     assert [row.position for row in ScheduleStorage.objects.all()] == [0, 1]
 
 
-def test_disabled_schedule_has_no_next_time(database: Database, user: User) -> None:
+def test_disabled_schedule_has_no_next_run_time(database: Database, user: User) -> None:
     assert services.create(database, replace(NIGHTLY, enabled=False), by=user).next_run_at is None
 
 
-def test_superuser_makes_schedules_that_are_the_owners(
+def test_schedule_service_assigns_a_superusers_new_schedule_to_the_database_owner(
     database: Database, superuser: User, user: User
 ) -> None:
     assert services.create(database, NIGHTLY, by=superuser).user == user
 
 
-WRONG: list[tuple[dict[str, Any], type[Exception], str]] = [
+INVALID_SETTINGS: list[tuple[dict[str, Any], type[Exception], str]] = [
     ({"name": "  "}, ServiceError, "1 to 100 printable characters"),
     ({"name": "x" * 101}, ServiceError, "1 to 100 printable characters"),
     ({"name": "a\nb"}, ServiceError, "printable"),
@@ -78,8 +80,8 @@ WRONG: list[tuple[dict[str, Any], type[Exception], str]] = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("change", "error", "words"), WRONG, ids=lambda value: str(value)[:40])
-def test_wrong_plan_is_refused_when_made_and_when_changed(
+@pytest.mark.parametrize(("change", "error", "words"), INVALID_SETTINGS, ids=lambda value: str(value)[:40])
+def test_invalid_schedule_settings_are_rejected_on_create_and_on_update(
     database: Database, user: User, change: dict[str, Any], error: type[Exception], words: str
 ) -> None:
     with pytest.raises(error, match=words.replace("(", r"\(")):
@@ -92,14 +94,16 @@ def test_wrong_plan_is_refused_when_made_and_when_changed(
     assert services.plan_of(fresh(schedule)) == NIGHTLY
 
 
-def test_secret_of_a_refused_ping_is_not_repeated(database: Database, user: User) -> None:
+def test_error_for_a_rejected_heartbeat_url_does_not_reveal_its_password(
+    database: Database, user: User
+) -> None:
     with pytest.raises(ServiceError) as told:
         services.create(database, replace(NIGHTLY, ping_start_url="https://a:hush@b"), by=user)
 
     assert "hush" not in str(told.value)
 
 
-def test_names_are_unique_per_user(database: Database, user: User, other_user: User) -> None:
+def test_schedule_names_are_unique_per_user(database: Database, user: User, other_user: User) -> None:
     services.create(database, NIGHTLY, by=user)
     theirs = Database.objects.create(user=other_user, name="shop", sealed_url=encrypt("postgresql://h/d"))
     services.create(theirs, NIGHTLY, by=other_user)
@@ -109,7 +113,7 @@ def test_names_are_unique_per_user(database: Database, user: User, other_user: U
     assert Schedule.objects.count() == 2
 
 
-def test_storages_are_the_owners_and_each_named_once(
+def test_schedule_rejects_another_users_storage_duplicates_and_invalid_retention(
     database: Database, user: User, other_user: User, bucket: Storage
 ) -> None:
     theirs = Storage.objects.create(user=other_user, name="theirs", bucket="b")
@@ -125,7 +129,7 @@ def test_storages_are_the_owners_and_each_named_once(
     assert not Schedule.objects.exists()
 
 
-# Whose ------------------------------------------------------------------------------------------
+# Ownership --------------------------------------------------------------------------------------
 
 ATTEMPTS: list[Callable[[Schedule, User], object]] = [
     lambda schedule, by: services.create(schedule.database, NIGHTLY, by=by),
@@ -139,7 +143,7 @@ ATTEMPTS: list[Callable[[Schedule, User], object]] = [
 
 
 @pytest.mark.parametrize("attempt", ATTEMPTS)
-def test_anothers_schedule_is_unknown(
+def test_every_service_raises_not_found_for_another_users_schedule(
     schedule: Schedule, other_user: User, attempt: Callable[[Schedule, User], object]
 ) -> None:
     before = Schedule.objects.values().get()
@@ -151,10 +155,22 @@ def test_anothers_schedule_is_unknown(
     assert not QueuedJob.objects.exists()
 
 
-def test_found_by_name_ones_own_first(schedule: Schedule, user: User, superuser: User) -> None:
+def test_schedule_is_found_by_name_by_owner_or_superuser_and_a_miss_gives_advice(
+    schedule: Schedule, user: User, superuser: User
+) -> None:
     assert services.find(user, "nightly") == schedule
     assert services.find(superuser, "nightly") == schedule
     with pytest.raises(NotFound, match=r"'weekly' does not exist\. Available schedules: nightly"):
         services.find(user, "weekly")
     with pytest.raises(NotFound, match="Add one with `add_schedule`"):
         services.find(superuser, "weekly")
+
+
+def test_superusers_own_schedule_is_preferred_to_another_users_with_the_same_name(
+    schedule: Schedule, superuser: User
+) -> None:
+    database = Database.objects.create(user=superuser, name="own", sealed_url=schedule.database.sealed_url)
+    own = services.create(database, NIGHTLY, by=superuser)
+    assert own.name == schedule.name
+    assert services.find(superuser, "nightly") == own
+    assert services.find(schedule.user, "nightly") == schedule

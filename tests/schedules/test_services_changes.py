@@ -1,4 +1,4 @@
-"""Changing, switching, cloning, running and deleting schedules."""
+"""Changing, enabling, disabling, cloning, running and deleting schedules."""
 
 from __future__ import annotations
 
@@ -26,7 +26,9 @@ pytestmark = pytest.mark.django_db
 # Changing ---------------------------------------------------------------------------------------
 
 
-def test_next_time_stays_unless_the_timing_changes(schedule: Schedule, user: User, full: Plan) -> None:
+def test_schedule_update_keeps_next_run_time_if_cron_and_timezone_are_unchanged(
+    schedule: Schedule, user: User, full: Plan
+) -> None:
     timing: dict[str, Any] = {"cron_expression": RARELY, "timezone": "Europe/Berlin"}
 
     services.update(schedule, replace(full, **timing), by=user)
@@ -37,7 +39,9 @@ def test_next_time_stays_unless_the_timing_changes(schedule: Schedule, user: Use
 
 
 @pytest.mark.parametrize("change", [{"cron_expression": "0 0 1 3 *"}, {"timezone": "Asia/Tokyo"}])
-def test_next_time_follows_a_new_timing(schedule: Schedule, user: User, change: dict[str, Any]) -> None:
+def test_changing_cron_or_timezone_recomputes_the_next_run_time(
+    schedule: Schedule, user: User, change: dict[str, Any]
+) -> None:
     plan = replace(services.plan_of(schedule), **change)
 
     saved = services.update(schedule, plan, by=user)
@@ -47,7 +51,9 @@ def test_next_time_follows_a_new_timing(schedule: Schedule, user: User, change: 
     assert ActivityEvent.objects.get(action="change").detail["changed"] == list(change)
 
 
-def test_what_the_tick_wrote_meanwhile_is_not_written_over(schedule: Schedule, user: User) -> None:
+def test_saving_a_stale_schedule_keeps_the_run_times_written_by_the_scheduler(
+    schedule: Schedule, user: User
+) -> None:
     opened, plan = Schedule.objects.get(id=schedule.id), services.plan_of(schedule)
     ticked = {"next_run_at": clock() + timedelta(hours=5), "last_slot": ago(seconds=1)}
     Schedule.objects.filter(id=schedule.id).update(**ticked)
@@ -58,7 +64,9 @@ def test_what_the_tick_wrote_meanwhile_is_not_written_over(schedule: Schedule, u
     assert (row.next_run_at, row.last_slot, row.skip_missed) == (*ticked.values(), True)
 
 
-def test_row_is_written_once_and_by_named_columns(schedule: Schedule, user: User) -> None:
+def test_schedule_update_issues_one_sql_update_without_the_run_time_columns(
+    schedule: Schedule, user: User
+) -> None:
     plan = replace(services.plan_of(schedule), skip_missed=True)
 
     with CaptureQueriesContext(connection) as queries:
@@ -70,7 +78,9 @@ def test_row_is_written_once_and_by_named_columns(schedule: Schedule, user: User
     assert "last_slot" not in writes[0]
 
 
-def test_edit_mends_a_broken_row(schedule: Schedule, user: User) -> None:
+def test_editing_a_broken_schedule_clears_its_error_and_sets_a_next_run_time(
+    schedule: Schedule, user: User
+) -> None:
     Schedule.objects.update(broken="It is.", timezone="Nowhere/At_All")
 
     services.update(schedule, NIGHTLY, by=user)
@@ -79,7 +89,7 @@ def test_edit_mends_a_broken_row(schedule: Schedule, user: User) -> None:
     assert next_of(schedule) > clock()
 
 
-def test_schedule_stays_with_its_database(schedule: Schedule, user: User) -> None:
+def test_schedule_cannot_be_moved_to_another_database(schedule: Schedule, user: User) -> None:
     other = Database.objects.create(user=user, name="other", sealed_url=encrypt("postgresql://h/d"))
     moved = Schedule.objects.get(id=schedule.id)
     moved.database = other
@@ -88,14 +98,16 @@ def test_schedule_stays_with_its_database(schedule: Schedule, user: User) -> Non
         services.update(moved, services.plan_of(schedule), by=user)
 
 
-def test_name_of_another_schedule_cannot_be_taken(schedule: Schedule, database: Database, user: User) -> None:
+def test_renaming_a_schedule_to_an_existing_name_is_refused(
+    schedule: Schedule, database: Database, user: User
+) -> None:
     services.create(database, replace(NIGHTLY, name="weekly"), by=user)
 
     with pytest.raises(ServiceError, match="'weekly' already exists"):
         services.update(schedule, replace(NIGHTLY, name="weekly"), by=user)
 
 
-def test_tightened_policy_gives_copies_time_to_be_taken_back(
+def test_tightening_retention_marks_excess_copies_for_delayed_deletion(
     schedule: Schedule, database: Database, user: User
 ) -> None:
     for days in (1, 2, 3):
@@ -117,7 +129,9 @@ def test_tightened_policy_gives_copies_time_to_be_taken_back(
 # Switching, cloning, running, deleting ------------------------------------------------------------
 
 
-def test_switched_off_and_on_it_waits_for_its_next_time(schedule: Schedule, user: User) -> None:
+def test_disabling_a_schedule_clears_its_next_run_and_enabling_recomputes_it(
+    schedule: Schedule, user: User
+) -> None:
     services.set_enabled(schedule, False, by=user)
     assert (fresh(schedule).enabled, fresh(schedule).next_run_at) == (False, None)
 
@@ -126,14 +140,16 @@ def test_switched_off_and_on_it_waits_for_its_next_time(schedule: Schedule, user
     assert actions()[1:] == [("disable", "nightly"), ("enable", "nightly")]
 
 
-def test_switching_to_what_it_is_changes_nothing(schedule: Schedule, user: User) -> None:
+def test_enabling_an_already_enabled_schedule_changes_nothing(schedule: Schedule, user: User) -> None:
     services.set_enabled(schedule, True, by=user)
 
     assert fresh(schedule).next_run_at == schedule.next_run_at
     assert actions() == [("add", "nightly")]
 
 
-def test_clone_is_the_same_but_off_and_silent(database: Database, user: User, full: Plan) -> None:
+def test_cloned_schedule_copies_settings_but_is_disabled_and_has_no_ping_urls(
+    database: Database, user: User, full: Plan
+) -> None:
     schedule = services.create(database, full, by=user)
 
     twin = services.clone(schedule, "twin", by=user)
@@ -144,7 +160,9 @@ def test_clone_is_the_same_but_off_and_silent(database: Database, user: User, fu
     assert twin.next_run_at is None
 
 
-def test_run_now_is_a_run_without_a_slot(database: Database, user: User, full: Plan) -> None:
+def test_run_now_queues_a_job_without_a_scheduled_time_and_keeps_the_next_run(
+    database: Database, user: User, full: Plan
+) -> None:
     schedule = services.create(database, full, by=user)
     due = next_of(schedule)
 
@@ -158,7 +176,9 @@ def test_run_now_is_a_run_without_a_slot(database: Database, user: User, full: P
     assert actions()[-1] == ("run", "full")
 
 
-def test_delete_leaves_the_backups(schedule: Schedule, database: Database, user: User, full: Plan) -> None:
+def test_deleting_a_schedule_keeps_its_backups(
+    schedule: Schedule, database: Database, user: User, full: Plan
+) -> None:
     services.update(schedule, full, by=user)
     backup = BackupJob.objects.create(
         user=user, database=database, database_name="shop", status="failed", schedule_id=schedule.id

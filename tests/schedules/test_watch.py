@@ -1,4 +1,4 @@
-"""A watched server: what is new there is registered once and gets its schedule, what has vanished is told."""
+"""Auto-discovery adds each new database once, with a schedule, and reports databases that disappear."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 class Server:
-    """Databases on a real server, which is others' too: ours begin with `mark`."""
+    """Databases on a real server that other tests share. This test's names begin with `mark`."""
 
     def __init__(self) -> None:
         self.real = servers.get(17)
@@ -73,8 +73,8 @@ def nightly(watched: Database, user: User) -> Schedule:
     return schedule
 
 
-def look(database: Database) -> dict[str, Any]:
-    """Now, whenever the last look was; what it found."""
+def scan_now(database: Database) -> dict[str, Any]:
+    """Scan the server even if no scan is due, and return the result."""
     Database.objects.filter(id=database.id).update(watched_at=None)
     assert auto_discovery.scan_due_servers() == 1
     database.refresh_from_db()
@@ -82,20 +82,20 @@ def look(database: Database) -> dict[str, Any]:
     return database.watched
 
 
-def names(server: Server) -> set[str]:
-    """What is registered, as the server calls it."""
+def registered_dbnames(server: Server) -> set[str]:
+    """Return the server-side names of the registered databases, without the prefix."""
     rows = Database.objects.select_related("user")
     return {conninfo_for(row).dbname.removeprefix(server.mark) for row in rows}
 
 
-def test_new_ones_are_registered_with_a_copy_of_the_schedule(
+def test_auto_discovery_adds_new_databases_with_a_copy_of_the_template_schedule(
     watched: Database, nightly: Schedule, server: Server
 ) -> None:
     crm = server.make("crm")
     for model in (Database, Schedule):
         model.objects.update(managed_by="pgbr.toml")
 
-    seen = look(watched)
+    seen = scan_now(watched)
 
     row = Database.objects.get(name=f"main-{crm}")
     assert conninfo_for(row).dbname == crm
@@ -110,25 +110,25 @@ def test_new_ones_are_registered_with_a_copy_of_the_schedule(
     )
     assert (plan.policy, plan.ping_success_url) == (original.policy, "")
     assert (seen["new"], seen["problems"], seen["vanished"]) == ([row.name], [], [])
-    assert look(watched)["new"] == []
+    assert scan_now(watched)["new"] == []
     assert Schedule.objects.count() == 2
     # The file does not define the copies, so `apply_config --prune` must not delete them.
     clone = services.clone(nightly, "clone", by=watched.user)
     assert [each.managed_by for each in (row, copy, clone)] == ["", "", ""]
 
 
-def test_patterns_choose(watched: Database, server: Server) -> None:
+def test_auto_discovery_applies_include_and_exclude_patterns(watched: Database, server: Server) -> None:
     for name in ("shop_a", "shop_b", "shop_b_test", "crm"):
         server.make(name)
     Database.objects.filter(id=watched.id).update(
         watch_include=[f"{server.mark}shop_*"], watch_exclude=["*_test", f"{server.mark}SHOP_A"]
     )
 
-    look(watched)
-    assert names(server) == {"main", "shop_a", "shop_b"}
+    scan_now(watched)
+    assert registered_dbnames(server) == {"main", "shop_a", "shop_b"}
 
 
-def test_without_patterns_it_is_every_one(
+def test_auto_discovery_without_patterns_adds_every_connectable_database(
     watched: Database, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     listed = [
@@ -137,23 +137,25 @@ def test_without_patterns_it_is_every_one(
     monkeypatch.setattr(discovery, "list_databases", lambda _: listed)
     Database.objects.filter(id=watched.id).update(watch_include=[])
 
-    look(watched)
-    assert names(server) == {"main", "a", "b"}
+    scan_now(watched)
+    assert registered_dbnames(server) == {"main", "a", "b"}
 
 
-def test_vanished_ones_are_told_until_they_are_back(watched: Database, server: Server) -> None:
+def test_auto_discovery_reports_a_dropped_database_until_it_exists_again(
+    watched: Database, server: Server
+) -> None:
     crm = server.make("crm")
-    look(watched)
+    scan_now(watched)
     server.drop("crm")
 
-    assert look(watched)["vanished"] == [[f"main-{crm}", crm]]
-    assert names(server) == {"main", "crm"}
+    assert scan_now(watched)["vanished"] == [[f"main-{crm}", crm]]
+    assert registered_dbnames(server) == {"main", "crm"}
     server.make("crm")
-    assert look(watched)["vanished"] == []
+    assert scan_now(watched)["vanished"] == []
     assert Database.objects.count() == 2
 
 
-def test_excluded_and_foreign_ones_are_no_business_of_the_watch(
+def test_discovery_omits_excluded_other_user_and_other_server_databases_from_missing(
     watched: Database, server: Server, other_user: User, user: User
 ) -> None:
     gone = server.real.url(f"{server.mark}gone_test")
@@ -162,74 +164,80 @@ def test_excluded_and_foreign_ones_are_no_business_of_the_watch(
     elsewhere = f"postgresql://app@127.0.0.1:{free_port()}/{server.mark}x"
     Database.objects.create(user=user, name="elsewhere", sealed_url=encrypt(elsewhere))
 
-    assert look(watched)["vanished"] == [["gone", f"{server.mark}gone_test"]]
+    assert scan_now(watched)["vanished"] == [["gone", f"{server.mark}gone_test"]]
     Database.objects.filter(id=watched.id).update(watch_exclude=["*_test"])
-    assert look(watched)["vanished"] == []
+    assert scan_now(watched)["vanished"] == []
 
 
-def test_what_was_removed_by_hand_is_not_registered_again(watched: Database, server: Server) -> None:
+def test_auto_discovery_does_not_add_a_manually_removed_database_again(
+    watched: Database, server: Server
+) -> None:
     crm = server.make("crm")
-    look(watched)
+    scan_now(watched)
     Database.objects.get(name=f"main-{crm}").delete()
 
-    assert look(watched)["left"] == [crm]
-    assert look(watched)["left"] == [crm]
-    assert names(server) == {"main"}
+    assert scan_now(watched)["left"] == [crm]
+    assert scan_now(watched)["left"] == [crm]
+    assert registered_dbnames(server) == {"main"}
     server.drop("crm")
-    assert look(watched)["left"] == []
+    assert scan_now(watched)["left"] == []
     server.make("crm")
-    assert look(watched)["new"] == [f"main-{crm}"], "another database of that name"
+    assert scan_now(watched)["new"] == [f"main-{crm}"], "another database of that name"
 
 
-def test_own_database_of_pgbr_is_left_alone(user: User) -> None:
+def test_auto_discovery_does_not_add_the_pgbr_metadata_database(user: User) -> None:
     own = connection.settings_dict["NAME"]
     url = database_url().rpartition("/")[0] + "/postgres"
     row = Database.objects.create(
         user=user, name="house", sealed_url=encrypt(url), watch=True, watch_include=["postgres", own]
     )
 
-    seen = look(row)
+    seen = scan_now(row)
     assert seen["problems"] == []
     assert Database.objects.count() == 1
     assert own in {one.name for one in discovery.discover(row, by=user)}
 
 
-def test_server_that_is_away_keeps_what_was_known(watched: Database, server: Server) -> None:
+def test_auto_discovery_reports_an_unreachable_server_and_keeps_known_databases(
+    watched: Database, server: Server
+) -> None:
     server.make("crm")
-    known = look(watched)["known"]
+    known = scan_now(watched)["known"]
     away = f"postgresql://app:hunter2@127.0.0.1:{free_port()}/x"
     Database.objects.filter(id=watched.id).update(sealed_url=encrypt(away))
 
-    seen = look(watched)
+    seen = scan_now(watched)
     assert "refused" in seen["problems"][0]
     assert "hunter2" not in str(seen)
     assert seen["known"] == known
     assert seen["vanished"] == []
 
 
-def test_schedule_that_cannot_be_copied_leaves_nothing_half_done(
+def test_auto_discovery_adds_no_database_while_the_template_schedule_is_invalid(
     watched: Database, nightly: Schedule, server: Server
 ) -> None:
     crm = server.make("crm")
     Schedule.objects.filter(id=nightly.id).update(cron_expression="nonsense")
 
-    seen = look(watched)
+    seen = scan_now(watched)
     assert (seen["new"], Database.objects.count()) == ([], 1)
     assert crm in seen["problems"][0]
     Schedule.objects.filter(id=nightly.id).update(cron_expression="@daily")
-    assert look(watched)["new"] == [f"main-{crm}"]
+    assert scan_now(watched)["new"] == [f"main-{crm}"]
 
 
-def test_schedule_that_is_gone_is_told(watched: Database, nightly: Schedule, server: Server) -> None:
+def test_auto_discovery_reports_a_deleted_template_schedule_and_adds_the_database(
+    watched: Database, nightly: Schedule, server: Server
+) -> None:
     server.make("crm")
     services.delete(nightly, by=watched.user)
 
-    seen = look(watched)
+    seen = scan_now(watched)
     assert len(seen["new"]) == 1
     assert "template schedule was deleted" in seen["problems"][0]
 
 
-def test_another_look_comes_after_an_hour_not_before(watched: Database) -> None:
+def test_auto_discovery_rescans_a_server_about_hourly_and_only_while_enabled(watched: Database) -> None:
     assert auto_discovery.scan_due_servers() == 1
     assert auto_discovery.scan_due_servers() == 0
     Database.objects.update(watched_at=Now() - timedelta(minutes=51))
@@ -238,7 +246,7 @@ def test_another_look_comes_after_an_hour_not_before(watched: Database) -> None:
     assert auto_discovery.scan_due_servers() == 0
 
 
-def test_worker_that_died_while_it_looked_delays_the_look_for_minutes(
+def test_interrupted_auto_discovery_scan_is_retried_within_ten_minutes(
     watched: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(auto_discovery, "_scan_server", lambda _: None)
@@ -250,14 +258,16 @@ def test_worker_that_died_while_it_looked_delays_the_look_for_minutes(
     assert auto_discovery.scan_due_servers() == 1
 
 
-def test_three_workers_look_once(watched: Database, server: Server) -> None:
+def test_three_concurrent_workers_run_the_auto_discovery_scan_only_once(
+    watched: Database, server: Server
+) -> None:
     server.make("crm")
 
     assert sorted(at_once(3, auto_discovery.scan_due_servers)) == [0, 0, 1]
-    assert names(server) == {"main", "crm"}
+    assert registered_dbnames(server) == {"main", "crm"}
 
 
-def test_no_connection_is_held_while_a_server_is_asked(
+def test_auto_discovery_holds_no_metadata_connection_while_querying_a_server(
     watched: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own, held = connections["default"], []
@@ -267,14 +277,14 @@ def test_no_connection_is_held_while_a_server_is_asked(
         return discovery.ServerListing([], "")
 
     monkeypatch.setattr(discovery, "fetch_listing", ask)
-    look(watched)
+    scan_now(watched)
     assert held == [None]
 
 
 @pytest.mark.parametrize(
     "change", [{"watch": False}, {"sealed_url": encrypt("postgresql://u@elsewhere.test/x")}]
 )
-def test_change_of_the_row_while_the_server_is_asked_counts(
+def test_auto_discovery_adds_nothing_if_disabled_or_url_changed_during_the_scan(
     watched: Database, monkeypatch: pytest.MonkeyPatch, change: dict[str, Any]
 ) -> None:
     def ask(_: Any) -> discovery.ServerListing:
@@ -289,8 +299,10 @@ def test_change_of_the_row_while_the_server_is_asked_counts(
 
 
 @pytest.mark.parametrize("value", [[], "x", 3, {"known": "x", "vanished": {}}, {"known": [[1], {}, 3]}])
-def test_nonsense_in_the_rows_json_stops_nothing(watched: Database, server: Server, value: Any) -> None:
+def test_auto_discovery_tolerates_malformed_json_in_its_stored_state(
+    watched: Database, server: Server, value: Any
+) -> None:
     server.make("crm")
     Database.objects.update(watched=value, watch_exclude=value)
 
-    assert len(look(watched)["new"]) == 1
+    assert len(scan_now(watched)["new"]) == 1

@@ -1,4 +1,4 @@
-"""Whose job, whose database: nobody touches another's, and what is refused changes nothing."""
+"""Users cannot act on other users' jobs and databases, and a refused request changes nothing."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.catalog.conftest import URL, FinishedBackup, keys
 pytestmark = pytest.mark.django_db
 
 
-def everything() -> tuple[object, ...]:
+def catalog_snapshot() -> tuple[object, ...]:
     jobs, backups = (list(model.objects.order_by("id").values()) for model in (QueuedJob, BackupJob))
     return jobs, backups, [model.objects.count() for model in (TimelineLine, ActivityEvent, Database)]
 
@@ -56,14 +56,16 @@ def owned(database: Database, finished_backup: FinishedBackup) -> Owned:
 
 
 @pytest.mark.parametrize("name", ATTEMPTS)
-def test_anothers_is_not_found_and_stays_as_it_is(name: str, owned: Owned, other_user: User) -> None:
-    before, objects = everything(), keys(default_storage())
+def test_action_on_another_users_object_raises_not_found_and_changes_nothing(
+    name: str, owned: Owned, other_user: User
+) -> None:
+    before, objects = catalog_snapshot(), keys(default_storage())
     with pytest.raises(NotFound):
         ATTEMPTS[name](other_user, owned)
-    assert (everything(), keys(default_storage())) == (before, objects)
+    assert (catalog_snapshot(), keys(default_storage())) == (before, objects)
 
 
-def test_anothers_job_is_refused_in_the_words_for_one_that_does_not_exist(
+def test_cancelling_another_users_job_gives_the_same_error_as_a_nonexistent_job(
     owned: Owned, other_user: User
 ) -> None:
     messages = []
@@ -76,15 +78,15 @@ def test_anothers_job_is_refused_in_the_words_for_one_that_does_not_exist(
 
 @pytest.mark.parametrize("who", ["user", "superuser"])
 @pytest.mark.parametrize("name", ATTEMPTS)
-def test_the_owner_and_a_superuser_may(
+def test_owner_and_superuser_may_act_on_a_database_its_backups_and_its_jobs(
     name: str, who: str, owned: Owned, request: pytest.FixtureRequest
 ) -> None:
-    before = everything()
+    before = catalog_snapshot()
     ATTEMPTS[name](request.getfixturevalue(who), owned)
-    assert (everything() == before) == (name == "find")
+    assert (catalog_snapshot() == before) == (name == "find")
 
 
-def test_a_job_belongs_to_the_databases_owner_whoever_asked_for_it(
+def test_job_queued_by_a_superuser_belongs_to_the_database_owner(
     database: Database, superuser: User, finished_backup: FinishedBackup
 ) -> None:
     for job_id in (
@@ -96,7 +98,9 @@ def test_a_job_belongs_to_the_databases_owner_whoever_asked_for_it(
     assert set(asked) == {superuser.get_username()}
 
 
-def test_anothers_storage_is_not_found(database: Database, other_user: User, superuser: User) -> None:
+def test_backing_up_to_or_probing_another_users_storage_raises_not_found(
+    database: Database, other_user: User, superuser: User
+) -> None:
     foreign = Storage.objects.create(user=other_user, name="eve's", kind="folder", folder="/tmp/eve")
     for by in (database.user, superuser):
         with pytest.raises(NotFound, match="eve's"):
@@ -106,7 +110,9 @@ def test_anothers_storage_is_not_found(database: Database, other_user: User, sup
     assert QueuedJob.objects.count() == 0
 
 
-def test_names_are_unique_per_user_only(database: Database, other_user: User, superuser: User) -> None:
+def test_database_names_are_unique_per_user_not_globally(
+    database: Database, other_user: User, superuser: User
+) -> None:
     with pytest.raises(ServiceError, match="'shop' already exists"):
         registration.register(database.user, "shop", URL, by=database.user)
     theirs = registration.register(other_user, "shop", URL, by=other_user)
@@ -118,7 +124,9 @@ def test_names_are_unique_per_user_only(database: Database, other_user: User, su
     assert services.find_database(superuser, "shop") == own
 
 
-def test_an_unknown_name_is_told_with_those_that_are_known(database: Database, other_user: User) -> None:
+def test_unknown_database_name_error_lists_only_the_users_own_databases(
+    database: Database, other_user: User
+) -> None:
     with pytest.raises(NotFound, match=r"There is no database named 'shpo'\. Available: shop\."):
         services.find_database(database.user, "shpo")
     with pytest.raises(NotFound, match="Available: none yet"):
@@ -130,7 +138,9 @@ def test_a_superuser_is_shown_the_databases_of_all_users(database, superuser):
         services.find_database(superuser, "shpo")
 
 
-def test_nobody_registers_for_another_or_lends_the_workers_identity(user: User, superuser: User) -> None:
+def test_regular_user_cannot_add_a_database_for_others_or_have_a_unix_socket_url(
+    user: User, superuser: User
+) -> None:
     with pytest.raises(ServiceError, match="Only a superuser"):
         registration.register(superuser, "mine", "postgresql:///postgres?host=/tmp&user=postgres", by=user)
     with pytest.raises(InvalidConninfo, match="Unix socket"):
@@ -139,19 +149,19 @@ def test_nobody_registers_for_another_or_lends_the_workers_identity(user: User, 
     assert Database.objects.get().user == superuser
 
 
-def test_bad_flags_enqueue_nothing(database: Database) -> None:
+def test_backup_with_invalid_dump_options_is_refused_and_queues_nothing(database: Database) -> None:
     with pytest.raises(InvalidFlags, match="requires the directory format"):
         services.enqueue_backup(database, {"jobs": 3}, by=database.user)
-    assert everything() == ([], [], [0, 0, 1])
+    assert catalog_snapshot() == ([], [], [0, 0, 1])
 
 
 @pytest.mark.parametrize("name", ["", " ", "x" * 101, "tab\there", "line\nbreak"])
-def test_a_name_that_is_none_is_refused(user: User, name: str) -> None:
+def test_blank_overlong_or_unprintable_database_name_is_refused(user: User, name: str) -> None:
     with pytest.raises(ServiceError, match="1 to 100 printable"):
         registration.register(user, name, URL, by=user)
 
 
-def test_a_registered_url_is_sealed(user: User) -> None:
+def test_url_of_an_added_database_is_encrypted_at_rest(user: User) -> None:
     database = registration.register(user, "sealed", f" {URL} ", by=user)
     database.refresh_from_db()
     assert "secret" not in str(Database.objects.filter(id=database.id).values())

@@ -16,14 +16,14 @@ from django.test import Client
 
 from dashboard.config.export import export_account
 from dashboard.resources.databases import DATABASES
-from jobs.databases.conninfo import conninfo_for, tunnel_key_line
-from jobs.databases.registration import register, set_connection
+from jobs.databases.conninfo import conninfo_for, set_connection, tunnel_key_line
+from jobs.databases.registration import register
 from jobs.errors import Forbidden, InvalidValue
 from jobs.health.doctor.connectivity import check_servers
 from jobs.models import ActivityEvent, Database
 from jobs.util.ssh.host_keys import normalize_host_key
 from jobs.util.ssh.keys import generate_private_key, public_key
-from tests.admin.test_database_resource import assert_writes_nothing, limited_to
+from tests.admin.resources import assert_writes_nothing, limited_to
 from tests.api.conftest import client_for, refusal
 from tests.config.conftest import NIGHTLY, SHOP, Apply
 from tests.config.conftest import apply as apply
@@ -61,7 +61,7 @@ def tunnel() -> dict[str, str] | None:
     return login and {"ssh": str(login.address), "ssh_key": login.private_key, "ssh_host_key": login.host_key}
 
 
-def answer(monkeypatch: pytest.MonkeyPatch, typed: str, *arguments: str) -> str:
+def run_on_terminal(monkeypatch: pytest.MonkeyPatch, typed: str, *arguments: str) -> str:
     """Run a command on a terminal where the user types `typed`, and return its stderr."""
     terminal, err = io.StringIO(typed), io.StringIO()
     monkeypatch.setattr(terminal, "isatty", lambda: True)
@@ -71,7 +71,7 @@ def answer(monkeypatch: pytest.MonkeyPatch, typed: str, *arguments: str) -> str:
 
 
 @pytest.mark.parametrize("way", ["form", "form without the fields", "api", "command", "file", "python"])
-def test_a_new_password_keeps_the_tunnel(
+def test_changing_the_database_password_keeps_the_ssh_tunnel_in_every_interface(
     way: str, shop: Database, browser: Client, call: Call, apply: Apply, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if way.startswith("form"):
@@ -94,7 +94,7 @@ def test_a_new_password_keeps_the_tunnel(
 
 
 @pytest.mark.parametrize("way", ["form", "api", "command", "file"])
-def test_a_tunnel_is_removed_on_request(
+def test_ssh_tunnel_can_be_removed_by_form_api_command_or_config_file(
     way: str, shop: Database, browser: Client, call: Call, apply: Apply
 ) -> None:
     if way == "form":
@@ -128,7 +128,7 @@ def test_lists_and_pages_show_the_tunnel_but_not_its_key(shop: Database, browser
     assert KEY_TEXT not in page
 
 
-def test_the_api_generates_a_restricted_key(superuser: User) -> None:
+def test_api_generates_an_ssh_key_restricted_to_forwarding_to_the_database(superuser: User) -> None:
     body = {"name": "shop", "url": URL, "ssh": TUNNEL["ssh"]}
     api = client_for(superuser)
     assert refusal(api.post("/databases", body))[2] == "ssh_host_key"
@@ -139,7 +139,7 @@ def test_the_api_generates_a_restricted_key(superuser: User) -> None:
     assert "PRIVATE" not in made.text
 
 
-def test_export_and_apply_give_the_same_file(
+def test_ssh_tunnel_settings_round_trip_through_config_export_and_apply(
     shop: Database, apply: Apply, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     owner, first = shop.user, export_account(shop.user).text
@@ -152,7 +152,7 @@ def test_export_and_apply_give_the_same_file(
     assert apply(first, "--json").objects[0]["changed"] is False
 
 
-def test_a_file_without_a_key_generates_one_once(
+def test_config_file_without_an_ssh_key_generates_one_only_on_the_first_apply(
     superuser: User, apply: Apply, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     text = f'{SHOP}ssh = "me@bastion.test:22"\nssh_host_key = "256 {FINGERPRINT} root (ED25519)"\n'
@@ -176,20 +176,22 @@ def test_a_file_without_a_key_generates_one_once(
         ({"url": "postgresql://app@%2Ftmp/shop"}, "url", "Unix socket"),
     ],
 )
-def test_bad_settings_are_named(superuser: User, changes: dict[str, str], field: str, words: str) -> None:
+def test_invalid_ssh_tunnel_setting_is_refused_with_the_field_name(
+    superuser: User, changes: dict[str, str], field: str, words: str
+) -> None:
     with pytest.raises(InvalidValue, match=words) as caught:
         DATABASES.create({"name": "shop", "url": URL} | TUNNEL | changes, by=superuser)
     assert caught.value.field == field
 
 
-def test_a_limited_token_cannot_change_the_tunnel(shop: Database) -> None:
+def test_api_token_limited_to_a_database_cannot_change_its_ssh_tunnel(shop: Database) -> None:
     assert_writes_nothing(DATABASES, shop, DATABASES.read(shop), shop.user)
     for changes in ({"ssh": ""}, {"ssh_key": KEY}, {"ssh_host_key": public_key(KEY)}):
         with pytest.raises(Forbidden):
             DATABASES.update(shop, changes, by=limited_to(shop))
 
 
-def test_a_token_cannot_send_the_stored_password_through_another_server(shop: Database) -> None:
+def test_api_requires_the_database_url_again_when_the_ssh_server_changes(shop: Database) -> None:
     api, moved = client_for(shop.user), {"ssh": "me@127.0.0.1:2"}
     assert api.patch("/databases/shop", {"ssh": "you@127.0.0.1:1"}).status_code == 200
     assert refusal(api.patch("/databases/shop", moved))[2] == "url"
@@ -199,7 +201,7 @@ def test_a_token_cannot_send_the_stored_password_through_another_server(shop: Da
     assert api.patch("/databases/shop", TUNNEL | moved | {"url": URL}).status_code == 200
 
 
-def test_an_undecryptable_key_can_be_replaced(shop: Database, browser: Client) -> None:
+def test_stored_ssh_key_that_cannot_be_decrypted_can_be_replaced(shop: Database, browser: Client) -> None:
     Database.objects.update(sealed_ssh_key="damaged")
     assert "replace the key" in browser.post(page_of(shop), {"name": "shop"}).text
     DATABASES.update(shop, {"ssh_key": KEY}, by=shop.user)
@@ -217,7 +219,7 @@ def test_an_undecryptable_key_can_be_replaced(shop: Database, browser: Client) -
         (["--ssh", "me@bastion.test", "--ssh-key-file", "-"], "Only one"),
     ],
 )
-def test_incomplete_options_are_refused(
+def test_add_database_refuses_incomplete_or_invalid_ssh_options(
     superuser: User, call: Call, arguments: list[str], words: str
 ) -> None:
     said = call("add_database", "shop", "--url", "-", *arguments, stdin=URL)
@@ -241,11 +243,11 @@ def test_commands_set_up_a_tunnel_and_confirm_a_new_host_key(
     ]
     assert f"--ssh-host-key {sshd.host_key}" in call(*add, stdin=database_url()).err
     with pytest.raises(CommandError, match="not confirmed"):
-        answer(monkeypatch, f"{database_url()}\nno\n", *add)
+        run_on_terminal(monkeypatch, f"{database_url()}\nno\n", *add)
     rejected = call(*add, "--ssh-host-key", sshd.host_key, stdin=database_url())
     assert not Database.objects.exists()
     sshd.authorize(re.findall(r"restrict,.* pgbr", rejected.err)[0])
-    assert answer(monkeypatch, f"{database_url()}\nyes\n", *add).count("Type yes") == 1
+    assert run_on_terminal(monkeypatch, f"{database_url()}\nyes\n", *add).count("Type yes") == 1
     assert Database.objects.get().checked_at
 
     line = call("edit_database", "shop", "--generate-ssh-key").out.splitlines()[-1]
@@ -254,7 +256,9 @@ def test_commands_set_up_a_tunnel_and_confirm_a_new_host_key(
     sshd.replace_host_key()
     assert f"edit_database shop --user {superuser} --unset ssh-host-key`" in next(check_servers([])).remedy
     assert "did not log in" in DATABASES.test(Database.objects.get(), by=superuser)["error"]
-    assert sshd.host_key in answer(monkeypatch, "yes\n", "edit_database", "shop", "--unset", "ssh-host-key")
+    assert sshd.host_key in run_on_terminal(
+        monkeypatch, "yes\n", "edit_database", "shop", "--unset", "ssh-host-key"
+    )
     assert DATABASES.test(Database.objects.get(), by=superuser)["ok"]
 
 
@@ -268,7 +272,9 @@ def test_add_database_prints_a_generated_key_without_connecting(superuser: User,
 @pytest.mark.parametrize(
     "typed", [{"url": URL}, {"host": URL}, {"host": "db.test", "login": "app", "password": "first-secret"}]
 )
-def test_secrets_survive_the_confirmation_unseen(browser: Client, sshd: Sshd, typed: dict[str, str]) -> None:
+def test_form_keeps_secrets_across_ssh_host_key_confirmation_without_showing_them(
+    browser: Client, sshd: Sshd, typed: dict[str, str]
+) -> None:
     form: dict[str, Any] = {"name": "shop", "ssh": sshd.address, "ssh_login": "key", "ssh_key": KEY} | typed
     page = browser.post(ADD_PAGE, form).text
     assert f"Trust <code>{sshd.host_key}" in page

@@ -11,10 +11,10 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
 )
 
-from jobs.catalog.copier.offsite import _database_hosts
+from jobs.catalog.offsite import _database_hosts
 from jobs.databases import discovery, needs
-from jobs.databases.conninfo import conninfo_for, parse_connection
-from jobs.databases.registration import register, set_connection
+from jobs.databases.conninfo import conninfo_for, parse_connection, set_connection
+from jobs.databases.registration import register
 from jobs.models import Database
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import InvalidConninfo
@@ -35,7 +35,7 @@ URL = "postgresql://app:secret@localhost/shop"
 ENCRYPTED = KEY.replace("b3BlbnNzaC1rZXktdjEAAAAABG5vbmUAAAAE", "b3BlbnNzaC1rZXktdjEAAAAACmFlczI1Ni1j")
 
 
-def behind(user, ssh: str, url: str = URL) -> Database:
+def register_behind_tunnel(user, ssh: str, url: str = URL) -> Database:
     return register(user, ssh, url, by=user, ssh=ssh, ssh_key=KEY, ssh_host_key=FINGERPRINT)
 
 
@@ -48,7 +48,7 @@ def behind(user, ssh: str, url: str = URL) -> Database:
         ("me@bücher.test", "me@xn--bcher-kva.test"),
     ],
 )
-def test_pasted_addresses_are_normalized(text: str, normal: str) -> None:
+def test_pasted_ssh_addresses_are_normalized(text: str, normal: str) -> None:
     assert str(parse_address(text)) == str(parse_address(normal)) == normal
 
 
@@ -61,13 +61,13 @@ def test_pasted_addresses_are_normalized(text: str, normal: str) -> None:
     ],
     ids=ascii,
 )  # fmt: skip
-def test_an_address_cannot_carry_anything_else(text: str) -> None:
+def test_ssh_address_that_is_malformed_or_contains_options_or_a_password_is_refused(text: str) -> None:
     with pytest.raises(InvalidSshSetting) as caught:
         parse_address(text)
     assert "hunter2" not in str(caught.value)
 
 
-def test_a_guarded_address_is_refused(monkeypatch) -> None:
+def test_cloud_metadata_address_is_refused_as_an_ssh_server(monkeypatch) -> None:
     monkeypatch.setattr(metadata_guard, "METADATA_ADDRESSES", {"127.0.0.1"})
     for host in ("127.0.0.1", "[::ffff:127.0.0.1]"):
         with pytest.raises(InvalidSshSetting, match="metadata address"):
@@ -78,20 +78,20 @@ def pkcs8(key: Ed25519PrivateKey, encryption) -> str:
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption).decode()
 
 
-def test_the_same_key_always_has_the_same_form() -> None:
+def test_ssh_private_key_normalizes_to_the_same_text_however_it_is_pasted() -> None:
     for pasted in (KEY.strip(), KEY.replace("\n", " "), KEY.replace("\n", "\\n"), f"key:\r\n{KEY}\r\n"):
         assert normalize_private_key(pasted) == KEY
     other = pkcs8(Ed25519PrivateKey.generate(), NoEncryption())
     assert normalize_private_key(other) == normalize_private_key(normalize_private_key(other))
 
 
-def test_a_users_key_does_not_pass_for_a_generated_one() -> None:
+def test_user_supplied_ssh_key_is_not_mistaken_for_one_generated_by_pgbr() -> None:
     assert is_generated(KEY)
     for other in (users_key(), users_key(PrivateFormat.PKCS8), ENCRYPTED, "damaged"):
         assert not is_generated(other)
 
 
-def test_an_unusable_key_is_explained() -> None:
+def test_unusable_ssh_private_key_is_refused_with_the_specific_reason() -> None:
     for text, words in [
         (ENCRYPTED, "has a passphrase"),
         (pkcs8(Ed25519PrivateKey.generate(), BestAvailableEncryption(b"x")), "has a passphrase"),
@@ -125,14 +125,16 @@ def test_host_keys_are_stored_as_fingerprints() -> None:
         ("pgbr://own", {}, "cannot use an SSH tunnel"),
     ],
 )
-def test_incomplete_tunnels_are_refused(superuser, url: str, changes: dict[str, str], words: str) -> None:
+def test_incomplete_ssh_settings_and_urls_that_cannot_be_tunnelled_are_refused(
+    superuser, url: str, changes: dict[str, str], words: str
+) -> None:
     settings = {"ssh": "me@one.test", "ssh_key": KEY, "ssh_host_key": FINGERPRINT} | changes
     with pytest.raises(InvalidConninfo, match=words):
         parse_connection(url, owner=superuser, **settings)
 
 
-def test_a_version_without_tunnels_rejects_the_stored_url(user) -> None:
-    shop = behind(user, "me@one.test")
+def test_stored_url_of_a_tunnelled_database_is_rejected_by_the_plain_url_parser(user) -> None:
+    shop = register_behind_tunnel(user, "me@one.test")
     for row in (shop, *discovery.register_discovered(shop, ["other"], by=user)):
         with pytest.raises(InvalidConninfo, match="must begin with postgresql://"):
             Conninfo.parse(decrypt(row.sealed_url, ""))
@@ -146,9 +148,13 @@ def test_a_version_without_tunnels_rejects_the_stored_url(user) -> None:
     )
 
 
-def test_the_same_address_behind_another_ssh_server_is_another_server(user) -> None:
-    one, same = behind(user, "me@one.test"), behind(user, "you@ONE.test:22")
-    others = [behind(user, "me@two.test"), behind(user, "me@one.test:23"), register(user, "x", URL, by=user)]
+def test_same_database_address_behind_different_ssh_hosts_counts_as_different_servers(user) -> None:
+    one, same = register_behind_tunnel(user, "me@one.test"), register_behind_tunnel(user, "you@ONE.test:22")
+    others = [
+        register_behind_tunnel(user, "me@two.test"),
+        register_behind_tunnel(user, "me@one.test:23"),
+        register(user, "x", URL, by=user),
+    ]
     Database.objects.update(max_parallel=1)
     Database.objects.filter(pk=one.pk).update(protected=True)
 
@@ -167,6 +173,6 @@ def test_the_same_address_behind_another_ssh_server_is_another_server(user) -> N
         assert all(ours != theirs for ours, theirs in zip(identities(one), identities(other), strict=True))
 
 
-def test_localhost_behind_a_tunnel_is_the_ssh_server_for_off_site_copies(user) -> None:
-    row = behind(user, "me@one.test")
+def test_off_site_copy_check_treats_localhost_behind_a_tunnel_as_the_ssh_host(user) -> None:
+    row = register_behind_tunnel(user, "me@one.test")
     assert _database_hosts(row.sealed_url, row.ssh) == {"one.test"}

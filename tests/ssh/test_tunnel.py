@@ -19,7 +19,6 @@ from jobs.databases import discovery
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.registration import check_connection, register
 from jobs.health.doctor.connectivity import check_ssh_client
-from jobs.health.doctor.finding import Level
 from jobs.host import scratch
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import BackupJob, Database, RestoreJob
@@ -27,10 +26,11 @@ from jobs.pgtools.connection.tunnel import Tunnel
 from jobs.pgtools.errors import ConnectionFailed, InvalidConninfo, TunnelFailed
 from jobs.pitr import slot
 from jobs.pitr.streaming import monitor
+from jobs.restore.preflight.finding import Level
 from jobs.util.ssh.keys import authorized_keys_line, generate_private_key
 from tests import servers
 from tests.pgtools.conftest import toolset
-from tests.pgtools.connection.test_tls import Authority
+from tests.pgtools.connection.certificates import Authority
 from tests.pitr import sources
 from tests.pitr.streamed import assert_continuous, commit
 from tests.pitr.streaming import protect, streaming
@@ -116,7 +116,7 @@ def closed_port() -> Iterator[int]:
         yield reserved.getsockname()[1]
 
 
-def test_backup_restore_and_migration_verify_the_certificate(
+def test_backup_restore_and_migration_work_through_an_ssh_tunnel_with_verify_full(
     add: Add, restores: Restores, server, sshd
 ) -> None:
     shop = add()
@@ -130,7 +130,7 @@ def test_backup_restore_and_migration_verify_the_certificate(
     assert number(server, "restored", COUNT) == number(server, "migrated", COUNT) == 50
 
 
-def test_a_certificate_for_another_name_is_refused(add: Add, server) -> None:
+def test_tls_certificate_for_another_host_name_is_refused_through_an_ssh_tunnel(add: Add, server) -> None:
     # The certificate is valid for 127.0.0.1, where the tunnel listens.
     url = server.url("shop").replace("127.0.0.1", "db.invalid") + "?hostaddr=127.0.0.1"
     with running_sshd() as other:
@@ -167,7 +167,7 @@ def test_errors_say_whether_ssh_or_postgresql_failed(add: Add, server, sshd: Ssh
         check_connection(add("missing"))
 
 
-def test_a_rejected_key_is_not_tried_again_for_another_database(add: Add, sshd: Sshd, monkeypatch) -> None:
+def test_rejected_ssh_key_is_not_retried_for_a_fallback_database(add: Add, sshd: Sshd, monkeypatch) -> None:
     monkeypatch.setattr("jobs.pgtools.connection.tunnel.RETRY_SECONDS", 600)
     conninfo = conninfo_for(add(ssh_key=generate_private_key()))
     with pytest.raises(TunnelFailed, match="rejected the key"), slot.session(conninfo):
@@ -181,7 +181,9 @@ def test_the_metadata_database_is_recognized_through_a_tunnel(add: Add, sshd: Ss
         check_connection(own)
 
 
-def test_protection_follows_a_database_behind_a_tunnel(add: Add, restores: Restores, server) -> None:
+def test_protected_database_behind_a_tunnel_cannot_be_replaced_via_a_direct_url(
+    add: Add, restores: Restores, server
+) -> None:
     shop = add()
     backup = restores.backups.of(shop, {})
     Database.objects.update(protected=True)
@@ -189,7 +191,9 @@ def test_protection_follows_a_database_behind_a_tunnel(add: Add, restores: Resto
     assert "is protected" in restores.take(direct, backup, "replace", "shop").error
 
 
-def test_tools_skip_a_host_that_is_down(add: Add, restores: Restores, server, sshd: Sshd) -> None:
+def test_tunnelled_backup_of_a_multi_host_url_skips_an_unreachable_host(
+    add: Add, restores: Restores, server, sshd: Sshd
+) -> None:
     with closed_port() as port:
         url = server.url("shop").replace("@", f"@127.0.0.1:{port},")
         restores.backups.assert_whole(restores.backups.of(add(url=url, ssh_key=sshd.private_key), {}))
@@ -236,7 +240,7 @@ def test_a_lost_tunnel_leaves_the_target_of_a_restore_as_it_was(
     completed(restores.take(add(name), backup, "replace", name))
 
 
-def test_nothing_outlives_a_killed_worker(
+def test_killed_worker_leaves_no_ssh_process_or_private_key_file(
     add: Add, restores: Restores, server, sshd: Sshd, start_worker
 ) -> None:
     shop = add()
@@ -256,7 +260,7 @@ def test_nothing_outlives_a_killed_worker(
 
 def test_a_tunnel_outlives_the_thread_that_opened_it_and_keeps_its_port(add: Add, sshd: Sshd) -> None:
     conninfo = conninfo_for(add())
-    with scratch.temporary_folder("test") as folder:
+    with scratch.make_temporary_directory("test") as folder:
         thread = threading.Thread(target=conninfo.environment, args=(folder, "test"))
         thread.start()
         thread.join()
@@ -271,7 +275,7 @@ def test_a_tunnel_outlives_the_thread_that_opened_it_and_keeps_its_port(add: Add
         assert conninfo.environment(folder, "test")["PGPORT"] == str(port)
 
 
-def test_a_port_that_was_taken_meanwhile_is_replaced(server, sshd: Sshd) -> None:
+def test_ssh_tunnel_picks_another_local_port_when_its_port_is_in_use(server, sshd: Sshd) -> None:
     tunnel = Tunnel(sshd.login, [("127.0.0.1", str(server.port))])
     with socket.create_server(("127.0.0.1", 0)) as taken:
         tunnel.ports = [taken.getsockname()[1]]
@@ -284,7 +288,9 @@ def test_a_port_that_was_taken_meanwhile_is_replaced(server, sshd: Sshd) -> None
         tunnel.open(15)
 
 
-def test_wal_streaming_reconnects(add: Add, server, sshd: Sshd, superuser, monkeypatch) -> None:
+def test_wal_streaming_reconnects_without_a_gap_after_the_ssh_tunnel_is_lost(
+    add: Add, server, sshd: Sshd, superuser, monkeypatch
+) -> None:
     monkeypatch.setattr(monitor, "COMMIT_MARGIN", timedelta(0))
     protected = protect(add(owner=superuser), superuser)
     assert protected.address == f"{NAME}:{server.port} via localhost:{sshd.port}"
@@ -302,7 +308,9 @@ def test_wal_streaming_reconnects(add: Add, server, sshd: Sshd, superuser, monke
     assert_continuous(protected)
 
 
-def test_doctor_reports_a_missing_client_only_if_it_is_needed(add: Add, monkeypatch, tmp_path) -> None:
+def test_doctor_checks_for_the_ssh_client_only_if_a_database_uses_a_tunnel(
+    add: Add, monkeypatch, tmp_path
+) -> None:
     assert list(check_ssh_client()) == []
     shop = add()
     assert [finding.level for finding in check_ssh_client()] == [Level.OK]

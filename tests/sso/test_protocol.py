@@ -17,6 +17,7 @@ from django.test import Client
 from dashboard.accounts.sso.doctor import check_sso
 from dashboard.middleware import CONTENT_SECURITY_POLICY
 from jobs.models import ActivityEvent
+from jobs.restore.preflight.finding import Level
 from pgbr.oidc import DISCOVERY_PATH, TeamRule
 from tests.sso.conftest import PASSWORD, Sso
 from tests.sso.provider import CLIENT_SECRET, serving
@@ -30,14 +31,14 @@ def query_of(url: str) -> dict[str, str]:
 @pytest.mark.parametrize(
     ("wanted", "reached"), [("/admin/account/", "/admin/account/"), ("https://other.invalid/", "/admin/")]
 )
-def test_login_returns_to_a_local_page(sso: Sso, wanted: str, reached: str) -> None:
+def test_sso_login_redirects_to_the_next_url_only_if_it_is_local(sso: Sso, wanted: str, reached: str) -> None:
     answer = sso.client.get(sso.callback_url(start=f"/sso/login/?next={wanted}"))
     assert (answer.headers["Location"], str(sso.user)) == (reached, "ada")
     assert sso.client.get(reached).status_code == 200
     assert sso.client.session.get_expiry_age() > 86400
 
 
-def test_request_uses_base_url_and_takes_no_parameters_from_the_visitor(sso: Sso) -> None:
+def test_sso_authorization_request_uses_base_url_and_ignores_visitor_parameters(sso: Sso) -> None:
     sso.settings.BASE_URL = "https://pgbr.example.com"
     endpoint = f"{sso.provider.url}/oauth2/authorize?p=staff"
     sso.provider.edits[DISCOVERY_PATH] = lambda body: body.update(authorization_endpoint=endpoint)
@@ -78,12 +79,12 @@ def test_id_token_needs_the_providers_signature(sso: Sso) -> None:
         sso.assert_refused(sso.log_in(), "public key algorithm")
 
 
-def test_answer_without_id_token_is_refused(sso: Sso) -> None:
+def test_sso_token_response_without_an_id_token_is_refused(sso: Sso) -> None:
     sso.provider.edits["/oauth2/token"] = lambda body: body.pop("id_token")
     sso.assert_refused(sso.log_in(), "no ID token")
 
 
-def test_replayed_code_is_refused(sso: Sso) -> None:
+def test_replayed_sso_authorization_code_is_refused(sso: Sso) -> None:
     used = sso.callback_url()
     assert sso.client.get(used).status_code == 302
     assert sso.client.get(used).status_code == 403
@@ -94,7 +95,7 @@ def test_replayed_code_is_refused(sso: Sso) -> None:
     sso.assert_refused(answer, "invalid_grant")
 
 
-def test_unused_code_works_only_in_the_browser_that_asked_for_it(sso: Sso) -> None:
+def test_sso_authorization_code_is_refused_in_another_browser_session(sso: Sso) -> None:
     theirs = sso.callback_url()
     sso.client = Client()
     own = query_of(sso.callback_url())
@@ -113,7 +114,9 @@ def test_unused_code_works_only_in_the_browser_that_asked_for_it(sso: Sso) -> No
         ({"state": "\0"}, "expired"),
     ],
 )
-def test_callback_without_a_usable_code(sso: Sso, query: dict[str, str], reason: str) -> None:
+def test_sso_callback_with_an_error_or_invalid_code_or_state_is_refused(
+    sso: Sso, query: dict[str, str], reason: str
+) -> None:
     state = query_of(sso.client.get("/sso/login/").headers["Location"])["state"]
     sso.assert_refused(sso.client.get("/sso/callback/", {"state": state} | query), reason)
 
@@ -127,12 +130,14 @@ def test_callback_without_a_usable_code(sso: Sso, query: dict[str, str], reason:
         ({"jwks_uri": None}, "no https:// URL for jwks_uri"),
     ],
 )
-def test_wrong_discovery_document_is_refused(sso: Sso, change: dict[str, Any], reason: str) -> None:
+def test_oidc_discovery_document_with_a_wrong_issuer_or_non_https_url_is_refused(
+    sso: Sso, change: dict[str, Any], reason: str
+) -> None:
     sso.provider.edits[DISCOVERY_PATH] = lambda body: body.update(change)
     sso.assert_refused(sso.client.get("/sso/login/"), reason, 503)
 
 
-def test_provider_with_trailing_slash_secret_in_the_body_and_no_userinfo(sso: Sso) -> None:
+def test_sso_login_works_with_trailing_slash_issuer_secret_post_and_no_userinfo(sso: Sso) -> None:
     issuer = f"{sso.provider.url}/"
     sso.provider.token_claims = {"iss": issuer}
     sso.provider.edits[DISCOVERY_PATH] = lambda body: body.update(
@@ -142,14 +147,18 @@ def test_provider_with_trailing_slash_secret_in_the_body_and_no_userinfo(sso: Ss
     assert str(sso.user) == "ada"
 
 
-def test_wrong_client_secret_is_named_but_not_shown(sso: Sso, caplog: pytest.LogCaptureFixture) -> None:
+def test_wrong_oidc_client_secret_error_names_the_setting_but_not_its_value(
+    sso: Sso, caplog: pytest.LogCaptureFixture
+) -> None:
     sso.configure(client_secret="mistyped-secret")
     answer = sso.log_in()
     sso.assert_refused(answer, "OIDC_CLIENT_SECRET")
     assert "mistyped-secret" not in answer.text + caplog.text + repr(sso.settings.OIDC)
 
 
-def test_no_token_is_stored_or_logged(sso: Sso, caplog: pytest.LogCaptureFixture) -> None:
+def test_sso_login_neither_stores_nor_logs_tokens_or_the_client_secret(
+    sso: Sso, caplog: pytest.LogCaptureFixture
+) -> None:
     sso.log_in()
     sessions = [row.get_decoded() for row in Session.objects.all()]
     stored = f"{sessions}{list(SocialAccount.objects.values())}{list(ActivityEvent.objects.values())}"
@@ -158,7 +167,7 @@ def test_no_token_is_stored_or_logged(sso: Sso, caplog: pytest.LogCaptureFixture
     assert not [secret for secret in (*sso.provider.issued, CLIENT_SECRET) if secret in stored + caplog.text]
 
 
-def test_provider_that_is_down_leaves_password_login_working(sso: Sso) -> None:
+def test_password_login_works_while_the_sso_provider_is_down(sso: Sso) -> None:
     started = sso.callback_url()
     sso.provider.is_down = True
     sso.assert_refused(sso.client.get(started), "HTTP 503", 503)
@@ -171,22 +180,22 @@ def test_provider_that_is_down_leaves_password_login_working(sso: Sso) -> None:
     assert (sso.user, sso.provider.requests) == (sso.root, [])
 
 
-def test_provider_that_is_stopped(sso: Sso) -> None:
+def test_sso_login_returns_503_when_the_provider_is_unreachable(sso: Sso) -> None:
     with serving(sso.provider) as url:
         sso.configure(issuer=url)
     sso.assert_refused(sso.client.get("/sso/login/"), "the connection failed", 503)
 
 
-def test_nothing_is_offered_without_an_issuer(sso: Sso) -> None:
+def test_sso_login_is_hidden_and_disabled_when_no_issuer_is_configured(sso: Sso) -> None:
     sso.configure(issuer="")
     assert "/sso/" not in sso.client.get("/admin/login/").text
     for path in ("/sso/login/", "/sso/callback/"):
         assert sso.client.get(path).headers["Location"] == "/admin/login/"
 
 
-def test_doctor(sso: Sso) -> None:
+def test_doctor_reports_working_misconfigured_and_disabled_sso(sso: Sso) -> None:
     def findings() -> str:
-        return "\n".join(f"{each.level.value}: {each.message}" for each in check_sso())
+        return "\n".join(f"{Level(each.level).name.lower()}: {each.message}" for each in check_sso())
 
     sso.log_in()
     assert findings() == (
@@ -204,7 +213,7 @@ def test_doctor(sso: Sso) -> None:
 
 
 @pytest.mark.slow
-def test_pages_do_not_load_the_protocol_libraries(db: None) -> None:
+def test_loading_urls_and_sso_template_tags_does_not_import_jwt_or_requests(db: None) -> None:
     code = (
         "import django, sys; django.setup(); import pgbr.urls, dashboard.templatetags.sso; "
         "print({'jwt', 'requests'} & sys.modules.keys())"

@@ -14,7 +14,7 @@ from jobs.storage.sftp.store import SftpStore
 from tests.s3server import FULL, Identity, S3Server
 from tests.sshd import Sshd
 
-__all__ = ["PART", "chunked", "content", "fetch", "pour", "s3_store", "save", "sha"]
+__all__ = ["PART", "chunked", "content", "fetch", "s3_store", "save", "sha", "write_chunks"]
 
 
 def s3_store(weed: S3Server, bucket: str, *, who: Identity = FULL, **changes: Any) -> S3Store:
@@ -40,14 +40,14 @@ def chunked(data: bytes, size: int = 1_000_003) -> Iterator[bytes]:
         yield data[start : start + size]
 
 
-def pour(writer: Writer, data: bytes) -> None:
+def write_chunks(writer: Writer, data: bytes) -> None:
     for chunk in chunked(data):
         writer.write(chunk)
 
 
 def save(store: Store, key: str, data: bytes, **settings: Any) -> None:
     with store.writer(key, **settings) as writer:
-        pour(writer, data)
+        write_chunks(writer, data)
         writer.commit()
 
 

@@ -38,7 +38,7 @@ def proxied(azurite: Azurite, container: str, proxy: Proxy) -> AzureStore:
     return azurite.store(container, endpoint=f"{proxy.url}/{ACCOUNT}")
 
 
-def begin(store: AzureStore, azurite: Azurite, container: str, key: str) -> Writer:
+def start_unfinished_upload(store: AzureStore, azurite: Azurite, container: str, key: str) -> Writer:
     """Start an upload, and wait until its only full block is stored."""
     writer = store.writer(key)
     writer.write(bytes(BLOCK + 1))
@@ -46,7 +46,9 @@ def begin(store: AzureStore, azurite: Azurite, container: str, key: str) -> Writ
     return writer
 
 
-def test_a_connection_string_and_a_sas_url_are_enough(azurite: Azurite, container: str) -> None:
+def test_azure_store_works_with_only_a_connection_string_or_a_sas_url(
+    azurite: Azurite, container: str
+) -> None:
     connection_string = f"AccountName={ACCOUNT};AccountKey={KEY};BlobEndpoint={azurite.endpoint};\r\n"
     for secret in (connection_string, f"{azurite.endpoint}/{container}?{azurite.sas(container)}"):
         store = azurite.store(container, account="", endpoint="", secret=secret)
@@ -63,21 +65,25 @@ def probe_errors(store: AzureStore) -> list[str | None]:
     return [probe.put, probe.get, probe.list, probe.delete]
 
 
-def test_a_token_needs_neither_list_nor_delete(azurite: Azurite, container: str) -> None:
+def test_azure_sas_token_without_list_or_delete_permission_can_store_backups(
+    azurite: Azurite, container: str
+) -> None:
     store = azurite.store(container, secret=azurite.sas(container, "rw"))
     store.prepare()
     probe = store.probe()
     assert probe.usable
     assert "lacks this permission" in str(probe.list)
     assert "lacks this permission" in str(probe.delete)
-    begin(store, azurite, container, NAME).abort()
+    start_unfinished_upload(store, azurite, container, NAME).abort()
     store.discard_all(NAME)
     save(store, NAME, content(BLOCK + 1))
     with pytest.raises(AlreadyExists):
         save(store, NAME, b"second")
 
 
-def test_wrong_and_expired_credentials_fail_at_once(azurite: Azurite, container: str) -> None:
+def test_wrong_or_expired_azure_credentials_give_a_non_transient_error(
+    azurite: Azurite, container: str
+) -> None:
     for secret in (b64encode(bytes(64)).decode(), azurite.sas(container, hours=-1)):
         store = azurite.store(container, secret=secret)
         with pytest.raises(StoreError, match=r"the container, container test-.*has not expired") as raised:
@@ -86,7 +92,9 @@ def test_wrong_and_expired_credentials_fail_at_once(azurite: Azurite, container:
         assert all(probe_errors(store))
 
 
-def test_a_missing_container_is_not_a_missing_backup_and_only_a_key_creates_it(azurite: Azurite) -> None:
+def test_missing_azure_container_is_a_storage_error_and_only_an_account_key_creates_it(
+    azurite: Azurite,
+) -> None:
     store = azurite.store("absent")
     for use in (store.stat, store.delete, lambda key: fetch(store, key)):
         with pytest.raises(StoreError, match="Create the container") as raised:
@@ -98,7 +106,7 @@ def test_a_missing_container_is_not_a_missing_backup_and_only_a_key_creates_it(a
     assert list(store.list()) == []
 
 
-def test_a_token_is_in_no_error_and_no_log(
+def test_azure_sas_signature_is_redacted_in_errors_and_logs(
     azurite: Azurite, container: str, proxy: Proxy, caplog: pytest.LogCaptureFixture
 ) -> None:
     token = azurite.sas(container)
@@ -114,7 +122,7 @@ def test_a_token_is_in_no_error_and_no_log(
     assert shown.count("sig=") == shown.count("sig=...")
 
 
-def test_netrc_does_not_replace_the_signature(
+def test_netrc_credentials_do_not_override_azure_request_authentication(
     store_in_azure: AzureStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "netrc").write_text("default login ada password other\n")
@@ -122,13 +130,13 @@ def test_netrc_does_not_replace_the_signature(
     store_in_azure.prepare()
 
 
-def test_a_key_cannot_leave_the_container(store_in_azure: AzureStore) -> None:
+def test_azure_blob_name_that_is_empty_or_has_dot_segments_is_refused(store_in_azure: AzureStore) -> None:
     for key in ("../other/x", "a/./b", ""):
         with pytest.raises(StoreError, match="not a valid blob name"):
             store_in_azure.delete(key)
 
 
-def test_listing_follows_pages_and_skips_directories(
+def test_azure_listing_follows_pagination_and_skips_directory_markers(
     azurite: Azurite, container: str, store_in_azure: AzureStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(store_module, "PAGE_SIZE", 2)
@@ -139,13 +147,13 @@ def test_listing_follows_pages_and_skips_directories(
     assert [info.key for info in store_in_azure.list()] == keys
 
 
-def test_only_the_named_unfinished_uploads_are_removed(
+def test_azure_abort_and_discard_remove_only_the_targeted_unfinished_uploads(
     azurite: Azurite, container: str, store_in_azure: AzureStore
 ) -> None:
     store, now = store_in_azure, datetime.now(UTC)
     store.put_bytes("wal/empty", b"")
     keys = ["aborted", "all", "token", "wal/old", "wall/other"]
-    writers = {key: begin(store, azurite, container, key) for key in keys}
+    writers = {key: start_unfinished_upload(store, azurite, container, key) for key in keys}
     store.discard("all", writers["token"].token)
     store.discard_stale("wal/", now - timedelta(hours=1))
     assert azurite.unfinished(container) == keys
@@ -162,7 +170,7 @@ def test_only_the_named_unfinished_uploads_are_removed(
 def test_a_blob_that_is_committed_during_a_discard_survives(
     azurite: Azurite, container: str, store_in_azure: AzureStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    writer = begin(store_in_azure, azurite, container, NAME)
+    writer = start_unfinished_upload(store_in_azure, azurite, container, NAME)
 
     def commit_now(_block: str, _before: datetime) -> bool:
         writer.commit()
@@ -174,23 +182,25 @@ def test_a_blob_that_is_committed_during_a_discard_survives(
 
 
 @pytest.mark.parametrize("data", [b"", b"small"])
-def test_abandoned_blocks_do_not_occupy_a_key(
+def test_abandoned_azure_upload_does_not_block_writing_the_same_blob(
     azurite: Azurite, container: str, store_in_azure: AzureStore, data: bytes
 ) -> None:
-    abandoned = begin(store_in_azure, azurite, container, NAME)
+    abandoned = start_unfinished_upload(store_in_azure, azurite, container, NAME)
     store_in_azure.put_bytes(NAME, data)
     abandoned.abort()
     assert fetch(store_in_azure, NAME) == data
 
 
-def test_too_many_blocks_fail_clearly(store_in_azure: AzureStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_azure_upload_over_the_block_limit_fails_and_leaves_no_blob(
+    store_in_azure: AzureStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(writer_module, "MAX_BLOCKS", 1)
     with pytest.raises(StoreError, match="does not fit"):
         save(store_in_azure, NAME, bytes(BLOCK + 1))
     assert list(store_in_azure.list()) == []
 
 
-def test_the_storage_checks_the_digest_of_each_block(
+def test_azure_upload_is_verified_by_md5_and_fails_on_a_wrong_block_digest(
     store_in_azure: AzureStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with store_in_azure.writer("small") as writer:
@@ -203,7 +213,7 @@ def test_the_storage_checks_the_digest_of_each_block(
     assert [info.key for info in store_in_azure.list()] == ["small"]
 
 
-def test_uploads_and_reads_outlast_busy_answers_and_broken_connections(
+def test_azure_uploads_and_reads_survive_5xx_responses_and_dropped_connections(
     proxied: AzureStore, proxy: Proxy
 ) -> None:
     data = content(3 * BLOCK + 5)
@@ -217,7 +227,7 @@ def test_uploads_and_reads_outlast_busy_answers_and_broken_connections(
 
 
 @pytest.mark.parametrize(("size", "pattern"), [(10, b"x-ms-blob-type"), (BLOCK + 1, b"comp=blocklist")])
-def test_a_lost_answer_to_the_commit_is_not_a_conflict(
+def test_azure_upload_succeeds_when_the_response_to_its_commit_is_lost(
     proxied: AzureStore, proxy: Proxy, size: int, pattern: bytes
 ) -> None:
     proxy.lose_answer(pattern)
@@ -227,7 +237,7 @@ def test_a_lost_answer_to_the_commit_is_not_a_conflict(
 
 
 @pytest.mark.parametrize("relied_on", [False, True])
-def test_a_failed_commit_removes_its_blob_unless_something_relies_on_it(
+def test_aborting_a_failed_azure_commit_deletes_the_blob_unless_it_is_in_use(
     azurite: Azurite, container: str, proxy: Proxy, relied_on: bool
 ) -> None:
     store = azurite.store(container, endpoint=f"{proxy.url}/{ACCOUNT}", retry_seconds=0)
@@ -240,7 +250,7 @@ def test_a_failed_commit_removes_its_blob_unless_something_relies_on_it(
     until(lambda: len(list(store.list())) == relied_on, "the blob is removed or kept")
 
 
-def test_a_blob_that_is_replaced_during_a_read_fails_it(store_in_azure: AzureStore) -> None:
+def test_azure_read_fails_if_the_blob_is_replaced_midway(store_in_azure: AzureStore) -> None:
     store_in_azure.put_bytes(NAME, bytes(BLOCK))
     chunks = store_in_azure.read(NAME)
     next(chunks)
@@ -250,7 +260,7 @@ def test_a_blob_that_is_replaced_during_a_read_fails_it(store_in_azure: AzureSto
 
 
 @pytest.mark.parametrize("fault", ["stall", "refuse"])
-def test_stop_ends_every_wait(
+def test_stop_request_interrupts_azure_transfers_to_a_stalled_or_unreachable_server(
     proxied: AzureStore, proxy: Proxy, fault: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(container_module, "STOP_GRACE_SECONDS", 0)

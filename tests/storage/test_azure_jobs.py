@@ -27,7 +27,7 @@ from tests.backup.conftest import tool_folders as tool_folders
 from tests.management.conftest import Call
 from tests.management.conftest import call as call
 from tests.pitr import stored
-from tests.pitr.test_import import fill, lose_metadata, run_import
+from tests.pitr.importing import fill, lose_metadata, run_import
 from tests.restore.conftest import Restores, completed, number
 from tests.restore.conftest import restores as restores
 
@@ -41,7 +41,7 @@ def keys(storage: Storage) -> set[str]:
     return {info.key for info in store_for(storage).list()}
 
 
-def test_encrypted_backups_are_copied_pruned_imported_and_restored(
+def test_encrypted_backups_in_azure_are_copied_pruned_imported_and_restored(
     azurite: Azurite, backups: Backups, restores: Restores, make_source: MakeSource
 ) -> None:
     user, key = backups.user, age.generate_key()
@@ -74,7 +74,9 @@ def test_encrypted_backups_are_copied_pruned_imported_and_restored(
     assert number(server, name, "SELECT count(*) FROM notes") == 80000
 
 
-def test_wal_files_are_stored_scanned_and_imported(azurite: Azurite, superuser: User, call: Call) -> None:
+def test_wal_files_in_azure_are_imported_again_after_the_catalog_is_lost(
+    azurite: Azurite, superuser: User, call: Call
+) -> None:
     pasted = f"AccountName={ACCOUNT};AccountKey={KEY};BlobEndpoint={azurite.endpoint};\r\n"
     said = call("add_storage", "vault", "--container", "created", "--azure-secret-file", "-", stdin=pasted)
     assert said.code == 0, said.err

@@ -3,13 +3,8 @@
 from __future__ import annotations
 
 import ssl
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
 from datetime import UTC, datetime
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -17,67 +12,10 @@ from jobs.storage.azure import transport
 from jobs.storage.azure.blocks import MIN_BLOCK_BYTES
 from jobs.storage.azure.store import AzureStore
 from jobs.storage.base import FOREVER, PROBE_BYTES, AlreadyExists, ObjectMissing, StoreError
-from tests.azurite.server import KEY
-from tests.pgtools.connection.test_tls import Authority
+from tests.pgtools.connection.certificates import Authority
+from tests.storage.fake_azure import BLOB, Answer, Handler, Serve
+from tests.storage.fake_azure import serve as serve
 from tests.storage.stores import fetch
-
-Answer = tuple[int, dict[str, str], bytes]
-BLOB = {"ETag": '"1"', "Last-Modified": "Sat, 26 Dec 2026 10:00:00 GMT", "x-ms-blob-type": "BlockBlob"}
-
-
-class Handler(BaseHTTPRequestHandler):
-    server: Mock
-
-    def answer(self) -> None:
-        self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        self.server.requests.append(self)
-        found = self.server.answers[self.command]
-        status, headers, body = found(self) if callable(found) else found
-        self.send_response(status)
-        for name, value in ({"Content-Length": str(len(body))} | headers).items():
-            self.send_header(name, value)
-        self.end_headers()
-        self.wfile.write(b"" if self.command == "HEAD" else body)
-
-    do_HEAD = do_GET = do_PUT = do_DELETE = answer
-
-    def log_message(self, *_: Any) -> None:
-        pass
-
-
-class Mock(ThreadingHTTPServer):
-    """A server that answers each method as `answers` says."""
-
-    def __init__(self, answer: Answer, context: ssl.SSLContext | None) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.answers: dict[str, Any] = dict.fromkeys(("HEAD", "GET", "PUT", "DELETE"), answer)
-        self.requests: list[Handler] = []
-        self.url = f"{'https' if context else 'http'}://127.0.0.1:{self.server_port}/acme"
-        if context:
-            self.socket = context.wrap_socket(self.socket, server_side=True)
-
-    def store(self, **changes: Any) -> AzureStore:
-        return AzureStore(
-            account="acme", container="backups", secret=KEY, endpoint=self.url, retry_seconds=0, **changes
-        )
-
-
-Serve = Callable[..., Mock]
-
-
-@pytest.fixture
-def serve(monkeypatch: pytest.MonkeyPatch) -> Iterator[Serve]:
-    monkeypatch.setattr("jobs.storage.azure.writer.ABORT_SECONDS", 0.1)
-    transport.get_client.cache_clear()
-    with ExitStack() as stack:
-
-        def start(answer: Answer = (200, BLOB, b""), context: ssl.SSLContext | None = None) -> Mock:
-            server = stack.enter_context(Mock(answer, context))
-            threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
-            stack.callback(server.shutdown)
-            return server
-
-        yield start
 
 
 def failure(status: int, code: str) -> Answer:
@@ -98,7 +36,7 @@ def errors_of(store: AzureStore) -> list[StoreError]:
 
 
 @pytest.mark.parametrize("status", [301, 307])
-def test_redirects_are_not_followed(serve: Serve, status: int) -> None:
+def test_azure_store_does_not_follow_http_redirects(serve: Serve, status: int) -> None:
     elsewhere = serve()
     for error in errors_of(serve((status, {"Location": elsewhere.url}, b"")).store()):
         assert "redirect" in str(error)
@@ -107,10 +45,10 @@ def test_redirects_are_not_followed(serve: Serve, status: int) -> None:
 
 
 @pytest.mark.parametrize("check", ["resolves_to_metadata", "is_metadata_address"])
-def test_a_metadata_address_gets_no_request(
+def test_azure_store_sends_no_request_to_a_cloud_metadata_address(
     serve: Serve, check: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The mock stands in for one, either at the lookup or only once it is connected."""
+    """The mock counts as a metadata address, either at the DNS lookup or after connecting."""
     server = serve()
     monkeypatch.setattr(transport, check, lambda address: address == "127.0.0.1")
     for error in errors_of(server.store()):
@@ -130,7 +68,9 @@ def test_a_metadata_address_gets_no_request(
         ((404, {"Content-Type": "text/html"}, b"private"), False),
     ],
 )
-def test_only_outages_are_transient(serve: Serve, answer: Answer, transient: bool) -> None:
+def test_azure_5xx_and_429_errors_are_transient_and_other_4xx_errors_are_not(
+    serve: Serve, answer: Answer, transient: bool
+) -> None:
     for error in errors_of(serve(answer).store()):
         assert error.transient == transient, error
         assert not isinstance(error, ObjectMissing)
@@ -139,7 +79,9 @@ def test_only_outages_are_transient(serve: Serve, answer: Answer, transient: boo
 
 
 @pytest.mark.parametrize("kind", ["text/html", "application/xml", "application/json"])
-def test_another_web_server_is_not_an_empty_container(serve: Serve, kind: str) -> None:
+def test_response_from_a_non_azure_web_server_is_an_error_not_an_empty_container(
+    serve: Serve, kind: str
+) -> None:
     for error in errors_of(serve((200, {"Content-Type": kind}, b"<html>private</html>")).store()):
         assert "not from Azure Blob Storage" in str(error)
         assert not error.transient
@@ -157,11 +99,13 @@ def test_another_web_server_is_not_an_empty_container(serve: Serve, kind: str) -
         ),
     ],
 )
-def test_locks_are_reported(serve: Serve, headers: dict[str, str], expected: datetime | None) -> None:
+def test_azure_legal_hold_and_unexpired_immutability_policy_are_reported_as_locks(
+    serve: Serve, headers: dict[str, str], expected: datetime | None
+) -> None:
     assert serve((200, BLOB | headers, b"")).store().locked_until("a") == expected
 
 
-def test_an_immutable_container_passes_the_storage_test_again(serve: Serve) -> None:
+def test_immutable_azure_container_passes_a_repeated_storage_test(serve: Serve) -> None:
     server, size = serve(failure(409, "BlobImmutableDueToPolicy")), len(PROBE_BYTES)
     stored = (206, BLOB | {"Content-Range": f"bytes 0-{size - 1}/{size}"}, PROBE_BYTES)
     server.answers |= {"GET": stored, "HEAD": (200, BLOB, PROBE_BYTES)}
@@ -176,7 +120,7 @@ def test_an_immutable_container_passes_the_storage_test_again(serve: Serve) -> N
 
 
 @pytest.mark.parametrize("repeats_digests", [True, False])
-def test_blocks_are_verified_if_the_storage_repeats_their_digests(
+def test_azure_upload_counts_as_verified_only_if_the_server_echoes_block_md5s(
     serve: Serve, repeats_digests: bool
 ) -> None:
     server, size = serve(), MIN_BLOCK_BYTES + 1

@@ -1,4 +1,4 @@
-"""What a killed process leaves in a store is found without its token."""
+"""Unfinished uploads of a killed process are found and removed without their tokens."""
 
 from __future__ import annotations
 
@@ -10,18 +10,22 @@ from jobs.storage.s3.store import S3Store
 from tests.proxy import Proxy
 from tests.s3server import PUT_ONLY, S3Server
 from tests.storage.stores import PART, content, fetch, save
+from tests.storage.test_contract import assert_discarded
 
 KEY = "db/one.dump"
 
 
-def test_every_unfinished_write_of_a_key_is_discarded_and_nothing_else(store: Store) -> None:
-    """Their process was killed before it could tell a token to anybody: they are never aborted."""
+def test_discard_all_spares_finished_objects_and_uploads_to_other_paths(store: Store) -> None:
+    """The writers are not aborted first, as if their process was killed before it recorded the tokens."""
     lost = [store.writer(KEY) for _ in range(2)]
     other = store.writer("db/one.dump.json")
     for writer in (*lost, other):
-        writer.write(content(PART + 1))
+        writer.write(content(2 * PART + 1))
+        assert writer.token  # The upload has started.
     store.discard_all(KEY)
     store.discard_all("nowhere/none.dump")
+    for writer in lost:
+        assert_discarded(store, writer)
     other.commit()
     assert [info.key for info in store.list()] == ["db/one.dump.json"]
     save(store, KEY, b"finished")
@@ -29,7 +33,7 @@ def test_every_unfinished_write_of_a_key_is_discarded_and_nothing_else(store: St
     assert fetch(store, KEY) == b"finished"
 
 
-def test_a_folder_keeps_no_part_file(tmp_path: Path) -> None:
+def test_local_store_discard_all_deletes_only_the_partial_file_of_the_given_path(tmp_path: Path) -> None:
     store = LocalStore(tmp_path)
     kept = store.writer(f"{KEY}.json")
     store.writer(KEY)
@@ -37,14 +41,16 @@ def test_a_folder_keeps_no_part_file(tmp_path: Path) -> None:
     assert [path.name for path in (tmp_path / "db").iterdir()] == [kept.token]
 
 
-def test_a_folder_is_told_the_token_before_there_is_a_file(tmp_path: Path) -> None:
-    """Otherwise a kill in between, or a database that is away just then, would leave it for ever."""
+def test_local_store_reports_the_upload_token_before_creating_the_partial_file(tmp_path: Path) -> None:
+    """Otherwise a kill or a database outage between the two steps would orphan the file."""
     seen: list[list[Path]] = []
     LocalStore(tmp_path).writer(KEY, on_token=lambda _: seen.append(list(tmp_path.rglob("*.part"))))
     assert seen == [[]]
 
 
-def test_an_upload_whose_start_was_not_answered_is_ended(weed: S3Server, bucket: str) -> None:
+def test_lost_response_to_starting_an_s3_multipart_upload_leaves_no_open_upload(
+    weed: S3Server, bucket: str
+) -> None:
     with Proxy(("127.0.0.1", weed.port)) as proxy:
         store = S3Store(
             endpoint=proxy.url,
@@ -61,7 +67,9 @@ def test_an_upload_whose_start_was_not_answered_is_ended(weed: S3Server, bucket:
     assert weed.open_uploads(bucket) == []
 
 
-def test_a_key_pair_that_may_not_list_uploads_is_no_trouble(weed: S3Server, bucket: str) -> None:
+def test_discarding_s3_uploads_does_not_fail_without_permission_to_list_them(
+    weed: S3Server, bucket: str
+) -> None:
     store = S3Store(
         endpoint=weed.endpoint,
         region=weed.region,

@@ -1,4 +1,4 @@
-"""Folders: keys that cannot escape, writes that are whole or nothing, disks that are full."""
+"""Local storage: path confinement, atomic writes and full disks."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def store(folder: Path) -> LocalStore:
     return store
 
 
-def _uses(store: LocalStore, key: str) -> list[Callable[[], object]]:
+def _operations_on(store: LocalStore, key: str) -> list[Callable[[], object]]:
     token = f".{key.rsplit('/', 1)[-1]}.0123456789abcdef.part"
     return [
         lambda: save(store, key, b"x"),
@@ -54,26 +54,32 @@ def _uses(store: LocalStore, key: str) -> list[Callable[[], object]]:
     "key",
     ["", "/etc/passwd", "../up", "db/../../up", "db//one", "db/./one", "db/", "db/a\0b", "db/.x.1.part"],
 )
-def test_a_key_that_is_no_plain_path_is_refused(store: LocalStore, key: str) -> None:
-    for use in _uses(store, key):
+def test_local_store_refuses_absolute_traversing_or_malformed_object_paths(
+    store: LocalStore, key: str
+) -> None:
+    for use in _operations_on(store, key):
         with pytest.raises(StoreError, match="nightly"):
             use()
 
 
-def test_no_symbolic_link_leads_out_of_the_folder(store: LocalStore, folder: Path, tmp_path: Path) -> None:
+def test_local_store_does_not_follow_a_symlink_out_of_its_directory(
+    store: LocalStore, folder: Path, tmp_path: Path
+) -> None:
     outside = tmp_path / "outside"
     outside.mkdir()
     for name in ("secret", ".secret.0123456789abcdef.part"):
         (outside / name).write_text("not yours")
     (folder / "db").symlink_to(outside)
-    for use in _uses(store, "db/secret"):
+    for use in _operations_on(store, "db/secret"):
         with pytest.raises(StoreError, match=r"Symbolic links .* are not followed"):
             use()
     assert list(store.list()) == []
     assert sorted(path.name for path in outside.iterdir()) == [".secret.0123456789abcdef.part", "secret"]
 
 
-def test_a_linked_or_special_file_is_no_object(store: LocalStore, folder: Path, tmp_path: Path) -> None:
+def test_local_store_does_not_read_list_or_overwrite_symlinks_and_fifos(
+    store: LocalStore, folder: Path, tmp_path: Path
+) -> None:
     (tmp_path / "secret").write_text("not yours")
     (folder / "link").symlink_to(tmp_path / "secret")
     os.mkfifo(folder / "pipe")
@@ -87,19 +93,23 @@ def test_a_linked_or_special_file_is_no_object(store: LocalStore, folder: Path, 
     assert list(store.list()) == []
 
 
-def test_the_folder_itself_may_be_a_link(folder: Path, tmp_path: Path, store: LocalStore) -> None:
+def test_local_store_root_directory_may_be_a_symlink(folder: Path, tmp_path: Path, store: LocalStore) -> None:
     (tmp_path / "link").symlink_to(folder)
     save(LocalStore(tmp_path / "link"), KEY, b"x")
     assert fetch(store, KEY) == b"x"
 
 
-def test_only_the_owner_may_read(store: LocalStore, folder: Path) -> None:
+def test_local_store_creates_files_and_directories_with_owner_only_permissions(
+    store: LocalStore, folder: Path
+) -> None:
     save(store, KEY, b"x")
     modes = [stat.S_IMODE(path.stat().st_mode) for path in (folder, folder / "db", folder / KEY)]
     assert modes == [0o700, 0o700, 0o600]
 
 
-def test_delete_and_abort_remove_folders_that_are_empty_then(store: LocalStore, folder: Path) -> None:
+def test_local_store_removes_directories_left_empty_by_a_delete_or_abort(
+    store: LocalStore, folder: Path
+) -> None:
     save(store, "a/b/one.dump", b"x")
     save(store, "a/two.dump", b"x")
     store.delete("a/b/one.dump")
@@ -110,7 +120,7 @@ def test_delete_and_abort_remove_folders_that_are_empty_then(store: LocalStore, 
     assert list(folder.iterdir()) == []
 
 
-def test_writers_and_deletes_of_one_database_do_not_disturb_each_other(store: LocalStore) -> None:
+def test_concurrent_writes_and_deletes_in_one_local_store_directory_all_succeed(store: LocalStore) -> None:
     failures: list[Exception] = []
 
     def churn(worker: int) -> None:
@@ -129,7 +139,7 @@ def test_writers_and_deletes_of_one_database_do_not_disturb_each_other(store: Lo
     assert failures == []
 
 
-def test_a_folder_that_vanishes_before_its_first_file_is_made_again(
+def test_local_store_recreates_a_subdirectory_removed_just_before_a_write(
     store: LocalStore, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     opened = Folder.parent_fd
@@ -148,7 +158,7 @@ def test_a_folder_that_vanishes_before_its_first_file_is_made_again(
     assert fetch(store, KEY) == b"x"
 
 
-def test_without_hard_links_nothing_is_overwritten_either(
+def test_local_store_refuses_overwrites_on_a_filesystem_without_hard_links(
     store: LocalStore, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def link(*_: object, **__: object) -> None:
@@ -162,7 +172,7 @@ def test_without_hard_links_nothing_is_overwritten_either(
     assert [path.name for path in (folder / "db").iterdir()] == ["one.dump"]
 
 
-def test_a_full_disk_is_told_with_the_free_space_and_leaves_nothing(
+def test_local_store_full_disk_error_shows_free_space_and_leaves_no_partial_file(
     store: LocalStore, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> int:
@@ -177,7 +187,7 @@ def test_a_full_disk_is_told_with_the_free_space_and_leaves_nothing(
     assert list(folder.iterdir()) == []
 
 
-def test_a_file_that_lost_bytes_is_never_committed(store: LocalStore, folder: Path) -> None:
+def test_local_store_refuses_to_commit_a_truncated_partial_file(store: LocalStore, folder: Path) -> None:
     with store.writer(KEY) as writer:
         writer.write(b"0123456789")
         os.truncate(folder / "db" / writer.token, 4)
@@ -202,7 +212,7 @@ _LIMITED = """
 """
 
 
-def test_a_write_that_the_system_refuses_in_the_middle_leaves_nothing(
+def test_local_store_write_over_the_file_size_limit_fails_and_leaves_no_file(
     store: LocalStore, folder: Path
 ) -> None:
     done = _python(_LIMITED, folder)
@@ -238,15 +248,19 @@ def test_a_killed_writer_leaves_a_part_file_that_discard_removes(store: LocalSto
 @pytest.mark.parametrize(
     "token", ["other.dump", ".other.dump.0123.part", "../.one.dump.0123.part", ".one.dump.x"]
 )
-def test_discard_refuses_what_is_no_part_file_of_the_key(store: LocalStore, folder: Path, token: str) -> None:
+def test_local_store_discard_refuses_a_name_that_is_not_the_objects_partial_file(
+    store: LocalStore, folder: Path, token: str
+) -> None:
     save(store, "db/other.dump", b"x")
     with pytest.raises(StoreError, match="not a partial file"):
         store.discard(KEY, token)
 
 
-def test_a_folder_that_is_gone_is_an_error_and_not_an_empty_store(store: LocalStore, folder: Path) -> None:
+def test_missing_local_storage_directory_is_an_error_not_an_empty_store(
+    store: LocalStore, folder: Path
+) -> None:
     folder.rmdir()
-    uses: list[Callable[[], object]] = [*_uses(store, KEY), lambda: list(store.list())]
+    uses: list[Callable[[], object]] = [*_operations_on(store, KEY), lambda: list(store.list())]
     for use in uses:
         with pytest.raises(StoreError, match=r"does not exist\. Create it, or mount its disk") as caught:
             use()
@@ -255,7 +269,7 @@ def test_a_folder_that_is_gone_is_an_error_and_not_an_empty_store(store: LocalSt
     assert not store.probe().usable
 
 
-def test_prepare_says_why_it_cannot_create_the_folder(tmp_path: Path) -> None:
+def test_preparing_a_local_store_reports_that_its_directory_cannot_be_created(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(StoreError, match="cannot create the directory"):
         LocalStore(tmp_path / "file" / "backups").prepare()
@@ -269,10 +283,10 @@ def _python(code: str, folder: Path) -> subprocess.Popen[str]:
 
 
 @pytest.mark.parametrize("refuses", [False, True])
-def test_the_disk_is_told_to_begin_with_what_is_there(
+def test_local_store_starts_writeback_with_fadvise_while_writing_and_ignores_its_errors(
     store: LocalStore, folder: Path, refuses: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All but the last bytes, each once; a file system that does not take the hint is no trouble."""
+    """Each range but the last is advised once. A file system that rejects the hint causes no error."""
     begun: list[tuple[int, int]] = []
 
     def advise(_descriptor: int, start: int, length: int, _advice: int) -> None:
@@ -289,7 +303,7 @@ def test_the_disk_is_told_to_begin_with_what_is_there(
     assert len(data) - WRITEBACK_BYTES < ends[-1] <= len(data)
 
 
-def test_a_file_in_the_directory_path_is_not_blamed_on_a_link(tmp_path: Path) -> None:
+def test_local_store_error_says_when_part_of_its_directory_path_is_a_file(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(StoreError, match="Part of the path is a file") as caught:
         LocalStore(tmp_path / "file" / "backups").prepare()

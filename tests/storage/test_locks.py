@@ -1,4 +1,4 @@
-"""Objects that nobody may delete yet, as their store says it."""
+"""How stores report object locks (retention periods and legal holds)."""
 
 from __future__ import annotations
 
@@ -15,28 +15,32 @@ KEY = "db/one.dump"
 
 
 @pytest.fixture
-def locking(weed: S3Server, bucket: str) -> str:
+def lock_bucket(weed: S3Server, bucket: str) -> str:
     weed.client().create_bucket(Bucket=f"{bucket}-locking", ObjectLockEnabledForBucket=True)
     return f"{bucket}-locking"
 
 
-def test_what_is_not_locked_or_not_there_has_no_date(store: Store) -> None:
+def test_unlocked_or_missing_storage_object_has_no_lock_expiry(store: Store) -> None:
     save(store, KEY, b"x")
     assert store.locked_until(KEY) is None
     assert store.locked_until("db/none.dump") is None
 
 
-def test_a_retention_has_a_date(weed: S3Server, locking: str) -> None:
-    store, until = s3_store(weed, locking), datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
+def test_s3_object_lock_retention_date_is_reported_as_the_lock_expiry(
+    weed: S3Server, lock_bucket: str
+) -> None:
+    store, until = s3_store(weed, lock_bucket), datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
     save(store, KEY, b"x")
     weed.client().put_object_retention(
-        Bucket=locking, Key=KEY, Retention={"Mode": "COMPLIANCE", "RetainUntilDate": until}
+        Bucket=lock_bucket, Key=KEY, Retention={"Mode": "COMPLIANCE", "RetainUntilDate": until}
     )
     assert store.locked_until(KEY) == until
 
 
-def test_one_that_is_over_is_no_lock(monkeypatch: pytest.MonkeyPatch, weed: S3Server, locking: str) -> None:
-    store = s3_store(weed, locking)
+def test_expired_s3_object_lock_retention_is_not_reported_as_a_lock(
+    monkeypatch: pytest.MonkeyPatch, weed: S3Server, lock_bucket: str
+) -> None:
+    store = s3_store(weed, lock_bucket)
     save(store, KEY, b"x")
     head = store._bucket.head(KEY)
     past = type(head)(head.size, head.modified, head.etag, "", datetime.now(UTC) - timedelta(seconds=1))
@@ -44,15 +48,17 @@ def test_one_that_is_over_is_no_lock(monkeypatch: pytest.MonkeyPatch, weed: S3Se
     assert store.locked_until(KEY) is None
 
 
-def test_a_legal_hold_is_for_ever(weed: S3Server, locking: str) -> None:
-    store = s3_store(weed, locking)
+def test_s3_legal_hold_is_reported_as_an_indefinite_lock(weed: S3Server, lock_bucket: str) -> None:
+    store = s3_store(weed, lock_bucket)
     save(store, KEY, b"x")
-    weed.client().put_object_legal_hold(Bucket=locking, Key=KEY, LegalHold={"Status": "ON"})
+    weed.client().put_object_legal_hold(Bucket=lock_bucket, Key=KEY, LegalHold={"Status": "ON"})
     assert store.locked_until(KEY) == FOREVER
 
 
-def test_a_store_that_does_not_say_is_trouble(weed: S3Server, locking: str) -> None:
-    """Nothing may be deleted where a lock cannot be asked about."""
-    store: S3Store = s3_store(weed, locking, who=PUT_ONLY)
+def test_s3_object_lock_check_without_read_permission_raises_an_error(
+    weed: S3Server, lock_bucket: str
+) -> None:
+    """An object must not be deleted if its lock status cannot be read."""
+    store: S3Store = s3_store(weed, lock_bucket, who=PUT_ONLY)
     with pytest.raises(StoreError):
         store.locked_until(KEY)

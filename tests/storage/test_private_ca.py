@@ -19,7 +19,7 @@ from jobs.secrets import encrypt
 from jobs.storage.base import StoreError
 from jobs.storage.s3 import client
 from jobs.util import http
-from tests.pgtools.connection.test_tls import Authority
+from tests.pgtools.connection.certificates import Authority
 
 
 class Accept(BaseHTTPRequestHandler):

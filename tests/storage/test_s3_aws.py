@@ -17,7 +17,7 @@ from jobs.storage.s3 import client, metadata_guard
 from jobs.storage.s3.store import S3Store
 from pgbr import env
 from tests.storage.fake_aws import SSE, FakeAws, fake_aws
-from tests.storage.stores import PART, content, fetch, pour, save
+from tests.storage.stores import PART, content, fetch, save, write_chunks
 
 
 @pytest.fixture
@@ -55,7 +55,7 @@ def select_source(source: str, aws: FakeAws, monkeypatch: pytest.MonkeyPatch, tm
         ("instance", "/latest/api/token"),
     ],
 )
-def test_each_source_of_credentials_signs_requests(
+def test_s3_requests_are_signed_with_credentials_from_each_aws_provider(
     aws: FakeAws, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, source: str, path: str | None
 ) -> None:
     select_source(source, aws, monkeypatch, tmp_path)
@@ -76,7 +76,7 @@ def test_credentials_are_renewed_during_an_upload_despite_an_outage_of_their_pro
     data = content(PART + 10)
     store = open_store(aws)
     with store.writer("big") as writer:
-        pour(writer, data)
+        write_chunks(writer, data)
         aws.generation, aws.lifetime, aws.provider_failures = 2, timedelta(hours=1), 1
         writer.commit()
     assert aws.s3_requests[0].signed_with == ("ROLE1", "token1")
@@ -85,7 +85,7 @@ def test_credentials_are_renewed_during_an_upload_despite_an_outage_of_their_pro
     assert fetch(store, "big") == data
 
 
-def test_rejected_credentials_are_replaced_or_reported(aws: FakeAws) -> None:
+def test_expired_aws_credentials_are_refreshed_and_fail_permanently_if_rejected_again(aws: FakeAws) -> None:
     store = open_store(aws)
     save(store, "a", b"data")
     aws.expired_keys, aws.generation = {"ROLE1"}, 2
@@ -100,7 +100,7 @@ def test_rejected_credentials_are_replaced_or_reported(aws: FakeAws) -> None:
     ("source", "cause"),
     [("instance", "has no AWS credentials"), ("web identity", "STS answered AccessDenied")],
 )
-def test_missing_credentials_fail_at_once_and_are_found_later(
+def test_missing_aws_credentials_fail_without_retry_and_are_fetched_on_the_next_use(
     aws: FakeAws, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, source: str, cause: str
 ) -> None:
     select_source(source, aws, monkeypatch, tmp_path)
@@ -115,7 +115,7 @@ def test_missing_credentials_fail_at_once_and_are_found_later(
 
 
 @pytest.mark.parametrize("key", ["KEY", ""])
-def test_other_storages_never_look_for_the_hosts_credentials(
+def test_storage_without_instance_credentials_never_fetches_the_hosts_aws_credentials(
     aws: FakeAws, monkeypatch: pytest.MonkeyPatch, key: str
 ) -> None:
     monkeypatch.setenv("AWS_DEFAULTS_MODE", "auto")
@@ -128,7 +128,9 @@ def test_other_storages_never_look_for_the_hosts_credentials(
     assert {each.signed_with for each in aws.s3_requests} == {(key, "")}
 
 
-def test_the_endpoint_stays_guarded(aws: FakeAws, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_metadata_service_may_supply_aws_credentials_but_is_refused_as_s3_endpoint(
+    aws: FakeAws, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The local server plays the metadata service: it may provide credentials, but not be the endpoint."""
     monkeypatch.setattr(client, "resolves_to_metadata", lambda _host: True)
     monkeypatch.setattr(metadata_guard, "is_metadata_address", lambda _address: True)
@@ -139,9 +141,9 @@ def test_the_endpoint_stays_guarded(aws: FakeAws, monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize("size", [4, PART + 1])
-def test_new_objects_get_the_class_and_the_kms_key(aws: FakeAws, size: int) -> None:
+def test_new_s3_objects_get_the_configured_storage_class_and_kms_key(aws: FakeAws, size: int) -> None:
     with open_store(aws, storage_class="GLACIER_IR", kms_key_id="alias/k").writer("a") as writer:
-        pour(writer, bytes(size))
+        write_chunks(writer, bytes(size))
         writer.commit()
     assert not writer.verified  # The ETag is not an MD5, so a copy is read back.
     expected = {"x-amz-storage-class": "GLACIER_IR", SSE: "aws:kms", f"{SSE}-aws-kms-key-id": "alias/k"}
@@ -149,7 +151,7 @@ def test_new_objects_get_the_class_and_the_kms_key(aws: FakeAws, size: int) -> N
     assert sum(SSE in each.headers for each in aws.s3_requests) == 1  # S3 rejects it on other requests.
 
 
-def test_kms_problems_name_the_fix(aws: FakeAws) -> None:
+def test_ignored_or_disabled_kms_key_fails_the_upload_with_advice(aws: FakeAws) -> None:
     store = open_store(aws, kms_key_id="alias/k")
     aws.ignores_kms = True
     with pytest.raises(StoreError, match="ignored the KMS key"):
@@ -161,7 +163,7 @@ def test_kms_problems_name_the_fix(aws: FakeAws) -> None:
 
 
 @pytest.mark.django_db
-def test_the_storage_from_the_environment_has_the_same_options(
+def test_environment_variables_set_s3_instance_credentials_storage_class_and_kms_key(
     aws: FakeAws, monkeypatch: pytest.MonkeyPatch, settings: Any
 ) -> None:
     def configure(**variables: str) -> None:

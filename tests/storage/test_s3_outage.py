@@ -11,13 +11,13 @@ import pytest
 from jobs.storage.base import ObjectMissing, StoreError, StoreInterrupted
 from tests.proxy import Proxy
 from tests.s3server import S3Server
-from tests.storage.stores import PART, content, fetch, pour, s3_store, save, sha
+from tests.storage.stores import PART, content, fetch, s3_store, save, sha, write_chunks
 
 pytestmark = pytest.mark.slow
 
 KEY = "db/one.dump"
 UNBUFFERED = 8 * PART  # More than the socket buffers hold, so that a paused read still needs the connection.
-SOON = 20  # seconds; a store that is away is tried for 60
+MAX_STOP_SECONDS = 20  # seconds; an unreachable store is retried for 60
 
 
 @pytest.fixture
@@ -26,7 +26,7 @@ def proxy(weed: S3Server) -> Iterator[Proxy]:
         yield proxy
 
 
-def test_upload_survives_a_kill_of_the_server(weed: S3Server, bucket: str) -> None:
+def test_s3_upload_survives_a_kill_and_restart_of_the_object_store(weed: S3Server, bucket: str) -> None:
     data = content(5 * PART)
     store = s3_store(weed, bucket)
     with store.writer(KEY) as writer:
@@ -41,7 +41,7 @@ def test_upload_survives_a_kill_of_the_server(weed: S3Server, bucket: str) -> No
     assert weed.open_uploads(bucket) == []
 
 
-def test_a_store_that_stays_away_fails_the_upload_and_leaves_only_what_the_token_names(
+def test_long_s3_outage_fails_the_upload_and_its_parts_can_be_discarded_later(
     weed: S3Server, bucket: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jobs.storage.s3.writer.ABORT_SECONDS", 1.0)
@@ -51,7 +51,7 @@ def test_a_store_that_stays_away_fails_the_upload_and_leaves_only_what_the_token
     weed.kill()
     try:
         with pytest.raises(StoreError, match=r"bucket.*db/one\.dump.*Gave up after 1 s") as caught:
-            pour(writer, content(6 * PART))
+            write_chunks(writer, content(6 * PART))
         assert caught.value.transient
         assert writer.abort() is False
     finally:
@@ -61,7 +61,9 @@ def test_a_store_that_stays_away_fails_the_upload_and_leaves_only_what_the_token
     assert weed.keys(bucket) == []
 
 
-def test_short_outages_are_each_given_the_whole_budget(weed: S3Server, proxy: Proxy, bucket: str) -> None:
+def test_s3_retry_time_limit_restarts_for_each_outage_during_an_upload(
+    weed: S3Server, proxy: Proxy, bucket: str
+) -> None:
     data = content(4 * PART)
     store = s3_store(weed, bucket, endpoint=proxy.url, retry_seconds=1.8)
     with store.writer(KEY) as writer:
@@ -75,7 +77,9 @@ def test_short_outages_are_each_given_the_whole_budget(weed: S3Server, proxy: Pr
     assert sha(fetch(store, KEY)) == sha(data)
 
 
-def test_stop_ends_the_wait_before_the_store_is_given_up(weed: S3Server, proxy: Proxy, bucket: str) -> None:
+def test_stop_request_interrupts_an_upload_that_is_retrying_an_unreachable_s3_store(
+    weed: S3Server, proxy: Proxy, bucket: str
+) -> None:
     stop = threading.Event()
     store = s3_store(weed, bucket, endpoint=proxy.url)
     with store.writer(KEY, stop=stop.is_set) as writer:
@@ -84,13 +88,15 @@ def test_stop_ends_the_wait_before_the_store_is_given_up(weed: S3Server, proxy: 
         threading.Timer(0.5, stop.set).start()
         began = time.monotonic()
         with pytest.raises(StoreInterrupted):
-            pour(writer, content(6 * PART))
-        assert time.monotonic() - began < SOON
+            write_chunks(writer, content(6 * PART))
+        assert time.monotonic() - began < MAX_STOP_SECONDS
         proxy.heal()
     assert weed.open_uploads(bucket) == []
 
 
-def test_stop_also_ends_the_wait_of_a_commit_and_of_a_read(weed: S3Server, proxy: Proxy, bucket: str) -> None:
+def test_stop_request_interrupts_a_commit_and_a_read_during_an_s3_outage(
+    weed: S3Server, proxy: Proxy, bucket: str
+) -> None:
     stop = threading.Event()
     store = s3_store(weed, bucket, endpoint=proxy.url)
     save(store, KEY, content(UNBUFFERED))
@@ -105,7 +111,7 @@ def test_stop_also_ends_the_wait_of_a_commit_and_of_a_read(weed: S3Server, proxy
             writer.commit()
         with pytest.raises(StoreInterrupted):
             b"".join(reading)
-        assert time.monotonic() - began < SOON
+        assert time.monotonic() - began < MAX_STOP_SECONDS
         proxy.heal()
 
 
@@ -123,13 +129,13 @@ def test_stop_and_abort_do_not_wait_for_a_store_that_hangs(
     with pytest.raises(StoreInterrupted):
         writer.write(content(6 * PART))
     assert writer.abort() is False
-    assert time.monotonic() - began < SOON
+    assert time.monotonic() - began < MAX_STOP_SECONDS
     proxy.cut()
     store.discard(KEY, writer.token)
     assert weed.open_uploads(bucket) == []
 
 
-def test_busy_answers_are_retried(weed: S3Server, proxy: Proxy, bucket: str) -> None:
+def test_s3_requests_are_retried_after_http_503(weed: S3Server, proxy: Proxy, bucket: str) -> None:
     store = s3_store(weed, bucket, endpoint=proxy.url)
     proxy.answer_503(times=3)
     save(store, KEY, content(PART + 1))
@@ -138,7 +144,7 @@ def test_busy_answers_are_retried(weed: S3Server, proxy: Proxy, bucket: str) -> 
 
 
 @pytest.mark.parametrize(("size", "request_line"), [(100, b"PUT /"), (PART + 1, b"?uploadId=")])
-def test_a_lost_answer_of_the_last_request_is_resolved_by_looking(
+def test_s3_upload_succeeds_when_the_response_to_its_final_request_is_lost(
     weed: S3Server, proxy: Proxy, bucket: str, size: int, request_line: bytes
 ) -> None:
     data, store = content(size), s3_store(weed, bucket, endpoint=proxy.url)
@@ -151,7 +157,7 @@ def test_a_lost_answer_of_the_last_request_is_resolved_by_looking(
     assert weed.open_uploads(bucket) == []
 
 
-def test_an_object_whose_answer_was_lost_is_removed_when_the_writer_gives_up(
+def test_s3_object_is_deleted_when_its_upload_fails_on_a_lost_response(
     weed: S3Server, proxy: Proxy, bucket: str
 ) -> None:
     store = s3_store(weed, bucket, endpoint=proxy.url, retry_seconds=0)
@@ -164,7 +170,7 @@ def test_an_object_whose_answer_was_lost_is_removed_when_the_writer_gives_up(
     assert weed.keys(bucket) == []
 
 
-def test_read_goes_on_where_it_broke(weed: S3Server, proxy: Proxy, bucket: str) -> None:
+def test_s3_download_resumes_after_a_dropped_connection(weed: S3Server, proxy: Proxy, bucket: str) -> None:
     data, store = content(3 * PART), s3_store(weed, bucket, endpoint=proxy.url)
     save(store, KEY, data)
     proxy.cut_after(PART + 12345)
@@ -173,7 +179,9 @@ def test_read_goes_on_where_it_broke(weed: S3Server, proxy: Proxy, bucket: str) 
     assert proxy.connections > before
 
 
-def test_read_refuses_to_mix_two_objects(weed: S3Server, proxy: Proxy, bucket: str) -> None:
+def test_resumed_s3_download_fails_if_the_object_was_replaced(
+    weed: S3Server, proxy: Proxy, bucket: str
+) -> None:
     store = s3_store(weed, bucket, endpoint=proxy.url)
     save(store, KEY, content(UNBUFFERED))
     reading = store.read(KEY)
@@ -184,7 +192,9 @@ def test_read_refuses_to_mix_two_objects(weed: S3Server, proxy: Proxy, bucket: s
         b"".join(reading)
 
 
-def test_small_requests_to_a_store_that_is_away_fail_soon(weed: S3Server, proxy: Proxy, bucket: str) -> None:
+def test_stat_list_and_delete_on_an_unreachable_s3_store_raise_transient_errors(
+    weed: S3Server, proxy: Proxy, bucket: str
+) -> None:
     store = s3_store(weed, bucket, endpoint=proxy.url, retry_seconds=0.3)
     proxy.refuse()
     for request in (

@@ -1,4 +1,4 @@
-"""Multipart uploads: what the store checks, what is left behind, how much memory it takes."""
+"""Multipart uploads: integrity checks, cleanup and memory use."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.parametrize("hint", [None, 0, 1, 2_000_000_000, 3 * 1024 * 1024 * MIB, 5 * TIB])
-def test_ten_thousand_parts_always_reach_the_largest_object(hint: int | None) -> None:
+def test_s3_part_sizes_fit_5_tib_into_10000_parts_for_any_size_hint(hint: int | None) -> None:
     sizes = [part_size(number, hint) for number in range(1, MAX_PARTS + 1)]
     assert sum(sizes) >= 5 * TIB
     assert sizes == sorted(sizes)
@@ -37,7 +37,7 @@ def test_ten_thousand_parts_always_reach_the_largest_object(hint: int | None) ->
     assert sizes[-1] <= MAX_PART_BYTES
 
 
-def test_parts_stay_small_and_equal_as_far_as_the_hint_reaches() -> None:
+def test_first_5000_s3_parts_have_one_size_derived_from_the_size_hint() -> None:
     assert {part_size(number, 6_000 * MIB) for number in range(1, 5001)} == {PART}
     assert {part_size(number, 30_000 * MIB) for number in range(1, 5001)} == {12 * MIB}
     assert {part_size(number, 100_000 * MIB) for number in range(1, 5001)} == {20 * MIB}
@@ -45,14 +45,16 @@ def test_parts_stay_small_and_equal_as_far_as_the_hint_reaches() -> None:
     assert part_size(5000, None) == PART
 
 
-def test_what_is_held_in_memory_is_bounded_and_a_part_is_sent_while_one_is_filled() -> None:
+def test_s3_upload_buffers_fit_the_memory_limit_but_are_never_fewer_than_two() -> None:
     assert max_buffers(PART) == 4
     sizes = range(PART, 600 * MIB, MIB)
     assert all(max_buffers(size) == 2 or max_buffers(size) * size <= MAX_BUFFERED_BYTES for size in sizes)
     assert min(map(max_buffers, sizes)) == 2
 
 
-def test_growing_parts_make_one_object(weed: S3Server, bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_multipart_upload_with_growing_part_sizes_stores_an_intact_object(
+    weed: S3Server, bucket: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("jobs.storage.s3.writer.part_size", lambda number, *_: (4 + number) * MIB)
     data, store = content(24 * MIB), s3_store(weed, bucket)
     save(store, KEY, data)
@@ -60,7 +62,9 @@ def test_growing_parts_make_one_object(weed: S3Server, bucket: str, monkeypatch:
     assert sha(fetch(store, KEY)) == sha(data)
 
 
-def test_the_token_is_told_before_the_first_part(weed: S3Server, bucket: str) -> None:
+def test_upload_id_is_passed_to_the_callback_when_a_multipart_upload_starts(
+    weed: S3Server, bucket: str
+) -> None:
     seen: list[tuple[str, list[str]]] = []
     store = s3_store(weed, bucket)
     with store.writer(KEY, on_token=lambda token: seen.append((token, weed.open_uploads(bucket)))) as writer:
@@ -73,7 +77,7 @@ def test_the_token_is_told_before_the_first_part(weed: S3Server, bucket: str) ->
     assert weed.keys(bucket) == []
 
 
-def test_abort_ends_only_its_own_upload(weed: S3Server, bucket: str) -> None:
+def test_aborting_a_multipart_upload_keeps_other_uploads_to_the_same_key(weed: S3Server, bucket: str) -> None:
     others = weed.client().create_multipart_upload(Bucket=bucket, Key=KEY)["UploadId"]
     with s3_store(weed, bucket).writer(KEY) as writer:
         writer.write(content(PART + 1))
@@ -82,7 +86,7 @@ def test_abort_ends_only_its_own_upload(weed: S3Server, bucket: str) -> None:
 
 @pytest.fixture
 def damage(weed: S3Server) -> Iterator[tuple[S3Store, list[int]]]:
-    """A store whose first `count[0]` part requests lose a bit on the way."""
+    """A store whose first `count[0]` upload requests have one bit flipped in transit."""
     store, count = s3_store(weed, weed.new_bucket(), region="eu-central-1"), [0]
 
     def spoil(request: Any, **_: Any) -> None:
@@ -100,7 +104,7 @@ def damage(weed: S3Server) -> Iterator[tuple[S3Store, list[int]]]:
 
 
 @pytest.mark.parametrize("size", [100, PART + 1])
-def test_bytes_damaged_on_the_way_are_refused_and_sent_again(
+def test_s3_upload_resends_data_that_was_corrupted_in_transit(
     damage: tuple[S3Store, list[int]], size: int
 ) -> None:
     store, count = damage
@@ -110,7 +114,9 @@ def test_bytes_damaged_on_the_way_are_refused_and_sent_again(
     assert sha(fetch(store, KEY)) == sha(content(size))
 
 
-def test_damage_that_does_not_end_fails_the_upload(damage: tuple[S3Store, list[int]]) -> None:
+def test_persistent_corruption_in_transit_fails_the_s3_upload_and_stores_nothing(
+    damage: tuple[S3Store, list[int]],
+) -> None:
     store, count = damage
     count[0] = 1000
     with pytest.raises(CorruptTransfer, match="BadDigest"):
@@ -119,7 +125,7 @@ def test_damage_that_does_not_end_fails_the_upload(damage: tuple[S3Store, list[i
 
 
 @pytest.mark.parametrize("size", [100, PART + 1])
-def test_an_object_of_another_size_than_was_sent_fails_and_is_removed(weed: S3Server, size: int) -> None:
+def test_s3_upload_fails_and_deletes_the_object_if_the_stored_size_differs(weed: S3Server, size: int) -> None:
     store = s3_store(weed, weed.new_bucket(), region="eu-west-3")
 
     def shorten(parsed: dict[str, Any], **_: Any) -> None:
@@ -133,7 +139,9 @@ def test_an_object_of_another_size_than_was_sent_fails_and_is_removed(weed: S3Se
     assert list(store.list()) == []
 
 
-def test_a_key_that_may_only_put_can_back_up(weed: S3Server, bucket: str) -> None:
+def test_s3_access_key_with_only_put_permission_can_upload_small_and_multipart_objects(
+    weed: S3Server, bucket: str
+) -> None:
     store = s3_store(weed, bucket, who=PUT_ONLY)
     store.prepare()
     save(store, "small", content(10))
@@ -147,7 +155,7 @@ def test_a_key_that_may_only_put_can_back_up(weed: S3Server, bucket: str) -> Non
     ("code", "message", "status"),
     [("NotImplemented", "", 501), ("InvalidArgument", "Unsupported header 'if-none-match' received", 400)],
 )
-def test_a_store_without_conditional_writes_is_looked_at_first(
+def test_s3_store_without_conditional_writes_still_refuses_to_overwrite_an_object(
     weed: S3Server, bucket: str, code: str, message: str, status: int
 ) -> None:
     store = s3_store(weed, bucket, region="us-west-2")
@@ -194,7 +202,7 @@ _GROWTH = """
 """
 
 
-def test_memory_stays_flat(weed: S3Server, bucket: str) -> None:
+def test_s3_upload_and_download_of_150_mb_grow_memory_by_less_than_60_mb(weed: S3Server, bucket: str) -> None:
     done = subprocess.run(
         [sys.executable, "-c", textwrap.dedent(_GROWTH), weed.endpoint, bucket, weed.access_key],
         input=weed.secret_key, capture_output=True, text=True, check=True, timeout=120, cwd=ROOT,
@@ -204,7 +212,9 @@ def test_memory_stays_flat(weed: S3Server, bucket: str) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1000, PART, 2 * PART + 1])
-def test_the_store_has_verified_what_its_etag_proves(weed: S3Server, bucket: str, size: int) -> None:
+def test_s3_upload_counts_as_verified_after_commit_when_the_etag_matches(
+    weed: S3Server, bucket: str, size: int
+) -> None:
     with s3_store(weed, bucket).writer("a") as writer:
         writer.write(content(size))
         assert not writer.verified
@@ -212,10 +222,10 @@ def test_the_store_has_verified_what_its_etag_proves(weed: S3Server, bucket: str
         assert writer.verified
 
 
-def test_an_etag_that_is_no_md5_proves_nothing(
+def test_s3_upload_does_not_count_as_verified_when_the_etag_is_not_an_md5(
     weed: S3Server, bucket: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As of objects that a store encrypts with keys of its own."""
+    """Objects with server-side encryption can have such an ETag."""
     head = Bucket.head
     monkeypatch.setattr(Bucket, "head", lambda *of: replace(head(*of), etag='"of something else"'))
     with s3_store(weed, bucket).writer("a") as writer:

@@ -24,25 +24,16 @@ from jobs.storage.sftp.pool import POOL
 from jobs.storage.sftp.session import WINDOW_BYTES, Session
 from jobs.storage.sftp.store import SftpStore
 from jobs.util import metadata_guard
-from jobs.util.ssh.keys import authorized_keys_line, generate_private_key
+from jobs.util.ssh.keys import generate_private_key
 from tests.proxy import Proxy
 from tests.sshd import Sshd, running_sshd
-from tests.storage.stores import content, fetch, pour, save, sftp_store, sha
+from tests.storage.sftp_server import KEY, LARGE, clients, failure, files, store_with_forced_command
+from tests.storage.sftp_server import server as server
+from tests.storage.stores import content, fetch, save, sftp_store, sha, write_chunks
 from tests.waiting import until
-from tests.workers import descendants
 
 pytestmark = pytest.mark.slow
-KEY = "db/one.dump"
-LARGE = content(3 * WINDOW_BYTES + 5)
 PASSWORD = " pä$$'w\"ord `id` \\n "
-
-
-@pytest.fixture
-def server(sftp_server: Sshd) -> Iterator[Sshd]:
-    yield sftp_server
-    POOL.close_idle()
-    shutil.rmtree(sftp_server.home / "backups", ignore_errors=True)
-    assert clients() == []
 
 
 @pytest.fixture
@@ -64,37 +55,7 @@ def proxied(server: Sshd, proxy: Proxy, **changes: Any) -> SftpStore:
     return store
 
 
-def forced(server: Sshd, command: str) -> SftpStore:
-    """Return a store whose key can run only `command`, in which SERVER stands for sftp-server."""
-    program = server.folder / "sftp-server"
-    if not program.exists():
-        shutil.copy(server.installed.parent.parent / "lib/openssh/sftp-server", program)
-    key = generate_private_key()
-    server.authorize(f'command="{command.replace("SERVER", str(program))}",{authorized_keys_line(key)}')
-    return sftp_store(server, secret=key)
-
-
-def clients() -> list[int]:
-    """Return the ids of this process's SFTP clients."""
-    found = []
-    for pid in descendants(os.getpid()):
-        with suppress(OSError):
-            if Path(f"/proc/{pid}/cmdline").read_bytes().endswith(b"\x00127.0.0.1\x00sftp\x00"):
-                found.append(pid)
-    return found
-
-
-def files(server: Sshd) -> list[Path]:
-    return sorted(path for path in (server.home / "backups").rglob("*") if path.is_file())
-
-
-def failure(step: Callable[[], object], match: str) -> StoreError:
-    with pytest.raises(StoreError, match=match) as raised:
-        step()
-    return raised.value
-
-
-def test_other_files_survive_on_a_server_that_removes_directories_recursively(
+def test_sftp_delete_keeps_other_files_on_a_server_whose_rmdir_is_recursive(
     server: Sshd, nas: SftpStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     send, remove_directory = Session.send, 15
@@ -115,7 +76,7 @@ def test_other_files_survive_on_a_server_that_removes_directories_recursively(
     assert [path.name for path in files(server)] == ["kept.dump"]
 
 
-def test_directories_are_absolute_or_relative_and_private(server: Sshd) -> None:
+def test_sftp_accepts_absolute_and_relative_directories_and_creates_owner_only_files(server: Sshd) -> None:
     absolute = sftp_store(server, folder=f"{server.home}/backups/my dümps")
     absolute.prepare()
     save(absolute, KEY, b"data")
@@ -134,7 +95,7 @@ def test_directories_are_absolute_or_relative_and_private(server: Sshd) -> None:
             absolute.put_bytes(key, b"")
 
 
-def test_links_snapshots_and_undecodable_names_are_not_listed(server: Sshd, nas: SftpStore) -> None:
+def test_sftp_listing_skips_symlinks_snapshots_and_undecodable_names(server: Sshd, nas: SftpStore) -> None:
     nas.put_bytes(KEY, b"data")
     root = server.home / "backups"
     shutil.copytree(root / "db", root / ".snapshot")
@@ -148,7 +109,7 @@ def test_links_snapshots_and_undecodable_names_are_not_listed(server: Sshd, nas:
     (root / "lost+found").rmdir()
 
 
-def test_an_unmounted_disk_is_neither_written_to_nor_taken_for_lost_files(server: Sshd) -> None:
+def test_unmounted_sftp_disk_is_not_written_to_and_its_files_are_not_reported_missing(server: Sshd) -> None:
     store = sftp_store(server, holds_backups=True)
     steps = (lambda: store.stat(KEY), lambda: list(store.list("db/")), lambda: store.delete(KEY))
     for step in (*steps, lambda: store.put_bytes(KEY, b""), store.prepare):
@@ -159,7 +120,7 @@ def test_an_unmounted_disk_is_neither_written_to_nor_taken_for_lost_files(server
     store.prepare()
 
 
-def test_a_wrong_host_key_or_key_is_not_retried(server: Sshd) -> None:
+def test_wrong_ssh_host_key_or_private_key_fails_without_retry(server: Sshd) -> None:
     before = len(server.log)
     wrong = sftp_store(server, host_key="SHA256:" + "A" * 43, retry_seconds=900)
     assert not failure(wrong.prepare, "host key .* did not log in").transient
@@ -169,7 +130,9 @@ def test_a_wrong_host_key_or_key_is_not_retried(server: Sshd) -> None:
     assert not failure(sftp_store(server, host_key="", retry_seconds=900).prepare, "not confirmed").transient
 
 
-def test_a_guarded_address_and_a_missing_client_are_not_retried(server: Sshd, monkeypatch) -> None:
+def test_sftp_to_a_metadata_address_or_without_an_ssh_client_fails_without_connecting(
+    server: Sshd, monkeypatch
+) -> None:
     store, before = sftp_store(server, retry_seconds=900), server.log.count("Connection from")
     monkeypatch.setattr(metadata_guard, "resolves_to_metadata", lambda host: host == "127.0.0.1")
     failure(store.prepare, "metadata address")
@@ -178,7 +141,7 @@ def test_a_guarded_address_and_a_missing_client_are_not_retried(server: Sshd, mo
     assert server.log.count("Connection from") == before
 
 
-def test_a_password_logs_in_and_is_readable_only_until_then() -> None:
+def test_sftp_password_stays_out_of_argv_and_environ_and_its_file_is_gone_after_login() -> None:
     hashed = subprocess.check_output(["openssl", "passwd", "-6", "-stdin"], input=PASSWORD, text=True).strip()
     with running_sshd("PasswordAuthentication yes\nForceCommand internal-sftp\n") as server:
         server.write("passwd", (server.folder / "passwd").read_text().replace(":x:", f":{hashed}:"))
@@ -198,8 +161,8 @@ def test_a_password_logs_in_and_is_readable_only_until_then() -> None:
         POOL.close_idle()
 
 
-def test_a_server_without_extensions_or_permission_to_list_and_delete_is_usable(server: Sshd) -> None:
-    store = forced(server, "SERVER -p open,close,read,write,lstat,stat,mkdir,rename")
+def test_sftp_server_without_extensions_or_list_and_delete_permission_is_usable(server: Sshd) -> None:
+    store = store_with_forced_command(server, "SERVER -p open,close,read,write,lstat,stat,mkdir,rename")
     store.prepare()
     save(store, KEY, LARGE[:1_000_000])
     assert fetch(store, KEY, 5) == LARGE[5:1_000_000]
@@ -219,14 +182,18 @@ def test_a_server_without_extensions_or_permission_to_list_and_delete_is_usable(
         ("/bin/false", "offers no SFTP"),
     ],
 )
-def test_an_unsuitable_account_is_explained(server: Sshd, command: str, message: str) -> None:
-    assert not failure(forced(server, command).prepare, message).transient
+def test_read_only_account_login_output_and_missing_sftp_each_get_a_specific_error(
+    server: Sshd, command: str, message: str
+) -> None:
+    assert not failure(store_with_forced_command(server, command).prepare, message).transient
 
 
 def test_a_failed_write_fails_the_upload_and_leaves_nothing(server: Sshd, monkeypatch) -> None:
-    store = forced(server, "trap '' XFSZ; ulimit -f 1000; exec SERVER")
+    store = store_with_forced_command(server, "trap '' XFSZ; ulimit -f 1000; exec SERVER")
     store.prepare()
-    assert not failure(lambda: save(store, KEY, LARGE), "cannot write.*disk space.*quota").transient
+    error = failure(lambda: save(store, KEY, LARGE), 'cannot write.*"Failure".*server\'s log')
+    assert not error.transient
+    assert "disk" not in str(error)
     monkeypatch.setattr(directory, "FULL_DISK_BYTES", 2**62)
     failure(lambda: save(store, KEY, LARGE[:2_000_000]), "The server's disk is full")
     assert files(server) == []
@@ -234,9 +201,9 @@ def test_a_failed_write_fails_the_upload_and_leaves_nothing(server: Sshd, monkey
 
 def test_uploads_and_reads_continue_after_a_lost_connection(server: Sshd, nas: SftpStore) -> None:
     with nas.writer(KEY) as writer:
-        pour(writer, LARGE[: 2 * WINDOW_BYTES])
+        write_chunks(writer, LARGE[: 2 * WINDOW_BYTES])
         server.drop_connections()
-        pour(writer, LARGE[2 * WINDOW_BYTES :])
+        write_chunks(writer, LARGE[2 * WINDOW_BYTES :])
         server.drop_connections()
         writer.commit()
     chunks = nas.read(KEY)
@@ -250,12 +217,14 @@ def test_uploads_and_reads_continue_after_a_lost_connection(server: Sshd, nas: S
     failure(lambda: list(chunks), "changed while it was being read")
 
 
-@pytest.mark.parametrize(("mode", "message"), [("r+b", "differs from what was sent"), ("wb", "the file has")])
-def test_data_that_a_crashed_server_lost_is_noticed(
+@pytest.mark.parametrize(
+    ("mode", "message"), [("r+b", "differs from what was sent"), ("wb", "kept only 100 of")]
+)
+def test_sftp_upload_fails_if_the_partial_file_is_corrupt_or_truncated_on_reconnect(
     server: Sshd, nas: SftpStore, mode: str, message: str
 ) -> None:
     with nas.writer(KEY) as writer:
-        pour(writer, LARGE)
+        write_chunks(writer, LARGE)
         (part,) = files(server)
         until(lambda: part.stat().st_size > len(LARGE) - 2**18, "the server has stored what it was sent")
         server.drop_connections()
@@ -266,11 +235,13 @@ def test_data_that_a_crashed_server_lost_is_noticed(
 
 
 @pytest.mark.parametrize("retry_seconds", [60, 0])
-def test_a_lost_answer_to_the_rename_is_resolved(server: Sshd, monkeypatch, retry_seconds: int) -> None:
+def test_disconnect_after_sftp_rename_succeeds_on_retry_or_fails_leaving_no_file(
+    server: Sshd, monkeypatch, retry_seconds: int
+) -> None:
     store, rename = sftp_store(server, folder=".", retry_seconds=retry_seconds), Session.rename
 
-    def rename_and_disconnect(session: Session, source: str, target: str) -> None:
-        rename(session, source, target)
+    def rename_and_disconnect(session: Session, source: str, target: str, size: int) -> None:
+        rename(session, source, target, size)
         server.drop_connections()
         session.find(".")
 
@@ -282,7 +253,9 @@ def test_a_lost_answer_to_the_rename_is_resolved(server: Sshd, monkeypatch, retr
     assert [path.read_bytes() for path in files(server)] == ([b"data"] if retry_seconds else [])
 
 
-def test_an_outage_is_transient_and_a_dead_idle_session_is_replaced(server: Sshd, proxy: Proxy) -> None:
+def test_sftp_outage_raises_a_transient_error_and_a_dead_idle_session_is_replaced(
+    server: Sshd, proxy: Proxy
+) -> None:
     store = proxied(server, proxy)
     proxy.cut()
     writer = store.writer(KEY)
@@ -295,7 +268,9 @@ def test_an_outage_is_transient_and_a_dead_idle_session_is_replaced(server: Sshd
     assert files(server) == []
 
 
-def test_a_silent_server_times_out(server: Sshd, proxy: Proxy, monkeypatch) -> None:
+def test_unresponsive_sftp_server_times_out_with_a_transient_error(
+    server: Sshd, proxy: Proxy, monkeypatch
+) -> None:
     writer = proxied(server, proxy).writer(KEY)
     monkeypatch.setattr(writer._session.transport, "seconds", 0.3)  # type: ignore[attr-defined]
     proxy.stall()
@@ -305,7 +280,9 @@ def test_a_silent_server_times_out(server: Sshd, proxy: Proxy, monkeypatch) -> N
 
 
 @pytest.mark.parametrize("during", ["login", "write", "commit", "read"])
-def test_stop_interrupts_every_wait(server: Sshd, proxy: Proxy, during: str) -> None:
+def test_stop_request_interrupts_a_stalled_sftp_login_write_commit_or_read(
+    server: Sshd, proxy: Proxy, during: str
+) -> None:
     store = proxied(server, proxy, retry_seconds=900)
     (server.home / "backups/large").write_bytes(LARGE)
 
@@ -321,7 +298,7 @@ def test_stop_interrupts_every_wait(server: Sshd, proxy: Proxy, during: str) -> 
         steps["read"] = lambda: list(chunks)
     else:
         writer = store.writer(KEY, stop=stop)
-        steps = {"write": lambda: pour(writer, LARGE), "commit": writer.commit}
+        steps = {"write": lambda: write_chunks(writer, LARGE), "commit": writer.commit}
     proxy.stall()
     began = time.monotonic()
     with pytest.raises(StoreInterrupted):
@@ -330,7 +307,7 @@ def test_stop_interrupts_every_wait(server: Sshd, proxy: Proxy, during: str) -> 
     assert clients() == []
 
 
-def test_memory_is_bounded_by_the_window(nas: SftpStore) -> None:
+def test_sftp_transfer_memory_is_bounded_by_the_window_size(nas: SftpStore) -> None:
     tracemalloc.start()
     try:
         with nas.writer(KEY) as writer:
@@ -343,20 +320,20 @@ def test_memory_is_bounded_by_the_window(nas: SftpStore) -> None:
         tracemalloc.stop()
 
 
-def test_a_large_upload_is_flushed_while_it_runs(nas: SftpStore, monkeypatch) -> None:
+def test_large_sftp_upload_is_fsynced_in_the_background_before_commit(nas: SftpStore, monkeypatch) -> None:
     sync, flushed = Session.sync, []
     monkeypatch.setattr("jobs.storage.sftp.writer.WRITEBACK_BYTES", WINDOW_BYTES)
     monkeypatch.setattr(Session, "sync", lambda *given: (sync(*given), flushed.append(given[2:])))
     with nas.writer(KEY) as writer:
         flushed.clear()
-        pour(writer, LARGE)
+        write_chunks(writer, LARGE)
         until(lambda: flushed, "the file is flushed")
         writer.commit()
     assert sha(fetch(nas, KEY)) == sha(LARGE)
     until(lambda: all(one.name != "pgbr-sftp-flush" for one in threading.enumerate()), "the flushes end")
 
 
-def test_small_files_share_a_login_that_ends_when_idle(server: Sshd, monkeypatch) -> None:
+def test_sftp_operations_reuse_one_ssh_session_that_closes_when_idle(server: Sshd, monkeypatch) -> None:
     logins = server.log.count("Accepted publickey")
     sftp_store(server).prepare()
     for number in range(10):
@@ -372,7 +349,7 @@ def test_small_files_share_a_login_that_ends_when_idle(server: Sshd, monkeypatch
     until(lambda: not clients() and not server.sessions(), "the idle session is closed")
 
 
-def test_threads_write_and_delete_in_one_directory(server: Sshd, nas: SftpStore) -> None:
+def test_concurrent_threads_can_write_and_delete_in_one_sftp_directory(server: Sshd, nas: SftpStore) -> None:
     def work(number: int) -> None:
         for _ in range(10):
             save(nas, f"a/b/{number}", content(1000, number))
@@ -386,7 +363,7 @@ def test_threads_write_and_delete_in_one_directory(server: Sshd, nas: SftpStore)
     assert server.log.count("Accepted publickey") <= logins + 4
 
 
-def test_dropped_readers_and_writers_and_ended_processes_leave_no_client(
+def test_abandoned_sftp_transfers_and_exited_processes_leave_no_ssh_client_running(
     server: Sshd, nas: SftpStore
 ) -> None:
     (server.home / "backups/large").write_bytes(LARGE)

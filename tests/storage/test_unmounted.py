@@ -1,4 +1,4 @@
-"""A folder whose disk is not mounted: what were written there would be hidden, and lost, once it is."""
+"""A local storage whose disk is not mounted. Mounting the disk would hide files written there."""
 
 from __future__ import annotations
 
@@ -28,7 +28,9 @@ def disk(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("left", [None, [], ["lost+found"]], ids=["no folder", "empty", "a new file system"])
-def test_it_is_not_written_to(disk: Path, left: list[str] | None) -> None:
+def test_missing_or_empty_directory_of_a_storage_with_backups_is_refused_as_unmounted(
+    disk: Path, left: list[str] | None
+) -> None:
     for name in left or ():
         (disk / name).mkdir(parents=True)
     if left == []:
@@ -42,7 +44,7 @@ def test_it_is_not_written_to(disk: Path, left: list[str] | None) -> None:
     assert disk.exists() == (left is not None)
 
 
-def test_one_that_shall_begin_anew_or_holds_something_is(disk: Path) -> None:
+def test_storage_directory_containing_a_dot_pgbr_or_other_file_counts_as_mounted(disk: Path) -> None:
     disk.mkdir(parents=True)
     (disk / ".pgbr").touch()
     LocalStore(disk, holds_backups=True).prepare()
@@ -51,7 +53,7 @@ def test_one_that_shall_begin_anew_or_holds_something_is(disk: Path) -> None:
 
 
 @pytest.mark.django_db
-def test_the_rows_say_whether_backups_lie_there(
+def test_empty_storage_directory_is_refused_only_if_the_catalog_lists_backups_in_it(
     user: User, disk: Path, finished_backup: FinishedBackup, settings: Settings
 ) -> None:
     settings.BACKUP_FOLDER = disk.parent / "default"
@@ -69,11 +71,13 @@ def test_the_rows_say_whether_backups_lie_there(
     backup.copies.update(state="failed", error="The object is gone from its storage")  # as a sweep does
     with pytest.raises(StoreError, match="is empty"):
         store_for(nas, to_write=True).prepare()
-    backup.copies.all().delete()
+    (disk / ".pgbr").touch()
     store_for(nas, to_write=True).prepare()
 
 
-def test_a_read_only_disk_is_called_that(disk: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_for_a_read_only_disk_says_it_is_mounted_read_only(
+    disk: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     disk.mkdir(parents=True)
     monkeypatch.setattr(os, "access", lambda *_, **__: False)
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=os.ST_RDONLY))

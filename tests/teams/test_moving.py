@@ -11,7 +11,7 @@ from django.contrib.auth.models import User
 from django.urls import reverse
 from django.utils import timezone
 
-from dashboard.accounts.ownership_transfer import HandoverBlocked
+from dashboard.accounts.ownership_transfer import TransferBlocked
 from dashboard.teams.moving import plan_move
 from jobs import teams
 from jobs.catalog.encryption import set_encryption
@@ -50,7 +50,7 @@ def encrypt_with_stored_key(storage: Storage, by: User) -> str:
     return key
 
 
-def test_a_database_moves_with_all_that_belongs_to_it(
+def test_moving_a_database_to_a_team_moves_its_backups_jobs_schedules_and_storage(
     ops: Team, ada: Belongings, bob: User, call: Call
 ) -> None:
     schedule = nightly(ada, next_run_at=timezone.now() - timedelta(seconds=20))
@@ -73,7 +73,9 @@ def test_a_database_moves_with_all_that_belongs_to_it(
         assert str(ada.backup.pk) in text(browser_in(ops, bob).get(reverse(page)))
 
 
-def test_a_taken_name_gets_the_old_owners_name(ops: Team, ada: Belongings, call: Call) -> None:
+def test_moved_database_gets_the_old_owners_name_as_suffix_on_a_name_conflict(
+    ops: Team, ada: Belongings, call: Call
+) -> None:
     Database.objects.create(user=ops.account, name="shop-ada", sealed_url=ada.database.sealed_url)
     assert (
         "Moved shop-ada (ada) to the team ops." in call("move_database", "shop-ada", *INTO_OPS, "--yes").out
@@ -83,7 +85,7 @@ def test_a_taken_name_gets_the_old_owners_name(ops: Team, ada: Belongings, call:
     assert "Moved shop-ada (ops) to ada." in said.out
 
 
-def test_both_sides_need_the_admin_role(
+def test_moving_a_database_requires_the_admin_role_in_source_and_target_account(
     ops: Team, shared: Belongings, ada: Belongings, bob: User, other_user: User, call: Call
 ) -> None:
     for owner in (bob, other_user):
@@ -103,14 +105,18 @@ def test_both_sides_need_the_admin_role(
     assert not ActivityEvent.objects.filter(action="hand over").exists()
 
 
-def test_a_role_lost_while_confirming_stops_the_move(ops: Team, ada: Belongings) -> None:
+def test_database_move_is_refused_if_the_admin_role_is_lost_before_confirmation(
+    ops: Team, ada: Belongings
+) -> None:
     move = plan_move([ada.database], ops, by=ada.user)
     teams.set_member(ops, ada.user, "operator", by=None)
     with pytest.raises(Forbidden):
         move.run()
 
 
-def test_a_shared_storage_stays_and_the_team_gets_its_keys(ops: Team, ada: Belongings, call: Call) -> None:
+def test_database_move_keeps_a_shared_storage_and_copies_its_private_keys_to_the_team(
+    ops: Team, ada: Belongings, call: Call
+) -> None:
     crm, key = second_database(ada), encrypt_with_stored_key(ada.storage, ada.user)
     same = {name: getattr(ada.storage, name) for name in ("kind", "folder", "seal_to")}
     known = Storage.objects.create(user=ops.account, name="disk", **same)
@@ -122,7 +128,9 @@ def test_a_shared_storage_stays_and_the_team_gets_its_keys(ops: Team, ada: Belon
     assert BackupJob.objects.get(database=crm).copies.get().storage.user == ada.user
 
 
-def test_the_user_learns_what_stays_behind(ops: Team, ada: Belongings) -> None:
+def test_database_move_preview_warns_about_keys_channels_and_config_file_left_behind(
+    ops: Team, ada: Belongings
+) -> None:
     vault = Storage.objects.create(user=ada.user, name="vault", kind="s3", bucket="vault")
     encrypt_with_stored_key(vault, ada.user)
     set_encryption(ada.storage, [vault.seal_to], by=ada.user)
@@ -141,23 +149,27 @@ def test_the_user_learns_what_stays_behind(ops: Team, ada: Belongings) -> None:
         PLACEHOLDER_URL,
     ],
 )
-def test_a_superusers_connection_does_not_move(ops: Team, superuser: User, url: str) -> None:
+def test_database_with_a_superuser_only_connection_url_cannot_move_to_a_team(
+    ops: Team, superuser: User, url: str
+) -> None:
     row = Database.objects.create(user=superuser, name="local", sealed_url=encrypt(url))
-    with pytest.raises(HandoverBlocked, match="would not work for the team ops"):
+    with pytest.raises(TransferBlocked, match="would not work for the team ops"):
         plan_move([row], ops, by=superuser).run()
 
 
-def test_the_hosts_credentials_do_not_move(ops: Team, superuser: User, belongings_of: MakeBelongings) -> None:
+def test_database_whose_storage_uses_the_hosts_aws_credentials_cannot_move_to_a_team(
+    ops: Team, superuser: User, belongings_of: MakeBelongings
+) -> None:
     owned = belongings_of(superuser)
     owned.database.storage = Storage.objects.create(
         user=superuser, name="role", kind="s3", bucket="role", instance_credentials=True
     )
     owned.database.save()
-    with pytest.raises(HandoverBlocked, match="this host's AWS credentials"):
+    with pytest.raises(TransferBlocked, match="this host's AWS credentials"):
         plan_move([owned.database], ops, by=superuser).run()
 
 
-def test_point_in_time_recovery_stays_with_the_superuser(
+def test_moving_a_database_to_a_team_leaves_its_pitr_owned_by_the_superuser(
     ops: Team, superuser: User, belongings_of: MakeBelongings
 ) -> None:
     owned = belongings_of(superuser)
@@ -176,7 +188,9 @@ def test_point_in_time_recovery_stays_with_the_superuser(
     assert (server.enabled, server.database, owned.database.user) == (True, owned.database, ops.account)
 
 
-def test_the_page(ops: Team, ada: Belongings, bob: User) -> None:
+def test_move_page_moves_databases_to_a_team_and_back_after_typed_confirmation(
+    ops: Team, ada: Belongings, bob: User
+) -> None:
     crm, url = second_database(ada), reverse("move-database", args=[ada.database.pk])
     assert url in text(ada.client.get(reverse("admin:jobs_database_change", args=[ada.database.pk])))
     assert list(ada.client.get(url).context["places"].values()) == [ops]
@@ -195,12 +209,16 @@ def test_the_page(ops: Team, ada: Belongings, bob: User) -> None:
     assert Database.objects.get(user=ada.user) == ada.database
 
 
-def test_the_page_without_a_destination(ops: Team, bob: User, belongings_of: MakeBelongings) -> None:
+def test_move_database_page_says_so_when_the_user_has_no_eligible_destination(
+    ops: Team, bob: User, belongings_of: MakeBelongings
+) -> None:
     url = reverse("move-database", args=[belongings_of(bob).database.pk])
     assert "nowhere to move" in text(browser(bob).get(url))
 
 
-def test_the_api(ops: Team, ada: Belongings, superuser: User) -> None:
+def test_api_moves_a_database_to_a_team_on_confirmation_and_refuses_scoped_tokens(
+    ops: Team, ada: Belongings, superuser: User
+) -> None:
     api, path = client_for(ada.user), "/databases/shop-ada/move"
     assert refusal(api.post(path, {"team": "nope"})) == (422, "invalid_value", "team")
     assert refusal(api.post(path, {"team": "ops"})) == (422, "confirmation_required", "confirm")
@@ -215,7 +233,7 @@ def test_the_api(ops: Team, ada: Belongings, superuser: User) -> None:
 
 @pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
-def test_an_encrypted_backup_restores_after_the_move(
+def test_encrypted_backup_can_be_restored_after_its_database_moves_to_a_team(
     ops: Team, superuser: User, call: Call, make_target: MakeTarget, start_worker: Any, tmp_path: Path
 ) -> None:
     disk = Storage.objects.create(user=superuser, name="disk", kind="folder", folder=str(tmp_path / "disk"))

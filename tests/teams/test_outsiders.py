@@ -10,24 +10,24 @@ from dashboard.events.hub import Hub
 from dashboard.teams.context import ACCOUNT_HEADER
 from jobs import teams
 from jobs.models.team import Membership, Team
-from tests.abuse.acting import House, house
 from tests.abuse.addresses import addresses
-from tests.abuse.test_web_strangers import SHARED, told
+from tests.abuse.responses import SHARED, comparable_response
+from tests.abuse.role_requests import OwnedObjects, owned_objects
 from tests.admin.conftest import Belongings, browser
 from tests.api.conftest import client_for
-from tests.api.test_access import requests, send, send_and_roll_back
-from tests.dashboard.events.conftest import quiet, tell
-from tests.dashboard.events.test_events import URL, leave, seen_by, stream
+from tests.api.operations import requests, send, send_and_roll_back
+from tests.dashboard.events.conftest import send_job_event, wait_until_processed
+from tests.dashboard.events.streams import URL, close_stream, page_token, stream
 from tests.teams.conftest import browser_in
 
 pytestmark = pytest.mark.slow
 
-BOTH = pytest.mark.parametrize("removed", [False, True], ids=["never a member", "removed"])
+FOR_EACH_OUTSIDER = pytest.mark.parametrize("removed", [False, True], ids=["never a member", "removed"])
 
 
 @pytest.fixture
-def owned(shared: Belongings) -> House:
-    return house(shared)
+def owned(shared: Belongings) -> OwnedObjects:
+    return owned_objects(shared)
 
 
 def outsider(team: Team, person: User, *, removed: bool) -> Client:
@@ -40,34 +40,43 @@ def outsider(team: Team, person: User, *, removed: bool) -> Client:
     return client
 
 
-def telltales(owned: House) -> list[str]:
+def private_names_and_ids(owned: OwnedObjects) -> list[str]:
     objects = owned.ada
     rows = (objects.database, objects.storage, objects.backup, objects.waiting, owned.schedule, owned.restore)
     return [objects.database.name, objects.storage.name, *(str(row.pk) for row in rows)]
 
 
-@BOTH
-def test_no_page(ops: Team, owned: House, other_user: User, removed: bool) -> None:
+@FOR_EACH_OUTSIDER
+def test_non_member_cannot_see_or_change_team_objects_through_any_page(
+    ops: Team, owned: OwnedObjects, other_user: User, removed: bool
+) -> None:
     client = outsider(ops, other_user, removed=removed)
     everywhere = [each for each in addresses(owned) if each.name not in ("admin:logout", "events")]
-    before, members, secrets = owned.state(), list(Membership.objects.values()), telltales(owned)
+    before, members, secrets = owned.state(), list(Membership.objects.values()), private_names_and_ids(owned)
     in_team = {ACCOUNT_HEADER: str(ops.account_id)}  # As sent by a page that is still open.
     assert client.post("/admin/jobs/database/add/").status_code == (403 if removed else 200)
     for address in everywhere:
         if address.name.startswith(SHARED) or address.name == "login-link":
             continue
         client.cookies.pop("messages", None)  # "Not found" messages repeat the ids of earlier requests.
-        answers = [told(client.get(address.theirs)), told(client.get(address.theirs, headers=in_team))]
+        answers = [
+            comparable_response(client.get(address.theirs)),
+            comparable_response(client.get(address.theirs, headers=in_team)),
+        ]
         if address.names_something:
-            answers.append(told(client.post(address.theirs, headers=in_team if removed else {})))
+            answers.append(
+                comparable_response(client.post(address.theirs, headers=in_team if removed else {}))
+            )
             assert {status for status, _, _ in answers} <= {302, 403, 404, 405}, address
         shown = [each for each in secrets if each not in address.theirs and each in str(answers)]
         assert shown == [], address
     assert (owned.state(), list(Membership.objects.values())) == (before, members)
 
 
-@BOTH
-def test_no_operation(ops: Team, owned: House, other_user: User, removed: bool) -> None:
+@FOR_EACH_OUTSIDER
+def test_non_member_cannot_access_team_objects_through_any_api_operation(
+    ops: Team, owned: OwnedObjects, other_user: User, removed: bool
+) -> None:
     objects = owned.ada
     names = {
         "database": objects.database.name, "second": objects.database.name, "storage": objects.storage.name,
@@ -90,19 +99,21 @@ def test_no_operation(ops: Team, owned: House, other_user: User, removed: bool) 
         if case.kinds:
             assert status in (403, 404, 422) or '"items": []' in body, (name, body)
         else:
-            assert [each for each in (*telltales(owned), str(ops.pk)) if each in body] == [], name
+            assert [each for each in (*private_names_and_ids(owned), str(ops.pk)) if each in body] == [], name
 
 
-@BOTH
+@FOR_EACH_OUTSIDER
 @pytest.mark.django_db(transaction=True)
-def test_no_event(ops: Team, other_user: User, hub: Hub, removed: bool) -> None:
+def test_non_member_receives_no_team_events_from_the_event_stream(
+    ops: Team, other_user: User, hub: Hub, removed: bool
+) -> None:
     client = outsider(ops, other_user, removed=removed)
     assert client.get(URL, {"_account": ops.account_id}).status_code == 403
-    quiet(hub)
-    response, pieces = stream(client, seen_by(client))
-    tell(ops.account_id)
-    quiet(hub)
-    own = tell(other_user.pk)
+    wait_until_processed(hub)
+    response, pieces = stream(client, page_token(client))
+    send_job_event(ops.account_id)
+    wait_until_processed(hub)
+    own = send_job_event(other_user.pk)
     piece = next(pieces).decode()
     assert (piece.count("data:"), own.id in piece) == (1, True)
-    leave(response)
+    close_stream(response)

@@ -11,7 +11,7 @@ from django.test import Client
 from django.utils import timezone
 
 from dashboard.accounts.login_link import create_login_link
-from dashboard.accounts.ownership_transfer import HandoverBlocked
+from dashboard.accounts.ownership_transfer import TransferBlocked
 from dashboard.accounts.views import delete_account
 from jobs import teams, tokens
 from jobs.errors import Conflict, Forbidden, InvalidValue, NotFound
@@ -41,7 +41,7 @@ def test_a_team_that_owns_something_is_not_deleted(ops: Team, shared: Belongings
     assert teams.members(ops).count() == 2
 
 
-def test_names_are_cleaned_and_unique(ops: Team, superuser: User) -> None:
+def test_team_names_are_trimmed_validated_and_unique_ignoring_case(ops: Team, superuser: User) -> None:
     team = teams.create("\ufeff Données & co\r\n", by=superuser)
     assert team.name == "Données & co"
     for name in ("", " ", "a\0b", "a\nb", "x" * 101):
@@ -53,7 +53,9 @@ def test_names_are_cleaned_and_unique(ops: Team, superuser: User) -> None:
     assert teams.find("ops", by=superuser).account.username == "team:Ops"
 
 
-def test_only_admins_manage_members(ops: Team, bob: User, other_user: User) -> None:
+def test_only_team_admins_add_members_or_rename_the_team_but_any_member_can_leave(
+    ops: Team, bob: User, other_user: User
+) -> None:
     for by, refusal in ((bob, Forbidden), (teams.acting_in(bob, ops), Forbidden), (other_user, NotFound)):
         with pytest.raises(refusal):
             teams.set_member(ops, other_user, "admin", by=by)
@@ -66,12 +68,14 @@ def test_only_admins_manage_members(ops: Team, bob: User, other_user: User) -> N
         teams.acting_in(bob, ops)
 
 
-def test_a_team_keeps_an_admin(ops: Team, user: User, bob: User, superuser: User) -> None:
+def test_last_team_admin_cannot_be_removed_or_demoted_except_by_the_identity_provider(
+    ops: Team, user: User, bob: User, superuser: User
+) -> None:
     with pytest.raises(Conflict, match="last admin"):
         teams.remove_member(ops, user, by=user)
     with pytest.raises(Conflict, match="last admin"):
         teams.set_member(ops, user, Role.VIEWER, by=superuser)
-    with pytest.raises(HandoverBlocked, match="last admin"):
+    with pytest.raises(TransferBlocked, match="last admin"):
         delete_account(user, None, by=superuser)
     teams.set_member(ops, bob, "admin", by=user)
     teams.remove_member(ops, user, by=user)
@@ -79,7 +83,7 @@ def test_a_team_keeps_an_admin(ops: Team, user: User, bob: User, superuser: User
     assert not teams.members(ops).exists()
 
 
-def test_a_member_has_the_role_and_the_objects_of_the_team(
+def test_user_acting_in_a_team_has_their_team_role_and_sees_only_team_objects(
     ops: Team, shared: Belongings, bob: User, superuser: User
 ) -> None:
     set_role(bob, Role.VIEWER)
@@ -92,14 +96,16 @@ def test_a_member_has_the_role_and_the_objects_of_the_team(
             member.save()
 
 
-def test_activity_names_the_person(ops: Team, shared: Belongings, bob: User) -> None:
+def test_audit_log_names_the_member_who_cancelled_a_team_job(
+    ops: Team, shared: Belongings, bob: User
+) -> None:
     cancel_job(shared.waiting.pk, by=teams.acting_in(bob, ops))
     event = ActivityEvent.objects.get(action="cancel")
     assert (event.user, event.username, event.owner_id) == (bob, "bob", ops.account_id)
     assert TimelineLine.objects.filter(detail__contains="Cancelled by bob").exists()
 
 
-def test_schedules_fire_after_everybody_has_left(
+def test_team_schedules_still_run_after_all_members_are_deleted(
     ops: Team, shared: Belongings, user: User, bob: User
 ) -> None:
     due = timezone.now() - timedelta(seconds=20)
@@ -115,7 +121,9 @@ def test_schedules_fire_after_everybody_has_left(
     assert QueuedJob.objects.get(schedule_id=schedule.pk).user_id == ops.account_id
 
 
-def test_a_teams_account_is_not_a_person(ops: Team, root: Client, superuser: User) -> None:
+def test_team_account_cannot_be_listed_edited_or_added_to_a_team_like_a_user(
+    ops: Team, root: Client, superuser: User
+) -> None:
     account = ops.account
     assert "team:ops" not in text(root.get("/admin/auth/user/"))
     root.post(
@@ -146,7 +154,9 @@ def token_for(person: User, team: Team, role: str = "operator") -> str:
     return tokens.create(member, f"{person}-{role}", role=role, by=member)[1]
 
 
-def test_a_token_follows_its_members_access(ops: Team, shared: Belongings, user: User, bob: User) -> None:
+def test_team_api_token_loses_access_when_its_member_is_demoted_disabled_or_removed(
+    ops: Team, shared: Belongings, user: User, bob: User
+) -> None:
     with pytest.raises(InvalidValue, match="bob has the Operator role"):
         token_for(bob, ops, "admin")
     clients = [
@@ -172,7 +182,9 @@ def test_a_token_follows_its_members_access(ops: Team, shared: Belongings, user:
     assert back_up() == {401}
 
 
-def test_members_manage_their_own_tokens_and_admins_all(ops: Team, user: User, bob: User) -> None:
+def test_team_members_manage_only_their_own_api_tokens_and_admins_manage_all(
+    ops: Team, user: User, bob: User
+) -> None:
     token_for(bob, ops), token_for(user, ops)
     admin, operator = teams.acting_in(user, ops), teams.acting_in(bob, ops)
     assert [each["member"] for each in tokens.describe(tokens.visible_tokens(operator))] == ["bob"]
@@ -182,7 +194,9 @@ def test_members_manage_their_own_tokens_and_admins_all(ops: Team, user: User, b
     tokens.revoke(bobs, by=admin)
 
 
-def test_a_token_stays_in_its_team(ops: Team, superuser: User, bob: User) -> None:
+def test_team_api_token_cannot_act_in_other_teams_or_create_teams(
+    ops: Team, superuser: User, bob: User
+) -> None:
     other = teams.create("data", by=superuser)
     script = tokens.authenticate(token_for(superuser, ops, "admin"))
     teams.set_member(ops, bob, "viewer", by=script)

@@ -18,15 +18,15 @@ from jobs.errors import NotFound
 from jobs.models import QueuedJob
 from jobs.models.team import Team
 from tests.admin.conftest import browser
-from tests.dashboard.events.conftest import quiet, tell
-from tests.dashboard.events.test_events import leave, seen_by, stream
+from tests.dashboard.events.conftest import send_job_event, wait_until_processed
+from tests.dashboard.events.streams import close_stream, page_token, stream
 from tests.teams.conftest import browser_in, switch
 
 # Notifications are delivered only on commit.
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-def rest(pieces: Iterator[bytes]) -> bytes:
+def next_piece(pieces: Iterator[bytes]) -> bytes:
     """Return the stream's next piece, or b"" if it has ended."""
     return next(pieces, b"")
 
@@ -42,16 +42,18 @@ def token_client(team: Team, person: User) -> Client:
     return Client(headers={"Authorization": f"Bearer {secret}"})
 
 
-def test_a_stream_carries_one_accounts_events(ops: Team, bob: User, hub: Hub) -> None:
+def test_team_event_stream_omits_events_of_the_members_personal_account(
+    ops: Team, bob: User, hub: Hub
+) -> None:
     client = browser(bob)
-    seen = seen_by(client)
+    seen = page_token(client)
     response, pieces = stream(switch(client, bob.pk), seen, x_pgbr_account=str(ops.account_id))
-    tell(bob.pk)
-    quiet(hub)
-    event = tell(ops.account_id)
-    piece = rest(pieces).decode()
+    send_job_event(bob.pk)
+    wait_until_processed(hub)
+    event = send_job_event(ops.account_id)
+    piece = next_piece(pieces).decode()
     assert (piece.count("data:"), event.id in piece) == (1, True)
-    leave(response)
+    close_stream(response)
 
 
 @pytest.mark.parametrize(
@@ -64,18 +66,18 @@ def test_a_stream_carries_one_accounts_events(ops: Team, bob: User, hub: Hub) ->
     ],
     ids=["removal", "demotion", "deactivation", "logout"],
 )
-def test_a_change_ends_only_that_members_streams(
+def test_removal_demotion_or_logout_closes_only_that_members_team_event_streams(
     ops: Team, user: User, bob: User, hub: Hub, change: Callable[[Team, User], Any]
 ) -> None:
     clients = [browser_in(ops, bob), token_client(ops, bob), browser_in(ops, user)]
-    quiet(hub)
+    wait_until_processed(hub)
     opened = [stream(client, hub.token(ops.account_id)) for client in clients]
     change(ops, bob)
-    event = tell(ops.account_id)
-    quiet(hub)
-    assert [event.id.encode() in rest(pieces) for _, pieces in opened] == [False, False, True]
+    event = send_job_event(ops.account_id)
+    wait_until_processed(hub)
+    assert [event.id.encode() in next_piece(pieces) for _, pieces in opened] == [False, False, True]
     for response, _ in opened:
-        leave(response)
+        close_stream(response)
     assert hub.streams == 0
 
 
@@ -86,7 +88,7 @@ def test_a_teams_streams_end_when_notifications_may_have_been_lost(hub: Hub) -> 
     assert box.take(0) is None
 
 
-def test_a_waiting_request_ends_without_the_job(
+def test_waiting_for_a_team_job_raises_not_found_if_the_member_is_removed_meanwhile(
     ops: Team, bob: User, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     member = teams.acting_in(bob, ops)

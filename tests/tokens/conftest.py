@@ -17,13 +17,15 @@ from tests.admin.conftest import root as root
 from tests.management.conftest import call as call
 
 
-def secret_of(owner: User, role: str = "admin", *databases: Database, name: str = "", **more: Any) -> str:
+def create_token_secret(
+    owner: User, role: str = "admin", *databases: Database, name: str = "", **more: Any
+) -> str:
     name = name or uuid.uuid4().hex
     return tokens.create(owner, name, role=role, databases=databases or None, by=owner, **more)[1]
 
 
 def acting(owner: User, role: str = "admin", *databases: Database) -> User:
-    return tokens.authenticate(secret_of(owner, role, *databases))
+    return tokens.authenticate(create_token_secret(owner, role, *databases))
 
 
 def bearer(secret: str, **defaults: Any) -> Client:

@@ -26,9 +26,9 @@ from jobs.services import MigrationOrder, RestoreOrder
 from schedules import services as schedule_services
 from schedules.models import Schedule
 from tests import servers
-from tests.abuse.acting import house
+from tests.abuse.role_requests import owned_objects
 from tests.admin.conftest import Belongings, stored_backup
-from tests.tokens.conftest import acting, secret_of
+from tests.tokens.conftest import acting, create_token_secret
 
 URL = "postgresql://app@127.0.0.1:1/crm"  # Never connected to.
 MODELS: list[Any] = [Database, BackupJob, QueuedJob, RestoreJob, MigrationJob, Schedule, Upload]
@@ -43,8 +43,10 @@ def counts(user: User) -> list[int]:
     return [visible_to(user, model.objects.all()).count() for model in [*MODELS, NotificationTarget]]
 
 
-def test_what_each_token_sees(ada: Belongings, eve: Belongings, crm: Database, superuser: User) -> None:
-    house(ada)
+def test_api_token_sees_only_the_objects_that_its_role_and_database_scope_allow(
+    ada: Belongings, eve: Belongings, crm: Database, superuser: User
+) -> None:
+    owned_objects(ada)
     services.enqueue_migration(MigrationOrder(crm, ada.database, "new", "copy"), by=ada.user)
     assert counts(acting(ada.user, "viewer")) == counts(ada.user) == [2, 1, 2, 1, 2, 1, 1, 1]
     assert counts(acting(superuser, "viewer")) == counts(superuser)
@@ -62,7 +64,9 @@ def test_what_each_token_sees(ada: Belongings, eve: Belongings, crm: Database, s
     assert services.find_database(acting(superuser, "backup"), "shop-eve") == eve.database
 
 
-def test_only_an_unlimited_admin_token_is_a_superuser(ada: Belongings, superuser: User) -> None:
+def test_superusers_token_keeps_superuser_status_only_with_admin_role_and_no_scope(
+    ada: Belongings, superuser: User
+) -> None:
     users = [acting(superuser), acting(superuser, "operator"), acting(superuser, "admin", ada.database)]
     assert [user.is_superuser for user in users] == [True, False, False]
     with pytest.raises(TypeError):
@@ -71,8 +75,8 @@ def test_only_an_unlimited_admin_token_is_a_superuser(ada: Belongings, superuser
     assert not acting(ada.user).is_superuser
 
 
-def test_the_backup_role_only_starts_backups(ada: Belongings) -> None:
-    secret = secret_of(ada.user, "backup")
+def test_backup_role_token_can_start_backups_but_not_cancel_jobs_or_restore(ada: Belongings) -> None:
+    secret = create_token_secret(ada.user, "backup")
     by = tokens.authenticate(secret)
     job = services.enqueue_backup(ada.database, {}, by=by)
     with pytest.raises(Forbidden, match="has the backup role"):
@@ -86,8 +90,10 @@ def test_the_backup_role_only_starts_backups(ada: Belongings) -> None:
         services.enqueue_backup(ada.database, {}, by=tokens.authenticate(secret))
 
 
-def test_a_limited_token_reaches_no_other_data(ada: Belongings, crm: Database) -> None:
-    own, shop, theirs = house(ada), ada.database, stored_backup(crm, ada.storage)
+def test_database_scoped_token_cannot_restore_migrate_or_drill_other_databases(
+    ada: Belongings, crm: Database
+) -> None:
+    own, shop, theirs = owned_objects(ada), ada.database, stored_backup(crm, ada.storage)
     by = acting(ada.user, "admin", shop)
     restore, migration = RestoreOrder(shop, "replace", "shop", backup=ada.backup), MigrationOrder
     refused: list[tuple[Callable[..., Any], Any]] = [(services.enqueue_drill, theirs)]
@@ -123,7 +129,9 @@ def test_a_limited_token_reaches_no_other_data(ada: Belongings, crm: Database) -
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_check_reveals_nothing_about_another_database(make_database: Callable[..., Database]) -> None:
+def test_database_scoped_token_cannot_run_preflight_checks_on_another_database(
+    make_database: Callable[..., Database],
+) -> None:
     server, (own, other) = servers.get(17), (f"token_{uuid.uuid4().hex[:8]}" for _ in range(2))
     try:
         database = make_database(server.create_database(own))
@@ -136,8 +144,10 @@ def test_a_check_reveals_nothing_about_another_database(make_database: Callable[
             server.drop_database(name)
 
 
-def test_a_limited_token_cannot_redirect_its_objects(ada: Belongings, crm: Database) -> None:
-    own, by = house(ada), acting(ada.user, "admin", ada.database)
+def test_database_scoped_token_cannot_change_url_or_storage_or_manage_other_objects(
+    ada: Belongings, crm: Database
+) -> None:
+    own, by = owned_objects(ada), acting(ada.user, "admin", ada.database)
     for changes in ({"url": URL}, {"discovery": {"enabled": True}}, {"storage": "store-ada"}):
         with pytest.raises(Forbidden):
             DATABASES.update(ada.database, changes, by=by)
@@ -153,7 +163,7 @@ def test_a_limited_token_cannot_redirect_its_objects(ada: Belongings, crm: Datab
     assert DATABASES.update(ada.database, {"protected": True}, by=by).protected
 
 
-def test_a_directory_storage_needs_a_superusers_admin_token(superuser: User, tmp_path: Path) -> None:
+def test_creating_a_local_storage_requires_a_superusers_admin_token(superuser: User, tmp_path: Path) -> None:
     values = {"name": "disk", "type": "local", "directory": str(tmp_path)}
     with pytest.raises(Forbidden):
         STORAGES.create(values, by=acting(superuser, "operator"))

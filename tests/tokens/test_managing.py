@@ -10,21 +10,23 @@ from django.contrib.auth.models import User
 from django.test import Client
 
 from dashboard.accounts.ownership_transfer import transfer_ownership
-from dashboard.accounts.transfer_scope import HandoverScope
+from dashboard.accounts.transfer_scope import TransferScope
 from dashboard.accounts.views import delete_account
 from jobs import tokens
 from jobs.errors import Conflict, Forbidden, InvalidValue
-from jobs.history.wipe import cancel_user_jobs, wipe_user
+from jobs.history.wipe import cancel_user_jobs, delete_account_data
 from jobs.models import ActivityEvent, ApiToken, IdempotencyKey
 from jobs.roles import Role, set_role
 from tests.admin.conftest import Belongings
 from tests.management.conftest import Call
-from tests.tokens.conftest import acting, bearer, secret_of
+from tests.tokens.conftest import acting, bearer, create_token_secret
 
 PAGE = "/admin/settings/tokens/"
 
 
-def test_commands_create_list_and_revoke(call: Call, ada: Belongings, superuser: User) -> None:
+def test_commands_create_list_and_revoke_api_tokens_without_storing_the_secret(
+    call: Call, ada: Belongings, superuser: User
+) -> None:
     options = ["--role", "backup", "--database", "shop-ada", "--expires-days", "7", "--user", "ada"]
     said = call("create_token", "deploy", *options)
     assert re.fullmatch(r"pgbr_\w{64}\n", said.out)
@@ -46,7 +48,9 @@ def test_commands_create_list_and_revoke(call: Call, ada: Belongings, superuser:
     assert call("revoke_token", "deploy").code == 0
 
 
-def test_invalid_settings_name_their_field(ada: Belongings, eve: Belongings) -> None:
+def test_creating_an_api_token_with_an_invalid_value_names_the_field_in_the_error(
+    ada: Belongings, eve: Belongings
+) -> None:
     set_role(ada.user, Role.VIEWER)
     wrong: dict[str, list[Any]] = {
         "name": [" ", "a\0b", "\ud800", "x" * 101],
@@ -60,9 +64,9 @@ def test_invalid_settings_name_their_field(ada: Belongings, eve: Belongings) -> 
             with pytest.raises(InvalidValue) as caught:
                 tokens.create(ada.user, **settings, by=ada.user)
             assert caught.value.field == field
-    secret_of(ada.user, "viewer", name="ci")
+    create_token_secret(ada.user, "viewer", name="ci")
     with pytest.raises(Conflict):
-        secret_of(ada.user, "viewer", name="ci")
+        create_token_secret(ada.user, "viewer", name="ci")
     with pytest.raises(Forbidden):
         tokens.create(ada.user, "other", role="viewer", by=eve.user)
 
@@ -97,23 +101,25 @@ def test_a_viewer_manages_own_tokens_on_the_page(ada: Belongings, eve: Belonging
     assert bearer(secret).get("/api/uploads").status_code == 401
 
 
-def test_a_transfer_narrows_tokens_and_deletion_removes_them(
+def test_ownership_transfer_shrinks_token_scope_and_account_deletion_deletes_tokens(
     ada: Belongings, other_user: User, superuser: User
 ) -> None:
-    secret_of(ada.user, "admin", ada.database)
+    create_token_secret(ada.user, "admin", ada.database)
     IdempotencyKey.objects.create(user=ada.user, key="moved", job_id=ada.waiting.pk)
     IdempotencyKey.objects.create(user=ada.user, key="other")
-    transfer_ownership(HandoverScope(ada.user), other_user, by=superuser)
+    transfer_ownership(TransferScope(ada.user), other_user, by=superuser)
     assert list(ApiToken.objects.values_list("user", "database_ids")) == [(ada.user.pk, [])]
     assert IdempotencyKey.objects.get().key == "other"
     delete_account(ada.user, other_user, by=superuser)
     assert (ApiToken.objects.count(), IdempotencyKey.objects.count()) == (0, 0)
 
 
-def test_a_wipe_deletes_only_the_users_tokens_and_keys(ada: Belongings, other_user: User) -> None:
+def test_deleting_account_data_removes_only_that_users_tokens_and_idempotency_keys(
+    ada: Belongings, other_user: User
+) -> None:
     for owner in (ada.user, other_user):
-        secret_of(owner)
+        create_token_secret(owner)
         IdempotencyKey.objects.create(user=owner, key="k")
     cancel_user_jobs(ada.user)
-    assert wipe_user(ada.user).tokens == 1
+    assert delete_account_data(ada.user).tokens == 1
     assert ApiToken.objects.get().user == IdempotencyKey.objects.get().user == other_user

@@ -126,11 +126,11 @@ class FirstWorker:
         try:
             with psycopg.connect(self.url, autocommit=True, row_factory=dict_row) as session:
                 while not self._stop.is_set():
-                    _patiently(session.execute, ENQUEUE, {"id": uuid.uuid4(), "user": self.user})
+                    _retry_on_deadlock(session.execute, ENQUEUE, {"id": uuid.uuid4(), "user": self.user})
                     wanted = {"queue": "backup", "slots": 5, "worker": "first"}
-                    for job in _patiently(session.execute, CLAIM, wanted):
-                        _patiently(self._start, session, job)
-                        _patiently(self._finish, session, job)
+                    for job in _retry_on_deadlock(session.execute, CLAIM, wanted):
+                        _retry_on_deadlock(self._start, session, job)
+                        _retry_on_deadlock(self._finish, session, job)
                     time.sleep(0.05)
         except (psycopg.Error, AssertionError) as error:
             self.error = error
@@ -151,7 +151,7 @@ class FirstWorker:
         self.done.append(job["id"])
 
 
-def _patiently(step: Callable[..., Any], *arguments: Any) -> Any:
+def _retry_on_deadlock(step: Callable[..., Any], *arguments: Any) -> Any:
     """Call `step`, retrying after a deadlock.
 
     Either side can lose a deadlock with `migrate`. The first version retries, as it does after an outage.

@@ -1,4 +1,4 @@
-"""What migrations do to the rows that were there before them."""
+"""Data migrations update existing rows."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from jobs.queue.history import record_event
 pytestmark = pytest.mark.slow
 
 
-def test_adopted_backups_become_hearsay_and_sealed_ones_are_verified(user: User) -> None:
+def test_upgrade_flags_imported_backups_and_queues_encrypted_ones_for_verification(user: User) -> None:
     storage = Storage.objects.create(user=user, name="nas", kind="folder", folder="/nas")
     adopted, sealed = (BackupJob.objects.create(user=user) for _ in range(2))
     record_event(adopted.id, TimelineEvent.ADOPTED)
@@ -30,7 +30,7 @@ def test_adopted_backups_become_hearsay_and_sealed_ones_are_verified(user: User)
     assert BackupCopy.objects.get(verify_wanted=True).backup == sealed
 
 
-def test_failed_statements_are_read_from_the_warnings_of_old_restores(user: User) -> None:
+def test_upgrade_backfills_failed_statement_counts_from_old_restore_warnings(user: User) -> None:
     warnings = [
         ["1,204 statements failed. The first: x"],
         ["1 statement failed. The first: x"],

@@ -1,4 +1,4 @@
-"""A database of the first version is migrated while a worker of that version goes on."""
+"""A database of the first version is migrated while a worker of that version keeps running."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.workers import CHECKOUT, database_url, process_environment
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
-FEW = 10
+JOBS_PER_STEP = 10
 ADA = """
 INSERT INTO auth_user
     (username, password, is_superuser, first_name, last_name, email, is_staff, is_active, date_joined)
@@ -51,7 +51,7 @@ def first_version() -> Iterator[str]:
 
 @contextmanager
 def connected_to(name: str) -> Iterator[BaseDatabaseWrapper]:
-    """Django's connection leads there meanwhile: what is applied already is looked up by alias."""
+    """Point the default connection at this database: Django finds applied migrations by alias."""
     usual, other = connections["default"], connections.create_connection("default")
     other.settings_dict = other.settings_dict | {"NAME": name}
     connections["default"] = other
@@ -96,24 +96,27 @@ def migrating(first_version: str, tmp_path: Path) -> Iterator[Callable[[], Migra
         print(one.said())
 
 
-def test_old_workers_go_on_while_tables_change_and_migrate_stops_nobody_for_long(
+def test_old_worker_keeps_finishing_jobs_while_schema_migration_retries_a_locked_table(
     first_version: str, migrating: Callable[[], Migrating]
 ) -> None:
     with psycopg.connect(first_version, autocommit=True) as session:
         (ada,) = session.execute(ADA).fetchone() or (0,)
     worker = FirstWorker(first_version, ada)
     worker.start()
-    until(lambda: worker.has_done(FEW, 0), "the old worker works")
+    until(lambda: worker.has_done(JOBS_PER_STEP, 0), "the old worker works")
     with psycopg.connect(first_version) as long:
-        long.execute("SELECT count(*) FROM backup_jobs")  # somebody's report, say
+        long.execute("SELECT count(*) FROM backup_jobs")  # holds a lock, like a long report
         migrate = migrating()
         for times in (1, 2):
             until(partial(migrate.has_waited, times), "it waits")
-            until(partial(worker.has_done, FEW, len(worker.done)), "the worker goes on")
-        # At first it may be the old worker that is in the way.
+            until(partial(worker.has_done, JOBS_PER_STEP, len(worker.done)), "the worker goes on")
+        # At first, the blocking session may be the old worker's.
         until(lambda: f"pid {long.info.backend_pid}," in migrate.said(), "it says who it waits for")
     assert migrate.process.wait(PATIENCE) == 0, migrate.said()
-    until(partial(worker.has_done, FEW, len(worker.done)), "it works with the tables of the new version")
+    until(
+        partial(worker.has_done, JOBS_PER_STEP, len(worker.done)),
+        "it works with the tables of the new version",
+    )
     worker.stop()
     with psycopg.connect(first_version) as session:
         ended = "SELECT count(*), count(DISTINCT id) FROM backup_jobs WHERE status = 'completed'"

@@ -1,4 +1,4 @@
-"""A call ends in time whatever the server does, and goes nowhere but where it was meant to go."""
+"""Outgoing HTTP requests always time out, and connect only to permitted addresses."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def monitor() -> Iterator[Monitor]:
 
 @contextmanager
 def server(talk: Callable[[socket.socket], None]) -> Iterator[str]:
-    """One that does as `talk` says with each connection; its URL."""
+    """Run a server that handles each connection with `talk`, and yield its URL."""
     listener = socket.create_server(("127.0.0.1", 0))
 
     def accept() -> None:
@@ -65,12 +65,14 @@ def drip_headers(client: socket.socket) -> None:
 
 
 @pytest.mark.parametrize("talk", [silence, drip, drip_headers])
-def test_silent_and_dripping_servers_are_cut_off(talk: Callable[[socket.socket], None]) -> None:
+def test_http_post_times_out_when_the_server_is_silent_or_trickles_its_response(
+    talk: Callable[[socket.socket], None],
+) -> None:
     with server(talk) as url, pytest.raises(RequestTimeout, match="did not respond within 0 s"):
         post_text(url, "text", seconds=0.4)
 
 
-def test_look_up_without_end_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_http_post_times_out_when_the_dns_lookup_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
     ends = threading.Event()
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: ends.wait(60))
 
@@ -79,7 +81,7 @@ def test_look_up_without_end_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) 
     ends.set()
 
 
-def test_answer_without_end_is_not_read() -> None:
+def test_http_post_returns_without_reading_an_endless_response_body() -> None:
     def chatter(client: socket.socket) -> None:
         client.recv(1 << 16)
         client.sendall(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -90,7 +92,7 @@ def test_answer_without_end_is_not_read() -> None:
         post_text(url, "text")
 
 
-def test_text_is_posted(monitor: Monitor) -> None:
+def test_http_post_sends_utf8_body_percent_encoded_url_and_pgbr_user_agent(monitor: Monitor) -> None:
     post_text(f"{monitor.url}/a b?q=ä#x".replace(" ", "%20"), "Größe: 3")
 
     (called,) = monitor.calls
@@ -98,7 +100,7 @@ def test_text_is_posted(monitor: Monitor) -> None:
     assert called.agent == "pgbr"
 
 
-def test_redirect_within_the_scheme_is_followed(monitor: Monitor) -> None:
+def test_http_post_follows_a_redirect_with_the_same_url_scheme(monitor: Monitor) -> None:
     monitor.answers["/old"] = ["/new"]
 
     post_text(f"{monitor.url}/old", "text")
@@ -106,7 +108,7 @@ def test_redirect_within_the_scheme_is_followed(monitor: Monitor) -> None:
 
 
 @pytest.mark.parametrize("target", ["https://127.0.0.1/x", "file:///etc/passwd", "ftp://127.0.0.1/x"])
-def test_redirect_to_another_scheme_is_not(monitor: Monitor, target: str) -> None:
+def test_http_post_refuses_a_redirect_to_another_url_scheme(monitor: Monitor, target: str) -> None:
     monitor.answers["/old"] = [target]
 
     with pytest.raises(RequestFailed, match="another scheme"):
@@ -114,7 +116,7 @@ def test_redirect_to_another_scheme_is_not(monitor: Monitor, target: str) -> Non
     assert monitor.paths == ["/old"]
 
 
-def test_redirects_in_circles_have_an_end(monitor: Monitor) -> None:
+def test_http_redirect_loop_fails_after_three_redirects(monitor: Monitor) -> None:
     monitor.answers["/old"] = ["/old"] * 20
 
     with pytest.raises(RequestFailed, match="more than 3 times"):
@@ -122,10 +124,10 @@ def test_redirects_in_circles_have_an_end(monitor: Monitor) -> None:
     assert len(monitor.calls) == 4
 
 
-def test_metadata_is_not_connected_to_also_by_a_redirect(
+def test_http_post_refuses_cloud_metadata_addresses_directly_and_through_a_redirect(
     monitor: Monitor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With a harmless address in the place of those."""
+    """A loopback address stands in for the metadata addresses."""
     monkeypatch.setattr(http, "is_metadata_address", lambda address: address == "127.0.0.2")
     monitor.answers["/old"] = [monitor.url.replace("127.0.0.1", "127.0.0.2") + "/new"]
 
@@ -147,18 +149,20 @@ def test_metadata_is_not_connected_to_also_by_a_redirect(
         ("http://" + "a" * 70 + ".invalid/", "The request to .* failed"),
     ],
 )
-def test_what_cannot_be_called_is_refused(url: str, expected: str) -> None:
+def test_http_post_rejects_malformed_urls_other_schemes_and_embedded_credentials(
+    url: str, expected: str
+) -> None:
     with pytest.raises(RequestFailed, match=expected):
         post_text(url, "text")
 
 
-def test_nobody_there_is_told_without_the_address() -> None:
+def test_http_connection_refused_error_omits_the_secret_url_path() -> None:
     with pytest.raises(RequestFailed, match=r"The request to .* failed: .*refused") as refused:
         post_text(f"http://127.0.0.1:{free_port()}/secret-token", "text")
     assert "secret-token" not in str(refused.value)
 
 
-def test_status_is_told(monitor: Monitor) -> None:
+def test_http_post_error_includes_the_response_status(monitor: Monitor) -> None:
     monitor.answers["/x"] = [500]
 
     with pytest.raises(RequestFailed, match="answered 500 Internal Server Error"):

@@ -1,4 +1,4 @@
-"""Where nothing is ever sent to. Only spelt here: no name is looked up, nothing is connected to."""
+"""Detection of cloud metadata addresses. These tests make no DNS queries and open no connections."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ REFUSED = (
 
 
 @pytest.mark.parametrize("address", REFUSED)
-def test_metadata_is_refused_however_it_is_spelt(address: str) -> None:
+def test_cloud_metadata_addresses_are_detected_in_ipv4_ipv6_and_mapped_notation(address: str) -> None:
     assert is_metadata_address(address)
     assert resolves_to_metadata(address)
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "10.0.0.1", "100.100.100.201", "::1", "2001:db8::1"])
-def test_other_addresses_are_not(address: str) -> None:
+def test_loopback_and_private_addresses_are_not_classified_as_cloud_metadata(address: str) -> None:
     assert not is_metadata_address(address)
 
 
 @pytest.mark.parametrize("host", ["2852039166", "0xA9FEA9FE"])
-def test_numbers_that_the_resolver_reads_as_addresses(host: str) -> None:
+def test_cloud_metadata_address_written_as_a_decimal_or_hex_number_is_detected(host: str) -> None:
     assert resolves_to_metadata(host)
 
 
-def test_what_is_no_name_leads_nowhere() -> None:
+def test_overlong_hostname_is_not_classified_as_a_cloud_metadata_address() -> None:
     assert not resolves_to_metadata("a" * 300)

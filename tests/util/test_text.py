@@ -1,4 +1,4 @@
-"""Amounts as people write and read them."""
+"""Parsing and formatting of human-readable byte sizes."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from jobs.util.text import format_bytes, parse_bytes
         ("0.5G", 500_000_000),
     ],
 )
-def test_an_amount_is_read_as_people_write_it(text: str, expected: int) -> None:
+def test_parse_bytes_accepts_decimal_and_binary_units_in_any_case(text: str, expected: int) -> None:
     assert parse_bytes(text) == expected
 
 
-def test_a_number_alone_is_of_the_unit_that_is_asked_for() -> None:
+def test_parse_bytes_applies_the_default_unit_only_to_a_bare_number() -> None:
     assert parse_bytes("1.5", unit="GB") == 1_500_000_000
     assert parse_bytes("1.5 MB", unit="GB") == 1_500_000
 
@@ -31,10 +31,10 @@ def test_a_number_alone_is_of_the_unit_that_is_asked_for() -> None:
 @pytest.mark.parametrize(
     "text", ["", "GB", "-1", "1,5 GB", "1e9", "50 XB", "50 GB of it", "\u0665", "9" * 30]
 )
-def test_what_is_no_amount_is_refused_with_an_example(text: str) -> None:
+def test_parse_bytes_rejects_an_invalid_size_with_an_example_in_the_error(text: str) -> None:
     with pytest.raises(ValueError, match="such as 50 GB"):
         parse_bytes(text)
 
 
-def test_what_is_read_is_shown_alike() -> None:
+def test_size_round_trips_through_parse_bytes_and_format_bytes() -> None:
     assert format_bytes(parse_bytes("1.25 GB")) == "1.25 GB"

@@ -55,7 +55,7 @@ CREATE TABLE goods (id int PRIMARY KEY CHECK (pause(id, 'index') = id), name tex
 CREATE TABLE notes (n int, text text);
 """
 GOODS_BYTES = 3_300_000
-EVER = datetime(2000, 1, 1, tzinfo=UTC)
+DISTANT_PAST = datetime(2000, 1, 1, tzinfo=UTC)
 BEFORE = "CREATE TABLE old AS SELECT 1 AS n"
 ACTIVITY = """
 SELECT application_name, pid, backend_start, datname, state, wait_event, query FROM pg_stat_activity
@@ -183,7 +183,7 @@ class Shop:
 
         until(all_paused, "the restores are in the middle")
 
-    def sleepers(self, job: uuid.UUID, since: datetime = EVER) -> list[Session]:
+    def sleepers(self, job: uuid.UUID, since: datetime = DISTANT_PAST) -> list[Session]:
         found = self.sessions(job)
         return [session for session in found if session.waits_for == "PgSleep" and session.since >= since]
 
@@ -256,7 +256,7 @@ def opened(server: servers.TestServer, user: User) -> Iterator[Shop]:
             _drop(server, name)
 
 
-class Witness:
+class OverlapMonitor:
     """Polls the jobs' sessions to detect overlapping attempts.
 
     `trouble` records each case in which a session opened before `mark` still existed while a newer session of
@@ -271,7 +271,7 @@ class Witness:
         self.trouble: set[str] = set()
         self.writers: set[uuid.UUID] = set()
 
-    def __enter__(self) -> Witness:
+    def __enter__(self) -> OverlapMonitor:
         self._thread.start()
         return self
 

@@ -1,4 +1,4 @@
-"""Real dumps under real signals: no job is lost, none runs twice in silence, nothing is left lying about."""
+"""Real dumps interrupted by signals: no job is lost or silently run twice, and no files remain."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from django.conf import settings
 from django.utils import timezone
 
 from jobs.models import BackupJob, Database, Storage, TimelineLine
@@ -17,30 +16,10 @@ from tests.conftest import StartWorker
 from tests.proxy import Proxy
 from tests.waiting import until
 from tests.worker.conftest import StartBackup
+from tests.worker.faults import dumps, scratch
 from tests.workers import RunningWorker
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
-
-
-def scratch() -> list[str]:
-    return [path.name for path in Path(settings.SCRATCH_FOLDER).glob("*")]
-
-
-def dumps(job_id: object) -> list[int]:
-    """Living pg_dump processes of a job, by the application name in their environment."""
-    return tools(job_id, b"pg_dump")
-
-
-def tools(job_id: object, name: bytes = b"pg_") -> list[int]:
-    found = []
-    for entry in Path("/proc").iterdir():
-        try:
-            is_tool = entry.name.isdigit() and name in (entry / "cmdline").read_bytes()
-            if is_tool and f"pgbr/{job_id}".encode() in (entry / "environ").read_bytes():
-                found.append(int(entry.name))
-        except OSError:
-            continue
-    return found
 
 
 def alive(pid: int) -> bool:
@@ -50,7 +29,7 @@ def alive(pid: int) -> bool:
         return False
 
 
-def test_killed_in_mid_dump_another_worker_finishes_and_nothing_is_left(
+def test_backup_of_a_killed_worker_is_finished_by_another_without_leftover_files(
     slow_backup: StartBackup, start_worker: StartWorker, storage: Storage | None
 ) -> None:
     backup = slow_backup(4, storage)
@@ -66,7 +45,7 @@ def test_killed_in_mid_dump_another_worker_finishes_and_nothing_is_left(
     until(lambda: not scratch(), "the killed worker's scratch is removed")
 
 
-def test_killed_twice_fails_for_good_in_both_rows_with_the_reason(
+def test_backup_whose_worker_is_killed_twice_fails_permanently_with_the_reason(
     slow_backup: StartBackup, start_worker: StartWorker, storage: Storage | None
 ) -> None:
     backup = slow_backup(60, storage)
@@ -80,12 +59,12 @@ def test_killed_twice_fails_for_good_in_both_rows_with_the_reason(
     assert backup.row.status == "failed"
     assert "Stalled 2 times" in (backup.row.error or "")
     assert backup.queued.last_error == backup.row.error
-    start_worker("--queue", "migration")  # sweeps once at its start; one that drains may have left before
+    start_worker("--queue", "migration")  # scans at startup; with --drain it might exit first
     until(lambda: not backup.parts() and not backup.objects(), "the sweep clears what the killed ones began")
     until(lambda: not scratch(), "the scratch is removed")
 
 
-def test_sigterm_with_a_short_grace_puts_the_backup_back_without_a_trace(
+def test_sigterm_with_a_short_grace_period_requeues_the_backup_and_removes_its_files(
     slow_backup: StartBackup, start_worker: StartWorker, storage: Storage | None
 ) -> None:
     backup = slow_backup(60, storage)
@@ -100,10 +79,10 @@ def test_sigterm_with_a_short_grace_puts_the_backup_back_without_a_trace(
     backup.wait_for("active")
 
 
-def test_sigterm_to_every_process_at_once_puts_the_backup_back(
+def test_sigterm_to_both_worker_and_pg_dump_requeues_the_backup_instead_of_failing_it(
     slow_backup: StartBackup, start_worker: StartWorker
 ) -> None:
-    """As systemd stops a service: pg_dump is told as well, and its end is not the job's failure."""
+    """systemd also signals pg_dump when it stops the service. That must not fail the job."""
     backup = slow_backup(60)
     worker = start_worker("--queue", "backup")
     backup.wait_until_dumping()
@@ -115,19 +94,19 @@ def test_sigterm_to_every_process_at_once_puts_the_backup_back(
     assert (backup.queued.attempts, backup.queued.stalls) == (0, 0)
 
 
-def test_a_closed_terminal_stops_the_worker_as_sigterm_does(
+def test_sighup_stops_the_worker_cleanly_and_requeues_its_backup(
     slow_backup: StartBackup, start_worker: StartWorker
 ) -> None:
     backup = slow_backup(60)
     worker = start_worker("--queue", "backup", SHUTDOWN_GRACE_SECONDS=0.5)
     backup.wait_until_dumping()
-    ours = [pid for pid in worker.pids() if pid not in dumps(backup.id)]  # it has a group of its own
+    ours = [pid for pid in worker.pids() if pid not in dumps(backup.id)]  # pg_dump has its own process group
     worker.signal(signal.SIGHUP, ours)
     assert worker.process.wait(30) == 0
     assert (backup.queued.status, backup.queued.attempts, backup.queued.stalls) == ("pending", 0, 0)
 
 
-def frozen_and_taken_away(
+def assert_backup_survives_frozen_worker(
     slow_backup: StartBackup, start_worker: StartWorker, second_queue: str
 ) -> tuple[RunningWorker, list[int]]:
     backup = slow_backup(6)
@@ -152,20 +131,20 @@ def frozen_and_taken_away(
     return first, old_dumps
 
 
-def test_a_frozen_worker_that_wakes_finds_its_job_with_another(
+def test_frozen_worker_abandons_its_dump_on_resume_and_another_worker_completes_it(
     slow_backup: StartBackup, start_worker: StartWorker
 ) -> None:
-    frozen_and_taken_away(slow_backup, start_worker, "backup")
+    assert_backup_survives_frozen_worker(slow_backup, start_worker, "backup")
 
 
-def test_a_frozen_worker_that_claims_its_own_lost_job_again_runs_it_once(
+def test_frozen_worker_that_reclaims_its_requeued_backup_completes_it_exactly_once(
     slow_backup: StartBackup, start_worker: StartWorker
 ) -> None:
     """The second worker only reaps; the first one, awake again, claims the job under a new claim id."""
-    frozen_and_taken_away(slow_backup, start_worker, "restore")
+    assert_backup_survives_frozen_worker(slow_backup, start_worker, "restore")
 
 
-def test_cancel_ends_the_dump_and_removes_what_it_wrote(
+def test_cancelling_a_backup_stops_pg_dump_and_removes_partial_files(
     slow_backup: StartBackup, start_worker: StartWorker, storage: Storage | None
 ) -> None:
     from jobs import services
@@ -182,10 +161,10 @@ def test_cancel_ends_the_dump_and_removes_what_it_wrote(
 
 
 @pytest.mark.parametrize("answers", [0, 3])
-def test_cancel_does_not_wait_for_a_server_that_does_not_answer(
+def test_backup_can_be_cancelled_while_the_source_server_is_unresponsive(
     make_database: Callable[..., Database], start_worker: StartWorker, answers: int
 ) -> None:
-    """Neither while it logs in nor when the server falls silent under its questions."""
+    """The server stops responding either during login or during the first queries."""
     from jobs import services
 
     server = servers.get(17)
@@ -202,7 +181,7 @@ def test_cancel_does_not_wait_for_a_server_that_does_not_answer(
         until(lambda: not scratch(), "no scratch is left")
 
 
-def test_a_killed_queue_process_takes_its_dump_with_it_and_the_next_one_finishes(
+def test_pg_dump_dies_with_its_killed_queue_process_and_the_backup_still_completes(
     slow_backup: StartBackup, start_worker: StartWorker
 ) -> None:
     backup = slow_backup(4)

@@ -1,4 +1,4 @@
-"""A claim that got through to the database while its answer did not."""
+"""The database commits a job claim, but the response does not reach the worker."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.workers import database_url
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
-def test_what_an_unanswered_claim_gave_is_run_at_once_and_is_nobodys_stall(
+def test_job_whose_claim_response_was_lost_is_requeued_and_runs_once_without_a_stall(
     enqueue: Enqueue, start_worker: StartWorker, runs: Callable[[], list[tuple[uuid.UUID, str]]]
 ) -> None:
     job = enqueue()

@@ -1,4 +1,4 @@
-"""No process of a worker lives on without its supervisor: nobody would stop it, or give it newer code."""
+"""A worker's processes exit with their supervisor, because nothing would stop or upgrade an orphan."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from tests.workers import RunningWorker, descendants
 pytestmark = pytest.mark.slow
 
 
-def test_also_if_that_dies_right_after_the_fork(transactional_db: None, tmp_path: Path) -> None:
+def test_worker_children_exit_if_the_supervisor_dies_right_after_forking_them(
+    transactional_db: None, tmp_path: Path
+) -> None:
     orphaned = {"DJANGO_SETTINGS_MODULE": "tests.settings_orphaned"}
     worker = RunningWorker(tmp_path / "log", ["--queue", "backup"], noop=True, environment=orphaned)
     try:

@@ -1,4 +1,4 @@
-"""The queue's own database stops under a busy worker, and comes back."""
+"""The metadata database crashes and restarts while a worker is busy."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from tests.workers import CHECKOUT, RunningWorker, crash_server, process_environ
 
 pytestmark = pytest.mark.slow
 
-# `make chaos` gives 20.
+# `make chaos` sets this to 20.
 OUTAGE_SECONDS = float(os.environ.get("OUTAGE_SECONDS", "6"))
 
 
 class House:
-    """An instance of its own: state folder, embedded server, one user, one slow database to back up."""
+    """A separate installation: state directory, embedded server, one user and one slow database."""
 
     def __init__(self, home: Path, source: str) -> None:
         self.home = home
@@ -84,7 +84,9 @@ def house(slow_source: str) -> Iterator[House]:
     subprocess.run(["rm", "-rf", str(home)], check=True)
 
 
-def test_an_outage_of_postgres_costs_no_job_no_dump_and_no_supervisor(house: House, tmp_path: Path) -> None:
+def test_worker_and_its_running_backup_survive_a_crash_of_the_metadata_database(
+    house: House, tmp_path: Path
+) -> None:
     worker = RunningWorker(tmp_path / "worker.log", [], noop=False, environment=house.environment)
     try:
         job = house.enqueue("backup")
@@ -98,7 +100,7 @@ def test_an_outage_of_postgres_costs_no_job_no_dump_and_no_supervisor(house: Hou
         crash_server(house.home)
         until(lambda: "the metadata database is unreachable" in worker.text(), "the worker notices")
         os.kill(upkeep, signal.SIGKILL)
-        stay_away(OUTAGE_SECONDS)
+        wait_out_outage(OUTAGE_SECONDS)
         server.ensure(house.home)
         later = [house.enqueue(queue) for queue in ("backup", "restore", "migration")]
         until(
@@ -124,6 +126,6 @@ def test_an_outage_of_postgres_costs_no_job_no_dump_and_no_supervisor(house: Hou
         worker.kill_all()
 
 
-def stay_away(seconds: float) -> None:
+def wait_out_outage(seconds: float) -> None:
     """The outage itself: its length is what is being tested, not a wait for something."""
     signal.sigtimedwait([], seconds)

@@ -1,4 +1,4 @@
-"""What a service manager is told, and when: whoever asks after it finds the worker at work."""
+"""When the worker reports readiness to a service manager such as systemd."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def notified() -> Iterator[Notified]:
         yield notified
 
 
-def test_it_is_ready_when_all_of_its_processes_have_signed_on(
+def test_worker_notifies_systemd_of_readiness_after_all_its_processes_have_registered(
     start_worker: StartWorker, notified: Notified
 ) -> None:
     start_worker(NOTIFY_SOCKET=notified.address)
@@ -30,8 +30,10 @@ def test_it_is_ready_when_all_of_its_processes_have_signed_on(
     assert set(roles) == {"backup", "restore", "migration", "upkeep"}
 
 
-def test_it_does_not_wait_for_a_database_that_is_away(start_worker: StartWorker, notified: Notified) -> None:
-    """A service manager would end it, over and over, and whoever starts it would see nothing."""
+def test_worker_notifies_systemd_of_readiness_even_if_the_metadata_db_is_unreachable(
+    start_worker: StartWorker, notified: Notified
+) -> None:
+    """Otherwise the service manager would kill it repeatedly, and the operator would see no error."""
     url = database_url()
     port = url.rpartition(":")[2].partition("/")[0]
     with Proxy(("127.0.0.1", int(port))) as proxy:

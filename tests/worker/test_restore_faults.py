@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import os
 import signal
-import uuid
 from collections.abc import Iterator
 from typing import Any
 
@@ -17,14 +16,10 @@ from tests.conftest import StartWorker
 from tests.proxy import Proxy
 from tests.restore.conftest import databases
 from tests.waiting import until
-from tests.worker.paused import BEFORE, GOODS_BYTES, TABLES, Shop, Witness
-from tests.worker.test_backup_faults import dumps, scratch, tools
+from tests.worker.faults import CLEAN_FLAGS, QUEUES, SAME_NAMES, assert_restored, dumps, scratch, tools
+from tests.worker.paused import BEFORE, GOODS_BYTES, TABLES, OverlapMonitor, Shop
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
-
-QUEUES = ["--queue", "restore", "--queue", "migration", "--concurrency", "8"]
-OVER = {"clean": True, "if_exists": True}
-SAME_NAMES = f"{BEFORE}; CREATE TABLE notes AS SELECT 'mine' AS text"
 
 
 @pytest.fixture
@@ -33,15 +28,7 @@ def proxy(shop: Shop) -> Iterator[Proxy]:
         yield proxy
 
 
-def assert_restored(shop: Shop, job: uuid.UUID) -> None:
-    found = shop.rows(shop.jobs[job])
-    if shop.row(job).flags == OVER:
-        assert found.pop('"public"."old"', None)
-    assert found == shop.content
-    assert shop.row(job).error is None
-
-
-def assert_put_back(shop: Shop, before: dict[str, Any]) -> None:
+def assert_requeued_and_unchanged(shop: Shop, before: dict[str, Any]) -> None:
     for queued in map(shop.queued, shop.jobs):
         assert (queued.status, queued.attempts, queued.stalls) == ("pending", 0, 0), queued.last_error
         assert shop.row(queued.id).status == "pending"
@@ -50,7 +37,7 @@ def assert_put_back(shop: Shop, before: dict[str, Any]) -> None:
     assert shop.state() == before
 
 
-def test_ended_gently_and_then_killed_in_every_way_the_next_worker_gives_the_dump_or_leaves_the_target(
+def test_restores_interrupted_by_sigterm_and_sigkill_finish_or_leave_target_unchanged(
     shop: Shop, start_worker: StartWorker
 ) -> None:
     shop.hold("index")
@@ -59,7 +46,7 @@ def test_ended_gently_and_then_killed_in_every_way_the_next_worker_gives_the_dum
         shop.restore("empty"),
         shop.restore("empty", {"jobs": 2}),
         shop.restore("replace", statements=BEFORE),
-        shop.restore("existing", OVER, statements=SAME_NAMES),
+        shop.restore("existing", CLEAN_FLAGS, statements=SAME_NAMES),
         shop.migrate("new"),
         shop.migrate("empty"),
     ]
@@ -69,13 +56,13 @@ def test_ended_gently_and_then_killed_in_every_way_the_next_worker_gives_the_dum
     gentle = start_worker(*QUEUES, SHUTDOWN_GRACE_SECONDS=0.5)
     shop.wait_until_paused()
     assert gentle.terminate() == 0
-    assert_put_back(shop, before)
+    assert_requeued_and_unchanged(shop, before)
 
     killed = start_worker(*QUEUES, STALE_SECONDS=2)
     shop.wait_until_paused()
     killed.signal(signal.SIGKILL, killed.python_pids())
     until(lambda: all(map(shop.sleepers, shop.jobs)), "the server goes on with what a killed tool began")
-    with Witness(shop, shop.now()) as witness:
+    with OverlapMonitor(shop, shop.now()) as witness:
         shop.release()
         start_worker(*QUEUES, STALE_SECONDS=2)
         shop.wait_for("completed", *again)
@@ -93,16 +80,16 @@ def test_ended_gently_and_then_killed_in_every_way_the_next_worker_gives_the_dum
     until(lambda: not scratch() and not any(map(tools, shop.jobs)), "what the killed worker left is removed")
 
 
-def test_cancelled_cut_off_or_robbed_of_one_end_they_leave_the_target_as_it_was(
+def test_cancelled_or_disconnected_restores_and_migrations_leave_the_target_unchanged(
     shop: Shop, proxy: Proxy, start_worker: StartWorker
 ) -> None:
     shop.hold("load")
     cancelled = [
         shop.restore("replace", statements=BEFORE),
-        shop.restore("existing", OVER, statements=SAME_NAMES),
+        shop.restore("existing", CLEAN_FLAGS, statements=SAME_NAMES),
         shop.migrate("new"),
     ]
-    cut = [shop.restore("new"), shop.restore("existing", OVER, statements=SAME_NAMES)]
+    cut = [shop.restore("new"), shop.restore("existing", CLEAN_FLAGS, statements=SAME_NAMES)]
     unlocked, dropped = (shop.restore("replace", statements=BEFORE) for _ in range(2))
     dumpless, sourceless = shop.migrate("replace", BEFORE), shop.migrate("empty", port=proxy.port)
     proxy.cut_after(GOODS_BYTES // 2)

@@ -1,4 +1,4 @@
-"""The supervisor over children of the tests' own, in a process of its own."""
+"""The supervisor, run in a separate process with stub children."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_a_child_that_never_becomes_ready_is_killed_and_replaced(supervise: Supe
     assert supervised.stop() == 0
 
 
-def test_a_crashing_child_is_replaced_ever_more_slowly(supervise: Supervise) -> None:
+def test_supervisor_restarts_a_crashing_child_with_exponential_backoff(supervise: Supervise) -> None:
     supervised = supervise("crashing")
     until(lambda: len(supervised.lines("restarting in")) >= 3, "it has crashed three times")
     pauses = [float(line.split("restarting in ")[1].split()[0]) for line in supervised.lines("restarting in")]
@@ -72,7 +72,7 @@ def test_a_crashing_child_is_replaced_ever_more_slowly(supervise: Supervise) -> 
     assert supervised.stop() == 0
 
 
-def test_a_successor_is_told_whom_it_replaces(supervise: Supervise) -> None:
+def test_supervisor_passes_the_dead_childs_name_to_its_replacement(supervise: Supervise) -> None:
     supervised = supervise("steady")
     first = until(lambda: supervised.lines("ALIVE "), "the child is up")[0].split()[1]
     os.kill(descendants(supervised.process.pid)[0], signal.SIGKILL)
@@ -81,7 +81,7 @@ def test_a_successor_is_told_whom_it_replaces(supervise: Supervise) -> None:
     assert supervised.stop() == 0
 
 
-def test_the_end_of_a_stranger_is_not_mistaken_for_a_childs(supervise: Supervise) -> None:
+def test_supervisor_ignores_the_exit_of_a_process_it_did_not_start(supervise: Supervise) -> None:
     supervised = supervise("stranger")
     until(lambda: supervised.lines("ALIVE "), "the child is up")
     assert supervised.stop() == 0
@@ -89,7 +89,9 @@ def test_the_end_of_a_stranger_is_not_mistaken_for_a_childs(supervise: Supervise
     assert len(supervised.lines("started the")) == 1
 
 
-def test_a_second_signal_does_not_hurt_and_no_process_is_left(supervise: Supervise) -> None:
+def test_supervisor_exits_cleanly_without_leftover_processes_on_a_second_stop_signal(
+    supervise: Supervise,
+) -> None:
     supervised = supervise("steady")
     until(lambda: supervised.lines("ALIVE "), "the child is up")
     children = descendants(supervised.process.pid)
@@ -98,8 +100,8 @@ def test_a_second_signal_does_not_hurt_and_no_process_is_left(supervise: Supervi
     assert not any(os.path.exists(f"/proc/{pid}") for pid in children)
 
 
-def test_a_signal_while_the_interpreter_ends_does_not_hurt(supervise: Supervise) -> None:
-    """It gives its handlers up as it ends and would die of another SIGTERM; what is ignored stays ignored."""
+def test_supervisor_leaves_sigterm_ignored_during_interpreter_shutdown(supervise: Supervise) -> None:
+    """Python resets handlers at exit, so another SIGTERM would kill it. Ignored signals stay ignored."""
     supervised = supervise("steady")
     until(lambda: supervised.lines("ALIVE "), "the child is up")
     assert supervised.stop() == 0
@@ -109,5 +111,5 @@ def test_a_signal_while_the_interpreter_ends_does_not_hurt(supervise: Supervise)
 @pytest.mark.parametrize(
     ("failures", "pause"), [(1, 0.2), (2, 0.4), (5, 3.2), (6, 5.0), (2000, 5.0), (10**9, 5.0)]
 )
-def test_pauses_double_up_to_the_longest_and_never_overflow(failures: int, pause: float) -> None:
+def test_backoff_delay_doubles_up_to_its_maximum_and_never_overflows(failures: int, pause: float) -> None:
     assert backoff_delay(failures) == pytest.approx(pause)

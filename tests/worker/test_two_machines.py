@@ -25,7 +25,7 @@ Enqueue = Callable[[BackupJob], uuid.UUID]
 
 @pytest.fixture
 def restore(user: User, make_database: Callable[..., Database]) -> Iterator[Enqueue]:
-    """Into a new database."""
+    """Yield a function that enqueues a restore into a new database."""
     server, made = servers.get(17), list[str]()
     target = make_database(server.url("postgres", servers.RESTORER), name="elsewhere")
 
@@ -44,7 +44,7 @@ def ended(job_id: uuid.UUID) -> RestoreJob:
     return row
 
 
-def test_a_restore_is_left_to_the_machine_that_has_the_backup(
+def test_restore_is_requeued_for_the_host_with_the_backup_or_fails_if_that_is_down(
     start_worker: StartWorker, make_source: MakeSource, make_database: Callable[..., Database], user: User,
     restore: Enqueue, tmp_path: Path,
 ) -> None:  # fmt: skip

@@ -1,10 +1,11 @@
-"""The paces of a worker's duties: how many connections they hold, and who waits for whom."""
+"""Groups of maintenance tasks: how many connections they hold, and which groups wait for a slot."""
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 from django.db import connection
@@ -24,7 +25,7 @@ OTHERS = (
 )
 
 
-def others() -> int:
+def count_other_connections() -> int:
     with connection.cursor() as cursor:
         cursor.execute(OTHERS)
         return int(cursor.fetchone()[0])
@@ -43,11 +44,11 @@ def running(loops: list[TaskLoop]) -> Iterator[None]:
     assert not any(thread.is_alive() for thread in threads)
 
 
-go, at_work, looked = threading.Event(), list[str](), list[int]()
+go, slow_task_threads, looked = threading.Event(), list[str](), list[int]()
 
 
 def work() -> None:
-    at_work.append(threading.current_thread().name)
+    slow_task_threads.append(threading.current_thread().name)
     go.wait(60)
 
 
@@ -55,52 +56,58 @@ def look() -> None:
     looked.append(1)
 
 
-def test_no_more_paces_than_there_are_seats_hold_a_connection_and_the_quick_ones_wait_for_none(
+def test_slow_maintenance_tasks_share_limited_connections_without_blocking_quick_ones(
     settings: Settings,
 ) -> None:
     paces = [f"pace {number}" for number in range(upkeep.CONNECTION_SLOTS + 2)]
     settings.UPKEEP_DUTIES = [(f"{__name__}.work", pace, 1.5) for pace in paces]
     settings.UPKEEP_DUTIES += [(f"{__name__}.look", pace, 0.01) for pace in upkeep.PERSISTENT_GROUPS]
-    before = others()
+    before = count_other_connections()
     with running(UpkeepProcess(ProcessIdentity("upkeep", "upkeep", 0, ())).loops):
-        until(lambda: len(at_work) == upkeep.CONNECTION_SLOTS, "all seats are taken")
+        until(lambda: len(slow_task_threads) == upkeep.CONNECTION_SLOTS, "all seats are taken")
         seen = len(looked)
         until(lambda: len(looked) > seen + 20, "the quick ones go on")
-        assert len(at_work) == upkeep.CONNECTION_SLOTS
-        assert others() - before == upkeep.CONNECTION_SLOTS + len(upkeep.PERSISTENT_GROUPS)
+        assert len(slow_task_threads) == upkeep.CONNECTION_SLOTS
+        assert count_other_connections() - before == upkeep.CONNECTION_SLOTS + len(upkeep.PERSISTENT_GROUPS)
         go.set()
-        until(lambda: len(set(at_work)) == len(paces), "the others have their turn")
+        until(lambda: len(set(slow_task_threads)) == len(paces), "the others have their turn")
 
         def quick_ones_alone() -> bool:
-            return others() - before == len(upkeep.PERSISTENT_GROUPS)
+            return count_other_connections() - before == len(upkeep.PERSISTENT_GROUPS)
 
         until(quick_ones_alone, "what has to wait for its next turn holds no connection")
 
 
-def test_who_waits_for_a_seat_stops_when_told_to() -> None:
-    seats, did = threading.BoundedSemaphore(1), list[int]()
-    with seats, running([TaskLoop([UpkeepTask("late", lambda: did.append(1), 3600.0)], seats)]):
-        until(lambda: threading.active_count() > 1, "it waits")
-    assert did == []
+def test_maintenance_loop_waiting_for_a_connection_slot_stops_without_running_tasks() -> None:
+    waiting, runs = threading.Event(), list[int]()
+
+    class ObservedSemaphore(threading.Semaphore):
+        def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
+            waiting.set()
+            return super().acquire(blocking, timeout)
+
+    with running([TaskLoop([UpkeepTask("late", lambda: runs.append(1), 3600.0)], ObservedSemaphore(0))]):
+        until(waiting.is_set, "the loop waits for a slot")
+    assert runs == []
 
 
-def test_a_connection_that_a_duty_borrowed_is_closed_with_its_own() -> None:
-    before = others()
+def test_shared_connection_opened_by_a_maintenance_task_is_closed_after_the_task() -> None:
+    before = count_other_connections()
 
     def borrow() -> None:
         with shared_connection(), connection.cursor() as cursor:
             cursor.execute("SELECT 1")
-        assert others() == before + 1
+        assert count_other_connections() == before + 1
 
     thread = threading.Thread(
         target=TaskLoop([UpkeepTask("borrows", borrow, 3600.0)], threading.Semaphore(1)).run_once
     )
     thread.start()
     thread.join(60)
-    until(lambda: others() == before, "it is closed")
+    until(lambda: count_other_connections() == before, "it is closed")
 
 
-def test_a_duty_that_takes_long_is_not_taken_for_an_absence(
+def test_stale_job_reaping_pauses_after_a_clock_gap_but_not_after_a_long_task(
     settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings.STALE_SECONDS = 2
@@ -119,3 +126,48 @@ def test_a_duty_that_takes_long_is_not_taken_for_an_absence(
 class Clock:
     def __init__(self, now: list[float]) -> None:
         self.time = self.monotonic = lambda: now[0]
+
+
+DELETION, BASE_BACKUPS = "jobs.catalog.deletion.delete_due", "schedules.pitr.fire_due"
+
+
+@pytest.mark.parametrize(
+    ("blocked", "expected"),
+    [
+        ({DELETION}, "schedules.drills.enqueue_due_drills"),
+        ({DELETION}, "schedules.copies.plan_missing_copies"),
+        (
+            {
+                DELETION,
+                "jobs.catalog.sweep.task.sweep_due",
+                "jobs.catalog.verify.verify_due",
+                "jobs.catalog.copier.task.copy_due",
+            },
+            BASE_BACKUPS,
+        ),
+    ],
+    ids=["drills", "copies", "base backups with all connection slots taken"],
+)
+def test_scheduling_continues_while_storage_work_hangs(
+    settings: Settings, monkeypatch: pytest.MonkeyPatch, blocked: set[str], expected: str
+) -> None:
+    release, hanging, runs = threading.Event(), set[str](), list[int]()
+
+    def task(path: str) -> None:
+        if path in blocked:
+            hanging.add(path)
+            release.wait(60)
+        elif hanging == blocked:
+            runs.append(1)
+
+    monkeypatch.setattr(upkeep, "import_string", lambda path: partial(task, path))
+    paths = {expected, *blocked}
+    settings.UPKEEP_DUTIES = [
+        (path, group, 0.05) for path, group, _ in settings.UPKEEP_DUTIES if path in paths
+    ]
+    with running(UpkeepProcess(ProcessIdentity("upkeep", "upkeep", 0, ())).loops):
+        until(lambda: hanging == blocked, "the storage work hangs")
+        try:
+            until(lambda: runs, "the scheduling task runs", seconds=10)
+        finally:
+            release.set()

@@ -26,7 +26,7 @@ def status(job: QueuedJob) -> str:
     return QueuedJob.objects.get(id=job.id).status
 
 
-def history(job: QueuedJob) -> str | None:
+def backup_status(job: QueuedJob) -> str | None:
     return BackupJob.objects.filter(id=job.id).values_list("status", flat=True).first()
 
 
@@ -34,14 +34,14 @@ def ready(role: str = "backup") -> bool:
     return WorkerProcess.objects.filter(role=role).exists()
 
 
-def many(enqueue: Enqueue, count: int, **payload: object) -> None:
+def enqueue_many(enqueue: Enqueue, count: int, **payload: object) -> None:
     user = enqueue(payload=payload).user
     QueuedJob.objects.bulk_create(
         [QueuedJob(queue="backup", user=user, payload=payload) for _ in range(count - 1)]
     )
 
 
-def test_drain_works_off_every_queue_and_exits_zero(
+def test_worker_with_drain_runs_all_jobs_of_every_queue_and_exits_zero(
     enqueue: Enqueue, start_worker: StartWorker, runs: Runs
 ) -> None:
     jobs = [enqueue(queue=queue) for queue in ("backup", "restore", "migration") for _ in range(7)]
@@ -52,7 +52,7 @@ def test_drain_works_off_every_queue_and_exits_zero(
     assert not WorkerProcess.objects.exists()
 
 
-def test_drain_exits_zero_also_when_a_job_fails(
+def test_worker_with_drain_exits_zero_even_if_a_job_fails(
     enqueue: Enqueue, start_worker: StartWorker, runs: Runs
 ) -> None:
     job = enqueue(payload={"fail": "out of luck"})
@@ -61,7 +61,7 @@ def test_drain_exits_zero_also_when_a_job_fails(
     assert (row.status, row.error) == ("failed", "out of luck")
 
 
-def test_only_the_named_queue_is_served_and_the_process_signs_on(
+def test_worker_with_queue_option_serves_and_registers_for_only_that_queue(
     enqueue: Enqueue, start_worker: StartWorker, runs: Runs
 ) -> None:
     restore, backup = enqueue(queue="restore"), enqueue()
@@ -74,12 +74,12 @@ def test_only_the_named_queue_is_served_and_the_process_signs_on(
     assert not ready("restore")
 
 
-def test_concurrency_holds_and_a_notification_starts_a_job_without_waiting_for_the_poll(
+def test_worker_starts_jobs_on_notify_without_polling_up_to_its_concurrency_limit(
     enqueue: Enqueue, start_worker: StartWorker, runs: Runs
 ) -> None:
     start_worker("--concurrency", "2", noop=True, POLL_SECONDS=3600)
     until(ready, "the worker is ready")
-    many(enqueue, 6, seconds=0.4)
+    enqueue_many(enqueue, 6, seconds=0.4)
     seen = set()
 
     def watched() -> bool:
@@ -90,7 +90,7 @@ def test_concurrency_holds_and_a_notification_starts_a_job_without_waiting_for_t
     assert max(seen) == 2
 
 
-def test_without_the_trigger_the_poll_finds_every_job(
+def test_worker_finds_jobs_by_polling_when_the_notify_trigger_is_disabled(
     enqueue: Enqueue, start_worker: StartWorker, runs: Runs
 ) -> None:
     with connection.cursor() as cursor:
@@ -117,20 +117,20 @@ def test_sigterm_lets_a_running_job_finish_within_the_grace(
         enqueue(payload={"seconds": 2}),
         enqueue(payload={"seconds": 0}, run_at="2100-01-01T00:00Z"),
     )
-    until(lambda: history(running) == "running", "the job runs")
+    until(lambda: backup_status(running) == "running", "the job runs")
     assert worker.terminate() == 0
     assert (status(running), status(waiting)) == ("completed", "pending")
 
 
-def test_sigterm_with_a_short_grace_hands_back_and_the_next_worker_starts_it_at_once(
+def test_sigterm_with_a_short_grace_period_requeues_the_job_for_the_next_worker(
     enqueue: Enqueue, start_worker: StartWorker, runs: Runs
 ) -> None:
     worker = start_worker("--queue", "backup", noop=True, SHUTDOWN_GRACE_SECONDS=0.5)
     job = enqueue(payload={"seconds": 3600})
-    until(lambda: history(job) == "running", "the job runs")
+    until(lambda: backup_status(job) == "running", "the job runs")
     assert worker.terminate() == 0
     row = QueuedJob.objects.get(id=job.id)
-    assert (row.status, row.attempts, row.stalls, history(job)) == ("pending", 0, 0, "pending")
+    assert (row.status, row.attempts, row.stalls, backup_status(job)) == ("pending", 0, 0, "pending")
     start_worker("--queue", "backup", noop=True)
     until(lambda: status(job) == "active", "the next worker has it")
     events = TimelineLine.objects.filter(job_id=job.id).values_list("event", flat=True)
@@ -142,18 +142,18 @@ def test_cancel_ends_a_running_job_within_seconds(
 ) -> None:
     start_worker("--queue", "backup", noop=True, HEARTBEAT_SECONDS=30, STALE_SECONDS=90)
     job = enqueue(payload={"seconds": 3600})
-    until(lambda: history(job) == "running", "the job runs")
+    until(lambda: backup_status(job) == "running", "the job runs")
     cancel(job.id, "enough")
     until(lambda: status(job) == "cancelled", "the notification reaches the worker", seconds=20)
-    assert history(job) == "cancelled"
+    assert backup_status(job) == "cancelled"
 
 
-def test_a_killed_queue_process_is_replaced_and_its_job_taken_up_again(
+def test_killed_queue_process_is_replaced_and_its_job_reruns_before_the_stale_timeout(
     enqueue: Enqueue, start_worker: StartWorker, runs: Runs
 ) -> None:
     worker = start_worker("--queue", "backup", noop=True, HEARTBEAT_SECONDS=1000, STALE_SECONDS=3600)
     job = enqueue(payload={"seconds": 1})
-    until(lambda: history(job) == "running", "the job runs")
+    until(lambda: backup_status(job) == "running", "the job runs")
     first = worker.child("backup")
     os.kill(first, signal.SIGKILL)
     until(lambda: status(job) == "completed", "the new process has run it, with no stale period between")
@@ -175,7 +175,7 @@ def test_children_end_when_their_supervisor_is_killed(
     assert not WorkerProcess.objects.exists()
 
 
-def test_a_frozen_process_loses_its_job_and_writes_nothing_when_it_wakes(
+def test_frozen_worker_loses_its_job_to_another_and_records_no_result_on_resume(
     enqueue: Enqueue, start_worker: StartWorker, runs: Runs
 ) -> None:
     first = start_worker("--queue", "backup", noop=True)
@@ -193,7 +193,7 @@ def test_a_frozen_process_loses_its_job_and_writes_nothing_when_it_wakes(
     assert [worker for _, worker in runs()][1] == owner
 
 
-def test_a_worker_at_the_default_takes_sixteen_connections_at_most(
+def test_worker_at_default_concurrency_uses_at_most_16_metadata_connections(
     enqueue: Enqueue, start_worker: StartWorker, runs: Runs
 ) -> None:
     for queue in ("backup", "restore", "migration"):

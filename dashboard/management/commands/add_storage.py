@@ -13,18 +13,18 @@ from dashboard.management.base import (
     SettingsCommand,
 )
 from dashboard.management.storage_options import (
-    NOUNS,
     add_storage_options,
     check_storage,
     print_public_key,
     read_secret_setting,
-    storage_type,
+    selected_type,
     storage_values,
 )
 from dashboard.resources.storages import STORAGES
-from jobs.admin.storages.providers import detect_provider
 from jobs.management.base import Refused
 from jobs.management.ssh_options import confirm_host_key
+from jobs.models import Storage
+from jobs.storage.s3.providers import detect_provider
 
 
 class Command(SettingsCommand):
@@ -37,21 +37,21 @@ class Command(SettingsCommand):
         super().add_arguments(parser)
 
     def run(self, user: User, given: dict[str, Any], options: Mapping[str, Any]) -> None:
-        kind = storage_type(given, options["provider"]) or "s3"
-        if kind == "s3" and not options["provider"]:
+        kind = selected_type(given, options["provider"], Storage())
+        if kind.has_providers and not options["provider"]:
             options = {**options, "provider": _default_provider(given)}
-        for name in _required(kind, given):  # Refuse before prompting for the secret.
+        for name in kind.required(given):  # Refuse before prompting for the secret.
             if name not in given:
-                raise Refused(f"{self.flags[name]} is required for {NOUNS[kind]}.")
-        values = storage_values(self, given, options, kind) | {"name": options["name"], "type": kind}
-        secret = {"s3": "secret_access_key", "azure": "azure_secret"}.get(kind)
+                raise Refused(f"{self.flags[name]} is required for {kind.noun}.")
+        values = storage_values(self, given, options, kind) | {"name": options["name"], "type": kind.name}
+        secret = kind.secrets[0] if len(kind.secrets) == 1 else ""
         if secret and secret not in values and not values.get("instance_credentials"):
             values[secret] = read_secret_setting(self, secret, None)
-        if kind == "sftp" and not values.keys() & {"ssh_key", "ssh_password"}:
+        if "ssh" in values and not values.keys() & {"ssh_key", "ssh_password"}:
             raise Refused(
                 "Pass --generate-ssh-key, --ssh-key-file or --ssh-password-file for an SFTP server."
             )
-        if kind == "sftp" and "ssh_host_key" not in values:
+        if "ssh" in values and "ssh_host_key" not in values:
             values["ssh_host_key"] = confirm_host_key(self, values["ssh"])
         untested = options["no_check"] or options["generate_ssh_key"]  # The server lacks a new key.
         with transaction.atomic():
@@ -70,9 +70,3 @@ def _default_provider(given: Mapping[str, Any]) -> str:
             "--ssh, and for Azure --container."
         )
     return detect_provider(given.get("endpoint", ""))
-
-
-def _required(kind: str, given: Mapping[str, Any]) -> tuple[str, ...]:
-    if kind == "s3":
-        return ("bucket",) if given.get("instance_credentials") else ("bucket", "access_key_id")
-    return ("directory",) if kind == "sftp" else ()

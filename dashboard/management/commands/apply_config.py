@@ -10,13 +10,13 @@ from django.core.management.base import CommandParser
 
 from dashboard.config.apply import apply_document
 from dashboard.config.document import STDIN, InvalidConfig, read_document
-from jobs.management.base import PgbrCommand, Refused, add_json_option, add_user_option
+from jobs.management.base import Refused, UserCommand
 from pgbr.logs import escape_controls
 
 MAX_NAME_CHARS = 255
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = (
         "Create and update databases, storages, schedules, notification channels and point-in-time recovery "
         "from a TOML file, in one transaction, and print the changes."
@@ -35,8 +35,7 @@ class Command(PgbrCommand):
             metavar="NAME",
             help="the name that marks the file's objects (default: its name without the directory, or stdin)",
         )
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, *_: Any, **options: Any) -> None:
         path = options["file"]

@@ -6,19 +6,17 @@ from dashboard.management.base import (
     DeleteCommand,
 )
 from dashboard.resources.storages import STORAGES
+from jobs.catalog.storage_types.registry import type_of
 from jobs.models import Storage
-from jobs.models.storage import StorageKind
-
-PLACES: dict[str, str] = {StorageKind.SFTP: "directory", StorageKind.AZURE: "container"}
 
 
 class Command(DeleteCommand):
-    help = "Remove a storage that is unused and holds no backups or uploads. No file is deleted."
+    help = "Remove an unused storage that is empty or declared lost. No file is deleted."
     resource = STORAGES
 
     def consequences(self, row: Storage) -> tuple[str, str]:
         keys = ", and its stored private keys" if row.sealed_keys else ""
-        if row.is_local:
-            return f"its settings{keys}", "the directory and all files in it"
-        place = PLACES.get(row.kind, "bucket")
-        return f"its settings and credentials{keys}", f"the {place} and all files in it"
+        if row.lost_at:
+            keys = f" and the records of its files{keys}"
+        credentials = " and credentials" if type_of(row).secrets else ""
+        return f"its settings{credentials}{keys}", f"the {type_of(row).place} and all files in it"

@@ -8,16 +8,19 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
-from dashboard.accounts.ownership_transfer import HandoverBlocked, handover_blockers, owns_anything
-from dashboard.accounts.transfer_scope import HandoverScope
-from dashboard.accounts.views import describe_handover
+from dashboard.accounts.ownership_transfer import (
+    TransferBlocked,
+    describe_transfer,
+    owns_anything,
+    transfer_blockers,
+)
+from dashboard.accounts.transfer_scope import TransferScope
 from dashboard.resources.teams import TEAMS
 from dashboard.teams.moving import delete_team
 from jobs import teams
 from jobs.management.base import (
     PgbrCommand,
     Refused,
-    acting_user,
     add_json_option,
     add_user_option,
     add_yes_option,
@@ -41,7 +44,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
+        user = self.acting_user(options)
         team = TEAMS.find(user, options["name"])
         if not user.is_superuser:  # Before the prompt.
             raise Refused("Only a superuser can create or delete teams.")
@@ -52,18 +55,17 @@ class Command(PgbrCommand):
                     f"The team {team.name} owns databases, storages or job history. Name their new owner "
                     "with --to-user or --to-team."
                 )
-            scope = HandoverScope(team.account)
-            if blocked := handover_blockers(scope, new):
-                raise HandoverBlocked(" ".join(blocked))
-            notes = describe_handover(scope, new)
+            scope = TransferScope(team.account)
+            if blocked := transfer_blockers(scope, new):
+                raise TransferBlocked(" ".join(blocked))
+            notes = describe_transfer(scope, new)
         effect = f"Deleting the team {team.name} removes its members, tokens and notification channels"
         self.confirm(options, " ".join([*notes, effect]), team.name)
         delete_team(team, new, by=user)
         if options["json"]:
             self.print_json({"id": str(team.pk), "name": team.name, "deleted": True, "notes": notes})
             return
-        for line in [*notes, f"Deleted the team {team.name}."]:
-            self.print_line(printable(line))
+        self.print_lines(map(printable, [*notes, f"Deleted the team {team.name}."]))
 
 
 def _new_owner(user: User, options: Mapping[str, Any]) -> User | None:

@@ -16,7 +16,8 @@ from dashboard.management.base import (
     add_setting,
 )
 from dashboard.resources.databases import DATABASES
-from jobs.databases import registration
+from jobs.databases import editing, registration
+from jobs.databases.conninfo import tunnel_key_line
 from jobs.management import ssh_options
 from jobs.management.arguments import read_url, to_url
 from jobs.management.base import Refused
@@ -30,7 +31,6 @@ from jobs.util.ssh.errors import InvalidSshSetting
 from jobs.util.ssh.keys import generate_private_key
 
 TLS_FILES = [setting for setting, _ in TLS_FILE_OPTIONS.values()]
-CONNECTION_SETTINGS = {"url", "sslmode", *TLS_FILES, "ssh", "ssh_key", "ssh_host_key"}
 
 
 class Command(EditCommand):
@@ -90,14 +90,13 @@ class Command(EditCommand):
         facts = None
         with transaction.atomic():
             row = DATABASES.update(row, changes, by=user)
-            if changes.keys() & CONNECTION_SETTINGS and not untested:
+            if changes.keys() & editing.CONNECTION and not untested:
                 facts = _check_connection(self, row)
                 row.refresh_from_db()
         self.report(row, f"Saved the database {row.name}.", options)
-        for line in format_facts(facts) if facts and not options["json"] else []:
-            self.print_line(line)
+        self.print_lines(format_facts(facts) if facts and not options["json"] else [])
         if options["generate_ssh_key"] and not options["json"]:
-            ssh_options.print_generated_key(self, row)
+            ssh_options.print_generated_key(self, row.ssh, tunnel_key_line(row))
 
     def _complete_tunnel(self, row: Database, changes: dict[str, Any]) -> None:
         """Add a confirmed host key to `changes` if the SSH server is new or its host key was unset."""

@@ -23,16 +23,16 @@ from jobs.management.base import add_yes_option
 from jobs.management.text import format_table, format_time, printable
 from jobs.pgtools.dump.options import FIELDS
 from jobs.util.text import pluralize
+from schedules import listing
 from schedules.cron import CronError
 from schedules.cron.user_input import read_timing
-from schedules.management import listing
 from schedules.management.options import PING_KINDS, RETENTION_HELP, add_schedule_options
 from schedules.models import Schedule
 
 # The setting for each `dest` of the options that `add_schedule` also has.
 SETTINGS = {
     **{name: name for name in ("cron", "timezone", "skip_missed", "skip_overlap")},
-    **{name: name for name in ("keep_failed", "drill_every", "drill_days")},
+    **{name: name for name in ("rerun_failed", "keep_failed", "drill_every", "drill_days")},
     "storage": "storages",
     "seal_to": "encrypt_to",
     "keep_proven": "keep_tested",

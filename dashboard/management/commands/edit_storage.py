@@ -16,10 +16,11 @@ from dashboard.management.storage_options import (
     add_storage_options,
     check_storage,
     print_public_key,
-    storage_type,
+    selected_type,
     storage_values,
 )
-from dashboard.resources.storages import STORAGES, TYPES
+from dashboard.resources.storages import SECRETS, STORAGES
+from jobs.catalog.storage_types.registry import TYPES, type_of
 from jobs.management.ssh_options import confirm_host_key
 
 UNTESTED_SETTINGS = {"name", "encrypt_to"}  # These do not affect access to the storage.
@@ -29,16 +30,9 @@ class Command(EditCommand):
     help = "Change a storage. New access settings are tested, and nothing is changed if the test fails."
     resource = STORAGES
     required = (
-        "directory",
-        "bucket",
-        "access_key_id",
-        "secret_access_key",
-        "ssh",
-        "ssh_key",
-        "ssh_password",
-        "account",
-        "container",
-        "azure_secret",
+        "type",
+        *SECRETS,
+        *(name for each in TYPES.values() for name in (*each.selected_by, *each.required({}))),
     )
     unset_example = "prefix"
 
@@ -48,11 +42,11 @@ class Command(EditCommand):
 
     def run(self, user: User, given: dict[str, Any], options: Mapping[str, Any]) -> None:
         row = STORAGES.find(user, options["name"])
-        kind = storage_type(given, options["provider"], row)
+        kind = selected_type(given, options["provider"], row)
         changes = self.changes(row, storage_values(self, given, options, kind), options)
-        if kind != TYPES[row.kind]:
-            changes["type"] = kind
-        if kind == "sftp" and not changes.get("ssh_host_key", row.ssh_host_key):
+        if kind is not type_of(row):
+            changes["type"] = kind.name
+        if "ssh" in kind.settings and not changes.get("ssh_host_key", row.ssh_host_key):
             changes["ssh_host_key"] = confirm_host_key(self, changes.get("ssh", row.ssh))
         untested = options["no_check"] or options["generate_ssh_key"]  # The server lacks a new key.
         with transaction.atomic():

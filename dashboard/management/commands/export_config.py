@@ -7,7 +7,7 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from dashboard.config.export import export_account
-from jobs.management.base import PgbrCommand, acting_user, add_user_option
+from jobs.management.base import PgbrCommand, add_user_option
 from pgbr.logs import escape_controls
 
 
@@ -21,7 +21,7 @@ class Command(PgbrCommand):
         add_user_option(parser)
 
     def handle(self, *_: Any, **options: Any) -> None:
-        export = export_account(acting_user(options["user"], options["team"]))
+        export = export_account(self.acting_user(options))
         self.stdout.write(export.text, ending="")
         if export.variables:
             self.print_notice("Set these environment variables before you apply the file:")

@@ -9,7 +9,7 @@ from dashboard.management.base import (
     ListCommand,
 )
 from dashboard.resources.storages import STORAGES
-from jobs.admin.storages.detail import sftp_location
+from jobs.catalog.storage_types.sftp import sftp_location
 from jobs.management.text import format_size
 from jobs.models import Storage
 
@@ -26,6 +26,9 @@ class Command(ListCommand):
             base = sftp_location(details["ssh"], base)
         test = details["last_test"]
         failed = [name for name, works in test["operations"].items() if not works] if test else []
+        if test and test["warnings"]:
+            failed.append("refuse overwrites")
+        result = f"cannot {' or '.join(failed)}" if failed else "ok" if test else "not tested"
         return (
             row.name,
             details["type"],
@@ -33,5 +36,5 @@ class Command(ListCommand):
             format_size(details["stored_bytes"]),
             "yes" if details["encrypt_to"] else "no",
             "yes" if details["default"] else "no",
-            f"cannot {' or '.join(failed)}" if failed else "ok" if test else "not tested",
+            "declared lost" if row.lost_at else result,
         )

@@ -8,12 +8,7 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from dashboard.resources.teams import TEAMS
-from jobs.management.base import (
-    PgbrCommand,
-    acting_user,
-    add_json_option,
-    add_user_option,
-)
+from jobs.management.base import PgbrCommand, add_json_option, add_user_option
 from jobs.management.text import format_table, printable
 from pgbr.invocation import command
 
@@ -26,7 +21,7 @@ class Command(PgbrCommand):
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        found = [TEAMS.describe(row) for row in TEAMS.visible(acting_user(options["user"]))]
+        found = [TEAMS.describe(row) for row in TEAMS.visible(self.acting_user(options))]
         if options["json"]:
             for team in found:
                 self.print_json(team)
@@ -36,8 +31,7 @@ class Command(PgbrCommand):
                 for team in found
                 for member in team["members"] or [None]
             ]
-            for line in format_table(["TEAM", "MEMBER", "ROLE", "NOTE"], rows):
-                self.print_line(line)
+            self.print_lines(format_table(["TEAM", "MEMBER", "ROLE", "NOTE"], rows))
         else:
             self.print_line(f"No teams yet. A superuser can add one with `{command('add_team NAME')}`.")
 

@@ -9,19 +9,13 @@ from django.core.management.base import CommandParser
 from dashboard.resources.databases import DATABASES
 from dashboard.resources.teams import TEAMS
 from dashboard.teams.moving import plan_move
-from jobs.management.base import (
-    PgbrCommand,
-    acting_user,
-    add_json_option,
-    add_user_option,
-    add_yes_option,
-)
+from jobs.management.base import UserCommand, add_yes_option
 from jobs.management.text import printable
 from jobs.models import Database
 from jobs.roles import owner_phrase
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = (
         "Move databases into or out of a team, with their schedules, backups, jobs and storages. Requires "
         "the Admin role on both sides."
@@ -34,11 +28,10 @@ class Command(PgbrCommand):
         place.add_argument("--to-personal", action="store_true", help="move them to the user's own account")
         parser.add_argument("--dry-run", action="store_true", help="describe the move without making it")
         add_yes_option(parser)
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         rows = [DATABASES.find(user, name) for name in options["names"]]
         team = None if options["to_personal"] else TEAMS.find(user, options["to_team"])
         move = plan_move(rows, team, by=user)
@@ -54,5 +47,4 @@ class Command(PgbrCommand):
             return
         names = ", ".join(row.name for row in current)
         result = f"Moved {names} to {owner_phrase(owner)}." if is_real else "Dry run: nothing was moved."
-        for line in [*notes, result]:
-            self.print_line(printable(line))
+        self.print_lines(map(printable, [*notes, result]))

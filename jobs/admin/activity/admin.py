@@ -25,7 +25,7 @@ from jobs.admin.common.filters import database_names
 from jobs.admin.common.views import render_page
 from jobs.audit import object_type_of
 from jobs.history.feed import EntryKind, FeedFilter
-from jobs.history.feed.filters import MAX_SEARCHED_ROWS
+from jobs.history.feed.filters import EXPIRED, MAX_SEARCHED_ROWS
 from jobs.history.feed.selection import select_by_keys, select_matching
 from jobs.models import ActivityEvent, BackupJob
 from jobs.models.history import Status
@@ -42,6 +42,7 @@ MAX_SELECTED = 500
 STATUS_CHOICES = [
     ("", "All statuses"),
     *((status, "Queued" if status == "pending" else status.capitalize()) for status in Status.values),
+    (EXPIRED, "Expired"),
 ]
 PERIODS = {"day": timedelta(days=1), "week": timedelta(days=7), "month": timedelta(days=30)}
 PERIOD_CHOICES = [
@@ -94,18 +95,18 @@ class FeedForm(forms.Form):
             database=given.get("database", "").strip(),
             person=person.pk if person else None,
             since=self._start_time(),
-            until=_start_of_day(given.get("until"), days=1),
+            until=start_of_day(given.get("until"), days=1),
             words=given.get("q", "").strip(),
         )
 
     def _start_time(self) -> datetime | None:
         """Return the start time from the "period" or "since" field, whichever is later."""
         length = PERIODS.get(self.cleaned_data.get("period", ""))
-        found = [_start_of_day(self.cleaned_data.get("since")), timezone.now() - length if length else None]
+        found = [start_of_day(self.cleaned_data.get("since")), timezone.now() - length if length else None]
         return max((moment for moment in found if moment), default=None)
 
 
-def _start_of_day(day: Any, *, days: int = 0) -> datetime | None:
+def start_of_day(day: Any, *, days: int = 0) -> datetime | None:
     """Return the start of the day, plus `days` days, in the viewer's time zone."""
     if day is None:
         return None
@@ -183,7 +184,7 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
 
     def _filter_form(self, request: HttpRequest) -> FeedForm:
         user = current_user(request)
-        recent = visible_to(user, BackupJob.objects.all())
+        recent = visible_to(user, BackupJob.with_expired.all())
         return FeedForm(request.GET, viewer=user, names=database_names(user, recent))
 
 
@@ -198,7 +199,7 @@ def _object_admin_url(user: User, event: ActivityEvent) -> str:
     if model is None or not event.object_id or model is ActivityEvent:
         return ""
     try:
-        rows = model._default_manager.filter(pk=event.object_id)
+        rows = model._base_manager.filter(pk=event.object_id)
         if hasattr(model, "user_id"):
             rows = visible_to(user, rows)
         elif not user.is_superuser:

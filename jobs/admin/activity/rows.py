@@ -14,14 +14,12 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
-from jobs.admin.restores.base_admin import describe_target
-from jobs.admin.restores.selection import restore_title
-from jobs.audit import migration_name
+from jobs.admin.restores.selection import job_title
 from jobs.history.feed import EntryKind, FeedEntry
 from jobs.models.history import DRILL
 from jobs.models.team import ACCOUNT_PREFIX
 from jobs.pgtools.dump.scope import scope_of
-from jobs.processors.summaries import format_problems
+from jobs.processors.summaries import JobSubject, format_problems
 from jobs.roles import owner_label, owner_phrase
 
 # Maps an action to the verb phrase after the user's name. The object follows it, or replaces "{}".
@@ -60,6 +58,8 @@ VERBS = {
     "unseal": "disabled encryption for",
     "forget keys": "removed the private keys of",
     "give up": "abandoned pending deletions in",
+    "declare lost": "declared the loss of",
+    "undo lost": "reversed the loss of",
     "hand over": "transferred ownership of",
     "apply": "applied",
     "fail to apply": "could not apply",
@@ -132,17 +132,14 @@ class FeedRow:
         return self.entry.kind is not EntryKind.CHANGE
 
     @property
-    def kind(self) -> str:
-        return str(self.entry.kind).capitalize() if self.is_job else "User action"
-
-    @property
     def icon(self) -> str:
         return {"backup": "↑", "restore": "↓", "migration": "→"}.get(self.entry.kind, "•")
 
     @property
     def url(self) -> str:
-        model = f"{self.entry.kind}job" if self.is_job else "activityevent"
-        return reverse(f"admin:jobs_{model}_change", args=[self.entry.id])
+        if self.is_job:
+            return self.entry.job_kind.url(self.entry.id)
+        return reverse("admin:jobs_activityevent_change", args=[self.entry.id])
 
     @property
     def title(self) -> str:
@@ -150,17 +147,14 @@ class FeedRow:
         if entry.kind is EntryKind.CHANGE:
             action, kind, by = (_text_fact(facts, name) for name in ("action", "type", "by"))
             return describe_event(action, kind, entry.name, by)
+        job_kind, target = entry.job_kind, _text_fact(facts, "target")
         if entry.kind is EntryKind.MIGRATION:
-            target = describe_target(_text_fact(facts, "target") or "a URL", _text_fact(facts, "target_name"))
-            return f"Migration {migration_name(entry.name, target)}"
-        if entry.kind is EntryKind.RESTORE and facts.get("mode") == DRILL:
-            drill = "recovery drill" if facts.get("recovery") else "drill"
-            drill = f"Scheduled {drill}" if facts.get("scheduled") else drill.capitalize()
-            return f"{drill} of {entry.name or 'a database'}"
-        if entry.kind is EntryKind.RESTORE:
-            target = describe_target(entry.name or "a database", _text_fact(facts, "target"))
-            return restore_title(facts.get("flags"), target, is_recovery=bool(facts.get("recovery")))
-        return f"Backup of {entry.name or 'a database'}"
+            subject = JobSubject(job_kind, target or "a URL", _text_fact(facts, "target_name"), entry.name)
+            return f"{job_kind.title} {subject.full_name}"
+        name = JobSubject(job_kind, entry.name or "a database", target if job_kind.writes else None).name
+        if facts.get("scheduled") and job_kind.mode:
+            return f"Scheduled {job_kind.label} of {name}"
+        return job_title(job_kind, facts.get("flags"), name)
 
     @property
     def state(self) -> SafeString | str:
@@ -171,6 +165,8 @@ class FeedRow:
             return formats.blocked()
         if status == "running" and isinstance(share, int | float):
             return formats.status(status, f"running {share:.0%}")
+        if self.entry.facts.get("expired"):
+            return formats.status(status, f"{status}, expired")
         if proof := _text_fact(self.entry.facts, "proof"):
             return formats.proof(proof)
         if self.entry.facts.get("undone"):
@@ -238,7 +234,7 @@ def _job_details(entry: FeedEntry) -> list[str]:
         found.append(formats.format_elapsed(started, ended))
     if facts.get("source"):
         found.append(f"source: {formats.localize_timestamps(str(facts['source']))}")
-    if (mode := _text_fact(facts, "mode")) and mode != DRILL:
+    if (mode := _text_fact(facts, "mode")) and not entry.job_kind.mode:
         found.append(MODE_PHRASES.get(mode, f"mode: {mode}"))
     if facts.get("kept"):
         state, action = ("restored", "Redo") if facts.get("undone") else ("previous", "Undo")

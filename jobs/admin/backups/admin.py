@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from typing import Any
+from uuid import UUID
 
 from django.contrib import admin, messages
 from django.db.models import Prefetch, QuerySet
@@ -17,7 +18,7 @@ from django.utils.safestring import SafeString
 from jobs.admin.backups import detail
 from jobs.admin.backups.delete import TrashFilter, confirm_move_to_trash, confirm_permanent_delete
 from jobs.admin.common import formats
-from jobs.admin.common.base import SEARCH_SCOPE_HELP, current_user
+from jobs.admin.common.base import SEARCH_SCOPE_HELP, current_user, visible_row
 from jobs.admin.common.bulk_delete import (
     BACKUP_LIST_URL_NAME,
     confirm_bulk_delete,
@@ -28,11 +29,11 @@ from jobs.admin.common.bulk_delete import (
 from jobs.admin.common.filters import DatabaseFilter, DateFilter, ScheduleFilter
 from jobs.admin.common.job_admin import HistoryAdmin
 from jobs.admin.common.summary import can_download
-from jobs.admin.common.views import apply_to_rows
+from jobs.admin.common.views import View, apply_to_rows, render_page
 from jobs.admin.restores.browse import browse_contents
 from jobs.admin.restores.wizard import restore_view
 from jobs.backup import anomalies
-from jobs.catalog import trash, verify
+from jobs.catalog import expired_runs, trash, verify
 from jobs.catalog.copier.task import retry_copy_now
 from jobs.drill.enqueue import enqueue_drill
 from jobs.history.bulk_delete import Selection
@@ -81,7 +82,8 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
 
     @admin.display(description="storage")
     def place(self, backup: BackupJob) -> SafeString | str:
-        names = [copy.storage.name for copy in backup.copies.all() if copy.state == "good"]
+        good = [copy.storage for copy in backup.copies.all() if copy.state == "good"]
+        names = [f"{storage.name} (lost)" if storage.lost_at else storage.name for storage in good]
         pinned = ["pinned"] if backup.pinned else []
         deletion_time = trash.deletion_time(backup)
         trashed = [f"in the trash until {timezone.localdate(deletion_time)}"] if deletion_time else []
@@ -96,17 +98,9 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
     def buttons(self, backup: BackupJob) -> SafeString | str:
         if not can_download(backup):
             return ""
-        download = reverse("download-backup", args=[backup.pk])
-        if backup.is_base_backup:
-            return format_html(
-                '<span class="row-buttons"><a class="button quiet" href="{}">Download</a></span>', download
-            )
-        return format_html(
-            '<span class="row-buttons"><a class="button quiet" href="{}">Restore …</a>'
-            '<a class="button quiet" href="{}">Download</a></span>',
-            reverse("admin:jobs_backupjob_restore", args=[backup.pk]),
-            download,
-        )
+        restore = formats.link_button("Restore …", reverse("admin:jobs_backupjob_restore", args=[backup.pk]))
+        download = formats.link_button("Download", reverse("download-backup", args=[backup.pk]))
+        return formats.row_buttons(*([] if backup.is_base_backup else [restore]), download)
 
     # List actions
 
@@ -157,8 +151,29 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
             *super().get_urls(),
         ]
 
+    def change_view(
+        self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
+    ) -> Any:
+        if run := visible_row(request, expired_runs.records(), object_id):
+            title = f"{run.kind.title} of {run.database_name}"
+            encrypted = detail.has_encrypted_file(run)
+            return render_page(self, request, "backupjob/expired.html", title, run=run, encrypted=encrypted)
+        return super().change_view(request, object_id, form_url, extra_context)
+
+    def with_row(self, view: View) -> View:
+        """Answer the old links and buttons of an expired run with its page, which says what happened."""
+        for_stored = super().with_row(view)
+
+        def wrapped(request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+            if run := visible_row(request, expired_runs.records(), str(object_id)):
+                messages.error(request, expired_runs.explain(run))
+                return redirect(self.detail_url(run))
+            return for_stored(request, object_id)
+
+        return wrapped
+
     def detail_context(self, request: HttpRequest, row: BackupJob) -> dict[str, Any]:
-        title = {"title": f"Backup of {row.database_name}"}  # `about` may contain markup.
+        title = {"title": f"{row.kind.title} of {row.database_name}"}  # `about` may contain markup.
         return super().detail_context(request, row) | detail.backup_context(row) | title
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:

@@ -18,6 +18,7 @@ from jobs.admin.common import formats
 from jobs.admin.common.base import OwnedAdmin, current_user
 from jobs.admin.common.bulk_delete import (
     BACKUP_LIST_URL_NAME,
+    RECORD_NOTE,
     VERSIONING_NOTE,
     format_trash_days,
     show_trash_link,
@@ -25,8 +26,8 @@ from jobs.admin.common.bulk_delete import (
 from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.admin.common.views import apply_to_rows
 from jobs.catalog import deletion, trash
+from jobs.catalog.storage_types.registry import TYPES
 from jobs.models import BackupCopy, BackupJob
-from jobs.models.storage import StorageKind
 from jobs.services import ServiceError
 
 IN_TRASH, EVERYTHING = "yes", "all"
@@ -94,7 +95,8 @@ def confirm_permanent_delete(
 
     plan = _confirmation(backup, "The backup is deleted immediately. This cannot be undone.")
     plan = replace(plan, verb="Delete permanently")
-    if backup.copies.filter(storage__kind=StorageKind.S3).exists():
+    versioned = [each.kind for each in TYPES.values() if each.may_keep_versions]
+    if backup.copies.filter(storage__kind__in=versioned).exists():
         plan.steps.append(VERSIONING_NOTE)
     if backup.pk in deletion.needed_by_restores([backup.pk]):
         plan.blocked.append(f"{detail.backup_label(backup)} is needed by a queued or running restore.")
@@ -116,7 +118,7 @@ def _confirmation(backup: BackupJob, *steps: str) -> Confirmation:
         title="Delete 1 backup" + (f" of {name}" if name else ""),
         word=name or "delete 1 backup",
         lost=detail.describe_losses(backup),
-        kept=["Other backups and the databases themselves are not affected."],
+        kept=[RECORD_NOTE, "Other backups and the databases themselves are not affected."],
         blocked=detail.deletion_blockers(backup),
         steps=list(steps),
     )

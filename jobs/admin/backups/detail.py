@@ -14,13 +14,15 @@ from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
 from jobs.admin.common.option_labels import with_labels
-from jobs.admin.common.summary import can_download, display_toolset, good_backups, server_facts
+from jobs.admin.common.summary import can_download, display_toolset
 from jobs.admin.restores.source import SourceDisplay
 from jobs.backup.notes import password_note, standby_note
 from jobs.backup.parallelism import would_benefit
 from jobs.catalog import deletion, trash
-from jobs.catalog.copier.offsite import backups_without_offsite_copy
+from jobs.catalog.backup_queries import good_backups
 from jobs.catalog.encryption import needs_private_key, source_recipients
+from jobs.catalog.offsite import backups_without_offsite_copy
+from jobs.databases.conninfo import server_facts
 from jobs.drill.enqueue import drill_blocker, unfinished_drill
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, RestoreJob
 from jobs.models.history import BASE_BACKUPS, DRILL, Proof
@@ -36,7 +38,7 @@ from jobs.pgtools.wal.basebackup import basebackup_argv
 from jobs.storage.object_names import ENCRYPTED_SUFFIX
 
 TRANSIENT_STATES = ("pending", "writing", "deleting")  # Copy states that change without user action.
-BASE_BACKUP_WORDS = "A copy of all the server's files, as a tar archive compressed with zstd"
+BASE_BACKUP_DESCRIPTION = "A copy of all the server's files, as a tar archive compressed with zstd"
 
 
 def backup_context(backup: BackupJob) -> dict[str, Any]:
@@ -109,9 +111,9 @@ def describe_losses(backup: BackupJob) -> list[str]:
     """Return sentences that describe what is lost if the backup is deleted."""
     stored = [copy for copy in backup.copies.all() if copy.state != "failed"]
     if not stored:
-        return [f"{backup_label(backup)}, {backup.status}: its history and log. It has no stored files."]
+        return [f"{backup_label(backup)}, {backup.status}: its log. It has no stored files."]
     storages = ", ".join(copy.storage.name for copy in stored)
-    lines = [f"{backup_label(backup)}, {formats.size(backup.size)} in {storages}, with its history and log."]
+    lines = [f"{backup_label(backup)}, {formats.size(backup.size)} in {storages}, with its log."]
     if is_last_good(backup):
         lines.append(f"This is the last successful backup of {backup.database_name}. None will remain.")
     elif is_last_good(backup, Coverage.FULL):
@@ -150,7 +152,7 @@ def backup_label(backup: BackupJob) -> str:
 def describe_backup_options(backup: BackupJob) -> tuple[str, str]:
     """Return the backup's options as a description and as a pg_dump command line."""
     if backup.is_base_backup:
-        return BASE_BACKUP_WORDS, shlex.join(basebackup_argv(Path(), f"pgbr/{backup.pk}"))
+        return BASE_BACKUP_DESCRIPTION, shlex.join(basebackup_argv(Path(), f"pgbr/{backup.pk}"))
     try:
         flags = DumpFlags.from_dict(backup.flags)
     except InvalidFlags as error:
@@ -206,6 +208,8 @@ def describe_copies(backup: BackupJob) -> list[CopyDisplay]:
 
 def describe_copy(backup: BackupJob, copy: BackupCopy) -> CopyDisplay:
     again = copy.next_attempt_at
+    if copy.storage.lost_at:
+        return CopyDisplay(copy, "failed", "storage declared lost")
     if copy.state == CopyState.GOOD:
         return CopyDisplay(copy, "good", "stored")
     if copy.state == CopyState.DELETING:
@@ -214,6 +218,8 @@ def describe_copy(backup: BackupJob, copy: BackupCopy) -> CopyDisplay:
     if copy.cleared_at is not None:
         return CopyDisplay(copy, "deleting", "incomplete, removed")
     if copy.is_first and copy.state == CopyState.WRITING:
+        if backup.completed_at is not None:
+            return CopyDisplay(copy, "deleting", "incomplete, to be removed")
         return CopyDisplay(copy, "writing", "being written")
     if copy.claim_id is not None and _if_future(again):  # A worker holds the lease.
         return CopyDisplay(copy, "writing", "being copied")

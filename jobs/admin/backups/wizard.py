@@ -26,6 +26,7 @@ from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.options import FIELDS, PRESET_LABELS
 from jobs.pgtools.errors import InvalidFlags
 from jobs.services import enqueue_backup
+from jobs.util.text import join_first
 
 MAX_NAMES_SHOWN = 5
 
@@ -75,15 +76,13 @@ def _render_form(
     owner: OwnedAdmin[Database], request: HttpRequest, databases: list[Database], form: BackupForm
 ) -> HttpResponseBase:
     commands = _preview_commands(form, databases)
-    names = ", ".join(database.name for database in databases[:MAX_NAMES_SHOWN])
-    more = f" and {len(databases) - MAX_NAMES_SHOWN} more" if len(databases) > MAX_NAMES_SHOWN else ""
-    response = render_page(
-        owner, request, "backup_now.html", f"Back up {names}{more}",
+    names = join_first([database.name for database in databases], MAX_NAMES_SHOWN)
+    # Live validation requests, sent while the user types, get status 200 with the errors in the page.
+    invalid = bool(form.errors) and "live" not in request.POST
+    return render_page(
+        owner, request, "backup_now.html", f"Back up {names}", invalid=invalid,
         form=form, forms={"options": form}, commands=commands, presets=PRESET_LABELS, databases=databases,
     )  # fmt: skip
-    # Live validation requests, sent while the user types, get status 200 with the errors in the page.
-    response.status_code = 400 if form.errors and "live" not in request.POST else 200
-    return response
 
 
 @transaction.atomic

@@ -18,6 +18,7 @@ from django.shortcuts import redirect
 from django.urls import URLPattern, path, reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
+from django.views.decorators.http import require_POST
 
 from jobs import roles
 from jobs.admin.common import views
@@ -42,11 +43,16 @@ if TYPE_CHECKING:
 
     class TypedAdmin(admin.ModelAdmin[Row]): ...
 
+    class TypedModelForm(ModelForm[Row]): ...
+
 else:
 
     class TypedAdmin(admin.ModelAdmin):
         """A subscriptable ModelAdmin. Django's class accepts no type parameter at run time."""
 
+        __class_getitem__ = classmethod(lambda cls, _: cls)
+
+    class TypedModelForm(ModelForm):
         __class_getitem__ = classmethod(lambda cls, _: cls)
 
 
@@ -67,11 +73,16 @@ def has_role(request: HttpRequest, needed: Role) -> bool:
 
 def requested_row(request: HttpRequest, parameter: str, model: type[Row]) -> Row | None:
     """Return the row whose id is in a query parameter, or None if the user can see no such row."""
+    return visible_row(request, model._default_manager.all(), request.GET.get(parameter, ""))
+
+
+def visible_row(request: HttpRequest, rows: QuerySet[Row], object_id: str) -> Row | None:
+    """Return the row with this id, or None if the id is malformed or the user can see no such row."""
     try:
-        pk = UUID(request.GET.get(parameter, ""))
+        pk = UUID(object_id)
     except ValueError:
         return None
-    return visible_to(current_user(request), model._default_manager.filter(pk=pk)).first()
+    return visible_to(current_user(request), rows.filter(pk=pk)).first()
 
 
 def _filter_parameter(entry: Any) -> str:
@@ -162,7 +173,8 @@ class OwnedAdmin(IdLookupAdmin[Row]):
 
         The view accepts only POST unless `post` is false.
         """
-        return views.object_path(self, name, self.with_row(view), post=post)
+        view = self.with_row(view)
+        return self.list_path(f"<uuid:object_id>/{name}/", name, require_POST(view) if post else view)
 
     def action_path(self, name: str, act: Callable[[HttpRequest, Row], str]) -> URLPattern:
         """Return the POST-only URL pattern `<id>/<name>/` for a button on a row's detail page.
@@ -179,7 +191,7 @@ class OwnedAdmin(IdLookupAdmin[Row]):
         return self.row_path(name, view)
 
     def list_path(self, route: str, name: str, view: views.View) -> URLPattern:
-        """Return the URL pattern, named `<app>_<model>_<name>`, for a view that acts on several rows."""
+        """Return the URL pattern, named `<app>_<model>_<name>`, for a view below the list's URL."""
         return path(route, self.admin_site.admin_view(view), name=self.url_name(name).removeprefix("admin:"))
 
     def url_name(self, page: str) -> str:
@@ -285,10 +297,11 @@ class OwnedAdmin(IdLookupAdmin[Row]):
 
 
 class EditableAdmin(OwnedAdmin[Row]):
-    """An admin whose rows are edited with a model form that has an `owner` attribute."""
+    """An admin whose rows are edited with a model form that has `owner` and `request` attributes."""
 
     def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
         form: Any = super().get_form(request, obj, change, **kwargs)
+        form.request = request  # The class is created for this request.
         if "form" not in kwargs:  # A substitute form for read-only pages needs no owner.
             form.owner = obj.user if obj is not None else current_user(request)
         return form

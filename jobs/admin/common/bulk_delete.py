@@ -30,6 +30,7 @@ BACKUP_LIST_URL_NAME = "admin:jobs_backupjob_changelist"
 NON_FILTER_PARAMS = ("all", "asked", "ids", "p", "e")  # Query parameters that are not filters.
 
 VERSIONING_NOTE = "A bucket with versioning keeps the files until a lifecycle rule removes them."
+RECORD_NOTE = "The record of each run, which Jobs shows as expired."
 
 
 def confirm_bulk_delete(
@@ -59,13 +60,14 @@ def bulk_confirmation(found: DeletionPreview, permanent: bool) -> Confirmation:
     skipped = [_describe_skipped(each) for each in found.skipped]
     total = found.jobs + found.changes
     pronoun = "it" if total == 1 else "them"
-    into_trash = found.backups and not found.changes and not is_permanent(permanent)
+    into_trash = found.backups and not (found.changes or found.expired) and not is_permanent(permanent)
     verb = "Move to trash" if into_trash else "Delete permanently" if found.backups else "Delete"
+    records = [RECORD_NOTE] if found.backups and not found.erases_records else []
     return Confirmation(
         title=f"Delete {what}" if what else "Delete from the history",
         word=_confirmation_word(found),
         lost=[*_backup_losses(found), *_history_losses(found)],
-        kept=[*skipped, "The databases themselves are not affected."],
+        kept=[*skipped, *records, "The databases themselves are not affected."],
         blocked=[] if total else [*skipped, "There is nothing to delete."],
         steps=_deletion_steps(found, permanent),
         verb=verb,
@@ -79,6 +81,7 @@ def summarize_deletion(found: DeletionPreview) -> str:
     only = found.databases[0] if len(found.databases) == 1 else ""
     counts = (
         (found.backups, "backup", f" of {only}" if only else ""),
+        (found.expired, "expired run", ""),
         (found.restores, "restore", ""),
         (found.migrations, "migration", ""),
     )
@@ -98,10 +101,10 @@ def _count_entries(count: int) -> str:
 
 def _confirmation_word(found: DeletionPreview) -> str:
     """Return the text that the user must type to confirm a deletion, or "" if no data would be lost."""
-    if not found.copies and not found.changes:
+    if not (found.copies or found.changes or found.expired):
         return ""
     only = found.databases[0] if len(found.databases) == 1 else ""
-    if only and found.copies and not (found.restores or found.migrations or found.changes):
+    if only and found.copies and not (found.expired or found.restores or found.migrations or found.changes):
         return only
     return f"delete {found.jobs + found.changes}"
 
@@ -131,7 +134,8 @@ def _backup_losses(found: DeletionPreview) -> list[str]:
         if found.copies
         else "no stored files"
     )
-    lines = [f"{pluralize(found.backups, 'backup')} with history and log: {stored}."]
+    parts = "history and log" if found.erases_records else "log"
+    lines = [f"{pluralize(found.backups, 'backup')} with {parts}: {stored}."]
     if found.last_good:
         lines.append(f"No successful backup of {_join_names(found.last_good)} will remain.")
     if found.last_full:
@@ -141,6 +145,10 @@ def _backup_losses(found: DeletionPreview) -> list[str]:
 
 def _history_losses(found: DeletionPreview) -> list[str]:
     lines = []
+    if found.expired:
+        lines.append(
+            f"{pluralize(found.expired, 'expired run')}: the Overview and reports will no longer count them."
+        )
     for count, what in ((found.restores, "restore"), (found.migrations, "migration")):
         if count:
             lines.append(f"{pluralize(count, what)}: the history only, including options, log and warnings.")
@@ -166,7 +174,8 @@ def _report_deletion(request: HttpRequest, done: DeletionPreview, permanent: boo
         messages.success(request, f"{pluralize(done.backups, 'backup')} {outcome}.")
         if not is_permanent(permanent):
             show_trash_link(request)
-    deleted = [format_count(done.restores, "restore"), format_count(done.migrations, "migration")]
+    counts = {"expired run": done.expired, "restore": done.restores, "migration": done.migrations}
+    deleted = [format_count(count, noun) for noun, count in counts.items()]
     for what in filter(None, [*deleted, _count_entries(done.changes) if done.changes else ""]):
         messages.success(request, f"{what} deleted from the history.")
     for each in done.skipped:

@@ -6,8 +6,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
+from django.contrib import messages
 from django.contrib.admin.options import ModelAdmin
 from django.http import HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
 
 from jobs.admin.common.views import render_page
 
@@ -42,14 +44,20 @@ def confirm_action(
     destroy: Callable[[], HttpResponseBase],
     *,
     back: str,
+    retry_on: type[Exception] | tuple[()] = (),
 ) -> HttpResponseBase:
-    """Show the confirmation page, or call `destroy` if the user has confirmed with the right word."""
+    """Show the confirmation page, or call `destroy` if the user has confirmed with the right word.
+
+    If `destroy` raises `retry_on`, show the error on the confirmation page.
+    """
     typed = request.POST.get("word", "").strip()
     asked = request.method == "POST" and not plan.blocked
     if asked and (not plan.word or typed == plan.word.strip()):
-        return destroy()
-    response = render_page(
-        owner, request, "confirm_deletion.html", plan.title, plan=plan, back=back, wrong=asked
+        try:
+            return destroy()
+        except retry_on as error:
+            messages.error(request, str(error))
+            return redirect(request.get_full_path())
+    return render_page(
+        owner, request, "confirm_deletion.html", plan.title, invalid=asked, plan=plan, back=back, wrong=asked
     )
-    response.status_code = 400 if asked else 200
-    return response

@@ -13,7 +13,9 @@ from django.http import HttpRequest
 
 from jobs.admin.common.base import current_user
 from jobs.admin.common.formats import EMPTY_VALUE
+from jobs.kinds import MARKING_MODES
 from jobs.models import Database
+from jobs.pgtools.restore.options import MODES
 from jobs.services import visible_to
 
 MAX_NAME_CHOICES = 200  # The number of database names offered in the filter.
@@ -71,7 +73,7 @@ class ModeFilter(admin.SimpleListFilter):
     parameter_name = "mode"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, str]]:
-        return [(mode, mode) for mode in ("new", "empty", "replace", "existing", "drill")]
+        return [(mode, mode) for mode in (*MODES, *MARKING_MODES)]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
         return queryset if self.value() is None else queryset.filter(mode=self.value())

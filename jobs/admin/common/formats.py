@@ -1,4 +1,4 @@
-"""Display formatting for sizes, durations, times and status badges.
+"""Display formatting for sizes, durations, times, status badges and buttons.
 
 Functions that return markup escape all of their input.
 """
@@ -211,3 +211,16 @@ def proof(word: str | None) -> SafeString | str:
 def level(word: str) -> SafeString:
     """Return a badge for a finding's level: "stop", "warn" or "ok"."""
     return status(word, LEVEL_LABELS.get(word, word))
+
+
+def row_buttons(*buttons: SafeString) -> SafeString:
+    """Return the cell with a list row's buttons."""
+    return format_html('<span class="row-buttons">{}</span>', format_html_join("", "{}", zip(buttons)))
+
+
+def link_button(label: str, url: str) -> SafeString:
+    return format_html('<a class="button quiet" href="{}">{}</a>', url, label)
+
+
+def post_button(label: str, url: str) -> SafeString:
+    return format_html('<button class="button quiet" type="submit" formaction="{}">{}</button>', url, label)

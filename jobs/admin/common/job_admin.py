@@ -9,7 +9,7 @@ from uuid import UUID
 
 from django.contrib import admin, messages
 from django.contrib.auth.models import User
-from django.db.models import OuterRef, QuerySet, Subquery
+from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.urls import URLPattern, reverse
@@ -17,12 +17,12 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
-from jobs.admin.common.base import LongListAdmin, current_user
+from jobs.admin.common.base import LongListAdmin, current_user, visible_row
 from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.progress import job_progress
 from jobs.admin.common.views import USER_ERRORS, apply_to_rows
-from jobs.audit import kind_of
 from jobs.health.problems import live_workers
+from jobs.history import listing
 from jobs.history.rerun import rerun_job
 from jobs.models import HistoryRow, QueuedJob, TimelineLine
 from jobs.models.activity import TimelineEvent
@@ -119,10 +119,8 @@ class HistoryAdmin(LongListAdmin[Row]):
         return super().get_queryset(request).defer("log")
 
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> Any:
-        waiting = unstarted_jobs(
-            QueuedJob.objects.filter(queue=self.model.queue, status__in=IN_QUEUE), self.model
-        )
         user = current_user(request)
+        waiting = listing.unstarted_jobs([self.model.queue], None)
         waiting = visible_to(user, waiting).order_by("run_at", "created_at")
         # Live events cover only a user's own jobs, so a superuser's page must poll for the others.
         polls = user.is_superuser and User.objects.exclude(pk=user.pk).exists()
@@ -132,7 +130,8 @@ class HistoryAdmin(LongListAdmin[Row]):
     def change_view(
         self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
     ) -> Any:
-        if self.get_object(request, object_id) is None and self._is_queued(request, object_id):
+        queued = QueuedJob.objects.filter(queue=self.model.queue)
+        if self.get_object(request, object_id) is None and visible_row(request, queued, object_id):
             # If a worker claims the job in the meantime, the queue page redirects back here.
             return redirect(reverse("admin:jobs_queuedjob_change", args=[object_id]) + "?follow=1")
         return super().change_view(request, object_id, form_url, extra_context)
@@ -142,7 +141,7 @@ class HistoryAdmin(LongListAdmin[Row]):
         steps = timeline_steps(row.pk)
         unfinished = row.status in formats.UNFINISHED
         return {
-            "title": f"{kind_of(row).capitalize()} of {self.about(row)}",
+            "title": f"{row.kind.title} of {self.about(row)}",
             "subtitle": "",
             "row": row,
             "job": job,
@@ -168,20 +167,3 @@ class HistoryAdmin(LongListAdmin[Row]):
             messages.error(request, with_labels(str(error)))
             return redirect(self.detail_url(row))
         return redirect(self.url_name("change"), job_id)
-
-    def _is_queued(self, request: HttpRequest, object_id: str) -> bool:
-        try:
-            jobs = QueuedJob.objects.filter(queue=self.model.queue, pk=UUID(object_id))
-        except ValueError:
-            return False
-        return visible_to(current_user(request), jobs).exists()
-
-
-def unstarted_jobs(jobs: QuerySet[QueuedJob], history: type[HistoryRow]) -> QuerySet[QueuedJob]:
-    """Return the queued jobs that no worker has started, which have no row in the `history` table.
-
-    A scalar subquery forces one lookup per job. With NOT EXISTS and 10,000 queued jobs, the planner would
-    scan an entire history of a million rows.
-    """
-    begun = history._default_manager.filter(pk=OuterRef("pk")).values("pk")
-    return jobs.alias(begun=Subquery(begun)).filter(begun=None)

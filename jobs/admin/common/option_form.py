@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Protocol
@@ -13,9 +12,9 @@ from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.options import AUTO, Field, manual_url
+from jobs.util.references import options_named
 
 MAX_DIGITS = 18  # int() raises ValueError for a string with thousands of digits.
-LEADING_FLAG = re.compile(r"`(--[a-z-]+)")
 
 
 class Flags(Protocol):
@@ -160,7 +159,7 @@ class OptionForm(forms.Form):
         A leading "`--flag`: " or "name: " is removed, because the error is shown next to that field.
         """
         subject, _, message = problem.partition(": ")
-        flag = match[1] if (match := LEADING_FLAG.match(problem)) else ""
+        flag = next((f"--{option.name}" for option in options_named(problem) if problem[0] == "`"), "")
         name = next((field.name for field in self.shown if field.flag == flag), subject)
         if name not in self.fields:
             self.add_error(None, self._with_labels(problem))

@@ -1,13 +1,11 @@
-"""Replace the command-line flags in a message with the labels that the forms use for the same options.
+"""The options in a message, named with the labels that the forms use for them.
 
-Job errors, pre-flight findings and validation errors reach both the terminal and the browser. They name
-options as flags in backticks, such as `--no-owner` or `--mode new --as NAME`. The forms take their labels
-from the same option lists and constants, so a message always names what the user sees on the page.
+The forms take their labels from the same option lists and constants, so a message always names what the user
+sees on the page.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cache
@@ -16,11 +14,8 @@ from jobs.migrate.dump_options import DUMP_PREFIX
 from jobs.pgtools.dump.options import FIELDS
 from jobs.pgtools.options import Field
 from jobs.pgtools.restore.options import PRESET_LABELS, RESTORE_FIELDS
-
-FLAGS = re.compile(r"`--([^`\n]{1,200})`")
-PLACEHOLDER = re.compile(r"[A-Z]+")
-# The text of a choice is its name, optionally followed by an explanation.
-EXPLANATION = re.compile(r"[:;,] | \(")
+from jobs.util.references import Option, Reference, render
+from pgbr.invocation import command
 
 # Labels and choices of the restore and migration forms that are not in the option lists.
 MODE_LABEL = "Restore mode"
@@ -49,40 +44,65 @@ TRANSFER_METHODS = {
     STREAM: "Stream: pipe pg_dump into pg_restore, in parallel where possible, without storing the dump",
     STAGED: "Staged: dump to the worker's disk, then restore, both in parallel. Needs disk space",
 }
+RECOVERY_MODE_LABEL = "Scope"
+RECOVERY_MODES = {
+    "existing": (
+        "Selected tables, into the live database. Other tables are not changed, and Undo is available"
+    ),
+    "new": "The whole database, as a new database. Existing databases are not changed",
+    "replace": "The whole database, replacing the live one. The previous one is kept for Undo",
+    "empty": "The whole database, into an existing empty one. The role does not need CREATEDB",
+}
 
 
 @dataclass(frozen=True)
 class _Control:
-    """A form control. `implied` is the value that its flag stands for, as with `--staged`."""
+    """A form control. `implied` is the value that its flag stands for, as with `--staged`.
+
+    The text of a choice is its name, optionally followed by `separator` and an explanation.
+    """
 
     label: str
     choices: Mapping[str, str] = field(default_factory=dict)
     implied: str = ""
     suffix: str = ""
+    separator: str = ": "
 
-    def describe(self, value: str) -> str:
-        value = value or self.implied
-        if not value or PLACEHOLDER.fullmatch(value):
-            return f"“{self.label}”{self.suffix}"
-        name = EXPLANATION.split(self.choices[value])[0] if value in self.choices else value
-        return f"“{self.label}: {name}”{self.suffix}"
+    def describe(self, option: Option) -> str:
+        value = option.chosen or self.implied
+        name = self.choices[value].partition(self.separator)[0] if value in self.choices else value
+        return f"“{self.label}: {name}”{self.suffix}" if value else f"“{self.label}”{self.suffix}"
 
 
-def with_labels(message: str | None, queue: str = "") -> str:
-    """Return the message as plain text, with the known flags replaced by their labels in quotes.
+def with_labels(message: str | None, form: str = "") -> str:
+    """Return the message as plain text, with its options as labels in quotes. Commands stay as they are.
 
-    Backticks that contain anything else, such as a command, are left alone. pg_dump and pg_restore share
-    many flags, which are read as dump options if `queue` is "backup" and as restore options otherwise.
+    `form` is the label of a job kind. pg_dump and pg_restore share many flags, which are read as dump
+    options for "backup" and as restore options otherwise.
     """
-    controls = _controls(dump_first=queue == "backup")
+    controls = _controls(dump_first=form == "backup")
 
-    def replace(match: re.Match[str]) -> str:
-        flags = [flag.replace("=", " ", 1).partition(" ") for flag in match[1].split(" --")]
-        if not all(name in controls for name, _, _ in flags):
-            return match[0]
-        return " and ".join(controls[name].describe(value) for name, _, value in flags)
+    def describe(reference: Reference) -> str | None:
+        if reference.words or not all(name in controls for name, _ in reference.options):
+            return None
+        if form == "recovery":
+            return _describe_for_recovery(reference, controls)
+        return " and ".join(controls[option.name].describe(option) for option in reference.options)
 
-    return FLAGS.sub(replace, str(message or ""))
+    return render(str(message or ""), describe)
+
+
+def _describe_for_recovery(reference: Reference, controls: Mapping[str, _Control]) -> str:
+    """Describe options for the recovery form, which has only a few of a restore's controls."""
+    own = {name: controls[name] for name in ("as", "into", "key-file", "missing-roles", "source-database")}
+    own["mode"] = _Control(RECOVERY_MODE_LABEL, RECOVERY_MODES, separator=". ")
+    own["table"] = _Control("Tables")
+    # The form's recovery into an empty database always runs in a single transaction.
+    implied = Option("single-transaction") if Option("mode", "empty") in reference.options else None
+    options = [option for option in reference.options if option != implied]
+    if all(name in own for name, _ in options):
+        return " and ".join(own[option.name].describe(option) for option in options)
+    return f"{reference} (only in `{command('enqueue_recovery')}`)"
 
 
 @cache

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from jobs.admin.common import formats
-from jobs.models import BackupJob, HistoryRow, MigrationJob, RestoreJob, WritingRow
+from jobs.models import BackupJob, HistoryRow, MigrationJob, WritingRow
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.processors.progress_state import blocked_message
 
@@ -26,7 +26,6 @@ PHASE_LABELS = {
     "verifying": "verifying",
     "replaying": "replaying WAL",
 }
-RECOVERY_PHASES = ["unpacking", "verifying", "replaying", "dumping"]  # A recovery then restores its dump.
 TOOL_MESSAGE = re.compile(r"[a-z]+ing ")
 RENAMING_MODES = ("new", "replace")  # Modes that restore under a temporary name and then rename.
 
@@ -114,26 +113,21 @@ def _phase_states(row: HistoryRow, now: str) -> list[Phase]:
         return []
     at = phases.index(now)
     states = ["past" if index < at else "now" if index == at else "to come" for index in range(len(phases))]
-    return [Phase(PHASE_LABELS[name], state) for name, state in zip(phases, states, strict=True)]
+    return [Phase(PHASE_LABELS.get(name, name), state) for name, state in zip(phases, states, strict=True)]
 
 
 def _expected_phases(row: HistoryRow) -> list[str]:
     flags = row.flags if isinstance(row.flags, dict) else {}
-    if isinstance(row, BackupJob) and row.is_base_backup:
-        return ["checkpoint", "copying"]
-    if isinstance(row, BackupJob):
-        return ["dumping", "storing"] if flags.get("format") == "directory" else ["dumping"]
-    first = (["dumping"] if flags.get("staged") else []) if isinstance(row, MigrationJob) else ["reading"]
+    phases = list(row.kind.phases)
+    if isinstance(row, BackupJob) and flags.get("format") == "directory":
+        return [*phases, "storing"]
+    if not (isinstance(row, WritingRow) and row.kind.writes):
+        return phases
+    first = ["dumping"] if flags.get("staged") else []
     restore = flags.get("restore") if isinstance(row, MigrationJob) else flags
     analyzes = not isinstance(restore, dict) or restore.get("analyze", True)
-    last = "changing names" if isinstance(row, WritingRow) and row.mode in RENAMING_MODES else "done"
-    if isinstance(row, RestoreJob) and row.recovery:
-        if row.is_drill:
-            return RECOVERY_PHASES
-        first = [*RECOVERY_PHASES, *first]
-    elif isinstance(row, RestoreJob) and row.is_drill:
-        return ["reading", "restoring", "analyzing", "comparing"]
-    return [*first, "restoring", *(["analyzing"] if analyzes else []), last]
+    last = "changing names" if row.mode in RENAMING_MODES else "done"
+    return [*first, *phases, *(["analyzing"] if analyzes else []), last]
 
 
 def _valid_number(value: Any) -> float | None:

@@ -95,14 +95,10 @@ class HostKeyInput(forms.TextInput):
 class SshAddressField(forms.CharField):
     """USER@HOST[:PORT], cleaned to its normal form."""
 
-    def __init__(self, **kwargs: Any) -> None:
+    def __init__(self, *, help_text: str) -> None:
         attrs = NO_AUTOFILL_ATTRS | {"class": "vTextField", "placeholder": "USER@HOST[:PORT]"}
-        defaults: dict[str, Any] = {
-            "label": "SSH server",
-            "required": False,
-            "widget": forms.TextInput(attrs),
-        }
-        super().__init__(**(defaults | kwargs))
+        widget = forms.TextInput(attrs)
+        super().__init__(label="SSH server", required=False, widget=widget, help_text=help_text)
 
     def clean(self, value: Any) -> str:
         return _normalize(super().clean(value), lambda text: str(parse_address(text)))
@@ -111,15 +107,9 @@ class SshAddressField(forms.CharField):
 class SshKeyField(forms.CharField):
     """A write-only private key, cleaned to its normal form."""
 
-    def __init__(self, **kwargs: Any) -> None:
+    def __init__(self) -> None:
         help_text = "A private key without a passphrase. Encrypted at rest and never displayed again."
-        defaults: dict[str, Any] = {
-            "label": "SSH key",
-            "required": False,
-            "widget": KeptTextarea,
-            "help_text": help_text,
-        }
-        super().__init__(**(defaults | kwargs))
+        super().__init__(label="SSH key", required=False, widget=KeptTextarea, help_text=help_text)
 
     def clean(self, value: Any) -> str:
         return _normalize(super().clean(value), normalize_private_key)
@@ -128,11 +118,10 @@ class SshKeyField(forms.CharField):
 class HostKeyField(forms.CharField):
     """A host key, cleaned to its fingerprint."""
 
-    def __init__(self, **kwargs: Any) -> None:
+    def __init__(self) -> None:
         attrs = NO_AUTOFILL_ATTRS | {"class": "vLargeTextField", "placeholder": "SHA256:…"}
         help_text = "The server's fingerprint. Leave blank to fetch it from the server and confirm it."
-        defaults: dict[str, Any] = {"label": "Host key", "required": False, "help_text": help_text}
-        super().__init__(widget=HostKeyInput(attrs), **(defaults | kwargs))
+        super().__init__(label="Host key", required=False, widget=HostKeyInput(attrs), help_text=help_text)
 
     def clean(self, value: Any) -> str:
         return _normalize(super().clean(value), normalize_host_key)

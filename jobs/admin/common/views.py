@@ -1,4 +1,4 @@
-"""Helpers for admin views: rendering, per-object URLs, actions on selected rows and empty lists."""
+"""Helpers for admin views: rendering, actions on selected rows and empty lists."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib import messages
+from django.contrib.admin import site
 from django.contrib.admin.options import ModelAdmin
 from django.db.models import Model, QuerySet
 from django.forms import ModelChoiceField, ModelForm
 from django.http import Http404, HttpRequest, HttpResponseBase
 from django.template.response import TemplateResponse
-from django.urls import URLPattern, path, reverse
-from django.views.decorators.http import require_POST
+from django.urls import reverse
 
 from jobs.admin.common.option_labels import with_labels
 from jobs.audit import describe_changes
@@ -47,22 +47,19 @@ EMPTY_LIST_MESSAGES = {
 }
 
 
-def object_path(owner: ModelAdmin[Any], name: str, view: View, *, post: bool = True) -> URLPattern:
-    """Return the URL pattern `<id>/<name>/` for an admin view that acts on one object.
-
-    The pattern is named `<app>_<model>_<name>`, and the view is POST-only by default.
-    """
-    label = f"{owner.opts.app_label}_{owner.opts.model_name}_{name}"
-    guarded = owner.admin_site.admin_view(require_POST(view) if post else view)
-    return path(f"<uuid:object_id>/{name}/", guarded, name=label)
+def render_site_page(
+    request: HttpRequest, template: str, title: str, *, invalid: bool = False, **context: Any
+) -> TemplateResponse:
+    """Render a template with the admin site's context. The status is 400 if the input was `invalid`."""
+    shared = site.each_context(request) | {"title": title}
+    return TemplateResponse(request, template, shared | context, status=400 if invalid else 200)
 
 
 def render_page(
     owner: ModelAdmin[Any], request: HttpRequest, template: str, title: str, **context: Any
 ) -> TemplateResponse:
-    """Render a template from admin/jobs/ with the admin site's context."""
-    shared = owner.admin_site.each_context(request) | {"opts": owner.opts, "title": title}
-    return TemplateResponse(request, f"admin/jobs/{template}", shared | context)
+    """Call `render_site_page` for a template from admin/jobs/."""
+    return render_site_page(request, f"admin/jobs/{template}", title, opts=owner.opts, **context)
 
 
 @contextmanager

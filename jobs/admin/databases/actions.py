@@ -12,9 +12,9 @@ from django.utils.html import format_html
 
 from jobs.admin.common import formats
 from jobs.admin.common.base import OwnedAdmin, current_user
-from jobs.admin.common.summary import good_backups
 from jobs.admin.common.views import USER_ERRORS, render_page
 from jobs.audit import record_action
+from jobs.catalog.backup_queries import good_backups
 from jobs.catalog.storages import find_default_storage
 from jobs.databases import discovery
 from jobs.databases.registration import check_connection

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from datetime import datetime
 from functools import partial
 from typing import Any
 
@@ -22,39 +21,35 @@ from jobs.admin.common import formats
 from jobs.admin.common.base import EditableAdmin, current_user
 from jobs.admin.common.bulk_delete import confirm_bulk_delete
 from jobs.admin.common.confirm import Confirmation
-from jobs.admin.common.job_admin import unstarted_jobs
 from jobs.admin.common.secret_inputs import clear_secrets
-from jobs.admin.common.summary import annotate_backups, good_backups, server_facts
 from jobs.admin.common.views import filter_by_ids, ids_url, rows_to_test
 from jobs.admin.databases import actions, forms
 from jobs.admin.databases.forms import DatabaseForm
 from jobs.admin.databases.tunnel_fields import TUNNEL_FIELDS
+from jobs.catalog.backup_queries import annotate_backups, good_backups
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.databases.conninfo import FAILURE_KEY, conninfo_for, tunnel_key_line
+from jobs.databases.conninfo import conninfo_for, last_check_failure, server_facts, tunnel_key_line
+from jobs.databases.editing import CERTIFICATES, CONNECTION, DISCOVERY, LIMITS
 from jobs.history.bulk_delete import Selection
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.models.base import Queue
 from jobs.pgtools.dump.scope import scope_of
 from jobs.pgtools.errors import InvalidConninfo
-from jobs.pitr.connection_changes import collect_notes, delete_database, needs_action, removal_effect
+from jobs.pitr.connection_changes import (
+    collect_notes,
+    delete_database,
+    needs_action,
+    removal_effect,
+    save_database,
+)
+from jobs.queue.history import without_history
 from jobs.roles import person_of
 
 MAX_RECENT = 5
-CERTIFICATE_FIELDS: list[Any] = ["ca_certificate", "client_certificate", "client_key"]
-ADVANCED_FIELDS: list[Any] = [
-    "sslmode", *CERTIFICATE_FIELDS, "max_minutes", "max_rate", "max_parallel", *forms.WATCH_FIELDS,
-]  # fmt: skip
+ADVANCED_FIELDS: list[Any] = ["sslmode", *CERTIFICATES, "client_key", *LIMITS, *DISCOVERY]
 VIEW_ONLY_FIELDS: list[Any] = ["name", "server", "sslmode", "storage", "protected", "max_parallel", "watch"]
-RETEST_FIELDS = {"url", *forms.CONNECTION_FIELDS, *TUNNEL_FIELDS, "sslmode", *CERTIFICATE_FIELDS}
+RETEST_FIELDS = {*CONNECTION, *forms.CONNECTION_FIELDS, *TUNNEL_FIELDS}
 TUNNEL_TITLE = "SSH tunnel"
-
-
-@dataclass(frozen=True)
-class CheckFailure:
-    """The reason and time of the last failed connection check."""
-
-    reason: str
-    at: datetime | None
 
 
 @dataclass(frozen=True)
@@ -69,18 +64,6 @@ class DiscoveryState:
     problems: list[str] = field(default_factory=list)
     new: list[str] = field(default_factory=list)
     left: list[str] = field(default_factory=list)
-
-
-def last_check_failure(database: Database) -> CheckFailure | None:
-    """Return the failure of the last connection check, or None if the check succeeded."""
-    found = database.facts.get(FAILURE_KEY) if isinstance(database.facts, dict) else None
-    if not isinstance(found, dict):
-        return None
-    try:
-        at = datetime.fromisoformat(str(found.get("at")))
-    except ValueError:
-        at = None
-    return CheckFailure(str(found.get("reason") or ""), at if at is not None and at.tzinfo else None)
 
 
 def discovery_state(database: Database) -> DiscoveryState | None:
@@ -122,7 +105,7 @@ def _queued_backups(database: Database) -> list[QueuedJob]:
     jobs = QueuedJob.objects.filter(
         queue=Queue.BACKUP, status="pending", user_id=database.user_id, payload__database_id=str(database.pk)
     )
-    return list(unstarted_jobs(jobs, BackupJob).order_by("run_at")[:MAX_RECENT])
+    return list(without_history(jobs, BackupJob.queue).order_by("run_at")[:MAX_RECENT])
 
 
 @admin.register(Database)
@@ -148,9 +131,7 @@ class DatabaseAdmin(EditableAdmin[Database]):
     ) -> Any:
         if obj is not None and not self.has_change_permission(request, obj):
             kwargs["form"] = ModelForm
-        form = super().get_form(request, obj, change, **kwargs)
-        form.request = request  # The class is created for this request.
-        return form
+        return super().get_form(request, obj, change, **kwargs)
 
     def get_fieldsets(self, request: HttpRequest, obj: Database | None = None) -> Any:
         """Return the fieldsets. Users who cannot edit see the server's address but no credentials."""
@@ -165,9 +146,9 @@ class DatabaseAdmin(EditableAdmin[Database]):
         self, request: HttpRequest, obj: Database, form: ModelForm[Database], change: bool
     ) -> None:
         assert isinstance(form, DatabaseForm)  # noqa: S101
-        form.apply(obj)
         with collect_notes() as notes:
-            form.store(obj, by=current_user(request))
+            saved = save_database(form.change)
+        obj.pk = saved.pk  # Adding can complete an imported database.
         transaction.on_commit(partial(_show_notes, request, notes))
         for note in form.connection_notes:
             self.message_user(request, note)
@@ -181,7 +162,7 @@ class DatabaseAdmin(EditableAdmin[Database]):
             notice = f"{obj.name} was saved. Add its public key to the SSH server, then test the connection."
             self.test_after_save(request, partial(messages.warning, request, notice))
         elif RETEST_FIELDS & set(form.changed_data):
-            self.test_after_save(request, partial(actions.test_connection, request, obj, saved=True))
+            self.test_after_save(request, partial(actions.test_connection, request, saved, saved=True))
 
     # Columns
 
@@ -209,14 +190,14 @@ class DatabaseAdmin(EditableAdmin[Database]):
         return "Yes" if database.protected else formats.EMPTY_VALUE
 
     @admin.display(description="")
-    def buttons(self, database: Database) -> SafeString:
-        return format_html(
-            '<span class="row-buttons">'
-            '<button class="button quiet" type="submit" formaction="{}">Back up now</button>{}'
-            '<button class="button quiet" type="submit" formaction="{}">Test connection</button></span>',
-            reverse("admin:jobs_database_back-up-at-once", args=[database.pk]),
-            _restore_button(database),
-            reverse("admin:jobs_database_test", args=[database.pk]),
+    def buttons(self, database: Any) -> SafeString:
+        def url(page: str) -> str:
+            return reverse(self.url_name(page), args=[database.pk])
+
+        return formats.row_buttons(
+            formats.post_button("Back up now", url("back-up-at-once")),
+            *([] if database.good_id is None else [formats.link_button("Restore …", url("restore"))]),
+            formats.post_button("Test connection", url("test")),
         )
 
     # Actions and views
@@ -281,13 +262,6 @@ class DatabaseAdmin(EditableAdmin[Database]):
 def _show_notes(request: HttpRequest, notes: list[str]) -> None:
     for note in notes:
         messages.add_message(request, messages.WARNING if needs_action(note) else messages.INFO, note)
-
-
-def _restore_button(database: Any) -> SafeString | str:
-    if database.good_id is None:
-        return ""
-    url = reverse("admin:jobs_database_restore", args=[database.pk])
-    return format_html('<a class="button quiet" href="{}">Restore …</a>', url)
 
 
 def _failed_run_badge(database: Any) -> SafeString | str:

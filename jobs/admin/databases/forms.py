@@ -2,48 +2,34 @@
 
 from __future__ import annotations
 
-from decimal import Decimal
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django import forms
 from django.conf import settings
 from django.contrib.auth.models import User
-from django.core.exceptions import ValidationError
 from django.utils.html import format_html
 from django.utils.module_loading import import_string
 
-from jobs.admin.common import formats
+from jobs.admin.common.base import TypedModelForm, current_user
 from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
 from jobs.admin.common.ssh_fields import KeptInput, KeptPasswordInput, KeptTextarea
-from jobs.admin.common.views import form_changes
-from jobs.admin.databases.tunnel_fields import TUNNEL_FIELDS, TunnelFields
-from jobs.audit import record_action
+from jobs.admin.databases.tunnel_fields import TunnelFields
 from jobs.catalog.storages import find_default_storage, usable_storages
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.databases.conninfo import conninfo_for, parse_connection, without_marker
-from jobs.databases.discovery import unique_name
-from jobs.databases.needs import update_queued_dumps
-from jobs.databases.registration import set_connection
+from jobs.databases.conninfo import conninfo_for
+from jobs.databases.editing import LIMITS, DatabaseChange, PasswordNeeded, public_settings, read_secret
 from jobs.models import Database
 from jobs.pgtools.connection import url
-from jobs.pgtools.connection.tls import validate_pem
 from jobs.pgtools.connection.user_input import PARTS, build_url, is_connection_string, read_connection
 from jobs.pgtools.errors import InvalidConninfo
-from jobs.pitr.connection_changes import watch_address
-from jobs.secrets import decrypt
-
-if TYPE_CHECKING:
-    DatabaseModelForm = forms.ModelForm[Database]
-else:
-    DatabaseModelForm = forms.ModelForm
-
-
-MEGABYTE = 1_000_000
 
 EXAMPLE_URL = "postgresql://user:password@host:5432/dbname"
 KEY_HELP = "The client certificate's private key in PEM format. It is stored encrypted and never shown again."
 STORED_KEY_HELP = "A key is stored. Leave blank to keep it."
-PASSWORD_AGAIN = "Enter the password again. The stored one is not sent to another host, port or SSH server."  # noqa: S105
+PASSWORD_AGAIN = (
+    "Enter the password again, or the whole URL. "  # noqa: S105
+    "The stored one is not sent to another host, port or SSH server."
+)
 # Maps form field names to connection parameter names.
 CONNECTION_PARAMS = {
     "host": "host",
@@ -53,19 +39,7 @@ CONNECTION_PARAMS = {
     "password": "password",
 }
 CONNECTION_FIELDS: list[Any] = list(CONNECTION_PARAMS)
-
-MAX_PATTERNS, MAX_PATTERN_LENGTH = 100, 200
-WATCH_COLUMNS = ("watch", "watch_include", "watch_exclude", "watch_schedule_id")
-WATCH_FIELDS = ("watch", "include", "exclude", "schedule")
-# Fields whose old and new values are recorded in the audit log. The URL and keys are secret and are left out.
-AUDITED_FIELDS = {"name", "sslmode", "storage", "protected", "max_minutes", "max_rate", "max_parallel"}
-AUDITED_FIELDS |= {*WATCH_FIELDS, "ssh", "ssh_login", "ssh_host_key"}
-# Stands in for a host key, so that the rest is validated before the SSH server is contacted.
-UNCONFIRMED_HOST_KEY = "SHA256:" + "A" * 43
-
-
-class _AlreadyReported(Exception):
-    """Raised to stop validation when the error has already been added to a field."""
+PATTERN_FIELDS = ("include", "exclude")
 
 
 def _part_field(label: str, help_text: str = "", **attributes: str) -> forms.CharField:
@@ -112,9 +86,6 @@ class ConnectionFields(forms.Form):
             return "" if self.errors else build_url(parts)
         return _merge_url_parts(base, parts, owner)
 
-    def has_connection_input(self) -> bool:
-        return any(self.cleaned_data.get(name) for name in ("url", *CONNECTION_FIELDS))
-
 
 def _patterns_field(label: str, help_text: str) -> forms.CharField:
     return forms.CharField(
@@ -141,72 +112,26 @@ class WatchFields(forms.Form):
         "retention and storages. Health check URLs are not copied.",
     )
 
-    def init_watch_fields(self, database: Database, owner: User) -> None:
-        field = self.fields["schedule"]
-        assert isinstance(field, forms.ChoiceField)  # noqa: S101
-        field.choices = [
-            ("", "None (add without a schedule)"),
-            *import_string(settings.SCHEDULE_CHOICES)(owner),
-        ]
-        self.initial["include"] = "\n".join(map(str, formats.listed(database.watch_include)))
-        self.initial["exclude"] = "\n".join(map(str, formats.listed(database.watch_exclude)))
-        self.initial["schedule"] = str(database.watch_schedule_id or "")
 
-    def clean_include(self) -> list[str]:
-        return self._clean_patterns("include")
-
-    def clean_exclude(self) -> list[str]:
-        return self._clean_patterns("exclude")
-
-    def _clean_patterns(self, name: str) -> list[str]:
-        lines = str(self.cleaned_data[name]).splitlines()
-        patterns = list(dict.fromkeys(line.strip() for line in lines if line.strip()))
-        if len(patterns) > MAX_PATTERNS or any(len(one) > MAX_PATTERN_LENGTH for one in patterns):
-            raise ValidationError(
-                f"Enter at most {MAX_PATTERNS} patterns of up to {MAX_PATTERN_LENGTH} characters each."
-            )
-        return patterns
-
-    def apply_watch(self, database: Database, *, connection_changed: bool) -> list[str]:
-        """Copy the auto-discovery settings to the row and return the columns to save.
-
-        Any change makes the next scan due immediately. If the connection changed, the previous scan's
-        results are discarded too.
-        """
-        before = Database.objects.filter(pk=database.pk).values(*WATCH_COLUMNS).first()
-        database.watch = self.cleaned_data["watch"]
-        database.watch_include = self.cleaned_data["include"]
-        database.watch_exclude = self.cleaned_data["exclude"]
-        database.watch_schedule_id = self.cleaned_data["schedule"] or None
-        changed = before != {name: getattr(database, name) for name in WATCH_COLUMNS}
-        columns = list(WATCH_COLUMNS)
-        if connection_changed:
-            database.watched = None
-            columns.append("watched")
-        if changed or connection_changed:
-            database.watched_at = None
-            columns.append("watched_at")
-        return columns
+def _limit_field(name: str, label: str, help_text: str) -> forms.FloatField:
+    *_, least, most = LIMITS[name]
+    return forms.FloatField(label=label, required=False, min_value=least, max_value=most, help_text=help_text)
 
 
-class DatabaseForm(DatabaseModelForm, ConnectionFields, TunnelFields, WatchFields):
+class DatabaseForm(TypedModelForm[Database], ConnectionFields, TunnelFields, WatchFields):
     owner: User  # The current or future owner of the database, set by the admin class.
-    url_required = True  # A database that was imported from a storage has no URL.
+    change: DatabaseChange  # What a valid form saves.
 
     client_key = forms.CharField(label="Client key", required=False, widget=KeptTextarea())
-    max_minutes = forms.FloatField(
-        label="Time limit (minutes)",
-        required=False,
-        min_value=1,
-        max_value=60 * 24 * 30,
-        help_text="A backup that runs longer is stopped and marked as failed. Default: no limit.",
+    max_minutes = _limit_field(
+        "max_minutes",
+        "Time limit (minutes)",
+        "A backup that runs longer is stopped and marked as failed. Default: no limit.",
     )
-    max_rate = forms.DecimalField(
-        label="Bandwidth limit (MB/s)",
-        required=False,
-        min_value=Decimal("0.01"),
-        max_value=100_000,
-        help_text="The maximum rate at which a backup reads from the server. Default: no limit.",
+    max_rate = _limit_field(
+        "max_rate",
+        "Bandwidth limit (MB/s)",
+        "The maximum rate at which a backup reads from the server. Default: no limit.",
     )
 
     class Meta:
@@ -241,14 +166,20 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, TunnelFields, WatchField
         }
         widgets = {"name": forms.TextInput({"class": "vTextField", "autocomplete": "off"})}
 
-    def __init__(self, *args: Any, owner: User | None = None, **kwargs: Any) -> None:
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.owner = owner or self.owner
+        self.instance.user = self.owner
+        stored = public_settings(self.instance)
+        self.initial.update({name: stored[name] for name in (*LIMITS, "schedule")})
+        self.initial.update({name: "\n".join(stored[name]) for name in PATTERN_FIELDS})
         self.fields["name"].required = not self.instance._state.adding
         self.fields["url"].help_text = self._url_help()
         self.fields["client_key"].help_text = STORED_KEY_HELP if self.instance.sealed_client_key else KEY_HELP
         self._set_storage_choices()
-        self.init_watch_fields(self.instance, self.owner)
+        self.fields["schedule"].choices = [  # type: ignore[attr-defined]
+            ("", "None (add without a schedule)"),
+            *import_string(settings.SCHEDULE_CHOICES)(self.owner),
+        ]
         self.init_tunnel_fields(self.instance)
         if (
             self.data.get("ssh")
@@ -257,149 +188,56 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, TunnelFields, WatchField
         ):
             # Confirming the host key shows the form again, and the host field would reveal the password.
             self.data["url"], self.data["host"] = self.data["host"], ""  # type: ignore[index]
-        self.initial["max_minutes"] = in_units(self.instance.max_duration, 60)
-        limit = self.instance.bandwidth_limit
-        self.initial["max_rate"] = limit and Decimal(limit) / MEGABYTE
-
-    def clean_max_minutes(self) -> float | None:
-        minutes = self.cleaned_data["max_minutes"]
-        return in_units(minutes and round(minutes * 60), 60)
-
-    def clean_name(self) -> str:
-        name = str(self.cleaned_data["name"]).strip()
-        if not name and not self.fields["name"].required:
-            return ""
-        if not name or not name.isprintable():
-            raise ValidationError("Enter a name that contains only printable characters.")
-        namesakes = Database.objects.filter(user_id=self.owner.pk, name=name).exclude(pk=self.instance.pk)
-        if namesakes.exists():
-            raise ValidationError(f"A database named {name!r} already exists. Choose another name.")
-        return name
 
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
+        # Only edited fields count, so that defaults do not replace an imported database's settings.
+        edited = {*public_settings(self.instance), "client_key"}.intersection(self.changed_data, values)
+        given = {name: [values[name]] if name in PATTERN_FIELDS else values[name] for name in edited}
+        if not given.get("name"):
+            given.pop("name", None)
+        is_entered = bool(
+            values.get("url") or values.get("password") or is_connection_string(values.get("host", ""))
+        )
+        given["ssh_key"] = self.submitted_key()
         try:
-            connection = self._connection_arguments(values)
-            dbname = self._validate_connection(connection)
-        except InvalidConninfo as error:
+            given["url"] = self._new_url(has_password=is_entered)
+        except (InvalidConninfo, CannotDecrypt) as error:
             self.add_error(self._error_field(), str(error))
-        except CannotDecrypt as error:
-            self.add_error("url", str(error))
-        except _AlreadyReported:
-            pass
-        else:
-            values["connection"] = connection
-            if self._redirects_password(connection):
-                self.add_error("password", PASSWORD_AGAIN)
-            if values.get("name") == "":
-                taken = Database.objects.filter(user_id=self.owner.pk).values_list("name", flat=True)
-                values["name"] = unique_name(dbname, set(taken))
-            if connection["ssh"] and not connection["ssh_host_key"] and not self.errors:
-                self.ask_for_host_key(connection["ssh"])
+        if not self.errors:
+            by = current_user(self.request)
+            self.change = DatabaseChange(self.instance, given, by=by, may_reuse_password=is_entered)
+            self._show_errors()
         return values
 
     def full_clean(self) -> None:
         super().full_clean()
-        # The admin copies fields to columns of the same name, but only `apply` may change the tunnel.
+        # The admin copies fields to columns of the same name, but only `change` may change the tunnel.
         for column, value in self.stored_tunnel.items():
             setattr(self.instance, column, value)
         if self.errors:
             self.forget_unneeded_secrets()
 
-    @property
-    def changes_server(self) -> bool:
-        """Return whether the valid form may lead to another server or role."""
-        return self.has_connection_input() or self.cleaned_data["ssh"] != self.stored_tunnel["ssh"]
-
-    @property
-    def changes_connection(self) -> bool:
-        """Return whether saving the valid form outdates the last connection test."""
-        return self.changes_server or not set(self.changed_data).isdisjoint(TUNNEL_FIELDS)
-
-    def apply(self, database: Database) -> None:
-        """Copy the values of the form's non-model fields to the database row."""
-        connection = dict(self.cleaned_data["connection"])
-        database.user = self.owner
-        set_connection(database, connection.pop("url"), **connection)
-        minutes, rate = self.cleaned_data["max_minutes"], self.cleaned_data["max_rate"]
-        database.max_duration = minutes and round(minutes * 60)
-        database.bandwidth_limit = rate and round(rate * MEGABYTE)
-        if self.changes_connection:
-            database.facts = database.checked_at = None
-        self._watch_columns = self.apply_watch(database, connection_changed=self.changes_server)
-
-    def store(self, database: Database, *, by: User) -> None:
-        """Save the row and record that in Activity. Call it after `apply`, in a transaction."""
-        if database._state.adding:
-            database.save(force_insert=True)
-            record_action(by, "add", database)
-            return
-        with watch_address(database, by):
-            database.save(update_fields=self._updated_columns())
-        if self.changes_server or "max_parallel" in self.changed_data:
-            update_queued_dumps(database)
-        record_action(by, "change", database, **form_changes(self, AUDITED_FIELDS))
-
-    def _validate_connection(self, connection: dict[str, str]) -> str:
-        """Return the database's name on the server, or "" if there is no URL. Raise `InvalidConninfo`."""
-        if connection["url"]:
-            pending = connection["ssh"] and not connection["ssh_host_key"]
-            stand_in = {"ssh_host_key": UNCONFIRMED_HOST_KEY} if pending else {}
-            return parse_connection(owner=self.owner, **(connection | stand_in)).dbname
-        if connection["ssh"]:
-            raise InvalidConninfo("An SSH tunnel needs the URL of the database behind it.")
-        validate_pem(connection["ca_certificate"], connection["client_certificate"], connection["client_key"])
-        return ""
-
-    def _redirects_password(self, connection: dict[str, str]) -> bool:
-        """Return whether a request would send the stored password to a server that could ask for it."""
-        values = self.cleaned_data
-        is_entered = (
-            values.get("url") or values.get("password") or is_connection_string(values.get("host", ""))
-        )
-        if self.request is None or is_entered or not self.instance.sealed_url:
-            return False
-        stored = without_marker(decrypt(self.instance.sealed_url, "The stored URL"))
-        is_tunneled = is_other_ssh_server(self.stored_tunnel["ssh"], connection["ssh"])
-        if stored == connection["url"] and not is_tunneled:
-            return False
-        old, new = (url.parse_url(each, trusted=True) for each in (stored, connection["url"]))
-        is_moved = any(old.get(name) != new.get(name) for name in ("host", "hostaddr", "port"))
-        return bool(old.get("password")) and (is_moved or is_tunneled)
-
-    def _updated_columns(self) -> list[str]:
-        """Return the columns to save. Those that workers write are included only for a new connection."""
-        check_columns = ["facts", "checked_at"] if self.changes_connection else []
-        sealed = ["sealed_url", "sealed_client_key", "max_duration", "bandwidth_limit"]
-        tunnel = ["ssh", "ssh_host_key", "sealed_ssh_key"]
-        return [*DatabaseForm.Meta.fields, *sealed, *tunnel, *check_columns, *self._watch_columns]
-
-    def _connection_arguments(self, values: dict[str, Any]) -> dict[str, str]:
-        """Return the submitted URL, TLS and SSH settings as keyword arguments for `parse_connection`.
-
-        The stored URL and client key are used if their fields were left empty.
-        """
-        what = f"the database {self.instance.name!r}"
-        stored = "" if values.get("url") else decrypt(self.instance.sealed_url, f"The URL of {what}")
-        stored = without_marker(stored)
-        url = self.submitted_url(stored, self.owner) or stored
-        tunnel = self.tunnel_arguments(self.instance)
-        if self.errors.keys() & {*CONNECTION_FIELDS, *TUNNEL_FIELDS}:
-            raise _AlreadyReported
-        if not url and self.url_required:
+    def _new_url(self, *, has_password: bool) -> str:
+        """Return the new URL, or "" if none was entered. Raise `InvalidConninfo` or `CannotDecrypt`."""
+        stored = "" if self.cleaned_data.get("url") else read_secret(self.instance, "url")
+        found = self.submitted_url(stored, self.owner)
+        if not found and self.instance._state.adding and not self.errors.keys() & CONNECTION_FIELDS:
             raise InvalidConninfo(f"Enter a host and user, or a connection URL such as {EXAMPLE_URL}")
-        certificate = values.get("client_certificate", "")
-        key = values.get("client_key", "")
-        if certificate and not key:
-            key = decrypt(self.instance.sealed_client_key, f"The client key of {what}")
-        return {
-            "url": url,
-            "sslmode": values.get("sslmode", ""),
-            "ca_certificate": values.get("ca_certificate", ""),
-            "client_certificate": certificate,
-            "client_key": key,
-            **tunnel,
-        }
+        if found and stored and not has_password and _moves_password(stored, found):
+            self.add_error("password", PASSWORD_AGAIN)
+        return found
+
+    def _show_errors(self) -> None:
+        """Add the errors of `change` to the fields. A blank host key is fetched once all else is valid."""
+        errors = self.change.errors
+        for name, error in errors.items():
+            if isinstance(error, PasswordNeeded):
+                self.add_error("password", PASSWORD_AGAIN)
+            elif name != "ssh_host_key":
+                self.add_error(self._error_field() if name == "url" else name, str(error))
+            elif len(errors) == 1:
+                self.ask_for_host_key(self.change.after["ssh"])
 
     def _error_field(self) -> str | None:
         """Return the field to attach a connection error to, or None for a non-field error.
@@ -433,16 +271,11 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, TunnelFields, WatchField
             setattr(field.widget, link, False)
 
 
-def is_other_ssh_server(before: str, after: str) -> bool:
-    """Return whether a tunnel is added or leads to another SSH server, which could pose as PostgreSQL."""
-    return bool(after) and after.rpartition("@")[2] != before.rpartition("@")[2]
-
-
-def in_units(amount: int | None, unit: int) -> float | None:
-    """Convert a stored limit to a larger unit without rounding. A whole number stays an int."""
-    if amount is None:
-        return None
-    return amount / unit if amount % unit else amount // unit
+def _moves_password(stored: str, merged: str) -> bool:
+    """Return whether merging the fields into a stored URL carried its password over to another server."""
+    old, new = (url.parse_url(each, trusted=True) for each in (stored, merged))
+    is_moved = any(old.get(name) != new.get(name) for name in ("host", "hostaddr", "port"))
+    return bool(old.get("password")) and is_moved
 
 
 def _merge_url_parts(base: str, parts: dict[str, str], owner: User) -> str:

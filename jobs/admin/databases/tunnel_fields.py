@@ -8,10 +8,7 @@ from django import forms
 from django.http import HttpRequest
 
 from jobs.admin.common import ssh_fields
-from jobs.crypto.fernet import CannotDecrypt
 from jobs.models import Database
-from jobs.secrets import decrypt
-from jobs.util.ssh.host_keys import FINGERPRINT_HINT
 from jobs.util.ssh.keys import generate_private_key
 
 TUNNEL_FIELDS: list[Any] = ["ssh", "ssh_login", "ssh_key", "ssh_host_key"]
@@ -21,11 +18,10 @@ KEY_SOURCES = [
     (GENERATE, "Generate a new key"),
     (PASTE, "Paste a private key"),
 ]
-NEEDS_SERVER = "An SSH key or host key needs an SSH server (USER@HOST[:PORT])."
 
 
 class TunnelFields(forms.Form):
-    request: HttpRequest | None = None  # Set by the admin class. Without it, the form contacts no server.
+    request: HttpRequest  # Set by the admin class.
     generates_key = False  # Whether saving creates a key, which the SSH server cannot know yet.
 
     ssh = ssh_fields.SshAddressField(
@@ -58,27 +54,21 @@ class TunnelFields(forms.Form):
                 submitted.setdefault(name, value)
             submitted.setdefault("ssh_login", PASTE if self["ssh_key"].data else self.initial["ssh_login"])
 
-    def tunnel_arguments(self, database: Database) -> dict[str, str]:
-        """Return the tunnel as keyword arguments for `set_connection`, or add errors to its fields.
-
-        The host key is blank if the user has yet to confirm it.
-        """
-        values, none = self.cleaned_data, {"ssh": "", "ssh_key": "", "ssh_host_key": ""}
-        if self.errors.keys() & set(TUNNEL_FIELDS):
-            return none
-        if not values["ssh"]:
-            if values["ssh_key"] or values["ssh_host_key"] not in ("", self.stored_tunnel["ssh_host_key"]):
-                self.add_error("ssh", NEEDS_SERVER)
-            values["ssh_host_key"] = ""
-            return none
-        key = self._private_key(database, values["ssh_login"] or self.initial["ssh_login"])
-        return {"ssh": values["ssh"], "ssh_key": key, "ssh_host_key": values["ssh_host_key"]} if key else none
+    def submitted_key(self) -> str:
+        """Return the pasted or generated private key, or "" to keep the stored one."""
+        values = self.cleaned_data
+        key, source = str(values.get("ssh_key", "")), values.get("ssh_login") or self.initial["ssh_login"]
+        if not values.get("ssh"):
+            return key
+        if source == GENERATE:
+            self.generates_key = True
+            return generate_private_key()
+        if source == PASTE and not key and "ssh_key" not in self.errors:
+            self.add_error("ssh_key", "Paste a private key, or let pgbr generate one.")
+        return key if source == PASTE else ""
 
     def ask_for_host_key(self, address: str) -> None:
-        """Add the error that asks the user to confirm or enter the server's fingerprint."""
-        if self.request is None:
-            self.add_error("ssh_host_key", f"Enter the fingerprint of the server's key. {FINGERPRINT_HINT}")
-            return
+        """Add the error that asks the user to confirm the server's fingerprint."""
         ssh_fields.offer_host_key(self, address)
         before, offered = self.stored_tunnel["ssh_host_key"], self.fields["ssh_host_key"].widget.offered
         if before and offered not in ("", before):
@@ -91,17 +81,3 @@ class TunnelFields(forms.Form):
                 name in self.errors or not self["ssh"].data
             ):
                 field.widget.request = None
-
-    def _private_key(self, database: Database, source: str) -> str:
-        if source == GENERATE:
-            self.generates_key = True
-            return generate_private_key()
-        if source == PASTE:
-            if not (key := str(self.cleaned_data["ssh_key"])):
-                self.add_error("ssh_key", "Paste a private key, or let pgbr generate one.")
-            return key
-        try:
-            return decrypt(database.sealed_ssh_key, f"The SSH key of the database {database.name!r}")
-        except CannotDecrypt as error:
-            self.add_error("ssh_login", f"{error} You can also replace the key.")
-            return ""

@@ -16,10 +16,9 @@ from jobs.admin.common.filters import DateFilter, ModeFilter
 from jobs.admin.common.option_labels import TRANSFER_METHODS, with_labels
 from jobs.admin.common.summary import display_toolset
 from jobs.admin.migrate.wizard import MigrationWizard
-from jobs.admin.restores.base_admin import TargetJobAdmin, describe_target
+from jobs.admin.restores.base_admin import TargetJobAdmin
 from jobs.admin.restores.detail import format_restore_command
 from jobs.admin.restores.source import describe_restored_scope
-from jobs.audit import migration_name
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
 from jobs.migrate.transfer import PARALLEL, recorded_method
 from jobs.models import MigrationJob
@@ -27,6 +26,7 @@ from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.scope import scope_of
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.processors.summaries import subject_of
 from jobs.roles import Role
 
 
@@ -76,8 +76,7 @@ class MigrationAdmin(TargetJobAdmin[MigrationJob]):
 
     @admin.display(description="source and target", ordering="source_database_name")
     def about(self, row: MigrationJob) -> str:
-        target = describe_target(row.target_database_name, row.target_name)
-        return migration_name(row.source_database_name, target)
+        return subject_of(row).full_name
 
     @admin.display(description="size", ordering="size")
     def moved(self, row: MigrationJob) -> str:

@@ -17,9 +17,9 @@ from jobs.admin.restores.forms import RestoreOptionsForm
 from jobs.admin.restores.source import describe_restored_scope
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for, parse_connection
-from jobs.migrate.check import check_migration
-from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
+from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import Database, MigrationJob
+from jobs.orders.build import Choices, build_migration
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.options import FIELDS
 from jobs.pgtools.dump.scope import scope_of
@@ -54,24 +54,16 @@ class MigrationWizard(BaseWizard):
             return self._initial_from(earlier)
         return {side: {"database": self.request.GET.get(side)} for side in ("source", "target")}
 
-    def build_request(self, forms: Forms) -> MigrationOrder:
-        source, target = forms["source"].cleaned_data["end"], forms["target"].cleaned_data
-        end = target["end"]
-        return MigrationOrder(
-            source=source,
-            target=end,
-            mode=target["mode"],
-            target_name=target["name"] or self._default_target_name(source, end, target["mode"]),
-            dump_flags=forms["dump"].cleaned_data["given"],
-            restore_flags=forms["options"].cleaned_data["given"],
-            staged=target["way"] == STAGED,
-        )
+    def build_request(self, forms: Forms, choices: Choices) -> MigrationOrder:
+        source, target = forms["source"].cleaned_data, forms["target"].cleaned_data
+        dump, staged = forms["dump"].cleaned_data["given"], target["way"] == STAGED
+        return build_migration(source["end"], target["end"], choices, dump, staged=staged, by=self.by)
 
-    def run_preflight(self, order: MigrationOrder) -> CheckResult:
-        return check_migration(order, by=self.by)
-
-    def enqueue(self, order: MigrationOrder) -> UUID:
-        return enqueue_migration(order, by=self.by)
+    def new_database_name(self, forms: Forms) -> str:
+        """Return the source's name, or a dated variant if that is taken."""
+        base = self._conninfo(forms["source"].cleaned_data["end"]).dbname
+        taken = list_database_names(forms["target"].cleaned_data["end"], by=self.by)
+        return base if base not in taken else unused_name(dated_name(base, timezone.localtime()), taken)
 
     def summary_rows(self, order: MigrationOrder, check: CheckResult) -> list[tuple[str, str]]:
         source = self._conninfo(order.source)
@@ -86,33 +78,11 @@ class MigrationWizard(BaseWizard):
             ("To restore", words or describe_restored_scope(scope)),
         ]
 
-    def signed_values(self, order: MigrationOrder) -> dict[str, Any]:
-        return {
-            # A URL is only signed, and the signature does not reveal it.
-            "ends": [end if isinstance(end, str) else str(end.pk) for end in (order.source, order.target)],
-            "mode": order.mode,
-            "name": order.target_name,
-            "flags": [dict(order.dump_flags), dict(order.restore_flags)],
-            "staged": order.staged,
-        }
-
     def context(self, forms: Forms) -> dict[str, Any]:
         return {"title": "Migrate a database", "has_presets": True}
 
     def is_advanced_open(self, forms: Forms) -> bool:
         return forms["target"]["way"].value() not in (None, "", STREAM) or super().is_advanced_open(forms)
-
-    def _default_target_name(self, source: Database | str, target: Database | str, mode: str) -> str:
-        """Return the name of the migration's target database when the user has entered none.
-
-        For a new database this is the source's name, or a dated variant if that is taken. Otherwise it is the
-        database of the target connection.
-        """
-        if mode != "new":
-            return self._conninfo(target).dbname
-        base = self._conninfo(source).dbname
-        taken = list_database_names(target, by=self.by)
-        return base if base not in taken else unused_name(dated_name(base, timezone.localtime()), taken)
 
     def _conninfo(self, end: Database | str) -> Conninfo:
         return conninfo_for(end) if isinstance(end, Database) else parse_connection(end, owner=self.by)

@@ -10,10 +10,11 @@ from django.http import HttpRequest
 from jobs.admin.common import formats
 from jobs.admin.common.filters import DatabaseFilter, DateFilter, ModeFilter
 from jobs.admin.restores import detail
-from jobs.admin.restores.base_admin import TargetJobAdmin, describe_target
-from jobs.admin.restores.selection import restore_title
+from jobs.admin.restores.base_admin import TargetJobAdmin
+from jobs.admin.restores.selection import job_title
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
 from jobs.models import RestoreJob
+from jobs.processors.summaries import subject_of
 
 
 @admin.register(RestoreJob)
@@ -25,9 +26,7 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
 
     @admin.display(description="target", ordering="database_name")
     def about(self, row: RestoreJob) -> str:
-        if row.is_drill:
-            return f"{'Recovery drill' if row.recovery else 'Drill'} of {row.database_name}"
-        return describe_target(row.database_name, row.target_name)
+        return subject_of(row).name if row.kind.writes else job_title(row.kind, row.flags, row.database_name)
 
     @admin.display(description="source", ordering="source_name")
     def came_from(self, row: RestoreJob) -> str:
@@ -35,5 +34,5 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
 
     def detail_context(self, request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         about = self.about(row)
-        title = about if row.is_drill else restore_title(row.flags, about, is_recovery=bool(row.recovery))
+        title = job_title(row.kind, row.flags, about) if row.kind.writes else about
         return super().detail_context(request, row) | detail.restore_context(row) | {"title": title}

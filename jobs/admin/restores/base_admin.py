@@ -29,9 +29,10 @@ from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import registered_names
 from jobs.history.bulk_delete import Selection
 from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob, WritingRow
+from jobs.models.history import DRILL
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.pgtools.restore.options import DESTRUCTIVE_MODES
-from jobs.processors.summaries import is_named_after
+from jobs.processors.summaries import subject_of
 from jobs.restore import undo
 
 LOCK_NOTICE = "The tables are locked while their rows are copied. Other tables are not changed."
@@ -173,23 +174,9 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
         return confirm_action(self, request, plan, do, back=page)
 
 
-def describe_target(registered: str, name: str) -> str:
-    """Return the label of a restore's or migration's target database.
-
-    This is the registered name ("shop"), or "shop_copy (via shop)" if the actual database name differs. The
-    label of a target given by URL already contains the name: "shop at db.example.com:5432".
-    """
-    return registered if not name or is_named_after(registered, name) else f"{name} (via {registered})"
-
-
-def connection_name(row: RestoreJob | MigrationJob) -> str:
-    """Return the registered database name or the address used to connect to the target server."""
-    return row.database_name if isinstance(row, RestoreJob) else row.target_database_name
-
-
 def _qualified_name(name: str, row: RestoreJob | MigrationJob) -> str:
     """Qualify a database name with its connection, since different servers often share names."""
-    where = connection_name(row)
+    where = subject_of(row).connection
     return name if where in ("", row.target_name) else f"{name} (connection: {where})"
 
 
@@ -254,46 +241,39 @@ class PreviousDatabase:
 
     @property
     def where(self) -> str:
-        return connection_name(self.row)
+        return subject_of(self.row).connection
 
     def _url(self, step: str) -> str:
         return reverse(f"admin:jobs_{self.row._meta.model_name}_{step}", args=[self.row.pk])
 
 
 def undo_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
-    return Confirmation(
-        title=f"Undo the {row._meta.verbose_name} into {row.target_name}",
-        word=row.target_name,
-        steps=[
-            f"{_qualified_name(row.target_name, row)} returns to its previous state: "
-            f"{row.kept_name} is renamed to {row.target_name}.",
-            "The restored database is kept, including all changes made since. You can switch back to it "
-            f"{_format_expiry(row)}.",
-            DISCONNECT_NOTICE,
-        ],
-        blocked=[] if can_undo(row) else ["There is no previous database to switch back to."],
-        verb="Undo",
-        purpose="swap the databases",
-        cannot="Undo is not available.",
-        unchanged="Nothing was changed.",
-    )
+    blocked = [] if can_undo(row) else ["There is no previous database to switch back to."]
+    return _swap_confirmation(row, "Undo", returns_to="previous", keeps="restored", blocked=blocked)
 
 
 def redo_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
+    blocked = [] if can_redo(row) else ["The job was not undone, or the restored data has been dropped."]
+    return _swap_confirmation(row, "Redo", returns_to="restored", keeps="current", blocked=blocked)
+
+
+def _swap_confirmation(
+    row: RestoreJob | MigrationJob, verb: str, *, returns_to: str, keeps: str, blocked: list[str]
+) -> Confirmation:
     return Confirmation(
-        title=f"Redo the {row._meta.verbose_name} into {row.target_name}",
+        title=f"{verb} the {row.kind.label} into {row.target_name}",
         word=row.target_name,
         steps=[
-            f"{_qualified_name(row.target_name, row)} returns to its restored state: "
+            f"{_qualified_name(row.target_name, row)} returns to its {returns_to} state: "
             f"{row.kept_name} is renamed to {row.target_name}.",
-            "The current database is kept, including all changes made since. You can switch back to it "
+            f"The {keeps} database is kept, including all changes made since. You can switch back to it "
             f"{_format_expiry(row)}.",
             DISCONNECT_NOTICE,
         ],
-        blocked=[] if can_redo(row) else ["The job was not undone, or the restored data has been dropped."],
-        verb="Redo",
+        blocked=blocked,
+        verb=verb,
         purpose="swap the databases",
-        cannot="Redo is not available.",
+        cannot=f"{verb} is not available.",
         unchanged="Nothing was changed.",
     )
 
@@ -323,7 +303,7 @@ def rerun_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
     kept = "The current database is kept for Undo." if row.mode == "replace" else ""
     target = _qualified_name(row.target_name, row)
     return Confirmation(
-        title=f"Re-run the {row._meta.verbose_name} into {row.target_name}",
+        title=f"Re-run the {row.kind.label} into {row.target_name}",
         word=row.target_name,
         steps=[f"The job writes to {target} again (restore mode: {row.mode}). {kept}".strip()],
         verb="Re-run",
@@ -334,18 +314,18 @@ def rerun_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
 
 
 def delete_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
-    if isinstance(row, RestoreJob) and row.is_drill:
+    if not row.kind.writes:
         return Confirmation(
-            title=f"Delete the drill of {row.database_name}",
+            title=f"Delete the {row.kind.label} of {subject_of(row).connection}",
             word="",
             lost=["The job record, including its log and warnings."],
-            kept=["The backup and its drill result."],
+            kept=["The backup and its drill result."] if row.mode == DRILL else [],
         )
     blocked = ["The job has not finished. Cancel it first."] if row.status in formats.UNFINISHED else []
     if row.kept_name is not None:
         blocked.append(f"The job still keeps {row.kept_name} for Undo. Drop that first.")
     return Confirmation(
-        title=f"Delete the {row._meta.verbose_name} into {row.target_name}",
+        title=f"Delete the {row.kind.label} into {row.target_name}",
         word=row.target_name,
         lost=["The job record, including its options, log and warnings."],
         kept=[f"The database {row.target_name} and all backups stay unchanged."],

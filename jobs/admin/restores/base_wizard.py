@@ -1,14 +1,14 @@
 """The base wizard for restores and migrations: form, preflight checks, then enqueue.
 
-It works without JavaScript. The checked request is signed into the page, so any later change triggers a new
-check. The worker repeats the checks, so a stale page does no harm.
+It works without JavaScript. The checked request is signed into the page, so that a job starts only as it was
+shown. Starting repeats the checks, so a stale page does no harm.
 """
 
 from __future__ import annotations
 
 import json
 from abc import ABC, abstractmethod
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any
 from uuid import UUID
 
@@ -25,8 +25,10 @@ from jobs.admin.common.option_form import OptionForm, submitted_values
 from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.views import USER_ERRORS, render_page
 from jobs.admin.restores.forms import MODE_DESCRIPTIONS, DestinationForm, RestoreOptionsForm, with_values
+from jobs.orders.approval import Checked, NotConfirmed, check_order
+from jobs.orders.build import Choices, read_choices
 from jobs.pgtools.errors import InvalidFlags
-from jobs.pgtools.restore.options import DESTRUCTIVE_MODES, PRESET_LABELS
+from jobs.pgtools.restore.options import PRESET_LABELS
 from jobs.restore.check import CheckResult
 
 SALT = "jobs.admin.restore_flow"
@@ -56,6 +58,7 @@ class PreflightDisplay:
     token: str = ""
     notes: list[str] = field(default_factory=list)
     wrong: bool = False
+    needs_confirmation: bool = False
 
     @property
     def findings(self) -> list[Any]:
@@ -65,11 +68,6 @@ class PreflightDisplay:
     @property
     def stops(self) -> bool:
         return self.check is None or self.check.stops
-
-    @property
-    def needs_confirmation(self) -> bool:
-        """Return whether the user must confirm by typing the target's name."""
-        return self.mode in DESTRUCTIVE_MODES
 
     @property
     def mode_description(self) -> str:
@@ -102,19 +100,12 @@ class BaseWizard(ABC):
         """Return the initial form values for the first page."""
 
     @abstractmethod
-    def build_request(self, forms: Forms) -> Any:
-        """Build the restore or migration request from the wizard's valid forms.
-
-        Its restore mode may be empty. May raise `USER_ERRORS`.
-        """
+    def build_request(self, forms: Forms, choices: Choices) -> Any:
+        """Build the restore or migration request from the wizard's valid forms. May raise `USER_ERRORS`."""
 
     @abstractmethod
-    def run_preflight(self, order: Any) -> CheckResult:
-        """Run the preflight checks, using the suggested mode if none is set. May raise `USER_ERRORS`."""
-
-    @abstractmethod
-    def enqueue(self, order: Any) -> UUID:
-        """Enqueue the job and return its id. May raise `USER_ERRORS`."""
+    def new_database_name(self, forms: Forms) -> str:
+        """Return an unused name to suggest for a new database. May raise `USER_ERRORS`."""
 
     @abstractmethod
     def summary_rows(self, order: Any, check: CheckResult) -> list[tuple[str, str]]:
@@ -129,10 +120,6 @@ class BaseWizard(ABC):
         """Return what the job will do, for the confirmation step."""
         action = MODE_DESCRIPTIONS.get(order.mode, order.mode)
         return f"pgbr will {action}: {order.target_name} at {check.host}."
-
-    @abstractmethod
-    def signed_values(self, order: Any) -> dict[str, Any]:
-        """Return all values that identify the job request, in JSON-serializable form, for signing."""
 
     @abstractmethod
     def context(self, forms: Forms) -> dict[str, Any]:
@@ -154,7 +141,7 @@ class BaseWizard(ABC):
             return self._render_with_values(values, check=bool(self.request.POST.get("checked")))
         if not self._all_valid(forms):
             return self.render(forms)
-        return self._submit(forms) if kind == "go" else self._check(forms)
+        return self._check(forms, start=kind == "go")
 
     def render(self, forms: Forms, preflight: PreflightDisplay | None = None) -> HttpResponseBase:
         has_errors = any(form.errors for form in forms.values())
@@ -163,10 +150,9 @@ class BaseWizard(ABC):
         shown["preset"] = self._options_form(forms).preset
         shown |= {"kind": self.kind, "has_errors": has_errors, "advanced_open": self.is_advanced_open(forms)}
         shown["focus_checks"] = self._focuses_checks(preflight)
-        response = render_page(self.owner, self.request, self.template, **(shown | self.context(forms)))
         # Live validation requests get status 200 with the errors in the page.
-        response.status_code = 400 if wrong and "live" not in self.request.POST else 200
-        return response
+        shown["invalid"] = wrong and "live" not in self.request.POST
+        return render_page(self.owner, self.request, self.template, **(shown | self.context(forms)))
 
     def is_advanced_open(self, forms: Forms) -> bool:
         """Return whether the Advanced section holds an error or a non-default value."""
@@ -191,51 +177,54 @@ class BaseWizard(ABC):
         bound = self.build_forms({name: value for name, value in sent.items() if value is not None})
         return self._check(bound) if self._all_valid(bound) else self.render(forms)
 
-    def _check(self, forms: Forms, *notes: str) -> HttpResponseBase:
+    def _check(self, forms: Forms, *, start: bool = False) -> HttpResponseBase:
         try:
-            preflight = self._preflight_display(forms)
+            checked = check_order(self.build_request(forms, self._choices(forms)), by=self.by)
+            preflight = self._preflight_display(checked)
         except InvalidFlags as error:
             for problem in error.problems:
                 self._options_form(forms).add_problem(problem)
             return self.render(forms)
         except USER_ERRORS as error:
-            preflight = PreflightDisplay(failure=str(error))
-        preflight.notes += notes
+            return self.render(forms, PreflightDisplay(failure=str(error)))
+        if start and (job_id := self._start(checked, preflight)):
+            secret_inputs.clear_secrets(self.request)
+            return redirect(f"admin:jobs_{self.kind}job_change", job_id)
         return self.render(self._apply_suggestions(forms, preflight), preflight)
 
-    def _preflight_display(self, forms: Forms) -> PreflightDisplay:
-        order = replace(self.build_request(forms), mode=self._target_form(forms).chosen_mode)
-        check = self.run_preflight(order)
-        if not order.mode:
-            order = replace(order, mode=check.suggested_mode)
+    def _choices(self, forms: Forms) -> Choices:
+        target = self._target_form(forms)
+        name, mode = target.cleaned_data["name"], target.chosen_mode
+        name = name or (self.new_database_name(forms) if mode == "new" else None)
+        keys = forms["key"].cleaned_data["keys"] if "key" in forms else ()
+        return read_choices(name, mode, forms["options"].cleaned_data["given"], keys=keys)
+
+    def _preflight_display(self, checked: Checked[Any]) -> PreflightDisplay:
+        order, check = checked.order, checked.result
         token = "" if check.stops else self._token(order)
         found = PreflightDisplay(check, mode=order.mode, word=order.target_name, token=token)
         found.details, found.command = self.summary_rows(order, check), self.command(order, check)
-        found.effect = self.effect(order, check)
+        found.effect, found.needs_confirmation = self.effect(order, check), checked.needs_confirmation
         return found
 
-    def _submit(self, forms: Forms) -> HttpResponseBase:
+    def _start(self, checked: Checked[Any], preflight: PreflightDisplay) -> UUID | None:
+        """Enqueue the job if it is the one that the page showed. Otherwise record the reason for display."""
+        if not constant_time_compare(self.request.POST.get("token", ""), self._token(checked.order)):
+            preflight.notes.append("The form changed, so the checks ran again. Review the results.")
+            return None
         try:
-            order = self.build_request(forms)
-            if not constant_time_compare(self.request.POST.get("token", ""), self._token(order)):
-                return self._check(forms, "The form changed, so the checks ran again. Review the results.")
-            if order.mode in DESTRUCTIVE_MODES and self.request.POST.get("word", "") != order.target_name:
-                preflight = replace(self._preflight_display(forms), wrong=True)
-                return self.render(self._apply_suggestions(forms, preflight), preflight)
-            job_id = self.enqueue(order)
+            return checked.enqueue(self.request.POST.get("word"))
+        except NotConfirmed:
+            preflight.wrong = True
         except USER_ERRORS as error:
             messages.error(self.request, with_labels(str(error)))
-            return self._check(forms)
-        secret_inputs.clear_secrets(self.request)
-        return redirect(f"admin:jobs_{self.kind}job_change", job_id)
+        return None
 
     def _apply_suggestions(self, forms: Forms, preflight: PreflightDisplay) -> Forms:
         """Return the forms with the restore mode and database name that the preflight checks chose.
 
         Only values that the user left automatic are replaced.
         """
-        if preflight.check is None:
-            return forms
         target = self._target_form(forms)
         mode, name = target.add_prefix("mode"), target.add_prefix("name")
         unnamed = preflight.mode == "new" and not target.data.get(name)
@@ -264,7 +253,9 @@ class BaseWizard(ABC):
         return found
 
     def _token(self, order: Any) -> str:
-        payload = json.dumps([self.by.pk, self.signed_values(order)], sort_keys=True)
+        # A migration's URLs are only signed, and the signature does not reveal them.
+        values = {name: value for name, value in vars(order).items() if name != "keys"}
+        payload = json.dumps([self.by.pk, values], sort_keys=True, default=lambda row: str(row.pk))
         # Create the signer here and not at import time, so that a missing SECRET_KEY is reported by the
         # system checks.
         return Signer(salt=SALT).signature(payload)

@@ -22,7 +22,7 @@ from jobs.pgtools.restore.flags import PARALLEL_FORMATS, RestoreFlags
 
 
 def restore_context(restore: RestoreJob) -> dict[str, Any]:
-    row = restore.backup or restore.upload  # None if it was deleted or was a file given on the command line.
+    row = restore.stored_backup or restore.upload  # None if it is gone or was a file on the command line.
     source = SourceDisplay(row) if row is not None else None
     words, line = describe_restore_options(restore, source)
     context: dict[str, Any] = {"restore": restore, "source": source, "words": words, "command": line}

@@ -27,7 +27,7 @@ from jobs.crypto import age
 from jobs.models import BackupJob, Database, Upload
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.options import MANUAL, PRESETS, RESTORE_FIELDS, RESTORE_ONLY_OPTIONS
-from jobs.restore.target.names import MAX_NAME_BYTES
+from jobs.restore.target.names import name_problem
 from jobs.roles import owner_label
 from jobs.services import ServiceError
 
@@ -108,6 +108,16 @@ def only_database_id(databases: QuerySet[Database]) -> UUID | None:
     return found[0] if len(found) == 1 else None
 
 
+class DatabaseNameField(forms.CharField):
+    """A database's name in PostgreSQL. Spaces are part of the name, unless it has nothing else."""
+
+    def to_python(self, value: Any) -> str:
+        name = str(value or "")
+        if name.strip() and (problem := name_problem(name)):
+            raise ValidationError(problem)
+        return name if name.strip() else ""
+
+
 class DestinationForm(forms.Form):
     """A form for the restore mode and the name of the target database."""
 
@@ -118,10 +128,9 @@ class DestinationForm(forms.Form):
         widget=forms.RadioSelect,
         initial=AUTOMATIC,
     )
-    name = forms.CharField(
+    name = DatabaseNameField(
         label=TARGET_NAME_LABEL,
         required=False,
-        strip=False,
         widget=forms.TextInput(NO_AUTOFILL_ATTRS),
         help_text="Leave blank to use the database above. In the mode “New database”, pgbr generates a name.",
     )
@@ -135,16 +144,6 @@ class DestinationForm(forms.Form):
         """The restore mode that the user selected, or "" if the preflight checks are to choose it."""
         mode = str(self["mode"].value() or AUTOMATIC)
         return AUTOMATIC if mode == self["automatic_mode"].value() else mode
-
-    def clean_name(self) -> str:
-        name = str(self.cleaned_data["name"])
-        if not name.strip():
-            return ""
-        if len(name.encode()) > MAX_NAME_BYTES:
-            raise ValidationError(f"PostgreSQL allows database names of up to {MAX_NAME_BYTES} bytes.")
-        if not name.isprintable():
-            raise ValidationError("The name must contain only printable characters.")
-        return name
 
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data

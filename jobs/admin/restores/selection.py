@@ -5,6 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
+
+from jobs.kinds import JobKind
+from jobs.util.text import join_first, pluralize
 
 MAX_NAMES_SHOWN = 5
 # A pattern like those from the contents page, whose names mean the same without their quotes.
@@ -32,10 +36,11 @@ class SelectedObjects:
 
     def __str__(self) -> str:
         """Return a phrase such as "public.orders, public.items" or "schema sales (except sales.log)"."""
-        parts = [_join([self._with_row_count(name) for name in self.tables])] if self.tables else []
+        join = partial(join_first, limit=MAX_NAMES_SHOWN)
+        parts = [join([self._with_row_count(name) for name in self.tables])] if self.tables else []
         if self.schemas:
-            parts.append(f"{'schema' if len(self.schemas) == 1 else 'schemas'} {_join(self.schemas)}")
-        return " in ".join(parts) + (f" (except {_join(self.excluded)})" if self.excluded else "")
+            parts.append(f"{'schema' if len(self.schemas) == 1 else 'schemas'} {join(self.schemas)}")
+        return " in ".join(parts) + (f" (except {join(self.excluded)})" if self.excluded else "")
 
     @property
     def short(self) -> str:
@@ -46,26 +51,18 @@ class SelectedObjects:
 
     def _with_row_count(self, name: str) -> str:
         count = self.row_counts.get(name)
-        return name if count is None else f"{name} ({format_count(count, 'row')} in the backup)"
+        return name if count is None else f"{name} ({pluralize(count, 'row')} in the backup)"
 
 
-def restore_title(flags: object, target: str, *, is_recovery: bool = False) -> str:
-    """Return a title such as "Restore into shop" or "Restore of public.orders into shop"."""
+def job_title(kind: JobKind, flags: object, name: str) -> str:
+    """Return a title such as "Drill of shop", "Restore into shop" or "Restore of public.orders into shop"."""
+    if not kind.writes:
+        return f"{kind.title} of {name}"
     selected = SelectedObjects.from_flags(flags)
-    kind = "Recovery" if is_recovery else "Restore"
-    return f"{kind} of {selected.short} into {target}" if selected else f"{kind} into {target}"
-
-
-def format_count(count: int, noun: str) -> str:
-    return f"1 {noun}" if count == 1 else f"{count:,} {noun}s"
+    return f"{kind.title} of {selected.short} into {name}" if selected else f"{kind.title} into {name}"
 
 
 def _patterns(flags: object, name: str) -> list[str]:
     found = flags.get(name) if isinstance(flags, Mapping) else None
     patterns = [one for one in found if isinstance(one, str)] if isinstance(found, list | tuple) else []
     return [one.replace('"', "") if NEEDLESS_QUOTES.fullmatch(one) else one for one in patterns]
-
-
-def _join(names: Sequence[str]) -> str:
-    more = len(names) - MAX_NAMES_SHOWN
-    return ", ".join(names[:MAX_NAMES_SHOWN]) + (f" and {more} more" if more > 0 else "")

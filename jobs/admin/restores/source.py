@@ -13,8 +13,9 @@ from django.forms import Form
 from django.urls import reverse
 
 from jobs.admin.common import formats
-from jobs.admin.common.summary import can_download, good_backups
+from jobs.admin.common.summary import can_download
 from jobs.admin.restores.forms import DestinationForm
+from jobs.catalog.backup_queries import good_backups
 from jobs.catalog.encryption import needs_private_key, source_recipients
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for

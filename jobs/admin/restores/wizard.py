@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from typing import Any
-from uuid import UUID
 
 from django.contrib import messages
 from django.http import HttpRequest, HttpResponseBase
@@ -19,12 +18,12 @@ from jobs.admin.restores.forms import KeyForm, RestoreOptionsForm, RestoreTarget
 from jobs.admin.restores.selection import SelectedObjects
 from jobs.admin.restores.source import Alternatives, SourceDisplay, SourceRow
 from jobs.catalog.encryption import needs_private_key
-from jobs.databases.conninfo import conninfo_for
 from jobs.errors import ServiceError
-from jobs.models import BackupJob, Database, RestoreJob, Upload
+from jobs.models import Database, RestoreJob, Upload
+from jobs.orders.build import Choices, build_restore
 from jobs.pgtools.restore.options import PLAIN_SQL_OPTIONS, RESTORE_FIELDS, SELECTION_OPTIONS
-from jobs.restore.check import CheckResult, check_restore, dated_name, list_database_names, unused_name
-from jobs.restore.enqueue import RestoreOrder, enqueue_restore, require_dump
+from jobs.restore.check import CheckResult, dated_name, list_database_names, unused_name
+from jobs.restore.enqueue import RestoreOrder, require_dump
 
 ALL_OPTIONS = frozenset(field.name for field in RESTORE_FIELDS)
 
@@ -79,24 +78,14 @@ class RestoreWizard(BaseWizard):
             ),
         }
 
-    def build_request(self, forms: Forms) -> RestoreOrder:
-        target, row = forms["target"].cleaned_data, self.source.row
-        database, flags = target["database"], forms["options"].cleaned_data["given"]
-        return RestoreOrder(
-            database=database,
-            mode=target["mode"],
-            target_name=target["name"] or self._default_target_name(database, target["mode"], flags),
-            flags=flags,
-            backup=row if isinstance(row, BackupJob) else None,
-            upload=row if isinstance(row, Upload) else None,
-            keys=forms["key"].cleaned_data["keys"] if self.needs_key else (),
-        )
+    def build_request(self, forms: Forms, choices: Choices) -> RestoreOrder:
+        return build_restore(self.source.row, forms["target"].cleaned_data["database"], choices)
 
-    def run_preflight(self, order: RestoreOrder) -> CheckResult:
-        return check_restore(order, by=self.by)
-
-    def enqueue(self, order: RestoreOrder) -> UUID:
-        return enqueue_restore(order, by=self.by)
+    def new_database_name(self, forms: Forms) -> str:
+        """Return an unused name that is based on the dump's name and date."""
+        base = forms["options"].cleaned_data["given"].get("source_database") or self.source.base_name
+        taken = list_database_names(forms["target"].cleaned_data["database"], by=self.by)
+        return unused_name(dated_name(base, timezone.localtime(self.source.taken_at)), taken)
 
     def summary_rows(self, order: RestoreOrder, check: CheckResult) -> list[tuple[str, str]]:
         words, _ = describe_restore_options(self._unsaved_job(order), self.source)
@@ -123,15 +112,6 @@ class RestoreWizard(BaseWizard):
 
     def command(self, order: RestoreOrder, check: CheckResult) -> str:
         return "" if check.in_place else describe_restore_options(self._unsaved_job(order), self.source)[1]
-
-    def signed_values(self, order: RestoreOrder) -> dict[str, Any]:
-        return {
-            "source": str(self.source.row.pk),
-            "database": str(order.database.pk),
-            "mode": order.mode,
-            "name": order.target_name,
-            "flags": dict(order.flags),
-        }
 
     def context(self, forms: Forms) -> dict[str, Any]:
         selection = self._selection(forms)
@@ -183,19 +163,6 @@ class RestoreWizard(BaseWizard):
 
     def _unsaved_job(self, order: RestoreOrder) -> RestoreJob:
         return RestoreJob(mode=order.mode, target_name=order.target_name, flags=dict(order.flags))
-
-    def _default_target_name(self, database: Database, mode: str, flags: dict[str, Any]) -> str:
-        """Return the name of the restore's target database when the user has entered none.
-
-        For a new database this is an unused name based on the dump's name and date. Otherwise it is the
-        database of the connection.
-        """
-        if mode != "new":
-            return conninfo_for(database).dbname
-        name = dated_name(
-            flags.get("source_database") or self.source.base_name, timezone.localtime(self.source.taken_at)
-        )
-        return unused_name(name, list_database_names(database, by=self.by))
 
 
 def restore_view(owner: OwnedAdmin[Any], request: HttpRequest, row: SourceRow) -> HttpResponseBase:

@@ -112,9 +112,8 @@ def encryption_view(owner: OwnedAdmin[Storage], request: HttpRequest, storage: A
         messages.error(request, str(error))
     public = age.public_key(new_key) if new_key else ""
     context = {"storage": storage, "form": form, "made": new_key, "public": public}
-    response = render_page(owner, request, "storage/seal.html", f"Encryption for {storage.name}", **context)
-    response.status_code = 400 if form.errors else 200
-    return response
+    title = f"Encryption for {storage.name}"
+    return render_page(owner, request, "storage/seal.html", title, invalid=bool(form.errors), **context)
 
 
 def _apply_step(step: str, storage: Storage, form: EncryptionForm, request: HttpRequest) -> str:
@@ -185,7 +184,7 @@ def stuck_deletions(storage: Storage) -> StuckDeletions | None:
     return StuckDeletions(copies, uploads, attempts, error, found["next_attempt_at__min"])
 
 
-def give_up_confirmation(storage: Storage) -> Confirmation:
+def abandon_deletions_confirmation(storage: Storage) -> Confirmation:
     stuck = stuck_deletions(storage)
     lost = (
         [
@@ -198,7 +197,7 @@ def give_up_confirmation(storage: Storage) -> Confirmation:
     return Confirmation(
         title=f"Abandon pending deletions in {storage.name}",
         word=storage.name,
-        lost=[*lost, "The history of backups that have no other copy."] if lost else [],
+        lost=[*lost, "The logs of backups that have no other copy. Their records stay."] if lost else [],
         kept=[
             "The files themselves, if they still exist. pgbr stops trying to delete them, unless a later "
             "storage scan finds them.",

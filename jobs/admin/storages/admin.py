@@ -19,38 +19,40 @@ from jobs.admin.common.base import EditableAdmin, current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.admin.common.views import report_errors, rows_to_test
 from jobs.admin.storages.actions import (
+    abandon_deletions_confirmation,
     delete_keys_view,
     encryption_status,
     encryption_view,
-    give_up_confirmation,
     stuck_deletions,
 )
-from jobs.admin.storages.detail import leftovers_by_storage, operation_results, public_key_line, sftp_location
-from jobs.admin.storages.fields import ADVANCED_FIELDS, ALL_FIELDS, editable_fields
-from jobs.admin.storages.forms import StorageForm
+from jobs.admin.storages.detail import leftovers_by_storage
+from jobs.admin.storages.forms import ADVANCED_FIELDS, ALL_FIELDS, StorageForm, editable_fields
+from jobs.admin.storages.lost import loss_context, lost_view, undo_lost_view
 from jobs.audit import record_action
 from jobs.catalog.deletion import abandon_deletions
 from jobs.catalog.download import probe_storage
+from jobs.catalog.storage_checks import operation_results
 from jobs.catalog.storage_rules import (
+    LOST_RECORDS,
     READ_ONLY,
+    can_delete,
     can_edit,
     count_schedules,
     delete_storage,
     deletion_blockers,
     visible_storages,
 )
+from jobs.catalog.storage_settings import save_storage
+from jobs.catalog.storage_types.registry import type_of
+from jobs.catalog.storage_types.sftp import public_key_line
+from jobs.catalog.storage_warnings import last_test_warnings
+from jobs.catalog.survivors import lost_message
 from jobs.catalog.sweep.report import parse_report
 from jobs.catalog.sweep.task import last_sweep_time, request_sweep
 from jobs.models import Database, Storage
-from jobs.models.storage import Origin, StorageKind
+from jobs.models.storage import Origin
 from jobs.util.text import pluralize
 
-VIEW_FIELDS: dict[str, list[str]] = {
-    StorageKind.FOLDER: ["folder"],
-    StorageKind.S3: ["endpoint", "region", "bucket", "prefix"],
-    StorageKind.SFTP: ["where"],
-    StorageKind.AZURE: ["where"],
-}
 OPTIONAL_VIEW_FIELDS = ("instance_credentials", "storage_class", "kms_key_id")  # Shown only if they are set.
 RETEST_FIELDS = set(ALL_FIELDS) - {"name", "max_parts"}
 ADDED_BY: dict[str, str] = {
@@ -83,7 +85,8 @@ class StorageAdmin(EditableAdmin[Storage]):
         return allowed and (obj is None or can_edit(current_user(request), obj))
 
     def has_delete_permission(self, request: HttpRequest, obj: Storage | None = None) -> bool:
-        return self.has_change_permission(request, obj)
+        allowed = super().has_change_permission(request, obj)
+        return allowed and (obj is None or can_delete(current_user(request), obj))
 
     def get_fieldsets(self, request: HttpRequest, obj: Storage | None = None) -> list[Any]:
         """Return the sections of a storage's page. CSS hides the fields of the type that is not selected.
@@ -91,7 +94,7 @@ class StorageAdmin(EditableAdmin[Storage]):
         A read-only page shows only the fields of the storage's type, and no credentials.
         """
         if obj is not None and not self.has_change_permission(request, obj):
-            fields = ["name", "kind", "added_by", *VIEW_FIELDS[obj.kind]]
+            fields = ["name", "kind", "added_by", *type_of(obj).view_fields]
             fields += [name for name in OPTIONAL_VIEW_FIELDS if getattr(obj, name)]
             hidden = set() if current_user(request).is_superuser else {"folder", "endpoint", "kms_key_id"}
             return [(None, {"fields": [name for name in fields if name not in hidden]})]
@@ -102,15 +105,10 @@ class StorageAdmin(EditableAdmin[Storage]):
             return [main]
         return [main, ("Advanced", {"fields": advanced, "classes": ["collapse", "for-remote"]})]
 
-    def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
-        form = super().get_form(request, obj, change, **kwargs)
-        form.request = request  # The class is created for this request.
-        return form
-
     def save_model(self, request: HttpRequest, obj: Storage, form: ModelForm[Storage], change: bool) -> None:
         assert isinstance(form, StorageForm)  # noqa: S101
-        form.apply(obj)
-        form.store(obj, by=current_user(request))
+        if form.draft is not None:
+            save_storage(form.draft, by=current_user(request))
         if form.generates_key:
             notice = f"{obj.name} was saved. Add its public key to the server, then test the storage."
             self.test_after_save(request, lambda: messages.warning(request, notice))
@@ -119,17 +117,17 @@ class StorageAdmin(EditableAdmin[Storage]):
                 request, lambda: self._test(request, self.get_or_404(request, obj.pk), saved=True)
             )
 
-    def render_change_form(
-        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
-    ) -> Any:
-        if (storage := context["original"]) is not None:
-            context["checks"] = operation_results(storage, readable=storage.can_manage)
-            context["is_unused"] = storage.can_manage and _is_ready_but_unused(storage)
-            context["public_key"] = public_key_line(storage) if storage.can_manage else ""
-            context["stuck"] = stuck_deletions(storage) if storage.can_manage else None
-            context["encryption"] = encryption_status(storage) if storage.can_manage else None
-            context |= {"swept": parse_report(storage.swept), "swept_on": last_sweep_time(storage)}
-        return super().render_change_form(request, context, *args, **kwargs)
+    def detail_context(self, request: HttpRequest, storage: Any) -> dict[str, Any]:
+        return loss_context(storage, current_user(request)) | {
+            "checks": operation_results(storage, readable=storage.can_manage),
+            "test_warnings": last_test_warnings(storage),
+            "is_unused": storage.can_manage and _is_ready_but_unused(storage),
+            "public_key": public_key_line(storage) if storage.can_manage else "",
+            "stuck": stuck_deletions(storage) if storage.can_manage else None,
+            "encryption": encryption_status(storage) if storage.can_manage else None,
+            "swept": parse_report(storage.swept),
+            "swept_on": last_sweep_time(storage),
+        }
 
     # Columns
 
@@ -147,17 +145,12 @@ class StorageAdmin(EditableAdmin[Storage]):
 
     @admin.display(description="location")
     def where(self, storage: Storage) -> str:
-        if storage.is_local:
-            return storage.folder if getattr(storage, "can_manage", False) else "local directory"
-        base = storage.bucket
-        if storage.kind == StorageKind.SFTP:
-            if not getattr(storage, "can_manage", False):
-                return "SFTP server"
-            base = sftp_location(storage.ssh, storage.folder)
-        return f"{base}/{storage.prefix}" if storage.prefix else base
+        return type_of(storage).display_location(storage, can_manage=getattr(storage, "can_manage", False))
 
     @admin.display(description="last test", ordering="tested_at")
     def last_test(self, storage: Storage) -> SafeString:
+        if storage.lost_at:
+            return formats.status("cancelled", "Declared lost")
         results = operation_results(storage, readable=getattr(storage, "can_manage", False))
         if not results:
             return SafeString("Not tested")
@@ -169,6 +162,8 @@ class StorageAdmin(EditableAdmin[Storage]):
             )
             for each in results
         ]
+        if last_test_warnings(storage):
+            badges.append((formats.status("warning", "allows overwrites"),))
         problems = sorted({each.error for each in results if each.error})
         return format_html(
             '<span class="checks">{}</span> {}{}',
@@ -179,13 +174,10 @@ class StorageAdmin(EditableAdmin[Storage]):
 
     @admin.display(description="", empty_value="")
     def buttons(self, storage: Storage) -> SafeString | str:
-        if not getattr(storage, "can_manage", False):
+        if storage.lost_at or not getattr(storage, "can_manage", False):
             return ""
-        return format_html(
-            '<span class="row-buttons">'
-            '<button class="button quiet" type="submit" formaction="{}">Test storage</button></span>',
-            reverse("admin:jobs_storage_test", args=[storage.pk]),
-        )
+        url = reverse("admin:jobs_storage_test", args=[storage.pk])
+        return formats.row_buttons(formats.post_button("Test storage", url))
 
     # Views
 
@@ -198,7 +190,9 @@ class StorageAdmin(EditableAdmin[Storage]):
         return [
             self.row_path("test", self.test_view),
             self.row_path("sweep", self.sweep_view),
-            self.row_path("give_up", self.give_up_view, post=False),
+            self.row_path("give_up", self.abandon_deletions_view, post=False),
+            self.row_path("lost", partial(lost_view, self), post=False),
+            self.row_path("undo_lost", partial(undo_lost_view, self)),
             self.row_path("seal", partial(encryption_view, self), post=False),
             self.row_path("forget_keys", partial(delete_keys_view, self), post=False),
             *super().get_urls(),
@@ -219,7 +213,7 @@ class StorageAdmin(EditableAdmin[Storage]):
             )
         return redirect("admin:jobs_storage_change", storage.pk)
 
-    def give_up_view(self, request: HttpRequest, storage: Storage) -> HttpResponseBase:
+    def abandon_deletions_view(self, request: HttpRequest, storage: Storage) -> HttpResponseBase:
         back = self.detail_url(storage)
 
         def forget() -> HttpResponseBase:
@@ -229,7 +223,7 @@ class StorageAdmin(EditableAdmin[Storage]):
                 messages.success(request, f"{storage.name}: abandoned {abandoned}.")
             return redirect(back)
 
-        return confirm_action(self, request, give_up_confirmation(storage), forget, back=back)
+        return confirm_action(self, request, abandon_deletions_confirmation(storage), forget, back=back)
 
     def _test(self, request: HttpRequest, storage: Any, *, saved: bool = False) -> None:
         """Test a storage and report the outcome in one message. The page shows any error and its fix."""
@@ -238,17 +232,21 @@ class StorageAdmin(EditableAdmin[Storage]):
                 request, f"{storage.name} is an instance-wide storage. Only a superuser can test it."
             )
             return
-        storage.test_result = probe_storage(storage, by=current_user(request))
+        if storage.lost_at:
+            messages.warning(request, lost_message([storage]))
+            return
+        probe_storage(storage, by=current_user(request))
         failed = [each for each in operation_results(storage, readable=True) if not each.works]
         name = storage.name
-        if not failed:
-            subject = f"{name} was saved and" if saved else name
+        subject = f"{name} was saved and" if saved else name
+        if not failed and last_test_warnings(storage):
+            messages.warning(request, f"{subject} can store backups, but it does not refuse overwrites.")
+        elif not failed:
             messages.success(request, f"{subject} passed the storage test.")
         elif failed[0].is_blocking:
             subject = f"{name} was saved, but it" if saved else name
             messages.error(request, f"{subject} cannot be used until you fix the error below.")
         else:
-            subject = f"{name} was saved and" if saved else name
             denied = " or ".join(each.name for each in failed)
             messages.warning(request, f"{subject} can store backups, but pgbr cannot {denied} files in it.")
 
@@ -274,7 +272,10 @@ def _delete_confirmation(storage: Storage, *, allowed: bool) -> Confirmation:
     return Confirmation(
         title=f"Delete the storage {storage.name}",
         word=storage.name,
-        lost=["The storage's settings, credentials and any stored private keys."],
+        lost=[
+            "The storage's settings, credentials and any stored private keys.",
+            *([LOST_RECORDS] if storage.lost_at else []),
+        ],
         kept=["The bucket, container or directory and all files in it."],
         blocked=deletion_blockers(storage) if allowed else [READ_ONLY],
     )

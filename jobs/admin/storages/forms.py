@@ -1,72 +1,39 @@
-"""The form for a storage. Its key, password or token is write-only."""
+"""The form for a storage, which `jobs.catalog.storage_settings` validates. Its secret is write-only."""
 
 from __future__ import annotations
 
-import posixpath
-from collections.abc import Callable
-from contextlib import suppress
-from dataclasses import replace
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from cryptography import x509
-from cryptography.hazmat.primitives.serialization import Encoding
 from django import forms
 from django.contrib.auth.models import User
-from django.core.exceptions import ValidationError
+from django.forms import model_to_dict
 from django.http import HttpRequest
 
 from jobs.admin.common import ssh_fields
+from jobs.admin.common.base import TypedModelForm
 from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS, password_input
-from jobs.admin.common.views import form_changes
-from jobs.admin.storages.fields import (
-    ALL_FIELDS,
-    COMMON_FIELDS,
-    FIELDS_BY_KIND,
-    MODEL_FIELDS,
-    SECRET_FIELDS,
-    SHARED_COLUMNS,
-    may_use_host,
-    stored_values,
-)
-from jobs.admin.storages.providers import (
-    DEFAULT_REGION,
-    OTHER,
-    PLACEHOLDER,
-    PROVIDERS,
-    REGION_PLACEHOLDER,
-    detect_provider,
-)
-from jobs.audit import record_action
-from jobs.crypto.fernet import CannotDecrypt
-from jobs.models import BackupCopy, Storage, Upload
-from jobs.models.pitr import PitrServer, WalFile
+from jobs.catalog.storage_settings import COLUMNS, draft_storage, may_use_host
+from jobs.catalog.storage_types.base import REQUIRED_SETTING, Draft, StorageType
+from jobs.catalog.storage_types.registry import TYPES_BY_KIND, type_of
+from jobs.models import Storage
 from jobs.models.storage import StorageKind
-from jobs.pgtools.connection.tls import validate_pem
-from jobs.pgtools.errors import InvalidConninfo
-from jobs.secrets import decrypt, encrypt
-from jobs.storage.azure.credentials import Credentials, InvalidSetting, parse_credentials
-from jobs.storage.sftp.transport import is_private_key
-from jobs.util.pasted import remove_invisible
-from jobs.util.ssh.address import parse_address
-from jobs.util.ssh.host_keys import FINGERPRINT_HINT
+from jobs.storage.s3.providers import OTHER, PROVIDERS, detect_provider
 from jobs.util.ssh.keys import generate_private_key
-from jobs.util.text import pluralize
 from pgbr import s3_options
 
-if TYPE_CHECKING:
-    StorageModelForm = forms.ModelForm[Storage]
-else:
-    StorageModelForm = forms.ModelForm
-
-# Fields whose old and new values are recorded in the audit log.
-AUDITED_FIELDS = set(ALL_FIELDS) - {"access_key_id", "ca_certificate", *SECRET_FIELDS}
-# The columns that define where objects are stored. A copy records only its storage and key, so these must not
-# change while the storage holds objects.
-LOCATION_FIELDS = ("kind", "folder", "endpoint", "bucket", "ssh")
-TEXT_FIELDS = ("name", "folder", "sftp_folder", "region", "bucket", "prefix", "access_key_id")
-SECRET_FIELD_BY_KIND: dict[str, str] = {StorageKind.S3: "secret", StorageKind.AZURE: "azure_secret"}
-MAX_ENDPOINT_CHARS = 500
+MAIN_FIELDS = [
+    "name", "kind", "folder",
+    "provider", "region", "endpoint", "bucket", "instance_credentials", "access_key_id", "secret",
+    "ssh", "sftp_folder", "ssh_login", "ssh_key", "ssh_password", "ssh_host_key",
+    "azure_secret", "azure_account", "azure_container",
+]  # fmt: skip
+ADVANCED_FIELDS = [
+    "prefix", "storage_class", "kms_key_id", "force_path_style", "max_parts", "azure_endpoint",
+    "ca_certificate", "applied_provider",
+]  # fmt: skip
+ALL_FIELDS = [*MAIN_FIELDS, *ADVANCED_FIELDS]
+SUPERUSER_FIELDS = ("folder", "instance_credentials")  # They give access to the workers' own host.
 REQUIRED = "This field is required."
 KEEP_STORED_HELP = "A secret access key is stored. Leave blank to keep it."
 NEW_STORAGE_HELP = "Encrypted at rest and never displayed again."
@@ -79,11 +46,36 @@ SSH_LOGINS = [
 ]
 
 
+def editable_fields(owner: User | None, storage: Storage | None) -> list[str]:
+    """Return the fields that may be set for a storage of `owner`. `storage` is None for a new one."""
+    if may_use_host(owner):
+        return ALL_FIELDS
+    if storage is not None and storage.is_local:
+        return ["name"]
+    return [name for name in ALL_FIELDS if name not in SUPERUSER_FIELDS]
+
+
+def _fields_of(storage_type: StorageType) -> list[str]:
+    """Return the fields that apply to a type, including those that are not settings."""
+    fields = ["kind", *(setting.form_field for setting in storage_type.settings.values())]
+    fields += ["provider", "applied_provider"] if storage_type.has_providers else []
+    return [*fields, "ssh_login"] if "ssh_key" in fields else fields
+
+
 def _text_field(label: str, help_text: str, max_length: int) -> forms.CharField:
     widget = forms.TextInput(NO_AUTOFILL_ATTRS | {"class": "vTextField"})
     return forms.CharField(
         label=label, help_text=help_text, max_length=max_length, required=False, widget=widget
     )
+
+
+class TypeSelect(forms.Select):
+    """A select whose options list their type's fields, so that `flows.css` can hide the others."""
+
+    def create_option(self, name: str, value: Any, *args: Any, **kwargs: Any) -> dict[str, Any]:
+        option = super().create_option(name, value, *args, **kwargs)
+        option["attrs"]["data-fields"] = " ".join(_fields_of(TYPES_BY_KIND[value]))
+        return option
 
 
 class ProviderSelect(forms.Select):
@@ -115,29 +107,18 @@ class ProviderField(forms.ChoiceField):
         return False
 
 
-class EndpointField(forms.URLField):
-    """A URL field that rejects a preset's placeholder by name, instead of as an invalid URL."""
-
-    def clean(self, value: Any) -> Any:
-        if found := PLACEHOLDER.search(str(value or "")):
-            fix = "Enter the region" if found[0] == REGION_PLACEHOLDER else "Replace it with your own value"
-            raise ValidationError(f"The endpoint still contains the placeholder {found[0][:40]}. {fix}.")
-        return super().clean(value)
-
-
-class StorageForm(StorageModelForm):
+class StorageForm(TypedModelForm[Storage]):
     """One form for all types of storage. The fields of the types that are not selected are ignored."""
 
     owner: User | None  # Set by the admin class. None means that the instance owns the storage.
-    request: HttpRequest | None = None  # Set only by the admin class. Without it, no server is contacted.
+    request: HttpRequest | None = None  # Set by the admin class.
+    draft: Draft | None = None  # What the valid form saves. None if nothing changes.
 
     provider = ProviderField(widget=ProviderSelect, help_text="Fills in the settings for this provider.")
     # The provider whose preset the form already reflects. Without JavaScript, it differs from `provider`.
     applied_provider = ProviderField(widget=forms.HiddenInput)
-    endpoint = EndpointField(
+    endpoint = forms.CharField(
         required=False,
-        assume_scheme="https",
-        max_length=MAX_ENDPOINT_CHARS,
         widget=forms.URLInput({"class": "vURLField", "placeholder": "https://s3.example.com"}),
         help_text="The URL of the S3 API, without the bucket name. Leave blank for Amazon S3.",
     )
@@ -169,13 +150,11 @@ class StorageForm(StorageModelForm):
     )
     azure_account = _text_field("Account", "Leave blank if you entered a connection string or SAS URL.", 255)
     azure_container = _text_field("Container", "Leave blank if you entered the container's SAS URL.", 255)
-    azure_endpoint = _text_field(
-        "Blob service URL", "Default: https://ACCOUNT.blob.core.windows.net", MAX_ENDPOINT_CHARS
-    )
+    azure_endpoint = _text_field("Blob service URL", "Default: https://ACCOUNT.blob.core.windows.net", 500)
 
     class Meta:
         model = Storage
-        fields = MODEL_FIELDS
+        fields = tuple(name for name in ALL_FIELDS if name in COLUMNS)
         help_texts = {
             "folder": "An absolute path that exists on every host that runs a worker or the web server.",
             "bucket": "pgbr creates a missing bucket if the access key has permission to do so.",
@@ -208,32 +187,32 @@ class StorageForm(StorageModelForm):
             "force_path_style": "Path-style addressing",
         }
         widgets = {
+            "kind": TypeSelect,
             "folder": forms.TextInput({"class": "vLargeTextField"}),
             "ca_certificate": forms.Textarea({"class": "vLargeTextField", "rows": 4, "spellcheck": "false"}),
         }
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self._stored = stored_values(self.instance)  # Validation changes the instance.
-        self._columns: dict[str, Any] = {}  # Values that are not simply those of the fields with their names.
-        self.initial.update(self._stored)
+        row, stored_type = self.instance, type_of(self.instance)
+        self.initial = model_to_dict(Storage(kind=row.kind), ALL_FIELDS)  # Types share columns.
+        for name, value in stored_type.read(row).items():
+            self.initial[stored_type.settings[name].form_field] = value
         self.fields["secret"].help_text = NEW_STORAGE_HELP
-        if self.instance.sealed_secret and (name := SECRET_FIELD_BY_KIND.get(self.instance.kind)):
+        if row.sealed_secret and len(stored_type.secrets) == 1:
+            name = stored_type.settings[stored_type.secrets[0]].form_field
             keep = KEEP_STORED_HELP if name == "secret" else "A secret is stored. Leave blank to keep it."
             self.fields[name].help_text = keep
-        has_login = self.instance.kind == StorageKind.SFTP and bool(self.instance.sealed_secret)
+        has_login = bool(row.ssh and row.sealed_secret)
         self.initial["ssh_login"] = KEEP if has_login else GENERATE
         self._set_choices("ssh_login", SSH_LOGINS[0 if has_login else 1 :])
         if "kind" in self.fields and not may_use_host(getattr(self, "owner", None)):
-            self._set_choices("kind", [each for each in StorageKind.choices if each[0] != StorageKind.FOLDER])
-        if self.instance.kind != StorageKind.S3:  # Another type's values are in the same columns.
-            self.initial.update(endpoint="", bucket="", access_key_id="")
-        if not self.instance.is_local:
-            self.initial["folder"] = ""
-        if self.instance._state.adding:
+            remote = [each for each in StorageKind.choices if not TYPES_BY_KIND[each[0]].uses_host]
+            self._set_choices("kind", remote)
+        if row._state.adding:
             self.initial["region"] = ""  # The model's default is wrong for most providers.
-        elif self.instance.kind == StorageKind.S3:
-            provider = detect_provider(self.instance.endpoint)
+        elif stored_type.has_providers:
+            provider = detect_provider(row.endpoint)
             self.initial.update(provider=provider, applied_provider=provider)
         ssh_fields.keep_secrets(self, self.request)
         if self.is_bound:
@@ -254,7 +233,8 @@ class StorageForm(StorageModelForm):
         return self.cleaned_data.get("ssh_login") == GENERATE
 
     def _applies(self, name: str) -> bool:
-        return name in COMMON_FIELDS or name in FIELDS_BY_KIND.get(self.data.get("kind", ""), ())
+        selected = TYPES_BY_KIND.get(self.data["kind"]) if self.is_bound else None
+        return name in (_fields_of(selected) if selected else ("name", "kind"))
 
     def _with_preset(self, submitted: Any) -> Any:
         """Return the submitted data, completed from the selected provider's preset.
@@ -265,7 +245,8 @@ class StorageForm(StorageModelForm):
         if "kind" not in self.fields or not data.get("kind"):
             data["kind"] = self.instance.kind
         data["ssh_login"] = data.get("ssh_login") or self.initial["ssh_login"]
-        if data["kind"] == StorageKind.S3 and (provider := PROVIDERS.get(data.get("provider", ""))):
+        selected = TYPES_BY_KIND.get(data["kind"])
+        if selected and selected.has_providers and (provider := PROVIDERS.get(data.get("provider", ""))):
             entered = data.get("endpoint", "").strip(), data.get("region", "").strip()
             data["endpoint"], data["region"] = provider.complete(*entered)
             if data.get("applied_provider") != data["provider"]:
@@ -274,83 +255,34 @@ class StorageForm(StorageModelForm):
                 data["applied_provider"] = data["provider"]
         return data
 
-    def clean_region(self) -> str:
-        return str(self.cleaned_data["region"]) or (DEFAULT_REGION if self.instance._state.adding else "")
-
-    def clean_name(self) -> str:
-        name = str(self.cleaned_data["name"]).strip()
-        if Storage.objects.filter(user=self.owner, name=name).exclude(pk=self.instance.pk).exists():
-            raise ValidationError(f"A storage named {name!r} already exists.")
-        return name
-
-    def clean_prefix(self) -> str:
-        return str(self.cleaned_data["prefix"]).strip().strip("/")
-
-    def clean_storage_class(self) -> str:
-        return self._parse("storage_class", s3_options.parse_storage_class)
-
-    def clean_kms_key_id(self) -> str:
-        return self._parse("kms_key_id", s3_options.parse_kms_key)
-
-    def _parse(self, name: str, parse: Callable[[str], str]) -> str:
-        try:
-            return parse(self.cleaned_data[name])
-        except ValueError as error:
-            raise ValidationError(str(error)) from None
-
-    def clean_sftp_folder(self) -> str:
-        path = remove_invisible(self.cleaned_data["sftp_folder"]).strip()
-        # SFTP servers do not expand ~, but start in the home directory.
-        return posixpath.normpath(f".{path[1:]}" if path.partition("/")[0] == "~" else path) if path else ""
-
-    def clean_ssh_password(self) -> str:
-        password = str(self.cleaned_data["ssh_password"]).lstrip("\ufeff")
-        if is_private_key(password):
-            raise ValidationError("This is a private key. Enter it as the SSH key instead.")
-        if len(password.splitlines()) > 1:
-            raise ValidationError("The password has several lines. Enter only the password.")
-        return password
-
-    def clean_ca_certificate(self) -> str:
-        """Return only the certificates. OpenSSL rejects some of the text that bundles have between them."""
-        pem = str(self.cleaned_data["ca_certificate"])
-        if not pem:
-            return ""
-        if "PRIVATE KEY-----" in pem:
-            raise ValidationError("This contains a private key. Enter only the CA's certificate.")
-        try:
-            validate_pem(pem, "", "")
-        except InvalidConninfo as error:
-            raise ValidationError(str(error)) from error
-        certificates = x509.load_pem_x509_certificates(pem.encode())
-        return "".join(each.public_bytes(Encoding.PEM).decode() for each in certificates).strip()
-
     def clean(self) -> dict[str, Any]:
-        values = super().clean() or self.cleaned_data
+        values = self.cleaned_data
         self._ignore(*(name for name in self.fields if not self._applies(name)))
         if "kind" in self.errors:
             return values
-        for name in TEXT_FIELDS:
-            if not str(values.get(name, "")).isprintable():
-                self.add_error(name, "Only printable characters are allowed.")
-        kind = self.data["kind"]
-        if kind != self._stored["kind"]:  # Nothing of the old type remains, above all not its secret.
-            unused = [name for name in MODEL_FIELDS if not self._applies(name)]
-            self._columns = {name: getattr(Storage(), name) for name in (*unused, "sealed_secret")}
-        {
-            StorageKind.FOLDER: self._clean_folder,
-            StorageKind.S3: self._clean_s3,
-            StorageKind.SFTP: self._clean_sftp,
-            StorageKind.AZURE: self._clean_azure,
-        }[kind](values)
-        self._columns |= {column: values[name] for name, column in SHARED_COLUMNS.items() if name in values}
-        is_plain_http = (values.get("endpoint") or values.get("azure_endpoint", "")).startswith("http:")
-        if is_plain_http and values.get("ca_certificate"):
-            self.add_error("ca_certificate", "A CA certificate requires an https:// endpoint.")
-        self._validate_location_unchanged(values)
-        if kind == StorageKind.SFTP and not self.errors and not values["ssh_host_key"]:
-            self._ask_for_host_key(values["ssh"])
+        if values.get("instance_credentials"):
+            self._ignore("access_key_id", "secret")
+        if "ssh_login" in values:
+            self._read_login(values["ssh_login"])
+        if values.get("provider") == OTHER and values.get("endpoint") == "":  # Blank means Amazon S3.
+            self.add_error("endpoint", "Enter the URL of the server.")
+        selected = TYPES_BY_KIND[self.data["kind"]]
+        fields = {name: setting.form_field for name, setting in selected.settings.items()}
+        given = {name: values[field] for name, field in fields.items() if field in values}
+        self.instance.user = self.owner
+        self.draft = draft_storage(self.instance, given | {"type": selected.name})
+        errors = dict(self.draft.errors) if self.draft else {}
+        needs_host_key = given.get("ssh_host_key") == "" and errors.pop("ssh_host_key", "")
+        for name, message in errors.items():
+            if (field := fields.get(name, "kind")) not in self.errors:
+                shown = REQUIRED if message == REQUIRED_SETTING else message
+                self.add_error(field if field in self.fields else None, shown)
+        if needs_host_key and not self.errors:
+            ssh_fields.offer_host_key(self, values["ssh"])
         return values
+
+    def _post_clean(self) -> None:
+        """Leave the row unchanged. `save_storage` writes the draft to it."""
 
     def _ignore(self, *names: str) -> None:
         """Discard the values and errors of fields that the page hides."""
@@ -358,117 +290,11 @@ class StorageForm(StorageModelForm):
             self.errors.pop(name, None)
             self.cleaned_data.pop(name, None)
 
-    def _require(self, *names: str) -> None:
-        for name in names:
-            if name in self.fields and not self.cleaned_data.get(name) and name not in self.errors:
-                self.add_error(name, REQUIRED)
-
-    def _sealed_secret(self) -> str:
-        return str(self._columns.get("sealed_secret", self.instance.sealed_secret))
-
-    def _stored_secret(self) -> str:
-        """Return the secret that a blank field keeps, or "" if there is none or it cannot be decrypted."""
-        with suppress(CannotDecrypt):
-            return decrypt(self._sealed_secret(), "")
-        return ""
-
-    def _clean_folder(self, values: dict[str, Any]) -> None:
-        self._require("folder")
-        if not (values.get("folder") or "/").startswith("/"):
-            self.add_error("folder", "Enter an absolute path, such as /srv/backups.")
-
-    def _clean_s3(self, values: dict[str, Any]) -> None:
-        self._require("bucket")
-        # Any save for another owner turns this off, so that their endpoint never gets the credentials.
-        uses_host = may_use_host(self.owner) and values.get("instance_credentials", False)
-        self._columns["instance_credentials"] = uses_host
-        if uses_host:
-            self._ignore("access_key_id", "secret")
-            self._columns |= dict.fromkeys(("access_key_id", "sealed_secret"), "")
-        else:
-            self._require("access_key_id", *(() if self._sealed_secret() else ("secret",)))
-            if values.get("secret"):
-                self._columns["sealed_secret"] = encrypt(values["secret"])
-        # A blank endpoint means Amazon S3, which must not receive another provider's credentials.
-        if values.get("provider") == OTHER and values.get("endpoint") == "":
-            self.add_error("endpoint", "Enter the URL of the server.")
-
-    def _clean_sftp(self, values: dict[str, Any]) -> None:
-        login = values.get("ssh_login", "")
-        field = {PASTE: "ssh_key", PASSWORD: "ssh_password"}.get(login, "")
+    def _read_login(self, login: str) -> None:
+        """Keep only the key or password of the selected authentication."""
+        field = {PASTE: "ssh_key", PASSWORD: "ssh_password"}.get(login)
         self._ignore(*({"ssh_key", "ssh_password"} - {field}))
-        self._require("ssh", "sftp_folder", field)
-        if secret := generate_private_key() if login == GENERATE else values.get(field):
-            self._columns["sealed_secret"] = encrypt(secret)
-        elif login == KEEP and values.get("ssh"):
-            is_moved = parse_address(values["ssh"]).server != self._stored["ssh"].rpartition("@")[2]
-            if is_moved and not is_private_key(self._stored_secret()):
-                self.add_error("ssh", "The stored password is not sent to another server. Enter it again.")
-
-    def _ask_for_host_key(self, address: str) -> None:
-        if self.request is None:
-            self.add_error("ssh_host_key", f"Enter the fingerprint of the server's key. {FINGERPRINT_HINT}")
-        else:
-            ssh_fields.offer_host_key(self, address)
-
-    def _clean_azure(self, values: dict[str, Any]) -> None:
-        entered = values.get("azure_secret")
-        if not (secret := entered or self._stored_secret()):
-            self._require("azure_secret")
-        if any(name.startswith("azure_") for name in self.errors):
-            return
-        names = ("account", "container", "endpoint")
-        try:
-            found = parse_credentials(secret=secret, **{name: values[f"azure_{name}"] for name in names})
-        except InvalidSetting as error:
-            self.add_error(f"azure_{error.setting}", str(error))
-            return
-        values |= {f"azure_{name}": getattr(found, name) for name in names}
-        if len(found.endpoint) > MAX_ENDPOINT_CHARS:
-            self.add_error("azure_endpoint", f"The endpoint has more than {MAX_ENDPOINT_CHARS} characters.")
-        elif entered:
-            self._columns["sealed_secret"] = encrypt(found.secret)
-        elif found.is_sas and found.url != self._stored_azure_url(found):
-            self.add_error(
-                "azure_secret", "The stored token is not sent to another account or endpoint. Enter it again."
-            )
-
-    def _stored_azure_url(self, found: Credentials) -> str:
-        return replace(found, account=self._stored["access_key_id"], endpoint=self._stored["endpoint"]).url
-
-    def apply(self, storage: Storage) -> None:
-        """Copy the values of the form's non-model fields to the storage row."""
-        storage.user = self.owner
-        for column, value in self._columns.items():
-            setattr(storage, column, value)
-        # The last test result applies to the old settings.
-        storage.test_result = storage.tested_at = None
-
-    def store(self, storage: Storage, *, by: User) -> None:
-        """Save the row and record that in Activity. Call it after `apply`, in a transaction."""
-        if storage._state.adding:
-            storage.save(force_insert=True)
-            record_action(by, "add", storage)
-            return
-        # The row may be stale, so it must not overwrite encryption keys that were stored meanwhile.
-        storage.save(update_fields=[*MODEL_FIELDS, "sealed_secret", "test_result", "tested_at"])
-        record_action(by, "change", storage, **form_changes(self, AUDITED_FIELDS))
-
-    def _validate_location_unchanged(self, values: dict[str, Any]) -> None:
-        names = {SHARED_COLUMNS.get(name, name): name for name in values}
-        located = [names[column] for column in LOCATION_FIELDS if column in names]
-        if not values.get("azure_endpoint", True):  # The account then determines the address.
-            located.append("azure_account")
-        moved = [name for name in located if name in values and values[name] != self._stored.get(name)]
-        if not moved or self.instance._state.adding:
-            return
-        stored = BackupCopy.objects.filter(storage=self.instance).count()
-        stored += Upload.objects.filter(storage=self.instance).count()
-        stored += WalFile.objects.filter(server__storage=self.instance).count()
-        stored += PitrServer.objects.filter(storage=self.instance).exclude(system_identifier="").count()
-        if stored:
-            message = (
-                f"The location cannot be changed, because this storage contains {pluralize(stored, 'file')} "
-                "that pgbr could no longer find. Add a new storage for the new location."
-            )
-            self.add_error(moved[0], message)
+        if login == GENERATE:
+            self.cleaned_data["ssh_key"] = generate_private_key()
+        elif field and self.cleaned_data.get(field) == "":
+            self.add_error(field, REQUIRED)

@@ -13,7 +13,9 @@ from django.contrib.auth.models import User
 from django.db import transaction
 
 from jobs.audit import record_action
+from jobs.catalog import expired_runs
 from jobs.catalog.adopt.manifest_record import InvalidManifest, ManifestRecord, parse_manifest
+from jobs.catalog.directories import forget_marker_if_unused
 from jobs.catalog.manifest import read_manifest
 from jobs.catalog.storages import store_for
 from jobs.catalog.sweep.orphans import FILE_NAME_PATTERN, same_location_ids
@@ -27,7 +29,7 @@ from jobs.models.instance import restored_at
 from jobs.models.storage import CopyState
 from jobs.roles import Role, require_role
 from jobs.storage.base import Store, StoreError
-from jobs.storage.object_names import artifact_key, manifest_key, normalize_prefix
+from jobs.storage.object_names import backup_file_key, manifest_key, normalize_prefix
 
 MAX_CONCURRENT_READS = 8  # Concurrent requests, to hide the round-trip time to a distant bucket.
 PAGE_SIZE = 200  # Manifests submitted to the reader threads at a time.
@@ -51,7 +53,7 @@ def list_backup_files(store: Store, prefix: str, *, include_deleted: bool = Fals
     """List the objects under `prefix` that follow pgbr's naming scheme. Raise `StoreError`."""
     found, prefix = StorageListing(), normalize_prefix(prefix)
     for info in chain(store.list(prefix), store.list_hidden(prefix) if include_deleted else ()):
-        key = artifact_key(info.key)
+        key = backup_file_key(info.key)
         if key != info.key:
             (found.manifests if info.key == manifest_key(key) else found.globals).add(key)
         elif _is_backup_file(key):
@@ -139,6 +141,8 @@ def import_backups(
             raise NotFound(f"You have no storage named {storage.name!r}.")
         if owner.pk != by.pk:
             raise Forbidden("Only a superuser can import backups for another user.")
+    if not dry_run:
+        forget_marker_if_unused(storage)
     store, result = store_for(storage), ImportResult()
     if include_deleted:
         store = store.including_hidden()
@@ -165,14 +169,14 @@ def _import_batch(
     keys = [record.key for record in batch]
     recorded = BackupCopy.objects.filter(storage__in=storage_ids, storage_key__in=keys)
     known = set(recorded.values_list("storage_key", flat=True))
-    rows = BackupJob.objects.select_for_update().in_bulk([record.job_id for record in batch])
+    rows = BackupJob.with_expired.select_for_update().in_bulk([record.job_id for record in batch])
     for record in batch:
         if record.key in known:
             result.known += 1
         elif (row := rows.get(record.job_id)) is None:
             rows[record.job_id] = _create_backup(storage, owner, record, result)
             result.backups.append(record)
-        elif row.user_id == owner.pk and was_unfinished_at_restore(row):
+        elif row.user_id == owner.pk and lacks_file(row, record):
             save_completed(storage, row, record)
             result.backups.append(record)
         elif reason := _conflict_reason(row, owner, record):
@@ -180,6 +184,11 @@ def _import_batch(
         else:
             _create_copy(storage, row, record)
             result.copies.append(record)
+
+
+def lacks_file(row: BackupJob, record: ManifestRecord) -> bool:
+    """Return whether a known run has no stored copy, and becomes a backup with the file that was found."""
+    return expired_runs.is_record_of(row, record.size, record.sha256) or was_unfinished_at_restore(row)
 
 
 def was_unfinished_at_restore(row: BackupJob) -> bool:
@@ -224,6 +233,7 @@ def _create_backup(storage: Storage, owner: User, record: ManifestRecord, result
 
 def save_completed(storage: Storage, row: BackupJob, record: ManifestRecord) -> None:
     """Save `row` as a completed backup with the manifest's values, and create its copy."""
+    expired_runs.revive(row)
     row.status, row.error, row.manifest = Status.COMPLETED, None, record.manifest
     row.storage_key, row.size, row.sha256 = record.key, record.size, record.sha256
     row.started_at, row.completed_at = record.started_at, record.ended_at

@@ -9,23 +9,23 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db import connection
 from django.db.models import Exists, OuterRef, QuerySet
 from django.db.models.functions import Now
 from django.db.utils import Error
 
 from jobs.catalog.storages import unreachable_storage_ids
 from jobs.db.connections import release_connection
+from jobs.db.sql import fetch_rows
 from jobs.models import BackupCopy, BackupJob
 from jobs.models.storage import CopyState
 from jobs.util import shutdown
+from jobs.util.threads import run_alongside
 
 LEASE_SECONDS = 120.0
 RENEW_SECONDS = 20.0
@@ -47,7 +47,8 @@ WHERE id = ANY(ARRAY(
       AND backup.trashed_at IS NULL
       AND copy.storage_id <> ALL(%(away)s::uuid[])
       AND (SELECT coalesce(bool_or(source.storage_id <> ALL(%(away)s::uuid[])), true)
-           FROM backup_copies AS source WHERE source.backup_id = backup.id AND source.state = 'good')
+           FROM backup_copies AS source JOIN storages ON storages.id = source.storage_id
+           WHERE source.backup_id = backup.id AND source.state = 'good' AND storages.lost_at IS NULL)
     ORDER BY copy.attempts, backup.completed_at DESC, copy.id
     FOR UPDATE OF copy SKIP LOCKED
     LIMIT 1
@@ -117,17 +118,9 @@ class CopyLease:
         """Extend the lease. Raise `LeaseLost` if it is no longer held."""
         self.write(next_attempt_at=Now() + timedelta(seconds=LEASE_SECONDS))
 
-    @contextmanager
-    def keep_alive(self) -> Iterator[None]:
+    def keep_alive(self) -> AbstractContextManager[None]:
         """Renew the lease in a background thread until the block exits."""
-        over = threading.Event()
-        thread = threading.Thread(target=self._renew_until, args=[over], name="pgbr-lease", daemon=True)
-        thread.start()
-        try:
-            yield
-        finally:
-            over.set()
-            thread.join()
+        return run_alongside(self._renew_until, "pgbr-lease")
 
     def _renew_until(self, over: threading.Event) -> None:
         while not over.wait(RENEW_SECONDS):
@@ -145,7 +138,5 @@ def claim_next_copy() -> CopyLease | None:
     The lease is taken in a single autocommitted statement.
     """
     away = unreachable_storage_ids()
-    with connection.cursor() as cursor:
-        cursor.execute(CLAIM_SQL, {"seconds": LEASE_SECONDS, "away": away})
-        found = cursor.fetchone()
-    return CopyLease(*found) if found else None
+    found = fetch_rows(CLAIM_SQL, {"seconds": LEASE_SECONDS, "away": away})
+    return CopyLease(found[0]["id"], found[0]["claim_id"]) if found else None

@@ -14,10 +14,10 @@ from pathlib import Path
 
 from django.conf import settings
 
+from jobs.catalog.storage_types.registry import type_of
 from jobs.catalog.storages import store_for
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.models import BackupCopy, Storage
-from jobs.models.storage import StorageKind
 from jobs.storage.base import PROBE_NAME, Store, StoreError
 
 RETRY_SECONDS = 5.0
@@ -79,9 +79,7 @@ def _local_path(location: Location) -> Path:
     return Path(location.storage.folder or settings.BACKUP_FOLDER, location.key).resolve()
 
 
-def _object_address(location: Location) -> tuple[str, str, str, str]:
-    row = location.storage
-    if row.kind == StorageKind.SFTP:
-        return row.kind, row.ssh, "", posixpath.join(row.folder, location.key)
-    account = row.access_key_id if row.kind == StorageKind.AZURE else ""
-    return row.kind, row.endpoint.rstrip("/").lower() or account, row.bucket, location.key
+def _object_address(location: Location) -> dict[str, str]:
+    found = type_of(location.storage).location(location.storage)
+    path = posixpath.join(found.get("folder", ""), location.key)
+    return found | {"endpoint": found.get("endpoint", "").rstrip("/").lower(), "folder": path}

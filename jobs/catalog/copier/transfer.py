@@ -131,7 +131,7 @@ class SourceCopy:
         """Mark this source copy as corrupt, so that nothing relies on it, and raise `UnusableSource`."""
         message = f"{self.store.name}, {self.key}: {problem}. It was modified or truncated."
         with release_connection():
-            copies.mark_damaged(self.copy_id, message)
+            copies.mark_corrupt(self.copy_id, message)
         raise UnusableSource(message)
 
 
@@ -225,7 +225,7 @@ class Transfer:
         if size:
             self._require_own_object(problem)
             self._require_intact_source()
-        self._remove_damaged()
+        self._remove_corrupt()
         return False
 
     def _require_distinct_location(self) -> None:
@@ -233,7 +233,7 @@ class Transfer:
             if other.is_same_by_probe(self.store, self.key):
                 raise same_location_error(self.store.name, other)
 
-    def _remove_damaged(self) -> None:
+    def _remove_corrupt(self) -> None:
         self.lease.renew()
         try:
             self.store.delete(self.key)

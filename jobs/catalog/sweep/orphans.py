@@ -4,7 +4,7 @@ An orphan is deleted only if all of the following hold:
 
 - Its manifest shows that this installation wrote it, for a job known to the metadata database.
 - It is more than a day old and not under an object lock.
-- Its backup, if that still exists, has a valid copy elsewhere.
+- Its backup has expired, was deleted, or has a valid copy elsewhere.
 
 A manifest with an unknown job can mean that the metadata database was reverted to an older state. The object
 may then be the only trace of a valid backup, so it is kept. So is everything written before the metadata
@@ -22,15 +22,18 @@ from uuid import UUID
 from django.utils import timezone
 
 from jobs.catalog.manifest import read_manifest
+from jobs.catalog.storage_types.registry import type_of
+from jobs.catalog.survivors import surviving_copies
 from jobs.catalog.sweep.report import SweepReport
 from jobs.db.connections import release_connection
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage, TimelineLine, Upload
 from jobs.models.history import Status
 from jobs.models.instance import instance_key, restored_at
 from jobs.models.queue import IN_QUEUE
-from jobs.models.storage import CopyState, StorageKind
 from jobs.storage.base import PROBE_NAME, ObjectInfo, ObjectMissing, Store, StoreError
-from jobs.storage.object_names import artifact_key, globals_key, key_with_prefix, manifest_key
+from jobs.storage.local.folder import MARKER_FILE
+from jobs.storage.object_names import backup_file_key, globals_key, key_with_prefix, manifest_key
+from jobs.util.text import uuid_or_none
 
 MIN_ORPHAN_AGE = timedelta(days=1)
 MAX_INSPECTED = 1000  # Orphans inspected per sweep. Each costs a few requests.
@@ -63,15 +66,15 @@ class OrphanScanner:
 
         Raise `StoreError` if the storage is unreachable.
         """
-        keys = {artifact_key(info.key) for info in infos}
+        keys = {backup_file_key(info.key) for info in infos}
         with release_connection():
             known = _known_keys(keys, storage__in=self._storage_ids)
         for info in infos:
-            key = artifact_key(info.key)
+            key = backup_file_key(info.key)
             if key in known:
                 self._report.known.tally(info.size)
             elif not FILE_NAME_PATTERN.fullmatch(key.rsplit("/", 1)[-1]):
-                if not key.endswith(PROBE_NAME):
+                if not key.endswith((PROBE_NAME, MARKER_FILE)):  # SFTP can show a local storage's marker.
                     self._report.foreign.tally(info.size)
             elif key not in self._done:
                 if len(self._done) < MAX_REMEMBERED:
@@ -131,7 +134,7 @@ class OrphanScanner:
         """
         artifact = manifest.get("artifact")
         named = str(artifact.get("key", "")) if isinstance(artifact, dict) else ""
-        if self._storage.kind not in (StorageKind.FOLDER, StorageKind.SFTP):
+        if type_of(self._storage).place != "directory":
             return key in (named, key_with_prefix(named, self._storage.prefix))
         return named == key
 
@@ -142,9 +145,7 @@ def same_location_ids(storage: Storage) -> list[UUID]:
     An ownership transfer creates such a duplicate. Objects known to any of them are not orphans, and one
     user's objects must not be reported to another.
     """
-    location = {name: getattr(storage, name) for name in ("kind", "endpoint", "bucket", "folder", "ssh")}
-    if storage.kind == StorageKind.AZURE and not storage.endpoint:  # The account determines the address.
-        location["access_key_id"] = storage.access_key_id
+    location = type_of(storage).location(storage)
     return list(Storage.objects.filter(**location).values_list("id", flat=True))
 
 
@@ -160,15 +161,13 @@ def _known_keys(keys: set[str], **columns: Any) -> set[str]:
 
 
 def _reason_needed(manifest: dict[str, Any], key: str) -> str:
-    try:
-        job_id = UUID(str(manifest.get("job_id")))
-    except ValueError:
+    if (job_id := uuid_or_none(manifest.get("job_id"))) is None:
         return "its manifest has no valid job ID"
     if _known_keys({key}):  # Check all storages, because two of them can point to the same location.
         return "another storage has a file with the same path, and they may be the same file"
     if QueuedJob.objects.filter(id=job_id, status__in=IN_QUEUE).exists():
         return "its job has not finished"
-    backup = BackupJob.objects.filter(id=job_id).first()
+    backup = BackupJob.with_expired.filter(id=job_id).first()
     if backup is None:
         known = TimelineLine.objects.filter(job_id=job_id).exists()
         return (
@@ -179,7 +178,7 @@ def _reason_needed(manifest: dict[str, Any], key: str) -> str:
                 "file"
             )
         )
-    stored = backup.copies.filter(state=CopyState.GOOD).exists()
-    if backup.status == Status.COMPLETED and not stored:
+    stored = surviving_copies().filter(backup=backup).exists()
+    if backup.status == Status.COMPLETED and not stored and backup.expired_at is None:
         return f"it may be the only remaining copy of backup {backup.id}"
     return ""

@@ -23,7 +23,7 @@ from jobs.models import BackupCopy, Storage
 from jobs.models.pitr import PitrServer, WalFile
 from jobs.pgtools.wal.lsn import parse_segment_name
 from jobs.storage.base import ObjectInfo, ObjectMissing, Store, StoreError, StoreInterrupted
-from jobs.storage.object_names import artifact_key, manifest_key, split_pitr_key
+from jobs.storage.object_names import backup_file_key, manifest_key, split_pitr_key
 from jobs.util import shutdown
 from jobs.util.text import pluralize
 
@@ -61,19 +61,19 @@ class PitrScanner:
                     self._unknown[folder].tally(info.size)
 
     def _scan_server(self, server: PitrServer, infos: list[ObjectInfo]) -> None:
-        keys = {artifact_key(info.key) for info in infos}
+        keys = {backup_file_key(info.key) for info in infos}
         with release_connection():
             rows = WalFile.objects.filter(server=server, storage_key__in=keys)
             files = {key: (pk, size) for key, pk, size in rows.values_list("storage_key", "pk", "size")}
             copies = BackupCopy.objects.filter(storage__in=self._storage_ids, storage_key__in=keys)
             known = {*files, *copies.values_list("storage_key", flat=True)}
         for info in infos:
-            key, name = artifact_key(info.key), split_pitr_key(info.key)[1]
+            key, name = backup_file_key(info.key), split_pitr_key(info.key)[1]
             if info.key in files and files[key][1] == info.size:
                 self._seen.add(files[key][0])
             if key in known or name == "server.json" or name.endswith(".history"):
                 self._report.known.tally(info.size)
-            elif WAL_NAME.fullmatch(artifact_key(name)) and len(self._orphans) < MAX_INSPECTED:
+            elif WAL_NAME.fullmatch(backup_file_key(name)) and len(self._orphans) < MAX_INSPECTED:
                 if info.key == key or key not in self._orphans:
                     self._orphans[key] = server, info
             elif info.key == key:

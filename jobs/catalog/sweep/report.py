@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any
-from uuid import UUID
+
+from jobs.util.text import uuid_or_none
 
 MAX_LISTED = 100  # Per category. The counts include the objects that are not listed.
 
@@ -76,9 +77,6 @@ def _parse_item(saved: dict[str, Any]) -> dict[str, Any]:
 
     Its backup id must be a UUID, because the page builds a URL from it.
     """
-    try:
-        backup = str(UUID(str(saved.get("backup"))))
-    except ValueError:
-        backup = ""
+    backup = str(uuid_or_none(saved.get("backup")) or "")
     texts = {name: str(saved.get(name) or "") for name in ("key", "words")}
     return texts | {"size": saved.get("size"), "backup": backup}

@@ -92,8 +92,8 @@ def request_sweep(storage: Storage) -> None:
 def sweep_storage(storage: Storage) -> SweepReport:
     """Scan one storage for orphaned and missing files, save the report in its row and return it.
 
-    A storage that is unreachable is scanned again in an hour. Its errors go into the report instead of being
-    raised, so they do not affect other storages.
+    A storage that is unreachable is scanned again in an hour, or when `jobs.catalog.sweep.recheck` finds that
+    it answers. Its errors go into the report instead of being raised, so they do not affect other storages.
     """
     report = SweepReport()
     try:
@@ -103,6 +103,9 @@ def sweep_storage(storage: Storage) -> SweepReport:
         _scan(storage, store, report)
     except (StoreError, CannotDecrypt) as error:
         report.error = str(error)
+        if shutdown.is_requested():  # This says nothing about the storage. The next worker scans it.
+            request_sweep(storage)
+            return report
         if BackupCopy.objects.filter(storage=storage).exists():
             log.warning("the scan of storage %s stopped early: %s", storage.name, error)
     except Error:
@@ -201,7 +204,7 @@ def detect_missing(storage: Storage, store: Store, seen: set[UUID]) -> None:
     for copy_id in ids:
         with release_connection():
             copy = good.filter(id=copy_id).first()
-        if copy is not None and (problem := _check_object(store, copy)):
+        if copy is not None and (problem := check_object(store, copy)):
             with release_connection():
                 good.filter(id=copy_id).update(
                     state=CopyState.FAILED, claim_id=None, next_attempt_at=None, error=problem
@@ -213,7 +216,7 @@ def recheck_missing(storage: Storage, store: Store, report: SweepReport) -> None
     with release_connection():
         copies = list(missing_copies().filter(storage=storage))
     for copy in copies:
-        if _check_object(store, copy) is None:
+        if check_object(store, copy) is None:
             with release_connection():
                 found = missing_copies().filter(id=copy.id).update(state=CopyState.GOOD, error=None)
             if found:
@@ -221,7 +224,7 @@ def recheck_missing(storage: Storage, store: Store, report: SweepReport) -> None
     recheck_missing_wal(storage.id, store, report)
 
 
-def _check_object(store: Store, copy: BackupCopy) -> str | None:
+def check_object(store: Store, copy: BackupCopy) -> str | None:
     """Return what is wrong with a copy's file, or None. Record whether a delete marker hides it."""
     try:
         info = store.including_hidden().stat(copy.storage_key)

@@ -6,12 +6,11 @@ from typing import Any
 
 from django.conf import settings
 
-from jobs.catalog.artifact import Artifact
+from jobs.catalog.artifact import BackupFile
 from jobs.catalog.digest import Digest
 from jobs.catalog.uploads.encryption import EncryptedUpload
 from jobs.crypto.age import HEAD_BYTES, is_encrypted
 from jobs.errors import ServiceError
-from jobs.pgtools.archive import cancellation
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.errors import PgToolsError
 from jobs.pgtools.normalize.cluster import NO_DATABASES, list_databases
@@ -79,7 +78,7 @@ def inspect_upload(store: Store, key: str, sent: Digest, encrypted: EncryptedUpl
         digest = encrypted.digest
         record: dict[str, Any] = {"size": digest.size, "sha256": digest.sha256}
         record["head_sha256"] = digest.head.sha256
-        stored = Artifact(store, key, manifest={}, sealed=True, keys=[encrypted.key], **record)
+        stored = BackupFile(store, key, manifest={}, sealed=True, keys=[encrypted.key], **record)
         return _describe(stored) | {"encrypted": record}
     if is_encrypted(b"".join(store.read(key, 0, HEAD_BYTES))):
         return {
@@ -88,10 +87,10 @@ def inspect_upload(store: Store, key: str, sent: Digest, encrypted: EncryptedUpl
             "head_sha256": sent.head.sha256,
             "in_words": "encrypted with age; restoring it requires the private key",
         }
-    return _describe(Artifact(store, key, sent.size, sent.sha256, manifest={}))
+    return _describe(BackupFile(store, key, sent.size, sent.sha256, manifest={}))
 
 
-def _describe(stored: Artifact) -> dict[str, Any]:
+def _describe(stored: BackupFile) -> dict[str, Any]:
     try:
         with time_limit(INSPECT_SECONDS, "Inspecting the file") as control:
             contents = stored.contents(stop=control.stopped)
@@ -109,13 +108,10 @@ def _describe(stored: Artifact) -> dict[str, Any]:
     }
 
 
-def _list_databases(stored: Artifact, contents: Contents) -> dict[str, list[str]]:
+def _list_databases(stored: BackupFile, contents: Contents) -> dict[str, list[str]]:
     """Return the databases of a pg_dumpall file as a fact, with no names if reading it takes too long."""
     try:
-        with (
-            time_limit(INSPECT_SECONDS, "Listing the databases") as control,
-            cancellation.cancel_when(control.stopped),
-        ):
+        with time_limit(INSPECT_SECONDS, "Listing the databases") as control:
             chunks = stored.decrypt_if_needed(stored.read(stop=control.stopped), stop=control.stopped)
             names = list_databases(contents.normalize(chunks))
     except TimeLimitExceeded:

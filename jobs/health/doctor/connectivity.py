@@ -8,23 +8,26 @@ from concurrent.futures import ThreadPoolExecutor
 
 from django.conf import settings
 
+from jobs.catalog.disk_space import measure
 from jobs.catalog.encryption import exposed_hashes_warning, lapsed_encryption_warning
+from jobs.catalog.storage_warnings import OVERWRITES, OVERWRITES_ADVICE
 from jobs.catalog.storages import is_reachable_here, store_for, sync_from_settings
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases import registration
 from jobs.databases.conninfo import conninfo_for
-from jobs.health.doctor.finding import Finding, failed, ok, warning
+from jobs.health.doctor.finding import failed, finding_of, ok, warning
 from jobs.health.doctor.host import check_free_space
-from jobs.health.doctor.ssh import Advice, lost_sftp_secret_remedy, sftp_advice, tunnel_advice
+from jobs.health.doctor.ssh import Advice, lost_sftp_secret_advice, sftp_advice, tunnel_advice
+from jobs.health.storage_forecast import space_problems
 from jobs.host.identity import host_of
 from jobs.models import Database, Storage
-from jobs.models.storage import StorageKind
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.privileges import missing_privileges, privileges_remedy
 from jobs.pgtools.errors import NoClientTools, PgToolsError
 from jobs.pgtools.programs import binaries
 from jobs.pgtools.programs.toolset import Toolset
+from jobs.restore.preflight.finding import Finding
 from jobs.storage.base import Store, StoreError
 from jobs.util.ssh.errors import SshFailed
 from jobs.util.ssh.host_keys import find_program
@@ -32,11 +35,11 @@ from jobs.util.ssh.host_keys import find_program
 MAX_CONCURRENT_CHECKS = 8
 RETRY_SECONDS = 3.0  # How long to retry an unreachable storage.
 
-BUCKET_REMEDY = (
+BUCKET_ADVICE = (
     "Only workers on that host can restore from it. To use a bucket that all hosts can reach, set "
     "STORAGE_BUCKET on each of them."
 )
-CONNECTION_REMEDY = "Fix the connection. Backups fail until it works."
+CONNECTION_ADVICE = "Fix the connection. Backups fail until it works."
 FULL_CONSEQUENCE = "backups to this storage fail when it is full"
 
 MAX_PRIVILEGES_SHOWN = 5
@@ -47,9 +50,11 @@ PreparedCheck = Callable[[], Finding]
 
 def check_storages() -> Iterator[Finding]:
     sync_from_settings()
-    rows = list(Storage.objects.order_by("name"))
+    rows = list(Storage.objects.filter(lost_at=None).order_by("name"))
     yield from _run_concurrently([_prepare_storage_check(row) for row in rows])
+    spaces = measure()
     for row in rows:
+        yield from map(finding_of, space_problems(row, spaces.get(row)))  # No worker may have measured it.
         if lapsed := lapsed_encryption_warning(row):
             yield warning(f"encryption of {row.name!r}", *lapsed)
         if exposed := exposed_hashes_warning(row):
@@ -58,7 +63,7 @@ def check_storages() -> Iterator[Finding]:
 
 def check_ssh_client() -> Iterator[Finding]:
     """Check that the OpenSSH client is installed, if a database or storage needs it."""
-    sftp_storages = Storage.objects.filter(kind=StorageKind.SFTP)
+    sftp_storages = Storage.objects.filter(lost_at=None).exclude(ssh="")
     if not (Database.objects.exclude(ssh="").exists() or sftp_storages.exists()):
         return
     try:
@@ -82,18 +87,19 @@ def _prepare_storage_check(row: Storage) -> PreparedCheck:
     subject = f"storage {row.name!r}"
     if not is_reachable_here(row):
         elsewhere = f"Not checked: it is a directory on the host {host_of(row.home)}."
-        return lambda: warning(subject, elsewhere, BUCKET_REMEDY)
-    is_sftp = row.kind == StorageKind.SFTP
+        return lambda: warning(subject, elsewhere, BUCKET_ADVICE)
     place = row.endpoint or row.bucket or row.folder or settings.BACKUP_FOLDER
     remedy = f"Check its settings and {place}."
     try:
         store = store_for(row, retry_seconds=RETRY_SECONDS, to_write=True)
     except CannotDecrypt as error:
-        problem = failed(subject, str(error), lost_sftp_secret_remedy(row) if is_sftp else remedy)
+        problem = failed(subject, str(error), lost_sftp_secret_advice(row) if row.ssh else remedy)
         return lambda: problem
-    folder = row.folder if row.is_local else ""
-    advice = sftp_advice(row) if is_sftp else lambda _: remedy
-    return lambda: _check_storage(subject, store, row.prefix, advice, folder)
+    advice = sftp_advice(row) if row.ssh else lambda _: remedy
+    if row.is_local:  # Its first use records its marker in the metadata database.
+        finding = _check_storage(subject, store, row.prefix, advice, row.folder)
+        return lambda: finding
+    return lambda: _check_storage(subject, store, row.prefix, advice, "")
 
 
 def _check_storage(subject: str, store: Store, prefix: str, advice: Advice, folder: str) -> Finding:
@@ -108,10 +114,14 @@ def _check_storage(subject: str, store: Store, prefix: str, advice: Advice, fold
     errors = {"list": probe.list, "delete": probe.delete}
     if denied := "; cannot ".join(f"{name}: {reason}" for name, reason in errors.items() if reason):
         allow = "Unless this is intended, allow list and delete. Retention and deleting backups need both."
+        if store.overwrites:
+            denied, allow = f"{denied} {OVERWRITES}", f"{allow} {OVERWRITES_ADVICE}"
         return warning(subject, f"can write and read, but cannot {denied}", allow)
     message = "can write, read, list and delete"
     if store.keeps_deleted:
         message += " (the bucket keeps deleted files behind delete markers)"
+    if store.overwrites:
+        return warning(subject, f"{message}. {OVERWRITES}", OVERWRITES_ADVICE)
     if folder:
         return check_free_space(subject, message, shutil.disk_usage(folder).free, FULL_CONSEQUENCE)
     return ok(subject, message)
@@ -124,7 +134,7 @@ def _prepare_server_check(row: Database, tools: Sequence[Toolset]) -> PreparedCh
     except (PgToolsError, CannotDecrypt) as error:
         problem = failed(subject, str(error), "Enter its URL again.")
         return lambda: problem
-    advice = tunnel_advice(row, CONNECTION_REMEDY)
+    advice = tunnel_advice(row, CONNECTION_ADVICE)
     return lambda: _check_server(subject, conninfo, tools, advice)
 
 

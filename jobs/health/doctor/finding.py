@@ -3,47 +3,34 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
-from enum import Enum
+
+from jobs.health.problem_kinds import Severity
+from jobs.health.problems import Problem
+from jobs.restore.preflight.finding import Finding, Level
 
 
-class Level(Enum):
-    OK = "ok"
-    WARNING = "warning"
-    FAILED = "failed"
-
-
-@dataclass(frozen=True)
-class Finding:
-    """The result of one check.
-
-    `subject` is the thing that was checked. `remedy` says how to fix it, and is empty if the check passed.
-    """
-
-    subject: str
-    level: Level
-    message: str
-    remedy: str = ""
-
-    def as_dict(self) -> dict[str, str]:
-        return {
-            "check": self.subject,
-            "status": self.level.value,
-            "message": self.message,
-            "remedy": self.remedy,
-        }
+def check_result(subject: str, level: Level, message: str, remedy: str = "") -> Finding:
+    """Return the finding of the check `subject`. `remedy` is empty if the check passed."""
+    return Finding(level, subject, message, remedy)
 
 
 def ok(subject: str, message: str) -> Finding:
-    return Finding(subject, Level.OK, message)
+    return check_result(subject, Level.OK, message)
 
 
 def warning(subject: str, message: str, remedy: str) -> Finding:
-    return Finding(subject, Level.WARNING, message, remedy)
+    return check_result(subject, Level.WARNING, message, remedy)
 
 
 def failed(subject: str, message: str, remedy: str) -> Finding:
-    return Finding(subject, Level.FAILED, message, remedy)
+    return check_result(subject, Level.FAILED, message, remedy)
+
+
+def finding_of(problem: Problem) -> Finding:
+    kind = problem.kind
+    finding = failed if kind.level is Severity.BAD and kind.fails_doctor else warning
+    message = f"{problem.title}. {problem.detail}".strip()
+    return finding(problem.fill(kind.check), message, problem.doctor_advice or problem.advice)
 
 
 def merge_findings(subject: str, found: Sequence[Finding], ok_message: str) -> Finding:
@@ -53,6 +40,6 @@ def merge_findings(subject: str, found: Sequence[Finding], ok_message: str) -> F
     """
     if not found:
         return ok(subject, ok_message)
-    worst = max((one.level for one in found), key=list(Level).index)
+    worst = max((Level(one.level) for one in found), key=list(Level).index)
     remedies = dict.fromkeys(one.remedy for one in found)
-    return Finding(subject, worst, " ".join(one.message for one in found), " ".join(remedies))
+    return check_result(subject, worst, " ".join(one.detail for one in found), " ".join(remedies))

@@ -15,30 +15,32 @@ from pathlib import Path
 from django.conf import settings
 from django.db import connection
 
-from jobs.health.doctor.finding import Finding, failed, merge_findings, ok, warning
+from jobs.catalog.disk_space import LOW_FREE_BYTES
+from jobs.health.doctor.finding import failed, merge_findings, ok, warning
 from jobs.host import programs
 from jobs.pgtools.errors import NoClientTools
 from jobs.pgtools.programs import binaries
 from jobs.pgtools.programs.process import die_with_parent_prefix
 from jobs.pgtools.programs.toolset import Toolset
+from jobs.restore.preflight.finding import Finding
 from jobs.util.text import format_bytes
 from pgbr.invocation import command
 from pgbr.postgres.server_tools import ClusterError
 
 ZONEINFO_PATH = Path("/usr/share/zoneinfo")
-MIN_FREE_BYTES, LOW_FREE_BYTES = 100 * 10**6, 10**9
+MIN_FREE_BYTES = 100 * 10**6
 # By default a queue runs five jobs, each with a tool, its pipes, and connections to the server and the
 # storage.
 MIN_OPEN_FILES, MIN_PROCESSES = 256, 200
-FILES_REMEDY = "Raise the limit: `ulimit -n`, `LimitNOFILE=` in systemd or `ulimits:` in Compose."
-PROCESSES_REMEDY = "Raise the limit: `ulimit -u`, `TasksMax=` in systemd or `pids_limit:` in Compose."
+FILES_ADVICE = "Raise the limit: `ulimit -n`, `LimitNOFILE=` in systemd or `ulimits:` in Compose."
+PROCESSES_ADVICE = "Raise the limit: `ulimit -u`, `TasksMax=` in systemd or `pids_limit:` in Compose."
 
 FIXES_SUBJECT = "security fixes"
 # The minor release of each major version on that date (postgresql.org/support/security; docs/security.md).
 # Update both after each PostgreSQL minor release, because `make audit` checks only Python packages.
 FIXES_DATE = "2026-11-12"
 FIXED_IN = {14: 25, 15: 20, 16: 16, 17: 12, 18: 7}
-FIXES_REMEDY = (
+SECURITY_UPDATE_ADVICE = (
     f"Run `{command('pgtools upgrade')}`. If conda-forge does not have the fixes yet, install PostgreSQL's "
     "current system packages. pgbr uses the newest minor release it finds, the embedded server from its next "
     "start. Until then, do not give pgbr a dump or database from someone you do not trust."
@@ -55,8 +57,8 @@ def check_machine(tools: Sequence[Toolset]) -> Iterator[Finding]:
     yield check_parent_death_signal()
     yield check_limits()
     yield from check_client_tools(tools)
-    yield from check_folder("scratch folder", settings.SCRATCH_FOLDER)
-    yield from check_folder("backup folder", settings.BACKUP_FOLDER)
+    yield from check_directory("scratch folder", settings.SCRATCH_FOLDER)
+    yield from check_directory("backup folder", settings.BACKUP_FOLDER)
     if settings.EMBEDDED_DATABASE:
         yield from check_embedded_space(settings.PGBR_HOME / "embedded")
 
@@ -86,10 +88,10 @@ def check_limits() -> Finding:
     found = []
     if 0 <= files < MIN_OPEN_FILES:
         message = f"The open file limit is {files}. Jobs and the web server fail when they reach it."
-        found.append(warning("limits", message, FILES_REMEDY))
+        found.append(warning("limits", message, FILES_ADVICE))
     if 0 <= processes < MIN_PROCESSES:
         message = f"This user is limited to {processes} processes and threads, which may be too few for jobs."
-        found.append(warning("limits", message, PROCESSES_REMEDY))
+        found.append(warning("limits", message, PROCESSES_ADVICE))
     summary = f"{_format_limit(files)} open files, {_format_limit(processes)} processes"
     return merge_findings("limits", found, summary)
 
@@ -103,11 +105,11 @@ def check_client_tools(tools: Sequence[Toolset]) -> Iterator[Finding]:
     for toolset in tools:
         codecs = ", ".join(sorted(toolset.compressors))
         yield ok("client tools", f"PostgreSQL {toolset.label} in {toolset.bin} ({codecs})")
-    for folder_name in settings.PGBR_PG_BIN:
+    for directory_name in settings.PGBR_PG_BIN:
         try:
-            binaries.probe_toolset(Path(folder_name))
+            binaries.probe_toolset(Path(directory_name))
         except NoClientTools as error:
-            yield failed("client tools", str(error), f"Correct PGBR_PG_BIN, which includes {folder_name}.")
+            yield failed("client tools", str(error), f"Correct PGBR_PG_BIN, which includes {directory_name}.")
     if not tools:
         remedy = f"Run `{command('pgtools install MAJOR')}`, or install postgresql-client."
         message = (
@@ -116,7 +118,7 @@ def check_client_tools(tools: Sequence[Toolset]) -> Iterator[Finding]:
         yield warning("client tools", message, remedy)
 
 
-def check_folder(subject: str, path: Path) -> Iterator[Finding]:
+def check_directory(subject: str, path: Path) -> Iterator[Finding]:
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         with tempfile.TemporaryFile(dir=path) as file:
@@ -155,7 +157,7 @@ def _remedy(error: OSError) -> str:
     if error.errno == errno.EROFS:
         return "Its file system is mounted read-only. Check `dmesg` for the cause, and remount it read-write."
     if error.errno in (errno.EMFILE, errno.ENFILE):
-        return FILES_REMEDY
+        return FILES_ADVICE
     user = "root" if os.geteuid() == 0 else f"uid {os.geteuid()}"
     return f"Make it writable for {user}, or set PGBR_HOME."
 
@@ -174,7 +176,7 @@ def check_security_fixes(tools: Sequence[Toolset]) -> Iterator[Finding]:
     old = [f"{label} {behind}" for label, versions in used.items() if (behind := _format_outdated(versions))]
     if old:
         message = f"These programs lack the PostgreSQL fixes of {FIXES_DATE}: {'; '.join(old)}."
-        yield warning(FIXES_SUBJECT, message, FIXES_REMEDY)
+        yield warning(FIXES_SUBJECT, message, SECURITY_UPDATE_ADVICE)
     else:
         missing = ", ".join(str(major) for major in FIXED_IN if major not in dict(servers))
         caveat = f" Drills for {missing} would download a server that may lack them." if missing else ""

@@ -11,8 +11,9 @@ from django.db import connection
 from django.db.migrations.executor import MigrationExecutor
 from django.db.utils import Error
 
-from jobs.health.doctor.finding import Finding, failed, ok, warning
+from jobs.health.doctor.finding import failed, ok, warning
 from jobs.health.doctor.workers import check_clock
+from jobs.restore.preflight.finding import Finding
 from pgbr.embedded import server as embedded
 from pgbr.invocation import command
 from pgbr.postgres.os_user import LocalServerError
@@ -106,7 +107,7 @@ def _check_migrations() -> Iterator[Finding]:
         if app in known and (app, name) not in loader.disk_migrations
     )
     if missing:
-        yield failed("migrations", f"{len(missing)} not applied", _migrate_remedy())
+        yield failed("migrations", f"{len(missing)} not applied", _migrate_advice())
     if unknown:
         message = f"A newer pgbr applied migrations that this version lacks: {', '.join(unknown[:5])}."
         remedy = "Upgrade pgbr on this host to the same version."
@@ -115,7 +116,7 @@ def _check_migrations() -> Iterator[Finding]:
         yield ok("migrations", "all applied")
 
 
-def _migrate_remedy() -> str:
+def _migrate_advice() -> str:
     with connection.cursor() as cursor:
         cursor.execute(CAN_CREATE_SQL)
         row = cursor.fetchone()

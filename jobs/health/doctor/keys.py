@@ -8,12 +8,13 @@ from django.conf import settings
 from django.db import models
 
 from jobs.crypto.fernet import CannotDecrypt, InvalidMasterKey
-from jobs.health.doctor.finding import Finding, failed, ok
+from jobs.health.doctor.finding import failed, ok
 from jobs.models import Database, QueuedJob, SecondFactor, Storage, Upload
+from jobs.restore.preflight.finding import Finding
 from jobs.secrets import ENCRYPTED_COLUMNS, decrypt, keyring, rows_with_secrets
 
 MAX_NAMES = 5
-OLD_KEY_REMEDY = (
+OLD_KEY_ADVICE = (
     "Add the old key to the end of ENCRYPTION_KEY{hint}. If it is lost, enter these secrets again."
 )
 EMBEDDED_KEY_HINT = " (it was stored in {home}/keys/encryption, which is regenerated if it is missing)"
@@ -35,7 +36,7 @@ def check_keys() -> Iterator[Finding]:
         f"{len(unreadable)} of {readable + len(unreadable)} stored secrets cannot be decrypted: {shown}."
     )
     hint = EMBEDDED_KEY_HINT.format(home=settings.PGBR_HOME) if settings.EMBEDDED_DATABASE else ""
-    yield failed("keys", message, OLD_KEY_REMEDY.format(hint=hint))
+    yield failed("keys", message, OLD_KEY_ADVICE.format(hint=hint))
 
 
 def _try_secrets() -> tuple[int, list[str]]:

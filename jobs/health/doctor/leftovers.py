@@ -11,8 +11,9 @@ from django.db.models.functions import Now
 
 from jobs.catalog.deletion import failing_copies, failing_uploads
 from jobs.catalog.sweep.task import hidden_copies, missing_copies
-from jobs.health.doctor.finding import Finding, failed, ok, warning
+from jobs.health.doctor.finding import failed, ok, warning
 from jobs.models import MigrationJob, RestoreJob, Storage
+from jobs.restore.preflight.finding import Finding
 from jobs.util.text import pluralize
 from pgbr.invocation import command
 
@@ -29,7 +30,7 @@ def check_leftovers() -> Iterator[Finding]:
 
 def _check_deletions() -> Iterator[Finding]:
     all_ok = True
-    for storage in Storage.objects.order_by("name"):
+    for storage in Storage.objects.filter(lost_at=None).order_by("name"):
         copies = failing_copies(storage).filter(attempts__gte=WARNING_ATTEMPTS)
         uploads = failing_uploads(storage).count()
         found = copies.aggregate(number=Count("pk"), tries=Max("attempts"), said=Max("error"))
@@ -53,7 +54,7 @@ def _deletion_finding(storage: Storage, copies: int, uploads: int, tries: int, e
 
 def _check_missing_copies() -> Iterator[Finding]:
     """Report the backup copies that a scan found missing or hidden, until they are back or deleted."""
-    for storage in Storage.objects.order_by("name"):
+    for storage in Storage.objects.filter(lost_at=None).order_by("name"):
         if count := missing_copies().filter(storage=storage).count():
             message = f"The last storage scan found {pluralize(count, 'missing copy', 'missing copies')}."
             remedy = (

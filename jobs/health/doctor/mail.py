@@ -6,8 +6,9 @@ from collections.abc import Iterator
 
 from django.conf import settings
 
-from jobs.health.doctor.finding import Finding, warning
+from jobs.health.doctor.finding import warning
 from jobs.notifications.smtp import has_unprotected_password
+from jobs.restore.preflight.finding import Finding
 
 SUBJECT = "email"
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import UTC
 
-from jobs.health.doctor.finding import Finding, failed, merge_findings, warning
+from jobs.health.doctor.finding import failed, merge_findings, warning
 from jobs.models import PitrServer
 from jobs.pitr.problems import problems_of
 from jobs.pitr.tested import is_tested
 from jobs.pitr.windows import windows_of
+from jobs.restore.preflight.finding import Finding
 from jobs.util.text import format_bytes, pluralize
 
 

@@ -11,7 +11,9 @@ from django.db.utils import Error
 from django.utils.module_loading import import_string
 
 from jobs.health.doctor import connectivity, host, instance, keys, leftovers, mail, pitr, workers
-from jobs.health.doctor.finding import Finding, Level, failed, ok
+from jobs.health.doctor.finding import failed, finding_of, ok
+from jobs.health.problems import Scope, find_problems
+from jobs.restore.preflight.finding import Finding, Level
 from pgbr import __version__
 
 log = logging.getLogger(__name__)
@@ -36,11 +38,20 @@ def run_checks() -> Iterator[Finding]:
     yield from _run_check("workers", workers.check_workers)
     yield from _run_check("deletions", leftovers.check_leftovers)
     yield from _run_check("SSH client", connectivity.check_ssh_client)
-    yield from _run_check("storages", connectivity.check_storages)
+    reported = set()
+    for finding in _run_check("storages", connectivity.check_storages):
+        reported.add(finding.title)
+        yield finding
+    yield from (one for one in _run_check("problems", check_problems) if one.title not in reported)
     yield from _run_check("databases", lambda: connectivity.check_servers(tools))
     yield from _run_check("point-in-time recovery", pitr.check_pitr)
     for path in settings.DOCTOR_CHECKS:
         yield from _run_check(path, import_string(path))
+
+
+def check_problems() -> Iterator[Finding]:
+    """Yield the current problems, except those that another check covers."""
+    yield from (finding_of(problem) for problem in find_problems(Scope()) if problem.kind.check)
 
 
 def _run_check(subject: str, check: Callable[[], Iterable[Finding]]) -> Iterator[Finding]:

@@ -29,12 +29,12 @@ def sftp_advice(row: Storage) -> Advice:
         "offers no SFTP": "Add `Subsystem sftp internal-sftp` to sshd_config and reload sshd. If this "
         "account has a ForceCommand, it must be internal-sftp.",
         "the server answered": f'On {server}, the user "{user}" must be able to create, rename and delete '
-        f"files in {row.folder or 'its home directory'}, and the disk must have free space.",
+        f"files in {row.folder or 'its home directory'}.",
     }
     return _choose(fixes, "Backups to this storage fail until you fix this.")
 
 
-def lost_sftp_secret_remedy(row: Storage) -> str:
+def lost_sftp_secret_advice(row: Storage) -> str:
     edit = _edit_command("edit_storage", row)
     return f"Replace it: run `{edit}` with --generate-ssh-key, --ssh-key-file or --ssh-password-file."
 

@@ -10,21 +10,23 @@ from django.conf import settings
 from django.db.models import Min
 from django.db.models.functions import Now
 
-from jobs.health.doctor.finding import Finding, failed, merge_findings, ok, warning
-from jobs.health.doctor.host import FILES_REMEDY, LOW_FREE_BYTES, MIN_FREE_BYTES, MIN_OPEN_FILES
+from jobs.catalog.disk_space import LOW_FREE_BYTES
+from jobs.health.doctor.finding import failed, merge_findings, ok, warning
+from jobs.health.doctor.host import FILES_ADVICE, MIN_FREE_BYTES, MIN_OPEN_FILES
 from jobs.health.problems import live_workers
 from jobs.models import QueuedJob, WorkerProcess
 from jobs.models.base import Queue
 from jobs.models.queue import QueueStatus
 from jobs.models.worker import UPKEEP
+from jobs.restore.preflight.finding import Finding
 from jobs.util.text import format_bytes, pluralize
 from jobs.worker.registry import clock_ahead
 from pgbr.invocation import command
 from pgbr.version import fingerprint
 
 SKEW_WARNING_SECONDS, SKEW_FAILURE_SECONDS = 5.0, 300.0
-CLOCK_REMEDY = "Synchronize both hosts' clocks with NTP."
-START_REMEDY = f"Start a worker with `{command('runworker')}` or `{command('run')}`."
+CLOCK_ADVICE = "Synchronize both hosts' clocks with NTP."
+START_ADVICE = f"Start a worker with `{command('runworker')}` or `{command('run')}`."
 
 
 def check_clock_skew(seconds: float, subject: str) -> Finding | None:
@@ -35,8 +37,8 @@ def check_clock_skew(seconds: float, subject: str) -> Finding | None:
     """
     message = f"The clock is {abs(seconds):.1f} s {'ahead of' if seconds > 0 else 'behind'} the database's."
     if abs(seconds) > SKEW_FAILURE_SECONDS:
-        return failed(subject, message, CLOCK_REMEDY)
-    return warning(subject, message, CLOCK_REMEDY) if abs(seconds) > SKEW_WARNING_SECONDS else None
+        return failed(subject, message, CLOCK_ADVICE)
+    return warning(subject, message, CLOCK_ADVICE) if abs(seconds) > SKEW_WARNING_SECONDS else None
 
 
 def check_clock() -> Finding:
@@ -63,8 +65,8 @@ def _check_queue(queue: str) -> Finding:
     if waiting:
         since = _format_time(due.aggregate(first=Min("run_at"))["first"])
         message = f"No worker is running. {pluralize(waiting, 'job')} queued, the oldest since {since}."
-        return failed(subject, message, START_REMEDY)
-    return warning(subject, "No worker is running. No jobs are queued.", START_REMEDY)
+        return failed(subject, message, START_ADVICE)
+    return warning(subject, "No worker is running. No jobs are queued.", START_ADVICE)
 
 
 def _check_upkeep() -> Finding:
@@ -73,7 +75,7 @@ def _check_upkeep() -> Finding:
         return ok(UPKEEP, f"{alive} running")
     message = "No maintenance process is running, so schedules, stalled job recovery and cleanup are paused."
     others = any(live_workers(queue).exists() for queue in settings.PROCESSORS)
-    return (failed if others else warning)(UPKEEP, message, START_REMEDY)
+    return (failed if others else warning)(UPKEEP, message, START_ADVICE)
 
 
 def _check_stalled_jobs() -> Iterator[Finding]:
@@ -85,7 +87,7 @@ def _check_stalled_jobs() -> Iterator[Finding]:
         message = (
             f"{pluralize(stalled.count(), 'job')} stalled, with no heartbeat since {_format_time(found)}."
         )
-        yield failed("jobs", message, f"A running worker requeues stalled jobs. {START_REMEDY}")
+        yield failed("jobs", message, f"A running worker requeues stalled jobs. {START_ADVICE}")
 
 
 def _check_host(row: WorkerProcess) -> Iterator[Finding]:
@@ -109,7 +111,7 @@ def _host_problems(report: dict[str, Any], subject: str) -> Iterator[Finding]:
     if isinstance(ahead, int | float) and (skew := check_clock_skew(ahead, subject)):
         yield skew
     if isinstance(files, int) and 0 <= files < MIN_OPEN_FILES:
-        yield warning(subject, f"The open file limit is only {files}.", FILES_REMEDY)
+        yield warning(subject, f"The open file limit is only {files}.", FILES_ADVICE)
     if isinstance(free, int) and free < LOW_FREE_BYTES:
         message = f"{report.get('scratch')} has {format_bytes(free)} free."
         remedy = (

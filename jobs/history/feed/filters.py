@@ -7,8 +7,11 @@ from datetime import datetime
 from enum import StrEnum
 from uuid import UUID
 
+from jobs.kinds import JobKind
+
 MAX_SEARCHED_ROWS = 10_000  # A text search covers this many of the newest rows of each kind.
 MIN_ID_PREFIX = 6  # The fewest hexadecimal digits that are treated as an id prefix.
+EXPIRED = "expired"  # A status to filter by. An expired run also keeps the status that it ended with.
 
 
 class EntryKind(StrEnum):
@@ -34,11 +37,11 @@ SEARCH_COLUMNS = {
 class FeedFilter:
     """A filter for the feed. With every field empty, it matches all entries.
 
-    `status` is a job status, so setting it excludes user actions. `person` is the id of the user who took the
-    action or owns the job. `since` is inclusive and `until` is exclusive.
+    `status` is a job status or `EXPIRED`, so it excludes user actions. `person` is the id of the user who
+    took the action or owns the job. `since` is inclusive and `until` is exclusive.
 
-    `jobs_only` and `drills` are for the Jobs page, which does not delete entries. `drills` narrows restores
-    to drills if it is true, and excludes drills if it is false.
+    `jobs_only` and `job_kind` are for the Jobs page, which does not delete entries. `job_kind` narrows the
+    jobs of the queue in `kind` to those with its mode.
     """
 
     kind: EntryKind | None = None
@@ -49,10 +52,12 @@ class FeedFilter:
     until: datetime | None = None
     words: str = ""
     jobs_only: bool = False
-    drills: bool | None = None
+    job_kind: JobKind | None = None
 
     def includes(self, kind: EntryKind) -> bool:
         if kind is EntryKind.CHANGE and (self.status or self.jobs_only):
+            return False
+        if self.status == EXPIRED and kind is not EntryKind.BACKUP:
             return False
         return self.kind in (None, kind)
 

@@ -16,6 +16,7 @@ from django.contrib.auth.models import User
 
 from jobs.db.sql import fetch_rows
 from jobs.history.feed.filters import (
+    EXPIRED,
     JOB_KINDS,
     MAX_SEARCHED_ROWS,
     SEARCH_COLUMNS,
@@ -24,7 +25,7 @@ from jobs.history.feed.filters import (
     FeedFilter,
     id_prefix_range,
 )
-from jobs.models.history import DRILL
+from jobs.kinds import MARKING_MODES, PITR_KEY, JobKind, find_kind
 
 # Actions that are shown as the job they started, not as separate entries.
 JOB_ACTIONS = ["backup", "restore", "migrate", "run", "rerun"]
@@ -32,7 +33,7 @@ QUEUED_SEARCH_COLUMNS = ("payload", "last_error")
 # These mirror `jobs.roles.SUPERUSER_ROWS`.
 NOT_PITR = {
     "backup_jobs": "NOT line.flags ? 'physical'",
-    "job_queue": "NOT line.payload ? 'pitr_server_id'",
+    "job_queue": f"NOT line.payload ? '{PITR_KEY}'",
     "restore_jobs": "line.recovery IS NULL",
 }
 
@@ -58,7 +59,8 @@ BACKUP_COLUMNS = """
     'backup' AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at, line.status,
     line.user_id, line.database_name::text AS name,
     jsonb_build_object('size', line.size, 'started', line.started_at, 'ended', line.completed_at,
-        'flags', line.flags, 'warnings', line.warnings, 'label', line.label,
+        'pitr', line.flags ? 'physical',
+        'flags', line.flags, 'warnings', line.warnings, 'label', line.label, 'expired', line.expired_at,
         'error', left(line.error, 300), 'share', line.progress -> 'share',
         'blocked', line.progress -> 'blocked' -> 'message') AS facts
 """
@@ -67,7 +69,7 @@ RESTORE_COLUMNS = """
     'restore' AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at, line.status,
     line.user_id, line.database_name::text AS name,
     jsonb_build_object('mode', line.mode, 'target', line.target_name, 'source', line.source_name,
-        'proof', line.proof, 'flags', line.flags, 'recovery', line.recovery IS NOT NULL,
+        'proof', line.proof, 'flags', line.flags, 'pitr', line.recovery IS NOT NULL,
         'scheduled', CASE WHEN line.mode = 'drill' THEN
             (SELECT job.payload -> 'scheduled' FROM job_queue AS job WHERE job.id = line.id) END,
         'failed_statements', line.failed_statements, 'warnings', line.warnings,
@@ -94,7 +96,7 @@ QUEUED_COLUMNS = """
     coalesce(line.payload ->> 'database_name', line.payload ->> 'source_database_name', '') AS name,
     jsonb_build_object('error', left(line.last_error, 300), 'mode', line.payload -> 'mode',
         'scheduled', line.payload -> 'scheduled', 'label', line.payload -> 'label',
-        'recovery', line.payload -> 'pitr_server_id' IS NOT NULL,
+        'pitr', line.payload -> 'pitr_server_id' IS NOT NULL,
         'flags', line.payload -> 'flags', 'target_name', line.payload -> 'target_name', 'target',
         coalesce(line.payload ->> 'target_database_name', line.payload ->> 'target_name')) AS facts
 """
@@ -153,7 +155,7 @@ def _branches(query: FeedQuery) -> Iterator[str]:
         conditions = ["line.trashed_at IS NULL", *_name_conditions(query, "line.database_name")]
         yield _branch(query, EntryKind.BACKUP, "backup_jobs", BACKUP_COLUMNS, conditions)
     if filters.includes(EntryKind.RESTORE):
-        conditions = [*_name_conditions(query, "line.database_name"), *_drill_conditions(query, "line.mode")]
+        conditions = [*_name_conditions(query, "line.database_name"), *_mode_conditions(query, "line.mode")]
         yield _branch(query, EntryKind.RESTORE, "restore_jobs", RESTORE_COLUMNS, conditions)
     if filters.includes(EntryKind.MIGRATION):
         yield from _migration_branches(query)
@@ -178,7 +180,7 @@ def _migration_branches(query: FeedQuery) -> Iterator[str]:
 
 
 def _queued_branch(query: FeedQuery) -> str:
-    conditions = [IS_QUEUED, *_drill_conditions(query, "line.payload ->> 'mode'")]
+    conditions = [IS_QUEUED, *_mode_conditions(query, "line.payload ->> 'mode'")]
     if query.filters.kind is not None:
         conditions.append(f"line.queue = {query.bind('queue', str(query.filters.kind))}")
     if query.filters.database:
@@ -201,7 +203,9 @@ def _change_branch(query: FeedQuery) -> str:
 def _branch(query: FeedQuery, kind: EntryKind | None, table: str, columns: str, conditions: list[str]) -> str:
     time_column = "at" if table == "activity_events" else "created_at"
     found = [*_owner_conditions(query, table), *conditions, *_period_conditions(query, time_column)]
-    if kind in JOB_KINDS and query.filters.status:
+    if query.filters.status == EXPIRED:
+        found.append("line.expired_at IS NOT NULL")
+    elif kind in JOB_KINDS and query.filters.status:
         found.append(f"line.status = {query.bind('status', query.filters.status)}")
     if query.filters.words:
         found.append(_search_condition(query, kind))
@@ -248,11 +252,13 @@ def _name_conditions(query: FeedQuery, column: str) -> list[str]:
     return [f"{column} = {query.bind('database', name)}"] if name else []
 
 
-def _drill_conditions(query: FeedQuery, mode: str) -> list[str]:
-    if query.filters.drills is None:
+def _mode_conditions(query: FeedQuery, mode: str) -> list[str]:
+    kind = query.filters.job_kind
+    if kind is None:
         return []
-    operator = "=" if query.filters.drills else "IS DISTINCT FROM"
-    return [f"{mode} {operator} {query.bind('drill', DRILL)}"]
+    if kind.mode:
+        return [f"{mode} = {query.bind('mode', kind.mode)}"]
+    return [f"coalesce({mode}, '') <> ALL({query.bind('modes', list(MARKING_MODES))})"]
 
 
 def _period_conditions(query: FeedQuery, time_column: str) -> Iterator[str]:
@@ -312,6 +318,10 @@ class FeedEntry:
     owner: str
     name: str
     facts: dict[str, Any]
+
+    @property
+    def job_kind(self) -> JobKind:
+        return find_kind(self.kind, self.facts.get("mode"), bool(self.facts.get("pitr")))
 
     @property
     def cursor(self) -> FeedCursor:

@@ -8,10 +8,11 @@ from typing import Any, TypeVar
 from uuid import UUID
 
 from django.contrib.auth.models import User
-from django.db.models import Exists, Model, OuterRef, Q, QuerySet
+from django.db.models import Model, Q, QuerySet
 
 from jobs.history.bulk_delete import Selection
 from jobs.history.feed.filters import (
+    EXPIRED,
     JOB_KINDS,
     MAX_SEARCHED_ROWS,
     SEARCH_COLUMNS,
@@ -22,6 +23,7 @@ from jobs.history.feed.filters import (
 from jobs.history.feed.query import JOB_ACTIONS
 from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.queue import IN_QUEUE
+from jobs.queue.history import without_history
 from jobs.roles import visible_to
 
 Row = TypeVar("Row", bound=Model)
@@ -45,12 +47,13 @@ def select_by_keys(user: User, keys: Iterable[str]) -> Selection:
             ids[kind].append(found)
     jobs = [each for kind in JOB_KINDS for each in ids[kind]]
     waiting = QueuedJob.objects.filter(pk__in=jobs, status__in=IN_QUEUE)
+    runs = visible_to(user, BackupJob.with_expired.filter(pk__in=ids["backup"]))
     return Selection(
-        backups=visible_to(user, BackupJob.objects.filter(pk__in=ids["backup"], trashed_at=None)),
+        **_backup_fields(runs),
         restores=visible_to(user, RestoreJob.objects.filter(pk__in=ids["restore"])),
         migrations=visible_to(user, MigrationJob.objects.filter(pk__in=ids["migration"])),
         changes=_visible_events(user).filter(pk__in=ids["change"]),
-        waiting=visible_to(user, _not_started(waiting)),
+        waiting=visible_to(user, without_history(waiting, *JOB_KINDS)),
     )
 
 
@@ -58,7 +61,8 @@ def select_matching(user: User, filters: FeedFilter, *, until: datetime) -> Sele
     """Return all rows that the feed shows for a filter, except those created at or after `until`."""
     if filters.words and id_prefix_range(filters.words) is not None:
         found = _select_matching(user, filters, until, by_id=True)
-        if any(rows.exists() for rows in (found.backups, found.restores, found.migrations, found.waiting)):
+        jobs = (found.backups, found.expired, found.restores, found.migrations, found.waiting)
+        if any(rows.exists() for rows in jobs):
             return found
     return _select_matching(user, filters, until, by_id=False)
 
@@ -68,7 +72,7 @@ def _select_matching(user: User, filters: FeedFilter, until: datetime, *, by_id:
         return _matching_jobs(user, filters, kind, model, until, by_id)
 
     return Selection(
-        backups=jobs(EntryKind.BACKUP, BackupJob).filter(trashed_at=None),
+        **_backup_fields(jobs(EntryKind.BACKUP, BackupJob)),
         restores=jobs(EntryKind.RESTORE, RestoreJob),
         migrations=jobs(EntryKind.MIGRATION, MigrationJob),
         changes=ActivityEvent.objects.none() if by_id else _matching_changes(user, filters, until),
@@ -76,10 +80,17 @@ def _select_matching(user: User, filters: FeedFilter, until: datetime, *, by_id:
     )
 
 
+def _backup_fields(runs: QuerySet[BackupJob]) -> dict[str, Any]:
+    """Return the fields of a `Selection` that deletes backup runs with their records."""
+    shown = runs.filter(trashed_at=None)
+    expired = shown.filter(expired_at__isnull=False)
+    return {"backups": shown.filter(expired_at=None), "expired": expired, "erases_records": True}
+
+
 def _matching_jobs(
     user: User, filters: FeedFilter, kind: EntryKind, model: Any, until: datetime, by_id: bool
 ) -> QuerySet[Any]:
-    rows = _filter_person(visible_to(user, model._default_manager.all()), filters)
+    rows = _filter_person(visible_to(user, model._base_manager.all()), filters)
     if not filters.includes(kind):
         return rows.none()
     if by_id:
@@ -87,7 +98,9 @@ def _matching_jobs(
     elif filters.words:
         matches = _any_of(SEARCH_COLUMNS[kind], "__icontains", filters.words)
         rows = _filter_newest(rows, "created_at").filter(matches)
-    if filters.status:
+    if filters.status == EXPIRED:
+        rows = rows.filter(expired_at__isnull=False)
+    elif filters.status:
         rows = rows.filter(status=filters.status)
     if filters.database:
         rows = rows.filter(_any_of(NAME_COLUMNS[kind], "", filters.database))
@@ -110,7 +123,7 @@ def _matching_queued(user: User, filters: FeedFilter, until: datetime, by_id: bo
     if filters.database:
         keys = ("payload__database_name", "payload__source_database_name", "payload__target_database_name")
         rows = rows.filter(_any_of(keys, "", filters.database))
-    return _not_started(_filter_period(rows, filters, "created_at", until))
+    return without_history(_filter_period(rows, filters, "created_at", until), *JOB_KINDS)
 
 
 def _matching_changes(user: User, filters: FeedFilter, until: datetime) -> QuerySet[ActivityEvent]:
@@ -153,13 +166,6 @@ def search_cutoff(rows: QuerySet[Any], moment: str = "created_at") -> datetime |
 def _filter_newest(rows: QuerySet[Any], moment: str) -> QuerySet[Any]:
     since = search_cutoff(rows, moment)
     return rows if since is None else rows.filter(**{f"{moment}__gte": since})
-
-
-def _not_started(rows: QuerySet[QueuedJob]) -> QuerySet[QueuedJob]:
-    models: list[Any] = [BackupJob, RestoreJob, MigrationJob]
-    for model in models:
-        rows = rows.exclude(Exists(model._default_manager.filter(pk=OuterRef("pk"))))
-    return rows
 
 
 def _any_of(columns: Iterable[str], lookup: str, value: str) -> Q:

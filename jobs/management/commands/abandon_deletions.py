@@ -8,7 +8,7 @@ from django.core.management.base import CommandParser
 
 from jobs.catalog.deletion import abandon_deletions, failing_copies, failing_uploads
 from jobs.management.arguments import find_named_storage
-from jobs.management.base import PgbrCommand, acting_user, add_user_option, add_yes_option
+from jobs.management.base import PgbrCommand, add_user_option, add_yes_option
 from jobs.util.text import pluralize
 
 
@@ -24,7 +24,7 @@ class Command(PgbrCommand):
         add_yes_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         storage = find_named_storage(user, options["storage"])
         count = failing_copies(storage).count() + failing_uploads(storage).count()
         consequence = f"pgbr will stop trying to delete {pluralize(count, 'file')} in {storage.name!r}"
@@ -34,5 +34,5 @@ class Command(PgbrCommand):
         self.print_line(
             f"Abandoned the deletion of {pluralize(result.copies, 'copy', 'copies')} and "
             f"{pluralize(result.uploads, 'upload')} in {storage.name!r}. The files may still exist. "
-            f"Removed {pluralize(result.backups, 'backup')} with no other copy from the history."
+            f"{pluralize(result.backups, 'backup')} with no other copy expired."
         )

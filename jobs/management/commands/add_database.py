@@ -15,7 +15,7 @@ from jobs.databases import registration
 from jobs.databases.conninfo import conninfo_for, tunnel_key_line
 from jobs.management import ssh_options
 from jobs.management.arguments import read_url, to_url
-from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
+from jobs.management.base import Refused, UserCommand
 from jobs.management.secret_input import STDIN, read_text
 from jobs.management.text import format_size, printable
 from jobs.models import Database
@@ -33,7 +33,7 @@ TLS_FILE_OPTIONS = {
 }
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = "Test the connection to a database and add it to pgbr."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -55,11 +55,10 @@ class Command(PgbrCommand):
         key.add_argument("--generate-ssh-key", action="store_true", help=ssh_options.GENERATE_HELP)
         parser.add_argument("--ssh-host-key", metavar="SHA256:...", help=ssh_options.HOST_KEY_HELP)
         parser.add_argument("--no-check", action="store_true", help="skip the connection test")
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         tls = {
             field: _read_file(options[option])
             for option, (field, _) in TLS_FILE_OPTIONS.items()
@@ -81,7 +80,7 @@ class Command(PgbrCommand):
                 facts = None if untested else registration.check_connection(database)
         self._report(database, facts, as_json=options["json"])
         if options["generate_ssh_key"] and not options["json"]:
-            ssh_options.print_generated_key(self, database)
+            ssh_options.print_generated_key(self, database.ssh, tunnel_key_line(database))
 
     def _url(self, value: str | None) -> str:
         if value:
@@ -97,8 +96,7 @@ class Command(PgbrCommand):
             return
         via = f" via {database.ssh}" if database.ssh else ""
         self.print_line(printable(f"{database.name}: {conninfo_for(database).masked()}{via}"))
-        for line in format_facts(facts) if facts else ["  The connection was not tested."]:
-            self.print_line(line)
+        self.print_lines(format_facts(facts) if facts else ["  The connection was not tested."])
 
 
 def format_facts(facts: Mapping[str, Any]) -> list[str]:

@@ -7,8 +7,8 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from jobs import services
-from jobs.management import listing
-from jobs.management.base import JobCommand, acting_user
+from jobs.history import listing
+from jobs.management.base import JobCommand
 from jobs.management.ids import JOB_ID_HELP, resolve_id
 
 
@@ -20,7 +20,7 @@ class Command(JobCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         job_id = resolve_id(user, options["id"])
         outcome = services.cancel_job(job_id, by=user)
         view = self.wait_for(job_id, user, options) if options["wait"] else listing.find_job(user, job_id)

@@ -8,14 +8,14 @@ from django.core.management.base import CommandParser
 
 from jobs import tokens
 from jobs.management.arguments import add_flag
-from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.base import UserCommand
 from jobs.management.token_listing import as_json
 from jobs.models.api import TokenRole
 from jobs.roles import role_of
 from jobs.services import find_database
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = "Create an API token and print it. It cannot be shown again."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -40,11 +40,10 @@ class Command(PgbrCommand):
             metavar="N",
             help="expire after this many days (default: never)",
         )
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user, names = acting_user(options["user"], options["team"]), options["database"]
+        user, names = self.acting_user(options), options["database"]
         token, secret = tokens.create(
             user,
             options["name"],

@@ -10,9 +10,9 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
 from jobs.catalog import deletion, trash
+from jobs.history.listing import backup_as_dict
 from jobs.management.backup_command import BackupCommand, describe_backup
 from jobs.management.base import add_yes_option
-from jobs.management.listing import backup_as_dict
 from jobs.management.text import format_time, printable
 from jobs.models import BackupJob
 from pgbr.invocation import command
@@ -66,5 +66,7 @@ class Command(BackupCommand):
         )
         for copy in remaining.copies.select_related("storage"):
             reason = copy.error or ("It has an object lock." if copy.locked_until else "Deletion is pending.")
+            if copy.storage.lost_at:
+                reason = "It is declared lost. The copy's record stays until the storage is back or deleted."
             self.print_notice(f"  {printable(f'{copy.storage.name}: {reason}')}")
         raise SystemExit(1)

@@ -6,7 +6,7 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option, add_yes_option
+from jobs.management.base import UserCommand, add_yes_option
 from jobs.management.text import printable
 from jobs.models.pitr import PitrServer
 from jobs.pitr.moved import dismiss_named
@@ -14,7 +14,7 @@ from jobs.pitr.servers import find_server
 from jobs.pitr.teardown import disable, forget
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = (
         "Stop point-in-time recovery for a server, and drop its replication slot or print the SQL to do so. "
         "What is stored stays recoverable. For a database that has moved to another server, "
@@ -30,11 +30,10 @@ class Command(PgbrCommand):
             help="confirm that you dropped the slot yourself, or that the server no longer exists",
         )
         add_yes_option(parser)
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         is_plain = not (options["delete_data"] or options["slot_dropped"])
         if is_plain and (left := dismiss_named(options["name"], by=user)):
             notice = f"{options['name']} stays without point-in-time recovery, and is no longer reported."

@@ -12,14 +12,14 @@ from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import DiscoveredDatabase
 from jobs.management import text
 from jobs.management.arguments import add_flag
-from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
+from jobs.management.base import Refused, UserCommand
 from jobs.models import Database
 from jobs.services import find_database
 
 HEADERS = ("DATABASE", "SIZE", "STATUS")
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = "List the databases on a server, and optionally add them."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -29,11 +29,10 @@ class Command(PgbrCommand):
             selection, "--add", alias="--register", nargs="+", metavar="DATABASE", help="add these databases"
         )
         selection.add_argument("--all", action="store_true", help="add all new databases")
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         database = find_database(user, options["name"])
         found = discovery.discover(database, by=user)
         if not (options["add"] or options["all"]):
@@ -48,8 +47,7 @@ class Command(PgbrCommand):
             for one in found:
                 self.print_json(vars(one))
             return
-        for line in text.format_table(HEADERS, [_cells(one) for one in found], right=[1]):
-            self.print_line(line)
+        self.print_lines(text.format_table(HEADERS, [_cells(one) for one in found], right=[1]))
 
     def _report(self, registered: Sequence[Database], *, as_json: bool) -> None:
         for row in registered:

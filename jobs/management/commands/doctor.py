@@ -7,10 +7,10 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.health.doctor.finding import Finding, Level
 from jobs.health.doctor.run import run_checks
 from jobs.management.base import PgbrCommand, add_json_option
 from jobs.management.text import printable
+from jobs.restore.preflight.finding import Finding, Level
 from jobs.util.text import pluralize
 
 LEVEL_LABELS = {Level.OK: "ok", Level.WARNING: "note", Level.FAILED: "FAILED"}
@@ -37,7 +37,15 @@ class Command(PgbrCommand):
         for finding in run_checks():
             failures += finding.level is Level.FAILED
             if options["json"]:
-                self.print_json(finding.as_dict())
+                status = Level(finding.level).name.lower()
+                self.print_json(
+                    {
+                        "check": finding.title,
+                        "status": status,
+                        "message": finding.detail,
+                        "remedy": finding.remedy,
+                    }
+                )
             else:
                 self._show(finding)
         if not options["json"]:
@@ -52,8 +60,9 @@ class Command(PgbrCommand):
             Level.WARNING: self.style.WARNING,
             Level.FAILED: self.style.ERROR,
         }
-        mark = styles[finding.level](f"{LEVEL_LABELS[finding.level]:<7}")
-        subject = SUBJECT_LABELS.get(finding.subject, finding.subject)
-        self.print_line(f"{mark}{subject}: {printable(finding.message)}")
+        level = Level(finding.level)
+        mark = styles[level](f"{LEVEL_LABELS[level]:<7}")
+        subject = SUBJECT_LABELS.get(finding.title, finding.title)
+        self.print_line(f"{mark}{subject}: {printable(finding.detail)}")
         if finding.remedy:
             self.print_line(f"       -> {printable(finding.remedy)}")

@@ -14,11 +14,11 @@ from typing import Any, BinaryIO, cast
 from django.contrib.auth.models import User
 from django.core.management.base import CommandError, CommandParser
 
-from jobs.catalog.artifact import Artifact, VerifyingReader, copy_artifact
+from jobs.catalog.artifact import BackupFile, VerifyingReader, copy_backup_file
 from jobs.catalog.download import download_any_copy, download_filename, require_good_copies
+from jobs.history.listing import backup_as_dict
 from jobs.management.arguments import FULL_BACKUP_HELP, backup_to_restore
-from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
-from jobs.management.listing import backup_as_dict
+from jobs.management.base import Refused, UserCommand
 from jobs.management.text import format_size, printable
 from jobs.models import BackupCopy, BackupJob
 from jobs.storage.base import StoreError, never_stop
@@ -27,7 +27,7 @@ from jobs.storage.object_names import ENCRYPTED_SUFFIX
 STDOUT = "-"
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = (
         "Download a backup and verify its checksum. If a copy is corrupt or unreachable, the next one is "
         "used. Exit with status 1 if none is intact."
@@ -43,8 +43,7 @@ class Command(PgbrCommand):
             help="a file, an existing directory, or - for stdout (default: the current directory)",
         )
         parser.add_argument("--force", action="store_true", help="overwrite an existing file")
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
         to_stdout = options["output"] == STDOUT
@@ -52,7 +51,7 @@ class Command(PgbrCommand):
             raise Refused("--json and `--output -` both write to stdout. Download to a file, or omit --json.")
         if to_stdout and self.stdout.isatty():
             raise Refused("A backup cannot be written to a terminal. Redirect stdout, or use --output PATH.")
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         backup, note = backup_to_restore(user, options["backup"])
         if note:
             self.print_notice(printable(note))
@@ -77,7 +76,7 @@ class Command(PgbrCommand):
         copy = download_any_copy(
             backup, lambda stored: VerifyingReader(stored, never_stop).read_all(), self._skipped, by=user
         )
-        _write_verified(cast(BinaryIO, self.stdout.buffer), copy_artifact(copy))
+        _write_verified(cast(BinaryIO, self.stdout.buffer), copy_backup_file(copy))
 
     def _save(self, backup: BackupJob, user: User, name: str, options: dict[str, Any]) -> Path:
         path = _destination(options["output"], name)
@@ -127,13 +126,13 @@ def _require_free(path: Path, *, overwrite: bool) -> None:
         raise Refused(f"{path} already exists. Pass --force to overwrite it.")
 
 
-def _rewrite(file: BinaryIO, stored: Artifact) -> None:
+def _rewrite(file: BinaryIO, stored: BackupFile) -> None:
     file.seek(0)
     file.truncate()
     _write_verified(file, stored)
 
 
-def _write_verified(file: BinaryIO, stored: Artifact) -> None:
+def _write_verified(file: BinaryIO, stored: BackupFile) -> None:
     reader = VerifyingReader(stored, never_stop)
     file.writelines(reader)
     reader.require_intact()

@@ -9,7 +9,7 @@ from django.core.management.base import CommandParser
 from jobs import services
 from jobs.drill.enqueue import enqueue_drill
 from jobs.management.arguments import ANY_BACKUP_HELP, find_backup
-from jobs.management.base import JobCommand, acting_user
+from jobs.management.base import JobCommand
 
 
 class Command(JobCommand):
@@ -27,7 +27,7 @@ class Command(JobCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         backup = find_backup(user, options["backup"])
         at = services.find_database(user, options["at"]) if options["at"] else None
         job_id = enqueue_drill(backup, by=user, at=at)

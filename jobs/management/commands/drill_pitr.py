@@ -6,7 +6,7 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.management.base import JobCommand, acting_user
+from jobs.management.base import JobCommand
 from jobs.pitr.recovery.drill import enqueue_pitr_drill
 from jobs.pitr.servers import find_server
 
@@ -19,7 +19,7 @@ class Command(JobCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         server = find_server(options["name"], user)
         job_id = enqueue_pitr_drill(server, by=user)
         self.announce(job_id, user, options, f"Recovery drill of {server.name} queued: {job_id}")

@@ -10,7 +10,7 @@ from django.core.management.base import CommandParser
 from jobs.catalog.encryption import delete_private_keys, missing_key_warning, set_encryption
 from jobs.crypto import age
 from jobs.management.arguments import add_flag, find_named_storage, read_keys
-from jobs.management.base import PgbrCommand, Refused, acting_user, add_user_option, add_yes_option
+from jobs.management.base import PgbrCommand, Refused, add_user_option, add_yes_option
 from jobs.management.text import printable
 from jobs.models import Storage
 from pgbr.invocation import command
@@ -60,7 +60,7 @@ class Command(PgbrCommand):
             return
         if not options["storage"]:
             raise Refused("Specify a storage: encrypt_storage STORAGE.")
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         storage = find_named_storage(user, options["storage"])
         if options["delete_keys"]:
             consequence = "Encrypted backups will be unrecoverable unless you have another copy of the key"

@@ -8,7 +8,7 @@ from django.core.management.base import CommandParser
 
 from jobs import services
 from jobs.management.arguments import add_flag, add_options, given_options
-from jobs.management.base import JobCommand, acting_user
+from jobs.management.base import JobCommand
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.options import FIELDS
 
@@ -43,7 +43,7 @@ class Command(JobCommand):
         add_options(parser, FIELDS, DumpFlags, GROUP_TITLES)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         database = services.find_database(user, options["name"])
         storage = services.find_storage(database, options["storage"]) if options["storage"] else None
         flags = given_options(FIELDS, options)

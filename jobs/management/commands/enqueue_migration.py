@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any
 
 from django.contrib.auth.models import User
@@ -12,10 +11,9 @@ from jobs import services
 from jobs.management.arguments import add_options, given_options, read_url
 from jobs.management.base import acting_user
 from jobs.management.target_command import TargetCommand
-from jobs.migrate.check import check_migration
 from jobs.migrate.dump_options import DUMP_OPTIONS, DUMP_PREFIX
-from jobs.migrate.enqueue import MigrationOrder, endpoint_dbname, enqueue_migration
 from jobs.models import Database
+from jobs.orders.build import build_migration
 from jobs.pgtools.connection.user_input import is_connection_string
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.restore.options import MIGRATION_FIELDS
@@ -48,19 +46,10 @@ class Command(TargetCommand):
         user = acting_user(options["user"], options["team"])
         source = self._side(user, options["source"], "--from")
         target = self._side(user, options["target"], "--to")
-        order = MigrationOrder(
-            source=source,
-            target=target,
-            mode=self.mode(options),
-            target_name=options["as_name"] or endpoint_dbname(target, user),
-            dump_flags=given_options(DUMP_OPTIONS, options, DUMP_PREFIX),
-            restore_flags=self.flags(options),
-            staged=options["staged"],
-        )
-        order = self.check_and_confirm(order, partial(check_migration, by=user), options)
-        job_id = enqueue_migration(order, by=user)
-        message = f"Migration into {order.target_name} ({order.mode}) queued: {job_id}"
-        self.announce(job_id, user, options, message)
+        choices, dump = self.choices(options), given_options(DUMP_OPTIONS, options, DUMP_PREFIX)
+        order = build_migration(source, target, choices, dump, staged=options["staged"], by=user)
+        job_id, queued = self.submit(order, user, options)
+        self.announce(job_id, user, options, f"Migration {queued}")
 
     def _side(self, user: User, reference: str, option: str) -> Database | str:
         if reference == "-" or is_connection_string(reference):

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
 from django.core.management.base import CommandParser
 
 from jobs import services
-from jobs.crypto.age import parse_private_keys
-from jobs.management.arguments import default_source_database, read_keys, read_moment
+from jobs.management.arguments import read_moment
 from jobs.management.base import acting_user
 from jobs.management.target_command import TargetCommand
+from jobs.orders.build import build_recovery
 from jobs.pgtools.restore.options import RESTORE_FIELDS
-from jobs.pitr.older_servers import find_target
-from jobs.pitr.recovery.enqueue import RecoveryOrder, check_recovery, default_target_name, enqueue_recovery
 from jobs.pitr.servers import find_server
 
 SOURCE_HELP = "The database to take from the server. Default: that of the recovery point, or else of NAME."
@@ -56,27 +53,16 @@ class Command(TargetCommand):
         user = acting_user(options["user"], options["team"])
         server = find_server(options["name"], user)
         into = services.find_database(user, options["into"])
-        moment = None if options["at"] is None else read_moment(server, options["at"], self.print_notice)
-        server, point = find_target(
-            server, moment.at if moment else None, options["before"], self.print_notice
+        order = build_recovery(
+            server,
+            into,
+            self.choices(options),
+            named=options["name"],
+            source_database=options.get("source_database"),
+            moment=None if options["at"] is None else read_moment(server, options["at"], self.print_notice),
+            before=options["before"],
+            by=user,
+            notify=self.print_notice,
         )
-        flags = self.flags(options)
-        source = flags.pop("source_database", "")
-        if not source and point is None:
-            source = default_source_database(options["name"], server, into, user)
-        order = RecoveryOrder(
-            server=server,
-            source_database=source,
-            at=moment.at if moment else None,
-            time_warnings=moment.warnings if moment else (),
-            point=point,
-            database=into,
-            mode=self.mode(options),
-            target_name=options["as_name"] or default_target_name(server, into, source, point),
-            flags=flags,
-            keys=parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else (),
-        )
-        order = self.check_and_confirm(order, partial(check_recovery, by=user), options)
-        job_id = enqueue_recovery(order, by=user)
-        message = f"Recovery of {order.description} into {order.target_name} ({order.mode}) queued: {job_id}"
-        self.announce(job_id, user, options, message)
+        job_id, queued = self.submit(order, user, options)
+        self.announce(job_id, user, options, f"Recovery of {order.description} {queued}")

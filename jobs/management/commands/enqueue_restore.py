@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -14,15 +13,12 @@ from django.core.management.base import CommandParser
 
 from jobs import services
 from jobs.catalog.uploads.store import delete_upload, receive_upload
-from jobs.crypto.age import parse_private_keys
-from jobs.databases.conninfo import conninfo_for
-from jobs.management.arguments import FULL_BACKUP_HELP, backup_to_restore, read_keys
+from jobs.management.arguments import FULL_BACKUP_HELP, backup_to_restore
 from jobs.management.base import Refused, acting_user
 from jobs.management.target_command import TargetCommand
 from jobs.management.text import format_size, printable
-from jobs.models import Upload
-from jobs.restore.check import check_restore
-from jobs.restore.enqueue import RestoreOrder, enqueue_restore
+from jobs.models import BackupJob, Upload
+from jobs.orders.build import build_restore
 
 CHUNK_BYTES = 1 << 20
 
@@ -57,37 +53,23 @@ class Command(TargetCommand):
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"], options["team"])
         into = services.find_database(user, options["into"])
-        order = RestoreOrder(
-            database=into,
-            mode=self.mode(options),
-            target_name=options["as_name"] or conninfo_for(into).dbname,
-            flags=self.flags(options),
-            keys=parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else (),
-        )
-        run_check = partial(check_restore, by=user)
-        with self._with_source(order, user, options) as order:
-            order = self.check_and_confirm(order, run_check, options)
-            job_id = enqueue_restore(order, by=user)
-        message = f"Restore into {order.target_name} ({order.mode}) queued: {job_id}"
-        self.announce(job_id, user, options, message)
+        choices = self.choices(options)  # An invalid request must not upload a file.
+        with self._source(user, into.user, options) as source:
+            job_id, queued = self.submit(build_restore(source, into, choices), user, options)
+        self.announce(job_id, user, options, f"Restore {queued}")
 
     @contextmanager
-    def _with_source(
-        self, order: RestoreOrder, user: User, options: dict[str, Any]
-    ) -> Iterator[RestoreOrder]:
-        """Yield the restore request with its source set: the named backup, or an upload of --file.
-
-        Delete the upload if the block raises.
-        """
+    def _source(self, user: User, owner: User, options: dict[str, Any]) -> Iterator[BackupJob | Upload]:
+        """Yield the named backup, or an upload of --file. Delete the upload if the block raises."""
         if options["file"] is None:
             backup, note = backup_to_restore(user, options["source"])
             if note:
                 self.print_notice(printable(note))
-            yield replace(order, backup=backup)
+            yield backup
             return
-        upload = self._upload_file(options["file"], order.database.user)
+        upload = self._upload_file(options["file"], owner)
         try:
-            yield replace(order, upload=upload)
+            yield upload
         except BaseException:
             delete_upload(upload, by=user)
             raise

@@ -10,12 +10,12 @@ from jobs.catalog.adopt.importer import ImportResult, import_backups
 from jobs.catalog.adopt.manifest_record import ManifestRecord
 from jobs.catalog.encryption import lapsed_encryption_warning
 from jobs.catalog.storages import default_storage
+from jobs.history.listing import JobView
+from jobs.kinds import BY_NAME
 from jobs.management.arguments import find_named_storage
-from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option
-from jobs.management.listing import JobView
+from jobs.management.base import UserCommand
 from jobs.management.text import printable
 from jobs.models import PitrServer, Storage
-from jobs.models.base import Queue
 from jobs.models.history import Status
 from jobs.pgtools.dump.scope import scope_of
 from jobs.pitr.importer import PitrImport, ServerImport, import_servers
@@ -27,7 +27,7 @@ from pgbr.invocation import command
 MAX_SHOWN = 20
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = (
         "Import existing backups from a storage, for example after losing the metadata database. "
         "Their databases are added without a URL. It is safe to run again."
@@ -43,11 +43,10 @@ class Command(PgbrCommand):
             action="store_true",
             help="also import deleted backups that a versioned bucket still holds behind delete markers",
         )
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         storage = find_named_storage(user, options["storage"]) if options["storage"] else default_storage()
         result = import_backups(
             storage, user, by=user, dry_run=options["dry_run"], include_deleted=options["include_deleted"]
@@ -115,9 +114,8 @@ def _new_server_notice(server: PitrServer) -> str:
 def _as_dict(record: ManifestRecord) -> dict[str, Any]:
     return JobView(
         id=record.job_id,
-        queue=Queue.BACKUP.value,
         status=Status.COMPLETED.value,
-        subject=JobSubject(Queue.BACKUP.value, record.name, scope=scope_of(record.flags)),
+        subject=JobSubject(BY_NAME["backup"], record.name, scope=scope_of(record.flags)),
         size=record.size,
         sha256=record.sha256,
         storage_key=record.key,

@@ -12,9 +12,10 @@ from jobs import services
 from jobs.catalog import trash
 from jobs.catalog.expiry import clean_label
 from jobs.catalog.search import matching_backups
-from jobs.management import listing, text
+from jobs.history import listing
+from jobs.management import text
 from jobs.management.arguments import require_text
-from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
+from jobs.management.base import Refused, UserCommand
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.models.history import Status
 
@@ -23,7 +24,7 @@ QUEUED = "queued"
 MAX_LIMIT = 1_000_000
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = "List the most recent backups, including queued ones."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -35,18 +36,17 @@ class Command(PgbrCommand):
         parser.add_argument(
             "--limit", type=int, default=50, metavar="N", help="maximum number of backups (default: 50)"
         )
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
         if not 1 <= options["limit"] <= MAX_LIMIT:
             raise Refused(f"--limit must be from 1 to {MAX_LIMIT:,}.")
-        backups = _newest_backups(acting_user(options["user"], options["team"]), options)
+        backups = _newest_backups(self.acting_user(options), options)
         if options["json"]:
             for backup in backups:
                 self.print_json(listing.backup_as_dict(backup))
         elif backups:
-            self.print_line("\n".join(text.format_table(HEADERS, list(map(_cells, backups)), right=[4])))
+            self.print_lines(text.format_table(HEADERS, list(map(_cells, backups)), right=[4]))
         else:
             self.print_line("No backups found.")
 

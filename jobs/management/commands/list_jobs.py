@@ -6,9 +6,11 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.management import listing, text
-from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
-from jobs.management.listing import JobView
+from jobs.history import listing
+from jobs.history.feed.filters import EXPIRED
+from jobs.history.listing import JobView
+from jobs.management import text
+from jobs.management.base import Refused, UserCommand
 from jobs.models.base import Queue
 from jobs.models.history import Status
 
@@ -17,26 +19,25 @@ HEADERS = ("ID", "KIND", "STATUS", "DATABASE", "SIZE", "CREATED", "DURATION", "S
 QUEUED = "queued"
 
 
-class Command(PgbrCommand):
-    help = "List the most recent jobs, including queued ones."
+class Command(UserCommand):
+    help = "List the most recent jobs, including queued and expired ones."
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("--queue", choices=Queue.values, help="filter by queue")
         parser.add_argument(
             "--status",
-            choices=[QUEUED, *Status.values],
-            help="filter by status (pending is the same as queued)",
+            choices=[QUEUED, *Status.values, EXPIRED],
+            help="filter by status (pending is the same as queued; expired runs have no files left)",
         )
         parser.add_argument(
             "--limit", type=int, default=50, metavar="N", help="maximum number of jobs (default: 50)"
         )
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
         if options["limit"] < 1:
             raise Refused("--limit must be at least 1.")
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         status = Status.PENDING.value if options["status"] == QUEUED else options["status"]
         views = listing.newest_jobs(user, options["queue"], status, options["limit"])
         if options["json"]:
@@ -59,10 +60,11 @@ class Command(PgbrCommand):
 
 
 def _cells(view: JobView) -> list[str]:
+    status = QUEUED if view.is_pending else view.status
     return [
         str(view.id),
-        view.subject.kind,
-        QUEUED if view.is_pending else view.status,
+        view.subject.kind.name,
+        f"{status}, {EXPIRED}" if view.expired_at else status,
         text.printable(view.subject.name) or "-",
         text.format_size(view.size),
         text.format_time(view.created_at),

@@ -8,7 +8,7 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from jobs.management.arguments import read_time
-from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
+from jobs.management.base import Refused, UserCommand
 from jobs.management.text import format_table, format_time, printable
 from jobs.pitr.points import DEFAULT_LIMIT, list_points, point_as_dict
 from jobs.pitr.servers import find_server, older_servers
@@ -19,7 +19,7 @@ HEADERS = ("ID", "TIME", "KIND", "DATABASE", "OBJECT", "RECOVERABLE")
 MAX_LIMIT = 100_000
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = (
         "List a server's DROP TABLE, TRUNCATE and DROP DATABASE statements, newest first. Pass an ID to "
         "`enqueue_recovery --before`."
@@ -35,12 +35,11 @@ class Command(PgbrCommand):
             metavar="N",
             help=f"list at most this many (default: {DEFAULT_LIMIT})",
         )
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
         server, limit = (
-            find_server(options["name"], acting_user(options["user"], options["team"])),
+            find_server(options["name"], self.acting_user(options)),
             options["limit"],
         )
         if not 1 <= limit <= MAX_LIMIT:
@@ -56,8 +55,7 @@ class Command(PgbrCommand):
             when, kind = format_time(point.time), point.get_kind_display()
             rows.append((point.public_id, when, kind, *names, "yes" if recoverable else "no"))
         if not options["json"]:
-            for line in format_table(HEADERS, rows) if rows else ["No recovery points were found."]:
-                self.print_line(line)
+            self.print_lines(format_table(HEADERS, rows) if rows else ["No recovery points were found."])
         if len(points) > limit:
             self.print_notice("There are older recovery points. Raise --limit to list them.")
         for older in older_servers(server):

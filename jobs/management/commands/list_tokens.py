@@ -4,29 +4,22 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.core.management.base import CommandParser
-
 from jobs import tokens
-from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.base import UserCommand
 from jobs.management.text import format_table
 from jobs.management.token_listing import HEADERS, as_json, table_cells
 from pgbr.invocation import command
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = "List the API tokens that are not revoked. A superuser sees those of all users."
 
-    def add_arguments(self, parser: CommandParser) -> None:
-        add_user_option(parser)
-        add_json_option(parser)
-
     def handle(self, **options: Any) -> None:
-        found = tokens.describe(tokens.visible_tokens(acting_user(options["user"], options["team"])))
+        found = tokens.describe(tokens.visible_tokens(self.acting_user(options)))
         if options["json"]:
             for token in found:
                 self.print_json(as_json(token))
         elif found:
-            for line in format_table(HEADERS, [table_cells(token) for token in found]):
-                self.print_line(line)
+            self.print_lines(format_table(HEADERS, [table_cells(token) for token in found]))
         else:
             self.print_line(f"No tokens yet. Create one with `{command('create_token')}`.")

@@ -16,6 +16,7 @@ from django.db.utils import InternalError, OperationalError
 from django.utils.module_loading import import_string
 
 from jobs.checks import CONFIGURATION
+from jobs.errors import ServiceError
 from jobs.management.base import Refused
 from jobs.util.backoff import backoff_delay
 from pgbr.invocation import command
@@ -57,7 +58,10 @@ class Command(migrate.Command):
             time.sleep(backoff_delay(failures, first=0.5))
         is_partial = any(options[name] for name in ("app_label", "plan", "check_unapplied", "fake", "prune"))
         if settings.PGBR_CONFIG and not is_partial:
-            import_string(settings.APPLY_CONFIG)(self.stdout.write, self.stderr.write)
+            try:
+                import_string(settings.APPLY_CONFIG)(self.stdout.write, self.stderr.write)
+            except ServiceError as error:
+                raise Refused(str(error)) from None
 
     def _try_migrate(self, args: Any, options: Any, *, last_attempt: bool) -> bool:
         """Run the migrations once, and return False if a lock conflict requires another attempt.

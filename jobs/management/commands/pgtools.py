@@ -76,8 +76,7 @@ class Command(PgbrCommand):
             self._print_table("EXTENSIONS", [[each.label, _add_ons(each), str(each.bin)] for each in builds])
 
     def _print_table(self, detail: str, rows: list[list[str]]) -> None:
-        for line in text.format_table(("VERSION", detail, "DIRECTORY"), rows):
-            self.print_line(line)
+        self.print_lines(text.format_table(("VERSION", detail, "DIRECTORY"), rows))
 
     def _upgrade(self, only: int | None, *, as_json: bool) -> None:
         """Upgrade the PostgreSQL programs that pgbr installed, and delete superseded builds.

@@ -7,7 +7,7 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.base import UserCommand
 from jobs.management.text import format_seconds, format_size, format_time, printable
 from jobs.models import PitrServer
 from jobs.models.history import Proof
@@ -22,18 +22,17 @@ from jobs.util.text import pluralize
 from pgbr.invocation import command
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = "Show the recovery windows, lag and problems of point-in-time recovery."
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
             "name", nargs="?", metavar="NAME", help="a server, or any database on it (default: all servers)"
         )
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user, name = acting_user(options["user"], options["team"]), options["name"]
+        user, name = self.acting_user(options), options["name"]
         require_superuser(user)
         servers = list(PitrServer.objects.all()) if name is None else [find_server(name, user)]
         for server in servers:

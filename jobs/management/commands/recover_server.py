@@ -10,7 +10,7 @@ from django.core.management.base import CommandError, CommandParser
 
 from jobs.crypto.age import parse_private_keys
 from jobs.management.arguments import read_keys, read_moment, require_text
-from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
+from jobs.management.base import Refused, UserCommand
 from jobs.management.text import printable
 from jobs.pgtools.wal.lsn import format_lsn
 from jobs.pitr.older_servers import find_target
@@ -20,13 +20,14 @@ from jobs.pitr.recovery.target import RecoveryTarget
 from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import find_server
 from jobs.processors.base import JobFailed
+from jobs.util.text import iso_time
 from pgbr.logs import escape_controls
 from pgbr.postgres.os_user import can_access
 
 HEADINGS = {"shell": "Run", "psql": "In psql", "append": "Add to {}", "replace": "Replace the contents of {}"}
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = (
         "Recover a whole server into a data directory, and list the steps that put it into service. This "
         "runs here, not on a worker. Exit with status 1 if the recovery fails."
@@ -48,11 +49,10 @@ class Command(PgbrCommand):
         parser.add_argument(
             "--key-file", metavar="PATH", help="private key of an encrypted storage (- for stdin)"
         )
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         server = find_server(options["name"], user)
         if not require_text(options["to"], "--to"):
             raise Refused("--to must name a directory.")
@@ -113,8 +113,8 @@ def _as_dict(result: DataDirectory) -> dict[str, Any]:
         "base_backup_id": str(route.plan.base.backup_id),
         "timeline": route.plan.timeline,
         "stop_lsn": format_lsn(result.stop.end_lsn),
-        "last_commit_at": last.isoformat() if last else None,
-        "at": route.target.at.isoformat() if route.target.at else None,
+        "last_commit_at": iso_time(last),
+        "at": iso_time(route.target.at),
         "new_timeline": route.new_timeline,
         "connect": result.connect,
         "steps": [asdict(step) for step in result.steps],

@@ -7,7 +7,7 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from jobs.history.rerun import Unconfirmed, rerun_job
-from jobs.management.base import JobCommand, acting_user, add_yes_option
+from jobs.management.base import JobCommand, add_yes_option
 from jobs.management.ids import JOB_ID_HELP, resolve_id
 
 
@@ -20,7 +20,7 @@ class Command(JobCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         original = resolve_id(user, options["id"])
         try:
             job_id = rerun_job(original, by=user)

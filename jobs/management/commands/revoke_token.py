@@ -8,7 +8,7 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
 from jobs import tokens
-from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
+from jobs.management.base import Refused, UserCommand
 from jobs.management.text import printable
 from jobs.management.token_listing import as_json
 from jobs.models import ApiToken
@@ -18,18 +18,17 @@ from pgbr.invocation import command
 MIN_PREFIX_LENGTH = 8  # A mistyped short name, such as "db", must not match an ID.
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = "Revoke an API token. It stops working immediately."
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
             "token", metavar="TOKEN", help="the token's name, or at least 8 leading characters of its ID"
         )
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         token = _find_token(user, options["token"])
         tokens.revoke(token, by=user)
         if options["json"]:

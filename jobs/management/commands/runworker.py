@@ -6,11 +6,19 @@ import sys
 from typing import Any
 
 from django.conf import settings
-from django.core.management.base import BaseCommand, CommandParser
+from django.core.management.base import BaseCommand, CommandParser, OutputWrapper
 
 from jobs.checks import CONFIGURATION
 from jobs.models.base import Queue
 from jobs.worker.supervisor import create_supervisor
+from pgbr import logs
+
+
+class JsonErrors(OutputWrapper):
+    """Writes a command's errors and the results of system checks as lines of the JSON log."""
+
+    def write(self, msg: str = "", *_: Any, **__: Any) -> None:  # type: ignore[override]
+        logs.notice(msg)
 
 
 class Command(BaseCommand):
@@ -32,6 +40,11 @@ class Command(BaseCommand):
             help="concurrent jobs per queue (default: WORKER_CONCURRENCY)",
         )
         parser.add_argument("--drain", action="store_true", help="exit after all due jobs have finished")
+
+    def execute(self, *args: Any, **options: Any) -> Any:
+        if logs.is_json():
+            self.stderr = JsonErrors(sys.stderr)
+        return super().execute(*args, **options)
 
     def handle(self, **options: Any) -> None:
         if options["concurrency"] < 1:

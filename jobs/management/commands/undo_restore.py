@@ -8,8 +8,9 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
 from jobs import services
-from jobs.management import listing, text
-from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option, add_yes_option
+from jobs.history import listing
+from jobs.management import text
+from jobs.management.base import UserCommand, add_yes_option
 from jobs.management.ids import JOB_ID_HELP, resolve_id
 from jobs.models import MigrationJob, RestoreJob
 from jobs.restore import undo
@@ -17,7 +18,7 @@ from jobs.restore import undo
 HEADERS = ("JOB", "DATABASE", "PREVIOUS DATA", "KEPT UNTIL")
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = (
         "Undo a restore or migration that replaced a database, or an in-place table restore. The "
         "restored data is kept for --redo. Without an ID, list the jobs that can be undone."
@@ -31,11 +32,10 @@ class Command(PgbrCommand):
             "--drop", action="store_true", help="permanently drop the previous database or rows"
         )
         add_yes_option(parser)
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         if options["id"] is None:
             self._list(user, as_json=options["json"])
             return
@@ -72,7 +72,7 @@ class Command(PgbrCommand):
             for row in rows:
                 self.print_json(listing.find_job(user, row.id).as_dict() | {"kept_name": row.kept_name})
         elif rows:
-            self.print_line("\n".join(text.format_table(HEADERS, [_cells(row) for row in rows])))
+            self.print_lines(text.format_table(HEADERS, [_cells(row) for row in rows]))
         else:
             self.print_line("There are no jobs that can be undone.")
 

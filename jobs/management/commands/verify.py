@@ -8,9 +8,10 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from jobs.catalog.storages import is_reachable_here
+from jobs.catalog.survivors import not_lost
 from jobs.catalog.verify import VerifyResult, verify_copy
 from jobs.management.arguments import ANY_BACKUP_HELP, find_backup
-from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
+from jobs.management.base import Refused, UserCommand
 from jobs.management.text import format_size, printable
 from jobs.models import BackupCopy, BackupJob
 from jobs.models.history import Status
@@ -21,7 +22,7 @@ from jobs.util.text import pluralize
 OTHER_HOST_RESULT = VerifyResult("This copy is in a directory on another host. Run the command there.")
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = (
         "Verify the checksums of stored backups. Exit with status 1 if a copy is corrupt, missing or "
         "unreachable. Workers also verify each copy every VERIFY_DAYS days."
@@ -35,11 +36,10 @@ class Command(PgbrCommand):
             help=ANY_BACKUP_HELP,
         )
         parser.add_argument("--all", action="store_true", help="verify all backups, newest first")
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         if bool(options["backups"]) == options["all"]:
             raise Refused("Specify either backups (IDs or latest:NAME) or --all.")
         backups: Iterable[BackupJob]
@@ -93,5 +93,5 @@ def _copies_to_verify(backups: Iterable[BackupJob]) -> Iterator[BackupCopy]:
     """Yield the backups' valid copies, and those that were previously found corrupt."""
     states = (CopyState.GOOD, CopyState.FAILED)
     for backup in backups:
-        rows = backup.copies.filter(state__in=states, size__isnull=False)
+        rows = backup.copies.filter(not_lost(), state__in=states, size__isnull=False)
         yield from rows.select_related("backup", "storage").order_by("created_at")

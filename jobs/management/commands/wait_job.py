@@ -6,7 +6,7 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.management.base import JobCommand, acting_user, add_json_option, add_timeout_option, add_user_option
+from jobs.management.base import JobCommand, add_json_option, add_timeout_option, add_user_option
 from jobs.management.ids import JOB_ID_HELP, resolve_id
 
 
@@ -20,6 +20,6 @@ class Command(JobCommand):
         add_timeout_option(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         view = self.wait_for(resolve_id(user, options["id"]), user, options)
         self.report(view, options | {"wait": True})

@@ -15,7 +15,8 @@ from django.contrib.auth.models import User
 
 from jobs import services
 from jobs.databases import registration
-from jobs.management import listing
+from jobs.databases.conninfo import set_connection
+from jobs.history import listing
 from jobs.management.demo import sample
 from jobs.management.demo.sample import COPY, SOURCE, DemoFailed, DemoServer
 from jobs.models import BackupJob, Database, RestoreJob
@@ -86,7 +87,7 @@ def register_sample(user: User, server: DemoServer) -> Database:
     if database is None:
         database = registration.register(user, DEMO_NAME, url, by=user)
     else:
-        registration.set_connection(database, url)
+        set_connection(database, url)
         database.save()
     registration.check_connection(database)
     return database

@@ -9,12 +9,12 @@ from itertools import chain
 
 from jobs.pgtools.archive import cancellation, limits
 from jobs.pgtools.archive.decompression import PIECE_BYTES, decompress_chunks, detect_codec
-from jobs.pgtools.archive.file_type import BOM, DUMP_HEADER, looks_like_sql
+from jobs.pgtools.archive.file_type import BOM, DUMP_HEADER, is_tar, looks_like_sql
 from jobs.pgtools.archive.inputs import ChunkStream
-from jobs.pgtools.archive.tar import BLOCK, MAX_MEMBERS, ByteSource, TarMember, TarReader, parse_header
+from jobs.pgtools.archive.tar import BLOCK, MAX_MEMBERS, ByteSource, TarMember, TarReader
 from jobs.pgtools.archive.toc import MAGIC
 from jobs.pgtools.archive.zip import DESCRIPTOR, LOCAL_HEADER, Watcher, ZipReader
-from jobs.pgtools.errors import DamagedArchive, PgToolsError, UnknownContent
+from jobs.pgtools.errors import CorruptArchive, PgToolsError, UnknownContent
 
 TOC_NAMES = {"toc.dat": "none", "toc.dat.gz": "gzip", "toc.dat.zst": "zstd"}
 DATA_FILE = re.compile(r"(?:[0-9]{1,10}|blob_[0-9]{1,10})\.dat(?:\.gz|\.lz4|\.zst)?")
@@ -56,11 +56,7 @@ def container_type(head: bytes) -> str:
     """Return "tar" or "zip" given the first 512 or more bytes of such a file, and otherwise ""."""
     if head.startswith((LOCAL_HEADER, DESCRIPTOR + LOCAL_HEADER)):
         return "zip"
-    try:
-        parse_header(head[:BLOCK])
-    except DamagedArchive:
-        return ""
-    return "tar"
+    return "tar" if is_tar(head) else ""
 
 
 class SeveralDumps(UnknownContent):
@@ -83,7 +79,7 @@ class Container:
         self._source = source
         self._search = search
         self._sample = b""
-        self._toc_folder: str | None = None
+        self._toc_directory: str | None = None
         self._members = 0
         self._ended = False
 
@@ -158,12 +154,14 @@ class Container:
     def _classify(self, member: TarMember) -> None:
         folder, name = split_member_path(member)
         if name in TOC_NAMES:
-            if folder != self._toc_folder:
-                self._toc_folder = folder
+            if folder != self._toc_directory:
+                self._toc_directory = folder
                 self.dumps.append(member.name)
         elif self._search and not is_archive_file(name) and not name.startswith("._"):  # macOS metadata
             self._sample = self.reader.read(SAMPLE_BYTES)
-            if name == RESTORE_SCRIPT and (folder == self._toc_folder or RESTORE_SCRIPT_NOTE in self._sample):
+            if name == RESTORE_SCRIPT and (
+                folder == self._toc_directory or RESTORE_SCRIPT_NOTE in self._sample
+            ):
                 return
             if _may_be_dump(name.lower(), self._sample):
                 self.at_dump = True
@@ -211,7 +209,7 @@ def _may_be_dump(name: str, sample: bytes) -> bool:
         return False
     text, codec = sample, detect_codec(sample)
     if codec != "none":
-        with suppress(DamagedArchive):  # The sample is truncated, and may not even hold one whole block.
+        with suppress(CorruptArchive):  # The sample is truncated, and may not even hold one whole block.
             text = next(decompress_chunks([sample], codec), b"")[:SAMPLE_BYTES]
     if text.startswith(b"--") and CLUSTER_END.search(text) and b"-- PostgreSQL database dump" not in text:
         return False

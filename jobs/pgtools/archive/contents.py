@@ -36,7 +36,7 @@ from jobs.pgtools.archive.reader import ArchiveReader
 from jobs.pgtools.archive.tar import ByteSource
 from jobs.pgtools.archive.toc import Toc, major_of, parse_toc, read_toc
 from jobs.pgtools.archive.zip import ZipReader
-from jobs.pgtools.errors import DamagedArchive, UnknownContent
+from jobs.pgtools.errors import CorruptArchive, UnknownContent
 from jobs.pgtools.normalize.cluster import ClusterDatabase, detect_cluster
 from jobs.pgtools.normalize.containers import Decompress, Extract
 from jobs.pgtools.normalize.detection import HEAD_BYTES, detect_layers, peek
@@ -176,7 +176,7 @@ def inspect_dump(
     exception is a zip file, or a compressed or non-seekable tar file, whose table of contents follows the
     data. That takes as long as reading the whole file.
 
-    Raise `UnknownContent`, `DamagedArchive` or `NewerArchive` for a file that cannot be used, and
+    Raise `UnknownContent`, `CorruptArchive` or `NewerArchive` for a file that cannot be used, and
     `ArchiveReadCancelled` once `stop()` returns true.
     """
     with cancellation.cancel_when(stop), ExitStack() as resources:
@@ -329,7 +329,7 @@ def _read_toc_member(reader: Container, codec: str) -> Toc:
     with limits.reinstated(codec != "none"):
         toc = parse_toc(ChunkStream(decompress_chunks(reader.content(), codec)).read)
     if toc.format == "custom":
-        raise DamagedArchive(
+        raise CorruptArchive(
             f"The toc.dat in this {reader.kind} file is a custom archive. Extract it and restore it directly."
         )
     return toc
@@ -422,12 +422,12 @@ def _lz4_literals(frame: bytes) -> bytes:
 def sizes_from_offsets(toc: Toc, size: int) -> dict[int, int]:
     """Return data sizes by dump id for a custom archive of `size` bytes.
 
-    pg_dump records data offsets only when its output is seekable. Raise `DamagedArchive` if an offset lies
+    pg_dump records data offsets only when its output is seekable. Raise `CorruptArchive` if an offset lies
     beyond the end of the archive.
     """
     starts = sorted((entry.data_at, entry.dump_id) for entry in toc.entries if entry.data_at is not None)
     if starts and starts[-1][0] >= size:
-        raise DamagedArchive("The archive is truncated. Use another copy, or create the dump again.")
+        raise CorruptArchive("The archive is truncated. Use another copy, or create the dump again.")
     return {dump_id: end - start for (start, dump_id), (end, _) in pairwise([*starts, (size, 0)])}
 
 

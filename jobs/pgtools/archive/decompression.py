@@ -18,7 +18,7 @@ import lz4.frame
 import zstandard
 
 from jobs.pgtools.archive import cancellation
-from jobs.pgtools.errors import DamagedArchive
+from jobs.pgtools.errors import CorruptArchive
 
 # The zstd frame layout.
 SKIPPABLE = range(0x184D2A50, 0x184D2A60)
@@ -65,7 +65,7 @@ def detect_codec(head: bytes) -> str:
 def decompress_chunks(chunks: Iterable[bytes], codec: str) -> Iterator[bytes]:
     """Yield the decompressed content in pieces of at most 1 MiB.
 
-    Raise `DamagedArchive` if it cannot be decompressed. Raise `ArchiveReadCancelled` on cancellation, which
+    Raise `CorruptArchive` if it cannot be decompressed. Raise `ArchiveReadCancelled` on cancellation, which
     is checked for every piece because a few kilobytes can expand to terabytes.
     """
     for piece in DECODERS[codec](chunks):
@@ -102,7 +102,7 @@ def _flush_member(member: zlib._Decompress) -> Iterator[bytes]:
     while not member.eof:
         piece = _inflate(member, member.unconsumed_tail)
         if not piece and not member.eof:
-            raise DamagedArchive("The gzip data is truncated. Create or upload the file again.")
+            raise CorruptArchive("The gzip data is truncated. Create or upload the file again.")
         yield piece
 
 
@@ -110,7 +110,7 @@ def _inflate(member: zlib._Decompress, data: bytes) -> bytes:
     try:
         return member.decompress(data, PIECE_BYTES)
     except zlib.error as error:
-        raise DamagedArchive(
+        raise CorruptArchive(
             f"The gzip data is corrupt: {error}. Create or upload the file again."
         ) from error
 
@@ -137,7 +137,7 @@ def _decompress_zstd(chunks: Iterable[bytes]) -> Iterator[bytes]:
             while piece := reader.read(PIECE_BYTES):
                 yield piece
         except zstandard.ZstdError as error:
-            raise DamagedArchive(
+            raise CorruptArchive(
                 f"The zstd data is corrupt or needs more than {MAX_WINDOW_BYTES >> 20} MiB of memory: "
                 f"{error}. Create or upload the file again."
             ) from error
@@ -170,7 +170,7 @@ def _decompress_streams(
             yield from _decode_chunk(codec, decoder, chunk)
             chunk, decoder = (decoder.unused_data or b"", None) if decoder.eof else (b"", decoder)
     if decoder:
-        raise DamagedArchive(f"The {codec} data is truncated. Create or upload the file again.")
+        raise CorruptArchive(f"The {codec} data is truncated. Create or upload the file again.")
 
 
 def _decode_chunk(codec: str, decoder: _Decoder, data: bytes) -> Iterator[bytes]:
@@ -179,7 +179,7 @@ def _decode_chunk(codec: str, decoder: _Decoder, data: bytes) -> Iterator[bytes]
             piece, data = decoder.decompress(data, PIECE_BYTES), b""
         except (OSError, lzma.LZMAError, RuntimeError) as error:  # of bz2, lzma and lz4
             memory = f" or needs more than {MAX_WINDOW_BYTES >> 20} MiB of memory" if codec == "xz" else ""
-            raise DamagedArchive(
+            raise CorruptArchive(
                 f"The {codec} data is corrupt{memory}: {error}. Create or upload the file again."
             ) from error
         if piece:
@@ -199,13 +199,13 @@ DECODERS: dict[str, Callable[[Iterable[bytes]], Iterator[bytes]]] = {
 
 
 def require_whole_frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield chunks of zstd data unchanged, then raise `DamagedArchive` if the last frame is cut off."""
+    """Yield chunks of zstd data unchanged, then raise `CorruptArchive` if the last frame is cut off."""
     tracker = _FrameTracker()
     for chunk in chunks:
         tracker.feed(chunk)
         yield chunk
     if not tracker.between_frames:
-        raise DamagedArchive("The zstd data is truncated. Create or upload the file again.")
+        raise CorruptArchive("The zstd data is truncated. Create or upload the file again.")
 
 
 class _FrameTracker:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from jobs.pgtools.errors import DamagedArchive, PgToolsError
+from jobs.pgtools.errors import CorruptArchive, PgToolsError
 
 # gzip cannot exceed this ratio. Without a limit, other or nested input could keep expanding for days.
 MAX_RATIO = 1100
@@ -25,13 +25,13 @@ class ExpansionGuard:
         self._looking_ahead = False
 
     def watch(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
-        """Yield decompressed pieces, and raise `DamagedArchive` if they look like a decompression bomb."""
+        """Yield decompressed pieces, and raise `CorruptArchive` if they look like a decompression bomb."""
         for piece in pieces:
             self._left -= len(piece)
             if self._left < 0 and self._looking_ahead:
                 raise _FarEnough("The rest of the file was not inspected.")
             if self._left < 0:
-                raise DamagedArchive(
+                raise CorruptArchive(
                     f"The file decompresses to more than {MAX_RATIO} times its size, which is the limit. If "
                     "it is a dump, decompress it first."
                 )

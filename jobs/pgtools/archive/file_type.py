@@ -6,7 +6,7 @@ import re
 
 from jobs.pgtools.archive.tar import BLOCK, parse_header
 from jobs.pgtools.archive.toc import MAGIC
-from jobs.pgtools.errors import DamagedArchive, UnknownContent
+from jobs.pgtools.errors import CorruptArchive, UnknownContent
 
 # Matches comments and white space before the first statement. Possessive quantifiers prevent backtracking.
 # Before Python 3.11.5, a possessive group keeps what its last, failed iteration consumed, unless it ends with
@@ -127,7 +127,7 @@ def detect_format(head: bytes) -> str:
         raise UnknownContent("The file is empty. The command that created it probably failed.")
     if head.startswith(MAGIC):
         return "custom"
-    if _is_tar(head):
+    if is_tar(head):
         return "tar"
     for signature, description in SIGNATURES:
         if head.startswith(signature):
@@ -167,10 +167,10 @@ def _other_dialect(text: bytes) -> str:
     return next((system for pattern, system in DIALECTS if pattern.search(code)), "")
 
 
-def _is_tar(head: bytes) -> bool:
+def is_tar(head: bytes) -> bool:
     try:
         parse_header(head[:BLOCK])
-    except DamagedArchive:
+    except CorruptArchive:
         return False
     return True
 

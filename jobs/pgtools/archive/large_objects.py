@@ -27,7 +27,7 @@ MIN_VARIABLE = 1000
 MAX_VARIABLE_DEPENDENCY = 10**9 - 1
 
 
-class LargeObjectFolder:
+class LargeObjectDirectory:
     """A collector of large object entries.
 
     Most of them differ from an earlier one only in their numbers. They are recognized by a template of that

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from struct import Struct
 
 from jobs.pgtools.archive import limits
-from jobs.pgtools.errors import DamagedArchive
+from jobs.pgtools.errors import CorruptArchive
 
 READ_BYTES = 1 << 18
 # The limits for uploads. The table of contents for 100,000 tables takes about 100 MiB.
@@ -102,7 +102,7 @@ class ArchiveReader:
         if length < 0:
             return None
         if length > MAX_PLAUSIBLE:
-            raise damaged_toc_error(f"a string has an invalid length of {length} bytes")
+            raise corrupt_toc_error(f"a string has an invalid length of {length} bytes")
         if length > MAX_STRING_BYTES:
             limits.exceeded(f"a definition of more than {MAX_STRING_BYTES >> 20} MiB")
         return _reject_nul(self.take(length))
@@ -111,7 +111,7 @@ class ArchiveReader:
         """Read the file offset of an entry's data, or None if the archive does not record it."""
         flag = self.byte()
         if flag not in OFFSET_FLAGS:
-            raise damaged_toc_error(f"{flag} is not a valid offset flag")
+            raise corrupt_toc_error(f"{flag} is not a valid offset flag")
         offset = int.from_bytes(self.take(self.offset_size), "little")
         return offset if flag == SET else None
 
@@ -122,7 +122,7 @@ class ArchiveReader:
         while have < size:
             part = self._read(max(size - have, READ_BYTES))
             if not part:
-                raise damaged_toc_error("it is truncated")
+                raise corrupt_toc_error("it is truncated")
             have += len(part)
             self._total += len(part)
             parts.append(part)
@@ -133,11 +133,11 @@ class ArchiveReader:
 
 def _reject_nul(text: bytes) -> bytes:
     if b"\0" in text:
-        raise damaged_toc_error("a string contains a zero byte")
+        raise corrupt_toc_error("a string contains a zero byte")
     return text
 
 
-def damaged_toc_error(reason: str) -> DamagedArchive:
-    return DamagedArchive(
+def corrupt_toc_error(reason: str) -> CorruptArchive:
+    return CorruptArchive(
         f"The archive's table of contents is corrupt: {reason}. Use another copy, or create the dump again."
     )

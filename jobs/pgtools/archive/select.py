@@ -15,6 +15,7 @@ from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.relations import RelationKey, Relations
 from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.patterns import NamePattern
+from jobs.util.text import first_of, join_first
 
 # Comments and privileges of missing objects are not worth a warning.
 UNREPORTED_KINDS = frozenset({"COMMENT", "ACL", "SECURITY LABEL", "DEFAULT ACL", "STATISTICS DATA"})
@@ -218,8 +219,7 @@ def describe_missing(toc: Toc, relations: Relations, ids: Set[int], omitted: Set
     After `MAX_WARNINGS` warnings, one last sentence gives the number of remaining ones.
     """
     found = [*_omission_warnings(toc, relations, omitted), *_dependency_warnings(toc, relations, ids)]
-    more = len(found) - MAX_WARNINGS
-    return found if more <= 0 else [*found[:MAX_WARNINGS], f"And {more} more."]
+    return first_of(found, MAX_WARNINGS)
 
 
 def describe_entry(entry: Entry) -> str:
@@ -261,11 +261,10 @@ def _dependency_warnings(toc: Toc, relations: Relations, ids: Set[int]) -> Itera
                 if not _is_optional_dependency(entry, need, relations):
                     dependents[dump_id].append(entry)
     for dump_id, entries in dependents.items():
-        names = ", ".join(describe_entry(entry) for entry in entries[:MAX_NAMES_SHOWN])
-        more = f" and {len(entries) - MAX_NAMES_SHOWN} more" if len(entries) > MAX_NAMES_SHOWN else ""
+        names = join_first([describe_entry(entry) for entry in entries], MAX_NAMES_SHOWN)
         verb = "needs" if len(entries) == 1 else "need"
         subject = describe_entry(toc.by_id[dump_id])
-        yield f"{subject[:1].upper()}{subject[1:]} is not selected, but {names}{more} {verb} it."
+        yield f"{subject[:1].upper()}{subject[1:]} is not selected, but {names} {verb} it."
 
 
 def _is_optional_dependency(entry: Entry, need: Entry, relations: Relations) -> bool:

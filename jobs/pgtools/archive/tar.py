@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from jobs.pgtools.archive import limits
-from jobs.pgtools.errors import DamagedArchive
+from jobs.pgtools.errors import CorruptArchive
 
 BLOCK = 512
 # An extended header holds little besides a path, which has at most 4096 bytes.
@@ -59,7 +59,7 @@ class TarMember:
 
 
 class TarReader:
-    """A sequential reader of tar members that raises `DamagedArchive` on invalid or truncated input."""
+    """A sequential reader of tar members that raises `CorruptArchive` on invalid or truncated input."""
 
     def __init__(self, source: ByteSource) -> None:
         self._source = source
@@ -113,7 +113,7 @@ class TarReader:
     def _read_extended(self, header: tarfile.TarInfo) -> dict[str, str]:
         """Return the path and size, if any, that an extended header sets for the next member."""
         if header.size > MAX_EXTENDED_BYTES:
-            raise DamagedArchive("The tar file is corrupt: a file name is too long.")
+            raise CorruptArchive("The tar file is corrupt: a file name is too long.")
         content = b"".join(iter(lambda: self.read(BLOCK), b""))
         if header.type == tarfile.GNUTYPE_LONGNAME:
             return {"path": _decode_name(content.split(b"\0", 1)[0])}
@@ -123,19 +123,19 @@ class TarReader:
 
 
 def parse_header(block: bytes) -> tarfile.TarInfo:
-    """Parse a 512-byte tar header, or raise `DamagedArchive`."""
+    """Parse a 512-byte tar header, or raise `CorruptArchive`."""
     try:
         header = tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape")
     except (tarfile.HeaderError, ValueError) as error:
-        raise DamagedArchive(f"The tar file is corrupt: {error}. Create or upload it again.") from error
+        raise CorruptArchive(f"The tar file is corrupt: {error}. Create or upload it again.") from error
     if not 0 <= header.size <= MAX_MEMBER_BYTES:
-        raise DamagedArchive("The tar file is corrupt: it contains an invalid size.")
+        raise CorruptArchive("The tar file is corrupt: it contains an invalid size.")
     header.name = _decode_name(header.name.encode("utf-8", "surrogateescape"))
     return header
 
 
-def truncated_error() -> DamagedArchive:
-    return DamagedArchive("The tar file is truncated. Create or upload it again.")
+def truncated_error() -> CorruptArchive:
+    return CorruptArchive("The tar file is truncated. Create or upload it again.")
 
 
 def _member_size(extended: dict[str, str], header: tarfile.TarInfo) -> int:
@@ -147,7 +147,7 @@ def _member_size(extended: dict[str, str], header: tarfile.TarInfo) -> int:
     if text is None:
         return header.size
     if not (text.isascii() and text.isdigit() and len(text) < 20 and int(text) <= MAX_MEMBER_BYTES):
-        raise DamagedArchive("The tar file is corrupt: it contains an invalid size.")
+        raise CorruptArchive("The tar file is corrupt: it contains an invalid size.")
     return int(text)
 
 
@@ -163,12 +163,12 @@ def _parse_pax_records(content: bytes) -> dict[str, str]:
         length = int(digits) if digits.isdigit() else 0
         record = content[at + len(digits) + 1 : at + length]
         if length <= len(digits) + 1 or not record.endswith(b"\n"):
-            raise DamagedArchive("The tar file is corrupt: it contains an invalid extended header.")
+            raise CorruptArchive("The tar file is corrupt: it contains an invalid extended header.")
         key, _, value = record[:-1].partition(b"=")
         if key in {b"path", b"size"}:
             found[key.decode()] = _decode_name(value)
         if key.startswith(b"GNU.sparse."):
-            raise DamagedArchive("The tar file contains a sparse file. Pack it again without --sparse.")
+            raise CorruptArchive("The tar file contains a sparse file. Pack it again without --sparse.")
         at += length
     return found
 

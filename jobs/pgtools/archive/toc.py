@@ -3,7 +3,7 @@
 This follows ReadHead and ReadToc in PostgreSQL's src/bin/pg_dump/pg_backup_archiver.c, and _ReadExtraToc in
 pg_backup_custom.c (an offset), pg_backup_directory.c and pg_backup_tar.c (a file name).
 
-The input is untrusted. Parsing either returns a `Toc` or raises `DamagedArchive`, `NewerArchive` or
+The input is untrusted. Parsing either returns a `Toc` or raises `CorruptArchive`, `NewerArchive` or
 `UnknownContent`.
 """
 
@@ -19,8 +19,8 @@ from jobs.pgtools.archive import cancellation, limits
 from jobs.pgtools.archive.database_properties import DatabaseProperties, parse_properties
 from jobs.pgtools.archive.entry import CLIENT_ENCODING, Entry, TextDecoder
 from jobs.pgtools.archive.grants import parse_grantees
-from jobs.pgtools.archive.large_objects import LargeObjectFolder
-from jobs.pgtools.archive.reader import INT_SIZES, MAX_PLAUSIBLE, ArchiveReader, Read, damaged_toc_error
+from jobs.pgtools.archive.large_objects import LargeObjectDirectory
+from jobs.pgtools.archive.reader import INT_SIZES, MAX_PLAUSIBLE, ArchiveReader, Read, corrupt_toc_error
 from jobs.pgtools.errors import NewerArchive, UnknownContent
 
 MAGIC = b"PGDMP"
@@ -177,12 +177,12 @@ def read_toc(reader: ArchiveReader) -> Toc:
     """Parse an archive's header and table of contents, leaving `reader` at the next byte."""
     text = TextDecoder()
     if reader.take(len(MAGIC)) != MAGIC:
-        raise damaged_toc_error("its header is missing")
+        raise corrupt_toc_error("its header is missing")
     version = _read_version(reader)
     reader.int_size, reader.offset_size = _read_int_size(reader), _read_int_size(reader)
     archive_format = FORMATS.get(reader.byte())
     if archive_format is None:
-        raise damaged_toc_error("its format is unknown")
+        raise corrupt_toc_error("its format is unknown")
     compression = _read_compression(reader, version)
     created = _read_created(reader)
     names = reader.string(), reader.string(), reader.string()
@@ -212,7 +212,7 @@ def _read_version(reader: ArchiveReader) -> tuple[int, int, int]:
 def _read_int_size(reader: ArchiveReader) -> int:
     size = reader.byte()
     if size not in INT_SIZES:
-        raise damaged_toc_error(f"it declares an invalid integer size of {size} bytes")
+        raise corrupt_toc_error(f"it declares an invalid integer size of {size} bytes")
     return size
 
 
@@ -221,7 +221,7 @@ def _read_compression(reader: ArchiveReader, version: tuple[int, int, int]) -> s
         return "gzip" if reader.integer() else "none"
     algorithm = reader.byte()
     if algorithm >= len(COMPRESSIONS):
-        raise damaged_toc_error("its compression method is unknown")
+        raise corrupt_toc_error("its compression method is unknown")
     return COMPRESSIONS[algorithm]
 
 
@@ -238,11 +238,11 @@ def _read_entries(
 ) -> tuple[Entry, ...]:
     count = reader.integer()
     if not 0 <= count <= MAX_PLAUSIBLE:
-        raise damaged_toc_error(f"it declares an invalid count of {count} entries")
+        raise corrupt_toc_error(f"it declares an invalid count of {count} entries")
     if count > MAX_ENTRIES:
         limits.exceeded(f"{count:,} entries in its table of contents, more than {MAX_ENTRIES:,}")
     entries: dict[int, Entry] = {}
-    folder = LargeObjectFolder()
+    folder = LargeObjectDirectory()
     dependencies = 0
     while count:
         cancellation.check_cancelled()
@@ -250,7 +250,7 @@ def _read_entries(
         entry = _read_entry(reader, version[:2], archive, text, MAX_DEPENDENCIES - dependencies)
         dependencies += len(entry.depends_on)
         if entry.dump_id in entries:
-            raise damaged_toc_error(f"it has two entries numbered {entry.dump_id}")
+            raise corrupt_toc_error(f"it has two entries numbered {entry.dump_id}")
         count -= 1
         if folder.add(entry, reader, start, len(entries)):
             count -= folder.skip_similar(reader, count)
@@ -269,7 +269,7 @@ def _read_entry(
     name, kind = text(reader.string()), reader.string()
     section = SECTIONS.get(reader.integer())
     if not 0 < dump_id <= MAX_DUMP_ID or section is None or kind is None or not KIND.fullmatch(kind):
-        raise damaged_toc_error(f"entry {dump_id} is invalid")
+        raise corrupt_toc_error(f"entry {dump_id} is invalid")
     stored, drop, copy = reader.string() or b"", reader.string(), text(reader.string())
     schema, tablespace = text.decode_interned(reader.string()), text.decode_interned(reader.string())
     if version >= WITH_TABLE_ACCESS_METHOD:
@@ -282,7 +282,7 @@ def _read_entry(
     data_at = reader.offset() if archive == "custom" else None
     if archive != "custom" and not FILE.fullmatch(reader.string() or b""):
         # pg_restore would open any path given here, even with ../, and send its content to the target.
-        raise damaged_toc_error(f"entry {dump_id} refers to a data file that is not in the archive")
+        raise corrupt_toc_error(f"entry {dump_id} refers to a data file that is not in the archive")
     return Entry(
         dump_id, text.decode_interned(kind), schema, name, owner, section, text(stored), copy, depends_on,
         bool(has_data), tablespace, bool(drop), data_at, text(drop),
@@ -297,7 +297,7 @@ def _read_dependencies(reader: ArchiveReader, limit: int) -> tuple[int, ...]:
         cancellation.check_cancelled()
         # A larger id overflows to a negative int, which pg_restore uses as an index (CVE-2026-116314).
         if not NUMBER.fullmatch(written) or int(written) > MAX_DUMP_ID:
-            raise damaged_toc_error("a dependency is not an entry number")
+            raise corrupt_toc_error("a dependency is not an entry number")
         found[int(written)] = None
         if len(found) > limit:
             limits.exceeded(f"more than {MAX_DEPENDENCIES:,} dependencies between its entries")

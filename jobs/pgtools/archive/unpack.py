@@ -24,7 +24,7 @@ from jobs.pgtools.archive.inputs import ArchiveReadCancelled, ChunkStream
 from jobs.pgtools.archive.tar import TarMember
 from jobs.pgtools.archive.toc import parse_toc
 from jobs.pgtools.archive.zip import ZipReader
-from jobs.pgtools.errors import DamagedArchive
+from jobs.pgtools.errors import CorruptArchive
 
 PIECE_BYTES = 1 << 20
 LARGE_OBJECT_LINE = re.compile(rb"[0-9]{1,10} blob_[0-9]{1,10}\.dat\n?")
@@ -39,7 +39,7 @@ def unpack_archive(
     `chunks` is consumed completely. `into` is created if necessary and must be empty. Before each write of n
     bytes, `stop()` is checked and `reserve(n)` is called, which must raise if they would not fit.
 
-    Raise `DamagedArchive` if the stream is not an archive, or if a member would escape the directory, is not
+    Raise `CorruptArchive` if the stream is not an archive, or if a member would escape the directory, is not
     a regular file or occurs twice. Raise `UnknownContent` if there is a second dump. Raise
     `ArchiveReadCancelled` on cancellation.
     """
@@ -74,7 +74,7 @@ class _Unpacker:
             name = self._output_name(member)
             if name in TOC_NAMES:
                 if self._toc:
-                    raise DamagedArchive(
+                    raise CorruptArchive(
                         f"The {self._reader.kind} file has two tables of contents: {self._toc} and {name}."
                     )
                 self._toc = name
@@ -86,7 +86,7 @@ class _Unpacker:
     def check(self) -> None:
         """Validate the files from which pg_restore reads the names of other files."""
         if not self._toc:
-            raise DamagedArchive(
+            raise CorruptArchive(
                 f"The {self._reader.kind} file has no toc.dat, so it is not a directory archive."
             )
         with (self._into / self._toc).open("rb") as file:
@@ -129,14 +129,14 @@ class _Unpacker:
         with path.open("rb") as file:
             while line := file.readline(MAX_LINE_BYTES):
                 if not LARGE_OBJECT_LINE.fullmatch(line):
-                    raise DamagedArchive(
+                    raise CorruptArchive(
                         f"{path.name} in the archive is corrupt: one of its lines does not name a large "
                         "object file."
                     )
                 self.check_cancelled()
 
-    def _unsafe_member_error(self, name: str, reason: str) -> DamagedArchive:
-        return DamagedArchive(
+    def _unsafe_member_error(self, name: str, reason: str) -> CorruptArchive:
+        return CorruptArchive(
             f"The {self._reader.kind} file was not unpacked: {list_names([name])} {reason}. pg_dump does not "
             "write such archives."
         )

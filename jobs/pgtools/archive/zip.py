@@ -14,7 +14,7 @@ from jobs.pgtools.archive import cancellation
 from jobs.pgtools.archive.decompression import PIECE_BYTES, UNPACKED_RATIO, decompress_chunks
 from jobs.pgtools.archive.inputs import ChunkStream
 from jobs.pgtools.archive.tar import ByteSource, TarMember
-from jobs.pgtools.errors import DamagedArchive, UnknownContent
+from jobs.pgtools.errors import CorruptArchive, UnknownContent
 
 LOCAL_HEADER = b"PK\x03\x04"
 DESCRIPTOR = b"PK\x07\x08"  # also starts the first part of a split zip file
@@ -37,7 +37,7 @@ Watcher = Callable[[Iterator[bytes]], Iterator[bytes]]
 
 
 class ZipReader:
-    """A sequential reader of zip members that raises `DamagedArchive` on invalid or truncated input.
+    """A sequential reader of zip members that raises `CorruptArchive` on invalid or truncated input.
 
     A member's checksum is verified when it has been read to its end. Its `size` is 0 if the header omits it.
     All decompressed bytes pass through `watch`.
@@ -245,9 +245,9 @@ def _decode_name(name: bytes) -> str:
     return name.replace(b"\\", b"/").decode("utf-8", "backslashreplace")
 
 
-def _truncated_error() -> DamagedArchive:
-    return DamagedArchive("The zip file is truncated. Create or upload it again.")
+def _truncated_error() -> CorruptArchive:
+    return CorruptArchive("The zip file is truncated. Create or upload it again.")
 
 
-def _corrupt_error(reason: str) -> DamagedArchive:
-    return DamagedArchive(f"The zip file is corrupt: {reason}. Create or upload it again.")
+def _corrupt_error(reason: str) -> CorruptArchive:
+    return CorruptArchive(f"The zip file is corrupt: {reason}. Create or upload it again.")

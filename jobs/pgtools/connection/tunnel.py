@@ -25,7 +25,7 @@ from jobs.pgtools.error_messages import CLOSED_HINT
 from jobs.pgtools.errors import TunnelFailed
 from jobs.pgtools.programs.process import die_with_parent_prefix
 from jobs.util.ssh.client import ENVIRONMENT, SshLogin, explain_failure, last_message, ssh_command
-from jobs.util.ssh.errors import SshError, SshFailed
+from jobs.util.ssh.errors import SshError, SshUnreachable
 from jobs.util.ssh.keys import format_target
 
 Target = tuple[str, str]  # A host and port, as seen from the SSH server.
@@ -103,7 +103,7 @@ class Tunnel:
         self.answered: int | None = None
         self._reservations: list[socket.socket] = []
         self._process: _SshProcess | None = None
-        self._is_ready = self._is_closed = False
+        self._is_ready = self._is_closed = self._is_unreachable = False
         self._loss = self._failure = ""
         self._retry_at = 0.0
         self._opening = threading.Lock()  # Held for a whole login, so `close` must not wait for it.
@@ -116,13 +116,14 @@ class Tunnel:
                 return
             self.loss()
             if time.monotonic() < self._retry_at:
-                raise TunnelFailed(self._failure)
+                raise TunnelFailed(self._failure, transient=self._is_unreachable)
             try:
                 self._log_in(seconds)
             except (SshError, OSError) as error:
                 self._failure = f"The SSH tunnel could not be opened. {error}"
                 self._retry_at = time.monotonic() + RETRY_SECONDS
-                raise TunnelFailed(self._failure) from error
+                self._is_unreachable = isinstance(error, SshUnreachable)
+                raise TunnelFailed(self._failure, transient=self._is_unreachable) from error
 
     def loss(self) -> str:
         """Return a sentence about the loss of this tunnel if it was ever lost, or else ""."""
@@ -142,7 +143,7 @@ class Tunnel:
         refusals = REFUSED_FORWARD.findall(self._process.read_log(since)[1])
         if len(refusals) < len(self.targets):
             is_lost = self._process.has_exited(EXIT_SECONDS)
-            return TunnelFailed(self.loss() or str(_ended(self.login))) if is_lost else None
+            return TunnelFailed(self.loss() or str(_ended(self.login)), transient=True) if is_lost else None
         targets = " or ".join(format_target(*target) for target in self.targets)
         reason = last_message(refusals[-1])
         if reason.startswith("administratively prohibited"):
@@ -153,7 +154,8 @@ class Tunnel:
         return TunnelFailed(
             f"The SSH login succeeded, but {server} cannot reach PostgreSQL at {targets}: "
             f"{reason.removeprefix('connect failed: ')}. Check that PostgreSQL is running, and that this is "
-            "its address as seen from the SSH server."
+            "its address as seen from the SSH server.",
+            transient=True,
         )
 
     def close(self) -> None:
@@ -181,7 +183,7 @@ class Tunnel:
             has_failed = process.has_exited(EXIT_SECONDS)
             process.stop()
             if not has_failed:
-                raise SshFailed(f"The login to {self.login.address.server} took over {2 * seconds} s.")
+                raise SshUnreachable(f"The login to {self.login.address.server} took over {2 * seconds} s.")
             log = process.read_log()[1]
             if "cannot listen to port" not in log:
                 break

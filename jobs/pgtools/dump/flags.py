@@ -192,7 +192,6 @@ class DumpFlags(BaseFlags):
         return problems
 
     def _contradictions(self) -> list[str]:
-        inserts = self.inserts or self.column_inserts or self.rows_per_insert
         problems = []
         if self.jobs > 1 and self.format != "directory":
             problems.append("`--jobs` requires the directory format. Use `--format directory`.")
@@ -217,7 +216,7 @@ class DumpFlags(BaseFlags):
             )
         if self.if_exists and not self.clean:
             problems.append("`--if-exists` requires `--clean`.")
-        if self.on_conflict_do_nothing and not inserts:
+        if self.on_conflict_do_nothing and not self.dumps_inserts():
             problems.append(
                 "`--on-conflict-do-nothing` requires `--inserts`, `--column-inserts` or `--rows-per-insert`."
             )

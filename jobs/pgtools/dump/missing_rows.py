@@ -10,6 +10,7 @@ from jobs.pgtools.connection.session import Session, decode_name, read_only_tran
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.older_backups import possibly_empty_parents
 from jobs.pgtools.dump.selection import FROM, QUALIFIED_NAME, relations_with_rows
+from jobs.util.text import join_names
 
 MANIFEST_KEY = "missing_rows"
 MAX_NAMES_SHOWN = 50
@@ -116,7 +117,4 @@ def _tables(conn: Session, flags: DumpFlags, condition: str) -> list[str]:
 
 
 def list_names(names: Sequence[str]) -> str:
-    *first, last = names
-    if len(names) > MAX_NAMES_SHOWN:
-        first, last = first[:MAX_NAMES_SHOWN], f"{len(names) - MAX_NAMES_SHOWN} more"
-    return f"{', '.join(first)} and {last}" if first else last
+    return join_names(names, MAX_NAMES_SHOWN)

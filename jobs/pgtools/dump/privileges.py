@@ -10,6 +10,7 @@ from jobs.pgtools.connection.session import Session, read_only_transaction
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.selection import FROM, Condition, dumped_relations, relations_with_rows
 from jobs.pgtools.error_messages import GRANT_HINT, LARGE_OBJECT_HINT, ROW_SECURITY_HINT
+from jobs.util.text import first_of
 
 NAME = "pg_catalog.quote_ident(n.nspname) || '.' || pg_catalog.quote_ident(c.relname)"
 HAS_SCHEMA_USAGE = "pg_catalog.has_schema_privilege(n.oid, 'USAGE')"
@@ -92,10 +93,7 @@ def _row_security_tables(flags: DumpFlags) -> Condition:
 
 def _describe_denied(conn: Session, phrase: str, query: Condition) -> list[str]:
     names = [name for (name,) in conn.execute(*query)]
-    found = [phrase.format(name) for name in names[:MAX_NAMES_SHOWN]]
-    if len(names) > MAX_NAMES_SHOWN:
-        found.append(phrase.format(f"… and {len(names) - MAX_NAMES_SHOWN} more"))
-    return found
+    return [phrase.format(name) for name in first_of(names, MAX_NAMES_SHOWN, "… and {} more")]
 
 
 def _fetch_value(conn: Session, query: str) -> Any:

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from jobs.pgtools.connection.session import Session, read_only_transaction
 from jobs.pgtools.errors import QueryFailed
+from jobs.util.text import format_utc, iso_time
 
 MANIFEST_KEY = "standby"
 MAX_LAG_SECONDS = 60.0
@@ -55,13 +56,13 @@ class Standby:
         return cls(replayed_at, problem if problem in PROBLEMS else "")
 
     def as_manifest(self) -> dict[str, Any]:
-        replayed_at = self.replayed_at.isoformat() if self.replayed_at else None
+        replayed_at = iso_time(self.replayed_at)
         return {MANIFEST_KEY: {"replayed_at": replayed_at, "problem": self.problem or None}}
 
     def describe_replay(self) -> str:
         if self.replayed_at is None:
             return "It had replayed no transaction since it started."
-        return f"Its last replayed transaction is from {self.replayed_at:%Y-%m-%d %H:%M:%S} UTC."
+        return f"Its last replayed transaction is from {format_utc(self.replayed_at, seconds=True)}."
 
     def warnings(self) -> list[str]:
         if not self.problem:

@@ -129,16 +129,16 @@ class _ContentHash:
 
     def __init__(self) -> None:
         self._parts = [sha256()]
-        self._room = PART_BYTES
+        self._bytes_left = PART_BYTES
 
     def update(self, data: bytes) -> None:
         while data:
-            if not self._room:
+            if not self._bytes_left:
                 self._parts.append(sha256())
-                self._room = PART_BYTES
-            piece, data = data[: self._room], data[self._room :]
+                self._bytes_left = PART_BYTES
+            piece, data = data[: self._bytes_left], data[self._bytes_left :]
             self._parts[-1].update(piece)
-            self._room -= len(piece)
+            self._bytes_left -= len(piece)
 
     def hexdigest(self) -> str:
         return "".join(part.hexdigest() for part in self._parts)

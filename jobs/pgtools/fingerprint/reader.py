@@ -37,6 +37,7 @@ from jobs.pgtools.fingerprint.model import (
     format_hash,
     format_range,
 )
+from jobs.util.text import first_of
 
 # As in pg_dump, the last setting prevents reading a view that has been swapped in for a table. Older minor
 # releases do not have it.
@@ -232,5 +233,4 @@ def _format_unread(unread: UnreadReasons) -> tuple[str, ...]:
     The number of sentences is limited, since there can be thousands of such objects.
     """
     sentences = [f"{name} was not read: {reason}" for name, reason in unread.items()]
-    more = len(sentences) - MAX_UNREAD_MESSAGES
-    return (*sentences[:MAX_UNREAD_MESSAGES], *([f"and {more} more were not read"] if more > 0 else []))
+    return tuple(first_of(sentences, MAX_UNREAD_MESSAGES, "and {} more were not read"))

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from jobs.pgtools.archive.container import Container, list_names
 from jobs.pgtools.archive.decompression import decompress_chunks
 from jobs.pgtools.archive.inputs import ChunkStream
-from jobs.pgtools.errors import DamagedArchive
+from jobs.pgtools.errors import CorruptArchive
 from jobs.pgtools.normalize.layer import Layer
 
 
@@ -44,7 +44,7 @@ class Extract(Layer):
         while not container.at_dump and container.next() is not None:
             pass
         if not container.at_dump or container.dumps != [self.name]:
-            raise DamagedArchive(f"The {self.kind} file changed after it was inspected. Upload it again.")
+            raise CorruptArchive(f"The {self.kind} file changed after it was inspected. Upload it again.")
         yield from container.only_dump()
 
     @property

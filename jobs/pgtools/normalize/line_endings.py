@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from jobs.pgtools.archive.file_type import DUMP_HEADER
 from jobs.pgtools.archive.tar import BLOCK
 from jobs.pgtools.archive.toc import MAGIC
-from jobs.pgtools.errors import DamagedArchive, UnknownContent
+from jobs.pgtools.errors import CorruptArchive, UnknownContent
 from jobs.pgtools.normalize.blocks import line_blocks
 from jobs.pgtools.normalize.encodings import BINARY_AS_TEXT, first_invalid_byte
 from jobs.pgtools.normalize.layer import Layer
@@ -69,7 +69,7 @@ class TerminalArchive(Layer):
     def apply(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         for block in line_blocks(chunks):
             if _converted_length(block, b"\r\n") < len(block):
-                raise DamagedArchive(
+                raise CorruptArchive(
                     "Some LF bytes of this archive were converted to CRLF, which cannot be undone. Create "
                     "the dump again with pg_dump --file, and copy it in binary mode."
                 )

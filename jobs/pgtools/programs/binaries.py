@@ -17,7 +17,7 @@ from jobs.pgtools.errors import NoClientTools
 from jobs.pgtools.programs.install import install_toolset
 from jobs.pgtools.programs.toolset import Toolset, probe_toolset
 from pgbr.invocation import command
-from pgbr.postgres.server_tools import INSTALLABLE, installed_folders, leftover_wheel
+from pgbr.postgres.server_tools import INSTALLABLE, installed_directories, leftover_wheel
 
 __all__ = ["INSTALLABLE", "Toolset", "install_toolset", "probe_toolset"]  # re-exported
 
@@ -41,7 +41,7 @@ def discover_toolsets(extra: Sequence[Path] = (), installed: Path | None = None)
     its files. Directories without a complete, working set are skipped. Call `probe_toolset` to find out why.
     """
     toolsets: dict[tuple[int, int], Toolset] = {}
-    for folder in _candidate_folders(extra, installed):
+    for folder in _candidate_directories(extra, installed):
         try:
             status = folder.stat()
         except OSError:
@@ -121,10 +121,10 @@ def _format_majors(toolsets: Sequence[Toolset]) -> str:
     return ", ".join(sorted({str(toolset.major) for toolset in toolsets}, key=int)) or "none"
 
 
-def _candidate_folders(extra: Sequence[Path], installed: Path | None) -> Iterator[Path]:
+def _candidate_directories(extra: Sequence[Path], installed: Path | None) -> Iterator[Path]:
     yield from extra
     for pattern in SYSTEM_GLOBS:
         yield from map(Path, sorted(glob.glob(pattern)))  # Path.glob is several times slower
     yield from (Path(entry) for entry in os.get_exec_path() if os.path.isabs(entry))
     if installed is not None:
-        yield from installed_folders(installed)
+        yield from installed_directories(installed)

@@ -10,7 +10,7 @@ from pathlib import Path
 from jobs.pgtools.errors import NoClientTools
 from jobs.pgtools.programs.toolset import TOOLS, Toolset, probe_toolset
 from pgbr.postgres import conda, extensions
-from pgbr.postgres.server_tools import INSTALLABLE, PACKAGE, PROGRAMS, install_failure, installed_folders
+from pgbr.postgres.server_tools import INSTALLABLE, PACKAGE, PROGRAMS, install_failure, installed_directories
 
 
 @dataclass(frozen=True)
@@ -32,7 +32,7 @@ class Upgrade:
 def installed_toolsets(into: Path, major: int | None = None) -> list[Toolset]:
     """Return the working tools that pgbr has installed in a directory, newest first."""
     found = []
-    for folder in installed_folders(into, major):
+    for folder in installed_directories(into, major):
         with suppress(NoClientTools):
             found.append(probe_toolset(folder))
     return sorted(found, key=lambda tools: tools.version, reverse=True)
@@ -47,7 +47,7 @@ def install_toolset(major: int, into: Path) -> Toolset:
     if found := installed_toolsets(into, major):
         return found[0]
     try:
-        _discard_damaged(major, into)
+        _discard_corrupt(major, into)
         return probe_toolset(conda.ensure(into, PACKAGE, major).bin)
     except (conda.InstallError, NoClientTools) as error:
         raise NoClientTools(install_failure(major, error)) from error
@@ -61,7 +61,7 @@ def upgrade_toolset(major: int, into: Path) -> Upgrade:
     _require_installable(major)
     before = next(iter(installed_toolsets(into, major)), None)
     try:
-        _discard_damaged(major, into)
+        _discard_corrupt(major, into)
         offered = conda.upgrade(into, PACKAGE, major, before.version if before else ())
     except conda.InstallError as error:
         raise NoClientTools(install_failure(major, error)) from error
@@ -97,7 +97,7 @@ def _add_on_failure(major: int, add_ons: Sequence[str], reason: Exception) -> No
     return NoClientTools(f"{names} could not be installed from {conda.CHANNEL}: {reason}. {advice}")
 
 
-def _discard_damaged(major: int, into: Path) -> None:
+def _discard_corrupt(major: int, into: Path) -> None:
     """Delete the installed builds of a PostgreSQL major version that have missing programs.
 
     A failed probe is not enough, because it can also fail on an overloaded machine while the build is in use.

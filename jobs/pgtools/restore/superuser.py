@@ -13,6 +13,7 @@ from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.scope import restore_scope
 from jobs.pgtools.script.superuser import CAST_PROBE, FOREIGN_KINDS, SKIPPABLE_KIND, superuser_object
+from jobs.util.text import join_first
 
 MAX_LISTED = 100
 TYPE_KINDS = frozenset({"TYPE", "DOMAIN", "TABLE", "VIEW", "MATERIALIZED VIEW", "FOREIGN TABLE"})
@@ -185,8 +186,7 @@ def possible_skips(toc: Toc, flags: RestoreFlags, mode: str) -> frozenset[int]:
 
 def list_labels(labels: Collection[str]) -> str:
     """Join labels for a message. Beyond `MAX_LISTED`, they are only counted."""
-    more = len(labels) - MAX_LISTED
-    return ", ".join(list(labels)[:MAX_LISTED]) + (f" and {more:,} more" if more > 0 else "")
+    return join_first(labels, MAX_LISTED)
 
 
 def skip_warnings(

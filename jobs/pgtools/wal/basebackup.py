@@ -11,7 +11,7 @@ from typing import IO
 
 import zstandard
 
-from jobs.pgtools.errors import DamagedArchive
+from jobs.pgtools.errors import CorruptArchive
 from jobs.pgtools.wal.lsn import parse_lsn
 
 READ_BYTES = 1 << 20
@@ -30,14 +30,14 @@ class WalRange:
     end_lsn: int
 
 
-def basebackup_argv(bin_folder: Path, label: str) -> list[str]:
+def basebackup_argv(bin_directory: Path, label: str) -> list[str]:
     """Return the command that writes a server's files, their WAL and their manifest to stdout as one tar.
 
     Only "fetch" and "none" work with stdout, and "none" waits forever if the server's archive_command fails.
     "fetch" reads the WAL at the end, so the caller must keep it from being recycled.
     """
     return [
-        str(bin_folder / "pg_basebackup"),
+        str(bin_directory / "pg_basebackup"),
         "--pgdata=-",
         "--format=tar",
         "--wal-method=fetch",
@@ -68,7 +68,7 @@ class TarStream:
         yield compressor.flush()
 
     def wal_range(self) -> WalRange:
-        """Return the WAL range from the manifest of the finished tar, or raise `DamagedArchive`.
+        """Return the WAL range from the manifest of the finished tar, or raise `CorruptArchive`.
 
         A standby's backup has one range for each timeline that it followed meanwhile.
         """
@@ -81,7 +81,7 @@ class TarStream:
                 end_lsn=max(parse_lsn(each["End-LSN"]) for each in ranges),
             )
         except (ValueError, LookupError, TypeError, AttributeError):
-            raise DamagedArchive(
+            raise CorruptArchive(
                 "The output of pg_basebackup does not end with a valid backup manifest, so nothing was "
                 "stored. Check that the connection reaches PostgreSQL directly."
             ) from None

@@ -14,6 +14,7 @@ from django.db import Error
 
 from jobs.backup.cleanup import discard_copy, new_copy
 from jobs.backup.sink import READ_BYTES, Sink
+from jobs.backup.storage_wait import wait_for_storage
 from jobs.catalog import copies
 from jobs.catalog.manifest import encode_manifest
 from jobs.catalog.storages import require_reachable, requires_encryption, store_for
@@ -21,7 +22,6 @@ from jobs.crypto import age
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.db.connections import is_outage, release_connection
-from jobs.host import scratch
 from jobs.host.programs import ensure_server_programs
 from jobs.models import BackupCopy, BackupJob
 from jobs.models.instance import instance_key
@@ -36,7 +36,7 @@ from jobs.pitr.base_backup.manifest import BasePosition, build_base_manifest
 from jobs.pitr.base_backup.source import SourceSession, hold_wal
 from jobs.pitr.continuity import why_not_continued
 from jobs.pitr.layout import base_backup_key
-from jobs.processors.base import HandBack, JobFailed, Outcome
+from jobs.processors.base import HandBack, JobFailed, Outcome, job_directory
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
 from jobs.processors.payload import parse_uuid
@@ -71,11 +71,10 @@ class BaseBackupProcessor:
         key = base_backup_key(server.folder, request.started_at, job.id, job.claim_id, encrypted=encrypted)
         with (
             as_job_failure(control, request.conninfo.secrets),
-            scratch.temporary_folder(f"{job.queue}-{job.id.hex[:8]}") as folder,
+            job_directory(job) as folder,
         ):
-            scratch.sweep_orphans()
             tools = control.run_interruptibly(partial(_programs, server))
-            request.store.prepare()
+            wait_for_storage(job, control, server.storage, request.store)
             with new_copy(job, server.storage, key, control) as copy:
                 yield BaseBackupRun(job, request, copy, control).run(tools, folder)
 

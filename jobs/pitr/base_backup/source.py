@@ -32,6 +32,7 @@ from jobs.processors.control import JobControl
 from jobs.processors.errors import first_line
 from jobs.queue.job import Job
 from jobs.util.text import format_bytes
+from jobs.util.threads import run_alongside
 
 Result = TypeVar("Result")
 
@@ -174,9 +175,8 @@ class SourceSession:
     @contextmanager
     def guard(self, kill: Callable[[], None]) -> Iterator[None]:
         """Call `kill` and set `failure` if the slot is lost or retains too much WAL inside the block."""
-        done = threading.Event()
 
-        def watch() -> None:
+        def watch(done: threading.Event) -> None:
             while not done.wait(POLL_SECONDS):
                 if problem := self._slot_problem():
                     self.failure = problem
@@ -184,13 +184,8 @@ class SourceSession:
                     self.drop_slot()  # The job's thread may be waiting for the storage.
                     return
 
-        thread = threading.Thread(target=watch, name="base backup slot", daemon=True)
-        thread.start()
-        try:
+        with run_alongside(watch, "base backup slot"):
             yield
-        finally:
-            done.set()
-            thread.join()
 
     def _slot_problem(self) -> str:
         try:  # The server ends a session whose slot it invalidates.

@@ -22,9 +22,9 @@ from jobs.pgtools.patterns import NamePattern
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.option_checks import mode_problems
 from jobs.processors.errors import masked_reason
-from jobs.processors.request_limits import CONNECT_SECONDS, scratch_folder
+from jobs.processors.request_limits import CONNECT_SECONDS, work_directory
 from jobs.restore.check import CheckResult, open_sessions
-from jobs.restore.default_mode import NEW_DATABASE, TABLES_IN_PLACE
+from jobs.restore.default_mode import NEW_DATABASE, TABLES_IN_PLACE, default_mode
 from jobs.restore.preflight.compatibility import check_version
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.losses import Losses
@@ -36,29 +36,20 @@ from jobs.util.text import format_names, pluralize
 FUTURE_DUMP = Contents("custom", "none", None)
 
 
-def default_mode(facts: TargetFacts, flags: RestoreFlags) -> str:
-    """Return the restore mode to use if none was given, or "" if every mode could lose data permanently."""
-    if not facts.exists:
-        return "new"
-    if flags.restores_tables_in_place:
-        return "existing"
-    if facts.empty:
-        return "empty"
-    return "replace" if flags.restores_everything and not flags.clean else ""
-
-
 def check_target(
     conninfo: Conninfo, name: str, mode: str, flags: RestoreFlags, major: int | None, stack: ExitStack
 ) -> CheckResult:
     """Check that the database `name` can receive a dump from PostgreSQL `major`. Raise `PgToolsError`."""
-    folder = stack.enter_context(scratch_folder("check"))
+    folder = stack.enter_context(work_directory("check"))
     conninfo = conninfo.with_connect_timeout(CONNECT_SECONDS)
     session, inside = open_sessions(conninfo, name, folder, stack)
     try:
         facts = inspect_target(session, inside, name)
         protected = protection_reason(conninfo, name, facts.system_identifier, inside, folder, run_directly)
         own = inside is not None and is_own_database(inside, run_directly)
-        default = default_mode(facts, flags)
+        default = default_mode(
+            flags, exists=facts.exists, empty=facts.empty, fits=flags.restores_tables_in_place
+        )
         mode = mode or default
         losses = Losses(unverified=_tables_at_risk(inside, mode, flags) if inside is not None else ())
     except psycopg.Error as error:

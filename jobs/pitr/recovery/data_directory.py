@@ -96,7 +96,7 @@ def recover_data_directory(
         record_action(by, ACTION, target.server, time=str(moment), directory=str(path), timeline=timeline)
         route = replace(route, new_timeline=timeline)
         with (
-            scratch.temporary_folder("recover-server") as folder,
+            scratch.make_temporary_directory("recover-server") as folder,
             replayed(route, folder, control, progress) as (server, stop),
         ):
             progress.begin("writing")
@@ -199,7 +199,7 @@ def _move(server: TemporaryServer, path: Path) -> None:
             for each in (path / VERSION_FILE, path, path.parent):
                 fsync_directory(each)
         except BaseException:
-            _remove(path, [VERSION_FILE, *names], keep_folder=existed)
+            _remove(path, [VERSION_FILE, *names], keep_directory=existed)
             raise
     except OSError as error:
         raise JobFailed(
@@ -213,11 +213,11 @@ def _sync_tree(path: Path) -> None:
             fsync_directory(Path(folder, name))
 
 
-def _remove(path: Path, names: list[str], *, keep_folder: bool) -> None:
+def _remove(path: Path, names: list[str], *, keep_directory: bool) -> None:
     for name in names:
         shutil.rmtree(path / name, ignore_errors=True)
         with suppress(OSError):
             (path / name).unlink()
-    if not keep_folder:
+    if not keep_directory:
         with suppress(OSError):
             path.rmdir()

@@ -11,14 +11,13 @@ from django.utils import timezone
 
 from jobs.audit import record_action
 from jobs.errors import Conflict, NotFound, ServiceError
-from jobs.models import PitrServer, QueuedJob, RestoreJob
+from jobs.models import PitrServer, RestoreJob
 from jobs.models.base import Queue
 from jobs.models.history import DRILL, Proof
-from jobs.models.queue import IN_QUEUE
 from jobs.pitr import tested
 from jobs.pitr.recovery.enqueue import require_keys
 from jobs.pitr.recovery.record import describe_request
-from jobs.pitr.servers import require_superuser
+from jobs.pitr.servers import require_superuser, unfinished_jobs
 from jobs.pitr.windows import Chain, chains_of, plan_recovery
 from jobs.queue.enqueue import enqueue
 
@@ -120,5 +119,4 @@ def latest_point(server: PitrServer) -> datetime:
 
 def unfinished_pitr_drill(server: PitrServer) -> UUID | None:
     """Return the id of a queued or running drill of the server, or None."""
-    drills = QueuedJob.objects.filter(queue=Queue.RESTORE, status__in=IN_QUEUE, payload__mode=DRILL)
-    return drills.filter(payload__pitr_server_id=str(server.id)).values_list("id", flat=True).first()
+    return unfinished_jobs(server).filter(payload__mode=DRILL).values_list("id", flat=True).first()

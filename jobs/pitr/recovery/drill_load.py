@@ -165,7 +165,7 @@ def _sandbox(sample: Sample, major: int, folder: Path) -> Iterator[tuple[Sandbox
         with (
             drill_server.run_server(folder, major, extensions=extensions.schemas, locales=names) as server,
             limit_disk_usage(
-                folder / drill_server.SERVER_FOLDER,
+                folder / drill_server.SERVER_DIRECTORY,
                 settings.DRILL_MAX_BYTES,
                 partial(drill_server.stop_server, folder),
                 partial(drill_server.accepts_connections, server.superuser),

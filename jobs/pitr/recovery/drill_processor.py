@@ -9,7 +9,7 @@ import shutil
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import partial
@@ -24,7 +24,6 @@ from jobs.db.connections import shared_connection
 from jobs.drill.result import format_amount
 from jobs.drill.summary import SAMPLE_COMPARED
 from jobs.errors import ServiceError
-from jobs.host import scratch
 from jobs.models import PitrServer, RestoreJob
 from jobs.models.base import Queue
 from jobs.models.history import DRILL, Proof
@@ -32,7 +31,6 @@ from jobs.pitr import tested
 from jobs.pitr.recovery.drill import MAX_LAG, is_streaming, latest_point
 from jobs.pitr.recovery.drill_load import Sample, load_and_compare, take_sample
 from jobs.pitr.recovery.dump import dump_database
-from jobs.pitr.recovery.processor import RecoveryProcessor
 from jobs.pitr.recovery.record import describe_request
 from jobs.pitr.recovery.replay import Recovered, recover
 from jobs.pitr.recovery.target import RecoveryTarget
@@ -40,10 +38,10 @@ from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import unfinished_jobs
 from jobs.pitr.source_settings import valid_settings
 from jobs.pitr.tested import State
-from jobs.processors.base import HandBack, JobFailed, Outcome
+from jobs.processors.base import HandBack, JobFailed, Outcome, job_directory
 from jobs.processors.control import JobControl, Stop, Stopped
 from jobs.processors.errors import as_job_failure
-from jobs.processors.payload import is_drill, parse_uuid
+from jobs.processors.payload import parse_uuid
 from jobs.queue import finish
 from jobs.queue.job import Job
 from jobs.restore.target.destination import save_history
@@ -82,9 +80,8 @@ class PitrDrillProcessor:
             with (
                 _yielding_to_recoveries(job, server, control),
                 as_job_failure(control),
-                scratch.temporary_folder(f"drill-{job.id.hex[:8]}") as folder,
+                job_directory(job) as folder,
             ):
-                scratch.sweep_orphans()
                 outcome = _run_drill(job, server, folder, control)
         except JobFailed:
             control.retry_on_outage(partial(_save_failure, job, server))
@@ -92,14 +89,6 @@ class PitrDrillProcessor:
         finally:
             _drill_lock.release()
         yield outcome
-
-
-class PitrRestoresProcessor:
-    """Passes each PITR job of the restore queue to the drill or recovery processor."""
-
-    def work(self, job: Job, control: JobControl) -> AbstractContextManager[Outcome]:
-        chosen = PitrDrillProcessor() if is_drill(job.payload) else RecoveryProcessor()
-        return chosen.work(job, control)
 
 
 def _load_server(job: Job) -> PitrServer:
@@ -184,12 +173,14 @@ def _dump_databases(
 ) -> Iterator[Sample]:
     """Dump each database completely, which reads all its rows, and keep a sample."""
     for oid, name in recovered.databases.items():
-        began, dump_folder = time.monotonic(), folder / f"database-{oid}"
-        dump = dump_database(job, recovered, name, None, dump_folder, control)
+        began, dump_directory = time.monotonic(), folder / f"database-{oid}"
+        dump = dump_database(job, recovered, name, None, dump_directory, control)
         took = format_duration(time.monotonic() - began)
         report.lines.append(f'dumped "{name}" ({format_bytes(dump.stored.size)}) in {took}')
         report.warnings += [f"{name}: {warning}" for warning in dump.warnings]
-        yield take_sample(name, dump, recovered.login, recovered.server.source_settings, dump_folder, control)
+        yield take_sample(
+            name, dump, recovered.login, recovered.server.source_settings, dump_directory, control
+        )
 
 
 def _compare_samples(
@@ -232,7 +223,7 @@ def _save_result(
     job: Job, server: PitrServer, proof: Proof, seconds: float | None, passed: State | None
 ) -> None:
     """Save the result on the job and the server, in a transaction that holds the job's claim."""
-    RestoreJob.objects.filter(id=job.id).update(proof=proof)
+    RestoreJob.objects.filter(id=job.id).update(proof=proof, restore_seconds=seconds)
     columns = {"drill_id": job.id, "drill_result": proof, "drill_at": Now(), "drill_seconds": seconds}
     PitrServer.objects.filter(id=server.id).update(**columns)
     tested.save_states(server, {tested.PASSED: passed})

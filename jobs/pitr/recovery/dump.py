@@ -16,7 +16,7 @@ from psycopg import sql
 from jobs.backup.dump import Dump
 from jobs.backup.globals import dump_globals
 from jobs.backup.sink import Sink
-from jobs.catalog.artifact import Artifact
+from jobs.catalog.artifact import BackupFile
 from jobs.databases.source import SourceDatabase, inspect_source
 from jobs.host import scratch
 from jobs.host.programs import temporary_server_programs
@@ -185,7 +185,7 @@ class _Dumper:
         self.environment = source.environment(folder, APPLICATION_NAME)
         self.warnings: list[str] = []
 
-    def run(self, key: str, flags: DumpFlags) -> Artifact:
+    def run(self, key: str, flags: DumpFlags) -> BackupFile:
         # The dump has a separate control, so that a full disk can stop it without stopping the job.
         own = JobControl()
         dump = Dump(self.source, flags, self.folder, self.environment, own, None)
@@ -205,9 +205,9 @@ class _Dumper:
         facts = self.source.facts
         database = asdict(facts) | {"settings": facts.database_settings, "table_bytes": self.source.weights}
         manifest = {"server_version": facts.version, "database": database}
-        return Artifact(self.store, key, sink.size, sink.sha256, manifest, recovered=True)
+        return BackupFile(self.store, key, sink.size, sink.sha256, manifest, recovered=True)
 
-    def add_roles(self, stored: Artifact) -> Artifact:
+    def add_roles(self, stored: BackupFile) -> BackupFile:
         """Save the server's roles next to the dump, so that the restore can create missing ones."""
         content, warning = dump_globals(self.source, self.folder, self.environment, self.control)
         if warning:

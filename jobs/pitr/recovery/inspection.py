@@ -37,7 +37,7 @@ SELECT
     ARRAY(SELECT rolname FROM pg_authid WHERE rolsuper AND rolcanlogin ORDER BY oid) AS superusers,
     EXISTS (SELECT FROM pg_authid WHERE rolpassword LIKE 'md5%') AS has_md5,
     ARRAY(SELECT ARRAY[database::text, gid] FROM pg_prepared_xacts ORDER BY prepared) AS prepared,
-    (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR') AS library_folder,
+    (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR') AS library_directory,
     (SELECT json_object_agg(lower(name), boot_val) FROM pg_settings) AS defaults
 """
 # PostgreSQL 14 records no version for a database's locale, but initdb recorded one for each that it found.
@@ -106,7 +106,7 @@ class DatabaseFacts:
 class ServerFacts:
     """A server's facts. `databases` are those that allow connections, and `prepared` are [database, ID].
 
-    `library_folder` and the settings' `defaults` are those of the programs that read it.
+    `library_directory` and the settings' `defaults` are those of the programs that read it.
     """
 
     databases: list[DatabaseFacts]
@@ -114,7 +114,7 @@ class ServerFacts:
     superusers: Iterable[str] = ()
     has_md5: bool = False
     prepared: Iterable[list[str]] = ()
-    library_folder: str = ""
+    library_directory: str = ""
     defaults: dict[str, str | None] = field(default_factory=dict)
 
 
@@ -171,7 +171,7 @@ class _Reader:
             return dict(json.loads(bytes.fromhex(found[1]).decode(errors="replace")))
         if (locale := MISSING_LOCALE.search(result.stderr)) and locale[1] not in self._missing:
             self._missing.add(locale[1])
-            locales.make_folder(self._stand_ins)
+            locales.make_directory(self._stand_ins)
             locales.create_stand_ins(self._missing, self._stand_ins)
             return self.query(database, query)
         error = ERROR.search(result.stderr)

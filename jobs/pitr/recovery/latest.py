@@ -61,7 +61,7 @@ def resolve_time(server: PitrServer, text: str, zone: tzinfo = UTC) -> Moment:
 
 def _source_answers(server: PitrServer) -> bool:
     try:
-        with scratch.temporary_folder("latest") as folder:
+        with scratch.make_temporary_directory("latest") as folder:
             return identify(source_conninfo(server), folder).system_identifier == server.system_identifier
     except EXPECTED_ERRORS:
         return False

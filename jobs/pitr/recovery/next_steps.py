@@ -143,7 +143,7 @@ def _programs(server: RecoveredServer) -> Iterator[Step]:
     lacking += [
         f"the library {name}"
         for name in server.libraries
-        if Path(name).stem not in extensions and not _has_library(facts.library_folder, name)
+        if Path(name).stem not in extensions and not _has_library(facts.library_directory, name)
     ]
     lacking += ["ICU"] if any(each.lacks_icu for each in facts.databases) else []
     if lacking:

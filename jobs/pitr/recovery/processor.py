@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import ServiceError
-from jobs.host import scratch
 from jobs.models import QueuedJob, RestoreJob
 from jobs.pgtools.errors import PgToolsError
 from jobs.pgtools.restore.flags import RestoreFlags
@@ -20,49 +18,30 @@ from jobs.pitr.recovery.replay import Recovered, recover
 from jobs.pitr.recovery.target import RecoveryTarget
 from jobs.processors.base import JobFailed, Outcome
 from jobs.processors.control import JobControl
-from jobs.processors.errors import as_job_failure
-from jobs.processors.lock_watch import watch_locks
 from jobs.processors.payload import missing_database_message
 from jobs.queue.job import Job
-from jobs.restore.apply import note_target_unchanged, resume_after_swap
-from jobs.restore.processor import RestoreSource, prepare_restore, run_restore
+from jobs.restore.apply import note_target_unchanged
+from jobs.restore.processor import RestoreSource, restore_job
 from jobs.restore.request import RestoreRequest, parse_target
-from jobs.restore.tables.in_place_restore import COMMITTED_BEFORE, committed_columns
 from jobs.restore.target.destination import save_history
-from jobs.restore.target.lock import lock_target
+from jobs.restore.target.lock import TargetLock
 from jobs.secrets import decrypt
 from jobs.util.text import format_names
 
 
 class RecoveryProcessor:
-    @contextmanager
-    def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
+    def work(self, job: Job, control: JobControl) -> AbstractContextManager[Outcome]:
         request = control.retry_on_outage(partial(_load_request, job))
-        row, name = request.row, request.target_name
-        with (
-            as_job_failure(control, request.conninfo.secrets),
-            scratch.temporary_folder(f"recovery-{job.id.hex[:8]}") as folder,
-            lock_target(request.conninfo, name, folder, job.id, job.created_at, control) as lock,
-            watch_locks(job, control, lock.application_name, lock.watched_server),
-        ):
-            scratch.sweep_orphans()
-            if outcome := resume_after_swap(lock, row, request.mode):
-                yield outcome
-                return
-            if columns := committed_columns(lock, row):
-                yield Outcome(columns | {"warnings": [COMMITTED_BEFORE]})
-                return
+
+        def get_source(lock: TargetLock, folder: Path) -> RestoreSource:
             if request.mode == "replace":  # Waiting for the swap later would repeat the replay.
                 lock.reserve_for_swap()
-            with note_target_unchanged(row, control):
+            with note_target_unchanged(request.row, control):
                 source = _recover_and_dump(job, request, folder, control)
                 lock.check()
-            prepared = prepare_restore(request, source, lock, folder, control)
-            if isinstance(prepared, Outcome):
-                yield prepared
-                return
-            with run_restore(job, prepared, folder) as outcome:
-                yield outcome
+            return source
+
+        return restore_job(job, request, control, get_source)
 
 
 def _load_request(job: Job) -> RestoreRequest:

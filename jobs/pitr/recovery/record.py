@@ -12,6 +12,7 @@ from uuid import UUID
 from jobs.errors import NotFound, ServiceError
 from jobs.models import PitrServer, RecoveryPoint
 from jobs.pitr.points import find_point
+from jobs.util.text import iso_time
 
 # Known once the replay has ended. `last_commit_at` stays None if no commit is known.
 RESULT_KEYS = ("base_backup_id", "timeline", "stop_lsn", "last_commit_at")
@@ -24,7 +25,7 @@ def describe_request(
         "server_id": str(server.id),
         "server": server.name,
         "source_database": source_database,
-        "at": at.isoformat() if at else None,
+        "at": iso_time(at),
         "before": point.public_id if point else None,
         **dict.fromkeys(RESULT_KEYS),
     }

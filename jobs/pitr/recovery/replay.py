@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from jobs.catalog import copies
-from jobs.catalog.artifact import Artifact, ArtifactCorrupt
+from jobs.catalog.artifact import BackupFile, BackupFileCorrupt
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.connection.session import decode_name, name_bytes
 from jobs.pgtools.errors import ToolFailed
@@ -28,8 +28,9 @@ from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
 from jobs.processors.progress_writer import LogTail, report_progress
 from jobs.queue.job import Job
-from jobs.restore.processor import mark_damaged_on_error
+from jobs.restore.processor import mark_corrupt_on_error
 from jobs.storage.base import ObjectMissing
+from jobs.util.text import iso_time
 from pgbr.postgres.extensions import Programs
 from pgbr.postgres.os_user import LocalServerError
 from pgbr.postgres.server_tools import ServerTools
@@ -72,7 +73,7 @@ class Recovered:
             "base_backup_id": str(self.route.plan.base.backup_id),
             "timeline": self.route.plan.timeline,
             "stop_lsn": format_lsn(self.stop.end_lsn),
-            "last_commit_at": last.isoformat() if last else None,
+            "last_commit_at": iso_time(last),
         }
 
 
@@ -195,16 +196,16 @@ def as_recovery_failure(control: JobControl, progress: Progress) -> Iterator[Non
         raise
 
 
-def _unpack(stored: Artifact, data: Path, progress: Progress, control: JobControl) -> None:
+def _unpack(stored: BackupFile, data: Path, progress: Progress, control: JobControl) -> None:
     """Unpack a base backup. If its file is bad, take it out of the windows, which then use an earlier one."""
     try:
-        with mark_damaged_on_error(stored, control):
+        with mark_corrupt_on_error(stored, control):
             unpack_base_backup(stored, data, stop=control.stopped, on_progress=progress.advance)
     except ObjectMissing:
         if (copy := stored.copy) is not None:
             control.retry_on_outage(lambda: copies.request_verification([copy.id]))
         raise
-    except ArtifactCorrupt as error:
+    except BackupFileCorrupt as error:
         raise JobFailed(
             f"The base backup {stored.location} is corrupt, and pgbr no longer uses it. Try again to "
             "recover from an earlier base backup, if the recovery window has one."

@@ -12,7 +12,7 @@ from pathlib import Path
 from django.db import connection
 from django.db.utils import Error
 
-from jobs.catalog.artifact import Artifact, backup_artifacts
+from jobs.catalog.artifact import BackupFile, backup_files
 from jobs.catalog.storages import require_reachable
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import is_outage
@@ -55,7 +55,7 @@ class Route:
 
     target: RecoveryTarget
     plan: RecoveryPlan
-    base: Artifact
+    base: BackupFile
     before_lsn: int | None
     histories: dict[int, str]  # by timeline
     new_timeline: int = 0
@@ -107,7 +107,7 @@ def plan_route(target: RecoveryTarget) -> Route:
         plan = plan_recovery(target.server, at=target.at, point=target.point)
     except ServiceError as error:
         raise JobFailed(str(error)) from error
-    base = backup_artifacts(plan.base.backup, keys=target.keys)[0]
+    base = backup_files(plan.base.backup, keys=target.keys)[0]
     before_lsn = target.point.stop_lsn if target.point else None
     if target.at and target.database:
         before_lsn = unfinished_drop_lsn(target.server, target.database, target.at, plan.timeline)

@@ -83,12 +83,12 @@ class TemporaryServer:
         self.source_settings: dict[str, str] = {}
         self.libraries = settings.preloaded_libraries(self.chosen_settings)
         self.account = server_account()
-        self.folder = drill_server.create_server_folder(folder, self.account).resolve()
+        self.folder = drill_server.create_server_directory(folder, self.account).resolve()
         self.programs = self.usual_programs = recovery_programs(self.major, self.account, self.libraries)
         self.data = self.folder / "data"
         self.run = Cluster(self.tools.bin, self.data, self.folder / "run", account=self.account).run
         self.role = f"pgbr_recovery_{secrets.token_hex(4)}"
-        self._locales = self.folder / drill_server.LOCALE_FOLDER
+        self._locales = self.folder / drill_server.LOCALE_DIRECTORY
         self._maintenance_database = MAINTENANCE_DATABASES[0]
         self._session_settings = {"role": "none"}  # pg_settings does not list it.
         self._options = ["-D", str(self.data), "-c", f"config_file={self.folder / 'postgresql.conf'}"]
@@ -249,7 +249,7 @@ class TemporaryServer:
 
     def _add_locales(self, names: set[str]) -> None:
         """Compile the locales, without which a database accepts no connections, or else use stand-ins."""
-        locales.make_folder(self._locales)
+        locales.make_directory(self._locales)
         locales.create_stand_ins(provide_locales(sorted(names), self._locales), self._locales)
 
     def _environment(self) -> dict[str, str]:
@@ -271,7 +271,7 @@ class TemporaryServer:
 def remove_server(folder: Path) -> None:
     """End any processes that are left of the server in a job's scratch directory, and remove its files."""
     drill_server.stop_server(folder)
-    shutil.rmtree(folder / drill_server.SERVER_FOLDER, ignore_errors=True)
+    shutil.rmtree(folder / drill_server.SERVER_DIRECTORY, ignore_errors=True)
 
 
 def format_settings(values: Mapping[str, str]) -> str:

@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path, PurePosixPath
 
-from jobs.catalog.artifact import Artifact, VerifyingReader
+from jobs.catalog.artifact import BackupFile, VerifyingReader
 from jobs.host.scratch import RESERVE_BYTES
 from jobs.pgtools.archive import limits
 from jobs.pgtools.archive.decompression import decompress_chunks
 from jobs.pgtools.archive.inputs import ChunkStream
 from jobs.pgtools.archive.tar import TarMember, TarReader
-from jobs.pgtools.errors import DamagedArchive
+from jobs.pgtools.errors import CorruptArchive
 from jobs.processors.base import JobFailed
 from jobs.storage.base import StopCheck, never_stop
 from jobs.util.text import format_bytes
@@ -35,7 +35,7 @@ def require_space(folder: Path, needed: int = 0) -> None:
 
 
 def unpack_base_backup(
-    stored: Artifact,
+    stored: BackupFile,
     data: Path,
     *,
     stop: StopCheck = never_stop,
@@ -60,7 +60,7 @@ def unpack_base_backup(
             extract_tar(content, data)
             for _ in content:
                 pass
-    except DamagedArchive:
+    except CorruptArchive:
         VerifyingReader(stored, stop).read_all()  # A checksum mismatch is the better explanation.
         raise
     verifier.require_intact()
@@ -69,7 +69,7 @@ def unpack_base_backup(
 def extract_tar(chunks: Iterator[bytes], data: Path) -> None:
     """Write the files and directories of a tar stream below `data`, ignoring their owners and modes.
 
-    Raise `DamagedArchive` for a link, a device, a repeated name or a path that leaves `data`.
+    Raise `CorruptArchive` for a link, a device, a repeated name or a path that leaves `data`.
     """
     reader, unchecked = TarReader(ChunkStream(chunks)), 0
 
@@ -112,8 +112,8 @@ def _relative_path(member: TarMember) -> PurePosixPath:
     return path
 
 
-def _refusal(member: TarMember, reason: str) -> DamagedArchive:
-    return DamagedArchive(
+def _refusal(member: TarMember, reason: str) -> CorruptArchive:
+    return CorruptArchive(
         f"The base backup cannot be unpacked, because its member {member.name[:200]!r} {reason}. The file "
         "may have been replaced. Take a new base backup."
     )

@@ -29,6 +29,7 @@ from jobs.pgtools.wal.lsn import parse_lsn
 from jobs.pgtools.wal.records import PAGE_BYTES, PAGE_HEADER_BYTES, SEGMENT_HEADER_BYTES
 from jobs.pitr import logins, slot, standby
 from jobs.pitr.needs import read_needs, updated_needs
+from jobs.pitr.position import Position
 from jobs.pitr.slot_losses import after_creation, after_own_drop
 from jobs.pitr.source_access import (
     EXPECTED_ERRORS,
@@ -40,7 +41,7 @@ from jobs.pitr.source_access import (
 from jobs.pitr.source_settings import read_source_settings
 from jobs.pitr.streaming.barriers import check_wal_level
 from jobs.pitr.streaming.lease import Claim, LeaseLost
-from jobs.pitr.streaming.progress import COMMIT_MARGIN, Position, Progress, Sample
+from jobs.pitr.streaming.progress import COMMIT_MARGIN, Progress, Sample
 from jobs.pitr.wal_files import segment_bytes_of
 
 SESSION_SECONDS = 15.0
@@ -121,7 +122,7 @@ class Monitor:
 
     def _check_through(self, connect: Callable[[Conninfo, Path], Session]) -> dict[str, Any]:
         stored, conninfo = self._progress.stored, source_conninfo(self._server)
-        with logins.session(conninfo, connect, SESSION_SECONDS, self._tunnel_folder(conninfo)) as conn:
+        with logins.session(conninfo, connect, SESSION_SECONDS, self._tunnel_directory(conninfo)) as conn:
             if not self._progress.is_checked(start_time(conn)):
                 stored = None
             has_sql = not replication.is_physical(conn)
@@ -142,12 +143,15 @@ class Monitor:
                 values["recovery_needs"] = updated_needs(self._server.recovery_needs, read_needs(conn))
         return values | ({} if lag is None else {"lag_bytes": lag})
 
-    def _tunnel_folder(self, conninfo: Conninfo) -> Path | None:
+    def _tunnel_directory(self, conninfo: Conninfo) -> Path | None:
         """Return the directory that keeps a tunnel open. A login for each check would flood the SSH log."""
         if self._tunneled and self._tunneled[0] != conninfo:
             self.close()
         if conninfo.ssh and not self._tunneled:
-            self._tunneled = conninfo, self._resources.enter_context(scratch.temporary_folder("monitor"))
+            self._tunneled = (
+                conninfo,
+                self._resources.enter_context(scratch.make_temporary_directory("monitor")),
+            )
         return self._tunneled[1] if self._tunneled else None
 
     def _take_sample(self, conn: Session, stored: Position | None) -> Sample:

@@ -6,7 +6,7 @@ import threading
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from jobs.pitr.position import Position as Position
+from jobs.pitr.position import Position
 
 MAX_SAMPLES = 1000
 # A transaction reads the clock just before it writes its commit record.

@@ -23,6 +23,7 @@ from jobs.pitr.continuity import check_continues
 from jobs.pitr.enable import activate, start_new_history
 from jobs.pitr.logins import server_session
 from jobs.pitr.points import PointFinder
+from jobs.pitr.position import Position
 from jobs.pitr.source_access import (
     EXPECTED_ERRORS,
     check_identifier,
@@ -32,7 +33,7 @@ from jobs.pitr.source_access import (
 )
 from jobs.pitr.streaming import resume
 from jobs.pitr.streaming.lease import Claim, LeaseLost
-from jobs.pitr.streaming.progress import Position, Progress
+from jobs.pitr.streaming.progress import Progress
 from jobs.pitr.streaming.uploader import Uploader
 from jobs.pitr.wal_files import OtherHistory, segment_bytes_of
 from jobs.storage.base import StopCheck, StoreError, never_stop
@@ -173,7 +174,7 @@ class Receiver:
         server = self._ready_server()
         self._tools = self._tools or ensure_server_programs(server.major or 0)
         conninfo, segment_bytes = source_conninfo(server), segment_bytes_of(server)
-        folder = self._resources.enter_context(scratch.temporary_folder("wal"))
+        folder = self._resources.enter_context(scratch.make_temporary_directory("wal"))
         self._progress.stored = None
         source = identify(conninfo, folder)
         check_identifier(server, source.system_identifier)

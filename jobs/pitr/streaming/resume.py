@@ -11,7 +11,7 @@ from jobs.models import ActivityEvent
 from jobs.models.pitr import BaseBackup, PitrServer, WalGap
 from jobs.pgtools.wal.lsn import format_lsn
 from jobs.pitr.base_backup.enqueue import request_base_backup
-from jobs.pitr.streaming.progress import Position
+from jobs.pitr.position import Position
 from jobs.pitr.wal_files import live_files
 from jobs.pitr.windows import lacks_base_backup
 

@@ -15,11 +15,12 @@ from jobs.pgtools.wal.indexer import RangeIndex, WalIndexer
 from jobs.pgtools.wal.lsn import segment_start
 from jobs.pgtools.wal.receive import Spool, system_identifier_of
 from jobs.pitr.points import PointFinder
+from jobs.pitr.position import Position
 from jobs.pitr.source_access import check_identifier
 from jobs.pitr.streaming.barriers import record_barrier
 from jobs.pitr.streaming.lease import Claim
 from jobs.pitr.streaming.parts import join_ranges, parts_to_merge
-from jobs.pitr.streaming.progress import COMMIT_MARGIN, Position, Progress
+from jobs.pitr.streaming.progress import COMMIT_MARGIN, Progress
 from jobs.pitr.wal_files import WalRange, store_history, store_range
 from jobs.storage.base import StopCheck, Store, StoreError
 
@@ -162,6 +163,8 @@ class Uploader:
             self._points += self._finder.points_in(self._unsearched[0])
             del self._unsearched[0]
         wal = replace(wal, complete_until=self._complete_until(wal))
+        if server.storage.is_local:
+            self._store = None  # The storage may have been pointed at another directory.
         self._store = self._store or store_for(
             server.storage, retry_seconds=STORE_RETRY_SECONDS, to_write=True
         )

@@ -16,7 +16,7 @@ from jobs.pgtools.restore.scope import (
     restore_scope,
 )
 from jobs.pgtools.restore.superuser import candidate_scope
-from jobs.restore.preflight.finding import Finding, Level
+from jobs.restore.preflight.finding import Finding, LevelName
 from jobs.restore.preflight.manual_steps import check_manual_steps
 from jobs.restore.preflight.superuser import check_archive, installed_extensions, skippable_extensions
 from jobs.util.text import format_names, pluralize
@@ -129,7 +129,7 @@ def _check_dependencies(missing: Sequence[str], facts: TargetFacts, mode: str) -
         yield from (Finding("warn", sentence.rstrip(".")) for sentence in missing)
 
 
-def failure_level(flags: RestoreFlags) -> Level:
+def failure_level(flags: RestoreFlags) -> LevelName:
     """Return the severity of a finding about a statement that is certain to fail.
 
     It is "warn" if the restore continues on errors, and otherwise "stop".

@@ -1,25 +1,38 @@
-"""The result type of the pre-flight checks, and its severity levels."""
+"""The result type of the pre-flight checks and of doctor's checks, and its severity levels."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Literal
 
-Level = Literal["stop", "warn", "ok"]
+LevelName = Literal["stop", "warn", "ok"]
+
+
+class Level(StrEnum):
+    """The levels, best first. Each is equal to its `LevelName`."""
+
+    OK = "ok"
+    WARNING = "warn"
+    FAILED = "stop"
 
 
 @dataclass(frozen=True)
 class Finding:
-    """One result of a pre-flight check. The level "stop" prevents the restore.
+    """One result of a check. The level "stop" prevents the restore, or fails doctor.
 
     `title` says what was found and on which object, `detail` why it matters and `remedy` what to do. All are
-    full sentences, but the title has no final period.
+    full sentences, but the title has no final period. In doctor, the title is the check's name.
     """
 
-    level: Level
+    level: Level | LevelName
     title: str
     detail: str = ""
     remedy: str = ""
+
+    # The released names of the fields of doctor's findings.
+    subject = property(lambda self: self.title)
+    message = property(lambda self: self.detail)
 
     @property
     def text(self) -> str:

@@ -15,7 +15,7 @@ from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.introspect.target import TargetFacts
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.scope import restore_scope
-from jobs.restore.preflight.finding import Finding, Forecast, Level
+from jobs.restore.preflight.finding import Finding, Forecast, LevelName
 from jobs.restore.target.create import BUILTIN_SINCE, PROVIDER_SINCE, DatabaseProperties
 from jobs.restore.target.sessions import Session
 from jobs.util.text import format_names, pluralize
@@ -116,7 +116,7 @@ def check_locales(
     elif facts.empty:
         yield from _compare_database(session, wanted, facts)
     # Only the start of a script is known, and its text may be data.
-    level: Level = "warn" if flags.accept_errors or contents.toc is None else "stop"
+    level: LevelName = "warn" if flags.accept_errors or contents.toc is None else "stop"
     if flags.restores_definitions:
         text = "\n".join(_definitions(contents, flags))
         yield from _check_created_collations(server, text, level)
@@ -196,7 +196,7 @@ def _normalize(locale: str) -> str:
     return re.sub(r"[-_]", "", str(locale)).lower().replace("posix", "c")
 
 
-def _check_created_collations(server: ServerLocales, text: str, level: Level) -> Iterator[Finding]:
+def _check_created_collations(server: ServerLocales, text: str, level: LevelName) -> Iterator[Finding]:
     lacking = set()
     for options in list(dict.fromkeys(CREATE_COLLATION.findall(text)))[:MAX_PROBES]:
         given: dict[str, str] = dict(COLLATION_OPTION.findall(options.partition(", rules = ")[0]))
@@ -220,7 +220,7 @@ def _check_created_collations(server: ServerLocales, text: str, level: Level) ->
 
 
 def _check_system_collations(
-    server: ServerLocales, text: str, level: Level, *, via_swap: bool
+    server: ServerLocales, text: str, level: LevelName, *, via_swap: bool
 ) -> Iterator[Finding]:
     """Check the collations of pg_catalog that the dump names. Each database has its own list of them."""
     named = sorted(set(COLLATE.findall(text)) - {*ALWAYS_THERE, "default"})[:MAX_PROBES]

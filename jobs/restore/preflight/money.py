@@ -19,7 +19,7 @@ from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.introspect.target import TargetFacts
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.scope import restore_scope
-from jobs.restore.preflight.finding import Finding, Forecast, Level
+from jobs.restore.preflight.finding import Finding, Forecast, LevelName
 from jobs.restore.preflight.locales import INSTALL, ServerLocales
 from jobs.restore.target.sessions import Session
 from jobs.restore.target.settings_plan import SettingsPlan
@@ -206,7 +206,7 @@ class FormatCheck:
     def _unavailable(self, written: str) -> Finding:
         # An upload's value is a guess. Only the start of a script is known, and its text may be data.
         stops = self.database and self._uses_money and self.contents.toc is not None
-        level: Level = "stop" if stops and not self.flags.accept_errors else "warn"
+        level: LevelName = "stop" if stops and not self.flags.accept_errors else "warn"
         return Finding(
             level,
             f"The server lacks the locale {written}, in which the dump's money values were written",

@@ -150,13 +150,13 @@ class RoleCheck:
         if self._creates:
             if unknown := missing - plan.names:
                 detail = "The saved role definitions do not include them."
-                yield Finding("stop", _missing_title(unknown), detail, self._manual_remedy())
+                yield Finding("stop", _missing_title(unknown), detail, self._manual_advice())
         elif missing and self._asked:
-            yield Finding("stop", _missing_title(missing), self._obstacle(), self._manual_remedy())
+            yield Finding("stop", _missing_title(missing), self._obstacle(), self._manual_advice())
         elif missing:
             yield self._refusal(missing, plan)
         elif lacking := _describe_lacking(plan):
-            remedy = self._manual_remedy(skip=False) if self._asked else self._create_advice()
+            remedy = self._manual_advice(skip=False) if self._asked else self._create_advice()
             yield Finding(
                 "warn",
                 "The server lacks roles or memberships that have rights in the source database",
@@ -201,7 +201,7 @@ class RoleCheck:
             return f'The role "{self.facts.user}" cannot create roles.'
         return self.source.error or NOT_SAVED
 
-    def _manual_remedy(self, *, skip: bool = True) -> str:
+    def _manual_advice(self, *, skip: bool = True) -> str:
         omit = ", or use `--missing-roles skip`" if skip and Attempt(self.flags).owner_flags else ""
         remedy = f"Create the roles manually{omit}."
         if self.source.saved is not None and not self.facts.may_create_roles:

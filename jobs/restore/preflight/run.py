@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from jobs.catalog.artifact import Artifact
+from jobs.catalog.artifact import BackupFile
 from jobs.models.history import Proof
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.toc import Toc
@@ -19,7 +19,7 @@ from jobs.pgtools.restore.options import MODES
 from jobs.restore.preflight.compatibility import check_client, check_contents, check_version
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.target_state import check_database, check_server
-from jobs.util.text import format_bytes
+from jobs.util.text import format_bytes, format_utc
 
 SEVERITY_ORDER = ("stop", "warn", "ok")
 
@@ -134,7 +134,7 @@ def streaming_finding(needed_bytes: int, free_bytes: int) -> Finding:
     )
 
 
-def check_backup(stored: Artifact) -> Iterator[Finding]:
+def check_backup(stored: BackupFile) -> Iterator[Finding]:
     """Warn if a backup lacks rows, has an unacknowledged anomaly alert or failed its restore drill."""
     for warning in MissingRows.from_manifest(stored.manifest).warnings():
         yield Finding("warn", "Some rows are missing from this backup", warning)
@@ -151,7 +151,7 @@ def check_backup(stored: Artifact) -> Iterator[Finding]:
             + (f", such as {backup.alarm_holds}." if backup.alarm_holds else "."),
         )
     if backup is not None and backup.proof == Proof.FAILED:
-        when = f" on {backup.proof_at:%Y-%m-%d %H:%M} UTC" if backup.proof_at else ""
+        when = f" on {format_utc(backup.proof_at)}" if backup.proof_at else ""
         yield Finding(
             "warn",
             f"This backup failed its restore drill{when}",

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from jobs.pgtools.introspect.target import TargetFacts
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.restore.preflight.finding import Finding, Level
+from jobs.restore.preflight.finding import Finding, LevelName
 from jobs.util.text import format_bytes, pluralize, quote_identifier
 
 TEMPLATES = ("template0", "template1")
@@ -296,7 +296,7 @@ def _check_createdb(facts: TargetFacts, remedy: str = USE_EMPTY_DATABASE) -> Ite
         )
 
 
-def _check_create_privilege(facts: TargetFacts, flags: RestoreFlags, level: Level) -> Iterator[Finding]:
+def _check_create_privilege(facts: TargetFacts, flags: RestoreFlags, level: LevelName) -> Iterator[Finding]:
     if facts.may_create or flags.role or not flags.restores_definitions:
         return
     yield Finding(

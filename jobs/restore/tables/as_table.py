@@ -8,9 +8,10 @@ from dataclasses import replace
 from jobs.pgtools.archive.columns import Column
 from jobs.pgtools.archive.relations import RelationKey
 from jobs.pgtools.archive.sql_tokens import tokenize
+from jobs.pgtools.inventory import qualified_name
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables.journal import Journal, RestoredTable, Step
-from jobs.restore.tables.queries import RELATION, ExistingObjects, format_key
+from jobs.restore.tables.queries import RELATION, ExistingObjects
 from jobs.restore.target.names import MAX_NAME_BYTES
 from jobs.util.text import format_names, quote_identifier
 
@@ -29,7 +30,7 @@ def parse_new_name(
     if len(selected) > 1:
         title = f"Only one table can be restored under another name, but {len(selected)} are selected"
         return source, [
-            Finding("stop", title, f"{format_names(map(format_key, selected))}.", "Select one table.")
+            Finding("stop", title, f"{format_names(map(qualified_name, selected))}.", "Select one table.")
         ]
     match = NAME.fullmatch(text)
     if match is None or len(_unquote(match[2]).encode()) > MAX_NAME_BYTES:
@@ -40,7 +41,7 @@ def parse_new_name(
         return source, [Finding("stop", f"{text} is not a valid table name", remedy=remedy)]
     key = _unquote(match[1]) if match[1] else source[0], _unquote(match[2])
     if existing.has(RELATION, *key):
-        return key, [Finding("stop", f"{format_key(key)} already exists", remedy="Choose another name.")]
+        return key, [Finding("stop", f"{qualified_name(key)} already exists", remedy="Choose another name.")]
     if not existing.has("schema", "", key[0]):
         remedy = "Put an existing schema before the name, as in public.orders_restored."
         return key, [Finding("stop", f'The schema "{key[0]}" does not exist', remedy=remedy)]

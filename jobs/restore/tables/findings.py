@@ -7,11 +7,12 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.relations import RelationKey, Relations
+from jobs.pgtools.inventory import qualified_name
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.missing_objects import VIEWS, Recreation, describe
-from jobs.restore.tables.queries import Table, format_key
+from jobs.restore.tables.queries import Table
 from jobs.util.text import format_names, pluralize, quote_identifier
 
 AS_TABLE_ADVICE = "restore the table under another name (`--as-table NAME`) and copy the rows that you need"
@@ -23,7 +24,7 @@ def changed_columns(changed: Mapping[RelationKey, list[str]]) -> Iterator[Findin
     for key, differences in changed.items():
         yield Finding(
             "stop",
-            f"The columns of {format_key(key)} have changed since the backup",
+            f"The columns of {qualified_name(key)} have changed since the backup",
             f"Column {'; '.join(differences)}.",
             f"Instead, {AS_TABLE_ADVICE}.",
         )
@@ -64,7 +65,7 @@ def conflicts(
     if taken:
         yield Finding(
             "stop",
-            f"Other objects use names that the restore needs: {format_names(map(format_key, taken))}",
+            f"Other objects use names that the restore needs: {format_names(map(qualified_name, taken))}",
             "A table that was renamed keeps the names of its indexes and sequences.",
             f"Rename those objects, or {AS_TABLE_ADVICE}.",
         )
@@ -87,7 +88,7 @@ def ownership(tables: Collection[Table], role: str) -> Iterator[Finding]:
         owners = ", ".join(sorted({quote_identifier(table.owner) for table in tables}))
         yield Finding(
             "stop",
-            f'The role "{role}" does not own {format_names(format_key(table.key) for table in tables)}',
+            f'The role "{role}" does not own {format_names(qualified_name(table.key) for table in tables)}',
             "Only the owner of a table can replace its rows without firing triggers.",
             f"Connect as the owner, or have a superuser run: GRANT {owners} TO {quote_identifier(role)};",
         )
@@ -124,7 +125,8 @@ def unknown_children(children: Collection[RelationKey]) -> Iterator[Finding]:
     if children:
         yield Finding(
             "warn",
-            f"Child tables that the source lacks keep their rows: {format_names(map(format_key, children))}",
+            "Child tables that the source lacks keep their rows: "
+            f"{format_names(map(qualified_name, children))}",
             "Queries on their parents return those rows too.",
             "Empty or drop these tables afterwards if you do not want their rows.",
         )
@@ -134,7 +136,7 @@ def unselected_children(children: Collection[RelationKey]) -> Iterator[Finding]:
     if children:
         yield Finding(
             "stop",
-            f"The rows of child tables are not selected: {format_names(map(format_key, children))}",
+            f"The rows of child tables are not selected: {format_names(map(qualified_name, children))}",
             "A source without definitions does not say which tables inherit from the selected ones.",
             "Select them too (`--table PATTERN`), or leave them out with `--exclude-table PATTERN`.",
         )
@@ -144,7 +146,8 @@ def wider_children(root: RelationKey, children: Collection[RelationKey]) -> Iter
     if children:
         yield Finding(
             "stop",
-            f"The columns of {format_names(map(format_key, children))} differ from {format_key(root)}'s",
+            f"The columns of {format_names(map(qualified_name, children))} differ from "
+            f"{qualified_name(root)}'s",
             "The rows of these child tables do not fit into one table with those of their parent.",
             "Leave them out with `--exclude-table PATTERN`, and restore each under a separate name.",
         )
@@ -188,7 +191,7 @@ def effects(
 def copy_created(source: RelationKey, key: RelationKey) -> Finding:
     return Finding(
         "ok",
-        f"{format_key(source)} will be restored as the new table {format_key(key)}",
+        f"{qualified_name(source)} will be restored as the new table {qualified_name(key)}",
         "It gets the columns and rows, but no defaults, indexes, constraints, triggers or privileges. "
         "No existing table is locked or changed. Undo drops it again.",
     )
@@ -246,4 +249,4 @@ def _describe_entries(entries: Iterable[Entry], relations: Relations) -> str:
 
 
 def _format_keys(keys: Iterable[RelationKey]) -> str:
-    return ", ".join(sorted(map(format_key, keys)))
+    return ", ".join(sorted(map(qualified_name, keys)))

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 
 from psycopg import sql
 
+from jobs.pgtools.inventory import qualified_name
 from jobs.processors.base import JobFailed
-from jobs.restore.tables.queries import Table, format_key
+from jobs.restore.tables.queries import Table
 from jobs.restore.target.sessions import Session
 
 SQL = sql.SQL
@@ -91,7 +92,7 @@ def require_no_new_orphans(
     ((count, example),) = session.execute(query)
     if count:
         detail = f"Key ({', '.join(key.columns)})={example} would no longer exist."
-        raise conflict_error(format_key((key.schema, key.table)), key.name, detail)
+        raise conflict_error(qualified_name((key.schema, key.table)), key.name, detail)
 
 
 @contextmanager
@@ -104,7 +105,7 @@ def forbid_cascades(session: Session, tables: list[Table]) -> Iterator[None]:
     oids = [[table.oid for table in tables]]
     if tables and session.execute("SHOW track_counts").fetchone() != ("on",):
         raise JobFailed(
-            f"Table {format_key(tables[0].key)} belongs to another role and references a selected "
+            f"Table {qualified_name(tables[0].key)} belongs to another role and references a selected "
             "table. pgbr "
             "needs track_counts = on to verify that it stays unchanged."
         )
@@ -113,8 +114,8 @@ def forbid_cascades(session: Session, tables: list[Table]) -> Iterator[None]:
     for table, old, new in zip(tables, before, session.execute(CHANGED_ROWS, oids).fetchall(), strict=True):
         if new != old:
             raise ForeignKeyConflict(
-                f"Rows of {format_key(table.key)} reference rows that would be removed, and its foreign key "
-                "would delete or update them."
+                f"Rows of {qualified_name(table.key)} reference rows that would be removed, and its foreign "
+                "key would delete or update them."
             )
 
 

@@ -25,6 +25,7 @@ from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.relations import RelationKey
 from jobs.pgtools.archive.select import format_use_list
 from jobs.pgtools.archive.toc import Toc
+from jobs.pgtools.inventory import qualified_name
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.script.errors import Interrupted, format_server_error
 from jobs.pgtools.script.policy import quote_ascii_identifier
@@ -38,7 +39,6 @@ from jobs.restore.tables.findings import AS_TABLE_ADVICE
 from jobs.restore.tables.foreign_keys import ForeignKeyConflict
 from jobs.restore.tables.journal import Journal, Step, create_schema
 from jobs.restore.tables.plan import TablePlan
-from jobs.restore.tables.queries import format_key
 from jobs.restore.tables.row_exchange import SwitchResult, switch
 from jobs.restore.tables.transaction import LockTimeout, Transaction, translate_server_errors
 from jobs.restore.target import sessions
@@ -135,7 +135,7 @@ def restore_tables(job: Job, plan: TablePlan, archive: Path, loader: ArchiveLoad
                 _analyze(session, switched.journal, loader)
     finally:
         session.close()
-    emptied = loss_warnings(Losses(emptied=tuple(sorted(map(format_key, switched.emptied)))), lock.name)
+    emptied = loss_warnings(Losses(emptied=tuple(sorted(map(qualified_name, switched.emptied)))), lock.name)
     loader.warnings += transaction.grants.warnings() if transaction.grants else ()
     columns = _undo_columns(switched.journal, switched.oid, loader.flags)
     return Outcome(columns | {"log": loader.log, "warnings": emptied + loader.warnings})

@@ -11,7 +11,8 @@ from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.relations import TABLES, RelationKey, Relations, parent_index, referenced_table
 from jobs.pgtools.archive.select import ATTACHED_KINDS
 from jobs.pgtools.archive.toc import RELATIONS, Toc
-from jobs.restore.tables.queries import OWNED, RELATION, ExistingObjects, format_key
+from jobs.pgtools.inventory import qualified_name
+from jobs.restore.tables.queries import OWNED, RELATION, ExistingObjects
 
 VIEWS = frozenset({"VIEW", "MATERIALIZED VIEW"})
 # Missing prerequisites of these kinds are created too. Tables are only created when they are selected.
@@ -77,7 +78,7 @@ def describe(entry: Entry, relations: Relations) -> str:
     kind = "foreign key" if entry.kind == "FK CONSTRAINT" else entry.kind.lower()
     table = relations.of.get(entry.dump_id)
     if table and entry.kind not in RELATIONS:
-        return f"{kind} {own_name(entry, relations)} on {format_key(table)}"
+        return f"{kind} {own_name(entry, relations)} on {qualified_name(table)}"
     return f"{kind} {entry.schema}.{entry.name}" if entry.schema else f"{kind} {entry.name}"
 
 
@@ -188,7 +189,9 @@ class MissingObjects:
         if table and self._relations.defined.get(table) in self._chosen:
             return ""
         if table and self._target.has(RELATION, *table):
-            return "" if self._target.has(OWNED, *table) else f"{format_key(table)} belongs to another role"
+            return (
+                "" if self._target.has(OWNED, *table) else f"{qualified_name(table)} belongs to another role"
+            )
         if entry.owner in self._foreign:
             return f'{describe(entry, self._relations)} belongs to the role "{entry.owner}"'
         return ""

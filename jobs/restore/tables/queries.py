@@ -95,11 +95,6 @@ SELECT has_database_privilege(current_database(), 'CREATE'),
 """  # noqa: S608
 
 
-def format_key(key: RelationKey) -> str:
-    """Return "schema.table" for a message."""
-    return ".".join(key)
-
-
 @dataclass(frozen=True)
 class Table:
     """A relation of the target. `kind` is its relkind; `owned` means that the current role may alter it."""

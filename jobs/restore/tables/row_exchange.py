@@ -17,11 +17,12 @@ from psycopg import errors, sql
 
 from jobs.pgtools.archive.columns import column_differences
 from jobs.pgtools.archive.relations import RelationKey
+from jobs.pgtools.inventory import qualified_name
 from jobs.processors.base import JobFailed
 from jobs.restore.tables import foreign_keys, journal, queries, rows, sequences
 from jobs.restore.tables.foreign_keys import ForeignKey
 from jobs.restore.tables.journal import Journal, RestoredTable
-from jobs.restore.tables.queries import Table, format_key
+from jobs.restore.tables.queries import Table
 from jobs.restore.tables.rows import LiveTable
 from jobs.restore.tables.transaction import LockTimeout, Transaction
 from jobs.restore.target.sessions import Session
@@ -190,11 +191,11 @@ class _Switch:
             try:
                 self.session.execute(sql.SQL("LOCK TABLE ONLY {}").format(table.identifier))
             except (errors.LockNotAvailable, errors.DeadlockDetected) as error:
-                raise LockTimeout(f"Another session holds a lock on {format_key(table.key)}.") from error
+                raise LockTimeout(f"Another session holds a lock on {qualified_name(table.key)}.") from error
         for restored in self.outgoing:
             if changed := column_differences(restored.columns, list(self._live_table(restored).columns)):
                 raise JobFailed(
-                    f"The columns of {format_key(restored.key)} have changed: {'; '.join(changed)}."
+                    f"The columns of {qualified_name(restored.key)} have changed: {'; '.join(changed)}."
                 )
         return AffectedTables.find(self.session, queries.find_tables(self.session, anchors))
 
@@ -204,7 +205,7 @@ class _Switch:
         for table in queries.with_partitions(self.session, dropped):
             if table.kind == "r" and table not in kept:
                 raise JobFailed(
-                    f"Undo would drop {format_key(table.key)}, which was attached or detached after "
+                    f"Undo would drop {qualified_name(table.key)}, which was attached or detached after "
                     "the restore."
                 )
 
@@ -277,5 +278,5 @@ class _Switch:
     def _live_table(self, table: RestoredTable) -> LiveTable:
         live = LiveTable.find(self.session, table)
         if live is None:
-            raise JobFailed(f"Table {format_key(table.key)} was dropped or renamed.")
+            raise JobFailed(f"Table {qualified_name(table.key)} was dropped or renamed.")
         return live

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import psycopg
 
-from jobs.pgtools.archive.contents import Contents
-from jobs.pgtools.restore import scope
-from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.role_plan import MEMBERSHIP_OPTIONS_SINCE, RolePlan
 from jobs.pgtools.restore.roles import SavedRole
 from jobs.processors.base import JobFailed
@@ -68,11 +65,3 @@ def _try_execute(session: Session, statement: str) -> psycopg.Error | None:
     except psycopg.Error as error:
         return error
     return None
-
-
-def required_roles(contents: Contents, flags: RestoreFlags, mode: str, assumable: frozenset[str]) -> set[str]:
-    """Return the roles that must exist for a restore with these options."""
-    if contents.toc is None:
-        return set()
-    owners, named = scope.required_roles(scope.restore_scope(contents.toc, flags, mode, assumable).toc, flags)
-    return owners | named

@@ -31,14 +31,14 @@ def is_same_database(conninfo: Conninfo, session: Session, folder: Path) -> bool
     CHECK_SECONDS.
     """
     key = secrets.randbits(62)
-    other_folder = folder / "other"  # The two connections must not share a password file.
-    other_folder.mkdir(exist_ok=True)
+    other_directory = folder / "other"  # The two connections must not share a password file.
+    other_directory.mkdir(exist_ok=True)
     name = session.info.parameter_status("application_name") or "pgbr"
     try:
         with (
-            tunnel_scope(other_folder),  # It may be another user's, which the job's errors must not name.
+            tunnel_scope(other_directory),  # It may be another user's, which the job's errors must not name.
             SessionDeadline(CHECK_SECONDS) as limit,
-            conninfo.with_connect_timeout(LOGIN_SECONDS).connect(other_folder, name) as other,
+            conninfo.with_connect_timeout(LOGIN_SECONDS).connect(other_directory, name) as other,
         ):
             limit.watch(other)
             other.execute(LOCK_SQL, [key])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 import sys
-import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
@@ -104,20 +103,6 @@ def _install_command() -> str:
     if Path(sys.prefix, "pipx_metadata.json").exists():
         return "pipx inject pgbr azure-storage-blob"
     return shlex.join([sys.executable, "-m", "pip", "install", "azure-storage-blob"])
-
-
-def in_background(step: Callable[[], T]) -> Future[T]:
-    """Run `step` in a daemon thread, so that a hung request cannot keep the process from exiting."""
-    future: Future[T] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(step())
-        except Exception as error:  # noqa: BLE001  # re-raised by `Future.result`
-            future.set_exception(error)
-
-    threading.Thread(target=run, name="pgbr-azure-request", daemon=True).start()
-    return future
 
 
 def wait_for(future: Future[T], stop: StopCheck) -> T:

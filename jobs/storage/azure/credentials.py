@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode
+from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from urllib.parse import parse_qs, quote, unquote, urlsplit
 
 from jobs.storage.base import StoreError
@@ -73,6 +75,19 @@ def parse_credentials(*, account: str, container: str, endpoint: str, secret: st
         shorter = endpoint.removesuffix(f"/{container}")  # The portal shows the container's URL.
         endpoint = shorter if _account_in(shorter) == account else endpoint
     return Credentials(account, container, "" if endpoint == _public_url(account) else endpoint, secret)
+
+
+def sas_expiry(secret: str) -> datetime | None:
+    """Return when a normalized SAS token expires, or None for a key or a token that does not say.
+
+    A user delegation SAS also ends with its key (`ske`). A stored access policy's expiry is not in the token.
+    """
+    values, found = parse_qs(secret), []
+    for text in (*values.get("se", ()), *values.get("ske", ())):
+        with suppress(ValueError, OverflowError):
+            time = datetime.fromisoformat(text)
+            found.append(time.astimezone(UTC) if time.tzinfo else time.replace(tzinfo=UTC))
+    return min(found, default=None)
 
 
 def _public_url(account: str) -> str:

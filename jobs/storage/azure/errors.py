@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from jobs.storage.base import AlreadyExists, CorruptTransfer, ObjectMissing, StoreError
+from jobs.storage.base import AlreadyExists, CorruptTransfer, InvalidRange, ObjectMissing, StoreError
 
 MAX_DETAIL_LENGTH = 500
 _PERMISSIONS = (
@@ -61,10 +61,6 @@ class ConditionNotMet(StoreError):
 
 class Immutable(StoreError):
     """An immutability policy or a legal hold forbids changing the blob."""
-
-
-class InvalidRange(StoreError):
-    """The requested range starts at or beyond the end of the blob."""
 
 
 _ERROR_CLASSES: dict[str, type[StoreError]] = {

@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from jobs.storage.azure.blocks import discard_blocks, is_older
-from jobs.storage.azure.container import Container, in_background, wait_for
+from jobs.storage.azure.container import Container, wait_for
 from jobs.storage.azure.credentials import parse_credentials
 from jobs.storage.azure.errors import (
     AccessDenied,
@@ -19,13 +19,13 @@ from jobs.storage.azure.errors import (
     ContainerMissing,
     Forbidden,
     Immutable,
-    InvalidRange,
     invalid_response_error,
 )
 from jobs.storage.azure.writer import AzureWriter
 from jobs.storage.base import (
     CHUNK_BYTES,
     AlreadyExists,
+    InvalidRange,
     ObjectInfo,
     ObjectMissing,
     StopCheck,
@@ -37,6 +37,7 @@ from jobs.storage.base import (
     never_stop,
 )
 from jobs.storage.retry import Retrier
+from jobs.util.threads import in_background
 
 if TYPE_CHECKING:
     from azure.storage.blob import BlobClient, ContainerClient
@@ -57,6 +58,8 @@ class AzureStore(Store):
 
     See `jobs.storage.azure.credentials.parse_credentials` for the settings, and `S3Store` for the others.
     """
+
+    uses_if_none_match = True
 
     def __init__(
         self,
@@ -110,7 +113,9 @@ class AzureStore(Store):
         retrier = Retrier(self._container.retry_seconds, lambda: closed or stop())
 
         def request(at: int, length: int, etag: str) -> Future[_Range]:
-            return in_background(lambda: retrier.run(partial(self._get, key, at, length, etag)))
+            return in_background(
+                lambda: retrier.run(partial(self._get, key, at, length, etag)), "pgbr-azure-read"
+            )
 
         try:
             length = CHUNK_BYTES if end is None else min(CHUNK_BYTES, end - start)

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from jobs.storage.azure.blocks import MAX_BLOCKS, block_id, block_size, discard_blocks, new_token
-from jobs.storage.azure.container import WRITER_METADATA_KEY, BlobMetadata, Container, in_background, wait_for
+from jobs.storage.azure.container import WRITER_METADATA_KEY, BlobMetadata, Container, wait_for
 from jobs.storage.azure.errors import AccessDenied, BlocksMissing, ConditionNotMet, Immutable
 from jobs.storage.base import (
     AlreadyExists,
@@ -24,6 +24,7 @@ from jobs.storage.base import (
 from jobs.storage.retry import Retrier
 from jobs.storage.s3.part_writer import PartWriter
 from jobs.storage.s3.parts import PartBody
+from jobs.util.threads import in_background
 
 if TYPE_CHECKING:
     from azure.storage.blob import BlobClient
@@ -78,7 +79,7 @@ class AzureWriter(PartWriter):
     def _abort_upload(self) -> bool:
         idle = self._sender.close(ABORT_SECONDS / 2) and (self._request is None or self._request.done())
         self._published = self._published and not self.relied_on()
-        removal = in_background(self._remove)
+        removal = in_background(self._remove, "pgbr-azure-abort")
         wait([removal], ABORT_SECONDS)
         return idle and removal.done() and removal.exception() is None
 
@@ -177,7 +178,7 @@ class AzureWriter(PartWriter):
 
     def _run(self, attempt: Callable[[], T]) -> T:
         """Call `attempt` with retries, in a thread that `stop` does not have to wait for."""
-        self._request = request = in_background(lambda: self._retrier.run(attempt))
+        self._request = request = in_background(lambda: self._retrier.run(attempt), "pgbr-azure-request")
         return wait_for(request, self._stop)
 
     def _remove(self) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shlex
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -16,9 +17,14 @@ from pathlib import Path
 from jobs.storage.base import AlreadyExists, ObjectMissing, StoreError
 
 PART_SUFFIX = ".part"  # An unfinished object is written to `.<name>.<random>.part` in its final directory.
-MARKER_FILE = ".pgbr"
+MARKER_FILE = ".pgbr-id"
+ACCEPT_FILE = ".pgbr"  # Users create it to accept a new directory.
 DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _DISK_FULL_MESSAGES = {errno.ENOSPC: "The disk is full", errno.EDQUOT: "The disk quota is exceeded"}
+
+
+class WrongDirectory(StoreError):
+    """The directory at a storage's path is not the storage's own, so it says nothing about its files."""
 
 
 def is_part(name: str) -> bool:
@@ -29,7 +35,7 @@ def key_basename(key: str) -> str:
     return key.rsplit("/", 1)[-1]
 
 
-def sync_folder(descriptor: int) -> None:
+def sync_directory(descriptor: int) -> None:
     """Flush a directory's entries to disk. Some network and FUSE file systems do not support this."""
     try:
         os.fsync(descriptor)
@@ -97,7 +103,7 @@ class Folder:
                 os.mkdir(step, 0o700, dir_fd=parent)
             except FileExistsError:
                 continue
-            sync_folder(parent)
+            sync_directory(parent)
         raise FileNotFoundError(errno.ENOENT, "the directory keeps being removed", step)
 
     def prune(self, key: str) -> None:
@@ -119,25 +125,27 @@ class Folder:
                 "backups between hosts."
             )
 
-    def require_mounted(self) -> None:
-        """Raise `StoreError` if the directory is missing or empty, which suggests an unmounted disk.
-
-        Files written under an empty mount point are hidden once the disk is mounted.
-        """
+    def contents(self) -> set[str]:
+        """Return the names in the directory that make it non-empty, or none if it cannot be listed."""
         try:
-            found = set(os.listdir(self.root)) - {"lost+found"}
-        except FileNotFoundError:
-            state = "does not exist"
+            return set(os.listdir(self.root)) - {"lost+found", MARKER_FILE}
         except OSError:
-            return  # The caller's next step reports the error.
-        else:
-            state = "" if found else "is empty"
-        if state:
-            raise StoreError(
-                f"{self.name}: {self.root} should contain backups, but it {state}. Mount its disk. If the "
-                "backups are lost and you want to reuse the directory, create the empty file "
-                f"{self.root / MARKER_FILE}"
+            return set()
+
+    def wrong_directory(self, cause: str) -> WrongDirectory:
+        """Return the error for a directory that is not the storage's. `cause` completes "it ..."."""
+        here, accept = f"{self.root} on the host {socket.gethostname()}", self.root / ACCEPT_FILE
+        if not self.contents():
+            state = "is empty" if self.root.exists() else "does not exist"
+            return WrongDirectory(
+                f"{self.name}: {here} should contain backups, but it {state}. Mount its disk. If the "
+                f"backups are lost and you want to reuse the directory, create the empty file {accept}"
             )
+        return WrongDirectory(
+            f"{self.name}: {here} is not this storage's directory: it {cause}. Mount the same disk at this "
+            "path on every host. If this directory replaces the old one, accept it with "
+            f"`touch {shlex.quote(str(accept))}`"
+        )
 
     def require_writable(self) -> None:
         """Raise `StoreError` if this process cannot write to the directory."""

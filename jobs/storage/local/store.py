@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import stat as modes
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -22,18 +23,46 @@ from jobs.storage.base import (
     ignore_token,
     never_stop,
 )
-from jobs.storage.local.folder import DIRECTORY_FLAGS, PART_SUFFIX, Folder, is_part, key_basename, sync_folder
+from jobs.storage.local.folder import (
+    DIRECTORY_FLAGS,
+    MARKER_FILE,
+    PART_SUFFIX,
+    Folder,
+    is_part,
+    key_basename,
+    sync_directory,
+)
+from jobs.storage.local.marker import READ_FLAGS, read_marker
 from jobs.storage.local.writer import LocalWriter, part_stem
 
-# O_NONBLOCK keeps a FIFO from blocking the open.
-_READ_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+UNRECOGNIZED = "unrecognized"  # The ID to expect of a storage whose own directory has not been found yet.
+
+
+@dataclass(frozen=True)
+class Identity:
+    """How a store recognizes its directory.
+
+    Without the ID `marker`, a directory is not changed. If pgbr `has_files` on record, it is not listed
+    either, and no file is reported as missing from it. A blank `marker` matches every directory. `prepare`
+    then calls `mark`, which marks the directory and returns the ID to expect from then on.
+    """
+
+    marker: str = ""
+    has_files: bool = True
+    mark: Callable[[], str] | None = None
 
 
 class LocalStore(Store):
     supports_links = True
 
     def __init__(
-        self, folder: Path | str, *, name: str = "", holds_backups: bool = False, remote_host: str = ""
+        self,
+        folder: Path | str,
+        *,
+        name: str = "",
+        holds_backups: bool = False,
+        remote_host: str = "",
+        identity: Identity | None = None,
     ) -> None:
         """Set up a store in `folder`.
 
@@ -43,6 +72,8 @@ class LocalStore(Store):
         """
         self.name = name or str(folder)
         self._holds_backups = holds_backups
+        self._identity = identity or Identity()
+        self._recognized: os.stat_result | None = None
         self._folder = Folder(Path(folder).absolute(), f"Storage {self.name}", remote_host)
 
     def writer(
@@ -54,6 +85,7 @@ class LocalStore(Store):
         stop: StopCheck = never_stop,  # noqa: ARG002
     ) -> Writer:
         """Start writing a file. `size_hint` and `stop` are ignored."""
+        self.require_own()
         return LocalWriter(self._folder, key, on_token=on_token)
 
     def put_bytes(
@@ -64,6 +96,7 @@ class LocalStore(Store):
         overwrite: bool = False,
         stop: StopCheck = never_stop,  # noqa: ARG002
     ) -> None:
+        self.require_own()
         with LocalWriter(self._folder, key, on_token=ignore_token, overwrite=overwrite) as writer:
             writer.write(data)
             writer.commit()
@@ -71,8 +104,8 @@ class LocalStore(Store):
     def read(
         self, key: str, start: int = 0, end: int | None = None, *, stop: StopCheck = never_stop
     ) -> Iterator[bytes]:
-        with self._folder.parent_fd(key) as parent, self._folder.errors(key, "read the file"):
-            descriptor = os.open(key_basename(key), _READ_FLAGS, dir_fd=parent)
+        with self._parent_to_read(key) as parent, self._folder.errors(key, "read the file"):
+            descriptor = os.open(key_basename(key), READ_FLAGS, dir_fd=parent)
         with os.fdopen(descriptor, "rb", buffering=0) as file, self._folder.errors(key, "read the file"):
             size = self._require_regular_file(key, os.fstat(descriptor)).st_size
             at, end = start, size if end is None else min(end, size)
@@ -90,7 +123,7 @@ class LocalStore(Store):
                 yield chunk
 
     def link(self, key: str, path: Path) -> bool:
-        with self._folder.parent_fd(key) as parent:
+        with self._parent_to_read(key) as parent:
             try:
                 os.link(key_basename(key), path, src_dir_fd=parent, follow_symlinks=False)
             except OSError:
@@ -101,21 +134,24 @@ class LocalStore(Store):
         return True
 
     def stat(self, key: str) -> ObjectInfo:
-        with self._folder.parent_fd(key) as parent, self._folder.errors(key, "read the file's metadata"):
+        with self._parent_to_read(key) as parent, self._folder.errors(key, "read the file's metadata"):
             found = os.stat(key_basename(key), dir_fd=parent, follow_symlinks=False)
             return _info(key, self._require_regular_file(key, found))
 
     def delete(self, key: str) -> None:
+        self.require_own()
         try:
             with self._folder.parent_fd(key) as parent, self._folder.errors(key, "delete the file"):
                 os.unlink(key_basename(key), dir_fd=parent)
-                sync_folder(parent)
+                sync_directory(parent)
         except ObjectMissing:
             return
         self._folder.prune(key)
 
     def list(self, prefix: str = "") -> Iterator[ObjectInfo]:
         with self._folder.root_fd() as root:
+            if self._identity.has_files:
+                self.require_own()
             yield from self._list(root, "", prefix)
 
     def discard(self, key: str, token: str) -> None:
@@ -123,12 +159,14 @@ class LocalStore(Store):
             return
         if not is_part(token) or not token.startswith(part_stem(key)) or "/" in token:
             raise StoreError(f"{self._folder.name}: {token!r} is not a partial file of {key}.")
+        self.require_own()
         with suppress(ObjectMissing):
             with self._folder.parent_fd(key) as parent, self._folder.errors(key, "delete its partial files"):
                 os.unlink(token, dir_fd=parent)
             self._folder.prune(key)
 
     def discard_all(self, key: str) -> None:
+        self.require_own()
         stem = part_stem(key)
         with suppress(ObjectMissing):
             with self._folder.parent_fd(key) as parent, self._folder.errors(key, "delete its partial files"):
@@ -140,6 +178,7 @@ class LocalStore(Store):
             self._folder.prune(key)
 
     def discard_stale(self, folder: str, before: datetime) -> None:
+        self.require_own()
         with (
             suppress(ObjectMissing),
             self._folder.parent_fd(f"{folder}any") as parent,
@@ -152,16 +191,49 @@ class LocalStore(Store):
 
     def prepare(self) -> None:
         self._folder.require_local()
-        if self._holds_backups:
-            self._folder.require_mounted()
+        if self._holds_backups or self._identity.marker:
+            self.require_mounted()
         with self._folder.errors("", "create the directory"):
             self._folder.root.mkdir(mode=0o700, parents=True, exist_ok=True)
         with self._folder.root_fd():
             self._folder.require_writable()
+        if self._identity.mark:
+            self._identity = Identity(self._identity.mark())
+            self.require_own()
 
     def require_mounted(self) -> None:
         self._folder.require_local()
-        self._folder.require_mounted()
+        if self._identity.marker and os.path.lexists(self._folder.root):
+            self.require_own()
+        elif not self._folder.contents():
+            raise self._folder.wrong_directory("is empty")
+
+    def require_own(self) -> None:
+        """Raise `WrongDirectory` unless the marker matches. It is read once per directory."""
+        if not self._identity.marker:
+            return
+        with self._folder.root_fd() as root, self._folder.errors("", "open the directory"):
+            status = os.fstat(root)
+        if self._recognized and os.path.samestat(status, self._recognized):
+            return
+        if (found := read_marker(self._folder)) != self._identity.marker:
+            cause = f"has {'a different' if found else 'no valid'} marker file ({MARKER_FILE})"
+            if self._identity.marker == UNRECOGNIZED:
+                cause = "lacks the storage's newest file"
+            raise self._folder.wrong_directory(cause)
+        self._recognized = status
+
+    @contextmanager
+    def _parent_to_read(self, key: str) -> Iterator[int]:
+        """Yield the key's parent directory. Any directory may be read, but only the own one lacks files."""
+        try:
+            with self._folder.parent_fd(key) as parent:
+                yield parent
+        except ObjectMissing:
+            if self._identity.has_files:
+                self._recognized = None  # A new directory can reuse the inode number.
+                self.require_own()
+            raise
 
     def _list(self, folder: int, path: str, prefix: str) -> Iterator[ObjectInfo]:
         with self._folder.errors(path, "list files"), os.scandir(folder) as entries:
@@ -171,7 +243,7 @@ class LocalStore(Store):
             if name.endswith("/"):
                 if key.startswith(prefix) or prefix.startswith(key):
                     yield from self._list_below(folder, key, prefix)
-            elif key.startswith(prefix) and not is_part(name):
+            elif key.startswith(prefix) and not is_part(name) and name != MARKER_FILE:
                 with suppress(FileNotFoundError):
                     status = os.stat(name, dir_fd=folder, follow_symlinks=False)
                     if modes.S_ISREG(status.st_mode):

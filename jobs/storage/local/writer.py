@@ -8,7 +8,7 @@ import secrets
 from contextlib import ExitStack, suppress
 
 from jobs.storage.base import ObjectMissing, StoreError, TokenCallback, Writer
-from jobs.storage.local.folder import PART_SUFFIX, Folder, key_basename, sync_folder
+from jobs.storage.local.folder import PART_SUFFIX, Folder, key_basename, sync_directory
 
 # How much of the object's name goes into the part file's name, which must stay under 255 bytes.
 _MAX_STEM_LENGTH = 200
@@ -27,19 +27,23 @@ def part_stem(key: str) -> str:
 class LocalWriter(Writer):
     """A writer that fills a temporary part file, which `commit` syncs and links to the final name."""
 
-    def __init__(self, folder: Folder, key: str, *, on_token: TokenCallback, overwrite: bool = False) -> None:
+    def __init__(
+        self, folder: Folder, key: str, *, on_token: TokenCallback, overwrite: bool = False, mode: int = 0
+    ) -> None:
+        """Create the part file. Only its owner can read it, unless `mode` gives other permissions."""
         self._folder = folder
         self._key = key
         self._name = key_basename(key)
         self._overwrite = overwrite
         self._descriptors = ExitStack()
-        self._finished = False
-        self._clean = True
         self._visible = False
         self._flushed = 0  # bytes for which writeback has been started
         self.token = part_stem(key) + secrets.token_hex(8) + PART_SUFFIX
         on_token(self.token)  # Report the token before creating a file that a kill could leave behind.
         self._parent, self._file = self._create()
+        if mode:
+            with suppress(OSError):  # Some file systems have no permissions.
+                os.fchmod(self._file, mode)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         self._require_open()
@@ -58,20 +62,16 @@ class LocalWriter(Writer):
             os.fsync(self._file)
             self._verify(os.fstat(self._file).st_size)
             self._publish()
-            sync_folder(self._parent)
+            sync_directory(self._parent)
         self._finished = True
         self._descriptors.close()
 
-    def abort(self) -> bool:
-        if self._finished:
-            return self._clean
-        self._finished = True
+    def _abort(self) -> None:
         names = [self.token, self._name] if self._visible and not self.relied_on() else [self.token]
         for name in names:
             self._clean = self._remove(name) and self._clean
         self._descriptors.close()
         self._folder.prune(self._key)
-        return self._clean
 
     def _begin_writeback(self) -> None:
         """Ask the kernel to start writing new data to disk, without waiting.
@@ -90,10 +90,6 @@ class LocalWriter(Writer):
                 f"{self._folder.name}, {self._key}: the file has {found} bytes, but {self.size} were "
                 "written. Check the disk, and that no other program modifies the directory."
             )
-
-    def _require_open(self) -> None:
-        if self._finished:  # The descriptor number may have been reused for another file.
-            raise ValueError("this object is committed or aborted")
 
     def _create(self) -> tuple[int, int]:
         # Another worker's `prune` may remove the directory while it is still empty.

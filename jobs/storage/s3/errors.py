@@ -7,7 +7,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from jobs.storage.base import AlreadyExists, CorruptTransfer, ObjectHidden, ObjectMissing, StoreError
+from jobs.storage.base import (
+    AlreadyExists,
+    CorruptTransfer,
+    InvalidRange,
+    ObjectHidden,
+    ObjectMissing,
+    StoreError,
+)
 
 if TYPE_CHECKING:
     from botocore.exceptions import ClientError
@@ -86,10 +93,6 @@ class AccessDenied(StoreError):
 
 class UploadMissing(StoreError):
     """The multipart upload does not exist or no longer exists."""
-
-
-class InvalidRange(StoreError):
-    """The requested range starts at or beyond the end of the object."""
 
 
 _ERROR_CLASSES: dict[str, type[StoreError]] = {

@@ -23,8 +23,6 @@ class PartWriter(Writer):
         self._view = memoryview(b"")
         self._filled = 0
         self._published = False  # True once publishing was attempted, so the object may exist.
-        self._finished = False
-        self._clean = True
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         self._require_open()
@@ -46,12 +44,9 @@ class PartWriter(Writer):
         self._sender.close(0)
         self._drop_buffer()
 
-    def abort(self) -> bool:
-        if not self._finished:
-            self._finished = True
-            self._drop_buffer()
-            self._clean = self._abort_upload()
-        return self._clean
+    def _abort(self) -> None:
+        self._drop_buffer()
+        self._clean = self._abort_upload()
 
     @abstractmethod
     def _start_upload(self) -> None:
@@ -80,10 +75,6 @@ class PartWriter(Writer):
     @property
     def _content_type(self) -> str:
         return "application/json" if self._key.endswith(".json") else "application/octet-stream"
-
-    def _require_open(self) -> None:
-        if self._finished:
-            raise ValueError("this object is committed or aborted")
 
     def _require_size(self, stored: int, where: str) -> None:
         if stored != self.size:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from jobs.storage.base import (
     CHUNK_BYTES,
     AlreadyExists,
+    InvalidRange,
     ObjectInfo,
     ObjectMissing,
     StopCheck,
@@ -25,7 +26,7 @@ from jobs.storage.base import (
 from jobs.storage.s3 import versions
 from jobs.storage.s3.bucket import Bucket, ObjectMetadata
 from jobs.storage.s3.client import INTERACTIVE_READ_SECONDS, READ_SECONDS, ClientParameters
-from jobs.storage.s3.errors import AccessDenied, InvalidRange, invalid_response_error
+from jobs.storage.s3.errors import AccessDenied, invalid_response_error
 from jobs.storage.s3.parts import default_max_parts
 from jobs.storage.s3.writer import S3Writer
 
@@ -43,6 +44,8 @@ class S3Store(Store):
     requests with the host's AWS credentials. `storage_class` and `kms_key_id` apply to new objects. With a
     `refusal`, every operation fails with that reason.
     """
+
+    uses_if_none_match = True
 
     def __init__(
         self,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import posixpath
+import re
 import stat as modes
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -19,6 +20,7 @@ from jobs.storage.sftp.session import (
     FAILURE,
     NO_SUCH_FILE,
     PERMISSION_DENIED,
+    UNSUPPORTED,
     Attributes,
     Rejected,
     Session,
@@ -30,6 +32,7 @@ T = TypeVar("T")
 ANSWER_SECONDS = 60
 INTERACTIVE_ANSWER_SECONDS = 10  # while a user is waiting and a web thread is occupied
 FULL_DISK_BYTES = 2**20
+NO_SPACE = re.compile(r"no space|(enough|insufficient) (disk )?space|disk (is )?full|quota exceeded", re.I)
 
 
 @dataclass(frozen=True)
@@ -121,8 +124,12 @@ class Directory:
                 )
             elif error.code == BAD_MESSAGE:
                 hint = "The path may be too long for the server."
+            elif error.code == UNSUPPORTED:
+                hint = "The server must support writing, reading and renaming files."
+            elif NO_SPACE.search(str(error)):
+                hint = "Free space on the server, or raise the account's quota."
             else:
-                hint = "Check the server's disk space, the account's quota and the server's log."
+                hint = "Look for the cause in the server's log."
             raise StoreError(f'{failed}: the server answered "{error}". {hint}') from error
 
     def explain_full_disk(self, session: Session, key: str, error: Rejected) -> None:

@@ -12,7 +12,7 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -26,7 +26,10 @@ MAX_PACKET_BYTES = 2**20
 WINDOW_BYTES = 4 * 2**20  # The data in flight, which is twice OpenSSH's own window.
 MAX_DIRECTORY_ENTRIES = 2_000_000
 MAX_NAME_BYTES = 255
-MAX_SYNC_SECONDS = 900  # Flushing gets a second for each MB. ssh notices a dead server sooner.
+# A gateway may store or copy the whole file before it answers a flush, close or rename. These get several
+# times the usual timeout, and more for a large file. ssh notices a dead server sooner.
+SLOW_REQUEST_FACTOR = 5
+SLOW_BYTES_PER_SECOND = 2**20
 FSYNC, POSIX_RENAME = b"fsync@openssh.com", b"posix-rename@openssh.com"
 LIMITS, STATVFS = b"limits@openssh.com", b"statvfs@openssh.com"
 READ, WRITE, CREATE, TRUNCATE = 0x01, 0x02, 0x08, 0x10
@@ -184,6 +187,11 @@ class Session:
     def close_handle(self, handle: bytes) -> None:
         self.call(Packet.CLOSE, strings(handle))
 
+    def finish_file(self, handle: bytes, size: int) -> None:
+        """Close a file of `size` bytes that was written."""
+        with self._slowly(size):
+            self.close_handle(handle)
+
     def send_write(self, handle: bytes, offset: int, data: bytes) -> int:
         return self.send(Packet.WRITE, strings(handle) + struct.pack(">QI", offset, len(data)), data)
 
@@ -215,15 +223,12 @@ class Session:
         """Flush a file of `size` bytes to the server's disk, if the server offers that."""
         if FSYNC not in self.extensions:
             return
-        seconds = self.transport.seconds
-        self.transport.seconds += min(size // 2**20, MAX_SYNC_SECONDS)
         try:
-            self.call(Packet.EXTENDED, strings(FSYNC, handle))
+            with self._slowly(size):
+                self.call(Packet.EXTENDED, strings(FSYNC, handle))
         except Rejected as error:
             if error.code not in (UNSUPPORTED, PERMISSION_DENIED):
                 raise
-        finally:
-            self.transport.seconds = seconds
 
     def sync_directory(self, path: str) -> None:
         """Flush a directory's entries. OpenSSH allows this, and other servers refuse to open a directory."""
@@ -244,16 +249,18 @@ class Session:
             return False
         return True
 
-    def rename(self, source: str, target: str) -> None:
-        """Rename a file. The protocol requires this to fail if the target exists."""
-        self.call(Packet.RENAME, strings(source, target))
+    def rename(self, source: str, target: str, size: int) -> None:
+        """Rename a file of `size` bytes. The protocol requires this to fail if the target exists."""
+        with self._slowly(size):
+            self.call(Packet.RENAME, strings(source, target))
 
-    def replace(self, source: str, target: str) -> None:
+    def replace(self, source: str, target: str, size: int) -> None:
         if POSIX_RENAME in self.extensions:
-            self.call(Packet.EXTENDED, strings(POSIX_RENAME, source, target))
+            with self._slowly(size):
+                self.call(Packet.EXTENDED, strings(POSIX_RENAME, source, target))
         else:
             self.remove(target)
-            self.rename(source, target)
+            self.rename(source, target, size)
 
     def make_directory(self, path: str) -> None:
         self.call(Packet.MKDIR, strings(path) + struct.pack(">II", HAS_MODE, 0o700))
@@ -292,9 +299,20 @@ class Session:
         if STATVFS in self.extensions:
             with suppress(Rejected):
                 fields = self.call(Packet.EXTENDED, strings(STATVFS, path), Packet.EXTENDED_REPLY)
-                _, block, _, _, available = (fields.number(8) for _ in range(5))
-                return block * available
+                _, block, total, _, available = (fields.number(8) for _ in range(5))
+                if block and total:  # A gateway without a disk may report zeros.
+                    return block * available
         return None
+
+    @contextmanager
+    def _slowly(self, size: int) -> Iterator[None]:
+        """Allow the requests in the block the time to process a whole file of `size` bytes."""
+        seconds = self.transport.seconds
+        self.transport.seconds = seconds * SLOW_REQUEST_FACTOR + size / SLOW_BYTES_PER_SECOND
+        try:
+            yield
+        finally:
+            self.transport.seconds = seconds
 
     def _greet(self) -> None:
         self.transport.send(struct.pack(">IBI", 5, Packet.INIT, VERSION))

@@ -20,10 +20,11 @@ from jobs.storage.base import (
     ignore_token,
     never_stop,
 )
-from jobs.storage.local.folder import MARKER_FILE, PART_SUFFIX, is_part
+from jobs.storage.local.folder import ACCEPT_FILE, PART_SUFFIX, is_part
 from jobs.storage.local.writer import part_stem
 from jobs.storage.retry import Retrier
 from jobs.storage.sftp.directory import Directory, make_directories
+from jobs.storage.sftp.resume import spare_name
 from jobs.storage.sftp.session import MAX_BLOCK_BYTES, Attributes, Session
 from jobs.storage.sftp.transport import Account
 from jobs.storage.sftp.writer import SftpWriter
@@ -120,7 +121,8 @@ class SftpStore(Store):
             return
         if not is_part(token) or not token.startswith(part_stem(key)) or "/" in token:
             raise StoreError(f"{self._directory.name}: {token!r} is not a partial file of {key}.")
-        self._remove("delete its partial files", key, self._directory.beside(key, token))
+        for name in (token, spare_name(token)):
+            self._remove("delete its partial files", key, self._directory.beside(key, name))
 
     def discard_all(self, key: str) -> None:
         stem = part_stem(key)
@@ -155,7 +157,7 @@ class SftpStore(Store):
             raise StoreError(
                 f"{self._directory.name}: {root} should contain backups, but it {state}. Mount its disk on "
                 "the server. If the backups are lost and you want to reuse the directory, create the empty "
-                f"file {posixpath.join(root, MARKER_FILE)} there."
+                f"file {posixpath.join(root, ACCEPT_FILE)} there."
             )
 
     def _list(self, folder: str, prefix: str) -> Iterator[ObjectInfo]:

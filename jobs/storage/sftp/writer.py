@@ -26,11 +26,13 @@ from jobs.storage.local.writer import part_stem
 from jobs.storage.retry import Retrier
 from jobs.storage.sftp.directory import Directory, make_directories
 from jobs.storage.sftp.pool import POOL
+from jobs.storage.sftp.resume import can_append, copy_start, explain_missing, spare_name
 from jobs.storage.sftp.session import (
     CREATE,
     FSYNC,
     NO_SUCH_FILE,
     READ,
+    SLOW_BYTES_PER_SECOND,
     TRUNCATE,
     WINDOW_BYTES,
     WRITE,
@@ -41,6 +43,7 @@ from jobs.storage.sftp.transport import ConnectionFailed
 
 ABORT_SECONDS = 5.0
 MAX_CREATE_ATTEMPTS = 20
+KEEP_WAITING_SECONDS = 60.0  # for a gateway to store what it received on a lost connection
 # Start flushing after this many bytes. Otherwise the server's disk idles until the final fsync, which then
 # has to wait for it.
 WRITEBACK_BYTES = 128 * 2**20
@@ -53,11 +56,16 @@ class _Block:
     request: int = 0
 
 
+class _CannotResume(StoreError):
+    """The server lost data with the connection. Retrying this upload is useless, but a new one can work."""
+
+
 class SftpWriter(Writer):
     """A writer that fills a temporary part file, which `commit` syncs, checks and renames.
 
     It keeps each block until the server confirms it, so an upload continues on a new connection. A server
     that crashed may have lost confirmed blocks too, so such a file is read back before it is renamed.
+    If the server cannot append, the confirmed data is copied to a spare part file, which takes over.
     """
 
     def __init__(
@@ -72,14 +80,16 @@ class SftpWriter(Writer):
         self._directory, self._key, self._stop, self._overwrite = directory, key, stop, overwrite
         self.token = part_stem(key) + secrets.token_hex(8) + PART_SUFFIX
         self._path, self._part = directory.path(key), directory.beside(key, self.token)
+        self._spare = spare_name(self._part)
+        self._appends: bool | None = None  # whether the server can; tested after a lost connection
+        self._lost_at = 0.0  # when the connection that had the file open ended
         self._retrier = Retrier(directory.retry_seconds, stop)
         self._session: Session | None = None
         self._handle: bytes | None = None
         self._buffer = bytearray()  # less than a block
         self._unconfirmed: deque[_Block] = deque()
         self._sent = self._confirmed = self._checksum = self._block_bytes = 0
-        self._may_exist = self._resumed = self._renaming = self._finished = False
-        self._clean = True
+        self._may_exist = self._has_spare = self._resumed = self._renaming = False
         self._next_writeback: float = WRITEBACK_BYTES
         on_token(self.token)  # Report the token before creating a file that a kill could leave behind.
         try:
@@ -109,10 +119,7 @@ class SftpWriter(Writer):
         self._finished = True
         self._release()
 
-    def abort(self) -> bool:
-        if self._finished:
-            return self._clean
-        self._finished = True
+    def _abort(self) -> None:
         self._unconfirmed.clear()
         self._release()
         if self._may_exist:
@@ -124,7 +131,6 @@ class SftpWriter(Writer):
                 )
             except StoreError:
                 self._clean = False
-        return self._clean
 
     def _run(self, doing: str, step: Callable[[Session], object]) -> None:
         """Run `step` on this writer's session, and repeat it on a new one during an outage."""
@@ -144,6 +150,13 @@ class SftpWriter(Writer):
 
         try:
             self._retrier.run(attempt)
+        except _CannotResume as error:
+            self._disconnect()
+            raise StoreError(
+                f"{self._directory.where(self._key)}: the connection was lost, and the upload cannot "
+                f"continue, because {error}. Run the job again.",
+                transient=True,
+            ) from error
         except BaseException:
             self._disconnect()
             raise
@@ -154,12 +167,50 @@ class SftpWriter(Writer):
             self._handle = self._create(session)
             self._block_bytes = session.write_block
         elif self._handle is None:
-            self._require_size(session, at_least=self._confirmed)
-            self._handle, self._resumed = session.open(self._part, WRITE), True
+            self._handle = self._reopen(session)
             for block in self._unconfirmed:
                 block.request = session.send_write(self._handle, block.offset, block.data)
             self._await_confirmations(session, 0)
         return self._handle
+
+    def _reopen(self, session: Session) -> bytes:
+        """Return a handle of a part file that has the confirmed data."""
+        self._resumed = True
+        if not self._confirmed:
+            return session.open(self._part, WRITE | CREATE | TRUNCATE)
+        self._require_kept(session)
+        if self._can_append(session):
+            return session.open(self._part, WRITE)
+        handle = session.open(self._spare, WRITE | CREATE | TRUNCATE)
+        copy_start(session, self._part, self._confirmed, handle, self._block_bytes)
+        self._part, self._spare, self._handle = self._spare, self._part, handle
+        self._remove_spare(session)
+        return handle
+
+    def _remove_spare(self, session: Session) -> None:
+        if self._has_spare:
+            with suppress(Rejected):  # The account may not be allowed to delete.
+                session.remove(self._spare)
+
+    def _can_append(self, session: Session) -> bool:
+        if self._appends is None:
+            self._has_spare = True
+            self._appends = can_append(session, self._spare)
+        return self._appends
+
+    def _require_kept(self, session: Session) -> None:
+        """Raise `StoreError` unless the part file still has the size that the server confirmed.
+
+        The error is transient for as long as a gateway may still be storing the file.
+        """
+        reason = explain_missing(session, self._part, self._confirmed)
+        if not reason:
+            return
+        self._directory.require_root(session)
+        allowed = KEEP_WAITING_SECONDS + self._confirmed / SLOW_BYTES_PER_SECOND
+        if time.monotonic() < self._lost_at + allowed and not self._can_append(session):
+            raise ConnectionFailed(f"The connection was lost, and {reason}.", transient=True)
+        raise _CannotResume(reason)
 
     def _create(self, session: Session) -> bytes:
         self._may_exist = True
@@ -216,30 +267,37 @@ class SftpWriter(Writer):
             self._confirmed += len(self._unconfirmed.popleft().data)
 
     def _flush(self, session: Session) -> None:
-        handle = self._open(session)
-        self._await_confirmations(session, 0)
-        session.sync(handle, self.size)
-        session.close_handle(handle)
-        self._handle = None
-        self._require_size(session, at_least=self.size)
+        if self._handle is None and 0 < self._confirmed == self.size and not self._can_append(session):
+            self._resumed = True  # The file was closed with the connection, and needs no copy.
+            self._require_kept(session)
+        else:
+            handle = self._open(session)
+            self._await_confirmations(session, 0)
+            session.sync(handle, self.size)
+            session.finish_file(handle, self.size)
+            self._handle, self._lost_at = None, time.monotonic()
+        self._remove_spare(session)
+        self._require_size(session)
         if self._resumed and not self._has_own_data(session, self._part):
-            raise StoreError(
-                f"{self._directory.where(self._key)}: the file differs from what was sent before the "
-                "connection was lost. Check the server's disk, and run the job again."
-            )
+            raise _CannotResume("the file on the server differs from what was sent")
 
     def _publish(self, session: Session) -> None:
         found = session.find(self._path)  # Not every server refuses to rename over a file.
         if self._renaming and self._is_published(session):
             session.remove(self._part)  # An earlier attempt succeeded, but its answer was lost.
         elif found and not self._overwrite:
+            if self._renaming and found.size < self.size:  # It renames by copying.
+                raise ConnectionFailed("The server has not finished renaming the file.", transient=True)
             self._renaming = False
             raise self._already_exists_error()
         else:
-            self._renaming = True
+            is_repeated, self._renaming = self._renaming, True
             try:
-                (session.replace if found else session.rename)(self._part, self._path)
+                (session.replace if found else session.rename)(self._part, self._path, self.size)
             except Rejected as error:
+                if is_repeated and not found and session.find(self._path):
+                    self._publish(session)  # The earlier attempt may have finished meanwhile.
+                    return
                 self._renaming = False
                 if session.find(self._path) is None:
                     raise
@@ -249,21 +307,21 @@ class SftpWriter(Writer):
                     with suppress(Rejected):
                         session.remove(self._part)
                 else:
-                    session.replace(self._part, self._path)
+                    session.replace(self._part, self._path, self.size)
         session.sync_directory(self._directory.parent(self._key))
 
     def _is_published(self, session: Session) -> bool:
         found = session.find(self._path)
         return found is not None and found.size == self.size and self._has_own_data(session, self._path)
 
-    def _require_size(self, session: Session, *, at_least: int) -> None:
+    def _require_size(self, session: Session) -> None:
         found, where = session.find(self._part), self._directory.where(self._key)
         if found is None:
             raise StoreError(f"{where}: the partial file was removed from the server during the upload.")
-        if not at_least <= found.size <= self.size:
+        if found.size != self.size:
             raise StoreError(
-                f"{where}: the file has {found.size} bytes, but {at_least} were written. Check the server's "
-                "disk, and that no other program modifies the directory."
+                f"{where}: the file has {found.size} bytes, but {self.size} were written. Check the server's "
+                "log, and that no other program modifies the directory."
             )
 
     def _has_own_data(self, session: Session, path: str) -> bool:
@@ -273,6 +331,7 @@ class SftpWriter(Writer):
         return checksum == self._checksum
 
     def _remove(self, session: Session) -> None:
+        self._remove_spare(session)
         was_renamed = not session.remove(self._part) and self._renaming
         if was_renamed and not self._overwrite and not self.relied_on():
             found = session.find(self._path)
@@ -289,11 +348,9 @@ class SftpWriter(Writer):
     def _disconnect(self) -> None:
         if self._session is not None:
             self._session.close()
+        if self._handle is not None:
+            self._lost_at = time.monotonic()
         self._session = self._handle = None
-
-    def _require_open(self) -> None:
-        if self._finished:
-            raise ValueError("this object is committed or aborted")
 
     def _already_exists_error(self) -> AlreadyExists:
         where = self._directory.where(self._key)

@@ -15,7 +15,7 @@ from pathlib import Path
 from types import MappingProxyType
 
 from jobs.util.ssh.address import SshAddress, parse_address, reject_metadata_host
-from jobs.util.ssh.errors import InvalidSshSetting, SshFailed
+from jobs.util.ssh.errors import InvalidSshSetting, SshFailed, SshUnreachable
 from jobs.util.ssh.host_keys import (
     CONNECT_SECONDS,
     FINGERPRINT,
@@ -97,11 +97,12 @@ def explain_failure(login: SshLogin, log: str) -> SshFailed:
         )
     reason = last_message(log) or "ssh exited without a message"
     if re.search(r"connect to host|Could not resolve|timed out", reason):
-        return SshFailed(
+        return SshUnreachable(
             f"The SSH server {address.server} is unreachable: {reason.rpartition(': ')[2]}. Check its "
             "address and firewall."
         )
-    return SshFailed(f"The login to the SSH server {address.server} failed: {reason}.")
+    kind = SshUnreachable if re.search("Connection (?:closed|reset) by", reason) else SshFailed
+    return kind(f"The login to the SSH server {address.server} failed: {reason}.")
 
 
 def last_message(log: str) -> str:

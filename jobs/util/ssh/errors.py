@@ -15,5 +15,9 @@ class SshFailed(SshError):
     """The client is missing, or the server is unreachable or rejected the login."""
 
 
+class SshUnreachable(SshFailed):
+    """The server did not answer, or closed the connection before the login."""
+
+
 class HostKeyMismatch(SshFailed):
     """The server does not have the confirmed host key. No user name or credential was sent to it."""

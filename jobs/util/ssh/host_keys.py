@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from jobs.util.pasted import remove_invisible
 from jobs.util.ssh.address import SshAddress, reject_metadata_host
-from jobs.util.ssh.errors import HostKeyMismatch, InvalidSshSetting, SshFailed
+from jobs.util.ssh.errors import HostKeyMismatch, InvalidSshSetting, SshFailed, SshUnreachable
 
 CONNECT_SECONDS = 15
 KEY_TYPES = ("ed25519", "ecdsa", "rsa")  # In order of preference.
@@ -125,7 +125,7 @@ def _scan(address: SshAddress, seconds: int, wanted: str | None) -> list[HostKey
                 env={"PATH": os.defpath, "LC_ALL": "C"},
             )  # fmt: skip
         except subprocess.TimeoutExpired:
-            raise SshFailed(
+            raise SshUnreachable(
                 f"The SSH server {address.server} did not answer within {seconds} s. Check its address and "
                 "firewall."
             ) from None
@@ -137,20 +137,20 @@ def _scan(address: SshAddress, seconds: int, wanted: str | None) -> list[HostKey
         if not keys and b"SSH-" not in done.stdout + done.stderr:  # It prints the server's greeting.
             break
     if not keys:
-        raise SshFailed(_explain_silence(address, seconds))
+        raise _explain_silence(address, seconds)
     return keys
 
 
-def _explain_silence(address: SshAddress, seconds: int) -> str:
+def _explain_silence(address: SshAddress, seconds: int) -> SshFailed:
     """Find out why a scan failed, which ssh-keyscan does not report."""
     try:
         socket.create_connection((address.host, address.port), seconds).close()
     except OSError as error:
-        return (
+        return SshUnreachable(
             f"The SSH server {address.server} is unreachable: {error.strerror or error}. Check its address "
             "and firewall."
         )
-    return f"{address.server} sent no SSH host key. Check that an SSH server listens on that port."
+    return SshFailed(f"{address.server} sent no SSH host key. Check that an SSH server listens on that port.")
 
 
 def _read_keys(text: str) -> list[HostKey]:

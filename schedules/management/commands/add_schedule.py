@@ -9,21 +9,20 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from jobs.management.arguments import given_options
-from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
+from jobs.management.base import Refused, UserCommand
 from jobs.management.text import format_time, printable
 from jobs.models import Database
 from jobs.pgtools.dump.options import FIELDS
 from jobs.services import find_database, find_storage
-from schedules import cron, encryption, services
+from schedules import cron, encryption, listing, services
 from schedules.cron.user_input import read_timing
-from schedules.management import listing
 from schedules.management.options import PING_KINDS, add_schedule_options
 from schedules.models import Schedule
 from schedules.retention import Policy
 from schedules.spec import Plan, Target, join_recipients
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = "Add a backup schedule for a database. Without retention options, all backups are kept."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -31,11 +30,10 @@ class Command(PgbrCommand):
         parser.add_argument("--database", required=True, metavar="DB", help="name of the database in pgbr")
         add_schedule_options(parser, cron_required=True)
         parser.add_argument("--disabled", action="store_true", help="add the schedule without enabling it")
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         database = find_database(user, options["database"])
         try:
             schedule = services.create(database, _plan_from_options(database, options), by=user)
@@ -64,6 +62,7 @@ def _plan_from_options(database: Database, options: Mapping[str, Any]) -> Plan:
         enabled=not options["disabled"],
         skip_missed=options["skip_missed"],
         overlap="skip" if options["skip_overlap"] else "allow",
+        rerun_failed=options["rerun_failed"],
         policy=Policy(**{rule.name: options[rule.name] for rule in fields(Policy)}),
         keep_failed=options["keep_failed"],
         **{name: options[name] for name in ("drill_every", "drill_days", "keep_proven")},

@@ -8,10 +8,9 @@ from django.conf import settings
 from django.core.management.base import CommandParser
 
 from jobs.management.arguments import find_named_storage
-from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.base import UserCommand
 from jobs.management.text import format_time, printable
-from schedules import self_backup
-from schedules.management import listing
+from schedules import listing, self_backup
 from schedules.models import Schedule
 
 KEY_REMINDER = (
@@ -19,7 +18,7 @@ KEY_REMINDER = (
 )
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = (
         "Schedule a backup of the metadata database (databases, schedules, users and history) every six "
         "hours. It is safe to run this command again."
@@ -33,11 +32,10 @@ class Command(PgbrCommand):
             metavar="NAME",
             help="primary storage (default: the default storage); repeat to copy to additional storages",
         )
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         storages = [find_named_storage(user, name) for name in options["storage"]]
         schedule = self_backup.ensure_schedule(by=user, storages=storages)
         ((row, health),) = listing.load_with_health(Schedule.objects.filter(id=schedule.id))

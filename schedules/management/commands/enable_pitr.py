@@ -12,8 +12,8 @@ from django.core.management.base import CommandParser
 from jobs.errors import InvalidValue
 from jobs.health.problems import live_workers
 from jobs.management.arguments import require_text
-from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
-from jobs.management.listing import no_worker_message
+from jobs.management.base import Refused, UserCommand
+from jobs.management.results import no_worker_message
 from jobs.management.text import format_size, format_time, printable
 from jobs.models import Database
 from jobs.models.base import Queue
@@ -38,7 +38,7 @@ from schedules.pitr import enable_pitr, normalize
 PLAIN_OPTIONS = ("keep_days", "base_backup_cron", "drill_cron", "timezone", "allow_unlimited_wal")
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = (
         "Enable point-in-time recovery for the whole server that a database is on. If it is enabled, change "
         "the given settings. Only a superuser can do this."
@@ -87,11 +87,10 @@ class Command(PgbrCommand):
             action="store_true",
             help="only change the recovery settings of a server, which may be disabled or imported",
         )
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         require_superuser(user)
         name = require_text(options["name"], "The name")
         try:

@@ -10,7 +10,7 @@ from django.core.management.base import CommandParser
 
 from jobs.audit import record_action
 from jobs.management import text
-from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.base import UserCommand
 from jobs.roles import Role, require_role
 from jobs.services import visible_to
 from schedules import services
@@ -23,7 +23,7 @@ from schedules.retention import Policy
 HEADERS = ("SCHEDULE", "STORAGE", "BACKUP", "TIME", "SIZE", "ACTION")
 
 
-class Command(PgbrCommand):
+class Command(UserCommand):
     help = "Apply retention policies now and delete expired backups. Workers also do this after each backup."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -31,11 +31,10 @@ class Command(PgbrCommand):
             "--dry-run", action="store_true", help="show which backups would be deleted or kept, and why"
         )
         parser.add_argument("--schedule", metavar="NAME", help="prune only this schedule (default: all)")
-        add_user_option(parser)
-        add_json_option(parser)
+        super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         if not options["dry_run"]:
             require_role(user, Role.ADMIN)
         if options["schedule"]:
@@ -62,8 +61,7 @@ class Command(PgbrCommand):
             return True
         name = text.printable(schedule.name)
         head, *lines = text.format_table(HEADERS, [_cells(name, outcome) for outcome in outcomes], right=[4])
-        for line in [head, *lines] if lines else [f"{name}: no successful backups."]:
-            self.print_line(line)
+        self.print_lines([head, *lines] if lines else [f"{name}: no successful backups."])
         if failed:
             self.print_line(f"{name}: {failed} failed runs would be deleted from the history.")
         return True

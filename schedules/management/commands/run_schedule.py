@@ -6,7 +6,7 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.management.base import JobCommand, acting_user
+from jobs.management.base import JobCommand
 from schedules import services
 
 
@@ -18,7 +18,7 @@ class Command(JobCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"], options["team"])
+        user = self.acting_user(options)
         schedule = services.find(user, options["name"])
         job_id = services.run_now(schedule, by=user)
         self.announce(job_id, user, options, f"Queued a run of schedule {schedule.name}: {job_id}")

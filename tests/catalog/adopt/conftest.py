@@ -13,9 +13,9 @@ from tests.backup.conftest import backups as backups
 from tests.backup.conftest import folder as folder
 from tests.backup.conftest import make_source as make_source
 from tests.backup.conftest import samples as samples
+from tests.backup.conftest import seaweed_server as seaweed_server
 from tests.backup.conftest import shop as shop
 from tests.backup.conftest import tool_folders as tool_folders
-from tests.backup.conftest import weed as weed
 from tests.restore.conftest import restores as restores
 
 Lose = Callable[[], None]

@@ -1,4 +1,4 @@
-"""What lies in a storage and no row speaks of is taken into the history, and restores."""
+"""Orphaned backups in a storage are imported into the history and can be restored."""
 
 from __future__ import annotations
 
@@ -51,8 +51,8 @@ def change(storage: Storage, key: str, **told: Any) -> None:
     path.write_text(json.dumps(json.loads(path.read_text()) | told))
 
 
-def test_from_a_bucket_alone_everything_is_there_again_and_restores(
-    restores: Restores, shop: Source, s3_storage: Storage, weed: s3server.S3Server, disaster: Lose
+def test_import_from_a_bucket_rebuilds_the_backup_history_and_a_backup_restores(
+    restores: Restores, shop: Source, s3_storage: Storage, seaweed_server: s3server.S3Server, disaster: Lose
 ) -> None:
     backups, user = restores.backups, restores.backups.user
     database = backups.register(shop.url, "shop")
@@ -77,14 +77,19 @@ def test_from_a_bucket_alone_everything_is_there_again_and_restores(
 
 
 def test_a_backup_behind_delete_markers_is_imported_on_request_and_restores(
-    restores: Restores, shop: Source, s3_storage: Storage, weed: s3server.S3Server, disaster: Lose, call: Call
+    restores: Restores,
+    shop: Source,
+    s3_storage: Storage,
+    seaweed_server: s3server.S3Server,
+    disaster: Lose,
+    call: Call,
 ) -> None:
     s3_storage.bucket += "-locking"
     s3_storage.save()
-    weed.client().create_bucket(Bucket=s3_storage.bucket, ObjectLockEnabledForBucket=True)
+    seaweed_server.client().create_bucket(Bucket=s3_storage.bucket, ObjectLockEnabledForBucket=True)
     restores.backups.take(shop.url, {}, s3_storage, name="shop")
-    for key in weed.keys(s3_storage.bucket):
-        weed.client().delete_object(Bucket=s3_storage.bucket, Key=key)
+    for key in seaweed_server.keys(s3_storage.bucket):
+        seaweed_server.client().delete_object(Bucket=s3_storage.bucket, Key=key)
     disaster()
     user = ("--user", restores.backups.user.get_username())
     said = call("import_storage", "bucket", *user)
@@ -103,8 +108,8 @@ def test_a_backup_behind_delete_markers_is_imported_on_request_and_restores(
     assert number(server, row.target_name, "SELECT count(*) FROM orders") == 50
 
 
-def test_a_sealed_one_is_known_again_and_needs_its_key_still(
-    restores: Restores, shop: Source, s3_storage: Storage, weed: s3server.S3Server, disaster: Lose
+def test_imported_encrypted_backup_restores_with_its_private_key(
+    restores: Restores, shop: Source, s3_storage: Storage, seaweed_server: s3server.S3Server, disaster: Lose
 ) -> None:
     backups, user, key = restores.backups, restores.backups.user, age.generate_key()
     Storage.objects.filter(pk=s3_storage.pk).update(seal_to=age.public_key(key))
@@ -120,7 +125,9 @@ def test_a_sealed_one_is_known_again_and_needs_its_key_still(
     assert number(server, name, "SELECT count(*) FROM orders") == 50
 
 
-def test_a_second_time_all_is_known(backups: Backups, shop: Source, nas: Storage, disaster: Lose) -> None:
+def test_importing_a_storage_again_adds_no_backups(
+    backups: Backups, shop: Source, nas: Storage, disaster: Lose
+) -> None:
     backups.take(shop.url, {}, nas, name="shop")
     assert import_backups(nas, backups.user, by=backups.user).known == 1  # nothing was lost yet
     disaster()
@@ -130,7 +137,7 @@ def test_a_second_time_all_is_known(backups: Backups, shop: Source, nas: Storage
     assert ActivityEvent.objects.filter(action="adopt").count() == 3
 
 
-def test_what_lies_in_two_storages_is_one_backup_with_two_copies(
+def test_backup_imported_from_two_storages_becomes_one_backup_with_two_copies(
     backups: Backups, shop: Source, nas: Storage, folder: Storage, disaster: Lose, root: User
 ) -> None:
     row = backups.take(shop.url, {}, nas, name="shop")
@@ -147,7 +154,7 @@ def test_what_lies_in_two_storages_is_one_backup_with_two_copies(
     assert sorted(copy.storage_id for copy in copies) == sorted([nas.pk, folder.pk])
 
 
-def test_a_dry_run_tells_and_changes_nothing(
+def test_import_dry_run_reports_backups_and_changes_nothing(
     backups: Backups, shop: Source, nas: Storage, disaster: Lose
 ) -> None:
     backups.take(shop.url, {}, nas, name="shop")
@@ -158,7 +165,7 @@ def test_a_dry_run_tells_and_changes_nothing(
     assert not Database.objects.exists()
 
 
-def test_a_database_of_that_name_takes_them(
+def test_imported_backups_are_attached_to_an_existing_database_of_the_same_name(
     backups: Backups, shop: Source, nas: Storage, disaster: Lose
 ) -> None:
     backups.take(shop.url, {}, nas, name="shop")
@@ -181,7 +188,7 @@ def test_a_database_of_that_name_takes_them(
         ({"ended_at": "2026-01-01T00:00:00"}, "without a time zone"),
     ],
 )
-def test_a_manifest_that_is_no_good_is_left_alone_and_told(
+def test_import_rejects_an_invalid_manifest_with_a_reason(
     backups: Backups, shop: Source, nas: Storage, disaster: Lose, told: dict[str, Any], words: str
 ) -> None:
     row = backups.take(shop.url, {}, nas, name="shop")
@@ -198,7 +205,7 @@ HARM = {"truncated": "bytes, but", "no manifest": "it has no manifest", "nonsens
 
 
 @pytest.mark.parametrize("harm", HARM)
-def test_an_artifact_that_its_manifest_does_not_fit_is_left_alone_and_told(
+def test_import_rejects_a_truncated_file_or_a_missing_or_unparsable_manifest(
     backups: Backups, shop: Source, nas: Storage, disaster: Lose, harm: str
 ) -> None:
     row = backups.take(shop.url, {}, nas, name="shop")
@@ -214,7 +221,7 @@ def test_an_artifact_that_its_manifest_does_not_fit_is_left_alone_and_told(
     assert HARM[harm] in why
 
 
-def test_another_accounts_backup_is_not_taken(
+def test_import_rejects_a_backup_that_belongs_to_another_user(
     backups: Backups, shop: Source, nas: Storage, other_user: User, disaster: Lose, root: User
 ) -> None:
     row = backups.take(shop.url, {}, nas, name="shop")
@@ -226,7 +233,7 @@ def test_another_accounts_backup_is_not_taken(
     assert "another user" in why
 
 
-def test_of_the_instances_storage_only_a_superuser_adopts(
+def test_ordinary_user_cannot_import_from_an_instance_storage(
     backups: Backups, folder: Storage, other_user: User
 ) -> None:
     set_role(backups.user, Role.ADMIN)
@@ -237,12 +244,14 @@ def test_of_the_instances_storage_only_a_superuser_adopts(
         import_backups(folder, backups.user, by=backups.user)
 
 
-def test_nobody_adopts_for_another(backups: Backups, nas: Storage, other_user: User) -> None:
+def test_user_cannot_import_backups_for_another_user(
+    backups: Backups, nas: Storage, other_user: User
+) -> None:
     with pytest.raises(Forbidden):
         import_backups(nas, other_user, by=backups.user)
 
 
-def test_without_a_url_it_is_said_what_to_do_and_registering_gives_it_one(
+def test_imported_database_cannot_be_backed_up_until_it_is_added_with_a_url(
     backups: Backups, shop: Source, nas: Storage, disaster: Lose
 ) -> None:
     row = backups.take(shop.url, {}, nas, name="shop")

@@ -42,7 +42,7 @@ def root(backups: Backups) -> User:
     return backups.user
 
 
-def bring_back(dump: Path) -> None:
+def restore_metadata_database(dump: Path) -> None:
     """Restore the dump into a new database with pg_restore, as in docs/disaster-recovery.md."""
     name, tools = connection.settings_dict["NAME"], toolset(17)
     server, _, _ = database_url().rpartition("/")
@@ -63,7 +63,7 @@ def bring_back(dump: Path) -> None:
     subprocess.run(restore, env=environment, check=True, capture_output=True)
 
 
-def test_restored_from_its_own_backup_it_runs_nothing_again_and_loses_no_backup(
+def test_restored_metadata_database_reruns_no_jobs_and_loses_no_backups(
     backups: Backups, root: User, folder: Storage, shop: Source, tmp_path: Path
 ) -> None:
     metadata_restore.reconcile_if_restored()
@@ -79,7 +79,7 @@ def test_restored_from_its_own_backup_it_runs_nothing_again_and_loses_no_backup(
     dump = tmp_path / "own.dump"
     dump.write_bytes(backups.artifact(own))
 
-    bring_back(dump)
+    restore_metadata_database(dump)
     assert BackupJob.objects.get(id=running).status == "running"
     worker = QueueProcess(ProcessIdentity("a new worker", "restore", 5))
     in_a_thread(worker.run_once)
@@ -116,7 +116,9 @@ def is_whole(backup_id: UUID, sha256: str | None) -> bool:
     return (row.status, row.error, row.sha256, len(good_copies(row))) == ("completed", None, sha256, 1)
 
 
-def test_a_database_that_was_only_restarted_goes_on(backups: Backups, shop: Source) -> None:
+def test_reconnecting_to_the_metadata_database_is_not_mistaken_for_a_restore(
+    backups: Backups, shop: Source
+) -> None:
     metadata_restore.reconcile_if_restored()
     waiting = services.enqueue_backup(backups.register(shop.url), {}, by=backups.user)
     connection.close()

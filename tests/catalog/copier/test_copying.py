@@ -36,7 +36,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 @pytest.mark.parametrize("size", [1000, 3 * PART])
 @pytest.mark.parametrize("kind", ["folder", "s3"])
-def test_a_copy_is_the_same_under_the_other_prefix_with_its_companions(
+def test_copy_has_identical_dump_globals_and_manifest_under_the_targets_prefix(
     stored: MakeBackup, request: pytest.FixtureRequest, kind: str, size: int
 ) -> None:
     storage = request.getfixturevalue("other" if kind == "folder" else "s3_storage")
@@ -49,7 +49,9 @@ def test_a_copy_is_the_same_under_the_other_prefix_with_its_companions(
     assert copy_due() == 0
 
 
-def test_from_a_bucket_into_a_folder(stored: MakeBackup, s3_storage: Storage, nas: Storage) -> None:
+def test_backup_is_copied_from_s3_to_a_directory_if_the_primary_file_is_missing(
+    stored: MakeBackup, s3_storage: Storage, nas: Storage
+) -> None:
     backup = stored(content(2 * PART))
     bucket, copy = planned(backup, s3_storage), planned(backup, nas)
     BackupCopy.objects.filter(id=copy.id).update(next_attempt_at=None)
@@ -62,7 +64,7 @@ def test_from_a_bucket_into_a_folder(stored: MakeBackup, s3_storage: Storage, na
     assert read(copy) == read(bucket)
 
 
-def test_a_folder_is_read_back_and_a_lie_is_found(
+def test_copy_to_a_directory_fails_if_reading_it_back_gives_other_data(
     stored: MakeBackup, nas: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copy, honest = planned(stored(), nas), LocalStore.read
@@ -77,7 +79,7 @@ def test_a_folder_is_read_back_and_a_lie_is_found(
     assert objects(nas) == set()
 
 
-def test_a_bucket_whose_etag_proves_it_is_not_read_back(
+def test_copy_to_s3_is_verified_by_etag_without_reading_it_back(
     stored: MakeBackup, s3_storage: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copy = planned(stored(content(2 * PART)), s3_storage)
@@ -87,7 +89,7 @@ def test_a_bucket_whose_etag_proves_it_is_not_read_back(
     assert_good(copy)
 
 
-def test_the_newest_backup_comes_first(stored: MakeBackup, nas: Storage) -> None:
+def test_copies_of_newer_backups_are_made_first(stored: MakeBackup, nas: Storage) -> None:
     rows = [planned(stored(), nas) for _ in range(3)]
     hour = timedelta(hours=1)
     for age, copy in zip((2, 0, 1), rows, strict=True):
@@ -97,7 +99,9 @@ def test_the_newest_backup_comes_first(stored: MakeBackup, nas: Storage) -> None
     assert claim_next_copy() is None
 
 
-def test_one_take_takes_one(stored: MakeBackup, nas: Storage) -> None:
+def test_claiming_a_copy_claims_one_row_despite_stale_planner_statistics(
+    stored: MakeBackup, nas: Storage
+) -> None:
     """Whatever the planner believes about the table."""
     backup = stored()
     planned(backup, nas)
@@ -110,7 +114,7 @@ def test_one_take_takes_one(stored: MakeBackup, nas: Storage) -> None:
     assert BackupCopy.objects.filter(claim_id__isnull=False).count() == 1
 
 
-def test_what_has_no_end_or_is_in_the_trash_is_not_copied(stored: MakeBackup, nas: Storage) -> None:
+def test_failed_and_trashed_backups_are_not_copied(stored: MakeBackup, nas: Storage) -> None:
     planned(stored(trashed_at=timezone.now()), nas)
     planned(BackupJob.objects.create(user=stored().user, status="failed", storage_key="shop/x.dump"), nas)
     assert (copy_due(), Path(nas.folder).exists()) == (0, False)
@@ -120,7 +124,7 @@ def test_what_has_no_end_or_is_in_the_trash_is_not_copied(stored: MakeBackup, na
 
 
 @pytest.mark.parametrize("damage", ["truncated", "changed"])
-def test_a_damaged_source_is_said_to_be_and_another_good_copy_is_used(
+def test_copying_marks_a_corrupt_source_uses_another_copy_and_repairs_the_source(
     stored: MakeBackup, first: Storage, nas: Storage, other: Storage, damage: str
 ) -> None:
     backup = stored()
@@ -142,9 +146,7 @@ def test_a_damaged_source_is_said_to_be_and_another_good_copy_is_used(
     assert read(source) == whole
 
 
-def test_without_a_whole_source_nothing_is_made_and_the_reason_is_told(
-    stored: MakeBackup, nas: Storage
-) -> None:
+def test_copy_fails_with_a_reason_until_an_intact_source_exists(stored: MakeBackup, nas: Storage) -> None:
     backup = stored()
     copy, source = planned(backup, nas), backup.copies.get(is_first=True)
     whole = read(source)
@@ -165,14 +167,14 @@ def test_without_a_whole_source_nothing_is_made_and_the_reason_is_told(
     assert_good(copy)
 
 
-def test_a_single_copy_that_was_damaged_is_good_again_once_it_is_whole(stored: MakeBackup) -> None:
+def test_only_copy_marked_corrupt_becomes_valid_again_only_if_it_is_intact(stored: MakeBackup) -> None:
     copy = stored().copies.get()
-    copies.mark_damaged(copy.id, "a false alarm")
+    copies.mark_corrupt(copy.id, "a false alarm")
     due(copy)
     assert copy_due() == 1
     assert_good(copy)
     whole = read(copy)
-    copies.mark_damaged(copy.id, "a true one")
+    copies.mark_corrupt(copy.id, "a true one")
     file_of(copy).write_bytes(whole[1:])
     due(copy)
     assert copy_due() == 0
@@ -185,7 +187,9 @@ def test_a_single_copy_that_was_damaged_is_good_again_once_it_is_whole(stored: M
 # What lies there already --------------------------------------------------------------------------
 
 
-def test_a_whole_object_that_lies_there_is_taken_as_the_copy(stored: MakeBackup, nas: Storage) -> None:
+def test_identical_file_in_the_target_storage_is_accepted_without_rewriting(
+    stored: MakeBackup, nas: Storage
+) -> None:
     backup = stored()
     copy, store = planned(backup, nas), store_for(nas)
     store.prepare()
@@ -197,7 +201,7 @@ def test_a_whole_object_that_lies_there_is_taken_as_the_copy(stored: MakeBackup,
 
 
 @pytest.mark.parametrize("beside", [{}, {".json": b"{}"}])
-def test_a_strangers_object_stays_and_is_named(
+def test_copy_fails_instead_of_overwriting_a_foreign_file(
     stored: MakeBackup, nas: Storage, beside: dict[str, bytes]
 ) -> None:
     copy, store = planned(stored(), nas), store_for(nas)
@@ -215,7 +219,7 @@ def test_a_strangers_object_stays_and_is_named(
 
 
 @pytest.mark.parametrize("kind", ["folder", "s3"])
-def test_one_place_under_two_names_is_no_second_copy(
+def test_copy_between_two_storages_with_the_same_location_is_refused(
     stored: MakeBackup, first: Storage, nas: Storage, request: pytest.FixtureRequest, kind: str
 ) -> None:
     """Or whoever deletes the one would delete the other."""
@@ -239,7 +243,7 @@ def test_one_place_under_two_names_is_no_second_copy(
     assert copy_due() == 1
 
 
-def test_an_empty_file_is_nobodys(stored: MakeBackup, nas: Storage) -> None:
+def test_copy_overwrites_an_empty_file_left_by_a_dead_worker(stored: MakeBackup, nas: Storage) -> None:
     """File systems without hard links: the name was taken, then the worker died."""
     copy, store = planned(stored(), nas), store_for(nas)
     store.prepare()

@@ -7,7 +7,7 @@ from django.contrib.auth.models import User
 
 from jobs.catalog import deletion
 from jobs.catalog.copier.task import copy_due
-from jobs.catalog.copies import mark_damaged
+from jobs.catalog.copies import mark_corrupt
 from jobs.catalog.encryption import set_encryption
 from jobs.catalog.storages import store_for
 from jobs.crypto import age
@@ -34,7 +34,7 @@ def suspect(stored: MakeBackup, nas: Storage) -> BackupCopy:
     copy = planned(stored(), nas)
     assert copy_due() == 1
     encrypt(nas)
-    mark_damaged(copy.id, "It could not be read.")
+    mark_corrupt(copy.id, "It could not be read.")
     due(copy)
     return copy
 
@@ -49,7 +49,7 @@ def test_a_copy_planned_before_encryption_is_dropped(stored: MakeBackup, nas: St
     assert objects(nas) == set()
 
 
-def test_a_copy_in_progress_is_not_committed(
+def test_unencrypted_copy_in_progress_is_discarded_when_encryption_is_enabled(
     stored: MakeBackup, nas: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backup = stored()
@@ -61,7 +61,9 @@ def test_a_copy_in_progress_is_not_committed(
     assert [copy.is_first for copy in backup.copies.all()] == [True]
 
 
-def test_a_corrupt_copy_is_removed_instead_of_rewritten(suspect: BackupCopy, nas: Storage) -> None:
+def test_corrupt_unencrypted_copy_in_an_encrypted_storage_is_removed_not_rewritten(
+    suspect: BackupCopy, nas: Storage
+) -> None:
     file_of(suspect).write_bytes(b"corrupt")
     assert copy_due() == 0
     finish_deletions()

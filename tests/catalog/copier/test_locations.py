@@ -1,4 +1,4 @@
-"""One place under two names that the rows do not tell to be the same."""
+"""Storages whose settings differ but that point to the same location."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def moved_to(storage: Storage, backup: BackupJob) -> None:
     BackupCopy.objects.filter(id=first.id).update(storage=storage, storage_key=key)
 
 
-def test_a_folder_in_the_folder_of_another_storage_is_no_second_place(
+def test_copy_is_refused_if_directory_and_prefix_resolve_to_the_source_file(
     stored: MakeBackup, nas: Storage
 ) -> None:
     backups = Path(default_folder())
@@ -56,7 +56,7 @@ def alias(s3_storage: Storage) -> Storage:
     return Storage.objects.create(user=s3_storage.user, name="alias", endpoint=endpoint, **columns)
 
 
-def test_a_bucket_by_another_name_of_its_server_is_no_second_place(
+def test_copy_to_the_source_bucket_under_another_host_name_is_refused(
     stored: MakeBackup, s3_storage: Storage, alias: Storage
 ) -> None:
     backup = stored()
@@ -68,7 +68,9 @@ def test_a_bucket_by_another_name_of_its_server_is_no_second_place(
     assert objects(s3_storage) == before
 
 
-def test_two_copies_in_one_place_are_one(stored: MakeBackup, s3_storage: Storage, alias: Storage) -> None:
+def test_second_copy_to_the_same_bucket_under_another_host_name_is_refused(
+    stored: MakeBackup, s3_storage: Storage, alias: Storage
+) -> None:
     backup = stored()
     one = planned(backup, s3_storage)
     copy_due()
@@ -78,7 +80,7 @@ def test_two_copies_in_one_place_are_one(stored: MakeBackup, s3_storage: Storage
     assert "'alias' and the storage 'bucket' point to the same location" in failure(other)
 
 
-def test_what_was_found_is_a_copy_where_the_other_place_has_no_such_object(
+def test_retried_copy_accepts_its_existing_object_in_a_distinct_storage(
     stored: MakeBackup, nas: Storage, s3_storage: Storage
 ) -> None:
     backup = stored()

@@ -10,7 +10,7 @@ import pytest
 from django.contrib.auth.models import User
 from pytest_django import DjangoAssertNumQueries
 
-from jobs.catalog.copier.offsite import backups_without_offsite_copy
+from jobs.catalog.offsite import backups_without_offsite_copy
 from jobs.models import BackupCopy, BackupJob, Database, Storage
 from jobs.secrets import encrypt
 
@@ -68,19 +68,21 @@ def notice(backup: BackupJob) -> str | None:
         ([], None),
     ],
 )
-def test_where_the_good_copies_lie_decides(kept: Kept, places: list[str], said: str | None) -> None:
+def test_off_site_warning_appears_if_all_copies_are_on_the_pgbr_or_database_host(
+    kept: Kept, places: list[str], said: str | None
+) -> None:
     found = notice(kept(*places))
     assert found == said if said is None else said in (found or "")
 
 
-def test_what_helps_depends_on_who_made_the_backup(kept: Kept) -> None:
+def test_off_site_advice_differs_for_manual_and_scheduled_backups(kept: Kept) -> None:
     backup = kept(FOLDER)
     assert "to the database or its schedule" in (notice(backup) or "")
     BackupJob.objects.filter(id=backup.id).update(schedule_id=uuid4())
     assert "Add a remote storage to the schedule." in (notice(backup) or "")
 
 
-def test_a_copy_that_is_not_good_is_no_help(kept: Kept) -> None:
+def test_failed_remote_copy_does_not_count_as_off_site(kept: Kept) -> None:
     backup = kept(FOLDER)
     storage = Storage.objects.create(user=backup.user, name="off site", kind="s3", endpoint="")
     copy = BackupCopy.objects.create(backup=backup, storage=storage, storage_key="k2", state="failed")
@@ -89,7 +91,7 @@ def test_a_copy_that_is_not_good_is_no_help(kept: Kept) -> None:
     assert notice(backup) is None
 
 
-def test_a_database_that_is_gone_or_sealed_elsewhere_is_no_trouble(kept: Kept) -> None:
+def test_off_site_check_handles_a_removed_database_or_an_undecryptable_url(kept: Kept) -> None:
     gone, sealed = kept(FOLDER), kept("http://10.0.0.7:9000")
     BackupJob.objects.filter(id=gone.id).update(database=None)
     Database.objects.filter(name=sealed.database_name).update(sealed_url="with another key")
@@ -97,7 +99,7 @@ def test_a_database_that_is_gone_or_sealed_elsewhere_is_no_trouble(kept: Kept) -
     assert notice(sealed) is None
 
 
-def test_the_number_of_queries_does_not_grow(
+def test_off_site_check_takes_two_queries_for_any_number_of_backups(
     kept: Kept, django_assert_num_queries: DjangoAssertNumQueries
 ) -> None:
     rows = [kept(FOLDER) for _ in range(5)]

@@ -1,6 +1,6 @@
-"""Who copies or deletes stands still for longer than its lease, and then goes on with what it had in hand.
+"""A worker that copies or deletes stalls for longer than its lease, and then continues with stale state.
 
-What others do meanwhile is done inside the call at which it stands still.
+The other workers' actions run inside the call at which it stalls.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from django.utils import timezone
 from jobs.catalog import deletion, trash
 from jobs.catalog.copier.task import copy_due
 from jobs.catalog.copier.transfer import Transfer
-from jobs.catalog.copies import mark_damaged
+from jobs.catalog.copies import mark_corrupt
 from jobs.catalog.storages import store_for
 from jobs.models import BackupCopy, Storage
 from jobs.storage.base import StoreError, StoreInterrupted
@@ -50,12 +50,12 @@ def make(copy: BackupCopy) -> None:
     assert_good(copy)
 
 
-def test_the_trash_keeps_an_only_copy_that_was_being_looked_at_again(
+def test_trashing_a_backup_while_its_only_copy_is_rechecked_keeps_the_file(
     stored: MakeBackup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backup = stored()
     copy = backup.copies.get()
-    mark_damaged(copy.id, "one bad read")
+    mark_corrupt(copy.id, "one bad read")
     due(copy)
     during(monkeypatch, lambda: trash.move_to_trash(backup, by=backup.user))
     assert copy_due() == 0
@@ -63,7 +63,7 @@ def test_the_trash_keeps_an_only_copy_that_was_being_looked_at_again(
     make(copy)
 
 
-def test_a_file_that_the_successor_has_taken_for_its_own_stays(
+def test_stalled_copier_does_not_delete_a_local_file_that_its_successor_accepted(
     stored: MakeBackup, nas: Storage, before: Before
 ) -> None:
     copy = planned(stored(), nas)
@@ -72,7 +72,7 @@ def test_a_file_that_the_successor_has_taken_for_its_own_stays(
     assert_good(copy)
 
 
-def test_an_object_that_the_successor_has_taken_for_its_own_stays(
+def test_stalled_copier_does_not_delete_an_s3_object_that_its_successor_accepted(
     stored: MakeBackup, s3_storage: Storage, before: Before
 ) -> None:
     def no_answer() -> None:
@@ -85,7 +85,7 @@ def test_an_object_that_the_successor_has_taken_for_its_own_stays(
     assert_good(copy)
 
 
-def test_nobody_finishes_a_copy_that_is_being_taken_away(
+def test_copy_being_deleted_is_not_completed_after_its_backup_leaves_the_trash(
     stored: MakeBackup, nas: Storage, before: Before
 ) -> None:
     def taken_back() -> None:
@@ -101,13 +101,13 @@ def test_nobody_finishes_a_copy_that_is_being_taken_away(
     assert BackupCopy.objects.get(id=copy.id).state == "deleting"
 
 
-def test_a_repair_that_was_deleted_late_is_made_again(
+def test_repaired_copy_deleted_by_a_stalled_worker_is_marked_failed_and_remade(
     stored: MakeBackup, nas: Storage, before: Before
 ) -> None:
     copy = planned(stored(), nas)
     make(copy)
     file_of(copy).write_bytes(b"x")
-    mark_damaged(copy.id, "cut short")
+    mark_corrupt(copy.id, "cut short")
     due(copy)
     before(LocalStore, "delete", lambda: make(copy))
     copy_due()
@@ -115,7 +115,7 @@ def test_a_repair_that_was_deleted_late_is_made_again(
     make(copy)
 
 
-def test_what_was_kept_after_all_and_deleted_late_is_not_called_good(
+def test_reinstated_copy_deleted_by_a_stalled_worker_is_marked_failed(
     stored: MakeBackup, before: Before
 ) -> None:
     copies = stored().copies.all()
@@ -125,7 +125,9 @@ def test_what_was_kept_after_all_and_deleted_late_is_not_called_good(
     assert "lease had expired" in failure(copies.get(), attempts=0)
 
 
-def test_a_late_failure_does_not_call_good_what_another_deletes(stored: MakeBackup, before: Before) -> None:
+def test_stalled_deletions_failure_does_not_revive_a_copy_another_worker_deletes(
+    stored: MakeBackup, before: Before
+) -> None:
     copies = stored().copies.all()
     deletion.mark_copies(copies)
     late = deletion._lease_next(copies)
@@ -137,7 +139,7 @@ def test_a_late_failure_does_not_call_good_what_another_deletes(stored: MakeBack
 
 
 @pytest.mark.parametrize("at", ["_put", "unlink"])
-def test_a_copy_that_was_given_up_and_made_anew_under_the_same_key_stays(
+def test_stalled_copier_keeps_a_new_copy_made_under_the_same_object_path(
     stored: MakeBackup, nas: Storage, before: Before, at: str
 ) -> None:
     def anew() -> None:
@@ -155,14 +157,14 @@ def test_a_copy_that_was_given_up_and_made_anew_under_the_same_key_stays(
     assert_good(backup.copies.get(storage=nas))
 
 
-def test_a_damaged_copy_that_its_store_will_not_delete_is_read_again(
+def test_corrupt_copy_that_cannot_be_deleted_is_queued_for_verification(
     stored: MakeBackup, before: Before
 ) -> None:
     def refuse() -> None:
         raise StoreError("denied")
 
     copies = stored().copies.all()
-    mark_damaged(copies.get().id, "other bytes")
+    mark_corrupt(copies.get().id, "other bytes")
     deletion.mark_copies(copies)
     before(LocalStore, "delete", refuse)
     deletion.delete_due()

@@ -26,12 +26,13 @@ from jobs.util import shutdown
 from tests.at_once import at_once
 from tests.catalog.copier.conftest import MakeBackup, assert_good, due, during, failure, objects, planned
 from tests.storage.stores import content
+from tests.stored_files import files_in
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
-def test_a_storage_in_trouble_is_not_tried_for_every_copy_and_holds_up_no_other(
+def test_failing_storage_is_tried_once_per_round_and_blocks_no_other_copies(
     stored: MakeBackup, nas: Storage, other: Storage
 ) -> None:
     Path(nas.folder).write_text("in the way")
@@ -52,7 +53,9 @@ def test_a_storage_in_trouble_is_not_tried_for_every_copy_and_holds_up_no_other(
         assert_good(copy)
 
 
-def test_it_is_tried_for_ever_but_slowly(stored: MakeBackup, nas: Storage) -> None:
+def test_failed_copy_is_retried_with_exponential_backoff_up_to_an_hour(
+    stored: MakeBackup, nas: Storage
+) -> None:
     Path(nas.folder).write_text("in the way")
     copy = planned(stored(), nas)
     pauses = []
@@ -65,7 +68,7 @@ def test_it_is_tried_for_ever_but_slowly(stored: MakeBackup, nas: Storage) -> No
     assert pauses == [60, 120, 240, 480, 960, 1920, 3600, 3600]
 
 
-def test_a_defect_is_that_copys_trouble_alone(
+def test_internal_error_fails_only_the_affected_copy(
     stored: MakeBackup, nas: Storage, other: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backup, honest = stored(), LocalStore.prepare
@@ -82,7 +85,7 @@ def test_a_defect_is_that_copys_trouble_alone(
     assert_good(fine)
 
 
-def test_a_worker_that_ends_gives_the_copy_back_at_once(
+def test_worker_shutdown_releases_a_copy_in_progress_immediately(
     stored: MakeBackup, nas: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copy = planned(stored(content(5_000_000)), nas)
@@ -109,7 +112,7 @@ def gone(how: str, copy: BackupCopy) -> None:
 
 @pytest.mark.parametrize("how", ["deleted", "trashed", "being deleted"])
 @pytest.mark.parametrize("late", [False, True])
-def test_a_backup_that_goes_in_the_middle_leaves_no_object(
+def test_backup_deleted_or_trashed_while_being_copied_leaves_no_copied_file(
     stored: MakeBackup, nas: Storage, monkeypatch: pytest.MonkeyPatch, how: str, late: bool
 ) -> None:
     """`late`: when all bytes were sent and the object is there, but not the verdict."""
@@ -126,12 +129,12 @@ def test_a_backup_that_goes_in_the_middle_leaves_no_object(
         during(monkeypatch, lambda: gone(how, copy))
     assert copy_due() == 0
     assert objects(nas) == set()
-    assert [path for path in Path(nas.folder).rglob("*") if path.is_file()] == []
+    assert files_in(nas.folder) == []
     left = BackupCopy.objects.filter(id=copy.id).values_list("state", flat=True)
     assert list(left) == ([] if how == "deleted" else ["deleting"])  # a late write may still arrive
 
 
-def test_deleted_for_good_in_the_middle_everything_goes(
+def test_permanent_deletion_during_a_copy_removes_all_files_and_rows(
     stored: MakeBackup, first: Storage, nas: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backup = stored(content(3_000_000))
@@ -146,7 +149,7 @@ def test_deleted_for_good_in_the_middle_everything_goes(
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_one_that_another_took_over_is_left_to_it(
+def test_copier_whose_lease_expired_leaves_its_successors_copy_intact(
     stored: MakeBackup, nas: Storage, monkeypatch: pytest.MonkeyPatch, late: bool
 ) -> None:
     """The first one slept past its lease: the second has made the copy when it wakes up."""
@@ -174,7 +177,7 @@ def test_one_that_another_took_over_is_left_to_it(
 
 
 @pytest.mark.parametrize("told", [True, False])
-def test_what_a_killed_copier_has_left_is_cleared_away(
+def test_partial_file_of_a_killed_copier_is_removed_on_the_next_attempt(
     stored: MakeBackup, nas: Storage, monkeypatch: pytest.MonkeyPatch, told: bool
 ) -> None:
     """Whether or not it came to tell its name; nor does every store list what is unfinished."""
@@ -198,7 +201,7 @@ def test_of_many_copiers_each_copy_is_made_once(stored: MakeBackup, nas: Storage
         assert_good(copy)
 
 
-def test_a_store_error_while_clearing_away_keeps_the_row(
+def test_copy_row_is_kept_if_removing_its_files_fails(
     stored: MakeBackup, nas: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copy = planned(stored(), nas)
@@ -263,7 +266,7 @@ def until_of(copy: BackupCopy) -> datetime | None:
     return BackupCopy.objects.values_list("next_attempt_at", flat=True).get(id=copy.id)
 
 
-def test_memory_stays_flat(stored: MakeBackup, nas: Storage) -> None:
+def test_copying_a_50_mb_backup_uses_less_than_6_mb_of_memory(stored: MakeBackup, nas: Storage) -> None:
     copy = planned(stored(content(50_000_000)), nas)
     tracemalloc.start()
     assert copy_due() == 1

@@ -32,7 +32,7 @@ def nas(user: User, tmp_path: Path) -> Storage:
 
 
 @dataclass(frozen=True)
-class Artifact:
+class BackupFile:
     storage: Storage
     job_id: uuid.UUID
     key: str
@@ -42,7 +42,9 @@ class Artifact:
         return self.key in keys(self.storage)
 
 
-def put(storage: Storage, *, age: timedelta = timedelta(days=2), known: bool = True, **told: Any) -> Artifact:
+def put(
+    storage: Storage, *, age: timedelta = timedelta(days=2), known: bool = True, **told: Any
+) -> BackupFile:
     """Write an artifact with its globals and manifest, but create no backup or copy row.
 
     `told` overrides keys in the manifest. If `known` is true, the job gets a timeline entry.
@@ -60,10 +62,10 @@ def put(storage: Storage, *, age: timedelta = timedelta(days=2), known: bool = T
             os.utime(Path(storage.folder) / name, (moment, moment))
     if known:
         record_event(job_id, TimelineEvent.ENQUEUED)
-    return Artifact(storage, job_id, key)
+    return BackupFile(storage, job_id, key)
 
 
-def backup_of(artifact: Artifact, status: str = "completed") -> BackupJob:
+def backup_of(artifact: BackupFile, status: str = "completed") -> BackupJob:
     sha256 = hashlib.sha256(CONTENT).hexdigest()
     stored = {"storage_key": artifact.key, "size": len(CONTENT), "sha256": sha256}
     user = artifact.storage.user
@@ -71,7 +73,7 @@ def backup_of(artifact: Artifact, status: str = "completed") -> BackupJob:
     return BackupJob.objects.create(id=artifact.job_id, **row, **stored if status == "completed" else {})
 
 
-def copy_of(artifact: Artifact, backup: BackupJob | None = None, **columns: Any) -> BackupCopy:
+def copy_of(artifact: BackupFile, backup: BackupJob | None = None, **columns: Any) -> BackupCopy:
     """Create a copy row that refers to the artifact."""
     row = {"state": "good", "size": len(CONTENT)} | columns
     return BackupCopy.objects.create(

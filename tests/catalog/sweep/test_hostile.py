@@ -22,7 +22,7 @@ from jobs.models import Storage
 from jobs.storage.base import ObjectInfo
 from jobs.storage.local.store import LocalStore
 from jobs.storage.object_names import globals_key, manifest_key, object_key
-from tests.catalog.sweep.conftest import Artifact, copy_of, keys, put
+from tests.catalog.sweep.conftest import BackupFile, copy_of, keys, put
 
 pytestmark = pytest.mark.django_db
 
@@ -35,7 +35,7 @@ def file_in(folder: bytes, name: bytes) -> None:
 @pytest.mark.parametrize(
     ("folder", "name"), [(b"", b"caf\xe9.txt"), (b"caf\xe9", b"20260102T030405Z_shop_01234567-0123.dump")]
 )
-def test_a_name_that_is_no_utf8_hides_nothing(nas: Storage, folder: bytes, name: bytes) -> None:
+def test_storage_scan_handles_file_names_that_are_not_utf8(nas: Storage, folder: bytes, name: bytes) -> None:
     known, stray = put(nas), put(nas)
     copy_of(known)
     file_in(os.path.join(os.fsencode(nas.folder), folder), name)
@@ -44,7 +44,7 @@ def test_a_name_that_is_no_utf8_hides_nothing(nas: Storage, folder: bytes, name:
     assert not stray.is_there
 
 
-def by_hand_to(stray: Artifact, place: str) -> str:
+def copy_manually(stray: BackupFile, place: str) -> str:
     """Its three objects once more, as somebody may keep them."""
     store = store_for(stray.storage)
     for key in (stray.key, globals_key(stray.key), manifest_key(stray.key)):
@@ -52,29 +52,31 @@ def by_hand_to(stray: Artifact, place: str) -> str:
     return f"{place}/{stray.key}"
 
 
-def test_what_somebody_has_copied_elsewhere_in_the_bucket_is_theirs(
+def test_storage_scan_keeps_backup_files_copied_manually_to_another_prefix(
     s3_storage: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(orphans, "MIN_ORPHAN_AGE", timedelta(0))
     stray = put(s3_storage)
-    kept = by_hand_to(stray, "by-hand")
+    kept = copy_manually(stray, "by-hand")
     swept = sweep_storage(s3_storage)
     assert [each["key"] for each in swept.deleted.first] == [stray.key]
     assert [each["key"] for each in swept.strays.first] == [kept]
     assert keys(s3_storage) == sorted([kept, globals_key(kept), manifest_key(kept)])
 
 
-def test_a_copy_that_nobody_wants_any_more_is_deleted(
+def test_storage_scan_deletes_an_orphaned_copy_under_the_storages_prefix(
     s3_storage: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its manifest has the first copy's key."""
     monkeypatch.setattr(orphans, "MIN_ORPHAN_AGE", timedelta(0))
-    by_hand_to(put(s3_storage), "off/site")
+    copy_manually(put(s3_storage), "off/site")
     s3_storage.prefix = "off/site"
     assert sweep_storage(s3_storage).deleted.count == 1
 
 
-def test_a_defect_is_that_storages_trouble_alone(nas: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_internal_error_in_a_storage_scan_is_recorded_on_that_storage(
+    nas: Storage, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(*_: Any) -> None:
         raise ZeroDivisionError
 
@@ -93,7 +95,7 @@ def endless(_: LocalStore, prefix: str = "") -> Iterator[ObjectInfo]:
         yield ObjectInfo(key, 1, moment)
 
 
-def test_a_listing_without_an_end_is_ended(nas: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_storage_scan_times_out_on_an_endless_listing(nas: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LocalStore, "list", endless)
     monkeypatch.setattr(sweep_task, "MAX_LISTING_SECONDS", 0.3)
     known = put(nas)
@@ -107,7 +109,9 @@ def test_a_listing_without_an_end_is_ended(nas: Storage, monkeypatch: pytest.Mon
     )
 
 
-def test_what_is_remembered_of_a_listing_is_bounded(nas: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_storage_scan_remembers_a_bounded_number_of_listed_files(
+    nas: Storage, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(orphans, "MAX_REMEMBERED", 1000)
     monkeypatch.setattr(orphans, "MAX_INSPECTED", 0)
     swept = SweepReport()
@@ -118,7 +122,9 @@ def test_what_is_remembered_of_a_listing_is_bounded(nas: Storage, monkeypatch: p
     assert (len(seen._done), swept.strays.count) == (1000, 3000)
 
 
-def test_a_manifest_is_read_up_to_a_limit(nas: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_storage_scan_reads_a_manifest_only_up_to_the_size_limit(
+    nas: Storage, monkeypatch: pytest.MonkeyPatch
+) -> None:
     stray, read = put(nas), LocalStore.read
     taken: list[int] = []
 

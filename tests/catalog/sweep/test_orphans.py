@@ -13,7 +13,7 @@ from jobs.catalog.sweep.task import sweep_storage
 from jobs.models import BackupCopy, QueuedJob, Storage
 from jobs.storage.object_names import manifest_key
 from tests import s3server
-from tests.catalog.sweep.conftest import Artifact, backup_of, copy_of, keys, put
+from tests.catalog.sweep.conftest import BackupFile, backup_of, copy_of, keys, put
 
 pytestmark = pytest.mark.django_db
 
@@ -22,7 +22,7 @@ def reasons(storage: Storage) -> list[str]:
     return [each["words"] for each in sweep_storage(storage).strays.first]
 
 
-def test_what_this_installation_made_and_no_row_speaks_of_is_deleted(nas: Storage) -> None:
+def test_storage_scan_deletes_orphaned_files_of_this_installation(nas: Storage) -> None:
     known, stray = put(nas), put(nas)
     copy_of(known)
     backup_of(stray, "failed")
@@ -32,7 +32,9 @@ def test_what_this_installation_made_and_no_row_speaks_of_is_deleted(nas: Storag
     assert sorted(keys(nas)) == sorted([known.key, f"{known.key}.globals.sql", f"{known.key}.json"])
 
 
-def test_what_another_entry_for_the_same_place_knows_is_no_stray(nas: Storage, other_user: User) -> None:
+def test_files_known_to_another_storage_at_the_same_location_are_not_orphans(
+    nas: Storage, other_user: User
+) -> None:
     """A hand-over makes such an entry; neither account is told of the other's objects."""
     copy_of(put(nas))
     copy_of(put(nas, age=timedelta(0)))
@@ -41,7 +43,7 @@ def test_what_another_entry_for_the_same_place_knows_is_no_stray(nas: Storage, o
     assert (swept.known.count, swept.strays.count, swept.deleted.count) == (6, 0, 0)
 
 
-def test_the_report_is_kept_in_the_row(nas: Storage) -> None:
+def test_storage_scan_report_is_saved_on_the_storage(nas: Storage) -> None:
     stray = put(nas)
     sweep_storage(nas)
     nas.refresh_from_db()
@@ -51,21 +53,21 @@ def test_the_report_is_kept_in_the_row(nas: Storage) -> None:
     assert nas.swept_at
 
 
-def manifest_gone(stray: Artifact) -> None:
+def manifest_gone(stray: BackupFile) -> None:
     Path(stray.storage.folder, manifest_key(stray.key)).unlink()
 
 
-def manifest_of_nonsense(stray: Artifact) -> None:
+def manifest_of_nonsense(stray: BackupFile) -> None:
     Path(stray.storage.folder, manifest_key(stray.key)).write_text("[" * 100_000)
     old = datetime.now(UTC).timestamp() - 200_000
     os.utime(Path(stray.storage.folder, manifest_key(stray.key)), (old, old))
 
 
-def backup_has_nothing_else(stray: Artifact) -> None:
+def backup_has_nothing_else(stray: BackupFile) -> None:
     backup_of(stray)
 
 
-def job_runs(stray: Artifact) -> None:
+def job_runs(stray: BackupFile) -> None:
     assert stray.storage.user
     QueuedJob.objects.create(id=stray.job_id, user=stray.storage.user, queue="backup")
 
@@ -79,8 +81,8 @@ def job_runs(stray: Artifact) -> None:
         (job_runs, "its job has not finished"),
     ],
 )
-def test_what_may_be_needed_is_only_reported(
-    nas: Storage, spoil: Callable[[Artifact], None], why: str
+def test_storage_scan_reports_but_keeps_orphans_that_may_still_be_needed(
+    nas: Storage, spoil: Callable[[BackupFile], None], why: str
 ) -> None:
     stray = put(nas)
     spoil(stray)
@@ -100,7 +102,9 @@ def test_what_may_be_needed_is_only_reported(
         ({"known": False}, "job is unknown"),
     ],
 )
-def test_what_is_not_surely_ours_is_only_reported(nas: Storage, told: dict[str, object], why: str) -> None:
+def test_storage_scan_reports_but_keeps_recent_orphans_or_those_of_unknown_origin(
+    nas: Storage, told: dict[str, object], why: str
+) -> None:
     stray = put(nas, **told)  # type: ignore[arg-type]
     assert why in reasons(nas)[0]
     assert stray.is_there
@@ -114,7 +118,9 @@ def test_other_peoples_files_are_counted_and_left_alone(nas: Storage) -> None:
     assert len(keys(nas)) == 2
 
 
-def test_a_row_for_the_same_place_by_another_path_protects_what_lies_there(nas: Storage, user: User) -> None:
+def test_storage_scan_keeps_files_that_another_storage_has_under_another_path(
+    nas: Storage, user: User
+) -> None:
     twin = Storage.objects.create(user=user, name="twin", kind="folder", folder=f"{nas.folder}/../nas")
     artifact = put(nas)
     copy_of(artifact)
@@ -123,7 +129,7 @@ def test_a_row_for_the_same_place_by_another_path_protects_what_lies_there(nas: 
     assert artifact.is_there
 
 
-def test_what_a_deletion_left_is_told_though_the_other_storage_has_its_copy(
+def test_storage_scan_reports_an_orphan_whose_path_is_also_used_in_another_storage(
     nas: Storage, user: User, tmp_path: Path
 ) -> None:
     """Copies have the same name in every storage that has no prefix."""
@@ -134,7 +140,7 @@ def test_what_a_deletion_left_is_told_though_the_other_storage_has_its_copy(
     assert [each["key"] for each in sweep_storage(nas).strays.first] == [kept.key]
 
 
-def test_a_storage_inside_of_another_ones_folder_is_left_alone(nas: Storage, user: User) -> None:
+def test_storage_scan_keeps_the_files_of_a_storage_nested_in_its_directory(nas: Storage, user: User) -> None:
     inner = Path(nas.folder) / "inner"
     inner.mkdir()
     inside = Storage.objects.create(user=user, name="inside", kind="folder", folder=str(inner))
@@ -144,7 +150,7 @@ def test_a_storage_inside_of_another_ones_folder_is_left_alone(nas: Storage, use
     assert artifact.is_there
 
 
-def test_outside_of_the_prefix_nothing_is_looked_at(s3_storage: Storage) -> None:
+def test_storage_scan_ignores_files_outside_the_prefix(s3_storage: Storage) -> None:
     put(s3_storage)
     s3_storage.prefix = "mine"
     swept = sweep_storage(s3_storage)
@@ -160,7 +166,9 @@ def locking(s3_storage: Storage) -> Storage:
     return s3_storage
 
 
-def test_what_is_locked_stays(locking: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_storage_scan_keeps_orphans_under_an_object_lock(
+    locking: Storage, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(orphans, "MIN_ORPHAN_AGE", timedelta(0))
     held, free = put(locking), put(locking)
     until = datetime.now(UTC) + timedelta(days=1)

@@ -1,4 +1,4 @@
-"""By command and by the button on a backup's page."""
+"""Verification requested with the command or with the button on a backup's page."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.management.conftest import call as call
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-def test_by_command(copy: BackupCopy, call: Call) -> None:
+def test_verify_command_passes_an_intact_backup_and_fails_a_corrupt_one(copy: BackupCopy, call: Call) -> None:
     by = ("--user", copy.backup.user.username)
     said = call("verify", "latest:shop", *by)
     assert (said.code, said.err) == (0, "")
@@ -28,12 +28,14 @@ def test_by_command(copy: BackupCopy, call: Call) -> None:
 
 
 @pytest.mark.parametrize("arguments", [(), ("--all", "latest:shop")])
-def test_it_asks_what_to_read(copy: BackupCopy, call: Call, arguments: tuple[str, ...]) -> None:
+def test_verify_command_requires_either_backups_or_all(
+    copy: BackupCopy, call: Call, arguments: tuple[str, ...]
+) -> None:
     said = call("verify", *arguments, "--user", copy.backup.user.username)
     assert (said.code, "Specify either backups" in said.err) == (2, True)
 
 
-def test_by_the_button(copy: BackupCopy, client: Client) -> None:
+def test_verify_button_queues_a_checksum_check_of_the_backup(copy: BackupCopy, client: Client) -> None:
     client.force_login(copy.backup.user)
     url = f"/admin/jobs/backupjob/{copy.backup_id}"
     answer = client.post(f"{url}/verify/", follow=True).content.decode()

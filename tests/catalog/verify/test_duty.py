@@ -15,9 +15,9 @@ from pytest_django.fixtures import Settings
 from jobs.catalog import verify
 from jobs.catalog.storages import default_storage
 from jobs.catalog.verify import verify_due
-from jobs.health import problems
+from jobs.health.problems import current_alerts
 from jobs.models import BackupCopy, BackupJob, Storage
-from jobs.notifications.problems import Problem
+from jobs.notifications.problems import Alert
 from jobs.util import shutdown
 from tests.catalog.verify.conftest import flip
 
@@ -48,7 +48,9 @@ def order() -> list[BackupCopy]:
     return list(verify.due_copies())
 
 
-def test_the_one_that_was_read_longest_ago_is_next(stored: Stored, settings: Settings) -> None:
+def test_verification_takes_requested_copies_first_then_the_longest_unverified(
+    stored: Stored, settings: Settings
+) -> None:
     thirty, _, forty = stored(31), stored(29), stored(40)
     stored(50, trashed_at=Now())
     stored(50, state="failed")
@@ -61,21 +63,21 @@ def test_the_one_that_was_read_longest_ago_is_next(stored: Stored, settings: Set
     assert order() == [wanted]
 
 
-def test_two_workers_read_two(stored: Stored) -> None:
+def test_two_workers_lease_different_copies_for_verification(stored: Stored) -> None:
     stored(40), stored(50)
     taken = [verify._lease_next([]), verify._lease_next([]), verify._lease_next([])]
     assert taken[2] is None
     assert len({copy.id for copy in taken if copy is not None}) == 2
 
 
-def test_one_whose_worker_died_is_read_by_the_next(stored: Stored) -> None:
+def test_copy_is_verified_by_another_worker_after_its_lease_expires(stored: Stored) -> None:
     copy = stored(40)
     assert verify._lease_next([]) == copy
     BackupCopy.objects.update(verify_after=Now())
     assert verify._lease_next([]) == copy
 
 
-def test_folders_of_other_machines_are_left_to_them(stored: Stored, user: User) -> None:
+def test_verification_skips_local_storages_of_other_hosts(stored: Stored, user: User) -> None:
     elsewhere = Storage.objects.create(
         user=None, name="elsewhere", kind="folder", folder="/nowhere", home="other:/nowhere"
     )
@@ -85,7 +87,7 @@ def test_folders_of_other_machines_are_left_to_them(stored: Stored, user: User) 
     assert (copy.verify_after, copy.verify_error) == (None, "")
 
 
-def test_it_reads_what_is_due_and_says_what_is_damaged(copy: BackupCopy) -> None:
+def test_verification_task_checks_due_copies_and_reports_corrupt_ones(copy: BackupCopy) -> None:
     assert verify_due() == 0
     BackupCopy.objects.update(verified_at=Now() - timedelta(days=31))
     assert verify_due() == 1
@@ -103,7 +105,9 @@ def test_it_reads_what_is_due_and_says_what_is_damaged(copy: BackupCopy) -> None
     assert "checksum mismatch" in trouble.facts.detail
 
 
-def test_a_worker_that_ends_gives_it_back(copy: BackupCopy, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_shutdown_releases_a_copy_that_is_being_verified(
+    copy: BackupCopy, monkeypatch: pytest.MonkeyPatch
+) -> None:
     BackupCopy.objects.update(verify_wanted=True)
     monkeypatch.setattr(verify.VerifyLease, "renew", lambda *_: shutdown.request())
     assert verify_due() == 0
@@ -112,5 +116,5 @@ def test_a_worker_that_ends_gives_it_back(copy: BackupCopy, monkeypatch: pytest.
     shutdown._requested.clear()
 
 
-def _troubles() -> list[Problem]:
-    return list(problems.detect_corrupt_copies())
+def _troubles() -> list[Alert]:
+    return [alert for alert in current_alerts() if alert.subject.startswith("copies")]

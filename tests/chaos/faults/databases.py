@@ -15,13 +15,13 @@ import psycopg
 from psycopg import sql
 
 from pgbr.embedded import server as embedded
-from tests.chaos.faults.trouble import Fault, NotNow, Troubles
+from tests.chaos.faults.trouble import Fault, FaultCoordinator, FaultNotApplicable
 from tests.chaos.servers import Server, direct
 from tests.environment import HOME
 from tests.workers import crash_server
 
-ITS_NAME = "pgbr's database"
-METADATA = {ITS_NAME: "metadata"}
+METADATA_LABEL = "pgbr's database"
+METADATA = {METADATA_LABEL: "metadata"}
 ENDED: LiteralString = """
 SELECT count(*) FILTER (WHERE pg_terminate_backend(pid)) FROM pg_stat_activity
 WHERE application_name LIKE %s AND pid <> pg_backend_pid() AND random() < %s
@@ -39,7 +39,7 @@ class Databases:
 
     def __init__(
         self,
-        troubles: Troubles,
+        troubles: FaultCoordinator,
         servers: list[Server],
         sources: list[tuple[Server, str]],
         targets: list[tuple[Server, str]],
@@ -74,11 +74,11 @@ class Databases:
             seconds = dice.uniform(0.2, 6)
             self._troubles.last(seconds)
             embedded.ensure(HOME)
-            return f"bit {ITS_NAME}: down for {seconds:.1f} s"
+            return f"bit {METADATA_LABEL}: down for {seconds:.1f} s"
 
     def end_sessions(self, dice: Random) -> str:
         with self._troubles.alone(METADATA, dice), direct() as session:
-            return _ended(session, ITS_NAME, "pgbr", dice.choice([0.3, 1.0]))
+            return _ended(session, METADATA_LABEL, "pgbr", dice.choice([0.3, 1.0]))
 
     def read_only(self, dice: Random) -> str:
         """Simulate a failover by making new sessions read-only for a while."""
@@ -90,12 +90,12 @@ class Databases:
             self._set_read_only("off")
             self._end_all()
             if not (refused := _refused_writes() - before):
-                raise NotNow("nobody wrote")
-            return f"bit {ITS_NAME}: {refused} writes refused"
+                raise FaultNotApplicable("nobody wrote")
+            return f"bit {METADATA_LABEL}: {refused} writes refused"
 
     def _end_all(self) -> None:
-        with direct() as session, suppress(NotNow):
-            _ended(session, ITS_NAME, "pgbr", 1.0)
+        with direct() as session, suppress(FaultNotApplicable):
+            _ended(session, METADATA_LABEL, "pgbr", 1.0)
 
     def _set_read_only(self, value: str) -> None:
         with direct() as session:
@@ -123,13 +123,13 @@ class Databases:
         share = dice.choice([0.3, 1.0])
 
         def one_ended() -> bool:
-            with suppress(NotNow), server.session() as session:
+            with suppress(FaultNotApplicable), server.session() as session:
                 told.append(_ended(session, name, "pgbr/%", share))
             return bool(told)
 
         with self._troubles.alone(self._servers, dice) as (name, server):
             if not self._troubles.wait_for(one_ended):
-                raise NotNow(f"no session at {name}")
+                raise FaultNotApplicable(f"no session at {name}")
             return told[0]
 
     def lock(self, databases: list[tuple[Server, str]], dice: Random) -> str:
@@ -143,7 +143,7 @@ class Databases:
                     with suppress(psycopg.Error):  # The database is being replaced or written to.
                         held |= _locked(stack.enter_context(server.session(name)), stack, dice)
             if not self._troubles.wait_for(lambda: _waits(beside, held), LOCK_PATIENCE):
-                raise NotNow(f"nobody wanted {held}")
+                raise FaultNotApplicable(f"nobody wanted {held}")
             self._troubles.last(dice.uniform(0.5, 6))
             return f"bit {server.name}: a job waited for one of {', '.join(held.values())}"
 
@@ -167,7 +167,7 @@ def _waits(session: psycopg.Connection[Any], held: dict[int, str]) -> bool:
 def _ended(session: psycopg.Connection[Any], where: str, whose: str, share: float) -> str:
     (count,) = session.execute(ENDED, [whose, share]).fetchone() or (0,)
     if not count:
-        raise NotNow(f"no session at {where}")
+        raise FaultNotApplicable(f"no session at {where}")
     return f"bit {where}: {count} sessions ended"
 
 

@@ -11,14 +11,14 @@ from pathlib import Path
 from random import Random
 
 from tests.chaos.actors import Web, Worker
-from tests.chaos.faults.trouble import Fault, NotNow, Troubles
+from tests.chaos.faults.trouble import Fault, FaultCoordinator, FaultNotApplicable
 
 TOOLS = {"pg_dump", "pg_restore", "psql", "pg_dumpall"}
 Found = list[tuple[int, str]]  # (pid, description) of each process.
 
 
 class Processes:
-    def __init__(self, troubles: Troubles, workers: list[Worker], web: Web) -> None:
+    def __init__(self, troubles: FaultCoordinator, workers: list[Worker], web: Web) -> None:
         self._troubles = troubles
         self._workers = workers
         self._web = web
@@ -79,7 +79,7 @@ class Processes:
     ) -> tuple[str, Found]:
         """Wait until `find` returns candidates, then signal all processes of a random one.
 
-        Return a description and the processes that were signalled. Raise `NotNow` if no candidate appears.
+        Return a description and the processes that were signalled. Raise if no candidate appears.
         """
         struck = Found()
 
@@ -89,7 +89,7 @@ class Processes:
             return bool(struck)
 
         if not self._troubles.wait_for(strike):
-            raise NotNow("there was no such process")
+            raise FaultNotApplicable("there was no such process")
         return f"bit {struck[0][1]}: {number.name} to {len(struck)} processes", struck
 
     def _having(self, *roles: str) -> Found:

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from tests.proxy import Proxy
 
-# A fault blocks for as long as it lasts and returns a description of what it affected. It raises `NotNow` if
+# A fault blocks for as long as it lasts and returns a description of what it affected. It raises an error if
 # it could not take effect.
 Fault = Callable[[Random], str]
 Subject = TypeVar("Subject", bound=Hashable)
@@ -20,11 +20,11 @@ PATIENCE = 10.0  # Seconds that a fault waits for an unaffected component, and t
 LONG_PATIENCE = 60.0  # The same, for faults that block nothing while they wait.
 
 
-class NotNow(Exception):
+class FaultNotApplicable(Exception):
     """The fault would have had no effect, or its component already has another fault."""
 
 
-class Troubles:
+class FaultCoordinator:
     """State shared by all faults of a run. Setting `over` ends the faults in progress."""
 
     def __init__(self) -> None:
@@ -41,7 +41,7 @@ class Troubles:
     ) -> Iterator[tuple[str, Subject]]:
         """Reserve a random component of `choice` that has no other fault; yield its name and value.
 
-        Raise `NotNow` if none becomes available.
+        Raise `FaultNotApplicable` if none becomes available.
         """
         taken = list[str]()
 
@@ -53,7 +53,7 @@ class Troubles:
             return False
 
         if not self.wait_for(take):
-            raise NotNow(f"too much trouble, or nobody there: {', '.join(choice)}")
+            raise FaultNotApplicable(f"too much trouble, or nobody there: {', '.join(choice)}")
         try:
             yield taken[0], choice[taken[0]]
         finally:
@@ -91,7 +91,7 @@ class Troubles:
             order(proxy)
             self.last(seconds)
             proxy.flow()
-            return _told(name, bite, proxy.bites[bite] - before)
+            return _describe_effect(name, bite, proxy.bites[bite] - before)
 
     def once(
         self, choice: Mapping[str, Proxy], dice: Random, bite: str, order: Callable[[Proxy], object]
@@ -102,10 +102,10 @@ class Troubles:
             before = proxy.bites[bite]
             order(proxy)
             self.wait_for(lambda: proxy.bites[bite] > before, LONG_PATIENCE)
-            return _told(name, bite, proxy.bites[bite] - before)
+            return _describe_effect(name, bite, proxy.bites[bite] - before)
 
 
-def _told(name: str, bite: str, times: int) -> str:
+def _describe_effect(name: str, bite: str, times: int) -> str:
     if not times:
-        raise NotNow(f"nobody came by {name}")
+        raise FaultNotApplicable(f"nobody came by {name}")
     return f"bit {name}: {bite} {times} times"

@@ -59,10 +59,10 @@ def acts(scene: Scene) -> dict[str, tuple[float, Act]]:
     return {
         "back up": (14, back_up), "back up at once": (2, back_up_at_once), "cancel": (4, cancel),
         "re-run": (3, rerun),
-    } | keeping(scene)  # fmt: skip
+    } | trash_and_copy_actions(scene)  # fmt: skip
 
 
-def keeping(scene: Scene) -> dict[str, tuple[float, Act]]:
+def trash_and_copy_actions(scene: Scene) -> dict[str, tuple[float, Act]]:
     def put(dice: Random) -> str:
         row = a_backup(dice, trashed_at=None, pinned=False)
         scene.trash(row)  # Trash is kept for days, but `age_trash` can expire it during the run.

@@ -26,7 +26,7 @@ MODES = ["new", "replace", "replace", "empty", "existing"]
 def acts(scene: Scene) -> dict[str, tuple[float, Act]]:
     def restore(dice: Random) -> str:
         backup = a_backup(dice, trashed_at=None, user=scene.stage.user)
-        mode, target, name = _aim(scene, dice, backup.database)
+        mode, target, name = _random_target(scene, dice, backup.database)
         flags = _flags(dice, mode, str(backup.flags.get("format", "custom")))
         order = RestoreOrder(target, mode, name, flags, backup=backup)
         job = scene.promise(enqueue_restore(order, by=target.user))
@@ -34,7 +34,7 @@ def acts(scene: Scene) -> dict[str, tuple[float, Act]]:
 
     def restore_upload(dice: Random) -> str:
         upload = any_of(dice, Upload.objects.filter(state="good", user=scene.stage.user))
-        mode, target, name = _aim(scene, dice)
+        mode, target, name = _random_target(scene, dice)
         flags = _flags(dice, mode, str((upload.facts or {}).get("format")))
         order = RestoreOrder(target, mode, name, flags, upload=upload)
         job = scene.promise(enqueue_restore(order, by=target.user))
@@ -57,10 +57,10 @@ def acts(scene: Scene) -> dict[str, tuple[float, Act]]:
     return {
         "restore": (10, restore), "restore an upload": (3, restore_upload), "upload": (2, upload),
         "delete an upload": (1, delete_upload),
-    } | afterwards(scene)  # fmt: skip
+    } | post_restore_actions(scene)  # fmt: skip
 
 
-def afterwards(scene: Scene) -> dict[str, tuple[float, Act]]:
+def post_restore_actions(scene: Scene) -> dict[str, tuple[float, Act]]:
     def undo_it(dice: Random) -> str:
         row = _row(dice, undone_at=None, kept_name__isnull=False)
         undo(row, by=row.user)
@@ -96,7 +96,7 @@ def afterwards(scene: Scene) -> dict[str, tuple[float, Act]]:
     }  # fmt: skip
 
 
-def _aim(scene: Scene, dice: Random, source: Database | None = None) -> tuple[str, Database, str]:
+def _random_target(scene: Scene, dice: Random, source: Database | None = None) -> tuple[str, Database, str]:
     """Return a random restore mode, registered target database and target name."""
     mode, target = dice.choice(MODES), scene.new_enough(dice, scene.target(dice), source)
     name = scene.name_at(target)

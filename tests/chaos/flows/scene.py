@@ -28,7 +28,7 @@ Act = Callable[[Random], str]
 Row = TypeVar("Row", bound=Model)
 
 
-class InVain(Exception):
+class NothingToDo(Exception):
     """There is nothing to apply this action to yet."""
 
 
@@ -114,10 +114,10 @@ def scene(stage: Stage, seed: int) -> Scene:
 
 
 def any_of(dice: Random, rows: QuerySet[Row], newest: int = 40) -> Row:
-    """Return a random row among the `newest`. Raise `InVain` if there are none."""
+    """Return a random row among the `newest`. Raise `NothingToDo` if there are none."""
     found = list(rows.order_by("-created_at", "id")[:newest])
     if not found:
-        raise InVain
+        raise NothingToDo
     return dice.choice(found)
 
 

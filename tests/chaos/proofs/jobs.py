@@ -12,6 +12,7 @@ from uuid import UUID
 import psycopg
 
 from tests.chaos.flows.scene import Scene
+from tests.chaos.watching import expired_runs
 
 HISTORIES = ("backup_jobs", "restore_jobs", "migration_jobs")
 FINAL = ("completed", "failed", "cancelled")
@@ -33,6 +34,7 @@ class Job:
     queued: dict[str, Any] | None = None
     rows: list[dict[str, Any]] = field(default_factory=list)
     lines: list[tuple[str, str]] = field(default_factory=list)  # (event, detail)
+    is_expired: bool = False  # An expired run keeps no timeline.
 
 
 def jobs(session: psycopg.Connection[Any]) -> dict[UUID, Job]:
@@ -45,6 +47,8 @@ def jobs(session: psycopg.Connection[Any]) -> dict[UUID, Job]:
             found[row["id"]].rows.append(row | {"table": table})
     for row in _rows(session, "SELECT job_id, event, detail FROM job_timeline ORDER BY id"):
         found[row["job_id"]].lines.append((row["event"], row["detail"]))
+    for job_id in expired_runs(session):  # Read last, because a run may expire meanwhile.
+        found[job_id].is_expired = True
     return found
 
 
@@ -68,7 +72,7 @@ def lost_or_undecided(scene: Scene, found: dict[UUID, Job]) -> Iterator[str]:
 
 def _undecided(name: UUID, job: Job, queued: dict[str, Any]) -> Iterator[str]:
     verdicts = [event for event, _ in job.lines if event in FINAL]
-    if verdicts != [queued["status"]]:
+    if verdicts != [queued["status"]] and not job.is_expired:
         yield f"job {name} is {queued['status']}, and its timeline has the verdicts {verdicts}"
     for row in [queued, *job.rows]:
         if row["completed_at"] is None:
@@ -81,14 +85,14 @@ def _undecided(name: UUID, job: Job, queued: dict[str, Any]) -> Iterator[str]:
             yield f"job {name}: {row['error']}"
 
 
-def run_twice_in_silence(found: dict[UUID, Job]) -> Iterator[str]:
+def invalid_timelines(found: dict[UUID, Job]) -> Iterator[str]:
     """Check that each job's timeline is valid and gives a reason for every repeated run."""
     for name, job in found.items():
-        if problem := broken_story(job.lines):
+        if not job.is_expired and (problem := timeline_error(job.lines)):
             yield f"job {name}: {problem}: {[event for event, _ in job.lines]}"
 
 
-def broken_story(lines: Sequence[tuple[str, str]]) -> str:
+def timeline_error(lines: Sequence[tuple[str, str]]) -> str:
     """Return why the (event, detail) pairs are not a valid timeline, or an empty string if they are."""
     events = [(event, detail) for event, detail in lines if event != "cancel_requested"]
     if not events or events[0][0] != "enqueued":

@@ -16,7 +16,7 @@ from django.test import override_settings
 from jobs.host import scratch
 from tests import s3server, servers
 from tests.chaos.flows.scene import Scene
-from tests.drill.conftest import working
+from tests.drill.conftest import process_directories
 from tests.waiting import until
 
 TOOLS = ("pg_dump", "pg_dumpall", "pg_restore", "psql")
@@ -26,14 +26,14 @@ SELECT format('%s in %s: %s', application_name, datname, left(query, 60)) FROM p
 WHERE application_name LIKE 'pgbr%' AND backend_type = 'client backend'
 """
 TEMPORARY = r"SELECT datname FROM pg_database WHERE datname LIKE 'pgbr\_%'"
-WORDS = {
+TEXT_COLUMNS = {
     "job_queue": "last_error || payload::text", "job_timeline": "detail", "activity_events": "detail::text",
     "backup_jobs": "concat(error, log, warnings, manifest)", "restore_jobs": "concat(error, log, warnings)",
     "migration_jobs": "concat(error, log, warnings)", "backup_copies": "error", "storages": "swept::text",
 }  # fmt: skip
 RAISED = re.compile(r"    [A-Za-z_][\w.]*(: |$)")
 # The last line of a traceback caused by an outage of the metadata database.
-AWAY = re.compile(
+OUTAGE_TRACEBACK = re.compile(
     r"[\w.]*(OperationalError|InterfaceError|ReadOnlySqlTransaction|InternalError|VerdictUnknown)\b"
 )
 # urllib3 logs its own warning, with a traceback, when a response is cut off in its headers.
@@ -42,14 +42,16 @@ CUT_HEADERS = "HeaderParsingError"
 
 def left(scene: Scene) -> Iterator[str]:
     for what, look in (
-        ("scratch", lambda: scratch_files(scene)), ("a tool", lambda: tools(scratch_folders(scene))),
-        ("a session", lambda: asked(scene, SESSIONS)), ("a database", lambda: asked(scene, TEMPORARY)),
+        ("scratch", lambda: scratch_files(scene)),
+        ("a tool", lambda: tools(scratch_folders(scene))),
+        ("a session", lambda: query_all_servers(scene, SESSIONS)),
+        ("a database", lambda: query_all_servers(scene, TEMPORARY)),
         ("a scratch server", lambda: scratch_servers(scene.stage.scratch)),
-    ):  # fmt: skip
-        yield from (f"{what} is left: {one}" for one in still(look))
+    ):
+        yield from (f"{what} is left: {one}" for one in remaining_after_wait(look))
 
 
-def still(look: Callable[[], Iterable[str]], seconds: float = PATIENCE) -> list[str]:
+def remaining_after_wait(look: Callable[[], Iterable[str]], seconds: float = PATIENCE) -> list[str]:
     """Poll `look` until it finds nothing, and return what is still there after `seconds`."""
     found: list[str] = []
 
@@ -92,10 +94,12 @@ def tools(folders: Iterable[Path]) -> Iterator[str]:
 
 
 def scratch_servers(folder: Path) -> Iterator[str]:
-    return (f"pid {pid} in {where}" for pid, where in working() if Path(where).is_relative_to(folder))
+    return (
+        f"pid {pid} in {where}" for pid, where in process_directories() if Path(where).is_relative_to(folder)
+    )
 
 
-def asked(scene: Scene, query: str) -> Iterator[str]:
+def query_all_servers(scene: Scene, query: str) -> Iterator[str]:
     for server in scene.stage.servers:
         with server.session() as session:
             yield from (
@@ -117,18 +121,18 @@ def secrets(scene: Scene) -> dict[str, str]:
     return {secret: what for secret, what in found.items() if secret}
 
 
-def told(scene: Scene, session: psycopg.Connection[tuple[object, ...]]) -> Iterator[str]:
+def leaked_secrets_and_bugs(scene: Scene, session: psycopg.Connection[tuple[object, ...]]) -> Iterator[str]:
     """Yield secrets found in logs or in user-visible columns, and log entries that indicate a bug."""
     known = secrets(scene)
     for path in scene.stage.logs():
         lines = path.read_text(errors="replace").splitlines()
         for number, line in enumerate(lines, 1):
-            yield from (f"{path.name}:{number} tells {what}" for what in named_in(line, known))
+            yield from (f"{path.name}:{number} tells {what}" for what in secrets_in(line, known))
         if path.parent == scene.stage.log_folder:
             yield from (f"{path.name}:{found}" for found in defects(lines))
-    for table, words in WORDS.items():
+    for table, words in TEXT_COLUMNS.items():
         for (said,) in session.execute(f"SELECT {words} FROM {table}".encode()).fetchall():
-            yield from (f"{table} tells {what}" for what in named_in(str(said or ""), known))
+            yield from (f"{table} tells {what}" for what in secrets_in(str(said or ""), known))
 
 
 def defects(lines: list[str]) -> Iterator[str]:
@@ -146,10 +150,10 @@ def defects(lines: list[str]) -> Iterator[str]:
             raised = line.strip() if RAISED.match(line) else raised
             continue
         is_cut = " urllib3.connection " in event and CUT_HEADERS in raised
-        if raised and not (AWAY.match(raised) or is_cut):
+        if raised and not (OUTAGE_TRACEBACK.match(raised) or is_cut):
             yield f"{number}: {event[:200]}: {raised[:200]}"
         event, raised = line, ""
 
 
-def named_in(text: str, known: dict[str, str]) -> list[str]:
+def secrets_in(text: str, known: dict[str, str]) -> list[str]:
     return [what for secret, what in known.items() if secret in text]

@@ -77,7 +77,7 @@ def false_alarms() -> Iterator[str]:
         yield f"{copy.storage_key} is healthy, and was found to be otherwise: {copy.verify_error}"
 
 
-def schedules_without(scene: Scene) -> Iterator[str]:
+def schedules_without_backups(scene: Scene) -> Iterator[str]:
     """Check that retention kept a good backup of each schedule, unless users deleted some."""
     for schedule in Schedule.objects.all():
         jobs = QueuedJob.objects.filter(schedule_id=schedule.pk, status="completed")

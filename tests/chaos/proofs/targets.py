@@ -56,18 +56,20 @@ def restorable(scene: Scene, dice: random.Random) -> Iterator[str]:
         if row.status != "completed":
             yield f"the backup {backup.pk} ({backup.flags}) does not restore: {row.error}"
             continue
-        yield from _of_its_run(scene, backup, _look(server, name), f"the backup {backup.pk} {backup.flags}")
+        yield from _check_snapshot_time(
+            scene, backup, _look(server, name), f"the backup {backup.pk} {backup.flags}"
+        )
         drop(server, name)
 
 
-def whole(scene: Scene) -> Iterator[str]:
+def inconsistent_targets(scene: Scene) -> Iterator[str]:
     """Check the content of every database on the target servers.
 
     Each must be empty or a consistent snapshot of a source. The database that a restore or migration reports
     must exist with data from the right time, and the previous database that it kept must exist too.
     """
     try:
-        until(_kept_is_settled, "what came of every undo, redo and drop is known", seconds=60)
+        until(_previous_databases_reconciled, "what came of every undo, redo and drop is known", seconds=60)
     except AssertionError as error:
         yield str(error)
     places, contents, torn = _contents(scene)
@@ -77,13 +79,13 @@ def whole(scene: Scene) -> Iterator[str]:
         for row in model._default_manager.filter(landed_oid__isnull=False).order_by("completed_at"):
             known_names.add(row.kept_name)
             yield from _landed(scene, row, places, contents)
-    yield from own_work_taken_for_anothers()
+    yield from unrecognized_own_databases()
     for server, name in places.values():
         if ("_before_" in name or "_undone_" in name) and name not in known_names:
             yield f"{name} at {server.name} was kept, and no job knows of it"
 
 
-def own_work_taken_for_anothers() -> Iterator[str]:
+def unrecognized_own_databases() -> Iterator[str]:
     """Check that a restarted job recognized the database that it had created itself.
 
     Only a rerun of the job, which has a different id, could also have created a database with that name.
@@ -96,7 +98,7 @@ def own_work_taken_for_anothers() -> Iterator[str]:
                 yield f"job {row.pk} failed as {row.target_name} is there, which no other job has made"
 
 
-def _kept_is_settled() -> bool:
+def _previous_databases_reconciled() -> bool:
     """Reconcile previous databases now, as upkeep does every minute; return whether all are done."""
     in_a_thread(reconcile_interrupted_undos)
     return not any(
@@ -118,12 +120,12 @@ def _landed(scene: Scene, row: TargetJob, places: Places, contents: Contents) ->
         return  # It was replaced or dropped later, which the row of that job covers.
     what = f"job {row.pk} ({row.mode}) into {row.target_name}"
     if isinstance(row, MigrationJob):
-        yield from _of_its_run(scene, row, contents[place], what)
+        yield from _check_snapshot_time(scene, row, contents[place], what)
     elif row.backup is not None:
-        yield from _of_its_run(scene, row.backup, contents[place], what)
+        yield from _check_snapshot_time(scene, row.backup, contents[place], what)
 
 
-def _of_its_run(
+def _check_snapshot_time(
     scene: Scene, run: BackupJob | MigrationJob, found: Snapshot | str | None, what: str
 ) -> Iterator[str]:
     if not isinstance(found, Snapshot):

@@ -9,7 +9,7 @@ from django.contrib.auth.models import User
 from django.db import models
 
 from dashboard.accounts.ownership_transfer import transfer_ownership
-from dashboard.accounts.transfer_scope import HandoverScope
+from dashboard.accounts.transfer_scope import TransferScope
 from jobs.models import BackupJob, Database, MigrationJob, QueuedJob, RestoreJob, Storage, Upload, UsageSample
 from schedules.models import Schedule, ScheduleStorage
 from tests.admin.conftest import Belongings, ada, belongings_of, eve, root
@@ -26,11 +26,11 @@ def owned_by(user: User) -> dict[str, int]:
     return {name: count for name, count in counts.items() if count}
 
 
-def one(owned: Belongings) -> HandoverScope:
-    return HandoverScope(owned.user, frozenset({owned.database.pk}))
+def one(owned: Belongings) -> TransferScope:
+    return TransferScope(owned.user, frozenset({owned.database.pk}))
 
 
-def give(scope: HandoverScope, new: User, by: User) -> None:
+def transfer_to(scope: TransferScope, new: User, by: User) -> None:
     transfer_ownership(scope, new, by=by)
 
 

@@ -1,4 +1,4 @@
-"""Accounts as superusers make and change them."""
+"""Creating and changing users as a superuser, and each user's own account page."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def save(root: Client, user: User, **form: Any) -> Any:
     return root.post(f"/admin/auth/user/{user.pk}/change/", data)
 
 
-def test_a_new_account_gets_a_link_and_no_password(root: Client) -> None:
+def test_new_user_gets_a_one_time_login_link_instead_of_a_password(root: Client) -> None:
     page = root.post("/admin/auth/user/add/", {"username": "grace", "role": "viewer"})
     grace = User.objects.get(username="grace")
     assert (page.status_code, grace.has_usable_password(), grace.is_staff) == (200, False, True)
@@ -46,7 +46,7 @@ def test_a_new_account_gets_a_link_and_no_password(root: Client) -> None:
     assert found[1] not in str(ActivityEvent.objects.values())
 
 
-def test_operator_is_what_is_offered_for_a_new_account(root: Client) -> None:
+def test_add_user_form_preselects_operator_and_requires_a_role(root: Client) -> None:
     page = root.get("/admin/auth/user/add/").content.decode()
     assert re.search(r'value="operator"[^>]*checked', page)
     assert "password1" not in page
@@ -54,7 +54,7 @@ def test_operator_is_what_is_offered_for_a_new_account(root: Client) -> None:
     assert not User.objects.filter(username="grace").exists(), "the role is required"
 
 
-def test_the_role_is_in_the_list_and_can_be_changed(user: User, root: Client) -> None:
+def test_user_role_is_listed_and_changing_it_is_recorded(user: User, root: Client) -> None:
     set_role(user, Role.VIEWER)
     assert "viewer" in root.get("/admin/auth/user/").content.decode()
     save(root, user, role="operator")
@@ -63,17 +63,17 @@ def test_the_role_is_in_the_list_and_can_be_changed(user: User, root: Client) ->
     assert line.detail["values"]["role"] == ["viewer", "operator"]
 
 
-def test_an_account_from_before_roles_is_shown_as_the_admin_it_is(user: User, root: Client) -> None:
+def test_user_without_an_assigned_role_is_shown_as_admin(user: User, root: Client) -> None:
     page = root.get(f"/admin/auth/user/{user.pk}/change/").content.decode()
     assert re.search(r'value="admin"[^>]*checked', page)
 
 
-def test_names_do_not_differ_in_case_alone(user: User, root: Client) -> None:
+def test_username_that_differs_only_in_case_is_rejected(user: User, root: Client) -> None:
     page = root.post("/admin/auth/user/add/", {"username": "ADA", "role": "viewer"})
     assert "this name already exists" in page.content.decode()
 
 
-def test_the_last_superuser_stays_one(superuser: User, root: Client) -> None:
+def test_last_superuser_cannot_be_demoted_or_deactivated(superuser: User, root: Client) -> None:
     User.objects.create_superuser("invited", password=None)
     for form in ({"is_superuser": None}, {"is_superuser": "on", "is_active": None}):
         assert "last superuser" in save(root, superuser, **form).content.decode()
@@ -83,7 +83,9 @@ def test_the_last_superuser_stays_one(superuser: User, root: Client) -> None:
     assert not fresh(superuser).is_superuser
 
 
-def test_an_inactive_account_is_out_at_once_and_its_schedules_go_on(ada: Belongings, root: Client) -> None:
+def test_deactivating_a_user_logs_them_out_but_keeps_their_schedules_enabled(
+    ada: Belongings, root: Client
+) -> None:
     nightly(ada)
     sessions = Session.objects.count()
     page = save(root, ada.user, is_active=None)
@@ -96,7 +98,7 @@ def test_an_inactive_account_is_out_at_once_and_its_schedules_go_on(ada: Belongi
     assert "Their schedules" in root.get(f"/admin/auth/user/{ada.user.pk}/change/").content.decode()
 
 
-def test_a_new_link_is_recorded_and_is_for_active_accounts(user: User, root: Client) -> None:
+def test_issuing_a_login_link_is_recorded_and_requires_an_active_user(user: User, root: Client) -> None:
     url = f"/admin/auth/user/{user.pk}/link/"
     assert root.get(url).status_code == 405
     assert "one-time-link" in root.post(url).content.decode()
@@ -105,7 +107,7 @@ def test_a_new_link_is_recorded_and_is_for_active_accounts(user: User, root: Cli
     assert root.post(url).status_code == 302
 
 
-def test_nobody_types_somebody_elses_password(user: User, root: Client) -> None:
+def test_superuser_cannot_set_another_users_password(user: User, root: Client) -> None:
     before = fresh(user).password
     for url in (f"/admin/auth/user/{user.pk}/password/", f"/admin/auth/user/{user.pk}/change/"):
         root.post(
@@ -114,7 +116,7 @@ def test_nobody_types_somebody_elses_password(user: User, root: Client) -> None:
     assert fresh(user).password == before
 
 
-def test_a_schedule_is_not_affected_by_a_later_change_of_role(ada: Belongings) -> None:
+def test_schedule_still_runs_after_its_owner_is_demoted_to_viewer(ada: Belongings) -> None:
     from schedules.tick import tick
     from tests.schedules.conftest import ago
 
@@ -127,7 +129,7 @@ def test_a_schedule_is_not_affected_by_a_later_change_of_role(ada: Belongings) -
 
 
 @pytest.mark.parametrize("role", list(Role), ids=lambda role: role.group)
-def test_everybody_has_a_page_of_their_own(user: User, role: Role) -> None:
+def test_account_page_shows_role_time_zone_and_password_link_for_every_role(user: User, role: Role) -> None:
     set_role(user, role)
     client = browser(user)
     client.cookies["pgbr_zone"] = "Europe/Berlin"
@@ -137,7 +139,7 @@ def test_everybody_has_a_page_of_their_own(user: User, role: Role) -> None:
     assert 'href="/admin/password_change/"' in page
 
 
-def test_sessions_are_listed_and_the_others_ended(user: User, other_user: User) -> None:
+def test_user_can_list_their_login_sessions_and_end_the_other_ones(user: User, other_user: User) -> None:
     here, eve = browser(user), browser(other_user)
     there = Client(headers={"User-Agent": "Mozilla Firefox/150 (X11; Linux)"})
     there.post(
@@ -171,7 +173,7 @@ def test_a_weak_password_is_refused(user: User, password: str) -> None:
     assert fresh(user).check_password("correct horse battery")
 
 
-def test_whoever_sits_at_somebodys_browser_does_not_guess_the_old_password(user: User) -> None:
+def test_password_change_form_locks_out_repeated_guesses_of_the_old_password(user: User) -> None:
     here = browser(user)
     form = {"new_password1": PASSWORD, "new_password2": PASSWORD}
     guesses = [
@@ -184,6 +186,6 @@ def test_whoever_sits_at_somebodys_browser_does_not_guess_the_old_password(user:
     assert fresh(user).check_password("correct horse battery")
 
 
-def test_pages_of_people_ask_for_a_login() -> None:
+def test_account_and_user_pages_require_a_login() -> None:
     for url in ("/admin/account/", "/admin/account/sessions/", "/admin/auth/user/"):
         assert "/admin/login/" in Client().get(url).headers["Location"]

@@ -1,4 +1,4 @@
-"""What one account owns becomes another's: whole, at once, and without stopping anything."""
+"""Transferring ownership between users, atomically and without stopping schedules or jobs."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from datetime import date
 from django.contrib.auth.models import User
 
 from dashboard.accounts.ownership_transfer import transfer_ownership
-from dashboard.accounts.transfer_scope import HandoverScope
+from dashboard.accounts.transfer_scope import TransferScope
 from jobs.catalog import trash
 from jobs.models import BackupJob, Database, MigrationJob, QueuedJob, RestoreJob, Storage, Upload, UsageSample
 from jobs.secrets import encrypt
@@ -15,13 +15,15 @@ from jobs.services import enqueue_backup
 from schedules.models import Schedule
 from schedules.tick import tick
 from tests.admin.conftest import CONTENT, Belongings, stored_backup
-from tests.dashboard.accounts.conftest import OWNED, give, nightly, one, owned_by
+from tests.dashboard.accounts.conftest import OWNED, nightly, one, owned_by, transfer_to
 from tests.schedules.conftest import ago
 
 # Everything --------------------------------------------------------------------------------------
 
 
-def test_everything_goes_and_nothing_is_left(ada: Belongings, grace: User, superuser: User) -> None:
+def test_transferring_a_whole_account_moves_every_kind_of_object(
+    ada: Belongings, grace: User, superuser: User
+) -> None:
     nightly(ada)
     RestoreJob.objects.create(user=ada.user, database=ada.database, database_name="shop", status="completed")
     MigrationJob.objects.create(user=ada.user, status="failed")
@@ -31,22 +33,24 @@ def test_everything_goes_and_nothing_is_left(ada: Belongings, grace: User, super
     )
     before, secret = owned_by(ada.user), ada.database.sealed_url
     assert len(before) == len(OWNED)
-    give(HandoverScope(ada.user), grace, superuser)
+    transfer_to(TransferScope(ada.user), grace, superuser)
     assert owned_by(ada.user) == {}
     assert owned_by(grace) == before
     assert Database.objects.get().sealed_url == secret
 
 
-def test_a_due_schedule_fires_for_the_new_owner(ada: Belongings, grace: User, superuser: User) -> None:
+def test_due_schedule_runs_for_the_new_owner_after_an_ownership_transfer(
+    ada: Belongings, grace: User, superuser: User
+) -> None:
     schedule = nightly(ada, next_run_at=ago(seconds=20))
-    give(HandoverScope(ada.user), grace, superuser)
+    transfer_to(TransferScope(ada.user), grace, superuser)
     assert tick() == 1
     job = QueuedJob.objects.get(schedule_id=schedule.pk)
     assert (job.user, job.payload["database_id"]) == (grace, str(ada.database.pk))
     assert Schedule.objects.get().broken is None
 
 
-def test_names_that_are_taken_are_changed_where_one_sees_it(
+def test_ownership_transfer_renames_objects_whose_names_clash_and_reports_them(
     ada: Belongings, eve: Belongings, superuser: User
 ) -> None:
     nightly(ada)
@@ -54,7 +58,7 @@ def test_names_that_are_taken_are_changed_where_one_sees_it(
     Database.objects.filter(pk=eve.database.pk).update(name="shop-ada")
     Database.objects.create(user=eve.user, name="shop-ada (ada)", sealed_url=encrypt("postgresql://a:b@c/d"))
     Storage.objects.filter(pk=eve.storage.pk).update(name="store-ada")
-    moved = transfer_ownership(HandoverScope(ada.user), eve.user, by=superuser)
+    moved = transfer_ownership(TransferScope(ada.user), eve.user, by=superuser)
     assert sorted(moved.renamed) == [
         ("database", "shop-ada", "shop-ada (ada) 2"),
         ("schedule", "nightly", "nightly (ada)"),
@@ -66,14 +70,18 @@ def test_names_that_are_taken_are_changed_where_one_sees_it(
     assert BackupJob.objects.get(pk=ada.backup.pk).database_name == "shop-ada", "history keeps its names"
 
 
-def test_the_longest_name_still_gets_its_ending(ada: Belongings, eve: Belongings, superuser: User) -> None:
+def test_ownership_transfer_truncates_a_long_clashing_name_to_fit_its_suffix(
+    ada: Belongings, eve: Belongings, superuser: User
+) -> None:
     Database.objects.update(name="x" * 100)
-    give(HandoverScope(ada.user), eve.user, superuser)
+    transfer_to(TransferScope(ada.user), eve.user, superuser)
     ada.database.refresh_from_db()
     assert ada.database.name == "x" * 94 + " (ada)"
 
 
-def test_what_was_stored_day_by_day_is_added_up(ada: Belongings, eve: Belongings, superuser: User) -> None:
+def test_ownership_transfer_adds_up_both_users_daily_storage_usage(
+    ada: Belongings, eve: Belongings, superuser: User
+) -> None:
     shared = Storage.objects.create(name="of the instance")
     for owned, count in ((ada, 1), (eve, 2)):
         for day in (1, 2):
@@ -82,7 +90,7 @@ def test_what_was_stored_day_by_day_is_added_up(ada: Belongings, eve: Belongings
                 bytes=count * 10, copies=count,
             )  # fmt: skip
     UsageSample.objects.filter(user=eve.user, day=date(2026, 1, 2)).delete()
-    give(HandoverScope(ada.user), eve.user, superuser)
+    transfer_to(TransferScope(ada.user), eve.user, superuser)
     rows = UsageSample.objects.filter(user=eve.user).order_by("day")
     assert [(row.bytes, row.copies) for row in rows] == [(30, 3), (10, 1)]
 
@@ -90,14 +98,14 @@ def test_what_was_stored_day_by_day_is_added_up(ada: Belongings, eve: Belongings
 # One database ------------------------------------------------------------------------------------
 
 
-def test_a_database_takes_along_what_is_its_own_and_leaves_the_rest(
+def test_transferring_one_database_moves_only_its_backups_jobs_schedule_and_storage(
     ada: Belongings, grace: User, superuser: User
 ) -> None:
     other = Database.objects.create(user=ada.user, name="crm", sealed_url=encrypt("postgresql://a:b@c/crm"))
     stays = BackupJob.objects.create(user=ada.user, database=other, database_name="crm", status="failed")
     waits = enqueue_backup(other, {}, by=ada.user)
     nightly(ada)
-    give(one(ada), grace, superuser)
+    transfer_to(one(ada), grace, superuser)
     assert owned_by(ada.user) == {"Database": 1, "BackupJob": 1, "QueuedJob": 1}
     assert owned_by(grace) == {"Database": 1, "BackupJob": 1, "QueuedJob": 1, "Storage": 1, "Schedule": 1}
     stays.refresh_from_db()
@@ -105,7 +113,7 @@ def test_a_database_takes_along_what_is_its_own_and_leaves_the_rest(
     assert QueuedJob.objects.get(id=waits).user == ada.user
 
 
-def test_a_storage_that_others_need_stays_and_the_new_owner_gets_an_entry_of_its_own(
+def test_transfer_duplicates_a_storage_that_the_old_owner_still_uses(
     ada: Belongings, grace: User, superuser: User
 ) -> None:
     other = Database.objects.create(user=ada.user, name="crm", sealed_url=encrypt("postgresql://a:b@c/crm"))
@@ -126,22 +134,24 @@ def test_a_storage_that_others_need_stays_and_the_new_owner_gets_an_entry_of_its
     assert QueuedJob.objects.get(id=told).payload["storage_id"] == str(twin.pk)
 
 
-def test_a_second_database_comes_to_the_same_entry(ada: Belongings, grace: User, superuser: User) -> None:
+def test_second_database_transfer_reuses_the_storage_duplicated_by_the_first(
+    ada: Belongings, grace: User, superuser: User
+) -> None:
     for name in ("crm", "erp"):
         other = Database.objects.create(user=ada.user, name=name, sealed_url=encrypt("postgresql://a:b@c/d"))
         stored_backup(other, ada.storage)
-    give(one(ada), grace, superuser)
+    transfer_to(one(ada), grace, superuser)
     crm = Database.objects.get(name="crm")
-    give(HandoverScope(ada.user, frozenset({crm.pk})), grace, superuser)
+    transfer_to(TransferScope(ada.user, frozenset({crm.pk})), grace, superuser)
     assert Storage.objects.filter(user=grace).count() == 1
 
 
-def test_a_deleted_backup_of_a_shared_place_leaves_the_others(
+def test_deleting_a_transferred_backup_keeps_the_other_files_in_a_shared_storage(
     ada: Belongings, grace: User, superuser: User
 ) -> None:
     other = Database.objects.create(user=ada.user, name="crm", sealed_url=encrypt("postgresql://a:b@c/crm"))
     stored_backup(other, ada.storage)
-    give(one(ada), grace, superuser)
+    transfer_to(one(ada), grace, superuser)
     moved = BackupJob.objects.get(pk=ada.backup.pk)
     assert trash.delete_permanently(moved, by=grace)
     assert [key for key in ada.stored() if key.endswith(".dump")] == [
@@ -149,10 +159,10 @@ def test_a_deleted_backup_of_a_shared_place_leaves_the_others(
     ]
 
 
-def test_the_new_owner_downloads_what_was_handed_over_and_the_old_one_does_not(
+def test_only_the_new_owner_can_download_a_transferred_backup(
     ada: Belongings, eve: Belongings, superuser: User
 ) -> None:
-    give(one(ada), eve.user, superuser)
+    transfer_to(one(ada), eve.user, superuser)
     url = f"/api/backups/{ada.backup.pk}/download"
     answer = eve.client.get(url)
     assert b"".join(answer.streaming_content) == CONTENT  # type: ignore[attr-defined]
@@ -160,7 +170,7 @@ def test_the_new_owner_downloads_what_was_handed_over_and_the_old_one_does_not(
     assert ada.client.get("/admin/jobs/database/").content.count(b"shop-ada") == 0
 
 
-def test_a_watched_server_lets_go_of_a_schedule_that_is_somebody_elses_now(
+def test_auto_discovery_loses_its_template_schedule_when_that_is_transferred(
     ada: Belongings, grace: User, superuser: User
 ) -> None:
     schedule = nightly(ada)

@@ -1,4 +1,4 @@
-"""Jobs that wait or run while what they belong to is handed over."""
+"""Jobs that are queued or running during an ownership transfer."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import psycopg
 import pytest
 from django.contrib.auth.models import User
 
-from dashboard.accounts.ownership_transfer import HandoverBlocked
-from dashboard.accounts.transfer_scope import HandoverScope
+from dashboard.accounts.ownership_transfer import TransferBlocked
+from dashboard.accounts.transfer_scope import TransferScope
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.models.base import Queue
 from jobs.queue import finish
@@ -17,16 +17,18 @@ from jobs.queue.claim import claim
 from jobs.secrets import encrypt
 from jobs.services import enqueue, enqueue_backup
 from tests.admin.conftest import Belongings
-from tests.dashboard.accounts.conftest import give, one, owned_by
+from tests.dashboard.accounts.conftest import one, owned_by, transfer_to
 from tests.processors_for_tests import STORED
 from tests.workers import database_url
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_running_job_goes_on_and_tells_its_new_owner(ada: Belongings, grace: User, superuser: User) -> None:
+def test_running_job_continues_after_a_transfer_and_sends_events_to_the_new_owner(
+    ada: Belongings, grace: User, superuser: User
+) -> None:
     job = claim("backup", 1, "worker")[0]
     finish.start(job)
-    give(HandoverScope(ada.user), grace, superuser)
+    transfer_to(TransferScope(ada.user), grace, superuser)
     with psycopg.connect(database_url(), autocommit=True) as listening:
         listening.execute("LISTEN pgbr_events")
         finish.save_progress(job, progress={"share": 0.5})
@@ -40,11 +42,11 @@ def test_a_running_job_goes_on_and_tells_its_new_owner(ada: Belongings, grace: U
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_job_that_was_claimed_but_has_no_history_yet_gets_one_of_the_new_owner(
+def test_job_claimed_before_a_transfer_creates_its_history_row_for_the_new_owner(
     ada: Belongings, grace: User, superuser: User
 ) -> None:
     job = claim("backup", 1, "worker")[0]
-    give(HandoverScope(ada.user), grace, superuser)
+    transfer_to(TransferScope(ada.user), grace, superuser)
     ada.user.delete()
     finish.start(job)
     row = BackupJob.objects.get(id=job.id)
@@ -52,16 +54,18 @@ def test_a_job_that_was_claimed_but_has_no_history_yet_gets_one_of_the_new_owner
 
 
 @pytest.mark.django_db(transaction=True)
-def test_both_are_told_to_look_again_at_what_runs(ada: Belongings, grace: User, superuser: User) -> None:
+def test_transferring_a_running_job_sends_a_live_update_to_both_owners(
+    ada: Belongings, grace: User, superuser: User
+) -> None:
     finish.start(claim("backup", 1, "worker")[0])
     with psycopg.connect(database_url(), autocommit=True) as listening:
         listening.execute("LISTEN pgbr_events")
-        give(HandoverScope(ada.user), grace, superuser)
+        transfer_to(TransferScope(ada.user), grace, superuser)
         heard = [json.loads(note.payload) for note in listening.notifies(timeout=5, stop_after=2)]
     assert [event["user"] for event in heard] == [ada.user.pk, grace.pk]
 
 
-def test_a_job_between_what_goes_and_what_stays_is_in_the_way(
+def test_transfer_is_blocked_by_queued_jobs_that_would_span_both_owners(
     ada: Belongings, grace: User, superuser: User
 ) -> None:
     crm = Database.objects.create(user=ada.user, name="crm", sealed_url=encrypt("postgresql://a:b@c/crm"))
@@ -73,27 +77,27 @@ def test_a_job_between_what_goes_and_what_stays_is_in_the_way(
         ),
         enqueue(Queue.RESTORE, ada.user.pk, {"database_id": str(ada.database.pk), "upload_id": "x"}),
     ]  # fmt: skip
-    with pytest.raises(HandoverBlocked) as refused:
-        give(one(ada), grace, superuser)
+    with pytest.raises(TransferBlocked) as refused:
+        transfer_to(one(ada), grace, superuser)
     assert not [job for job in crossing if str(job) not in str(refused.value)]
     assert owned_by(grace) == {}
     QueuedJob.objects.filter(id__in=crossing).update(status="cancelled")
-    give(one(ada), grace, superuser)
+    transfer_to(one(ada), grace, superuser)
 
 
 @pytest.mark.parametrize("payload", [[], "x", {"database_id": 7}, {"storage_id": "no id"}])
-def test_a_payload_of_any_shape_goes_along(
+def test_ownership_transfer_moves_queued_jobs_with_malformed_payloads(
     ada: Belongings, grace: User, superuser: User, payload: object
 ) -> None:
     QueuedJob.objects.update(payload=payload)
-    give(one(ada), grace, superuser)
-    give(HandoverScope(ada.user), grace, superuser)
+    transfer_to(one(ada), grace, superuser)
+    transfer_to(TransferScope(ada.user), grace, superuser)
     assert owned_by(ada.user) == {}
 
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("moved", ["running", "waiting"])
-def test_no_job_stays_queued_behind_one_of_another_account(
+def test_after_a_transfer_a_job_does_not_wait_on_the_other_owners_concurrency_limit(
     ada: Belongings, grace: User, superuser: User, moved: str
 ) -> None:
     QueuedJob.objects.all().delete()
@@ -104,6 +108,6 @@ def test_no_job_stays_queued_behind_one_of_another_account(
     }
     running, waiting = (enqueue_backup(each, {}, by=ada.user) for each in databases.values())
     assert [job.id for job in claim("backup", 5, "worker")] == [running]
-    give(HandoverScope(ada.user, frozenset({databases[moved].pk})), grace, superuser)
+    transfer_to(TransferScope(ada.user, frozenset({databases[moved].pk})), grace, superuser)
     assert [job.id for job in claim("backup", 5, "worker")] == [waiting]
     assert QueuedJob.objects.get(id=waiting).last_error is None

@@ -1,4 +1,4 @@
-"""Who may hand over, what is refused, and the page that asks."""
+"""Ownership transfer: permissions, refusals and the confirmation page."""
 
 from __future__ import annotations
 
@@ -6,18 +6,18 @@ import pytest
 from django.contrib.auth.models import User
 from django.test import Client
 
-from dashboard.accounts.ownership_transfer import HandoverBlocked
-from dashboard.accounts.transfer_scope import HandoverScope
+from dashboard.accounts.ownership_transfer import TransferBlocked
+from dashboard.accounts.transfer_scope import TransferScope
 from jobs.errors import Forbidden
 from jobs.models import ActivityEvent, Database
 from jobs.secrets import encrypt
 from tests.admin.conftest import Belongings
-from tests.dashboard.accounts.conftest import give, nightly, one, owned_by
+from tests.dashboard.accounts.conftest import nightly, one, owned_by, transfer_to
 
 
-def test_only_a_superuser_hands_over(ada: Belongings, eve: Belongings) -> None:
+def test_only_a_superuser_can_transfer_ownership(ada: Belongings, eve: Belongings) -> None:
     with pytest.raises(Forbidden):
-        give(HandoverScope(ada.user), eve.user, eve.user)
+        transfer_to(TransferScope(ada.user), eve.user, eve.user)
     for client in (ada.client, eve.client):
         url = f"/admin/auth/user/{ada.user.pk}/hand-over/?to={eve.user.pk}&what=everything"
         assert client.get(url).status_code == 403
@@ -25,31 +25,33 @@ def test_only_a_superuser_hands_over(ada: Belongings, eve: Belongings) -> None:
     assert owned_by(ada.user)
 
 
-def test_what_only_superusers_may_is_not_given_to_others(
+def test_unix_socket_database_cannot_be_transferred_to_a_non_superuser(
     ada: Belongings, eve: Belongings, superuser: User
 ) -> None:
     socket = Database.objects.create(
         user=superuser, name="local", sealed_url=encrypt("postgresql://app@/shop?host=/var/run/postgresql")
     )
-    with pytest.raises(HandoverBlocked, match="local would not work for eve"):
-        give(HandoverScope(superuser), eve.user, superuser)
+    with pytest.raises(TransferBlocked, match="local would not work for eve"):
+        transfer_to(TransferScope(superuser), eve.user, superuser)
     socket.refresh_from_db()
     assert socket.user == superuser
 
 
-def test_nobody_gets_what_is_their_own_or_cannot_log_in(
+def test_transfer_to_the_same_user_or_an_inactive_user_is_refused(
     ada: Belongings, grace: User, superuser: User
 ) -> None:
-    with pytest.raises(HandoverBlocked, match="two different"):
-        give(HandoverScope(ada.user), ada.user, superuser)
+    with pytest.raises(TransferBlocked, match="two different"):
+        transfer_to(TransferScope(ada.user), ada.user, superuser)
     grace.is_active = False
     grace.save()
-    with pytest.raises(HandoverBlocked, match="not active"):
-        give(HandoverScope(ada.user), grace, superuser)
+    with pytest.raises(TransferBlocked, match="not active"):
+        transfer_to(TransferScope(ada.user), grace, superuser)
 
 
-def test_both_see_it_in_the_activity(ada: Belongings, eve: Belongings, superuser: User) -> None:
-    give(one(ada), eve.user, superuser)
+def test_ownership_transfer_is_recorded_in_both_users_audit_logs(
+    ada: Belongings, eve: Belongings, superuser: User
+) -> None:
+    transfer_to(one(ada), eve.user, superuser)
     lines = ActivityEvent.objects.filter(action="hand over").order_by("id")
     assert [(line.user, line.owner, line.object_name) for line in lines] == [
         (superuser, ada.user, "shop-ada"), (superuser, eve.user, "shop-ada"),
@@ -60,7 +62,7 @@ def test_both_see_it_in_the_activity(ada: Belongings, eve: Belongings, superuser
 # The page ----------------------------------------------------------------------------------------
 
 
-def test_the_page_says_what_happens_and_asks_for_the_name(
+def test_transfer_page_summarizes_the_objects_and_requires_the_new_owners_name(
     ada: Belongings, eve: Belongings, root: Client
 ) -> None:
     nightly(ada)
@@ -82,7 +84,7 @@ def test_the_page_says_what_happens_and_asks_for_the_name(
 @pytest.mark.parametrize(
     "query", ["?to=&what=everything", "?to=999&what=everything", "?to={eve}&what=databases"]
 )
-def test_an_incomplete_choice_is_asked_for_again(
+def test_transfer_form_without_a_valid_new_owner_or_databases_is_rejected(
     ada: Belongings, eve: Belongings, root: Client, query: str
 ) -> None:
     url = f"/admin/auth/user/{ada.user.pk}/hand-over/" + query.format(eve=eve.user.pk)
@@ -92,7 +94,7 @@ def test_an_incomplete_choice_is_asked_for_again(
     assert owned_by(ada.user)
 
 
-def test_a_database_of_a_third_account_is_not_slipped_in(
+def test_transfer_form_rejects_a_database_that_belongs_to_a_third_user(
     ada: Belongings, eve: Belongings, grace: User, root: Client
 ) -> None:
     url = f"/admin/auth/user/{ada.user.pk}/hand-over/?to={grace.pk}&what=databases"

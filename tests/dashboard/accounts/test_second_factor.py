@@ -32,7 +32,7 @@ from jobs.admin.activity.rows import describe_event
 from jobs.health.doctor.keys import check_keys
 from jobs.models import ActivityEvent, Database, SecondFactor
 from jobs.secrets import reencrypt_all
-from tests.abuse.addresses import NOBODY, patterns
+from tests.abuse.addresses import UNUSED_UUID, patterns
 from tests.at_once import at_once
 from tests.dashboard.accounts.authenticator import code_for
 from tests.workers import CHECKOUT, process_environment
@@ -77,7 +77,7 @@ def enroll(client: Client) -> Device:
     return Device(key, element(page, "recovery-codes").split(), client)
 
 
-def is_in(client: Client) -> bool:
+def is_logged_in(client: Client) -> bool:
     return client.get("/admin/account/").status_code == 200
 
 
@@ -95,11 +95,11 @@ def device(user: User) -> Device:
     return enroll(with_password())
 
 
-def test_the_test_app_matches_rfc_6238() -> None:
+def test_totp_test_helper_matches_the_rfc_6238_vector() -> None:
     assert code_for("GEZDGNBVGY3TQOJQGEZDGNBVGY3TQOJQ", now=1111111109) == "081804"
 
 
-def test_setup_needs_a_correct_code_and_ends_other_sessions(user: User) -> None:
+def test_2fa_setup_needs_a_correct_code_and_ends_other_sessions(user: User) -> None:
     here, elsewhere, copied = with_password(), with_password(), Client()
     copied.cookies["pgbr_session"] = here.cookies["pgbr_session"].value
     key = element(here.get(SETUP), "totp-key")
@@ -111,13 +111,13 @@ def test_setup_needs_a_correct_code_and_ends_other_sessions(user: User) -> None:
 
     device = enroll(here)
     assert len(set(device.recovery)) == 10
-    assert (is_in(here), is_in(elsewhere), is_in(copied)) == (True, False, False)
+    assert (is_logged_in(here), is_logged_in(elsewhere), is_logged_in(copied)) == (True, False, False)
     assert activity() == ["ada turned on two-factor authentication for the user ada"]
     visible = here.get(SETUP).content.decode() + str(list(SecondFactor.objects.values()))
     assert not [each for each in (key, key.replace(" ", ""), *device.recovery) if each in visible]
 
 
-def test_setup_needs_a_recent_login(user: User) -> None:
+def test_2fa_setup_needs_a_recent_login(user: User) -> None:
     client = with_password()
     key = element(client.get(SETUP), "totp-key")
     session = client.session
@@ -129,27 +129,29 @@ def test_setup_needs_a_recent_login(user: User) -> None:
     assert again.redirect_chain[-1][0] == f"{LOGIN}?next={SETUP}"
 
 
-def test_a_password_without_the_code_is_refused(device: Device, user: User) -> None:
+def test_correct_password_grants_no_access_until_the_2fa_code_is_entered(device: Device, user: User) -> None:
     before = User.objects.get().last_login
     client = with_password(next="/admin/settings/")
     assert "Incorrect code" in submit(client, WRONG)
-    assert not is_in(client)
+    assert not is_logged_in(client)
     assert client.get("/api/events").status_code == 401
-    assert client.get(f"/api/backups/{NOBODY}/download").headers["Location"].startswith(LOGIN)
+    assert client.get(f"/api/backups/{UNUSED_UUID}/download").headers["Location"].startswith(LOGIN)
     assert User.objects.get().last_login == before
 
     pasted = f"\ufeff {device.code()[:3]} {device.code()[3:]}\r\n"
     assert client.post(CODE, {"code": pasted}).headers["Location"] == "/admin/settings/"
-    assert is_in(client)
+    assert is_logged_in(client)
     assert client.session.get_expiry_age() == 7 * 86400
 
 
-def test_a_code_without_the_password_is_refused(device: Device) -> None:
+def test_2fa_code_without_the_password_is_refused(device: Device) -> None:
     assert "Your login has expired" in submit(Client(), device.code())
 
 
 @pytest.mark.parametrize("change", ["time", "password", "inactive"])
-def test_a_pending_login_ends(device: Device, user: User, change: str) -> None:
+def test_login_awaiting_a_2fa_code_ends_on_timeout_password_change_or_deactivation(
+    device: Device, user: User, change: str
+) -> None:
     client = with_password()
     if change == "time":
         session = client.session
@@ -161,13 +163,15 @@ def test_a_pending_login_ends(device: Device, user: User, change: str) -> None:
 
 
 @pytest.mark.parametrize(("steps", "accepted"), [(-1, False), (0, True), (1, True), (2, False)])
-def test_clock_drift_and_the_code_used_for_setup(device: Device, steps: int, accepted: bool) -> None:
+def test_totp_allows_one_step_of_drift_and_rejects_the_code_used_for_setup(
+    device: Device, steps: int, accepted: bool
+) -> None:
     client = with_password()
     submit(client, device.code(steps))
-    assert is_in(client) == accepted
+    assert is_logged_in(client) == accepted
 
 
-def test_bad_input_is_an_incorrect_code(device: Device) -> None:
+def test_malformed_2fa_input_is_reported_as_an_incorrect_code(device: Device) -> None:
     client = with_password()
     for code in ("", "\0", "é\u0663", "9" * 5000, "<b>x</b>"):
         assert "Incorrect code" in submit(client, code)
@@ -179,7 +183,7 @@ def test_a_recovery_code_works_once(device: Device) -> None:
     assert activity()[-1] == "ada used a recovery code of the user ada"
 
 
-def test_the_app_works_after_the_last_recovery_code(device: Device, user: User) -> None:
+def test_authenticator_code_still_works_after_all_recovery_codes_are_used(device: Device, user: User) -> None:
     assert [second_factor.verify(user, code) for code in device.recovery] == list(range(9, -1, -1))
     with pytest.raises(second_factor.CodeRejected):
         second_factor.verify(user, "")
@@ -187,7 +191,9 @@ def test_the_app_works_after_the_last_recovery_code(device: Device, user: User) 
 
 
 @pytest.mark.django_db(transaction=True)
-def test_concurrent_requests_share_single_use_and_the_limit(device: Device, user: User) -> None:
+def test_concurrent_2fa_attempts_accept_a_code_once_and_respect_the_failure_limit(
+    device: Device, user: User
+) -> None:
     def outcomes(count: int, code: str) -> list[str]:
         def attempt() -> str:
             try:
@@ -204,7 +210,7 @@ def test_concurrent_requests_share_single_use_and_the_limit(device: Device, user
     assert SecondFactor.objects.get().failures == 10
 
 
-def test_lockouts_outlast_new_logins_and_grow(device: Device) -> None:
+def test_2fa_lockout_survives_a_new_login_and_doubles_in_length(device: Device) -> None:
     for minutes in (15, 30):
         SecondFactor.objects.update(locked_until=timezone.now())
         client = with_password()
@@ -215,27 +221,29 @@ def test_lockouts_outlast_new_logins_and_grow(device: Device) -> None:
         assert f"Try again in {minutes} minutes" in locked.content.decode()
     assert activity()[-1] == "Authenticator codes for ada were blocked after too many incorrect ones"
     submit(client, device.recovery[0])
-    assert is_in(client)
+    assert is_logged_in(client)
     assert SecondFactor.objects.values_list("failures", "locked_until").get() == (0, None)
 
 
-def test_a_link_changes_nothing_without_the_code(device: Device, settings: Settings) -> None:
+def test_login_link_does_not_reset_the_password_without_the_2fa_code(
+    device: Device, settings: Settings
+) -> None:
     settings.REQUIRE_2FA = True
     client, link = Client(), create_login_link(User.objects.get()).removeprefix(settings.BASE_URL)
     address = client.get(link).headers["Location"]
     assert b'name="code"' in client.get(address).content
     form = {"new_password1": NEW_PASSWORD, "new_password2": NEW_PASSWORD}
     assert b"Incorrect code" in client.post(address, form).content
-    assert (is_in(client), is_in(device.client)) == (False, True)
+    assert (is_logged_in(client), is_logged_in(device.client)) == (False, True)
     assert User.objects.get().check_password(PASSWORD)
 
     client.post(address, form | {"new_password2": "a typo", "code": device.code()})  # This spares the code.
     client.post(address, form | {"code": device.code()})
-    assert (is_in(client), is_in(device.client)) == (True, False)
+    assert (is_logged_in(client), is_logged_in(device.client)) == (True, False)
     assert User.objects.get().check_password(NEW_PASSWORD)
 
 
-def test_allauth_asks_for_the_code_of_a_user_without_a_password(device: Device, user: User) -> None:
+def test_sso_login_of_a_passwordless_user_still_asks_for_the_2fa_code(device: Device, user: User) -> None:
     user.set_unusable_password()
     user.save()
     client = Client()
@@ -244,31 +252,31 @@ def test_allauth_asks_for_the_code_of_a_user_without_a_password(device: Device, 
         assert perform_login(request, user, redirect_url="https://example.com/").url == CODE
     request.session.save()
     client.cookies["pgbr_session"] = str(request.session.session_key)
-    assert not is_in(client)
+    assert not is_logged_in(client)
     assert client.post(CODE, {"code": device.code()}).headers["Location"] == "/admin/"
-    assert is_in(client)
+    assert is_logged_in(client)
 
 
-def test_any_other_login_is_undone(device: Device, user: User) -> None:
+def test_direct_django_login_that_skips_the_second_factor_is_denied(device: Device, user: User) -> None:
     request = Client().get(LOGIN).wsgi_request
     with pytest.raises(PermissionDenied):
         auth.login(request, user, login.BACKEND)
     assert auth.SESSION_KEY not in request.session
 
 
-def test_allauth_has_no_account_pages() -> None:
+def test_allauth_account_and_mfa_urls_are_not_exposed() -> None:
     names = {name for name, _ in patterns()} | set(map(str, get_resolver().namespace_dict))
     assert not [name for name in names if re.match("(admin:)?(account_|mfa|socialaccount_social)", name)]
 
 
-def test_replacing_codes_and_turning_off_need_a_code(device: Device) -> None:
+def test_replacing_recovery_codes_and_disabling_2fa_need_a_valid_code(device: Device) -> None:
     client = device.client
     for action in ("replace_codes", "turn_off"):
         assert b"Incorrect code" in client.post(SETUP, {"action": action, "code": WRONG}).content
     page = client.post(SETUP, {"action": "replace_codes", "code": device.code()})
     assert b"Incorrect" in client.post(SETUP, {"action": "turn_off", "code": device.recovery[0]}).content
     client.post(SETUP, {"action": "turn_off", "code": element(page, "recovery-codes").split()[0]})
-    assert is_in(with_password())
+    assert is_logged_in(with_password())
     assert activity()[1] == "ada replaced the recovery codes of the user ada"
     assert activity()[-1] == "ada removed the second factor of the user ada"
 
@@ -298,13 +306,15 @@ def test_a_user_without_a_password_confirms_deleting_their_data_with_a_code(devi
     assert Database.objects.exists()
 
 
-def test_key_rotation_and_a_lost_key(device: Device, settings: Settings) -> None:
+def test_2fa_login_fails_with_advice_without_the_master_key_and_works_after_rotation(
+    device: Device, settings: Settings
+) -> None:
     old, new = settings.ENCRYPTION_KEYS, [Fernet.generate_key().decode()]
     settings.ENCRYPTION_KEYS = new
     client = with_password()
     assert b"reset_2fa --user ada</code>" in client.get(CODE).content
     assert "reset_2fa --user ada" in submit(client, device.code())
-    assert not is_in(client)
+    assert not is_logged_in(client)
     assert b"Cannot be decrypted" in device.client.get(SETUP).content
     assert "the authenticator secret of user 'ada'" in next(check_keys()).message
 
@@ -314,10 +324,10 @@ def test_key_rotation_and_a_lost_key(device: Device, settings: Settings) -> None
     for code in (device.code(), device.recovery[0]):
         client = with_password()
         submit(client, code)
-        assert is_in(client)
+        assert is_logged_in(client)
 
 
-def test_the_host_command_recovers_a_lost_device(device: Device) -> None:
+def test_reset_2fa_command_removes_the_second_factor_and_ends_sessions(device: Device) -> None:
     def reset(name: str) -> str:
         call_command("reset_2fa", "--user", name, stdout=(output := StringIO()))
         return output.getvalue()
@@ -325,12 +335,14 @@ def test_the_host_command_recovers_a_lost_device(device: Device) -> None:
     with pytest.raises(CommandError, match=r"no user 'bob'\. Users with a second factor: ada"):
         reset("bob")
     assert "Removed the second factor of ada" in reset("ada")
-    assert (is_in(device.client), is_in(with_password())) == (False, True)
+    assert (is_logged_in(device.client), is_logged_in(with_password())) == (False, True)
     assert activity()[-1] == "A pgbr command removed the second factor of the user ada"
     assert "Nothing was changed" in reset("ada")
 
 
-def test_the_requirement_confines_an_older_session(superuser: User, settings: Settings) -> None:
+def test_require_2fa_confines_an_existing_session_to_the_setup_page(
+    superuser: User, settings: Settings
+) -> None:
     client = with_password(username="root")
     settings.REQUIRE_2FA = True
     for name, pattern in patterns():
@@ -339,18 +351,20 @@ def test_the_requirement_confines_an_older_session(superuser: User, settings: Se
         for method in ("GET", "POST"):
             answer = client.generic(method, reverse(name))
             assert answer.status_code in (401, 405) or answer.headers["Location"] == SETUP, name
-    download = client.get(f"/api/backups/{NOBODY}/download", follow=True)
+    download = client.get(f"/api/backups/{UNUSED_UUID}/download", follow=True)
     assert download.redirect_chain[-1][0] == SETUP
     assert b"requires two-factor authentication" in download.content
     assert b"live.js" not in download.content
 
     device = enroll(client)
-    assert is_in(client)
+    assert is_logged_in(client)
     removed = client.post(SETUP, {"action": "turn_off", "code": device.code()})
-    assert (removed.headers["Location"], is_in(client)) == (SETUP, False)
+    assert (removed.headers["Location"], is_logged_in(client)) == (SETUP, False)
 
 
-def test_the_requirement_applies_after_a_password_or_a_link(user: User, settings: Settings) -> None:
+def test_require_2fa_redirects_to_setup_after_a_password_or_link_login(
+    user: User, settings: Settings
+) -> None:
     settings.REQUIRE_2FA = True
     client = with_password()
     assert client.get("/admin/").headers["Location"] == SETUP
@@ -361,7 +375,9 @@ def test_the_requirement_applies_after_a_password_or_a_link(user: User, settings
     assert client.get(SETUP).headers["Location"].startswith(LOGIN)
 
 
-def test_a_session_without_a_code_cannot_use_anothers_setup(device: Device, settings: Settings) -> None:
+def test_require_2fa_logs_out_an_enrolled_users_session_that_never_entered_a_code(
+    device: Device, settings: Settings
+) -> None:
     settings.REQUIRE_2FA = True
     session = device.client.session
     del session[login.VERIFIED_KEY]
@@ -369,7 +385,7 @@ def test_a_session_without_a_code_cannot_use_anothers_setup(device: Device, sett
     assert device.client.get("/admin/", follow=True).redirect_chain[-1][0] == LOGIN
 
 
-def test_api_tokens_need_no_code(user: User, settings: Settings) -> None:
+def test_api_tokens_work_without_a_code_when_2fa_is_required(user: User, settings: Settings) -> None:
     settings.REQUIRE_2FA = True
     call_command("create_token", "deploy", "--user", "ada", stdout=(output := StringIO()), stderr=StringIO())
     headers = {
@@ -379,7 +395,7 @@ def test_api_tokens_need_no_code(user: User, settings: Settings) -> None:
         assert client.get("/api/v1/databases", headers=headers).status_code == 200
 
 
-def test_workers_do_not_import_the_heavy_libraries() -> None:
+def test_workers_do_not_import_the_sso_and_qr_code_libraries() -> None:
     program = (
         "import sys, django; django.setup(); import jobs.management.commands.runworker; "
         "print({'requests', 'jwt', 'oauthlib', 'qrcode'} & set(sys.modules))"
@@ -394,7 +410,9 @@ def test_workers_do_not_import_the_heavy_libraries() -> None:
     assert done.stdout == "set()\n", done.stderr
 
 
-def test_the_factor_belongs_to_the_person_in_a_team(user: User, superuser: User, settings: Settings) -> None:
+def test_second_factor_belongs_to_the_team_member_not_the_team_account(
+    user: User, superuser: User, settings: Settings
+) -> None:
     team = teams.create("ops", by=superuser)
     teams.set_member(team, user, "viewer", by=superuser)
     client = with_password()

@@ -23,29 +23,29 @@ def notify(channel: str, payload: str) -> None:
         session.execute("SELECT pg_notify(%s, %s)", [channel, payload])
 
 
-def tell(user_id: int, event: str = "progress", job: str = "", queue: str = "backup") -> JobEvent:
+def send_job_event(user_id: int, event: str = "progress", job: str = "", queue: str = "backup") -> JobEvent:
     """Send a job event for this user, as a worker does."""
     note = JobEvent(queue, event, job or str(uuid.uuid4()))
     notify(EVENTS, json.dumps(note._asdict() | {"user": user_id}))
     return note
 
 
-def heard(box: Mailbox) -> list[JobEvent | None]:
+def next_events(box: Mailbox) -> list[JobEvent | None]:
     """Wait for the next events in the mailbox and return them. None stands for a refresh."""
     letters = box.take(10)
     assert letters, "nothing came"
     return [letter.event for letter in letters]
 
 
-def quiet(hub: Hub, user_id: int = -1) -> None:
+def wait_until_processed(hub: Hub, user_id: int = -1) -> None:
     """Wait until the hub has processed every notification sent so far."""
     before = hub.token(user_id)
-    tell(user_id)
+    send_job_event(user_id)
     until(lambda: hub.token(user_id) != before, "the hub hears")
 
 
-def listens(hub: Hub, user_id: int = -2) -> bool:
-    tell(user_id)
+def is_listening(hub: Hub, user_id: int = -2) -> bool:
+    send_job_event(user_id)
     return not hub.token(user_id).endswith("-0")
 
 
@@ -57,7 +57,7 @@ def hub(db: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hub]:
     running = events_hub.get_hub()
     assert running is not None
     try:
-        until(lambda: listens(running), "it listens")
+        until(lambda: is_listening(running), "it listens")
         yield running
     finally:
         running.stop()

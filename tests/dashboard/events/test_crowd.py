@@ -12,7 +12,7 @@ from django.contrib.auth.models import User
 from django.db import connection
 
 from bench.processes import memory, own_processes
-from tests.dashboard.events.conftest import tell
+from tests.dashboard.events.conftest import send_job_event
 from tests.listeners import Listeners
 from tests.waiting import until
 from tests.website import Website, credentials
@@ -43,24 +43,28 @@ def sessions() -> int:
         return int(cursor.fetchone()[0])
 
 
-def test_five_hundred_browsers(website: Website, user: User, other_user: User) -> None:
+def test_500_event_streams_share_one_connection_lose_nothing_and_release_memory(
+    website: Website, user: User, other_user: User
+) -> None:
     worker = own_processes(website.process.pid)[1]
     website.request(user, "GET", "/admin/").read()
-    with Listeners() as some:  # what the first stream imports stays
+    with Listeners() as some:  # The first stream imports modules, which belong in the baseline.
         some.add(website.port, credentials(user))
         some.until(lambda: some.all[0].streaming, "it listens")
     few, idle = threads(worker), memory([worker]).total
-    highest = _filled(website, worker, user, other_user)
+    highest = _memory_with_all_streams(website, worker, user, other_user)
     until(lambda: threads(worker) <= few + 16, "their threads end")
     until(lambda: threads(worker) <= 3, "those for requests end, too")
     enough = idle + 0.7 * (highest - idle)
     until(lambda: memory([worker]).total < enough, "memory goes back")
-    assert _filled(website, worker, user, other_user) < highest + 5, "the next crowd needs no more"
+    assert _memory_with_all_streams(website, worker, user, other_user) < highest + 5, (
+        "the next crowd needs no more"
+    )
     assert "rror" not in website.log.read_text()
 
 
-def _filled(website: Website, worker: int, user: User, other_user: User) -> float:
-    """MB of the worker with all of them."""
+def _memory_with_all_streams(website: Website, worker: int, user: User, other_user: User) -> float:
+    """Open the maximum number of streams, check them, and return the worker's memory in MB."""
     headers = {who.pk: credentials(who) for who in (user, other_user)}
     with Listeners() as crowd:
         for _ in range(CROWD // 2):
@@ -70,7 +74,12 @@ def _filled(website: Website, worker: int, user: User, other_user: User) -> floa
         until(lambda: sessions() == 1, "one database connection serves all of them")
         assert CROWD <= threads(worker) <= CROWD + 20
 
-        told = [tell(who, event) for event in ("progress", "completed") for who in headers for _ in range(5)]
+        told = [
+            send_job_event(who, event)
+            for event in ("progress", "completed")
+            for who in headers
+            for _ in range(5)
+        ]
         crowd.until(lambda: all(len(one.events) == 11 for one in crowd.all), "nothing is lost")
         for at, one in enumerate(crowd.all):
             own = [note._asdict() for number, note in enumerate(told) if number // 5 % 2 == at % 2]

@@ -46,12 +46,14 @@ class Busy:
 
 
 @pytest.fixture
-def none_left() -> Iterator[None]:
+def no_pool_threads_left() -> Iterator[None]:
     yield
     until(lambda: not threads(), "all threads of pools have ended")
 
 
-def test_a_call_has_an_outcome_or_an_error(none_left: None) -> None:
+def test_thread_pool_returns_results_raises_errors_and_rejects_calls_after_shutdown(
+    no_pool_threads_left: None,
+) -> None:
     pool = ThreadPool(2, idle_seconds=0.05)
     assert pool.submit(max, 3, 7).result(PATIENCE) == 7
     with pytest.raises(ZeroDivisionError):
@@ -61,7 +63,9 @@ def test_a_call_has_an_outcome_or_an_error(none_left: None) -> None:
         pool.submit(max, 3, 7)
 
 
-def test_no_more_threads_than_there_is_work_and_the_last_one_works_again(none_left: None) -> None:
+def test_thread_pool_starts_threads_on_demand_and_reuses_the_most_recently_idle(
+    no_pool_threads_left: None,
+) -> None:
     pool = ThreadPool(8, idle_seconds=0.5)
     first, second = Busy(pool).wait(), Busy(pool).wait()
     early = first.release()
@@ -74,7 +78,7 @@ def test_no_more_threads_than_there_is_work_and_the_last_one_works_again(none_le
     assert threads() == {early, late}
 
 
-def test_what_finds_no_thread_waits_for_one(none_left: None) -> None:
+def test_calls_beyond_the_thread_pool_size_wait_for_a_free_thread(no_pool_threads_left: None) -> None:
     pool = ThreadPool(2, idle_seconds=0.05)
     busy = [Busy(pool).wait(), Busy(pool).wait()]
     waiting = [Busy(pool), Busy(pool)]
@@ -84,7 +88,9 @@ def test_what_finds_no_thread_waits_for_one(none_left: None) -> None:
         one.wait().release()
 
 
-def test_a_stream_takes_its_thread_along_and_its_place_is_free(none_left: None) -> None:
+def test_streaming_thread_leaves_the_pool_frees_its_slot_and_exits_when_done(
+    no_pool_threads_left: None,
+) -> None:
     pool = ThreadPool(1, idle_seconds=60)
     streams = [Busy(pool, leaving=True).wait() for _ in range(20)]
     ordinary = Busy(pool).wait()
@@ -98,7 +104,7 @@ def test_a_stream_takes_its_thread_along_and_its_place_is_free(none_left: None) 
     pool.submit(leave_pool).result(PATIENCE)
 
 
-def test_who_waits_takes_the_place_of_a_thread_that_left(none_left: None) -> None:
+def test_queued_call_starts_when_a_busy_thread_leaves_the_pool(no_pool_threads_left: None) -> None:
     pool = ThreadPool(1, idle_seconds=0.05)
     go, end = threading.Event(), threading.Event()
 
@@ -115,7 +121,7 @@ def test_who_waits_takes_the_place_of_a_thread_that_left(none_left: None) -> Non
     stream.result(PATIENCE)
 
 
-def test_an_idle_thread_ends_and_closes_its_database_connection(db: None, none_left: None) -> None:
+def test_an_idle_thread_ends_and_closes_its_database_connection(db: None, no_pool_threads_left: None) -> None:
     pool, seen = ThreadPool(4, idle_seconds=0.05), list[Any]()
 
     def ask() -> None:
@@ -128,7 +134,7 @@ def test_an_idle_thread_ends_and_closes_its_database_connection(db: None, none_l
     assert seen[0].closed
 
 
-def test_a_call_that_was_taken_back_is_not_made(none_left: None) -> None:
+def test_thread_pool_does_not_run_a_cancelled_call(no_pool_threads_left: None) -> None:
     pool, made = ThreadPool(1, idle_seconds=0.05), list[int]()
     busy = Busy(pool).wait()
     taken_back = pool.submit(made.append, 1)

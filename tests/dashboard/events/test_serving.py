@@ -14,7 +14,7 @@ from tests.workers import CHECKOUT, process_environment
 
 @pytest.fixture
 def limits(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
-    """What was asked of the system, whose limits are 256 and 4096 files."""
+    """Fake open-file limits of 256 (soft) and 4096 (hard), and return the list of requested changes."""
     asked = list[tuple[int, int]]()
 
     def change(_: int, wanted: tuple[int, int]) -> None:
@@ -28,13 +28,17 @@ def limits(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
 
 
 @pytest.mark.parametrize("streams", [0, 1, 200, 1000])
-def test_what_we_give_gunicorn_fits(monkeypatch: pytest.MonkeyPatch, streams: int) -> None:
+def test_computed_gunicorn_threads_and_connections_fit_sse_max_clients(
+    monkeypatch: pytest.MonkeyPatch, streams: int
+) -> None:
     monkeypatch.setenv("SSE_MAX_CLIENTS", str(streams))
     assert web_sizing.sizing_errors(web_sizing.threads(), web_sizing.connections()) == []
     assert web_sizing.threads() - streams == web_sizing.REQUEST_THREADS
 
 
-def test_other_numbers_are_told_with_a_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_few_gunicorn_threads_or_connections_are_reported_with_a_fix(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setenv("SSE_MAX_CLIENTS", "200")
     [few] = web_sizing.sizing_errors(200, 1000)
     assert "at least 201 " in few
@@ -51,7 +55,7 @@ def test_the_limit_of_open_files_is_raised_as_far_as_needed(
     assert checks.check_open_files() == []
 
 
-def test_a_limit_that_cannot_be_raised_is_told_by_the_check_and_at_the_start(
+def test_open_file_limit_too_low_for_sse_max_clients_warns_and_fails_startup(
     limits: list[tuple[int, int]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SSE_MAX_CLIENTS", "5000")
@@ -74,13 +78,13 @@ def gunicorn(*command: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_the_command_finds_what_its_configuration_needs(db: None) -> None:
-    """As the container starts it: the folder of the command, not the checkout, comes first in its path."""
+def test_gunicorn_executable_loads_the_shipped_configuration_file(db: None) -> None:
+    """As in the container, sys.path starts with the executable's directory instead of the checkout."""
     done = gunicorn(str(Path(sys.executable).with_name("gunicorn")), "--check-config")
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_gunicorn_does_not_start_with_threads_that_streams_would_take(db: None) -> None:
+def test_gunicorn_refuses_to_start_with_too_few_threads_for_sse_max_clients(db: None) -> None:
     done = gunicorn(sys.executable, "-m", "gunicorn", "--threads", "16")
     assert done.returncode != 0
     assert "16 threads and SSE_MAX_CLIENTS=200 leave none for ordinary requests" in done.stderr

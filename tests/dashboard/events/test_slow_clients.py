@@ -1,4 +1,4 @@
-"""Clients that stop in the middle, or never read, on the real web server: pages answer all the while."""
+"""The real web server keeps serving pages while other clients stall or never read."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 CROWD = 200
 HEALTH = b"GET /api/health HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n"
-HALVES = {
+PARTIAL_REQUESTS = {
     "one letter": b"G",
     "half a head": HEALTH[:-2],
     "one and a half": HEALTH + HEALTH[:-2],
@@ -68,8 +68,10 @@ def seconds_for_a_page(website: Website, user: User) -> float:
     return time.monotonic() - start
 
 
-@pytest.mark.parametrize("said", HALVES.values(), ids=list(HALVES))
-def test_who_sends_half_of_a_request_stands_in_nobodys_way(website: Website, user: User, said: bytes) -> None:
+@pytest.mark.parametrize("said", PARTIAL_REQUESTS.values(), ids=list(PARTIAL_REQUESTS))
+def test_many_clients_with_incomplete_requests_do_not_block_other_requests(
+    website: Website, user: User, said: bytes
+) -> None:
     seconds_for_a_page(website, user)
     before = files(website)
     halves = [connected(website, said) for _ in range(CROWD)]
@@ -81,7 +83,7 @@ def test_who_sends_half_of_a_request_stands_in_nobodys_way(website: Website, use
     assert "rror" not in website.log.read_text()
 
 
-def test_half_a_head_is_waited_for_no_longer_than_its_time_whatever_trickles_in(website: Website) -> None:
+def test_connection_that_trickles_its_headers_is_closed_at_the_header_timeout(website: Website) -> None:
     start = time.monotonic()
     with connected(website, b"G") as sock:
         sock.setblocking(False)
@@ -99,7 +101,7 @@ def test_half_a_head_is_waited_for_no_longer_than_its_time_whatever_trickles_in(
     assert time.monotonic() - start >= slow_clients.HEADER_TIMEOUT_SECONDS - 1
 
 
-def test_a_head_that_comes_in_pieces_is_answered(website: Website) -> None:
+def test_request_whose_headers_arrive_byte_by_byte_is_answered(website: Website) -> None:
     with connected(website, b"") as sock:
         for _ in range(2):
             for piece in HEALTH:
@@ -109,7 +111,7 @@ def test_a_head_that_comes_in_pieces_is_answered(website: Website) -> None:
             assert (answer.status, answer.read()[:1]) == (200, b"{")
 
 
-def test_a_body_that_comes_late_is_read(website: Website, user: User) -> None:
+def test_request_whose_body_arrives_late_is_answered(website: Website, user: User) -> None:
     lines = "".join(f"{name}: {value}\r\n" for name, value in credentials(user).items())
     head = f"POST /admin/logout/ HTTP/1.1\r\nHost: 127.0.0.1:{website.port}\r\n{lines}"
     head += "Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 3\r\n\r\n"
@@ -120,7 +122,7 @@ def test_a_body_that_comes_late_is_read(website: Website, user: User) -> None:
         assert sock.recv(65536).startswith(b"HTTP/1.1 200")
 
 
-def test_downloads_that_nobody_reads_hold_no_ordinary_thread(
+def test_stalled_downloads_do_not_use_up_the_web_servers_request_threads(
     website: Website, superuser: User, belongings_of: MakeBelongings
 ) -> None:
     asked = []

@@ -20,7 +20,7 @@ from dashboard.events.hub import ACCOUNTS_CHANNEL
 from jobs.queue.notify import EVENTS
 from pgbr.database.base import READ_ONLY
 from tests.conftest import Enqueue, StartWorker
-from tests.dashboard.events.conftest import tell
+from tests.dashboard.events.conftest import send_job_event
 from tests.listeners import Listeners
 from tests.waiting import until
 from tests.website import Website, credentials
@@ -69,21 +69,22 @@ def streams(website: Website, superuser: User) -> int:
     return found
 
 
-def seen(website: Website, user: User) -> str:
-    """A token that a page would bear."""
+def current_token(website: Website, user: User) -> str:
+    """Return the live-update token that a page would contain."""
     with Listeners() as some:
         one = some.add(website.port, credentials(user))
         some.until(lambda: bool(one.events), "it is told where it begins")
         return one.events[0].id
 
 
-def test_of_anothers_jobs_not_one_byte_comes_but_comments(
+def test_real_event_stream_sends_other_users_only_keep_alive_comments(
     start_website: StartWebsite, start_worker: StartWorker, enqueue: Enqueue, pages: Listeners,
     user: User, other_user: User, superuser: User, runs: Callable[[], Any],
 ) -> None:  # fmt: skip
     website = start_website(SSE_PING_SECONDS=0.2)
     ada, eve, root = (
-        pages.add(website.port, credentials(who), seen(website, who)) for who in (user, other_user, superuser)
+        pages.add(website.port, credentials(who), current_token(website, who))
+        for who in (user, other_user, superuser)
     )
     pages.until_all_listen()
     jobs = [
@@ -109,7 +110,7 @@ def test_of_anothers_jobs_not_one_byte_comes_but_comments(
     assert [event.kind for event in ada.events] == ["message"] * len(ada.events)
 
 
-def test_who_hangs_up_is_gone_at_once_not_at_the_next_comment(
+def test_disconnected_event_stream_is_released_before_the_next_keep_alive(
     start_website: StartWebsite, pages: Listeners, user: User, superuser: User
 ) -> None:
     website = start_website()
@@ -121,24 +122,24 @@ def test_who_hangs_up_is_gone_at_once_not_at_the_next_comment(
     until(lambda: streams(website, superuser) == 0, "they are gone", seconds=15)
 
 
-def test_a_page_is_told_to_look_after_the_listener_was_ended(
+def test_browser_gets_a_refresh_event_after_the_listen_connection_is_terminated(
     start_website: StartWebsite, pages: Listeners, user: User
 ) -> None:
     website = start_website()
-    one = pages.add(website.port, credentials(user), seen(website, user))
+    one = pages.add(website.port, credentials(user), current_token(website, user))
     pages.until(lambda: one.streaming, "it listens")
     with connection.cursor() as cursor:
         pids = until(listeners, "the listener is idle")
         cursor.execute("SELECT pg_terminate_backend(pid) FROM unnest(%s) AS pid", [pids])
         assert cursor.fetchall() == [(True,)], "there is one LISTEN connection"
-    tell(user.pk, "completed")
+    send_job_event(user.pk, "completed")
     pages.until(lambda: bool(one.events), "it is told")
     assert one.events[0].kind == "refresh"
-    told = tell(user.pk, "completed")
+    told = send_job_event(user.pk, "completed")
     pages.until(lambda: one.events[-1].data == told._asdict(), "it hears again")
 
 
-def test_a_client_that_never_reads_gives_its_thread_back(
+def test_event_stream_client_that_never_reads_is_dropped(
     start_website: StartWebsite, pages: Listeners, user: User, superuser: User
 ) -> None:
     website = start_website()
@@ -160,7 +161,7 @@ def test_a_client_that_never_reads_gives_its_thread_back(
     assert "rror" not in website.log.read_text()
 
 
-def test_logging_out_or_losing_the_account_ends_streams_and_there_is_no_new_one(
+def test_logout_or_deactivation_ends_event_streams_and_rejects_reconnects(
     start_website: StartWebsite, pages: Listeners, user: User, other_user: User
 ) -> None:
     website = start_website()
@@ -189,7 +190,9 @@ def test_logging_out_or_losing_the_account_ends_streams_and_there_is_no_new_one(
     assert not eve.ended
 
 
-def test_connections_that_say_nothing_hold_no_threads(start_website: StartWebsite, user: User) -> None:
+def test_idle_connections_block_neither_requests_nor_web_server_shutdown(
+    start_website: StartWebsite, user: User
+) -> None:
     website = start_website(SSE_MAX_CLIENTS=1)
     silent = [socket.create_connection(("127.0.0.1", website.port)) for _ in range(60)]
     start = time.monotonic()
@@ -203,7 +206,9 @@ def test_connections_that_say_nothing_hold_no_threads(start_website: StartWebsit
         one.close()
 
 
-def test_without_streams_there_are_pages(start_website: StartWebsite, user: User) -> None:
+def test_sse_max_clients_zero_disables_event_streams_but_pages_still_work(
+    start_website: StartWebsite, user: User
+) -> None:
     website = start_website(SSE_MAX_CLIENTS=0)
     answer = website.request(user, "GET", "/api/events")
     assert answer.status == 503
@@ -211,7 +216,7 @@ def test_without_streams_there_are_pages(start_website: StartWebsite, user: User
     assert website.request(user, "GET", "/admin/").status == 200
 
 
-def test_a_stop_ends_open_streams_at_once(
+def test_sigterm_ends_open_event_streams_and_the_web_server_exits_promptly(
     start_website: StartWebsite, pages: Listeners, user: User, superuser: User
 ) -> None:
     website = start_website()
@@ -227,11 +232,11 @@ def test_a_stop_ends_open_streams_at_once(
         pages.until(lambda: all(one.ended for one in pages.all), "all end", seconds=15)
         pages.leave()
         assert website.process.wait(20) == 0
-        # Kept-alive connections of what was asked just before linger for two seconds.
-        assert time.monotonic() - start < 15  # of the 20 that requests get
+        # Keep-alive connections of the preceding requests linger for two seconds.
+        assert time.monotonic() - start < 15  # The graceful timeout is 20 seconds.
 
 
-def test_a_stop_waits_for_an_upload_no_longer_than_it_did_without_streams(
+def test_sigterm_stops_the_web_server_in_time_despite_a_stream_and_a_stalled_upload(
     start_website: StartWebsite, pages: Listeners, user: User
 ) -> None:
     website = start_website()

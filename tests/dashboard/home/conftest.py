@@ -68,14 +68,14 @@ def new_run(away: Storage) -> MakeRun:
         )  # fmt: skip
         BackupJob.objects.filter(pk=run.pk).update(created_at=moment)
         if status == "completed":
-            keep(run, away)
+            add_backup_copy(run, away)
         run.refresh_from_db()
         return run
 
     return make
 
 
-def keep(run: BackupJob, storage: Storage, state: str = "good") -> None:
+def add_backup_copy(run: BackupJob, storage: Storage, state: str = "good") -> None:
     BackupCopy.objects.create(
         backup=run, storage=storage, state=state, storage_key=str(uuid.uuid4()), size=run.size
     )

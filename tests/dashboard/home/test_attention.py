@@ -1,4 +1,4 @@
-"""Each thing that needs attention, one by one."""
+"""Each kind of problem that the Overview reports."""
 
 from __future__ import annotations
 
@@ -12,31 +12,32 @@ from django.test import Client
 from django.utils import timezone
 from pytest_django.fixtures import Settings
 
-from dashboard.home import databases, problem_kinds, problems, schedules
-from dashboard.home.problem_kinds import AttentionGroup, AttentionItem, ProblemKind, Severity, group_by_kind
+from dashboard.home import problems
+from dashboard.home.problem_groups import AttentionGroup, group_by_kind
 from jobs.catalog.storages import default_storage
-from jobs.health.problems import worker_states
+from jobs.health import problem_kinds
+from jobs.health.problem_kinds import ProblemKind, Severity
+from jobs.health.problems import Problem, Scope
 from jobs.models import BackupCopy, Database, Notification, NotificationTarget, Storage, WorkerProcess
 from tests.admin.conftest import browser
-from tests.dashboard.home.conftest import MakeDatabase, MakePlan, MakeRun, keep
+from tests.dashboard.home import overview
+from tests.dashboard.home.conftest import MakeDatabase, MakePlan, MakeRun, add_backup_copy
 from tests.schedules.conftest import ago
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db, pytest.mark.usefixtures("workers")]
 
 
-def items(user: User) -> list[AttentionItem]:
-    troubles = schedules.visible_unhealthy_schedules(user)
-    rows = databases.database_rows(user, schedules.summarize_by_database(user, troubles))
-    return list(problems.find_problems(user, rows, troubles, worker_states()))
+def items(user: User) -> list[Problem]:
+    return problems.overview_problems(user, Scope(user), overview.rows(user))
 
 
-def of_kind(user: User, kind: ProblemKind) -> list[AttentionItem]:
+def of_kind(user: User, kind: ProblemKind) -> list[Problem]:
     return [item for item in items(user) if item.kind is kind]
 
 
 @pytest.fixture
 def shop(new_database: MakeDatabase, new_run: MakeRun, new_plan: MakePlan) -> Database:
-    """All is well with it."""
+    """Return a database that has no problems."""
     made = new_database("shop")
     new_run(made)
     new_plan(made)
@@ -44,11 +45,13 @@ def shop(new_database: MakeDatabase, new_run: MakeRun, new_plan: MakePlan) -> Da
     return made
 
 
-def test_when_all_is_well_there_is_nothing(shop: Database) -> None:
+def test_overview_lists_no_problems_for_a_healthy_database(shop: Database) -> None:
     assert items(shop.user) == []
 
 
-def test_until_a_test_arrived_it_says_that_nobody_is_told(shop: Database, settings: Settings) -> None:
+def test_overview_warns_without_a_tested_notification_channel_or_metrics_token(
+    shop: Database, settings: Settings
+) -> None:
     NotificationTarget.objects.update(proven_at=None)
     (item,) = items(shop.user)
     assert (item.kind, item.name) == (problem_kinds.NO_NOTIFICATIONS, "Nobody")
@@ -56,7 +59,7 @@ def test_until_a_test_arrived_it_says_that_nobody_is_told(shop: Database, settin
     assert items(shop.user) == []
 
 
-def test_a_target_that_is_not_reached(shop: Database) -> None:
+def test_overview_reports_a_notification_channel_whose_delivery_failed(shop: Database) -> None:
     target = NotificationTarget.objects.get()
     of = {"target": target, "event": target.pk, "thread": target.pk, "kind": "failed", "at": Now()}
     Notification.objects.create(**of, facts={}, error="no such host")
@@ -64,7 +67,7 @@ def test_a_target_that_is_not_reached(shop: Database) -> None:
     assert (item.kind, item.name, item.detail) == (problem_kinds.NOTIFICATION_FAILED, "ops", "no such host")
 
 
-def test_nobody_works(shop: Database) -> None:
+def test_overview_reports_that_no_worker_is_running(shop: Database) -> None:
     last = ago(hours=3)
     WorkerProcess.objects.update(heartbeat_at=last)
     (item,) = items(shop.user)
@@ -73,17 +76,17 @@ def test_nobody_works(shop: Database) -> None:
     assert "runworker" in item.advice
 
 
-def test_a_queue_that_nobody_serves(shop: Database) -> None:
+def test_overview_reports_a_queue_without_a_worker(shop: Database) -> None:
     WorkerProcess.objects.filter(role="restore").update(stopping=True)
     (item,) = items(shop.user)
     assert (item.kind, item.name) == (problem_kinds.QUEUE_WITHOUT_WORKER, "The restore queue")
 
 
-def test_without_upkeep_nothing_is_on_time(shop: Database) -> None:
+def test_overview_reports_a_missing_maintenance_process(shop: Database) -> None:
     WorkerProcess.objects.filter(role="upkeep").delete()
     (item,) = items(shop.user)
     assert (item.kind, item.name, item.since) == (
-        problem_kinds.QUEUE_WITHOUT_WORKER,
+        problem_kinds.NO_UPKEEP,
         "Maintenance (upkeep)",
         None,
     )
@@ -99,7 +102,9 @@ def test_without_upkeep_nothing_is_on_time(shop: Database) -> None:
         ("nonsense", ""),
     ],
 )
-def test_a_storage_that_failed_its_test(shop: Database, superuser: User, result: Any, told: str) -> None:
+def test_overview_shows_a_failed_default_storage_test_with_details_for_superusers(
+    shop: Database, superuser: User, result: Any, told: str
+) -> None:
     store = default_storage()
     Storage.objects.filter(pk=store.pk).update(test_result=result, tested_at=ago(hours=2))
     assert {item.detail for item in of_kind(shop.user, problem_kinds.STORAGE_TEST_FAILED)} <= {""}, (
@@ -108,11 +113,13 @@ def test_a_storage_that_failed_its_test(shop: Database, superuser: User, result:
     found = of_kind(superuser, problem_kinds.STORAGE_TEST_FAILED)
     assert [item.detail for item in found] == ([told] if told else [])
     if found:
-        assert found[0].name == f"{store.name} (the default storage)"
+        assert found[0].label == f"{store.name} (the default storage)"
         assert found[0].url.endswith(f"/admin/jobs/storage/{store.pk}/change/")
 
 
-def test_a_storage_that_could_not_be_looked_through(superuser: User, away: Storage) -> None:
+def test_overview_reports_a_failed_storage_scan_until_a_later_test_passes(
+    superuser: User, away: Storage
+) -> None:
     columns = {"swept": {"error": "connection refused"}, "swept_at": ago(hours=25)}
     Storage.objects.filter(pk=away.pk).update(**columns)
     found = of_kind(superuser, problem_kinds.SWEEP_FAILED)
@@ -123,18 +130,22 @@ def test_a_storage_that_could_not_be_looked_through(superuser: User, away: Stora
     assert of_kind(superuser, problem_kinds.SWEEP_FAILED) == []
 
 
-def test_backups_on_a_machine_without_a_worker(shop: Database, new_run: MakeRun, superuser: User) -> None:
+def test_overview_reports_local_backups_on_a_host_without_a_worker_for_a_day(
+    shop: Database, new_run: MakeRun, superuser: User
+) -> None:
     folder = Storage.objects.create(name="its folder", kind="folder", folder="/b", home="alpha 1f")
-    Storage.objects.filter(pk=folder.pk).update(swept_at=ago(days=3))
-    assert of_kind(superuser, problem_kinds.SWEEP_FAILED) == [], "nothing lies there"
-    keep(new_run(shop), folder)
-    (found,) = of_kind(superuser, problem_kinds.SWEEP_FAILED)
-    assert "the host alpha, where no worker has run for days" in found.detail
-    Storage.objects.filter(pk=folder.pk).update(swept_at=ago(hours=25))
-    assert of_kind(superuser, problem_kinds.SWEEP_FAILED) == []
+    Storage.objects.filter(pk=folder.pk).update(seen_at=ago(hours=25))
+    assert of_kind(superuser, problem_kinds.HOST_UNSEEN) == [], "nothing lies there"
+    add_backup_copy(new_run(shop), folder)
+    (found,) = of_kind(superuser, problem_kinds.HOST_UNSEEN)
+    assert "the host alpha, where no worker has run for over a day" in found.detail
+    Storage.objects.filter(pk=folder.pk).update(seen_at=ago(hours=23))
+    assert of_kind(superuser, problem_kinds.HOST_UNSEEN) == []
 
 
-def test_client_tools_that_are_too_old(shop: Database, new_run: MakeRun) -> None:
+def test_overview_reports_client_tools_older_than_the_server_after_a_failed_backup(
+    shop: Database, new_run: MakeRun
+) -> None:
     Database.objects.update(facts={"version_num": 180001})
     assert of_kind(shop.user, problem_kinds.CLIENT_TOOLS_TOO_OLD) == [], "the first backup installs them"
     new_run(shop, "failed", at=ago(hours=1))
@@ -150,7 +161,9 @@ def test_client_tools_that_are_too_old(shop: Database, new_run: MakeRun) -> None
     assert of_kind(shop.user, problem_kinds.CLIENT_TOOLS_TOO_OLD) == []
 
 
-def test_schedules_in_trouble(shop: Database, new_plan: MakePlan) -> None:
+def test_overview_reports_overdue_and_broken_schedules_and_failed_retention(
+    shop: Database, new_plan: MakePlan
+) -> None:
     late = new_plan(shop, name="late", next_run_at=ago(hours=1))
     new_plan(shop, name="stuck", broken="no such zone")
     new_plan(shop, name="off", broken="no matter", enabled=False)
@@ -162,7 +175,7 @@ def test_schedules_in_trouble(shop: Database, new_plan: MakePlan) -> None:
     assert (found["full"].kind, found["full"].kind.level) == (problem_kinds.RETENTION_FAILED, Severity.WARN)
 
 
-def test_a_failure_is_told_once_with_its_database(
+def test_overview_reports_a_failed_scheduled_backup_once_for_database_or_schedule(
     shop: Database, new_plan: MakePlan, new_run: MakeRun
 ) -> None:
     plan = new_plan(shop, name="hourly")
@@ -170,7 +183,7 @@ def test_a_failure_is_told_once_with_its_database(
     (item,) = items(shop.user)
     assert (item.kind, item.name, item.detail) == (problem_kinds.BACKUP_FAILED, "shop", "disk full")
     assert item.url.endswith(f"/admin/jobs/backupjob/{run.pk}/change/")
-    new_run(shop, at=ago(minutes=1))  # by hand: the schedule still fails
+    new_run(shop, at=ago(minutes=1))  # A manual backup, so the schedule is still failing.
     (item,) = items(shop.user)
     assert (item.kind, item.name, item.detail) == (
         problem_kinds.SCHEDULE_FAILING,
@@ -179,10 +192,14 @@ def test_a_failure_is_told_once_with_its_database(
     )
 
 
-def test_copies_that_lag(shop: Database, new_plan: MakePlan, new_run: MakeRun, away: Storage) -> None:
+def test_overview_reports_a_failed_copy_to_an_additional_storage(
+    shop: Database, new_plan: MakePlan, new_run: MakeRun, away: Storage
+) -> None:
     plan = new_plan(shop, name="double")
     run = new_run(shop, schedule_id=plan.pk)
-    keep(run, Storage.objects.create(name="third", endpoint="https://third.example.test"), "failed")
+    add_backup_copy(
+        run, Storage.objects.create(name="third", endpoint="https://third.example.test"), "failed"
+    )
     BackupCopy.objects.filter(state="failed").update(error="connection refused")
     (item,) = items(shop.user)
     assert (item.kind, item.name, item.detail) == (
@@ -192,14 +209,16 @@ def test_copies_that_lag(shop: Database, new_plan: MakePlan, new_run: MakeRun, a
     )
 
 
-def test_a_database_without_a_good_backup(shop: Database, new_database: MakeDatabase) -> None:
+def test_overview_reports_a_database_without_a_successful_backup(
+    shop: Database, new_database: MakeDatabase
+) -> None:
     other = new_database("other")
     (item,) = items(shop.user)
     assert (item.kind, item.name) == (problem_kinds.NO_GOOD_BACKUP, "other")
     assert item.fix_url == f"/admin/jobs/database/{other.pk}/backup/"
 
 
-def test_a_database_that_nobody_backs_up_by_itself(
+def test_overview_notes_databases_without_an_enabled_schedule(
     shop: Database, new_database: MakeDatabase, new_run: MakeRun, new_plan: MakePlan
 ) -> None:
     other, third = new_database("other"), new_database("third")
@@ -212,7 +231,7 @@ def test_a_database_that_nobody_backs_up_by_itself(
     assert (second.name, second.detail, second.fix_url) == ("third", "Its schedule is disabled.", "")
 
 
-def test_a_watched_server(shop: Database) -> None:
+def test_overview_reports_vanished_databases_and_errors_from_auto_discovery(shop: Database) -> None:
     seen = {"vanished": [["crm here", "crm"], "odd"], "problems": ["login refused"]}
     Database.objects.update(watch=True, watched=seen, watched_at=timezone.now())
     vanished, unwatched = items(shop.user)
@@ -229,7 +248,9 @@ def test_a_watched_server(shop: Database) -> None:
     assert items(shop.user) == []
 
 
-def test_the_only_copy_at_risk(shop: Database, new_run: MakeRun, tmp_path: Any) -> None:
+def test_overview_reports_a_backup_without_an_off_site_copy(
+    shop: Database, new_run: MakeRun, tmp_path: Any
+) -> None:
     run = new_run(shop, at=ago(minutes=1))
     run.copies.update(storage=default_storage())
     (item,) = items(shop.user)
@@ -237,7 +258,7 @@ def test_the_only_copy_at_risk(shop: Database, new_run: MakeRun, tmp_path: Any) 
     assert "only on the pgbr host" in item.detail
 
 
-def test_others_troubles_are_a_superusers_alone(
+def test_only_a_superuser_sees_other_users_problems_on_the_overview(
     shop: Database, other_user: User, superuser: User, new_plan: MakePlan
 ) -> None:
     new_plan(shop, name="stuck", broken="no such zone")
@@ -247,15 +268,12 @@ def test_others_troubles_are_a_superusers_alone(
     assert own.kind is problem_kinds.NO_SELF_BACKUP
 
 
-def test_kinds_are_sorted_by_level_and_folded_when_many() -> None:
+def test_problem_groups_are_sorted_by_severity_and_collapsed_when_large() -> None:
     found = [
-        AttentionItem(problem_kinds.NOT_SCHEDULED, "a", "/"),
-        AttentionItem(problem_kinds.NO_GOOD_BACKUP, "b", "/"),
-        *(
-            AttentionItem(problem_kinds.SCHEDULE_BROKEN, f"c{number}", "/", detail="same")
-            for number in range(25)
-        ),
-        AttentionItem(problem_kinds.NO_OFFSITE_COPY, "d", "/"),
+        Problem(problem_kinds.NOT_SCHEDULED, "a", "/"),
+        Problem(problem_kinds.NO_GOOD_BACKUP, "b", "/"),
+        *(Problem(problem_kinds.SCHEDULE_BROKEN, f"c{number}", "/", detail="same") for number in range(25)),
+        Problem(problem_kinds.NO_OFFSITE_COPY, "d", "/"),
     ]
     first, *others = group_by_kind(found)
     assert [group.kind for group in others] == [
@@ -269,7 +287,7 @@ def test_kinds_are_sorted_by_level_and_folded_when_many() -> None:
     assert AttentionGroup(problem_kinds.NO_GOOD_BACKUP, found[:4]).collapsed is True
 
 
-def test_the_page_shows_each_and_folds_many(
+def test_overview_summarizes_many_problems_of_one_kind_in_one_line(
     shop: Database, client: Client, new_database: MakeDatabase
 ) -> None:
     assert "No problems" in client.get("/admin/").content.decode()
@@ -283,7 +301,7 @@ def test_the_page_shows_each_and_folds_many(
 HOSTILE = "<script>alert(1)</script>\"'"
 
 
-def test_hostile_names_and_texts_are_escaped(
+def test_overview_escapes_html_in_names_and_error_messages(
     user: User, new_database: MakeDatabase, new_run: MakeRun, new_plan: MakePlan, superuser: User
 ) -> None:
     User.objects.filter(pk=user.pk).update(username=f"{HOSTILE}"[:150])

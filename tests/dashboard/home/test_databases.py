@@ -1,4 +1,4 @@
-"""The state of each database, at its edges, and the one sentence about all of them."""
+"""The state of each database on the Overview, and the sentence that summarizes them."""
 
 from __future__ import annotations
 
@@ -8,28 +8,20 @@ import pytest
 from django.contrib.auth.models import User
 from django.utils import timezone
 
-from dashboard.home import databases, schedules
-from dashboard.home.databases import DatabaseRow, DatabaseState
-from jobs.models import Database
+from dashboard.home import databases
+from dashboard.home.databases import DatabaseState
 from schedules.models import Schedule
 from schedules.tick import MISSED_AFTER
 from tests.dashboard.home.conftest import MakeDatabase, MakePlan, MakeRun
+from tests.dashboard.home.overview import rows, state_of
 from tests.schedules.conftest import ago
 
 pytestmark = pytest.mark.django_db
 
 
-def rows(user: User) -> list[DatabaseRow]:
-    return databases.database_rows(
-        user, schedules.summarize_by_database(user, schedules.visible_unhealthy_schedules(user))
-    )
-
-
-def state_of(database: Database) -> DatabaseState:
-    return next(row.state for row in rows(database.user) if row.database == database)
-
-
-def test_a_database_with_a_good_backup_is_good(new_database: MakeDatabase, new_run: MakeRun) -> None:
+def test_database_with_a_successful_backup_has_the_state_good(
+    new_database: MakeDatabase, new_run: MakeRun
+) -> None:
     shop = new_database("shop")
     run = new_run(shop)
     assert state_of(shop) is DatabaseState.GOOD
@@ -39,12 +31,12 @@ def test_a_database_with_a_good_backup_is_good(new_database: MakeDatabase, new_r
     assert row.good_at == run.completed_at
 
 
-def test_without_any_run_it_never_had_one(new_database: MakeDatabase) -> None:
+def test_database_without_any_backup_has_the_state_never(new_database: MakeDatabase) -> None:
     assert state_of(new_database("shop")) is DatabaseState.NEVER
 
 
 @pytest.mark.parametrize("lost", ["copies", "trash"])
-def test_what_is_not_stored_any_more_is_no_backup(
+def test_trashed_backup_or_backup_without_a_valid_copy_does_not_count_as_backed_up(
     new_database: MakeDatabase, new_run: MakeRun, lost: str
 ) -> None:
     shop = new_database("shop")
@@ -68,7 +60,7 @@ def test_what_is_not_stored_any_more_is_no_backup(
         (["cancelled"], DatabaseState.NEVER),
     ],
 )
-def test_the_last_run_that_ended_decides(
+def test_database_state_follows_the_last_completed_or_failed_backup(
     new_database: MakeDatabase, new_run: MakeRun, ended: list[str], expected: DatabaseState
 ) -> None:
     shop = new_database("shop")
@@ -85,7 +77,7 @@ def test_the_last_run_that_ended_decides(
         (MISSED_AFTER + timedelta(minutes=1), DatabaseState.OVERDUE),
     ],
 )
-def test_a_schedule_that_should_have_run_makes_it_overdue(
+def test_missed_run_of_an_enabled_schedule_makes_the_database_overdue(
     new_database: MakeDatabase, new_run: MakeRun, new_plan: MakePlan, late: timedelta, expected: DatabaseState
 ) -> None:
     shop = new_database("shop")
@@ -96,7 +88,7 @@ def test_a_schedule_that_should_have_run_makes_it_overdue(
     assert state_of(shop) is DatabaseState.GOOD
 
 
-def test_a_broken_schedule_is_overdue_at_once(
+def test_broken_schedule_makes_the_database_overdue_immediately(
     new_database: MakeDatabase, new_run: MakeRun, new_plan: MakePlan
 ) -> None:
     shop = new_database("shop")
@@ -105,7 +97,7 @@ def test_a_broken_schedule_is_overdue_at_once(
     assert state_of(shop) is DatabaseState.OVERDUE
 
 
-def test_the_next_run_is_the_earliest_of_its_schedules(
+def test_databases_next_run_is_the_earliest_of_its_enabled_schedules(
     new_database: MakeDatabase, new_plan: MakePlan
 ) -> None:
     shop = new_database("shop")
@@ -116,7 +108,7 @@ def test_the_next_run_is_the_earliest_of_its_schedules(
     assert row.schedules.next_run == soon.next_run_at
 
 
-def test_those_that_need_attention_come_first(
+def test_overview_sorts_databases_with_problems_first(
     new_database: MakeDatabase, new_run: MakeRun, new_plan: MakePlan, user: User
 ) -> None:
     for name in ("c good", "a good"):
@@ -144,7 +136,7 @@ def test_those_that_need_attention_come_first(
         ("", "%", []),
     ],
 )
-def test_the_list_is_narrowed_by_state_and_name(
+def test_overview_filters_databases_by_state_and_name(
     new_database: MakeDatabase, new_run: MakeRun, user: User, state: str, name: str, expected: list[str]
 ) -> None:
     new_run(new_database("Alpha"))
@@ -166,7 +158,7 @@ def test_the_list_is_narrowed_by_state_and_name(
         ([1, 2], 3, "3 of 5 databases need attention."),
     ],
 )
-def test_one_sentence_says_it_all(
+def test_overview_headline_summarizes_how_many_databases_are_backed_up(
     new_database: MakeDatabase, new_run: MakeRun, user: User, good: list[int], bad: int, expected: str
 ) -> None:
     for place, hours in enumerate(good):

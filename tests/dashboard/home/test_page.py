@@ -1,4 +1,4 @@
-"""The first page as a whole: whose it is, how it is narrowed, and what it costs."""
+"""The Overview page: visibility, filters, size and number of queries."""
 
 from __future__ import annotations
 
@@ -48,7 +48,9 @@ def names(client: Client, address: str) -> list[str]:
     return [line.row.database.name for line in shown["lines"]]
 
 
-def test_what_runs_is_told_with_how_far_it_is(client: Client, run_now: Callable[..., BackupJob]) -> None:
+def test_overview_shows_running_jobs_with_their_progress(
+    client: Client, run_now: Callable[..., BackupJob]
+) -> None:
     job = run_now(
         share=0.42, bytes=91_000_000, rate=21_000_000, eta=95, table="public.orders", phase="dumping"
     )
@@ -59,7 +61,7 @@ def test_what_runs_is_told_with_how_far_it_is(client: Client, run_now: Callable[
     assert "data-live-poll" not in page(client)
 
 
-def test_it_goes_over_the_wire_compressed(client: Client, new_database: MakeDatabase) -> None:
+def test_overview_is_gzipped_if_the_client_accepts_it(client: Client, new_database: MakeDatabase) -> None:
     new_database("shop")
     answer = client.get("/admin/", headers={"Accept-Encoding": "gzip, deflate, br"})
     assert answer.headers["Content-Encoding"] == "gzip"
@@ -70,7 +72,9 @@ def test_it_goes_over_the_wire_compressed(client: Client, new_database: MakeData
     assert "Content-Encoding" not in client.get("/admin/").headers
 
 
-def test_the_live_region_is_the_same_on_both(client: Client, run_now: Callable[..., BackupJob]) -> None:
+def test_live_update_endpoint_returns_only_the_running_jobs_fragment(
+    client: Client, run_now: Callable[..., BackupJob]
+) -> None:
     run_now(share=0.5)
     region = page(client, "/live/now/").strip()
     assert region.startswith("<section")
@@ -79,7 +83,7 @@ def test_the_live_region_is_the_same_on_both(client: Client, run_now: Callable[.
     assert "<html" not in region
 
 
-def test_jobs_of_others_are_a_superusers_alone(
+def test_only_a_superuser_sees_other_users_running_jobs_on_the_overview(
     client: Client, other_user: User, superuser: User, run_now: Callable[..., BackupJob]
 ) -> None:
     assert "data-live-poll" in page(browser(superuser)), "no event tells of one that begins"
@@ -92,13 +96,13 @@ def test_jobs_of_others_are_a_superusers_alone(
         assert "data-live-poll" in text
 
 
-def test_whoever_is_logged_out_is_led_to_the_login() -> None:
+def test_overview_and_its_live_fragment_redirect_anonymous_users_to_the_login() -> None:
     for address in ("/live/now/", "/admin/"):
         assert "/login/" in Client().get(address).headers["Location"]
     assert Client().post("/live/now/").status_code == 405
 
 
-def test_with_nothing_to_do_it_says_what_comes_next(
+def test_idle_overview_shows_the_next_scheduled_backup(
     client: Client, new_database: MakeDatabase, new_plan: MakePlan
 ) -> None:
     assert "No jobs are running or queued.</p>" in page(client)
@@ -106,7 +110,9 @@ def test_with_nothing_to_do_it_says_what_comes_next(
     assert "No jobs are running or queued. Next: <a" in page(client)
 
 
-def test_a_page_holds_25_and_keeps_what_is_asked(client: Client, new_database: MakeDatabase) -> None:
+def test_overview_pages_databases_by_25_and_keeps_filters_in_page_links(
+    client: Client, new_database: MakeDatabase
+) -> None:
     for number in range(30):
         new_database(f"db {number:02}")
     assert len(names(client, "/admin/")) == 25
@@ -118,7 +124,9 @@ def test_a_page_holds_25_and_keeps_what_is_asked(client: Client, new_database: M
     assert names(client, "/admin/?q=DB+1") == [f"db {number}" for number in range(10, 20)]
 
 
-def test_nothing_found_says_so_and_leads_back(client: Client, new_database: MakeDatabase) -> None:
+def test_overview_filter_without_matches_says_so_and_offers_to_show_all(
+    client: Client, new_database: MakeDatabase
+) -> None:
     new_database("shop")
     assert "No database matches “nowhere”." in page(client, "/admin/?q=nowhere")
     text = page(client, "/admin/?state=failing")
@@ -130,7 +138,7 @@ def test_nothing_found_says_so_and_leads_back(client: Client, new_database: Make
 @pytest.mark.parametrize(
     ("role", "backs_up", "adds"), [(Role.VIEWER, 0, 0), (Role.OPERATOR, 1, 0), (Role.ADMIN, 1, 1)]
 )
-def test_buttons_are_for_those_who_may(
+def test_overview_shows_only_the_buttons_that_the_users_role_allows(
     user: User, new_database: MakeDatabase, new_run: MakeRun, role: Role, backs_up: int, adds: int
 ) -> None:
     new_run(new_database("shop"))
@@ -140,7 +148,7 @@ def test_buttons_are_for_those_who_may(
     assert text.count(">Add database<") == adds
 
 
-def test_results_of_all_kinds_are_told_the_latest_first(client: Client, user: User) -> None:
+def test_overview_lists_finished_jobs_of_all_kinds_newest_first(client: Client, user: User) -> None:
     ended = {"user": user, "started_at": ago(hours=5)}
     BackupJob.objects.create(
         database_name="b", status="failed", completed_at=ago(hours=3), error="disk full", **ended
@@ -154,7 +162,9 @@ def test_results_of_all_kinds_are_told_the_latest_first(client: Client, user: Us
     assert "disk full" in page(client)
 
 
-def test_a_superuser_sees_whose_it_is(ada: Belongings, eve: Belongings, root: Client) -> None:
+def test_overview_shows_a_superuser_each_databases_owner_and_others_only_their_own(
+    ada: Belongings, eve: Belongings, root: Client
+) -> None:
     text = page(root)
     assert f'{ada.database.name}</a> <span class="quiet-text">of ada</span>' in text
     assert f'{eve.database.name}</a> <span class="quiet-text">of eve</span>' in text
@@ -162,10 +172,12 @@ def test_a_superuser_sees_whose_it_is(ada: Belongings, eve: Belongings, root: Cl
     assert str(ada.backup.pk) not in page(eve.client)
 
 
-MOST_BYTES = 5600  # of a row: thirty days with an address and words each take three quarters
+MOST_BYTES = 5600  # Per row. The 30 day links with their titles take three quarters of it.
 
 
-def test_a_row_is_small(client: Client, new_database: MakeDatabase, new_run: MakeRun) -> None:
+def test_overview_html_per_database_row_stays_within_its_size_budget(
+    client: Client, new_database: MakeDatabase, new_run: MakeRun
+) -> None:
     """Pages are fetched again whenever a job begins or ends, by everybody who looks at one."""
 
     def add(numbers: range) -> int:

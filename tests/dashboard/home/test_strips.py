@@ -1,4 +1,4 @@
-"""Thirty days in the zone of whoever looks."""
+"""The 30-day backup history, in the viewer's time zone."""
 
 from __future__ import annotations
 
@@ -37,7 +37,9 @@ BERLIN = ZoneInfo("Europe/Berlin")
         (RunCounts(0, 0), True, DayStatus.BEFORE),
     ],
 )
-def test_the_kind_of_a_day(runs: RunCounts, before: bool, expected: DayStatus) -> None:
+def test_day_status_follows_from_its_successful_and_failed_backup_counts(
+    runs: RunCounts, before: bool, expected: DayStatus
+) -> None:
     assert day_status(runs, before=before) is expected
 
 
@@ -52,16 +54,16 @@ def test_the_kind_of_a_day(runs: RunCounts, before: bool, expected: DayStatus) -
         (date(2026, 1, 1), ZoneInfo("Pacific/Kiritimati"), "2025-12-31T10:00"),
     ],
 )
-def test_a_day_begins_at_its_own_midnight(day: date, zone: ZoneInfo, expected: str) -> None:
+def test_start_of_day_is_local_midnight_across_dst_changes(day: date, zone: ZoneInfo, expected: str) -> None:
     assert start_of_day(day, zone).astimezone(UTC) == datetime.fromisoformat(expected).replace(tzinfo=UTC)
 
 
-def test_thirty_days_end_today() -> None:
+def test_daily_history_covers_thirty_days_ending_today() -> None:
     days = last_days(date(2026, 3, 2))
     assert (len(days), days[0], days[-1]) == (30, date(2026, 2, 1), date(2026, 3, 2))
 
 
-def test_a_zone_that_the_server_does_not_know_yet_has_a_page(
+def test_daily_history_works_in_a_time_zone_that_postgresql_does_not_know(
     new_database: MakeDatabase, new_run: MakeRun
 ) -> None:
     """Kyiv was a new name once; browsers have such names before servers do."""
@@ -74,7 +76,7 @@ def test_a_zone_that_the_server_does_not_know_yet_has_a_page(
 
 
 def strip_of(database: Database, now: datetime, monkeypatch: pytest.MonkeyPatch, zone: str) -> DailyHistory:
-    """As drawn for somebody in that zone at that instant."""
+    """Return the history as a viewer in `zone` sees it at `now`."""
     monkeypatch.setattr("django.utils.timezone.now", lambda: now)
     with timezone.override(ZoneInfo(zone)):
         return daily_history.daily_histories([database])[database.pk]
@@ -85,7 +87,7 @@ def strip_of(database: Database, now: datetime, monkeypatch: pytest.MonkeyPatch,
     ("zone", "day"),
     [("UTC", "2026-10-25"), ("Europe/Berlin", "2026-10-26"), ("America/New_York", "2026-10-25")],
 )
-def test_a_run_belongs_to_the_viewers_day(
+def test_daily_history_assigns_a_backup_to_its_day_in_the_viewers_time_zone(
     new_database: MakeDatabase, new_run: MakeRun, monkeypatch: pytest.MonkeyPatch, zone: str, day: str
 ) -> None:
     """Half past eleven at night in UTC, on the day on which Berlin's clocks went back."""
@@ -96,7 +98,7 @@ def test_a_run_belongs_to_the_viewers_day(
 
 
 @pytest.mark.django_db
-def test_the_hour_that_comes_twice_is_of_one_day(
+def test_daily_history_counts_both_repeated_dst_hours_on_the_same_day(
     new_database: MakeDatabase, new_run: MakeRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shop = new_database("shop", created_at=datetime(2026, 1, 1, tzinfo=UTC))
@@ -109,7 +111,7 @@ def test_the_hour_that_comes_twice_is_of_one_day(
 
 
 @pytest.mark.django_db
-def test_what_is_older_than_the_first_midnight_is_left_out(
+def test_daily_history_omits_backups_before_the_start_of_its_first_day(
     new_database: MakeDatabase, new_run: MakeRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shop, now = new_database("shop"), datetime(2026, 11, 30, 12, tzinfo=UTC)
@@ -121,7 +123,7 @@ def test_what_is_older_than_the_first_midnight_is_left_out(
 
 
 @pytest.mark.django_db
-def test_words_tell_what_is_drawn(
+def test_daily_history_summary_and_tooltips_match_the_day_statuses(
     new_database: MakeDatabase, new_run: MakeRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = datetime(2026, 11, 30, 12, tzinfo=UTC)
@@ -145,7 +147,7 @@ def test_words_tell_what_is_drawn(
 
 
 @pytest.mark.django_db
-def test_each_day_is_a_link_with_its_words(
+def test_daily_history_renders_each_day_as_a_link_with_a_tooltip(
     new_database: MakeDatabase, new_run: MakeRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = datetime(2026, 11, 30, 12, tzinfo=UTC)
@@ -165,7 +167,7 @@ def test_each_day_is_a_link_with_its_words(
 
 
 @pytest.mark.django_db
-def test_a_day_leads_to_its_backups(ada: Belongings) -> None:
+def test_daily_history_link_lists_the_backups_of_that_day(ada: Belongings) -> None:
     ada.client.cookies["pgbr_zone"] = "Asia/Kolkata"
     ada.backup.refresh_from_db()
     today = ada.backup.created_at.astimezone(ZoneInfo("Asia/Kolkata")).date()
@@ -186,13 +188,15 @@ def test_a_day_leads_to_its_backups(ada: Belongings) -> None:
     ("day", "expected"),
     [("2026-02-30", 404), ("x", 404), ("9999-12-31", 404), ("2026-1-1", 404), ("0001-01-01", 200)],
 )
-def test_a_day_that_is_none_is_not_there(ada: Belongings, day: str, expected: int) -> None:
+def test_daily_history_url_with_an_invalid_date_returns_404(ada: Belongings, day: str, expected: int) -> None:
     page = ada.client.get(f"/databases/{ada.database.pk}/days/{day}/", follow=True)
     assert page.status_code == expected
 
 
 @pytest.mark.django_db
-def test_days_of_others_are_not_there(ada: Belongings, eve: Belongings) -> None:
+def test_daily_history_is_hidden_from_other_users_and_requires_a_login(
+    ada: Belongings, eve: Belongings
+) -> None:
     for address in (f"/databases/{ada.database.pk}/days/", f"/databases/{ada.database.pk}/days/2026-11-01/"):
         assert eve.client.get(address).status_code == 404
         assert Client().get(address).headers["Location"].startswith("/admin/login/")

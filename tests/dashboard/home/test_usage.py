@@ -1,4 +1,4 @@
-"""Samples of what is stored, and what the page makes of them."""
+"""Daily samples of storage usage, and their display on the Overview."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from django.test import Client
 from dashboard.home.usage import OTHERS_LABEL, storage_usage
 from jobs.catalog.usage import KEEP_DAYS, LOCK_KEY, sample_usage
 from jobs.models import BackupCopy, Database, Storage, UsageSample
-from tests.dashboard.home.conftest import MakeDatabase, MakeRun, keep
+from tests.dashboard.home.conftest import MakeDatabase, MakeRun, add_backup_copy
 
 pytestmark = pytest.mark.django_db
 
@@ -32,14 +32,14 @@ def other_store(user: User) -> Storage:
     return Storage.objects.create(name="b store", endpoint="https://b.example.test")
 
 
-def test_what_is_stored_is_summed_by_storage_and_database(
+def test_usage_sample_sums_stored_bytes_by_storage_and_database(
     new_database: MakeDatabase, new_run: MakeRun, other_store: Storage
 ) -> None:
     shop, crm = new_database("shop"), new_database("crm")
     for _ in range(3):
         new_run(shop)
-    keep(new_run(crm, size=500), other_store)
-    keep(new_run(crm, trashed_at=datetime.now(UTC)), other_store, "failed")
+    add_backup_copy(new_run(crm, size=500), other_store)
+    add_backup_copy(new_run(crm, trashed_at=datetime.now(UTC)), other_store, "failed")
     assert sample_usage() == 3
     assert samples() == [
         (today(), "away", "crm", 1500, 2),
@@ -49,7 +49,9 @@ def test_what_is_stored_is_summed_by_storage_and_database(
     assert sample_usage() == 0
 
 
-def test_the_last_look_of_a_day_counts(new_database: MakeDatabase, new_run: MakeRun) -> None:
+def test_later_usage_sample_overwrites_the_earlier_one_of_the_same_day(
+    new_database: MakeDatabase, new_run: MakeRun
+) -> None:
     shop = new_database("shop")
     new_run(shop)
     sample_usage()
@@ -59,7 +61,9 @@ def test_the_last_look_of_a_day_counts(new_database: MakeDatabase, new_run: Make
 
 
 @pytest.mark.parametrize("days", [0, 1, 40])
-def test_what_is_gone_is_counted_as_nothing(new_database: MakeDatabase, new_run: MakeRun, days: int) -> None:
+def test_usage_is_sampled_as_zero_after_all_copies_are_deleted(
+    new_database: MakeDatabase, new_run: MakeRun, days: int
+) -> None:
     new_run(new_database("shop"))
     sample_usage()
     before = today() - timedelta(days=days)
@@ -71,14 +75,16 @@ def test_what_is_gone_is_counted_as_nothing(new_database: MakeDatabase, new_run:
     assert sample_usage() == 0
 
 
-def test_what_is_being_deleted_is_still_there(new_database: MakeDatabase, new_run: MakeRun) -> None:
+def test_usage_sample_includes_copies_that_are_pending_deletion(
+    new_database: MakeDatabase, new_run: MakeRun
+) -> None:
     new_run(new_database("shop"))
     BackupCopy.objects.update(state="deleting")
     sample_usage()
     assert samples() == [(today(), "away", "shop", 1000, 1)]
 
 
-def test_old_samples_are_forgotten(user: User, away: Storage) -> None:
+def test_usage_samples_older_than_the_retention_period_are_deleted(user: User, away: Storage) -> None:
     for days in (KEEP_DAYS, KEEP_DAYS + 1):
         UsageSample.objects.create(
             day=today() - timedelta(days=days), user=user, storage=away, database_name="x", bytes=0, copies=0
@@ -88,7 +94,9 @@ def test_old_samples_are_forgotten(user: User, away: Storage) -> None:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_one_worker_counts_at_a_time(new_database: MakeDatabase, new_run: MakeRun) -> None:
+def test_usage_sampling_is_skipped_while_another_worker_holds_the_lock(
+    new_database: MakeDatabase, new_run: MakeRun
+) -> None:
     new_run(new_database("shop"))
     found: list[int] = []
 
@@ -113,7 +121,7 @@ def add(user: User, storage: Storage, name: str, size: int, days: int = 0) -> No
     )  # fmt: skip
 
 
-def test_the_largest_come_first_and_what_is_gone_is_left_out(
+def test_storage_usage_sorts_by_size_and_omits_databases_with_nothing_stored(
     user: User, other_user: User, superuser: User, away: Storage, other_store: Storage
 ) -> None:
     add(user, away, "shop", 100)
@@ -134,7 +142,7 @@ def test_the_largest_come_first_and_what_is_gone_is_left_out(
     assert (largest.name, largest.owner) == ("theirs", other_user.username)
 
 
-def test_the_chart_has_a_layer_for_the_largest_storages(user: User) -> None:
+def test_usage_chart_shows_the_four_largest_storages_and_groups_the_rest(user: User) -> None:
     for number in range(7):
         store = Storage.objects.create(name=f"store {number}", endpoint="https://s.example.test")
         add(user, store, "shop", 100 * (7 - number))
@@ -146,12 +154,14 @@ def test_the_chart_has_a_layer_for_the_largest_storages(user: User) -> None:
 
 
 @pytest.mark.parametrize("period", ["", "7", "90x", "-30", "999999999999"])
-def test_an_unknown_period_is_a_month(user: User, away: Storage, period: str) -> None:
+def test_invalid_usage_period_falls_back_to_30_days(user: User, away: Storage, period: str) -> None:
     add(user, away, "shop", 100)
     assert storage_usage(user, period).period == 30
 
 
-def test_a_single_sample_is_drawn_and_told_in_a_table(client: Client, user: User, away: Storage) -> None:
+def test_overview_shows_a_single_usage_sample_as_a_chart_and_a_table(
+    client: Client, user: User, away: Storage
+) -> None:
     page = client.get("/admin/").content.decode()
     assert "No usage data yet" not in page  # there is no database either: steps instead
     add(user, away, "shop", 123_000_000)

@@ -22,10 +22,10 @@ from tests import sample, servers
 from tests.e2e import walking
 from tests.e2e.conftest import OpenPage, Site
 from tests.waiting import until
-from tests.worker.test_backup_faults import dumps
+from tests.worker.faults import dumps
 
 DATA_BYTES = 4_000_000  # The data is incompressible.
-SIGN = "#live-sign"
+LIVE_INDICATOR = "#live-sign"
 
 
 @pytest.fixture(scope="session")
@@ -70,8 +70,8 @@ BackUp = Callable[..., UUID]
 
 
 @pytest.fixture
-def under_way(start_worker: Any) -> BackUp:
-    """Provide `under_way(ada, seconds=6)`, which starts a backup and waits until it is running."""
+def start_backup(start_worker: Any) -> BackUp:
+    """Provide `start_backup(ada, seconds=6)`, which starts a backup and waits until it is running."""
 
     def go(person: Person, seconds: float = 60) -> UUID:
         job = person.back_up(seconds)
@@ -107,7 +107,7 @@ def log_in(open_page: OpenPage) -> LogIn:
 
 
 @pytest.fixture
-def rough_page(chromium: Browser, site: Site) -> Iterator[LogIn]:
+def log_in_allowing_errors(chromium: Browser, site: Site) -> Iterator[LogIn]:
     """Provide a variant of `log_in` that tolerates errors and accepts browser context options."""
     contexts: list[BrowserContext] = []
 
@@ -123,12 +123,12 @@ def rough_page(chromium: Browser, site: Site) -> Iterator[LogIn]:
         context.close()
 
 
-def stay(page: Page) -> None:
-    """Mark the page, so that `stayed` can detect a reload or navigation."""
+def mark_page(page: Page) -> None:
+    """Mark the page, so that `was_not_reloaded` can detect a reload or navigation."""
     page.evaluate("window.stayed = true")
 
 
-def stayed(page: Page) -> bool:
+def was_not_reloaded(page: Page) -> bool:
     return bool(page.evaluate("window.stayed === true"))
 
 

@@ -8,19 +8,27 @@ from collections.abc import Callable
 import pytest
 from playwright.sync_api import Page, Route, expect
 
-from tests.e2e.live.conftest import SIGN, LogIn, MakePerson, page_of, stay, stayed, until_seen
+from tests.e2e.live.conftest import (
+    LIVE_INDICATOR,
+    LogIn,
+    MakePerson,
+    mark_page,
+    page_of,
+    until_seen,
+    was_not_reloaded,
+)
 
-WAIT = 90_000  # milliseconds: a bound for a machine that does other things, too
+WAIT = 90_000  # Milliseconds, generous enough for a busy machine.
 LIST = "/admin/jobs/backupjob/"
-LOOK_AGAIN = "dispatchEvent(new Event('online'))"
+TRIGGER_REFRESH = "dispatchEvent(new Event('online'))"
 RUNS = "window.ran = (window.ran || 0) + 1"
 HOSTILE = f"""<section class="hostile" onmouseover="{RUNS}"><script>{RUNS}</script>
 <img src="/x" onerror="{RUNS}">
 <svg onload="{RUNS}"><script>{RUNS}</script></svg><iframe srcdoc="<script>parent.{RUNS}</script>"></iframe>
 <details open ontoggle="{RUNS}"><summary>more</summary></details></section>"""
-AT_WORK = """<input id="probe" value="as it was"><details id="probe-more"><summary>More</summary>
+FORM_CONTROLS = """<input id="probe" value="as it was"><details id="probe-more"><summary>More</summary>
 <input id="probe-box" type="checkbox"></details>"""
-# Streams that say what the test wants, and answers about single jobs that take a while.
+# A fake EventSource that the test controls, and slow responses for single jobs.
 FLOOD = """
 window.EventSource = class extends EventTarget {
   static OPEN = 1;
@@ -42,7 +50,7 @@ window.fetch = async (address, options) => {
   return new Response(JSON.stringify(job));
 };
 """
-POUR = """async (seconds) => {
+SEND_EVENT_FLOOD = """async (seconds) => {
   const say = (event, id) =>
     window.source.onmessage({ lastEventId: "", data: JSON.stringify({ queue: "backup", event, id }) });
   for (let tenth = 0; tenth < seconds * 10; tenth += 1) {
@@ -81,26 +89,28 @@ def rows(page: Page, count: int) -> None:
     ],
     ids=["error", "somebody else's login", "no answer"],
 )
-def test_what_is_no_answer_is_told_and_asked_again(
-    person: MakePerson, rough_page: LogIn, answer: Answer
+def test_failed_live_refresh_shows_an_unreachable_notice_and_is_retried(
+    person: MakePerson, log_in_allowing_errors: LogIn, answer: Answer
 ) -> None:
     ada = person()
     ada.ended(status="failed", error="disk full")
-    page = rough_page()
+    page = log_in_allowing_errors()
     page.goto(LIST)
-    stay(page)
+    mark_page(page)
     page.route(f"**{LIST}", answer)
     ada.ended(status="failed", error="disk full")
-    page.evaluate(LOOK_AGAIN)
-    expect(page.locator(SIGN)).to_contain_text("pgbr is unreachable", timeout=WAIT)
+    page.evaluate(TRIGGER_REFRESH)
+    expect(page.locator(LIVE_INDICATOR)).to_contain_text("pgbr is unreachable", timeout=WAIT)
     rows(page, 1)
     page.unroute(f"**{LIST}")
     rows(page, 2)
-    expect(page.locator(SIGN)).to_have_count(0, timeout=WAIT)
-    assert stayed(page)
+    expect(page.locator(LIVE_INDICATOR)).to_have_count(0, timeout=WAIT)
+    assert was_not_reloaded(page)
 
 
-def test_a_late_answer_is_not_the_last_word(person: MakePerson, log_in: LogIn) -> None:
+def test_live_refresh_runs_one_request_at_a_time_and_refetches_after_a_stale_one(
+    person: MakePerson, log_in: LogIn
+) -> None:
     ada = person()
     ada.ended(status="failed", error="disk full")
     page = log_in()
@@ -112,11 +122,11 @@ def test_a_late_answer_is_not_the_last_word(person: MakePerson, log_in: LogIn) -
         f"**{LIST}",
         lambda route: route.continue_() if held else held.append((route, route.fetch().text())),
     )
-    page.evaluate(LOOK_AGAIN)
+    page.evaluate(TRIGGER_REFRESH)
     until_seen(page, lambda: len(held) == 1, "it is asked for")
     ada.ended(status="failed", error="disk full")
     for _ in range(20):
-        page.evaluate(LOOK_AGAIN)
+        page.evaluate(TRIGGER_REFRESH)
     page.evaluate("new Promise((done) => setTimeout(done, 1500))")  # longer than between two fetches
     assert len(asked) == 1  # one at a time
     route, body = held[0]
@@ -124,13 +134,15 @@ def test_a_late_answer_is_not_the_last_word(person: MakePerson, log_in: LogIn) -
     rows(page, 2)
 
 
-def test_nothing_that_is_fetched_runs(person: MakePerson, rough_page: LogIn) -> None:
+def test_live_refresh_runs_no_scripts_from_the_fetched_html_even_without_csp(
+    person: MakePerson, log_in_allowing_errors: LogIn
+) -> None:
     """Not even without the Content-Security-Policy."""
     person().ended(status="failed", error="disk full")
-    page = rough_page(bypass_csp=True)
+    page = log_in_allowing_errors(bypass_csp=True)
     page.goto(LIST)
     page.route(f"**{LIST}", with_more(HOSTILE))
-    page.evaluate(LOOK_AGAIN)
+    page.evaluate(TRIGGER_REFRESH)
     hostile = page.locator(".hostile")
     expect(hostile).to_have_count(1, timeout=WAIT)
     hostile.hover()
@@ -139,18 +151,20 @@ def test_nothing_that_is_fetched_runs(person: MakePerson, rough_page: LogIn) -> 
     assert hostile.locator("script, iframe").count() == 0
 
 
-def test_what_is_half_typed_open_and_ticked_stays(person: MakePerson, log_in: LogIn) -> None:
+def test_live_refresh_keeps_typed_text_open_sections_and_checked_boxes(
+    person: MakePerson, log_in: LogIn
+) -> None:
     ada = person()
     ada.ended(status="failed", error="disk full")
     page = log_in()
-    page.route(f"**{LIST}", with_more(AT_WORK))
+    page.route(f"**{LIST}", with_more(FORM_CONTROLS))
     page.goto(LIST)
     page.get_by_text("More", exact=True).click()
     page.locator("#probe-box").check()
     page.locator("#probe").fill("half typed")
     page.locator("#probe").evaluate("field => field.setSelectionRange(2, 5)")
     ada.ended(status="failed", error="disk full")
-    page.evaluate(LOOK_AGAIN)
+    page.evaluate(TRIGGER_REFRESH)
     rows(page, 2)
     expect(page.locator("#probe")).to_have_value("half typed")
     expect(page.locator("#probe")).to_be_focused()
@@ -159,12 +173,14 @@ def test_what_is_half_typed_open_and_ticked_stays(person: MakePerson, log_in: Lo
     expect(page.locator("#probe-box")).to_be_visible()
 
 
-def test_a_thousand_events_a_second_are_few_requests_and_few_words(person: MakePerson, log_in: LogIn) -> None:
+def test_flood_of_job_events_causes_few_requests_and_at_most_three_toasts(
+    person: MakePerson, log_in: LogIn
+) -> None:
     person()
     page = log_in()
     page.add_init_script(FLOOD)
     page.goto(LIST)
-    page.evaluate(POUR, 3)
+    page.evaluate(SEND_EVENT_FLOOD, 3)
     words = "More than 50 jobs finished, including 50 completed."
     expect(page.locator(".toast").filter(has_text=words).first).to_be_visible(timeout=WAIT)
     assert page.locator(".toast").count() <= 3
@@ -173,7 +189,7 @@ def test_a_thousand_events_a_second_are_few_requests_and_few_words(person: MakeP
     assert asked["pages"] <= 10, json.dumps(asked)
 
 
-def test_a_button_that_was_pressed_twice_says_again_what_it_does(person: MakePerson, log_in: LogIn) -> None:
+def test_copy_button_restores_its_label_after_repeated_clicks(person: MakePerson, log_in: LogIn) -> None:
     row = person().ended(status="failed", error="disk full")
     page = log_in()
     page.goto(page_of(row.pk))
@@ -188,7 +204,7 @@ def test_a_button_that_was_pressed_twice_says_again_what_it_does(person: MakePer
     expect(button).to_have_text("Copy")
 
 
-def test_what_is_marked_in_a_growing_log_stays_marked(person: MakePerson, log_in: LogIn) -> None:
+def test_text_selection_in_a_job_log_survives_new_log_lines(person: MakePerson, log_in: LogIn) -> None:
     ada = person()
     row = ada.ended(status="running", log="pg_dump: first\n")
     page = log_in()
@@ -199,6 +215,6 @@ def test_what_is_marked_in_a_growing_log_stays_marked(person: MakePerson, log_in
     }""")
     row.log += "pg_dump: second\n"
     row.save(update_fields=["log"])
-    page.evaluate(LOOK_AGAIN)
+    page.evaluate(TRIGGER_REFRESH)
     expect(page.locator("pre.log")).to_contain_text("second", timeout=WAIT)
     assert page.evaluate("String(getSelection())") == "first"

@@ -1,4 +1,4 @@
-"""Streams that are full, hidden, cut or not there: an open page shows the end all the same."""
+"""An open page shows a job's final status even if its event stream is refused, closed or interrupted."""
 
 from __future__ import annotations
 
@@ -12,10 +12,19 @@ from playwright.sync_api import Page, Request, Response, expect
 
 from pgbr.database.base import READ_ONLY
 from tests.e2e.conftest import Site
-from tests.e2e.live.conftest import SIGN, BackUp, LogIn, MakePerson, page_of, stay, stayed, until_seen
+from tests.e2e.live.conftest import (
+    LIVE_INDICATOR,
+    BackUp,
+    LogIn,
+    MakePerson,
+    mark_page,
+    page_of,
+    until_seen,
+    was_not_reloaded,
+)
 from tests.waiting import until
 
-WAIT = 90_000  # milliseconds: a bound for a machine that does other things, too
+WAIT = 90_000  # Milliseconds, generous enough for a busy machine.
 LIST = "/admin/jobs/backupjob/"
 
 HIDE = """(state) => {
@@ -25,8 +34,8 @@ HIDE = """(state) => {
 }"""
 
 
-LISTENING = 'LISTEN "pgbr_accounts"'  # what a web process says last when it begins to listen
-PROBED = READ_ONLY  # and from time to time afterwards, as workers do
+LISTENING = 'LISTEN "pgbr_accounts"'  # The listener's last statement when it starts.
+PROBED = READ_ONLY  # Its periodic probe afterwards, which workers also send.
 
 
 def sessions(*queries: str) -> set[int]:
@@ -44,7 +53,7 @@ def sessions(*queries: str) -> set[int]:
 
 
 def streams_of(page: Page) -> list[str]:
-    """What of the page's streams happens from now on."""
+    """Return a list that records when the page's event streams begin and end."""
     found: list[str] = []
 
     def note(what: str) -> Callable[[Request | Response], None]:
@@ -56,7 +65,7 @@ def streams_of(page: Page) -> list[str]:
     return found
 
 
-def test_what_somebody_does_is_no_event_of_anybody_elses(
+def test_one_users_backup_causes_no_live_update_in_another_users_browser(
     person: MakePerson, log_in: LogIn, start_worker: Any
 ) -> None:
     ada = person("ada", "shop")
@@ -79,16 +88,16 @@ def test_what_somebody_does_is_no_event_of_anybody_elses(
 
 
 @pytest.mark.parametrize("site", [{"SSE_MAX_CLIENTS": 1}], indirect=True)
-def test_beyond_the_cap_a_page_asks_again_and_still_shows_the_end(
-    person: MakePerson, rough_page: LogIn, start_worker: Any
+def test_page_beyond_sse_max_clients_falls_back_to_polling_and_shows_completion(
+    person: MakePerson, log_in_allowing_errors: LogIn, start_worker: Any
 ) -> None:
     ada = person()
-    first = rough_page()
+    first = log_in_allowing_errors()
     answers: list[int] = []
     first.on("response", lambda got: answers.append(got.status) if "/api/events" in got.url else None)
 
     def streams() -> bool:
-        """The place of the page before may not be free yet."""
+        """Reload on 503, because the previous page's stream may still hold the only slot."""
         if answers[-1:] == [503]:
             answers.clear()
             first.reload()
@@ -96,28 +105,28 @@ def test_beyond_the_cap_a_page_asks_again_and_still_shows_the_end(
 
     first.goto(LIST)
     until_seen(first, streams, "its stream is open")
-    second = rough_page()
+    second = log_in_allowing_errors()
     second.goto(LIST)
-    stay(second)
-    expect(second.locator(SIGN)).to_have_text("Updating every 5 seconds.", timeout=WAIT)
+    mark_page(second)
+    expect(second.locator(LIVE_INDICATOR)).to_have_text("Updating every 5 seconds.", timeout=WAIT)
     start_worker()
     ada.back_up(3)
     expect(second.locator("#result_list .badge-completed")).to_have_count(1, timeout=WAIT)
     expect(second.get_by_text("Backup of shop completed")).to_be_visible(timeout=WAIT)
-    assert stayed(second)
+    assert was_not_reloaded(second)
     expect(first.locator("#result_list .badge-completed")).to_have_count(1, timeout=WAIT)
-    expect(first.locator(SIGN)).to_have_count(0)
+    expect(first.locator(LIVE_INDICATOR)).to_have_count(0)
 
 
-def test_a_hidden_tab_lets_go_of_its_stream_and_catches_up(
-    person: MakePerson, log_in: LogIn, under_way: BackUp
+def test_hidden_tab_closes_its_event_stream_and_catches_up_when_visible(
+    person: MakePerson, log_in: LogIn, start_backup: BackUp
 ) -> None:
     ada = person()
-    job = under_way(ada)
+    job = start_backup(ada)
     page = log_in()
     seen = streams_of(page)
     page.goto(LIST)
-    stay(page)
+    mark_page(page)
     expect(page.locator("#result_list .badge-running")).to_have_count(1)
     until_seen(page, lambda: seen[-1:] == ["begun"], "the stream is open")
     page.evaluate(HIDE, "hidden")
@@ -128,35 +137,35 @@ def test_a_hidden_tab_lets_go_of_its_stream_and_catches_up(
     expect(page.locator("#result_list .badge-cancelled")).to_have_count(1, timeout=WAIT)
     expect(page.get_by_role("status").filter(has_text="was cancelled")).to_be_visible()
     assert seen[-1] == "begun"
-    assert stayed(page)
+    assert was_not_reloaded(page)
 
 
-def test_a_web_server_that_restarts_is_waited_for(
-    site: Site, person: MakePerson, rough_page: LogIn, under_way: BackUp
+def test_open_page_reconnects_and_catches_up_after_a_web_server_restart(
+    site: Site, person: MakePerson, log_in_allowing_errors: LogIn, start_backup: BackUp
 ) -> None:
     ada = person()
-    job = under_way(ada)
-    page = rough_page()
+    job = start_backup(ada)
+    page = log_in_allowing_errors()
     page.goto(page_of(job))
-    stay(page)
+    mark_page(page)
     site.stop()
-    expect(page.locator(SIGN)).to_contain_text("pgbr is unreachable", timeout=WAIT)
+    expect(page.locator(LIVE_INDICATOR)).to_contain_text("pgbr is unreachable", timeout=WAIT)
     ada.cancel(job)
     site.start()
     expect(page.locator("h1 .badge-cancelled")).to_be_visible(timeout=WAIT)
-    expect(page.locator(SIGN)).to_have_count(0, timeout=WAIT)
-    assert stayed(page)
+    expect(page.locator(LIVE_INDICATOR)).to_have_count(0, timeout=WAIT)
+    assert was_not_reloaded(page)
 
 
-def test_a_listener_that_was_cut_off_costs_no_event(
-    person: MakePerson, log_in: LogIn, under_way: BackUp
+def test_open_page_misses_no_update_when_the_listen_connection_is_terminated(
+    person: MakePerson, log_in: LogIn, start_backup: BackUp
 ) -> None:
     ada = person()
-    job = under_way(ada)
+    job = start_backup(ada)
     page = log_in()
     page.add_init_script("window.setInterval = () => 0")  # No polling: only the stream can update the page.
     page.goto(LIST)
-    stay(page)
+    mark_page(page)
     expect(page.locator("#result_list .badge-running")).to_contain_text("%")
     before = until(lambda: sessions(LISTENING, PROBED), "the web server listens") or set()
     with connection.cursor() as cursor:
@@ -164,12 +173,14 @@ def test_a_listener_that_was_cut_off_costs_no_event(
     ada.cancel(job)
     until(lambda: sessions(LISTENING, PROBED) - before, "it listens again")
     expect(page.locator("#result_list .badge-cancelled")).to_have_count(1, timeout=WAIT)
-    assert stayed(page)
+    assert was_not_reloaded(page)
 
 
-def test_who_is_logged_out_is_told_calmly(person: MakePerson, rough_page: LogIn) -> None:
+def test_logging_out_in_another_tab_shows_a_banner_with_a_login_link(
+    person: MakePerson, log_in_allowing_errors: LogIn
+) -> None:
     ada = person()
-    page = rough_page()
+    page = log_in_allowing_errors()
     page.goto(LIST)
     other = page.context.new_page()
     other.goto("/admin/")

@@ -1,4 +1,4 @@
-"""Times as whoever looks at a page reads them, and pages without a script."""
+"""Times in the viewer's time zone, and pages without JavaScript."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from django.utils import timezone
-from playwright.sync_api import Browser, expect
+from playwright.sync_api import Browser, Route, expect
 
 from jobs.admin.common import formats
 from jobs.util.text import format_duration
@@ -18,7 +18,9 @@ SCRIPT = "/static/pgbr/times.js"
 STARTED = datetime(2026, 3, 4, 12, 0, 5, tzinfo=UTC)
 
 
-def test_the_script_says_ages_and_durations_as_the_server_does(person: MakePerson, log_in: LogIn) -> None:
+def test_javascript_formats_ages_and_durations_exactly_as_the_server_does(
+    person: MakePerson, log_in: LogIn
+) -> None:
     person()
     page = log_in()
     steps = [0, 1, 44, 45, 59, 60, 61, 89, 90, 119, 150, 3599, 3600, 5400, 7200, 86399, 86400, 129600, 216000]
@@ -39,39 +41,47 @@ def test_the_script_says_ages_and_durations_as_the_server_does(person: MakePerso
         assert duration == format_duration(each), each
 
 
-def test_times_are_the_viewers(person: MakePerson, rough_page: LogIn) -> None:
+def test_pages_show_times_in_the_browsers_time_zone(
+    person: MakePerson, log_in_allowing_errors: LogIn
+) -> None:
     ada = person()
     row = ada.ended(status="failed", error="disk full", started_at=STARTED, completed_at=STARTED)
-    page = rough_page(timezone_id="Asia/Tokyo")
+    page = log_in_allowing_errors(timezone_id="Asia/Tokyo")
     page.goto(page_of(row.pk))
     expect(page.get_by_text("2026-03-04 21:00:05 JST").first).to_be_visible()
     page.context.clear_cookies(name="pgbr_zone")
     page.evaluate("sessionStorage.clear()")
-    page.goto(page_of(row.pk))  # made in UTC, and once more for the viewer
+    page.goto(page_of(row.pk))  # Rendered in UTC first, then reloaded in the viewer's zone.
     expect(page.get_by_text("2026-03-04 21:00:05 JST").first).to_be_visible()
     cookie = next(each for each in page.context.cookies() if each["name"] == "pgbr_zone")
     assert (cookie["value"], cookie["sameSite"], cookie["secure"]) == ("Asia/Tokyo", "Lax", False)
 
 
-def test_a_page_is_not_loaded_again_for_ever(person: MakePerson, rough_page: LogIn) -> None:
+def test_time_zone_unknown_to_the_server_causes_no_reload_loop(
+    person: MakePerson, log_in_allowing_errors: LogIn
+) -> None:
     person()
-    page = rough_page(timezone_id="Asia/Tokyo")
+    page = log_in_allowing_errors(timezone_id="Asia/Tokyo")
+    expect(page.locator("meta[name=pgbr]")).to_have_attribute("data-zone", "Asia/Tokyo")
+    page.evaluate("sessionStorage.clear()")
     loads: list[str] = []
-    page.on("load", lambda _: loads.append(page.url))
-    # A server that knows no such zone.
-    page.route(
-        "**/admin/",
-        lambda route: route.fulfill(
-            response=(found := route.fetch()),
-            body=found.text().replace('data-zone="Asia/Tokyo"', 'data-zone="UTC"'),
-        ),
-    )
-    page.goto("/admin/")
-    page.goto("/admin/")
-    assert len(loads) <= 3
+
+    def render_in_utc(route: Route) -> None:
+        loads.append(route.request.url)
+        response = route.fetch()
+        route.fulfill(
+            response=response, body=response.text().replace('data-zone="Asia/Tokyo"', 'data-zone="UTC"')
+        )
+
+    page.route("**/admin/", render_in_utc)
+    page.goto("/admin/", wait_until="commit")
+    page.wait_for_function("() => performance.getEntriesByType('navigation')[0]?.type === 'reload'")
+    page.wait_for_load_state("networkidle")  # A page in a reload loop never becomes idle.
+    expect(page.locator("meta[name=pgbr]")).to_have_attribute("data-zone", "UTC")
+    assert len(loads) == 2
 
 
-def test_ages_and_running_times_tick(person: MakePerson, log_in: LogIn) -> None:
+def test_relative_times_and_elapsed_times_update_in_the_browser(person: MakePerson, log_in: LogIn) -> None:
     ada = person()
     now = timezone.now()
     row = ada.ended(status="running", started_at=now, progress={"share": 0.4, "phase": "dumping"})
@@ -87,7 +97,9 @@ def test_ages_and_running_times_tick(person: MakePerson, log_in: LogIn) -> None:
     expect(page.locator("time[data-age]").first).to_have_text("2 minutes ago")
 
 
-def test_without_a_script_pages_are_complete(person: MakePerson, chromium: Browser, site: Site) -> None:
+def test_pages_show_job_progress_and_logs_without_javascript(
+    person: MakePerson, chromium: Browser, site: Site
+) -> None:
     ada = person()
     flags: dict[str, Any] = {"no_owner": True}
     row = ada.ended(

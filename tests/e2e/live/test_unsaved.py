@@ -1,4 +1,4 @@
-"""What somebody has typed is not lost without a word, to another button or a server that does not answer."""
+"""Typed input is not silently lost when another button is pressed or a request fails."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ def page_of(ada: Person) -> str:
     return f"/admin/jobs/database/{ada.database.pk}/change/"
 
 
-def asked(page: Page, *, going_on: bool) -> list[str]:
-    """What the page asks from now on."""
+def record_dialogs(page: Page, *, going_on: bool) -> list[str]:
+    """Accept or dismiss the page's dialogs from now on, and return the list of their messages."""
     found: list[str] = []
 
     def answer(dialog: Dialog) -> None:
@@ -32,13 +32,13 @@ def asked(page: Page, *, going_on: bool) -> list[str]:
 
 
 @pytest.mark.parametrize("going_on", [False, True])
-def test_a_url_that_was_typed_is_not_lost_to_a_backup_without_a_question(
+def test_back_up_now_asks_for_confirmation_if_the_form_has_unsaved_changes(
     person: MakePerson, log_in: LogIn, going_on: bool
 ) -> None:
     ada = person()
     page = log_in()
     page.goto(page_of(ada))
-    questions = asked(page, going_on=going_on)
+    questions = record_dialogs(page, going_on=going_on)
     page.get_by_label("URL:").fill(URL)
     page.get_by_role("button", name="Back up now").click()
     if going_on:
@@ -50,11 +50,13 @@ def test_a_url_that_was_typed_is_not_lost_to_a_backup_without_a_question(
     assert QueuedJob.objects.exists() is going_on
 
 
-def test_nobody_is_asked_who_changed_nothing_or_saves(person: MakePerson, log_in: LogIn) -> None:
+def test_no_unsaved_changes_prompt_appears_on_save_or_on_an_unchanged_form(
+    person: MakePerson, log_in: LogIn
+) -> None:
     ada = person()
     page = log_in()
     page.goto(page_of(ada))
-    questions = asked(page, going_on=False)
+    questions = record_dialogs(page, going_on=False)
     page.get_by_label("Name:").fill("till")
     page.get_by_role("button", name="Save", exact=True).click()
     expect(page.get_by_role("heading", name="till")).to_be_visible()
@@ -63,7 +65,7 @@ def test_nobody_is_asked_who_changed_nothing_or_saves(person: MakePerson, log_in
     assert questions == []
 
 
-def test_without_a_script_it_is_said_beforehand(
+def test_save_your_changes_first_notice_is_shown_only_without_javascript(
     person: MakePerson, log_in: LogIn, chromium: Browser, site: Site
 ) -> None:
     ada = person()
@@ -79,12 +81,12 @@ def test_without_a_script_it_is_said_beforehand(
 
 
 @pytest.mark.parametrize("status", [500, 302])
-def test_a_check_that_is_not_answered_leaves_the_form_as_it_is(
-    person: MakePerson, rough_page: LogIn, status: int
+def test_failed_automatic_preflight_request_keeps_the_typed_form_values(
+    person: MakePerson, log_in_allowing_errors: LogIn, status: int
 ) -> None:
-    """As when the session has ended, or the server is about to."""
+    """This happens when the session has expired or the server is shutting down."""
     ada = person()
-    page = rough_page()
+    page = log_in_allowing_errors()
     address = f"/admin/jobs/migrationjob/add/?source={ada.database.pk}"
     page.goto(address)
     page.get_by_label("Target database name").fill("half typed")

@@ -39,7 +39,7 @@ def tell(shop_url: str = cast.SHOP_URL, real: BackupJob | None = None) -> Story:
     night's backup.
     """
     clock = Clock.this_morning()
-    boss, colleague = people.employ(clock)
+    boss, colleague = people.create_users(clock)
     people.subscribe(clock, boss)
     storages = cast.storages(boss, clock)
     databases = cast.databases({"mara": boss, "jonas": colleague}, shop_url, clock)
@@ -50,7 +50,7 @@ def tell(shop_url: str = cast.SHOP_URL, real: BackupJob | None = None) -> Story:
     running = present.begin(clock, databases, schedules, history.newest)
     samples.take(clock, history)
     ActivityEvent.objects.all().delete()
-    people.remember(clock, boss, colleague)
+    people.create_activity(clock, boss, colleague)
     assert TimelineLine.objects.exists()
     return Story(
         clock, boss, colleague, databases, running, history.newest["shop"], history.failed["crm"]

@@ -16,7 +16,7 @@ PASSWORD = "a-long-passphrase"
 OFFICE, HOME = "192.0.2.14", "198.51.100.77"
 
 
-def employ(clock: Clock) -> tuple[User, User]:
+def create_users(clock: Clock) -> tuple[User, User]:
     """Create a superuser, an operator who owns databases, and a viewer. Return the first two."""
     boss = User.objects.filter(username="mara").first() or User(username="mara")
     boss.email, boss.is_staff, boss.is_superuser = "mara@example.com", True, True
@@ -37,7 +37,7 @@ def subscribe(clock: Clock, boss: User) -> None:
     )
 
 
-def remember(clock: Clock, boss: User, colleague: User) -> None:
+def create_activity(clock: Clock, boss: User, colleague: User) -> None:
     """Create the activity events of both users, oldest first."""
     events = [
         _event(clock.at(*when), boss if who == "mara" else colleague, *rest) for when, who, *rest in HAPPENED

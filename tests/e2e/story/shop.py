@@ -50,7 +50,7 @@ def shop_database() -> Iterator[str]:
     server.drop_database(NAME)
 
 
-def tell_with(url: str, site: Site) -> Story:
+def create_demo_with_real_shop(url: str, site: Site) -> Story:
     """Create the demo data with a real "shop" database and a real latest backup of it."""
     owner = User.objects.create_superuser("mara", "mara@example.com", uuid.uuid4().hex)
     database = register(owner, NAME, url, by=owner)

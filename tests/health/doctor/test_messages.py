@@ -1,4 +1,4 @@
-"""What is said when pgbr's own database or its home cannot be used: one line, with what to do."""
+"""One-line error messages with advice for an unusable metadata database or PGBR_HOME."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def read_only() -> None:
         cursor.execute("SET TRANSACTION READ ONLY")
 
 
-def asked(statement: str) -> Callable[[], None]:
+def statement_runner(statement: str) -> Callable[[], None]:
     def ask() -> None:
         with transaction.atomic(), connection.cursor() as cursor:
             cursor.execute(statement)
@@ -35,7 +35,7 @@ def asked(statement: str) -> Callable[[], None]:
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("command", ["migrate", "login_link"])
-def test_commands_on_a_read_only_database_end_with_one_line(
+def test_commands_exit_with_2_and_advice_if_the_metadata_database_is_read_only(
     call: Call, command: str, django_user_model: object
 ) -> None:
     read_only()
@@ -57,11 +57,13 @@ def test_commands_on_a_read_only_database_end_with_one_line(
     ],
     ids=["no table", "no column", "read-only"],
 )
-def test_a_worker_says_why_it_cannot_work_and_what_to_do(statement: str, advice: str) -> None:
+def test_outdated_or_read_only_metadata_database_is_an_outage_with_one_line_advice(
+    statement: str, advice: str
+) -> None:
     read_only()
 
     with pytest.raises(DatabaseError) as caught:
-        asked(statement)()
+        statement_runner(statement)()
 
     assert is_outage(caught.value)
     said = describe_outage(caught.value)
@@ -71,11 +73,11 @@ def test_a_worker_says_why_it_cannot_work_and_what_to_do(statement: str, advice:
 
 
 @pytest.mark.django_db
-def test_a_database_that_answers_amiss_is_not_called_back_each_time(
+def test_maintenance_logs_a_persistent_schema_error_once_and_then_the_recovery(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "close", lambda: None)
-    duty = UpkeepTask("one", asked("SELECT * FROM nowhere"), 0.0)
+    duty = UpkeepTask("one", statement_runner("SELECT * FROM nowhere"), 0.0)
     loop = TaskLoop([duty])
 
     with caplog.at_level(logging.INFO, "jobs.worker.upkeep"):
@@ -90,7 +92,7 @@ def test_a_database_that_answers_amiss_is_not_called_back_each_time(
     assert caplog.records[-1].getMessage() == "the metadata database is reachable again"
 
 
-def test_a_home_that_is_no_folder_is_named(tmp_path: Path) -> None:
+def test_pgbr_home_that_is_a_file_raises_an_error_that_names_it(tmp_path: Path) -> None:
     home = tmp_path / "file"
     home.write_text("")
 
@@ -115,5 +117,5 @@ def test_a_home_that_is_no_folder_is_named(tmp_path: Path) -> None:
     ],
     ids=["rejected", "no entry", "no login", "no connection"],
 )
-def test_refused_logins_say_what_to_do(said: str, advice: str) -> None:
+def test_postgresql_login_errors_get_a_matching_hint(said: str, advice: str) -> None:
     assert advice in find_hint(said)

@@ -1,4 +1,4 @@
-"""What is said of pgbr's own database: read-only, full, older or newer than the code, and of the machine."""
+"""The doctor checks of the metadata database, the master key and the host."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import resource
 import shutil
 from collections.abc import Iterable
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,8 +16,8 @@ from pytest_django.fixtures import Settings
 
 from jobs.catalog.storages import default_storage
 from jobs.health.doctor import connectivity, host, instance, keys, run
-from jobs.health.doctor.finding import Finding, Level
 from jobs.models import Database
+from jobs.restore.preflight.finding import Finding, Level
 from jobs.secrets import encrypt
 from tests import servers as test_servers
 from tests.management.conftest import Call, call
@@ -34,7 +33,7 @@ def of(subject: str, findings: Iterable[Finding]) -> Finding:
     return next(each for each in findings if each.subject == subject and each.level is not Level.OK)
 
 
-def test_a_read_only_database_is_trouble() -> None:
+def test_doctor_fails_if_the_metadata_database_is_read_only() -> None:
     with connection.cursor() as cursor:
         cursor.execute("SET TRANSACTION READ ONLY")
 
@@ -44,7 +43,7 @@ def test_a_read_only_database_is_trouble() -> None:
     assert "default_transaction_read_only" in found.remedy
 
 
-def test_tables_of_a_newer_version_are_trouble() -> None:
+def test_doctor_fails_if_the_metadata_schema_is_newer_than_the_code() -> None:
     MigrationRecorder(connection).record_applied("jobs", "0999_of_tomorrow")
 
     found = of("migrations", instance.check_database())
@@ -53,7 +52,7 @@ def test_tables_of_a_newer_version_are_trouble() -> None:
     assert "Upgrade pgbr" in found.remedy
 
 
-def test_tables_of_an_older_version_are_migrated() -> None:
+def test_doctor_fails_and_advises_migrate_if_migrations_are_unapplied() -> None:
     MigrationRecorder(connection).record_unapplied(*LAST)
 
     found = of("migrations", instance.check_database())
@@ -61,23 +60,23 @@ def test_tables_of_an_older_version_are_migrated() -> None:
     assert (found.level, found.remedy) == (Level.FAILED, "Run `python manage.py migrate`.")
 
 
-def test_a_role_that_may_make_no_tables_is_told_what_it_lacks() -> None:
+def test_doctor_advises_grant_create_if_the_role_cannot_apply_migrations() -> None:
     MigrationRecorder(connection).record_unapplied(*LAST)
     with connection.cursor() as cursor:
-        cursor.execute("SET LOCAL search_path = pg_catalog, public")  # where only superusers make any
+        cursor.execute("SET LOCAL search_path = pg_catalog, public")  # Only superusers create here.
 
     found = of("migrations", instance.check_database())
 
     assert "GRANT CREATE ON SCHEMA public" in found.remedy
 
 
-def test_a_server_that_is_nearly_full_is_doubtful(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reports_a_metadata_server_close_to_max_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(instance, "CONNECTIONS_WARNING_RATIO", 0.0)
 
     assert "max_connections" in of("connections", instance.check_database()).remedy
 
 
-def test_a_check_that_breaks_down_is_a_finding_and_the_others_follow(
+def test_doctor_reports_a_check_that_raises_and_still_runs_the_others(
     monkeypatch: pytest.MonkeyPatch, settings: Settings, call: Call
 ) -> None:
     def out_of_room(*_: object) -> Any:
@@ -94,13 +93,15 @@ def test_a_check_that_breaks_down_is_a_finding_and_the_others_follow(
     assert found["upkeep"].level is Level.WARNING
 
 
-def test_without_keys_the_configuration_says_so(settings: Settings) -> None:
+def test_doctor_reports_an_empty_encryption_key_as_a_configuration_problem(settings: Settings) -> None:
     settings.ENCRYPTION_KEYS = []
     assert list(keys.check_keys()) == []
     assert of("configuration", instance.check_configuration()).message.startswith("ENCRYPTION_KEY")
 
 
-def test_secrets_that_do_not_open_are_counted(make_database: Any, settings: Settings) -> None:
+def test_doctor_counts_and_names_stored_secrets_that_cannot_be_decrypted(
+    make_database: Any, settings: Settings
+) -> None:
     for number in range(7):
         make_database("postgresql://h/x", f"db{number}")
     Database.objects.filter(name__lt="db6").update(sealed_url="gAAAA")
@@ -112,7 +113,7 @@ def test_secrets_that_do_not_open_are_counted(make_database: Any, settings: Sett
     assert f"{settings.PGBR_HOME}/keys/encryption" in found.remedy
 
 
-def test_few_open_files_and_processes_are_doubtful(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_warns_of_low_open_file_and_process_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     few = {resource.RLIMIT_NOFILE: (64, 64), resource.RLIMIT_NPROC: (50, 50)}
     monkeypatch.setattr(resource, "getrlimit", few.__getitem__)
 
@@ -128,11 +129,12 @@ def test_few_open_files_and_processes_are_doubtful(monkeypatch: pytest.MonkeyPat
 @pytest.mark.parametrize(
     ("free", "level"), [(10**7, Level.FAILED), (5 * 10**8, Level.WARNING)], ids=["none", "little"]
 )
-def test_room_for_scratch_backups_and_the_embedded_database(
+def test_doctor_reports_low_disk_space_for_temporary_backup_and_embedded_data(
     monkeypatch: pytest.MonkeyPatch, settings: Settings, tmp_path: Path, free: int, level: Level
 ) -> None:
     settings.SCRATCH_FOLDER = settings.BACKUP_FOLDER = tmp_path
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free))
+    usage = shutil.disk_usage(tmp_path)._replace(free=free)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
 
     found = {each.subject: each.level for each in host.check_machine([])}
 
@@ -143,7 +145,7 @@ def test_room_for_scratch_backups_and_the_embedded_database(
     ] is level
 
 
-def test_a_login_that_may_not_read_everything_is_doubtful(make_database: Any) -> None:
+def test_doctor_warns_if_the_backup_role_cannot_read_every_table(make_database: Any) -> None:
     server = test_servers.get(17)
     url = server.create_database("doctor_lacks", owner="postgres")
     make_database(server.url("doctor_lacks"), "lacking")
@@ -161,7 +163,7 @@ def test_a_login_that_may_not_read_everything_is_doubtful(make_database: Any) ->
     assert "pg_read_all_data" in found.remedy
 
 
-def test_a_sealed_secret_counts_as_one_that_opens(make_database: Any) -> None:
+def test_doctor_counts_an_encrypted_client_key_among_the_decryptable_secrets(make_database: Any) -> None:
     make_database("postgresql://h/x", "one", sealed_client_key=encrypt("pem"))
 
     (found,) = keys.check_keys()
@@ -169,7 +171,7 @@ def test_a_sealed_secret_counts_as_one_that_opens(make_database: Any) -> None:
     assert "all 2 stored" in found.message
 
 
-def test_a_full_scratch_folder_is_told_of_each_database(
+def test_doctor_database_check_reports_an_unusable_temporary_directory(
     make_database: Any, settings: Settings, tmp_path: Path
 ) -> None:
     settings.SCRATCH_FOLDER = tmp_path / "no-folder"

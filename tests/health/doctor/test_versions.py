@@ -1,4 +1,4 @@
-"""Programs of PostgreSQL that lack security fixes are named, until newer ones are there."""
+"""The doctor check for PostgreSQL binaries that lack security fixes."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import pytest
 from pytest_django.fixtures import Settings
 
 from jobs.health.doctor import host
-from jobs.health.doctor.finding import Level
 from jobs.pgtools.programs.toolset import Toolset
+from jobs.restore.preflight.finding import Level
 from pgbr.postgres.server_tools import INSTALLABLE
-from tests.embedded.test_server_tools import fake
-from tests.embedded.test_server_tools import no_system_postgresql as no_system_postgresql
+from tests.embedded.fake_programs import fake
+from tests.embedded.fake_programs import no_system_postgresql as no_system_postgresql
 
 pytestmark = pytest.mark.usefixtures("no_system_postgresql")
 
@@ -27,13 +27,15 @@ def clients(*versions: tuple[int, int]) -> list[Toolset]:
     return [Toolset(version[0], version, Path("/bin"), None, frozenset()) for version in versions]
 
 
-def test_client_tools_that_would_be_used_are_named() -> None:
+def test_doctor_warns_only_of_client_tools_in_use_that_lack_security_fixes() -> None:
     (found,) = host.check_security_fixes(clients((16, 1), (17, 1), (17, host.FIXED_IN[17]), (99, 0)))
     assert found.level is Level.WARNING
     assert found.message.endswith(f": client tools 16.1 (fixed in 16.{host.FIXED_IN[16]}).")
 
 
-def test_a_server_is_named_until_the_remedy_was_followed(settings: Settings, tmp_path: Path) -> None:
+def test_doctor_warns_of_outdated_drill_server_binaries_until_newer_ones_exist(
+    settings: Settings, tmp_path: Path
+) -> None:
     fake(tmp_path / "17" / "bin", "17.1")
     (found,) = host.check_security_fixes(clients((17, 99)))
     assert ": servers for drills 17.1 " in found.message
@@ -41,7 +43,9 @@ def test_a_server_is_named_until_the_remedy_was_followed(settings: Settings, tmp
     assert [found.level for found in host.check_security_fixes([])] == [Level.OK]
 
 
-def test_what_a_drill_would_fetch_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_warns_if_a_drill_would_download_a_release_without_security_fixes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(host, "FIXED_IN", {16: 99, 17: 99})
     fake(tmp_path / "17" / "bin", "17.99")
     (found,) = host.check_security_fixes([])
@@ -50,12 +54,14 @@ def test_what_a_drill_would_fetch_is_named(tmp_path: Path, monkeypatch: pytest.M
 
 
 @pytest.mark.django_db
-def test_of_the_embedded_server_counts_what_runs(settings: Settings, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_warns_if_the_running_embedded_server_lacks_security_fixes(
+    settings: Settings, monkeypatch: pytest.MonkeyPatch
+) -> None:
     settings.EMBEDDED_DATABASE = True
     monkeypatch.setattr(host, "FIXED_IN", dict.fromkeys(INSTALLABLE, 99))
     (found,) = host.check_security_fixes([])
     assert ": the embedded server 1" in found.message
 
 
-def test_every_major_is_known() -> None:
+def test_security_fix_table_covers_every_installable_major_version() -> None:
     assert tuple(host.FIXED_IN) == INSTALLABLE

@@ -1,4 +1,4 @@
-"""What is said of workers, their machines, and jobs that nobody looks after."""
+"""The doctor checks of workers, their hosts, and stalled or queued jobs."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from django.conf import settings
 from django.db.models.functions import Now
 
 from jobs.health.doctor import workers
-from jobs.health.doctor.finding import Finding, Level
 from jobs.models import WorkerProcess
 from jobs.models.worker import UPKEEP
+from jobs.restore.preflight.finding import Finding, Level
 from jobs.worker.registry import (
     ProcessIdentity,
     host_facts,
@@ -34,12 +34,12 @@ def alive(role: str, host: str = "far", **told: Any) -> WorkerProcess:
     )
 
 
-def said(subject: str) -> Finding:
+def worker_finding(subject: str) -> Finding:
     (finding,) = [each for each in workers.check_workers() if each.subject == subject]
     return finding
 
 
-def test_a_worker_tells_of_its_machine_once_it_has_a_row() -> None:
+def test_worker_records_its_host_details_only_after_its_first_heartbeat() -> None:
     settings.SCRATCH_FOLDER.mkdir(parents=True, exist_ok=True)
     assert report_host_facts() == 0
     record_heartbeat(ProcessIdentity(new_process_name(UPKEEP), UPKEEP))
@@ -53,11 +53,11 @@ def test_a_worker_tells_of_its_machine_once_it_has_a_row() -> None:
     assert told["scratch_free"] > 0
 
 
-def test_a_worker_whose_machine_is_fine_is_well() -> None:
+def test_doctor_reports_ok_for_a_worker_on_a_healthy_host() -> None:
     alive(UPKEEP, open_files=10_000, scratch_free=10**12)
 
-    assert said("worker on far (pid 1)").level is Level.OK
-    assert said("upkeep").level is Level.OK
+    assert worker_finding("worker on far (pid 1)").level is Level.OK
+    assert worker_finding("upkeep").level is Level.OK
 
 
 @pytest.mark.parametrize(
@@ -72,17 +72,17 @@ def test_a_worker_whose_machine_is_fine_is_well() -> None:
     ],
     ids=["other code", "clock ahead", "clock far behind", "few files", "no room", "unknown room"],
 )
-def test_what_is_wrong_with_a_workers_machine(
+def test_doctor_reports_a_workers_code_mismatch_clock_skew_and_low_resources(
     told: dict[str, Any], level: Level, words: str, remedy: str
 ) -> None:
     alive(UPKEEP, **({"open_files": 10_000, "scratch_free": 10**12} | told))
 
-    found = said("worker on far (pid 1)")
+    found = worker_finding("worker on far (pid 1)")
 
     assert (found.level, words in found.message, remedy in found.remedy) == (level, True, True), found
 
 
-def test_what_is_no_fact_breaks_nothing() -> None:
+def test_doctor_tolerates_malformed_worker_host_details() -> None:
     row = alive(UPKEEP)
     rubbish: list[Any] = [[], "x", {"clock_ahead": "x", "open_files": None, "scratch_free": {}, "scratch": 7}]
     for told in rubbish:
@@ -90,18 +90,18 @@ def test_what_is_no_fact_breaks_nothing() -> None:
         list(workers.check_workers())
 
 
-def test_workers_without_upkeep_are_trouble() -> None:
-    assert said("upkeep").level is Level.WARNING
+def test_doctor_fails_if_workers_run_without_a_maintenance_process() -> None:
+    assert worker_finding("upkeep").level is Level.WARNING
     alive("backup")
-    found = said("upkeep")
+    found = worker_finding("upkeep")
     assert (found.level, "No maintenance process" in found.message) == (Level.FAILED, True)
 
 
-def test_jobs_of_workers_that_fell_silent_are_trouble(enqueue: Enqueue) -> None:
+def test_doctor_fails_if_an_active_job_has_a_stale_heartbeat(enqueue: Enqueue) -> None:
     now = Now() - timedelta(hours=1)
     enqueue(status="active", heartbeat_at=now, locked_at=now, locked_by="gone", claim_id=uuid.uuid4())
 
-    found = said("jobs")
+    found = worker_finding("jobs")
 
     assert (found.level, "1 job stalled" in found.message, "runworker" in found.remedy) == (
         Level.FAILED,
@@ -110,7 +110,7 @@ def test_jobs_of_workers_that_fell_silent_are_trouble(enqueue: Enqueue) -> None:
     )
 
 
-def test_waiting_jobs_say_since_when(enqueue: Enqueue) -> None:
+def test_doctor_reports_since_when_the_oldest_queued_job_has_waited(enqueue: Enqueue) -> None:
     enqueue(run_at=Now() - timedelta(hours=2))
 
-    assert "the oldest since 2" in said("worker (backup)").message
+    assert "the oldest since 2" in worker_finding("worker (backup)").message

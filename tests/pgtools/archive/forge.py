@@ -14,6 +14,8 @@ from typing import Any
 import lz4.frame
 import zstandard
 
+from jobs.pgtools.archive.toc import Toc, parse_toc
+
 COMPRESSORS: dict[str, Callable[[bytes], bytes]] = {
     "gzip": lambda data: gzip.compress(data, 1),
     "zstd": lambda data: zstandard.ZstdCompressor(write_checksum=True).compress(data),
@@ -107,3 +109,7 @@ def zipped(
             with file.open(info, "w", force_zip64=zip64) as member:
                 member.write(content)
     return packed.getvalue()
+
+
+def parsed(data: bytes) -> Toc:
+    return parse_toc(io.BytesIO(data).read)

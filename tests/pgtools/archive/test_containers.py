@@ -15,7 +15,7 @@ import pytest
 from jobs.pgtools.archive import expansion
 from jobs.pgtools.archive.contents import Contents, data_entries, inspect_dump
 from jobs.pgtools.archive.unpack import unpack_archive
-from jobs.pgtools.errors import DamagedArchive, UnknownContent
+from jobs.pgtools.errors import CorruptArchive, UnknownContent
 from tests.pgtools.archive import forge
 from tests.pgtools.archive.conftest import Dumps, contents_of
 from tests.pgtools.archive.forge import COMPRESSORS, tar, zipped
@@ -75,7 +75,7 @@ def unpacked(content: bytes, folder: Path) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("codec", COMPRESSORS)
-def test_compressed_once_twice_or_in_several_streams(codec: str) -> None:
+def test_upload_compressed_once_twice_or_in_several_streams_yields_the_dump(codec: str) -> None:
     compress = COMPRESSORS[codec]
     assert inspected(compress(SCRIPT)).codec == codec
     assert dump_in(compress(SCRIPT)) == dump_in(gzip.compress(compress(SCRIPT))) == SCRIPT
@@ -85,7 +85,7 @@ def test_compressed_once_twice_or_in_several_streams(codec: str) -> None:
 
 @pytest.mark.parametrize("packer", PACKERS)
 @pytest.mark.parametrize("dump", [SCRIPT, CUSTOM], ids=["plain", "custom"])
-def test_one_dump_is_found_among_other_files(packer: str, dump: bytes) -> None:
+def test_single_dump_is_found_among_other_files_in_a_tar_or_zip_upload(packer: str, dump: bytes) -> None:
     member = ("backups/shop.sql", dump)
     for members in ([member], [*CLUTTER, member], [member, *CLUTTER]):
         assert dump_in(PACKERS[packer](members)) == dump
@@ -104,12 +104,14 @@ def test_one_dump_is_found_among_other_files(packer: str, dump: bytes) -> None:
     ],
     ids=range(7),
 )
-def test_a_dump_is_recognized_by_its_name_or_content(name: str, dump: bytes) -> None:
+def test_dump_in_a_zip_file_is_recognized_by_its_name_or_content(name: str, dump: bytes) -> None:
     assert dump_in(zipped([*CLUTTER, (name, dump)])) == dump
 
 
 @pytest.mark.parametrize("packer", PACKERS)
-def test_a_directory_dump_at_any_depth(dumps: Dumps, packer: str, tmp_path: Path) -> None:
+def test_directory_dump_nested_in_a_tar_or_zip_upload_is_found_and_unpacked(
+    dumps: Dumps, packer: str, tmp_path: Path
+) -> None:
     files = {path.name: path.read_bytes() for path in sorted(dumps.directory.iterdir())}
     packed = PACKERS[packer](
         [*CLUTTER, *((f"var/backups/shop/{name}", data) for name, data in files.items())]
@@ -121,7 +123,9 @@ def test_a_directory_dump_at_any_depth(dumps: Dumps, packer: str, tmp_path: Path
     assert rows == dict(data_entries(contents_of(own), pieces(own)))
 
 
-def test_a_tar_archive_in_a_zip_file_whole_or_extracted(dumps: Dumps, tmp_path: Path) -> None:
+def test_tar_format_dump_in_a_zip_file_is_read_whether_intact_or_extracted(
+    dumps: Dumps, tmp_path: Path
+) -> None:
     whole = zipped([("shop.out", dumps.tar)])
     assert (inspected(whole).format, dump_in(whole)) == ("tar", dumps.tar)
     (tmp_path / "shop.tar").write_bytes(dumps.tar)
@@ -140,13 +144,17 @@ SEVERAL: list[tuple[Members, str]] = [
 
 @pytest.mark.parametrize("packer", ["tar", "zip", "streamed zip", "tgz in a zip"])
 @pytest.mark.parametrize(("members", "words"), SEVERAL, ids=range(len(SEVERAL)))
-def test_several_dumps_are_refused_by_name(packer: str, members: Members, words: str) -> None:
+def test_upload_with_several_dumps_is_refused_with_their_names(
+    packer: str, members: Members, words: str
+) -> None:
     with pytest.raises(UnknownContent, match=words):
         inspected(PACKERS[packer](members))
 
 
 @pytest.mark.parametrize("order", [list, reversed])
-def test_a_directory_archive_beside_a_script_wins_only_in_a_tar_file(order: Callable, tmp_path: Path) -> None:
+def test_directory_dump_next_to_a_sql_script_is_chosen_in_a_tar_but_refused_in_a_zip(
+    order: Callable, tmp_path: Path
+) -> None:
     members = list(order([("a/toc.dat", TOC), ("a/1.dat", NOISE), ("roles.sql", SCRIPT)]))
     for number, packed in enumerate((tar(members), gzip.compress(tar(members)))):
         assert unpacked(packed, tmp_path / str(number)).keys() == {"toc.dat", "1.dat"}
@@ -155,7 +163,7 @@ def test_a_directory_archive_beside_a_script_wins_only_in_a_tar_file(order: Call
 
 
 @pytest.mark.parametrize("first", ["shop.sql", "a/1.dat"])
-def test_a_second_dump_beyond_the_inspected_part_is_refused_too(
+def test_second_dump_beyond_the_inspected_part_of_a_zip_is_refused_on_reading(
     first: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(expansion, "LOOK_AHEAD_BYTES", 0)
@@ -168,35 +176,35 @@ def test_a_second_dump_beyond_the_inspected_part_is_refused_too(
 
 
 @pytest.mark.parametrize("pack", [tar, zipped])
-def test_joined_containers_are_refused(pack: Callable[[Members], bytes]) -> None:
+def test_concatenated_tar_or_zip_files_are_refused(pack: Callable[[Members], bytes]) -> None:
     with pytest.raises(UnknownContent, match="joined together"):
         dump_in(pack([("a.sql", SCRIPT)]) + pack([("b.sql", SCRIPT)]))
 
 
 @pytest.mark.parametrize("kind", [*COMPRESSORS, *(name for name in PACKERS if name != "tar")])
-def test_truncation_and_damage_are_detected(kind: str) -> None:
+def test_truncated_or_corrupt_compressed_upload_is_detected(kind: str) -> None:
     packed = COMPRESSORS[kind](CUSTOM) if kind in COMPRESSORS else PACKERS[kind]([("shop.dump", CUSTOM)])
     middle = len(packed) // 2
     for cut in (20, middle, *(len(packed) - missing for missing in (1, 4, 22, 30, 77, 90))):
-        with pytest.raises(DamagedArchive):
+        with pytest.raises(CorruptArchive):
             dump_in(packed[:cut])
-    with pytest.raises(DamagedArchive, match="corrupt"):
+    with pytest.raises(CorruptArchive, match="corrupt"):
         dump_in(packed[:middle] + bytes([packed[middle] ^ 4]) + packed[middle + 1 :])
 
 
 def test_a_truncated_tar_file_is_detected() -> None:
     for cut in (600, len(SCRIPT), 512 + len(SCRIPT)):
-        with pytest.raises(DamagedArchive, match="truncated"):
+        with pytest.raises(CorruptArchive, match="truncated"):
             dump_in(tar([("shop.sql", SCRIPT)])[:cut])
 
 
-def test_a_member_that_the_zip_file_does_not_list_is_not_trusted() -> None:
+def test_zip_file_whose_central_directory_does_not_match_its_members_is_refused() -> None:
     old, new = zipped([("shop.sql", SCRIPT)]), zipped([("shop.sql", b"SELECT 2;")])
-    with pytest.raises(DamagedArchive, match="list of files does not match"):
+    with pytest.raises(CorruptArchive, match="list of files does not match"):
         dump_in(old[: old.rindex(b"PK\x01\x02")] + new[new.rindex(b"PK\x01\x02") :])
 
 
-def test_what_cannot_be_unpacked_is_named() -> None:
+def test_unsupported_upload_container_is_refused_with_the_reason() -> None:
     packed, deep = zipped([("shop.sql", SCRIPT)]), SCRIPT
     for _ in range(6):
         deep = gzip.compress(deep, 1)
@@ -212,7 +220,7 @@ def test_what_cannot_be_unpacked_is_named() -> None:
             inspected(content)
 
 
-def test_a_backup_is_only_decompressed() -> None:
+def test_zip_tar_and_double_gzip_wrappers_are_refused_for_backups_unlike_uploads() -> None:
     for content in (
         zipped([("shop.sql", SCRIPT)]),
         tar([("shop.sql", SCRIPT)]),
@@ -222,7 +230,7 @@ def test_a_backup_is_only_decompressed() -> None:
             contents_of(content)
 
 
-def test_the_description_and_the_disk_estimate_cover_the_layers() -> None:
+def test_upload_description_and_size_estimate_account_for_nested_compression() -> None:
     script = SCRIPT * 5
     packed = zipped([("shop.sql", script)])
     assert inspected(packed).in_words() == "plain SQL, as shop.sql in a zip file"

@@ -1,4 +1,4 @@
-"""Every format and codec is told by content, with as few bytes read as possible."""
+"""A dump's format and compression are detected from its content, reading as little as possible."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import zstandard
 
 from jobs.pgtools.archive.contents import inspect_dump
 from jobs.pgtools.archive.inputs import ArchiveReadCancelled
-from jobs.pgtools.errors import DamagedArchive, UnknownContent
+from jobs.pgtools.errors import CorruptArchive, UnknownContent
 from tests.pgtools.archive import forge
 from tests.pgtools.archive.conftest import Dumps, contents_of
 
@@ -27,7 +27,9 @@ def artifact(dumps: Dumps, kind: str) -> bytes:
 
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.parametrize("kind", FORMATS)
-def test_format_and_codec_are_told_by_content(dumps: Dumps, kind: str, codec: str) -> None:
+def test_dump_format_and_compression_are_detected_from_the_content(
+    dumps: Dumps, kind: str, codec: str
+) -> None:
     contents = contents_of(CODECS[codec](artifact(dumps, kind)))
     major, minor = dumps.place.server.version
     assert (contents.format, contents.codec, contents.server_major) == (kind, codec, major)
@@ -40,14 +42,14 @@ def test_format_and_codec_are_told_by_content(dumps: Dumps, kind: str, codec: st
         assert [e.name for e in contents.toc.entries] == [e.name for e in dumps.toc.entries]
 
 
-def test_words_say_format_compression_and_origin(dumps: Dumps) -> None:
+def test_dump_description_gives_format_compression_and_versions(dumps: Dumps) -> None:
     major, minor = dumps.place.server.version
     version = f"{major}.{minor}"
     words = contents_of(dumps.custom).in_words()
     assert words == f"custom archive, zstd, written by pg_dump {version} from PostgreSQL {version}"
 
 
-def test_sizes_are_told_where_the_container_tells(dumps: Dumps) -> None:
+def test_table_data_sizes_are_reported_only_for_archives_that_record_them(dumps: Dumps) -> None:
     data = {entry.dump_id: entry.name for entry in dumps.toc.entries if entry.has_data}
     assert contents_of(dumps.custom).sizes == {}
     assert contents_of(gzip.compress(dumps.tar)).sizes == {}
@@ -63,7 +65,9 @@ def test_sizes_are_told_where_the_container_tells(dumps: Dumps) -> None:
 
 @pytest.mark.parametrize("prefix", ["", "./", "dump/", "./a b/", "é" * 120 + "/"])
 @pytest.mark.parametrize("style", ["ustar", "gnu", "pax"])
-def test_a_directory_may_be_packed_in_any_way(dumps: Dumps, prefix: str, style: str) -> None:
+def test_directory_dump_is_recognized_in_any_tar_format_and_under_any_prefix(
+    dumps: Dumps, prefix: str, style: str
+) -> None:
     formats = {"ustar": tarfile.USTAR_FORMAT, "gnu": tarfile.GNU_FORMAT, "pax": tarfile.PAX_FORMAT}
     toc = (dumps.directory / "toc.dat").read_bytes()
     members = [(f"{prefix}1.dat.gz", b"x" * 700), (f"{prefix}toc.dat", toc)]
@@ -73,13 +77,13 @@ def test_a_directory_may_be_packed_in_any_way(dumps: Dumps, prefix: str, style: 
     assert (contents.format, contents.toc and contents.toc.dbname) == ("directory", dumps.place.name)
 
 
-def test_a_packed_folder_of_gnu_tar_is_read(dumps: Dumps) -> None:
+def test_directory_dump_packed_by_gnu_tar_is_recognized(dumps: Dumps) -> None:
     argv = ["tar", "-C", str(dumps.directory), "-cf", "-", "."]
     packed = subprocess.run(argv, stdout=subprocess.PIPE, check=True).stdout
     assert contents_of(packed).format == contents_of(gzip.compress(packed)).format == "directory"
 
 
-def test_long_members_are_jumped_over(dumps: Dumps) -> None:
+def test_dump_inspection_seeks_past_large_tar_members(dumps: Dumps) -> None:
     long, toc = bytes(5 << 20), (dumps.directory / "toc.dat").read_bytes()
     packed = forge.tar([("1.dat", long), ("2.dat", long), ("3.dat", b"short"), ("toc.dat", toc)])
     asked: list[int] = []
@@ -87,16 +91,16 @@ def test_long_members_are_jumped_over(dumps: Dumps) -> None:
     assert asked == [0, 0, (5 << 20) + 512, 2 * ((5 << 20) + 512)]
 
 
-def test_what_breaks_off_is_damaged(dumps: Dumps) -> None:
+def test_dump_inspection_reports_a_truncated_archive_as_corrupt(dumps: Dumps) -> None:
     for whole in (dumps.tar, dumps.tarred(), gzip.compress(dumps.tarred()), dumps.seekable):
         for cut in (len(whole) // 2, len(whole) - 20_000):
-            with pytest.raises(DamagedArchive):
+            with pytest.raises(CorruptArchive):
                 contents_of(whole[:cut])
-    with pytest.raises(DamagedArchive, match="is truncated"):
+    with pytest.raises(CorruptArchive, match="is truncated"):
         contents_of(gzip.compress(dumps.custom)[:400])
 
 
-def test_other_tar_files_are_named(dumps: Dumps) -> None:
+def test_tar_file_that_is_not_a_dump_is_refused_with_a_description_of_its_content(dumps: Dumps) -> None:
     with pytest.raises(UnknownContent, match=r"no toc\.dat\. Its files: a\.txt, b\.txt\."):
         contents_of(forge.tar([("x/a.txt", b"hello"), ("x/b.txt", b"")]))
     with pytest.raises(UnknownContent, match="pg_basebackup"):
@@ -105,7 +109,7 @@ def test_other_tar_files_are_named(dumps: Dumps) -> None:
         contents_of(forge.tar([("folder", b"")], type=tarfile.DIRTYPE))
     with pytest.raises(UnknownContent, match="without its data files"):
         contents_of((dumps.directory / "toc.dat").read_bytes())
-    with pytest.raises(DamagedArchive, match="is a custom archive"):
+    with pytest.raises(CorruptArchive, match="is a custom archive"):
         contents_of(forge.tar([("toc.dat", dumps.custom)]))
 
 
@@ -120,25 +124,25 @@ def test_other_tar_files_are_named(dumps: Dumps) -> None:
     ],
     ids=["header", "negative size", "huge size", "sparse", "long name"],
 )
-def test_hostile_headers_are_refused(packed: bytes) -> None:
-    with pytest.raises(DamagedArchive):
+def test_malicious_tar_headers_are_refused(packed: bytes) -> None:
+    with pytest.raises(CorruptArchive):
         contents_of(packed)
 
 
-def test_a_bomb_is_given_up() -> None:
+def test_dump_inspection_refuses_a_decompression_bomb() -> None:
     packed = zstandard.compress(forge.tar([("1.dat", bytes(90 << 20))]))
-    with pytest.raises(DamagedArchive, match="1100 times its size"):
+    with pytest.raises(CorruptArchive, match="1100 times its size"):
         contents_of(packed)
 
 
-def test_inspecting_stops_when_told_to() -> None:
+def test_dump_inspection_can_be_cancelled() -> None:
     packed = gzip.compress(forge.tar([("1.dat", bytes(4 << 20))]))
     answers = iter([False, False])
     with pytest.raises(ArchiveReadCancelled):
         inspect_dump(lambda start: iter([packed[start:]]), len(packed), stop=lambda: next(answers, True))
 
 
-def test_a_chain_of_extended_headers_is_no_recursion() -> None:
+def test_long_chain_of_extended_tar_headers_causes_no_recursion_error() -> None:
     link = forge.tar([("z" * 300, b"")], format=tarfile.GNU_FORMAT)[:1024]
     with pytest.raises(UnknownContent):
         contents_of(link * 3000 + forge.tar([("1.dat", b"x")]))

@@ -1,4 +1,4 @@
-"""A dump's CREATE DATABASE is taken apart into values, or not at all."""
+"""A dump's CREATE DATABASE statement is either parsed completely or rejected."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ START = "CREATE DATABASE shop WITH TEMPLATE = template0 ENCODING = 'UTF8' "
         ),
     ],
 )
-def test_what_pg_dump_writes_is_read(options: str, expected: tuple[str, ...]) -> None:
+def test_create_database_from_pg_dump_is_parsed_into_encoding_and_locale(
+    options: str, expected: tuple[str, ...]
+) -> None:
     assert parse_properties(START + options) == DatabaseProperties("UTF8", *expected)
 
 
@@ -45,5 +47,5 @@ def test_what_pg_dump_writes_is_read(options: str, expected: tuple[str, ...]) ->
     ],
     ids=range(11),
 )
-def test_anything_else_is_not(statement: str) -> None:
+def test_malformed_or_malicious_create_database_statement_is_not_parsed(statement: str) -> None:
     assert parse_properties(statement) is None

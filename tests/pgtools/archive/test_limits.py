@@ -12,14 +12,14 @@ import pytest
 from jobs.catalog import manifest
 from jobs.pgtools.archive import contents, entry, large_objects, limits, reader, tar, toc
 from jobs.pgtools.archive.large_objects import UNFOLDED_ENTRIES
-from jobs.pgtools.errors import DamagedArchive, UploadLimitExceeded
+from jobs.pgtools.errors import CorruptArchive, UploadLimitExceeded
 from jobs.pgtools.restore.hints import with_restore_hint
 from jobs.pgtools.script import buffer
 from jobs.pgtools.script.errors import ScriptError
 from jobs.pgtools.script.scanner import Scanner
 from tests.pgtools.archive import forge
 from tests.pgtools.archive.conftest import contents_of
-from tests.pgtools.archive.test_toc import parsed
+from tests.pgtools.archive.forge import parsed
 
 LONG = "x" * 600_000
 
@@ -41,7 +41,7 @@ def mixed(count: int) -> list[bytes]:
     return [*entries, forge.entry(2, "BLOBS", "BLOBS", has_data=1, section=3, file="blobs.toc")]
 
 
-def test_a_million_large_objects_are_read_from_a_backup_and_refused_at_once_in_an_upload() -> None:
+def test_toc_with_a_million_large_objects_is_read_in_a_backup_but_refused_in_an_upload() -> None:
     count, (sample,) = 1_000_100, forge.large_objects(1)
     head, rest = forge.toc(count=count), sample[5:]
 
@@ -59,7 +59,9 @@ def test_a_million_large_objects_are_read_from_a_backup_and_refused_at_once_in_a
         parsed(head)
 
 
-def test_folding_keeps_every_id_role_and_lock(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_merging_large_object_toc_entries_keeps_their_ids_roles_and_lock_count(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     data = forge.toc(mixed(1200))
     folded = parsed(data)
     monkeypatch.setattr(large_objects, "UNFOLDED_ENTRIES", 10**6)
@@ -73,7 +75,9 @@ def test_folding_keeps_every_id_role_and_lock(monkeypatch: pytest.MonkeyPatch) -
     assert (place[1], place[2]) == (0, len(place) - 1)
 
 
-def test_folded_comments_follow_the_batches_of_version_17(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_merged_large_object_comments_are_ordered_after_their_pg17_metadata_batch(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(large_objects, "UNFOLDED_ENTRIES", 1)
     entries = []
     for batch in (1000, 2000, 3000):
@@ -85,11 +89,13 @@ def test_folded_comments_follow_the_batches_of_version_17(monkeypatch: pytest.Mo
     assert all(order.index(one // 1000 * 1000) <= order.index(one) for one in order)
 
 
-def test_templates_accept_only_what_the_parser_accepts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_object_fast_path_agrees_with_the_full_toc_parser_on_corrupt_input(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def outcome(data: bytes) -> object:
         try:
             found = parsed(data)
-        except DamagedArchive as error:
+        except CorruptArchive as error:
             return str(error)
         return sorted(found.unfold(found.by_id)), found.owners(), found.grantees()
 
@@ -116,7 +122,7 @@ def test_templates_accept_only_what_the_parser_accepts(monkeypatch: pytest.Monke
         (tar, "MAX_MEMBERS", "files in its tar archive"),
     ],
 )
-def test_a_limit_is_named_for_an_upload_and_lifted_for_a_backup(
+def test_archive_size_limits_are_reported_for_uploads_and_do_not_apply_to_backups(
     monkeypatch: pytest.MonkeyPatch, module: ModuleType, limit: str, words: str
 ) -> None:
     entries = [forge.entry(1, definition=LONG), forge.entry(2, definition=b"\xff" * 99, deps=["1", "3"])]
@@ -129,7 +135,7 @@ def test_a_limit_is_named_for_an_upload_and_lifted_for_a_backup(
         assert contents_of(packed).format == "tar"
 
 
-def test_a_compressed_table_of_contents_is_not_pgbrs_and_keeps_the_limits() -> None:
+def test_upload_limits_apply_to_a_compressed_toc_even_in_a_backup() -> None:
     listed = forge.toc(count=2_000_000)
     for artifact in (
         gzip.compress(forge.toc(count=2_000_000, format=1)),
@@ -140,7 +146,9 @@ def test_a_compressed_table_of_contents_is_not_pgbrs_and_keeps_the_limits() -> N
             contents_of(artifact)
 
 
-def test_a_statement_of_a_backup_has_only_the_limit_of_the_server(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_statement_size_in_a_backup_is_capped_by_postgresql_not_by_the_upload_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     script = [f"INSERT INTO t VALUES ('{LONG}');".encode()]
     monkeypatch.setattr(buffer, "MAX_STATEMENT_BYTES", 1000)
     with pytest.raises(ScriptError, match="limit for uploads"):
@@ -153,7 +161,7 @@ def test_a_statement_of_a_backup_has_only_the_limit_of_the_server(monkeypatch: p
 
 
 @pytest.mark.parametrize(("before", "expected"), [([], "tar"), ([("blobs.toc", b"")], "directory")])
-def test_the_files_of_many_large_objects_are_not_all_visited(
+def test_dump_inspection_stops_early_in_a_tar_with_many_large_object_files(
     monkeypatch: pytest.MonkeyPatch, before: list[tuple[str, bytes]], expected: str
 ) -> None:
     monkeypatch.setattr(contents, "MAX_SIZED_MEMBERS", 10)
@@ -163,6 +171,6 @@ def test_the_files_of_many_large_objects_are_not_all_visited(
         assert contents_of(packed[: len(packed) // 2]).format == expected
 
 
-def test_a_manifest_that_an_import_cannot_read_is_reported() -> None:
+def test_manifest_too_large_for_a_storage_import_causes_a_warning() -> None:
     assert manifest.size_warnings(bytes(manifest.MAX_MANIFEST_BYTES)) == []
     assert "storage import" in manifest.size_warnings(bytes(manifest.MAX_MANIFEST_BYTES + 1))[0]

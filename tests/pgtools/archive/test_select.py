@@ -1,4 +1,4 @@
-"""What is chosen from an archive restores by itself, and whole."""
+"""A selection from an archive restores completely and without the other entries."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Restore = Callable[..., str]
 
 @pytest.fixture
 def restore(dumps: Dumps, tmp_path: Path) -> Iterator[Restore]:
-    """As its owner into a new database, or the one that is named; its name. Stops at the first error."""
+    """Yield a function that restores a selection into a new or named database and returns its name."""
     server, made = dumps.place.server, []
 
     def run(chosen: Selection, name: str = "") -> str:
@@ -52,26 +52,30 @@ FOREIGN_KEY = (
     " because the table that it references is not selected."
 )
 TABLES = ("kinds", ORDER, "events", "counted", '"A view"', '"-s"."--help"', '"tab.le"?"with tab"')
-LEFT = {'"select"."from"', "public.secrets", "public.cache", "public.empty", 'public."Odd seq"'}
+UNSELECTED = {'"select"."from"', "public.secrets", "public.cache", "public.empty", 'public."Odd seq"'}
 
 
-def test_chosen_tables_restore_with_all_that_is_theirs(dumps: Dumps, restore: Restore) -> None:
+def test_selected_tables_are_restored_with_their_rows_indexes_and_other_objects(
+    dumps: Dumps, restore: Restore
+) -> None:
     result = select_entries(dumps.toc, tables=TABLES)
     assert (result.unmatched, result.missing) == ([], [])
     server, name = dumps.place.server, restore(result)
     source, copy = (sample.definitions(server, of) for of in (dumps.place.name, name))
     assert {key: source[key] for key in copy} == copy
     left = [key for key in source if key not in copy]
-    assert {of for kind, of in left if kind == "relation"} == LEFT | {'"select".from_pkey'}
+    assert {of for kind, of in left if kind == "relation"} == UNSELECTED | {'"select".from_pkey'}
     for kind in ("column", "constraint", "index", "comment", "sequence", "trigger", "statistics", "view"):
-        others = {of for of_kind, of in left if of_kind == kind and not any(table in of for table in LEFT)}
+        others = {
+            of for of_kind, of in left if of_kind == kind and not any(table in of for table in UNSELECTED)
+        }
         assert others <= {'"select".from_pkey', "large object 4242", 'schema "select"'}, kind
     rows, restored = sample.rows(server, dumps.place.name), sample.rows(server, name)
     assert {key: rows[key] for key in restored} == restored
-    assert len(restored) == len(rows) - len(LEFT) - 2  # and the large objects
+    assert len(restored) == len(rows) - len(UNSELECTED) - 2  # and the large objects
 
 
-def test_chosen_schemas_restore_with_all_that_is_in_them(dumps: Dumps, restore: Restore) -> None:
+def test_selected_schemas_are_restored_with_all_their_objects(dumps: Dumps, restore: Restore) -> None:
     result = select_entries(dumps.toc, schemas=('"-s"', "tools", '"select"'))
     assert (result.unmatched, result.missing) == ([], [])
     server, name = dumps.place.server, restore(result)
@@ -83,8 +87,10 @@ def test_chosen_schemas_restore_with_all_that_is_in_them(dumps: Dumps, restore: 
     assert sample.rows(server, name)['"-s"."--help_id_seq"'] == (4711, False)
 
 
-def test_parts_restore_by_themselves(dumps: Dumps, restore: Restore) -> None:
-    """A partition without its whole, a table without the one it refers to, sequences without their tables."""
+def test_partition_table_or_sequence_selected_without_its_parent_restores_or_warns(
+    dumps: Dumps, restore: Restore
+) -> None:
+    """Select a partition without its parent, a table without the one it references, and lone sequences."""
     tables = ("events_2025", ORDER, "secrets", '"Odd seq"', '"--help_id_seq"', "kinds_id_seq", '"Order*"')
     result = select_entries(dumps.toc, tables=tables)
     assert result.unmatched == ['"Order*"']
@@ -104,7 +110,9 @@ def test_parts_restore_by_themselves(dumps: Dumps, restore: Restore) -> None:
         assert secured.fetchone() == (True,)
 
 
-def test_all_but_some_restores(dumps: Dumps, restore: Restore) -> None:
+def test_restore_with_excluded_tables_and_schemas_restores_everything_else(
+    dumps: Dumps, restore: Restore
+) -> None:
     result = select_entries(dumps.toc, exclude_tables=("kinds", '"A view"'), exclude_schemas=('"select"',))
     assert (result.unmatched, result.missing) == ([], [FOREIGN_KEY])
     server, name = dumps.place.server, restore(result)
@@ -114,8 +122,10 @@ def test_all_but_some_restores(dumps: Dumps, restore: Restore) -> None:
     assert sample.rows(server, name) == rows
 
 
-def test_a_lost_table_comes_back_into_its_database(dumps: Dumps, restore: Restore) -> None:
-    """Where types, functions and schemas are still there."""
+def test_dropped_tables_are_restored_into_their_database_without_their_dependencies(
+    dumps: Dumps, restore: Restore
+) -> None:
+    """The database still has the types, functions and schemas that the tables need."""
     name = restore(select_entries(dumps.toc))
     server = dumps.place.server
     with psycopg.connect(server.url(name), autocommit=True) as session:
@@ -126,7 +136,7 @@ def test_a_lost_table_comes_back_into_its_database(dumps: Dumps, restore: Restor
     assert sample.rows(server, name) == sample.rows(server, dumps.place.name)
 
 
-def test_everything_is_chosen_without_patterns(dumps: Dumps) -> None:
+def test_all_toc_entries_are_selected_when_no_pattern_is_given(dumps: Dumps) -> None:
     everything = tuple(entry.dump_id for entry in dumps.toc.entries)
     assert select_entries(dumps.toc) == Selection(everything, [], [])
     quiet = select_entries(dumps.toc, no_extension_comments=True).ids
@@ -137,7 +147,7 @@ def test_everything_is_chosen_without_patterns(dumps: Dumps) -> None:
     ]
 
 
-def test_a_foreign_key_that_names_no_table_is_left_out_in_words() -> None:
+def test_selection_warns_of_a_skipped_foreign_key_whose_definition_names_no_table() -> None:
     entries = [
         forge.entry(1, "TABLE", "t", schema="other"),
         forge.entry(2, "FK CONSTRAINT", "t fk", deps=["1"], section=4),

@@ -1,4 +1,4 @@
-"""Which entries belong to a table, what a pattern means and what is said to be missing."""
+"""Selection rules: the entries of a table, name patterns, and warnings about missing dependencies."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.pgtools.archive import forge
 
 
 def toc_of(*rows: tuple[Any, ...]) -> Toc:
-    """Of (kind, name, definition, dependencies…), numbered from 1, in the schema public."""
+    """Build a TOC from (kind, name, definition, *dependencies) rows, numbered from 1, in schema public."""
     entries = [
         forge.entry(number, kind, name, definition=definition, deps=map(str, deps))
         for number, (kind, name, definition, *deps) in enumerate(rows, start=1)
@@ -29,7 +29,7 @@ def ids(toc: Toc, **options: Any) -> list[int]:
 
 
 # Two tables whose entries have the same tags: "a b c" is c of "a b", or "b c" of "a".
-ALIKE = toc_of(
+AMBIGUOUS_TOC = toc_of(
     ("TABLE", "a", "CREATE TABLE public.a ();"),
     ("TABLE", "a b", 'CREATE TABLE public."a b" ();', 1),
     ("CONSTRAINT", "a b c", 'ALTER TABLE ONLY public.a\n    ADD CONSTRAINT "b c" PRIMARY KEY (x);', 1),
@@ -51,14 +51,14 @@ ALIKE = toc_of(
 )
 
 
-def test_statements_tell_to_which_table_an_entry_belongs() -> None:
-    assert ids(ALIKE, tables=["a"]) == [1, 3, 5, 9]
-    assert ids(ALIKE, tables=['"a b"']) == [2, 6, 7, 8, 10, 11, 12]
-    assert ids(ALIKE, tables=["*"]) == list(range(1, 13))
+def test_toc_entries_with_equal_tags_are_assigned_to_tables_by_their_sql() -> None:
+    assert ids(AMBIGUOUS_TOC, tables=["a"]) == [1, 3, 5, 9]
+    assert ids(AMBIGUOUS_TOC, tables=['"a b"']) == [2, 6, 7, 8, 10, 11, 12]
+    assert ids(AMBIGUOUS_TOC, tables=["*"]) == list(range(1, 13))
 
 
-def test_partial_archives_are_chosen_from_too() -> None:
-    """Of a dump of data only, and of one of what comes after the data, in the words of before 10.3."""
+def test_tables_can_be_selected_from_data_only_and_post_data_archives() -> None:
+    """The post-data statements use unqualified names, as pg_dump wrote them before 10.3."""
     data = toc_of(
         ("TABLE DATA", "a", "", 99), ("TABLE DATA", "b", "", 98), ("SEQUENCE SET", "a_id_seq", "", 97)
     )
@@ -69,7 +69,7 @@ def test_partial_archives_are_chosen_from_too() -> None:
     assert ids(after, tables=["a"]) == [1]
 
 
-def test_what_a_table_needs_comes_along_and_what_it_needs_too() -> None:
+def test_selecting_a_table_includes_its_transitive_dependencies() -> None:
     toc = toc_of(
         ("EXTENSION", "citext", "CREATE EXTENSION citext;"),
         ("FUNCTION", "check_it()", "CREATE FUNCTION", 1),
@@ -98,7 +98,7 @@ def test_what_a_table_needs_comes_along_and_what_it_needs_too() -> None:
     assert ids(toc, tables=["people"], exclude_tables=["numbers"]) == [1, 2, 3, 6, 7, 9, 10]
 
 
-def test_words_about_what_is_missing_stay_few() -> None:
+def test_warnings_about_unselected_dependencies_are_capped_at_50() -> None:
     views = [("VIEW", f"v{n}", "CREATE VIEW", n) for n in range(1, 90)]
     toc = toc_of(*(("TABLE", f"t{n}", "CREATE TABLE") for n in range(1, 90)), *views)
     missing = select_entries(toc, tables=["v*"]).missing
@@ -125,15 +125,15 @@ def test_words_about_what_is_missing_stay_few() -> None:
         ('"o*"', set()),
     ],
 )
-def test_patterns_mean_what_they_mean_in_psql(pattern: str, matching: set[str]) -> None:
+def test_table_name_patterns_match_as_in_psql(pattern: str, matching: set[str]) -> None:
     names = ("orders", "Orders", "os", "a.b", 'q"t', "é")
     assert {name for name in names if NamePattern(pattern, 1).matches("public", name)} == matching
 
 
 @pytest.mark.parametrize("pattern", ["", "a.b.c", '"a', "a|b", "(a)", "a+", "[ab]"])
-def test_other_patterns_are_refused(pattern: str) -> None:
+def test_malformed_or_regex_table_patterns_are_refused(pattern: str) -> None:
     with pytest.raises(InvalidFlags, match="pattern"):
-        select_entries(ALIKE, tables=[pattern])
+        select_entries(AMBIGUOUS_TOC, tables=[pattern])
 
 
 def exact_pattern(schema: str, name: str) -> str:
@@ -150,7 +150,7 @@ def _quoted(name: str) -> str:
 
 
 @pytest.mark.parametrize("name", ["kinds", 'a"b.c', "?*", "日本", "Order; DROP TABLE kinds", "$1", "\\"])
-def test_the_exact_pattern_of_a_name_matches_it_alone(name: str) -> None:
+def test_quoted_table_pattern_matches_only_that_exact_name(name: str) -> None:
     pattern = NamePattern(exact_pattern("s.x", name), 1)
     assert pattern.matches("s.x", name)
     assert not pattern.matches("s.x", f"{name}x")
@@ -158,7 +158,7 @@ def test_the_exact_pattern_of_a_name_matches_it_alone(name: str) -> None:
     assert NamePattern(exact_pattern("s", "tab\tx"), 1).matches("s", "tab\tx")
 
 
-def test_a_pattern_takes_no_longer_than_its_length() -> None:
+def test_name_pattern_with_many_wildcards_causes_no_catastrophic_backtracking() -> None:
     began = time.process_time()
     pattern = NamePattern("*a" * 400 + "b", 0)
     for _ in range(10):
@@ -166,5 +166,5 @@ def test_a_pattern_takes_no_longer_than_its_length() -> None:
     assert time.process_time() - began < 2
 
 
-def test_the_list_is_one_of_dump_ids() -> None:
+def test_pg_restore_use_list_has_one_dump_id_per_line() -> None:
     assert format_use_list((5, 3)) == "5;\n3;\n"

@@ -1,4 +1,4 @@
-"""A file is what its bytes are; what is no dump is refused saying what it looks like."""
+"""A file's type is detected from its bytes. Other files than dumps are refused with their type."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from tests.pgtools.archive import forge
     ],
     ids=range(24),
 )
-def test_what_is_no_dump_is_named(head: bytes, words: str) -> None:
+def test_file_that_is_not_a_dump_is_refused_with_its_detected_type(head: bytes, words: str) -> None:
     with pytest.raises(UnknownContent, match=words):
         detect_format(head)
 
@@ -63,11 +63,11 @@ def test_what_is_no_dump_is_named(head: bytes, words: str) -> None:
     ],
     ids=range(9),
 )
-def test_what_can_be_restored_is_told_apart(head: bytes, kind: str) -> None:
+def test_custom_tar_and_plain_formats_are_detected_from_the_first_bytes(head: bytes, kind: str) -> None:
     assert detect_format(head) == kind
 
 
-def test_the_head_of_plain_sql_tells_versions() -> None:
+def test_pg_dump_and_server_versions_are_parsed_from_a_plain_dump_header() -> None:
     head = b"""--\n-- PostgreSQL database dump\n--\n\n-- Dumped from database version 16.4 (Debian 16.4-1)\r
 -- Dumped by pg_dump version 17.6\n"""
     assert file_type.parse_versions(head) == ("17.6", "16.4 (Debian 16.4-1)")
@@ -98,14 +98,16 @@ def test_the_head_of_plain_sql_tells_versions() -> None:
     ],
     ids=range(10),
 )
-def test_roles_are_found_where_statements_name_them(kind: str, definition: str, roles: set[str]) -> None:
+def test_role_names_are_parsed_from_grants_policies_and_user_mappings(
+    kind: str, definition: str, roles: set[str]
+) -> None:
     assert parse_grantees(kind, definition) == roles
 
 
 @pytest.mark.parametrize(
     "text", ['"' * 99_999, "'" * 99_999, '"a' * 50_000, "(" * 99_999, "-" * 99_999, "a" * 99_999]
 )
-def test_hostile_texts_take_no_longer_than_their_length(text: str) -> None:
+def test_grantee_parsing_and_sql_detection_stay_fast_on_pathological_input(text: str) -> None:
     began = time.process_time()
     parse_grantees("ACL", f"GRANT {text} TO x;")
     for opening in ("", "/*", "--", "/*" * 40_000):

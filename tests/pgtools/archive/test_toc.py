@@ -12,22 +12,19 @@ import pytest
 
 from jobs.pgtools.archive.database_properties import DatabaseProperties
 from jobs.pgtools.archive.toc import Toc, parse_toc
-from jobs.pgtools.errors import DamagedArchive, NewerArchive, PgToolsError, UnknownContent
+from jobs.pgtools.errors import CorruptArchive, NewerArchive, PgToolsError, UnknownContent
 from tests import servers
 from tests.pgtools.archive import forge
 from tests.pgtools.archive.conftest import Dumps, MakeDumps
+from tests.pgtools.archive.forge import parsed
 
 LISTED = re.compile(r"([0-9]+); [0-9]+ [0-9]+ (.+)")
 DEPENDS = re.compile(r";\tdepends on:(.*)")
 
 
-def parsed(data: bytes) -> Toc:
-    return parse_toc(io.BytesIO(data).read)
-
-
 @pytest.mark.majors
 @pytest.mark.parametrize("major", servers.MAJORS)
-def test_every_major_is_read_as_pg_restore_lists_it(dumps_of: MakeDumps, major: int) -> None:
+def test_parsed_toc_matches_pg_restore_list_for_every_major_version(dumps_of: MakeDumps, major: int) -> None:
     dumps = dumps_of(major)
     toc = dumps.toc
     path = dumps.place.folder / "listed.dump"
@@ -66,7 +63,7 @@ def assert_sample(toc: Toc) -> None:
     assert (copied.copy, copied.has_data) == ('COPY "select"."from" (a, b) FROM stdin;\n', True)
 
 
-def test_lockable_is_no_less_than_what_a_restore_locks(dumps_of: MakeDumps) -> None:
+def test_toc_lock_estimate_is_one_to_two_times_the_locks_a_restore_takes(dumps_of: MakeDumps) -> None:
     dumps = dumps_of(18)  # 17.10 holds far fewer locks than later releases, which the estimate has to cover.
     path = dumps.place.folder / "locks.dump"
     path.write_bytes(dumps.custom)
@@ -88,11 +85,11 @@ def test_lockable_is_no_less_than_what_a_restore_locks(dumps_of: MakeDumps) -> N
     assert row[0] <= dumps.toc.lockable <= 2 * row[0]
 
 
-def test_damage_of_any_kind_is_an_error_of_ours(dumps: Dumps) -> None:
+def test_truncated_or_bit_flipped_toc_raises_only_pgbr_archive_errors(dumps: Dumps) -> None:
     chance = random.Random(17)  # noqa: S311
     end = max(dumps.custom.find(b"MATERIALIZED VIEW DATA"), 2000)
     for cut in [*range(80), *(chance.randrange(end) for _ in range(60))]:
-        with pytest.raises(DamagedArchive):
+        with pytest.raises(CorruptArchive):
             parsed(dumps.custom[:cut])
     read = 0
     for _ in range(300):
@@ -103,7 +100,7 @@ def test_damage_of_any_kind_is_an_error_of_ours(dumps: Dumps) -> None:
         try:
             toc = parsed(bytes(damaged))
         except PgToolsError as error:
-            assert isinstance(error, DamagedArchive | NewerArchive | UnknownContent)  # noqa: PT017
+            assert isinstance(error, CorruptArchive | NewerArchive | UnknownContent)  # noqa: PT017
         else:
             read += 1
             assert toc.owners() is not None
@@ -139,12 +136,12 @@ def test_damage_of_any_kind_is_an_error_of_ours(dumps: Dumps) -> None:
     ],
     ids=range(22),
 )
-def test_what_makes_no_sense_is_refused(data: bytes) -> None:
-    with pytest.raises(DamagedArchive, match=r"table of contents is corrupt"):
+def test_toc_with_an_invalid_header_or_entry_is_refused_as_corrupt(data: bytes) -> None:
+    with pytest.raises(CorruptArchive, match=r"table of contents is corrupt"):
         parsed(data)
 
 
-def test_a_length_is_not_believed() -> None:
+def test_toc_parser_rejects_a_bogus_length_without_reading_that_much_data() -> None:
     class Endless:
         given = 0
 
@@ -154,12 +151,12 @@ def test_a_length_is_not_believed() -> None:
 
     endless = Endless()
     head = io.BytesIO(forge.toc(count=3))
-    with pytest.raises(DamagedArchive):
+    with pytest.raises(CorruptArchive):
         parse_toc(lambda size: head.read(size) or endless.read(size))
     assert endless.given < 1 << 20
 
 
-def test_archives_of_another_age_are_told_apart() -> None:
+def test_too_new_and_too_old_archive_versions_raise_different_errors() -> None:
     with pytest.raises(NewerArchive, match=r"1\.17"):
         parsed(forge.toc(version=(1, 17, 0)))
     with pytest.raises(NewerArchive):
@@ -168,7 +165,7 @@ def test_archives_of_another_age_are_told_apart() -> None:
         parsed(forge.toc(version=(1, 10, 0)))
 
 
-def test_texts_are_in_the_encoding_of_the_dump() -> None:
+def test_toc_names_are_decoded_with_the_dumps_encoding_or_escaped() -> None:
     encoding = forge.entry(1, "ENCODING", "ENCODING", definition="SET client_encoding = 'LATIN1';\n")
     toc = parsed(forge.toc([encoding, forge.entry(2, name=b"k\xe4se")], dbname=b"k\xfcche"))
     assert (toc.dbname, toc.entries[1].name) == ("küche", "käse")
@@ -176,6 +173,6 @@ def test_texts_are_in_the_encoding_of_the_dump() -> None:
     assert (toc.dbname, toc.entries[0].name) == ("k\\xfcche", "k\\xe4se")
 
 
-def test_a_date_that_is_none_is_no_error() -> None:
+def test_invalid_creation_date_in_an_archive_header_is_parsed_as_none() -> None:
     assert parsed(forge.toc()).created == datetime(2026, 6, 4, 3, 2, 1)
     assert parsed(forge.toc(created=(99, 2, 3, 4, 5, 2**31 - 1, 0))).created is None

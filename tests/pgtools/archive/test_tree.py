@@ -1,4 +1,4 @@
-"""What an archive holds is shown as people think of it."""
+"""An archive's contents are shown as a tree of schemas, tables and other objects."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from jobs.pgtools.archive.tree import TableNode, build_tree
 from tests.pgtools.archive.conftest import Dumps, contents_of
 
 
-def test_the_sample_is_shown_with_all_its_parts(dumps: Dumps) -> None:
+def test_archive_contents_tree_lists_schemas_tables_and_their_objects(dumps: Dumps) -> None:
     contents = contents_of(dumps.tar)
     nodes = {node.name: node for node in build_tree(contents)}
     assert list(nodes) == ["-s", "public", "select", "tools", ""]
@@ -28,5 +28,5 @@ def test_the_sample_is_shown_with_all_its_parts(dumps: Dumps) -> None:
     assert (nodes["select"].tables[0].name, nodes["select"].tables[0].bytes) == ("from", 13)
 
 
-def test_plain_sql_has_no_tree(dumps: Dumps) -> None:
+def test_contents_tree_of_a_plain_sql_dump_is_empty(dumps: Dumps) -> None:
     assert build_tree(contents_of(dumps.plain)) == ()

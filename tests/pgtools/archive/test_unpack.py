@@ -1,4 +1,4 @@
-"""A tarred directory becomes the folder it was, and nothing is written anywhere else."""
+"""Unpacking reproduces a directory dump and writes nothing outside the target directory."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from jobs.pgtools.archive.inputs import ArchiveReadCancelled
 from jobs.pgtools.archive.unpack import unpack_archive
-from jobs.pgtools.errors import DamagedArchive
+from jobs.pgtools.errors import CorruptArchive
 from tests.pgtools.archive import forge
 from tests.pgtools.archive.conftest import Dumps
 
@@ -38,14 +38,16 @@ def files(folder: Path) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("prefix", ["", "./", "dump/", "var/backups/shop/"])
-def test_the_folder_comes_out_as_it_was(dumps: Dumps, take: Unpack, into: Path, prefix: str) -> None:
+def test_unpacking_a_tarred_directory_dump_reproduces_its_files_with_mode_0600(
+    dumps: Dumps, take: Unpack, into: Path, prefix: str
+) -> None:
     assert take(dumps.tarred(prefix=prefix)) == into
     assert files(into) == files(dumps.directory)
     assert dumps.restore_tool("--list", "--format=directory", str(into)).count(b"\n") > 90
     assert {path.stat().st_mode & 0o777 for path in into.iterdir()} == {0o600}
 
 
-def test_what_pg_dump_does_not_write_is_left_away(take: Unpack) -> None:
+def test_unpacking_skips_files_that_are_not_part_of_a_directory_dump(take: Unpack) -> None:
     members = [("a/toc.dat", TOC), ("a/.DS_Store", b"x"), ("a/._toc.dat", b"x"), ("a/restore.sql", b"x")]
     assert set(files(take(forge.tar([*members, ("a/1.dat.lz4", b"x")])))) == {"toc.dat", "1.dat.lz4"}
 
@@ -77,12 +79,12 @@ def test_what_pg_dump_does_not_write_is_left_away(take: Unpack) -> None:
     ids=range(20),
 )
 def test_hostile_tar_files_are_refused(take: Unpack, tmp_path: Path, packed: bytes, words: str) -> None:
-    with pytest.raises(DamagedArchive, match=words):
+    with pytest.raises(CorruptArchive, match=words):
         take(packed)
     assert [path.name for path in tmp_path.iterdir()] == ["archive"]
 
 
-def test_room_is_asked_for_before_bytes_are_written(into: Path) -> None:
+def test_unpacking_reserves_disk_space_before_each_write(into: Path) -> None:
     asked: list[int] = []
 
     def room(size: int) -> None:
@@ -97,7 +99,7 @@ def test_room_is_asked_for_before_bytes_are_written(into: Path) -> None:
     assert (into / "1.dat").stat().st_size == sum(asked[:-1])
 
 
-def test_it_stops_when_told_to(into: Path) -> None:
+def test_unpacking_an_archive_can_be_cancelled(into: Path) -> None:
     def endless() -> Iterator[bytes]:
         yield forge.tar([("toc.dat", TOC)])
         while True:

@@ -31,9 +31,7 @@ MISLEADING = {
 }
 
 
-def test_a_session_follows_its_url_and_nothing_in_the_environment(
-    shop: Place, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_connection_ignores_libpq_environment_variables(shop: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in MISLEADING.items():
         monkeypatch.setenv(name, value)
     with shop.connect() as conn:
@@ -43,7 +41,7 @@ def test_a_session_follows_its_url_and_nothing_in_the_environment(
     assert row == (servers.APP, "pgbr/test", "UTF8")
 
 
-def test_a_password_of_the_workers_own_is_never_used(
+def test_connections_never_use_the_workers_pgpass_file_or_pgpassword(
     shop: Place, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     password = servers.PASSWORDS[servers.APP].replace("\\", "\\\\").replace(":", "\\:")
@@ -58,7 +56,7 @@ def test_a_password_of_the_workers_own_is_never_used(
         shop.dump({}, without)
 
 
-def test_a_child_gets_the_password_by_file_and_nothing_of_the_worker(
+def test_client_tool_gets_the_password_by_passfile_and_no_other_worker_variables(
     shop: Place, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "x")
@@ -69,7 +67,9 @@ def test_a_child_gets_the_password_by_file_and_nothing_of_the_worker(
     assert oct(os.stat(environment["PGPASSFILE"]).st_mode)[-3:] == "600"
 
 
-def test_a_failed_login_names_the_place_and_not_the_password(shop: Place, tmp_path: Path) -> None:
+def test_connection_error_names_host_database_and_user_but_not_the_password(
+    shop: Place, tmp_path: Path
+) -> None:
     wrong = shop.as_user(servers.APP, "wr0ng-secret")
     place = f'127.0.0.1:{shop.server.port}, database "{shop.name}", as "app"'
     with pytest.raises(ConnectionFailed, match=f"^Cannot connect to {place}: password") as caught:
@@ -84,14 +84,14 @@ def test_a_failed_login_names_the_place_and_not_the_password(shop: Place, tmp_pa
         Conninfo.parse("postgresql://u@127.0.0.1:1/d").connect(tmp_path, "pgbr/test")
 
 
-def test_of_several_hosts_the_one_that_answers_is_used(shop: Place, tmp_path: Path) -> None:
+def test_multi_host_url_connects_to_the_reachable_host(shop: Place, tmp_path: Path) -> None:
     url = shop.url.replace(f"127.0.0.1:{shop.server.port}", f"127.0.0.1:1,127.0.0.1:{shop.server.port}")
     conninfo = Conninfo.parse(url)
     conninfo.connect(tmp_path, "pgbr/test").close()
     assert shop.dump({"schema_only": True}, conninfo)[0].startswith(b"PGDMP")
 
 
-def test_a_trusted_owner_may_use_a_socket_and_a_password_file(shop: Place, tmp_path: Path) -> None:
+def test_only_superusers_may_connect_with_a_unix_socket_and_a_passfile(shop: Place, tmp_path: Path) -> None:
     theirs = tmp_path / "theirs"
     password = servers.PASSWORDS[servers.APP].replace("\\", "\\\\").replace(":", "\\:")
     theirs.write_text(f"*:*:*:*:{password}\n")
@@ -114,12 +114,14 @@ def test_a_trusted_owner_may_use_a_socket_and_a_password_file(shop: Place, tmp_p
         ({"cert_pem": "x", "key_pem": "y"}, "client certificate is not in PEM"),
     ],
 )
-def test_tls_fields_that_cannot_work_are_refused(fields: dict[str, str], complaint: str) -> None:
+def test_invalid_or_incomplete_connection_tls_settings_are_refused(
+    fields: dict[str, str], complaint: str
+) -> None:
     with pytest.raises(InvalidConninfo, match=complaint):
         Conninfo.parse("postgresql://u@h/d", **fields)  # type: ignore[arg-type]
 
 
-def test_public_cas_are_used_only_to_verify_in_full(tmp_path: Path) -> None:
+def test_sslrootcert_system_requires_verify_full_and_uses_the_public_ca_bundle(tmp_path: Path) -> None:
     with pytest.raises(InvalidConninfo, match="sslrootcert=system needs sslmode=verify-full"):
         Conninfo.parse("postgresql://u@h/d?sslrootcert=system")
     conninfo = Conninfo.parse("postgresql://u@h/d?sslrootcert=system&sslmode=verify-full")
@@ -137,7 +139,7 @@ def test_public_cas_are_used_only_to_verify_in_full(tmp_path: Path) -> None:
         "postgresql://u@h/shop?sslmode=verify-full&sslrootcert=system",
     ],
 )
-def test_url_written_anew_is_the_same_connection(url: str) -> None:
+def test_connection_url_survives_a_parse_and_format_round_trip(url: str) -> None:
     given = Conninfo.parse(url, trusted=True)
     again = Conninfo.parse(given.url(), trusted=True)
 
@@ -148,11 +150,11 @@ def test_url_written_anew_is_the_same_connection(url: str) -> None:
     assert given.password not in given.masked() or not given.password
 
 
-def test_a_password_of_any_letters_is_written_alike_in_every_locale(tmp_path: Path) -> None:
+def test_passfile_is_written_as_utf8_regardless_of_the_locale(tmp_path: Path) -> None:
     written = (
         "from pathlib import Path; from jobs.pgtools.connection.conninfo import Conninfo;"
         f"Conninfo.parse('postgresql://a:gr%C3%BCn@h/d').environment(Path({str(tmp_path)!r}), 'x')"
     )
-    strict = ["-X", "warn_default_encoding", "-W", "error::EncodingWarning"]  # where the locale decides
+    strict = ["-X", "warn_default_encoding", "-W", "error::EncodingWarning"]  # fail if the locale is used
     subprocess.run([sys.executable, *strict, "-c", written], check=True)
     assert "grün" in (tmp_path / "passfile").read_text(encoding="utf-8")

@@ -1,4 +1,4 @@
-"""What people paste for an address, and its parts one by one."""
+"""Connection strings that users paste, and URLs that are built from separate fields."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def normalize_url(text: str) -> str:
         "pgsql:host=db.test;port=5433;dbname=shop;user=app;password=p@ss;sslmode=require",
     ],
 )
-def test_the_address_is_understood_as_other_programs_write_it(pasted: str) -> None:
+def test_pasted_connection_strings_in_jdbc_dotnet_shell_and_other_forms_are_parsed(pasted: str) -> None:
     found = Conninfo.parse(normalize_url(pasted))
     assert (found.host, found.port, found.dbname, found.user) == ("db.test", "5433", "shop", "app")
     assert found.password == "p@ss"
@@ -84,7 +84,7 @@ def test_the_address_is_understood_as_other_programs_write_it(pasted: str) -> No
 
 
 @pytest.mark.parametrize("name", ["shop", "psql test", "pg_dump", "a=b", "my host"])
-def test_a_name_is_not_a_connection_string(name: str) -> None:
+def test_plain_database_name_is_not_mistaken_for_a_connection_string(name: str) -> None:
     assert not is_connection_string(name)
 
 
@@ -103,7 +103,9 @@ def test_a_name_is_not_a_connection_string(name: str) -> None:
         ("postgresql://u:%5BYOUR-PASSWORD]@h/d", "[YOUR-PASSWORD]"),
     ],
 )
-def test_a_password_keeps_its_characters(pasted: str, password: str) -> None:
+def test_pasted_connection_string_keeps_special_characters_in_the_password(
+    pasted: str, password: str
+) -> None:
     assert Conninfo.parse(normalize_url(pasted)).password == password
 
 
@@ -121,7 +123,7 @@ def test_a_password_keeps_its_characters(pasted: str, password: str) -> None:
         ("options=-c+search_path%3Da", "options=-c%20search_path%3Da"),
     ],
 )
-def test_options_are_translated_without_weakening_tls(query: str, expected: str) -> None:
+def test_driver_url_options_are_translated_to_libpq_without_weakening_tls(query: str, expected: str) -> None:
     assert normalize_url(f"{BARE}?{query}") == f"{BARE}?{expected}"
 
 
@@ -135,7 +137,7 @@ def test_options_are_translated_without_weakening_tls(query: str, expected: str)
         (f"pg_dump -t orders {BARE}", "not its other options"),
     ],
 )
-def test_what_is_left_out_is_reported(pasted: str, note: str) -> None:
+def test_ignored_options_of_a_pasted_connection_string_are_reported_in_a_note(pasted: str, note: str) -> None:
     (found,) = read_connection(pasted).notes
     assert note in found
 
@@ -174,7 +176,9 @@ def test_what_is_left_out_is_reported(pasted: str, note: str) -> None:
         ("Server=h;User Id=u;Password={your_password};", "A placeholder was left in"),
     ],
 )
-def test_unclear_or_dangerous_input_is_refused_without_the_password(pasted: str, complaint: str) -> None:
+def test_ambiguous_or_unsafe_connection_string_is_refused_without_showing_the_password(
+    pasted: str, complaint: str
+) -> None:
     with pytest.raises(InvalidConninfo, match=complaint) as caught:
         Conninfo.parse(normalize_url(pasted))
     assert "s3" not in str(caught.value)
@@ -182,7 +186,7 @@ def test_unclear_or_dangerous_input_is_refused_without_the_password(pasted: str,
 
 
 @pytest.mark.parametrize("text", ["", "shop", "https://db.test/shop", "mysql://a@b/c", "a=b=c", "host="])
-def test_what_is_no_address_comes_back_to_be_refused(text: str) -> None:
+def test_text_that_is_not_a_connection_string_is_returned_unchanged(text: str) -> None:
     assert normalize_url(text) == text
 
 
@@ -201,14 +205,16 @@ PARTS = [
 
 
 @pytest.mark.parametrize("parts", PARTS)
-def test_parts_mean_what_was_typed(parts: dict[str, str]) -> None:
+def test_url_built_from_separate_connection_fields_parses_back_to_the_same_values(
+    parts: dict[str, str],
+) -> None:
     found = Conninfo.parse(build_url(parts), trusted=True)
     read = (found.host, found.dbname, found.user, found.password)
     assert read == (parts["host"], parts["dbname"], parts["user"], parts["password"])
     assert found.port in (parts["port"], "5432", ",".join([parts["port"]] * 2))
 
 
-def test_a_password_that_may_be_real_gets_only_a_note() -> None:
+def test_password_that_only_resembles_a_placeholder_is_accepted_with_a_note() -> None:
     found = read_connection("postgresql://u:yourpassword@h/d")
     assert found.url == "postgresql://u:yourpassword@h/d"
     assert "placeholder" in found.notes[0]

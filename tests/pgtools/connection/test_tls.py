@@ -1,62 +1,16 @@
 from __future__ import annotations
 
-import datetime
-import ipaddress
 import os
 from collections.abc import Iterator
 from pathlib import Path
-from uuid import uuid4
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
 
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import ConnectionFailed, InvalidConninfo
 from tests import servers
 from tests.pgtools.conftest import Place, toolset
-
-NOW = datetime.datetime.now(datetime.UTC)
-
-
-class Authority:
-    """A CA that signs certificates for tests."""
-
-    def __init__(self, *host_names: str) -> None:
-        self._names = [x509.DNSName(name) for name in host_names]
-        self._key = ec.generate_private_key(ec.SECP256R1())
-        self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"CA {uuid4()}")])
-        self.pem = self._sign(self._name, self._key, ca=True)
-
-    def issue(self, name: str, *, passphrase: bytes | None = None) -> tuple[str, str]:
-        """Certificate and key, both PEM."""
-        key = ec.generate_private_key(ec.SECP256R1())
-        subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-        encryption = (
-            serialization.BestAvailableEncryption(passphrase) if passphrase else serialization.NoEncryption()
-        )
-        pem = key.private_bytes(
-            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption
-        ).decode()
-        return self._sign(subject, key, ca=False), pem
-
-    def _sign(self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, *, ca: bool) -> str:
-        address = x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
-        builder = (
-            x509.CertificateBuilder()
-            .subject_name(subject)
-            .issuer_name(self._name)
-            .public_key(key.public_key())
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(NOW - datetime.timedelta(days=1))
-            .not_valid_after(NOW + datetime.timedelta(days=1))
-            .add_extension(x509.BasicConstraints(ca=ca, path_length=None), critical=True)
-            .add_extension(x509.SubjectAlternativeName([address, *self._names]), critical=False)
-        )
-        certificate = builder.sign(self._key, hashes.SHA256())
-        return certificate.public_bytes(serialization.Encoding.PEM).decode()
+from tests.pgtools.connection.certificates import Authority
 
 
 @pytest.fixture(scope="module")
@@ -96,7 +50,7 @@ def over_tls(conninfo: Conninfo, folder: Path) -> bool:
 
 
 @pytest.mark.parametrize("mode", ["require", "verify-ca", "verify-full"])
-def test_a_pasted_ca_verifies_the_server_in_every_mode(
+def test_given_ca_certificate_verifies_the_server_in_require_and_verify_sslmodes(
     place: Place, authority: Authority, mode: str, tmp_path: Path
 ) -> None:
     url = place.server.superuser_url("secured")
@@ -127,7 +81,7 @@ def test_a_pasted_client_certificate_logs_in_without_a_password(
     assert {oct(path.stat().st_mode)[-3:] for path in tmp_path.iterdir()} == {"600"}
 
 
-def test_keys_that_cannot_be_used_are_refused_when_pasted(authority: Authority) -> None:
+def test_mismatched_passphrase_protected_or_invalid_tls_client_key_is_refused(authority: Authority) -> None:
     certificate, _ = authority.issue("app")
     _, another_key = authority.issue("app")
     _, protected = authority.issue("app", passphrase=b"words")

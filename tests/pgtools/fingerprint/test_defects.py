@@ -1,4 +1,4 @@
-"""What a restored copy lacks is named."""
+"""Comparing fingerprints reports every difference between a database and its restored copy."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ DEFECTS = {
 
 @pytest.fixture(scope="module")
 def expected(shop: Place) -> Fingerprint:
-    """As it comes out of a manifest."""
+    """Return the source's fingerprint after a round trip through JSON, as in a manifest."""
     with shop.connect() as conn:
         kept = parse_fingerprint(
             json.loads(json.dumps(read_fingerprint(conn, DumpFlags(), "full").as_json()))
@@ -65,7 +65,9 @@ def expected(shop: Place) -> Fingerprint:
     return kept
 
 
-def test_a_copy_on_a_newer_major_is_the_same(expected: Fingerprint, copy: Place) -> None:
+def test_fingerprint_matches_after_a_restore_into_a_newer_major_version(
+    expected: Fingerprint, copy: Place
+) -> None:
     with as_superuser(copy) as conn:
         found = read_fingerprint(conn, DumpFlags(), "full")
     assert compare_fingerprints(expected, found) == []
@@ -80,28 +82,30 @@ def test_a_copy_on_a_newer_major_is_the_same(expected: Fingerprint, copy: Place)
 
 
 @pytest.mark.parametrize("defect", DEFECTS)
-def test_a_defect_is_named(expected: Fingerprint, copy: Place, defect: str) -> None:
+def test_fingerprint_comparison_names_each_missing_or_changed_object_or_row(
+    expected: Fingerprint, copy: Place, defect: str
+) -> None:
     with as_superuser(copy) as conn, conn.transaction(force_rollback=True):
         conn.execute(defect.encode())
         differences = compare_fingerprints(expected, read_fingerprint(conn, DumpFlags(), "full"))
     assert DEFECTS[defect] in map(str, differences)
-    assert len(differences) == 1 or "DROP" in defect  # what depends on it went with it
+    assert len(differences) == 1 or "DROP" in defect  # DROP also removes dependent objects
 
 
-def test_owners_do_not_count_as_a_schema_change_after_an_upgrade(expected: Fingerprint) -> None:
+def test_older_fingerprint_without_owners_matches_a_new_one_with_them(expected: Fingerprint) -> None:
     earlier = replace(expected, kinds={k: v for k, v in expected.kinds.items() if k not in DRILL_KINDS})
     assert earlier.kinds != expected.kinds
     assert earlier.schema == expected.schema
     assert compare_fingerprints(earlier, expected) == compare_fingerprints(expected, earlier) == []
 
 
-def test_of_counts_only_the_numbers_are_compared(expected: Fingerprint, copy: Place) -> None:
+def test_counts_level_fingerprint_ignores_changed_row_contents(expected: Fingerprint, copy: Place) -> None:
     with as_superuser(copy) as conn, conn.transaction(force_rollback=True):
         conn.execute("UPDATE orders SET net = 0 WHERE id = 7")
         assert compare_fingerprints(expected, read_fingerprint(conn, DumpFlags(), "counts")) == []
 
 
-def test_a_sequence_that_moved_during_the_dump_may_be_anywhere_on_its_way(expected: Fingerprint) -> None:
+def test_fingerprint_accepts_any_sequence_value_reached_during_the_dump(expected: Fingerprint) -> None:
     def moved(start: int, end: int) -> Fingerprint:
         name = "public.orders_id_seq"
         return expected.with_sequence_ranges(
@@ -120,5 +124,5 @@ def test_a_sequence_that_moved_during_the_dump_may_be_anywhere_on_its_way(expect
 
 
 @pytest.mark.parametrize("value", [None, [], {}, {"version": 2}, {"version": 1}, {"version": 1, "kinds": []}])
-def test_what_is_no_fingerprint_is_none(value: object) -> None:
+def test_malformed_or_unknown_version_fingerprint_is_parsed_as_none(value: object) -> None:
     assert parse_fingerprint(value) is None

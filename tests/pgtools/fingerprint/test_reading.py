@@ -1,4 +1,4 @@
-"""What a fingerprint reads, of which databases, and what it leaves alone."""
+"""Reading fingerprints: partial dumps, unusual databases, unreadable tables and side effects."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ MakeOdd = Callable[..., Place]
 
 @pytest.fixture(scope="module")
 def make_odd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MakeOdd]:
-    """The sample database, in which everything has an awkward name or form; or an empty one beside it."""
+    """Yield a function that creates a database, by default the sample with its unusual objects."""
     made: list[Place] = []
 
     def make(major: int, statements: str = sample.DDL) -> Place:
@@ -55,7 +55,9 @@ def make_odd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MakeOdd]:
 
 
 @pytest.mark.parametrize("major", [14, 18])
-def test_a_copy_of_awkward_things_is_the_same(make_odd: MakeOdd, major: int) -> None:
+def test_fingerprint_matches_after_restoring_objects_with_unusual_names_and_types(
+    make_odd: MakeOdd, major: int
+) -> None:
     odd, target = make_odd(major), make_odd(18, "SELECT 1")
     restored(odd.dump({}, odd.as_user(servers.SUPERUSER))[0], target)
     for level in LEVELS:
@@ -70,7 +72,7 @@ def test_a_copy_of_awkward_things_is_the_same(make_odd: MakeOdd, major: int) -> 
 
 
 @pytest.mark.parametrize(("values", "with_rows"), DUMPS, ids=range(len(DUMPS)))
-def test_a_copy_has_what_its_dump_held(
+def test_fingerprint_of_a_partial_dump_matches_its_restored_copy(
     shop: Place, make_place: MakePlace, values: dict[str, Any], with_rows: set[str]
 ) -> None:
     flags = DumpFlags.from_dict(values)
@@ -85,7 +87,7 @@ def test_a_copy_has_what_its_dump_held(
     assert expected.rows.keys() == with_rows
 
 
-def test_settings_of_a_database_change_nothing(shop: Place) -> None:
+def test_fingerprint_is_independent_of_datestyle_timezone_and_other_session_settings(shop: Place) -> None:
     settings = (
         "datestyle = German", "timezone = 'Asia/Tokyo'", "extra_float_digits = 0", "bytea_output = escape",
         "intervalstyle = iso_8601", "search_path = audit",
@@ -96,7 +98,7 @@ def test_settings_of_a_database_change_nothing(shop: Place) -> None:
         assert read_fingerprint(plain, DumpFlags(), "full") == read_fingerprint(other, DumpFlags(), "full")
 
 
-def test_what_cannot_be_read_is_named_and_the_rest_is_read(shop: Place) -> None:
+def test_fingerprint_reports_a_locked_table_as_unread_and_reads_the_others(shop: Place) -> None:
     with shop.connect() as holder, shop.connect() as conn, holder.transaction(force_rollback=True):
         holder.execute("LOCK TABLE customers IN ACCESS EXCLUSIVE MODE")
         found = read_fingerprint(conn, DumpFlags(), "full")
@@ -106,7 +108,7 @@ def test_what_cannot_be_read_is_named_and_the_rest_is_read(shop: Place) -> None:
         assert compare_fingerprints(read_fingerprint(conn, DumpFlags(), "full"), found) == []
 
 
-def test_rows_that_the_login_may_not_see_are_not_taken_for_lost(make_place: MakePlace) -> None:
+def test_fingerprint_reports_tables_hidden_by_rls_or_privileges_as_unread(make_place: MakePlace) -> None:
     place = make_place(
         18,
         """CREATE TABLE hidden AS SELECT 1 AS id; CREATE TABLE closed (id int); CREATE TABLE free (id int);
@@ -123,8 +125,8 @@ def test_rows_that_the_login_may_not_see_are_not_taken_for_lost(make_place: Make
     )
 
 
-def test_no_function_of_the_owner_runs(make_place: MakePlace) -> None:
-    """A cast of rows to text that the owner made would do what it likes, as whoever asks for it."""
+def test_fingerprinting_does_not_run_user_defined_casts_or_functions(make_place: MakePlace) -> None:
+    """A table owner's cast to text would run arbitrary code with the privileges of pgbr's role."""
     place = make_place(
         18,
         """CREATE TABLE bait (id int); INSERT INTO bait VALUES (1);
@@ -139,14 +141,14 @@ def test_no_function_of_the_owner_runs(make_place: MakePlace) -> None:
     assert (found.rows, found.unread) == ({"public.bait": 1}, ())
 
 
-def test_no_lock_is_kept(shop: Place) -> None:
+def test_fingerprinting_holds_no_table_locks_afterwards(shop: Place) -> None:
     held = "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384"
     with shop.connect() as conn, conn.transaction():
         read_fingerprint(conn, DumpFlags(), "full")
         assert conn.execute(held).fetchone() == (0,)
 
 
-def test_once_there_is_enough_the_rest_is_left(shop: Place) -> None:
+def test_fingerprint_reports_remaining_tables_as_unread_after_its_time_limit(shop: Place) -> None:
     with shop.connect() as conn:
         found = read_fingerprint(conn, DumpFlags(), "full", stop=lambda: True)
     assert found.rows == {}
@@ -155,7 +157,9 @@ def test_once_there_is_enough_the_rest_is_left(shop: Place) -> None:
         assert compare_fingerprints(found, read_fingerprint(conn, DumpFlags(), "full")) == []
 
 
-def test_names_without_an_encoding_are_told_apart(make_place: MakePlace) -> None:
+def test_fingerprint_distinguishes_non_ascii_table_names_in_a_sql_ascii_database(
+    make_place: MakePlace,
+) -> None:
     place = make_place(18, "SELECT 1")
     name = f"raw_{uuid.uuid4().hex[:8]}"
     with as_superuser(place) as conn:

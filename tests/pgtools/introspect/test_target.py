@@ -46,12 +46,12 @@ def nobody(shop: Place) -> Iterator[Conninfo]:
 
 
 def facts_of(place: Place, conninfo: Conninfo | None = None, name: str | None = None) -> TargetFacts:
-    """As the login of `place` sees its own database, or another one from outside."""
+    """Inspect the connected database, or the database `name` without connecting to it."""
     with (conninfo or place.conninfo).connect(place.folder, "pgbr/test") as conn:
         return inspect_target(conn, conn if name is None else None, place.name if name is None else name)
 
 
-def test_every_major_tells_what_a_restore_needs(place: Place) -> None:
+def test_target_inspection_returns_owner_objects_roles_extensions_and_lock_limit(place: Place) -> None:
     found = facts_of(place)
     assert (found.major, found.name) == (place.server.major, place.name)
     assert (found.owner, found.user) == ("app", "app")
@@ -68,7 +68,7 @@ def test_every_major_tells_what_a_restore_needs(place: Place) -> None:
     assert found.superuser_extensions & {"hstore", "file_fdw"} == {"file_fdw"}
 
 
-def test_it_says_the_same_of_which_database_it_is_as_the_facts_of_a_server(place: Place) -> None:
+def test_target_and_server_inspection_agree_on_system_identifier_and_database_oid(place: Place) -> None:
     found = facts_of(place)
     with place.connect() as conn:
         facts = server.inspect_server(conn)
@@ -76,17 +76,17 @@ def test_it_says_the_same_of_which_database_it_is_as_the_facts_of_a_server(place
     assert len(facts.system_identifier) == 19
 
 
-def test_a_database_that_is_not_there(shop: Place) -> None:
+def test_target_inspection_reports_that_a_missing_database_does_not_exist(shop: Place) -> None:
     found = facts_of(shop, name="no such\"one'")
     assert (found.exists, found.oid, found.size_bytes, found.empty) == (False, None, None, False)
 
 
-def test_a_database_seen_only_from_outside_counts_as_one_that_holds_something(shop: Place) -> None:
+def test_target_database_inspected_without_connecting_to_it_counts_as_not_empty(shop: Place) -> None:
     found = facts_of(shop, name="postgres")
     assert (found.exists, found.owner, found.owns, found.empty) == (True, "postgres", False, False)
 
 
-def test_whatever_is_left_in_a_database_makes_it_not_empty(make_place: MakePlace) -> None:
+def test_any_object_except_extensions_and_temp_tables_makes_a_target_not_empty(make_place: MakePlace) -> None:
     place = make_place(17, "CREATE EXTENSION hstore")
     with place.connect() as conn:
         assert inspect_target(conn, conn, place.name).empty
@@ -103,7 +103,9 @@ def test_whatever_is_left_in_a_database_makes_it_not_empty(make_place: MakePlace
         assert found.foreign_extensions == {"plpgsql"}
 
 
-def test_what_a_login_may_not_do_is_known(shop: Place, nobody: Conninfo) -> None:
+def test_target_inspection_reports_the_roles_ownership_and_create_privileges(
+    shop: Place, nobody: Conninfo
+) -> None:
     nothing, owner = facts_of(shop, nobody), facts_of(shop)
     root = facts_of(shop, Conninfo.parse(shop.server.superuser_url(shop.name)))
     rights = ("owns", "may_create", "may_create_database", "may_create_roles")
@@ -114,7 +116,7 @@ def test_what_a_login_may_not_do_is_known(shop: Place, nobody: Conninfo) -> None
     assert not root.superuser_extensions
 
 
-def test_others_sessions_are_counted_and_whether_they_could_be_ended(shop: Place) -> None:
+def test_target_inspection_counts_other_sessions_and_whether_they_can_be_terminated(shop: Place) -> None:
     quiet = facts_of(shop)
     assert (quiet.sessions, quiet.may_end_sessions) == (0, True)
     with psycopg.connect(shop.url):
@@ -127,7 +129,9 @@ def test_others_sessions_are_counted_and_whether_they_could_be_ended(shop: Place
             assert (root.sessions, root.may_end_sessions) == (2, True)
 
 
-def test_a_role_that_may_end_sessions_may_not_end_those_of_superusers(shop: Place, nobody: Conninfo) -> None:
+def test_target_inspection_knows_pg_signal_backend_cannot_terminate_superusers(
+    shop: Place, nobody: Conninfo
+) -> None:
     grant = sql.SQL("GRANT pg_signal_backend TO {}").format(sql.Identifier(nobody.user))
     with psycopg.connect(shop.url):
         assert not facts_of(shop, nobody).may_end_sessions
@@ -137,7 +141,7 @@ def test_a_role_that_may_end_sessions_may_not_end_those_of_superusers(shop: Plac
             assert not facts_of(shop, nobody).may_end_sessions
 
 
-def test_a_database_set_to_read_only_says_so(make_place: MakePlace) -> None:
+def test_target_inspection_detects_default_transaction_read_only(make_place: MakePlace) -> None:
     place = make_place(17, "")
     setting = sql.SQL("ALTER DATABASE {} SET default_transaction_read_only = on")
     place.server.execute(setting.format(sql.Identifier(place.name)))
@@ -146,7 +150,7 @@ def test_a_database_set_to_read_only_says_so(make_place: MakePlace) -> None:
     assert not facts_of(place, outside, place.name).read_only
 
 
-def test_a_session_that_breaks_is_a_failure(shop: Place) -> None:
+def test_lost_connection_during_target_inspection_fails_with_the_database_name(shop: Place) -> None:
     with shop.connect() as conn:
         end = sql.SQL("SELECT pg_terminate_backend({})").format(sql.Literal(conn.info.backend_pid))
         shop.server.execute(end)
@@ -154,7 +158,7 @@ def test_a_session_that_breaks_is_a_failure(shop: Place) -> None:
             inspect_target(conn, None, shop.name)
 
 
-def test_a_server_that_is_none_is_told_so(tmp_path: Path) -> None:
+def test_target_inspection_fails_on_a_server_that_only_imitates_postgresql(tmp_path: Path) -> None:
     with FakePostgres({}) as impostor:
         login = Conninfo.parse(f"postgresql://app:x@127.0.0.1:{impostor.port}/shop")
         conn = login.connect(tmp_path, "pgbr/test")

@@ -1,4 +1,4 @@
-"""Whether the system ends a command with whoever started it is found out once, and told by the doctor."""
+"""Child processes die with their parent through setpriv, and doctor warns where they cannot."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from jobs.health.doctor.finding import Level
 from jobs.health.doctor.host import check_parent_death_signal
 from jobs.pgtools.programs.process import _pdeathsig_prefix, die_with_parent_prefix
-from tests.pgtools.programs.test_process import alive
+from jobs.restore.preflight.finding import Level
+from tests.pgtools.programs.processes import alive
 from tests.waiting import until
 from tests.workers import CHECKOUT
 
 # Begins only once its parent is gone, as on a machine so busy that the worker was killed before setpriv ran.
-# It is told who that is ($0): by its own start the worker may be dead, and $PPID somebody who lives for ever.
+# The parent's pid is passed as $0, because $PPID would be init if the worker is already dead.
 LATE = 'while kill -0 "$0" 2>/dev/null; do sleep 0.02; done; exec "$@"'
 WORKER = """
 import os, subprocess, sys, time
@@ -31,19 +31,19 @@ time.sleep(600)
 
 
 @pytest.fixture(autouse=True)
-def asked_anew() -> Iterator[None]:
+def clear_prefix_cache() -> Iterator[None]:
     _pdeathsig_prefix.cache_clear()
     yield
     _pdeathsig_prefix.cache_clear()
 
 
-def test_linux_sends_the_signal_that_is_wanted() -> None:
+def test_parent_death_prefix_passes_the_requested_signal_to_setpriv() -> None:
     assert die_with_parent_prefix("KILL")[1:4] == ("--pdeathsig", "KILL", "--")
     assert die_with_parent_prefix("TERM")[1:4] == ("--pdeathsig", "TERM", "--")
     assert check_parent_death_signal().level is Level.OK
 
 
-def test_what_was_started_by_one_who_is_gone_does_not_begin(tmp_path: Path) -> None:
+def test_child_command_does_not_run_if_its_parent_died_before_setpriv_started(tmp_path: Path) -> None:
     begun = tmp_path / "begun"
     command = [sys.executable, "-c", WORKER, LATE, "sh", "-c", 'echo > "$0"; exec sleep 600', str(begun)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=CHECKOUT) as worker:
@@ -55,7 +55,7 @@ def test_what_was_started_by_one_who_is_gone_does_not_begin(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("has_one", [False, True], ids=["none", "BusyBox's"])
-def test_a_setpriv_that_is_missing_or_lacks_the_option_is_told(
+def test_doctor_warns_if_setpriv_is_missing_or_lacks_pdeathsig(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_one: bool
 ) -> None:
     if has_one:

@@ -12,6 +12,7 @@ import pytest
 from jobs.pgtools.errors import ToolFailed
 from jobs.pgtools.programs.process import ToolProcess, spawn
 from tests.pgtools.conftest import Place
+from tests.pgtools.programs.processes import alive
 from tests.waiting import until
 
 ENV = {"PATH": os.defpath}
@@ -37,20 +38,13 @@ def python(script: str, folder: Path, **options: object) -> ToolProcess:
     return spawn([sys.executable, "-c", script], ENV, cwd=folder, **options)  # type: ignore[arg-type]
 
 
-def alive(pid: int) -> bool:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except FileNotFoundError:
-        return False
-
-
 def test_a_tool_gets_exactly_the_environment_given(tmp_path: Path) -> None:
     with spawn(["env"], {**ENV, "ONE": "1"}, cwd=tmp_path) as child:
         assert set(child.stdout.read(4096).split()) == {b"ONE=1", f"PATH={os.defpath}".encode()}
         assert child.wait() == 0
 
 
-def test_stdin_reaches_the_tool_and_its_end_too(tmp_path: Path) -> None:
+def test_subprocess_receives_stdin_data_and_eof(tmp_path: Path) -> None:
     with spawn(["cat"], ENV, cwd=tmp_path, stdin=True) as child:
         child.stdin.write(b"hello")
         child.stdin.close()
@@ -71,7 +65,7 @@ def test_kill_ends_the_whole_group_even_if_it_ignores_sigterm(
     until(lambda: not alive(helper), "the helper is gone")
 
 
-def test_a_block_that_fails_leaves_no_process(tmp_path: Path) -> None:
+def test_exception_inside_the_spawn_context_kills_the_subprocess(tmp_path: Path) -> None:
     pids: list[int] = []
 
     def fail() -> None:
@@ -94,7 +88,7 @@ def test_a_tool_dies_with_a_killed_worker() -> None:
         until(lambda: not alive(pid), "the tool is gone")
 
 
-def test_kill_from_another_thread_ends_the_wait(tmp_path: Path) -> None:
+def test_killing_a_subprocess_from_another_thread_unblocks_wait(tmp_path: Path) -> None:
     with spawn(["sleep", "600"], ENV, cwd=tmp_path) as child:
         threading.Thread(target=child.kill).start()
         assert child.wait() == -15
@@ -118,7 +112,7 @@ def test_stderr_is_drained_masked_and_bounded(tmp_path: Path) -> None:
     assert len(log) < 20_000
 
 
-def test_a_failing_listener_does_not_stop_the_tool_and_is_reported(tmp_path: Path) -> None:
+def test_stderr_callback_error_does_not_block_the_subprocess_and_is_raised_by_wait(tmp_path: Path) -> None:
     def fail(line: str) -> None:
         raise KeyError(line)
 
@@ -129,7 +123,7 @@ def test_a_failing_listener_does_not_stop_the_tool_and_is_reported(tmp_path: Pat
             child.wait()
 
 
-def test_a_tool_that_is_not_there_is_a_failed_tool(tmp_path: Path) -> None:
+def test_spawning_a_missing_executable_raises_tool_failed(tmp_path: Path) -> None:
     with (
         pytest.raises(ToolFailed, match="no_such_tool"),
         spawn([str(tmp_path / "no_such_tool")], ENV, cwd=tmp_path) as child,
@@ -137,7 +131,7 @@ def test_a_tool_that_is_not_there_is_a_failed_tool(tmp_path: Path) -> None:
         child.check()
 
 
-def test_memory_stays_flat_while_a_stream_passes(tmp_path: Path) -> None:
+def test_memory_stays_flat_while_reading_300_mb_from_a_subprocess(tmp_path: Path) -> None:
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     passed = 0
     with spawn(["head", "-c", "300000000", "/dev/zero"], ENV, cwd=tmp_path) as child:

@@ -11,8 +11,8 @@ from jobs.pgtools.restore.options import MODES, PRESETS
 from jobs.pgtools.server_errors import ErrorFacts, quoted_names
 from tests.pgtools.restore.logs import parse_restore_errors
 
-# What servers and tools of 14 to 18 say, and a word of the advice.
-SAID = [
+# Error messages of PostgreSQL 14 to 18, each with a part of the expected hint.
+ERRORS_AND_HINTS = [
     ("could not read from input file: end of file", "corrupt or truncated"),
     ("could not uncompress data: invalid code", "corrupt or truncated"),
     ("Line 9: the file is truncated.", "another copy"),
@@ -54,8 +54,8 @@ SAID = [
 ]
 
 
-@pytest.mark.parametrize(("text", "advice"), SAID)
-def test_an_error_of_a_restore_says_what_to_do(text: str, advice: str) -> None:
+@pytest.mark.parametrize(("text", "advice"), ERRORS_AND_HINTS)
+def test_known_restore_errors_get_a_hint_appended_once(text: str, advice: str) -> None:
     told = with_restore_hint(text)
     assert told.startswith(text.rstrip("."))
     assert advice in told.removeprefix(text)
@@ -63,7 +63,7 @@ def test_an_error_of_a_restore_says_what_to_do(text: str, advice: str) -> None:
     assert "replace" not in told
 
 
-def test_other_texts_stay_as_they_are() -> None:
+def test_unrecognized_or_already_explained_restore_errors_get_no_hint() -> None:
     for text in (
         "The database is protected.",
         "The gzip data is truncated. Create or upload the file again.",
@@ -73,9 +73,11 @@ def test_other_texts_stay_as_they_are() -> None:
         assert with_restore_hint(text) == text
 
 
-def test_each_advice_is_given_for_something() -> None:
+def test_every_restore_error_cause_is_covered_by_a_sample_message() -> None:
     # No text identifies SEARCH_PATH.
-    assert {find_cause(text, ErrorFacts()) for text, _ in SAID} == set(Cause) - {Cause.SEARCH_PATH}
+    assert {find_cause(text, ErrorFacts()) for text, _ in ERRORS_AND_HINTS} == set(Cause) - {
+        Cause.SEARCH_PATH
+    }
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -88,7 +90,9 @@ def test_each_advice_is_given_for_something() -> None:
         {"data_only": True, "disable_triggers": True},
     ],
 )
-def test_no_advice_recommends_an_option_that_is_set(mode: str, options: dict[str, object]) -> None:
+def test_restore_hints_never_recommend_an_option_that_is_already_set(
+    mode: str, options: dict[str, object]
+) -> None:
     attempt = Attempt(RestoreFlags.from_dict(options), mode, single_transaction=False)
     given = [f"--mode {mode}", "--no-single-transaction"]
     given += [field.flag for field in RestoreFlags._fields if field.name in options]
@@ -99,12 +103,12 @@ def test_no_advice_recommends_an_option_that_is_set(mode: str, options: dict[str
             assert [flag for flag in given if flag in recommended] == [], advice
 
 
-def test_a_drill_is_offered_no_options() -> None:
+def test_hints_for_a_failed_restore_drill_suggest_no_command_line_options() -> None:
     attempt = Attempt(fixed_options=True)
     assert [cause for cause in Cause if "`" in format_advice(cause, attempt, ErrorFacts())] == []
 
 
-def test_an_sqlstate_takes_precedence_over_the_text() -> None:
+def test_restore_error_is_classified_by_sqlstate_before_its_message_text() -> None:
     facts = ErrorFacts(sqlstate="23505")
     assert find_cause('duplicate key: Key (note)=("a" is corrupt)', facts) is Cause.DUPLICATE_KEY
 
@@ -118,7 +122,7 @@ def test_an_sqlstate_takes_precedence_over_the_text() -> None:
         ("오류", '"web" 롤(role) 없음'),
     ],
 )
-def test_an_error_is_understood_in_any_language(severity: str, message: str) -> None:
+def test_pg_restore_errors_are_parsed_in_any_server_message_language(severity: str, message: str) -> None:
     errors = parse_restore_errors(
         [
             "pg_restore: from TOC entry 5; 0 16 POLICY t p app",

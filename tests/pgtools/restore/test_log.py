@@ -37,7 +37,7 @@ IGNORED = "pg_restore: warning: errors ignored on restore: 2\n"
 
 @pytest.fixture(scope="module", params=[14, 18])
 def full(request: pytest.FixtureRequest, make_place: MakePlace) -> tuple[Place, Path, Toc]:
-    """A database and a dump of just what it holds."""
+    """Return a database and its own dump, so that restoring the dump causes conflicts."""
     place = make_place(request.param, SCRIPT)
     archive, _ = place.dump({})
     (place.folder / "kinds.dump").write_bytes(archive)
@@ -55,7 +55,9 @@ def fail(place: Place, path: Path, flags: dict[str, object], jobs: int = 1) -> s
     return caught.value.log
 
 
-def test_errors_that_were_accepted_are_counted_and_named(full: tuple[Place, Path, Toc]) -> None:
+def test_pg_restore_errors_with_continue_on_error_are_counted_and_name_their_objects(
+    full: tuple[Place, Path, Toc],
+) -> None:
     place, path, toc = full
     errors = parse_restore_errors(fail(place, path, {"accept_errors": True}), toc)
     assert errors.complete
@@ -71,7 +73,7 @@ def test_errors_that_were_accepted_are_counted_and_named(full: tuple[Place, Path
     assert errors.summary().startswith("6 errors. First error: TABLE public.Two words: ")
 
 
-def test_in_parallel_each_error_counts_once(full: tuple[Place, Path, Toc]) -> None:
+def test_each_error_of_a_parallel_pg_restore_is_counted_once(full: tuple[Place, Path, Toc]) -> None:
     place, path, toc = full
     log = fail(place, path, {"accept_errors": True, "data_only": True}, jobs=2)
     errors = parse_restore_errors(log, toc)
@@ -87,7 +89,7 @@ def test_in_parallel_each_error_counts_once(full: tuple[Place, Path, Toc]) -> No
         "COPY failed: one\npg_restore: error: COPY failed: two\n",
     ],
 )
-def test_what_two_helpers_write_at_once_is_two_errors(mixed: str) -> None:
+def test_interleaved_errors_from_two_pg_restore_workers_count_as_two(mixed: str) -> None:
     errors = parse_restore_errors(mixed + "DETAIL:  Key (id)=(1) already exists.\n" + IGNORED)
     assert (errors.complete, errors.count) == (True, 2)
     assert [each.rpartition("COPY")[2] for each in errors.first] == [
@@ -95,7 +97,9 @@ def test_what_two_helpers_write_at_once_is_two_errors(mixed: str) -> None:
     ]  # fmt: skip
 
 
-def test_a_restore_that_broke_off_is_not_complete(full: tuple[Place, Path, Toc]) -> None:
+def test_log_of_a_pg_restore_that_stopped_at_an_error_is_marked_incomplete(
+    full: tuple[Place, Path, Toc],
+) -> None:
     place, path, toc = full
     errors = parse_restore_errors(fail(place, path, {}), toc)
     assert (errors.complete, errors.count) == (False, 1)
@@ -105,7 +109,7 @@ def test_a_restore_that_broke_off_is_not_complete(full: tuple[Place, Path, Toc])
     )
 
 
-def test_objects_are_named_as_pg_restore_does_where_the_contents_are_unknown() -> None:
+def test_restore_errors_use_object_names_from_the_log_when_there_is_no_toc() -> None:
     errors = parse_restore_errors(REAL)
     assert errors.first == [
         'TABLE Two words: relation "Two words" already exists',
@@ -114,15 +118,15 @@ def test_objects_are_named_as_pg_restore_does_where_the_contents_are_unknown() -
     assert errors.count == 2
 
 
-def test_only_the_last_line_says_that_it_went_to_the_end() -> None:
-    """An archive may hold a statement that looks like it."""
+def test_pg_restore_log_is_complete_only_if_errors_ignored_is_its_last_line() -> None:
+    """A statement in the archive may imitate that line."""
     ignored = "pg_restore: warning: errors ignored on restore: 1"
     assert parse_restore_errors([*REAL.splitlines(), ignored, ""]).complete
     assert not parse_restore_errors([ignored, *REAL.splitlines()]).complete
     assert not parse_restore_errors([ignored, "pg_restore: finished item 3 TABLE DATA a"]).complete
 
 
-def test_lines_of_parallel_helpers_that_got_mixed_up_are_understood() -> None:
+def test_errors_are_parsed_from_interleaved_lines_of_parallel_pg_restore_workers() -> None:
     errors = parse_restore_errors(
         [
             "pg_restore:pg_restore:  from TOC entry 5; 0 16 TABLE DATA kinds app",
@@ -136,7 +140,7 @@ def test_lines_of_parallel_helpers_that_got_mixed_up_are_understood() -> None:
     ]
 
 
-def test_no_more_is_held_than_is_shown() -> None:
+def test_stored_restore_errors_are_limited_in_number_and_length() -> None:
     errors = RestoreErrors()
     for number in range(100):
         errors.feed(f"pg_restore: error: could not execute query: ERROR:  {number} {'x' * 5000}")

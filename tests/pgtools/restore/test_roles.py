@@ -33,7 +33,7 @@ MEMBERS = """
 
 @dataclass
 class Saved:
-    """A server whose globals were saved; the roles are gone since."""
+    """A server whose globals were dumped before the roles were dropped."""
 
     place: Place
     owner: str
@@ -102,7 +102,7 @@ def restore_roles(saved: Saved, url: str, names: set[str]) -> RolePlan:
     return plan
 
 
-def test_a_superuser_restores_roles_exactly_apart_from_control_of_the_server(saved: Saved) -> None:
+def test_superuser_restores_roles_exactly_except_superuser_and_server_file_access(saved: Saved) -> None:
     plan = restore_roles(saved, saved.place.server.superuser_url(), saved.all)
     assert attributes(saved.place, saved.owner) == saved.before
     assert members(saved.place, saved.group, saved.owner) == [(True,)]
@@ -113,7 +113,7 @@ def test_a_superuser_restores_roles_exactly_apart_from_control_of_the_server(sav
     assert "SCRAM" not in repr(plan)
 
 
-def test_a_role_with_createrole_gives_no_attribute_that_it_lacks(saved: Saved) -> None:
+def test_restoring_roles_with_createrole_grants_no_attribute_the_restorer_lacks(saved: Saved) -> None:
     maker = f"maker_{uuid.uuid4().hex[:6]}"
     server = saved.place.server
     create = sql.SQL("CREATE ROLE {} LOGIN CREATEROLE PASSWORD 'x'")
@@ -133,7 +133,7 @@ def test_a_role_with_createrole_gives_no_attribute_that_it_lacks(saved: Saved) -
         drop(saved.place, {maker})
 
 
-def test_statements_other_than_role_definitions_are_ignored() -> None:
+def test_globals_parser_ignores_statements_other_than_role_definitions() -> None:
     script = b"""\\restrict x
         SET client_encoding = 'LATIN1';
         CREATE ROLE "\xe9ve"; DROP DATABASE shop; ; COMMIT;
@@ -147,7 +147,7 @@ def test_statements_other_than_role_definitions_are_ignored() -> None:
     assert (role.create_statement(), role.settings, saved.memberships) == ('CREATE ROLE "éve" LOGIN', {}, {})
 
 
-def test_a_backslash_cannot_end_the_value_of_a_setting() -> None:
+def test_backslash_in_a_role_setting_value_cannot_inject_sql() -> None:
     saved = parse_roles(rb"CREATE ROLE a; ALTER ROLE a SET x TO E'\' , '; DROP ROLE b';")
     assert saved.roles["a"].settings == {"x": r"ALTER ROLE a SET x TO E'\\' , '; DROP ROLE b'"}
 
@@ -164,12 +164,14 @@ def test_a_backslash_cannot_end_the_value_of_a_setting() -> None:
         ),
     ],
 )
-def test_memberships_keep_their_options(granted: str, options: str) -> None:
+def test_restored_role_memberships_keep_their_admin_inherit_and_set_options(
+    granted: str, options: str
+) -> None:
     membership = parse_roles(f"{granted};".encode()).memberships["a", "b"]
     assert membership.statement(with_options=True) == f'GRANT "a" TO "b"{options}'
 
 
-def test_logins_have_rights_through_groups_but_not_as_their_administrators() -> None:
+def test_login_roles_count_as_privileged_through_membership_but_not_admin_option_alone() -> None:
     script = b"""
         CREATE ROLE rw; CREATE ROLE team; CREATE ROLE web LOGIN; CREATE ROLE bi LOGIN;
         CREATE ROLE creator LOGIN; CREATE ROLE root LOGIN SUPERUSER;
@@ -186,7 +188,7 @@ def test_logins_have_rights_through_groups_but_not_as_their_administrators() -> 
         ({"missing_roles": "skip", "no_policies": True}, {"mapped"}),
     ],
 )
-def test_a_script_names_roles_only_in_the_statements_that_run(
+def test_roles_required_by_a_sql_script_come_only_from_statements_that_will_run(
     flags: dict[str, Any], expected: set[str]
 ) -> None:
     script = """SET client_encoding = 'LATIN1';

@@ -69,7 +69,7 @@ def contents(source: Target) -> tuple[object, object]:
 @pytest.mark.parametrize(
     "options", [[], ["--inserts"], ["--create"], ["--clean", "--if-exists"]], ids=" ".join
 )
-def test_dumps_load_whatever_their_contents_look_like(
+def test_plain_dump_with_data_that_resembles_psql_commands_loads_unchanged(
     source: Target, contents: tuple[object, object], options: list[str]
 ) -> None:
     text = dump(source.server, source.name, *options)
@@ -89,7 +89,7 @@ def test_dumps_load_whatever_their_contents_look_like(
 
 @pytest.mark.parametrize("source", [18], indirect=True)
 def test_a_newer_dump_loads_into_an_older_server(source: Target) -> None:
-    """Whose settings it sets without being known there."""
+    """The dump sets transaction_timeout, which the older server does not know."""
     with empty(servers.get(14)) as copy:
         text = dump(source.server, source.name, "--schema=-s", "--schema=select")
         assert b"transaction_timeout" in text
@@ -98,7 +98,7 @@ def test_a_newer_dump_loads_into_an_older_server(source: Target) -> None:
 
 
 @pytest.mark.parametrize("source", [18], indirect=True)
-def test_a_dump_without_its_end_is_refused(source: Target) -> None:
+def test_plain_dump_without_its_closing_comment_fails_and_is_rolled_back(source: Target) -> None:
     text = dump(source.server, source.name, "--schema-only")
     cut = text[: text.rindex(b"--\n-- PostgreSQL database dump complete")]
     with empty(source.server) as copy:

@@ -141,7 +141,7 @@ MADE = "CREATE TABLE made (n int);\n"
 
 
 def refused(target: Target, script: str, sentinel: Path) -> None:
-    """Under a single transaction, of which nothing may remain."""
+    """Assert that the script fails at the expected line, creates no file and is rolled back."""
     script = script.replace("SENTINEL", str(sentinel))
     shown = script.replace("\\.", "..")
     at = shown.rindex("\\!" if "\\!" in shown else "\\")
@@ -153,28 +153,28 @@ def refused(target: Target, script: str, sentinel: Path) -> None:
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_no_command_of_psql_does_anything(module_target: Target, tmp_path: Path, command: str) -> None:
+def test_unsafe_psql_meta_commands_fail_the_script_without_side_effects(
+    module_target: Target, tmp_path: Path, command: str
+) -> None:
     refused(module_target, f"{MADE}{command}\nSELECT 1;\n", tmp_path / "sentinel")
 
 
 @pytest.mark.parametrize("hidden", HIDDEN.values(), ids=HIDDEN.keys())
-def test_a_hidden_command_is_found_where_psql_would_run_it(
+def test_psql_shell_command_hidden_behind_tricky_quoting_is_found_and_refused(
     module_target: Target, tmp_path: Path, hidden: str
 ) -> None:
     made = "" if hidden.startswith("\ufeff") else MADE
     refused(module_target, made + hidden, tmp_path / "sentinel")
 
 
-def test_a_command_on_the_line_of_copy_is_refused_before_anything_is_copied(
-    target: Target, tmp_path: Path
-) -> None:
+def test_psql_command_on_the_same_line_as_copy_from_stdin_is_refused(target: Target, tmp_path: Path) -> None:
     for rest in (f" \\! touch {tmp_path / 'sentinel'}\n", f" -- ;\r\\! touch {tmp_path / 'sentinel'}\n"):
         with pytest.raises(ScriptError, match=r"^Line 2: unexpected text follows COPY"):
             target.load(f"{MADE}COPY made FROM stdin;{rest}1\n\\.\n")
     assert list(tmp_path.iterdir()) == []
 
 
-def test_data_of_a_refused_copy_is_never_read_as_commands(target: Target, tmp_path: Path) -> None:
+def test_data_of_a_failed_copy_is_never_run_as_sql_or_psql_commands(target: Target, tmp_path: Path) -> None:
     sentinel = tmp_path / "sentinel"
     script = f"COPY nowhere FROM stdin;\n\\! touch {sentinel}\nDROP TABLE made;\n\\.\nSELECT 1;\n"
     done = target.load(MADE + script, single_transaction=False, accept_errors=True)
@@ -183,7 +183,7 @@ def test_data_of_a_refused_copy_is_never_read_as_commands(target: Target, tmp_pa
     assert target.ask("SELECT to_regclass('made')::text") == "made"
 
 
-def test_nothing_after_a_command_is_sent(target: Target) -> None:
+def test_no_statement_runs_after_an_unsupported_psql_command(target: Target) -> None:
     with pytest.raises(ScriptError, match=r"^Line 3: the psql command \\r is not supported"):
         target.load(f"{MADE}INSERT INTO made VALUES (1);\n\\r\nDROP TABLE made;\n", single_transaction=False)
     assert target.ask("SELECT to_regclass('made')::text") == "made"

@@ -1,7 +1,10 @@
 from __future__ import annotations
 
+import subprocess
+import sys
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import psycopg
@@ -14,9 +17,26 @@ from tests.pgtools.script.conftest import Target
 
 ACCEPTING: dict[str, Any] = {"single_transaction": False, "accept_errors": True}
 TABLE = "CREATE TABLE t (n int PRIMARY KEY);\n"
+# Runs a statement and prints the growth of peak RSS in kB. `ru_maxrss` would include the parent's peak.
+MEASURE_PEAK_GROWTH = """
+import pathlib, sys, psycopg
+from jobs.pgtools.script.loader import ScriptLoader
+
+def peak():
+    return int(pathlib.Path("/proc/self/status").read_text().split("VmHWM:")[1].split()[0])
+
+with psycopg.connect(sys.stdin.read(), autocommit=True) as session:
+    loader = ScriptLoader(
+        session, target_name=session.info.dbname, single_transaction=True, accept_errors=False,
+        on_progress=lambda *_: None, stop=lambda: False,
+    )
+    before = peak()
+    assert loader.run([sys.argv[1].encode()], lambda: None).statements == 1
+    print(peak() - before)
+"""
 
 
-def test_a_script_is_loaded_whole_and_says_how_it_went(target: Target) -> None:
+def test_script_loader_runs_all_statements_and_reports_counts_notices_and_progress(target: Target) -> None:
     script = f"{TABLE}INSERT INTO t VALUES (1);\nCOPY t FROM stdin;\n2\n3\n\\.\nDROP TABLE IF EXISTS x;\n"
     told: list[tuple[int, str]] = []
     done = target.load(script, on_progress=lambda *words: told.append(words))
@@ -26,7 +46,7 @@ def test_a_script_is_loaded_whole_and_says_how_it_went(target: Target) -> None:
     assert told
 
 
-def test_the_first_error_names_line_statement_and_reason_and_undoes_the_transaction(target: Target) -> None:
+def test_first_script_error_gives_line_statement_and_reason_and_rolls_back(target: Target) -> None:
     script = f"{TABLE}\n-- comment\nALTER TABLE public.nowhere\n  ADD x text DEFAULT 'secret';\nSELECT 1;"
     with pytest.raises(ScriptFailed) as caught:
         target.load(script)
@@ -38,24 +58,24 @@ def test_the_first_error_names_line_statement_and_reason_and_undoes_the_transact
     assert target.ask("SELECT to_regclass('t')") is None
 
 
-def test_an_error_within_a_long_statement_is_told_by_its_own_line(target: Target) -> None:
+def test_error_in_a_multiline_statement_reports_the_line_of_the_error(target: Target) -> None:
     with pytest.raises(ScriptFailed, match=r'line 4: SELECT 1, 2, FROM nothing: ERROR: syntax .* "FROM"'):
         target.load("\nSELECT 1,\n 2,\nFROM nothing;\n")
 
 
-def test_a_no_break_space_in_a_statement_is_named(target: Target) -> None:
+def test_script_error_points_out_a_no_break_space_in_the_statement(target: Target) -> None:
     with pytest.raises(ScriptFailed, match="no-break space"):
         target.load("CREATE\xa0TABLE t (a int);")
 
 
-def test_a_bad_row_is_told_by_its_line_in_the_file(target: Target) -> None:
+def test_invalid_copy_row_is_reported_with_its_line_in_the_script(target: Target) -> None:
     with pytest.raises(ScriptFailed, match=r'line 5: COPY t FROM stdin: ERROR: invalid input .* "x"'):
         target.load(f"{TABLE}COPY t FROM stdin;\n1\n2\nx\n4\n\\.\n")
     with pytest.raises(ScriptFailed, match=r"line 4: COPY t FROM stdin: ERROR: duplicate key .* DETAIL: Key"):
         target.load(f"{TABLE}COPY t FROM stdin;\n1\n1\n\\.\n")
 
 
-def test_accepted_errors_are_counted_and_the_rest_is_loaded(target: Target) -> None:
+def test_continue_on_error_counts_script_errors_and_loads_the_rest(target: Target) -> None:
     script = (
         f"{TABLE}ALTER TABLE nowhere ADD x int;\nCOPY nowhere FROM stdin;\nDROP TABLE t;\n\\.\n"
         "COPY t FROM stdin;\n1\nx\n\\.\nCOPY t FROM stdin;\n5\n\\.\n"
@@ -66,7 +86,7 @@ def test_accepted_errors_are_counted_and_the_rest_is_loaded(target: Target) -> N
     assert target.ask("SELECT array_agg(n) FROM t") == [5]
 
 
-def test_of_many_errors_the_first_are_kept(target: Target) -> None:
+def test_script_loader_counts_all_errors_but_keeps_only_the_first_20(target: Target) -> None:
     done = target.load("SELECT nothing;\n" * 50, **ACCEPTING)
     assert done.errors == 50
     assert len(done.first) == 20
@@ -74,7 +94,9 @@ def test_of_many_errors_the_first_are_kept(target: Target) -> None:
 
 
 @pytest.mark.parametrize("single", [True, False])
-def test_an_error_among_many_inserts_is_told_as_if_each_went_alone(target: Target, single: bool) -> None:
+def test_error_in_batched_inserts_is_reported_and_handled_as_if_they_ran_singly(
+    target: Target, single: bool
+) -> None:
     rows = [f"INSERT INTO t VALUES ({n});\n" for n in range(1000)]
     rows[800] = "INSERT INTO t VALUES ('x;y');\n"
     with pytest.raises(ScriptFailed, match=r"^line 802: INSERT INTO t VALUES \('…'\): ERROR: invalid input"):
@@ -89,7 +111,7 @@ def test_an_error_among_many_inserts_is_told_as_if_each_went_alone(target: Targe
         assert target.ask("SELECT count(*) FROM t") == 999
 
 
-def test_a_lost_session_is_never_one_of_the_accepted_errors(target: Target) -> None:
+def test_lost_connection_fails_the_script_even_with_continue_on_error(target: Target) -> None:
     script = f"SELECT nothing;\n{TABLE}SELECT pg_terminate_backend(pg_backend_pid());\nSELECT nothing;\n"
     with pytest.raises(
         ScriptFailed, match=r"^line 3: SELECT pg_terminate.*: the connection was lost: .*command"
@@ -97,7 +119,7 @@ def test_a_lost_session_is_never_one_of_the_accepted_errors(target: Target) -> N
         target.load(script, **ACCEPTING)
 
 
-def test_a_session_lost_in_the_middle_of_data_is_an_error(target: Target) -> None:
+def test_connection_lost_during_copy_data_fails_the_script(target: Target) -> None:
     session = target.connect()
     pid = session.info.backend_pid
 
@@ -113,7 +135,7 @@ def test_a_session_lost_in_the_middle_of_data_is_an_error(target: Target) -> Non
         target.load(chunks(), connection=session, **ACCEPTING)
 
 
-def test_stop_ends_a_long_statement_and_what_was_done_is_undone(target: Target) -> None:
+def test_cancelling_a_script_interrupts_a_long_statement_and_rolls_back(target: Target) -> None:
     told: list[str] = []
     begun = time.monotonic()
     with target.connect() as session:
@@ -128,7 +150,7 @@ def test_stop_ends_a_long_statement_and_what_was_done_is_undone(target: Target) 
     assert time.monotonic() - begun < 20
 
 
-def test_stop_and_a_source_that_fails_end_a_copy_and_leave_a_session_that_works(target: Target) -> None:
+def test_cancel_or_read_error_during_copy_rolls_back_and_leaves_the_session_usable(target: Target) -> None:
     def endless() -> Iterator[bytes]:
         yield TABLE.encode() + b"COPY t FROM stdin;\n"
         yield from (b"%d\n" % n for n in range(1 << 40))
@@ -145,7 +167,7 @@ def test_stop_and_a_source_that_fails_end_a_copy_and_leave_a_session_that_works(
             assert session.execute("SELECT to_regclass('t')").fetchone() == (None,)
 
 
-def test_what_is_checked_before_the_commit_can_prevent_it(target: Target) -> None:
+def test_failing_before_commit_hook_rolls_back_the_loaded_script(target: Target) -> None:
     left = [TABLE.encode(), b"INSERT INTO t VALUES (1);", b"\n-- the end"]
     seen: list[int] = []
 
@@ -165,28 +187,28 @@ def test_what_is_checked_before_the_commit_can_prevent_it(target: Target) -> Non
         target.load(TABLE, before_commit=check, single_transaction=False)
 
 
-def test_a_check_at_the_commit_fails_the_load(target: Target) -> None:
+def test_deferred_constraint_violation_at_commit_fails_the_script(target: Target) -> None:
     deferred = "ALTER TABLE t ADD FOREIGN KEY (n) REFERENCES t (n) DEFERRABLE INITIALLY DEFERRED"
     script = f"CREATE TABLE t (n int UNIQUE, m int);\n{deferred.replace('(n) REF', '(m) REF')};\n"
     with pytest.raises(ScriptFailed, match=r"^COMMIT: ERROR: insert or update .* violates foreign key"):
         target.load(f"{script}INSERT INTO t VALUES (1, 2);\n")
 
 
-def test_a_transaction_that_the_script_leaves_open_is_no_success(target: Target) -> None:
+def test_script_that_ends_inside_an_open_transaction_fails(target: Target) -> None:
     with pytest.raises(ScriptError, match="ends inside an open transaction"):
         target.load(f"BEGIN;\n{TABLE}", single_transaction=False)
     assert target.load(f"BEGIN;\n{TABLE}COMMIT;\n", single_transaction=False).statements == 3
 
 
-def test_objects_belong_to_the_role(target: Target) -> None:
+def test_script_loaded_with_the_role_option_creates_objects_owned_by_that_role(target: Target) -> None:
     target.load(TABLE, role=servers.APP)
     assert target.ask("SELECT tableowner::text FROM pg_tables WHERE tablename = 't'") == servers.APP
     with pytest.raises(ScriptFailed, match=r'^SET ROLE "nobody here": ERROR: role .* does not exist'):
         target.load(TABLE, role="nobody here")
 
 
-def test_what_is_sent_is_one_statement_for_the_server_or_none(target: Target) -> None:
-    """If scanner and server ever disagree, nothing that stands behind a semicolon passes unseen."""
+def test_script_session_rejects_multi_statement_queries_and_copy_to_stdout(target: Target) -> None:
+    """If the scanner misses a semicolon, the server must not run the statement that follows it."""
     with target.connect() as session:
         wire = RawSession(session, lambda: None)
         with pytest.raises(psycopg.errors.SyntaxError, match="cannot insert multiple commands"):
@@ -196,18 +218,25 @@ def test_what_is_sent_is_one_statement_for_the_server_or_none(target: Target) ->
             wire.query(b"COPY (SELECT 1) TO STDOUT")
 
 
-def test_secrets_are_in_no_error(target: Target) -> None:
+def test_script_errors_do_not_show_password_literals(target: Target) -> None:
     for password in ("'s3cret'", "$$s3cret$$", "E's3\\'cret'"):
         with pytest.raises(ScriptFailed) as caught:
             target.load(f"ALTER ROLE nobody PASSWORD {password};")
         assert "cret" not in str(caught.value)
 
 
-def test_rows_that_a_script_asks_for_do_not_stay_in_memory(target: Target) -> None:
-    assert target.load("SELECT repeat('x', 1000) FROM generate_series(1, 20000);").statements == 1
+def test_select_results_in_a_script_are_not_held_in_memory(target: Target) -> None:
+    """The peak RSS of a new process is measured, because tracemalloc does not see libpq's buffers."""
+    query = "SELECT repeat('x', 10000) FROM generate_series(1, 30000);"
+    child = subprocess.run(
+        [sys.executable, "-c", MEASURE_PEAK_GROWTH, query],
+        input=target.server.url(target.name, servers.APP), cwd=Path(__file__).parents[3],
+        stdout=subprocess.PIPE, text=True, check=True, timeout=120,
+    )  # fmt: skip
+    assert int(child.stdout) < 50_000  # The result has 300 MB.
 
 
-def test_text_in_an_encoding_with_doubtful_bytes_arrives(target: Target) -> None:
+def test_sjis_script_with_backslash_bytes_inside_characters_loads_correctly(target: Target) -> None:
     head = b"SET client_encoding = 'SJIS';\nCREATE TABLE t (s text);\nCOPY t FROM stdin;\n"
     rows = "ソ\\\\\n".encode("cp932") + b"\\.\n" + "INSERT INTO t VALUES (E'表'), (E'a\\nb');".encode("cp932")
     target.load([head, rows])
@@ -221,7 +250,7 @@ def test_text_in_an_encoding_with_doubtful_bytes_arrives(target: Target) -> None
         ("client_encoding = SJIS", "E'ソ' || ' owner to me'".encode("shift_jis"), "ソ owner to me"),
     ],
 )
-def test_text_in_a_literal_is_not_taken_for_a_change_of_owner(
+def test_no_owner_does_not_skip_a_statement_with_owner_to_inside_a_literal(
     target: Target, setting: str, literal: bytes, expected: str
 ) -> None:
     script = b"SET %s;\nCREATE TABLE t (note text);\nALTER TABLE t ALTER note SET DEFAULT %s;\n"
@@ -229,7 +258,7 @@ def test_text_in_a_literal_is_not_taken_for_a_change_of_owner(
     assert target.ask("INSERT INTO t DEFAULT VALUES RETURNING note") == expected
 
 
-def test_text_in_a_literal_is_not_taken_for_the_direction_of_a_copy(target: Target) -> None:
+def test_copy_to_stdout_is_refused_even_with_from_stdin_inside_a_literal(target: Target) -> None:
     script = "SET standard_conforming_strings = off;\nCOPY (SELECT 'a\\') FROM STDIN ') TO STDOUT;\n\\.\n"
     with pytest.raises(ScriptError, match="Line 2: COPY … TO STDOUT"):
         target.load(script)

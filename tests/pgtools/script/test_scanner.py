@@ -40,7 +40,7 @@ def texts(script: str, **settings: object) -> list[str]:
 
 
 def merged(chunks: Iterable[bytes]) -> list[Item]:
-    """The items with all data of a COPY in one."""
+    """Scan the chunks, and merge the data of each COPY into one item."""
     found: list[Item] = []
     for item in Scanner(chunks):
         last = found[-1] if found else None
@@ -51,7 +51,7 @@ def merged(chunks: Iterable[bytes]) -> list[Item]:
     return found
 
 
-ONE = [  # each is one statement, whatever semicolons and quotes it holds
+SINGLE_STATEMENTS = [  # each is one statement, whatever semicolons and quotes it holds
     "SELECT 'a;b', 'it''s;', \"x;y\", \"a\"\"b;c\"",
     "SELECT 1 -- a; comment 'with quotes\n, 2",
     "SELECT 1 -- ends with a carriage return;\r, 2",
@@ -78,18 +78,18 @@ ONE = [  # each is one statement, whatever semicolons and quotes it holds
 ]
 
 
-@pytest.mark.parametrize("text", ONE)
-def test_semicolons_in_quotes_comments_parentheses_and_bodies_end_nothing(text: str) -> None:
+@pytest.mark.parametrize("text", SINGLE_STATEMENTS)
+def test_semicolons_in_quotes_comments_parentheses_and_bodies_do_not_end_a_statement(text: str) -> None:
     assert texts(f"{text};\nSELECT 'next';") == [text, "SELECT 'next'"]
 
 
-def test_where_standard_conforming_strings_is_off_plain_strings_have_escapes_too() -> None:
+def test_scanner_honors_backslash_escapes_when_standard_conforming_strings_is_off() -> None:
     text = "SELECT 'a\\';b', n'\\';', B'1', U&'\\0061', X'1'"
     assert texts(f"{text};SELECT 2;", standard_strings=False) == [text, "SELECT 2"]
     assert texts("SELECT '\\'; SELECT 2;") == ["SELECT '\\'", "SELECT 2"]
 
 
-def test_what_changes_how_strings_are_read_is_followed_in_small_scripts() -> None:
+def test_statement_splitting_follows_changes_of_standard_conforming_strings() -> None:
     script = (
         b"SET standard_conforming_strings = off;\nSELECT '\\';'; "
         b"SET standard_conforming_strings TO on;\n SELECT '\\';"
@@ -97,7 +97,7 @@ def test_what_changes_how_strings_are_read_is_followed_in_small_scripts() -> Non
     assert [found.text for found in split_statements(script)][1::2] == [b"SELECT '\\';'", b"SELECT '\\'"]
 
 
-def test_in_encodings_with_doubtful_bytes_a_half_of_a_character_is_no_backslash() -> None:
+def test_scanner_does_not_read_a_multibyte_characters_trail_byte_as_a_backslash() -> None:
     for encoding, codec in (("SJIS", "cp932"), ("BIG5", "big5"), ("GBK", "gbk"), ("GB18030", "gb18030")):
         name = {"SJIS": "ソ表", "BIG5": "功許", "GBK": "乗俓", "GB18030": "乗㐀"}[encoding]
         text = f"SELECT E'{name}', {name}".encode(codec)
@@ -107,7 +107,7 @@ def test_in_encodings_with_doubtful_bytes_a_half_of_a_character_is_no_backslash(
         assert [item.text for item in scanner if isinstance(item, Statement)] == [text, b"SELECT 2"]
 
 
-def test_half_a_character_does_not_hide_the_end_of_a_line() -> None:
+def test_incomplete_multibyte_character_does_not_hide_a_newline_from_the_scanner() -> None:
     for encoding in ("SJIS", "BIG5", "GBK", "UHC", "GB18030", "JOHAB", "SHIFT_JIS_2004"):
         scanner = Scanner([b"SELECT 1;\n-- \x81\n\\! touch x\n"])
         scanner.encoding = encoding
@@ -115,7 +115,7 @@ def test_half_a_character_does_not_hide_the_end_of_a_line() -> None:
             list(scanner)
 
 
-def test_a_character_of_johab_may_have_three_bytes() -> None:
+def test_scanner_finds_a_psql_command_after_a_three_byte_johab_character() -> None:
     scanner = Scanner([b"SELECT '\x8f\\''; \\! touch x\n -- ';\n"])
     scanner.encoding = "JOHAB"
     with pytest.raises(ScriptError, match="Line 1: the psql command"):
@@ -123,7 +123,9 @@ def test_a_character_of_johab_may_have_three_bytes() -> None:
 
 
 @pytest.mark.parametrize("setting", [{"standard_strings": False}, {"encoding": "SJIS"}], ids=str)
-def test_how_text_is_read_does_not_change_within_a_line(setting: dict[str, object]) -> None:
+def test_statement_that_changes_encoding_or_string_syntax_must_be_last_on_its_line(
+    setting: dict[str, object],
+) -> None:
     for rest, fits in (
         (" SELECT 'a';\n", False),
         (" -- comment\nSELECT 2;", True),
@@ -144,7 +146,7 @@ def test_how_text_is_read_does_not_change_within_a_line(setting: dict[str, objec
                 list(items)
 
 
-def test_empty_statements_and_a_byte_order_mark_are_nothing() -> None:
+def test_scanner_skips_empty_statements_comments_and_a_byte_order_mark() -> None:
     assert texts("\ufeff;; -- nothing\n;/* at all */ SELECT 1 ; ; -- end") == ["SELECT 1 "]
     assert texts("") == texts(" \r\n") == texts("-- only\r-- comments") == []
 
@@ -153,7 +155,7 @@ def test_a_semicolon_behind_a_backslash_separates_statements() -> None:
     assert texts("SELECT 1\\; SELECT 2;") == ["SELECT 1", "SELECT 2"]
 
 
-def test_items_know_their_lines() -> None:
+def test_scanned_statements_and_copy_data_carry_their_line_numbers() -> None:
     script = (
         b'-- one\nSELECT\n1;\n\\restrict k\n\\connect "My db"\n'
         b"COPY t FROM stdin; -- go\n1\n2\n\\.\n SELECT 2;"
@@ -182,7 +184,7 @@ def test_items_know_their_lines() -> None:
         ("SELECT 'COPY t FROM stdin'", False),
     ],
 )
-def test_data_follows_copy_from_stdin_only(statement: str, takes_data: bool) -> None:
+def test_scanner_expects_inline_data_only_after_copy_from_stdin(statement: str, takes_data: bool) -> None:
     script = f"{statement};\n" + ("\\.\n" if takes_data else "")
     (item, *_) = merged([script.encode()])
     assert isinstance(item, Statement)
@@ -200,20 +202,20 @@ def test_data_follows_copy_from_stdin_only(statement: str, takes_data: bool) -> 
         (b"a\r\\.\rb\n\\.\n", b"a\r\\.\rb\n"),
     ],
 )
-def test_data_ends_with_a_backslash_and_a_dot_alone_on_a_line(written: bytes, data: bytes) -> None:
+def test_copy_data_ends_only_at_a_backslash_dot_alone_on_a_line(written: bytes, data: bytes) -> None:
     found = merged([b"COPY t FROM stdin;\n" + written + b"SELECT 2;"])
     assert b"".join(item.data for item in found if isinstance(item, CopyData)) == data
     assert found[-1] == Statement(2 + written.count(b"\n"), b"SELECT 2")
 
 
-def test_where_the_input_is_cut_into_chunks_changes_nothing() -> None:
-    script = "".join(f"{text};\n" for text in ONE) + (
+def test_sql_scanner_output_is_independent_of_chunk_boundaries() -> None:
+    script = "".join(f"{text};\n" for text in SINGLE_STATEMENTS) + (
         "\\restrict abc\n\\connect shop\nCOPY t FROM stdin;\n\\.\nCOPY t (a) FROM stdin WITH (FORMAT csv);\n"
         "\\.x\n1\n\\.\r\n/* a */ -- b\r\n SELECT E'\\'' -- c\n '''' ; SELECT 'ü'\\; SELECT 2 ;-- end"
     )
     whole = script.encode()
     expected = merged([whole])
-    assert len(expected) == len(ONE) + 9
+    assert len(expected) == len(SINGLE_STATEMENTS) + 9
     assert merged(whole[at : at + 1] for at in range(len(whole))) == expected
     chance = random.Random(3)  # noqa: S311
     for _ in range(100):
@@ -247,12 +249,16 @@ def test_where_the_input_is_cut_into_chunks_changes_nothing() -> None:
         ("\\.\n", "Line 1: .* outside the data of a COPY"),
     ],
 )
-def test_a_script_that_breaks_off_or_is_no_text_is_refused(script: str, message: str) -> None:
+def test_truncated_binary_or_ambiguous_script_is_refused_with_its_line_number(
+    script: str, message: str
+) -> None:
     with pytest.raises(ScriptError, match=message):
         merged([script.encode()])
 
 
-def test_a_statement_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scanner_refuses_an_oversized_statement_without_reading_all_of_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(buffer, "MAX_STATEMENT_BYTES", 3 << 20)
     taken = iter(range(1000))
     with pytest.raises(ScriptError, match="larger than 3 MB"):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.backup.test_children import HYPERTABLE
+from tests.backup.samples import HYPERTABLE
 from tests.restore.conftest import completed, number
 
 HISTORY = """
@@ -25,7 +25,7 @@ UNCOMPRESSED = HYPERTABLE + "DROP TABLE _timescaledb_internal.packed"
     ["DELETE FROM history WHERE id > 10", 'DROP TABLE old."History 1a"; UPDATE history SET note = NULL'],
     ids=["deleted", "dropped"],
 )
-def test_the_rows_of_child_tables_return_in_place_and_undo_removes_them(make_live, accident):
+def test_in_place_table_restore_includes_inheritance_children_and_can_be_undone(make_live, accident):
     live = make_live(HISTORY, major=14)
     live.run("DELETE FROM audit")
     before = live.state()
@@ -37,7 +37,7 @@ def test_the_rows_of_child_tables_return_in_place_and_undo_removes_them(make_liv
     assert live.state() == damaged
 
 
-def test_a_new_database_and_a_renamed_table_get_the_rows_of_child_tables(make_live):
+def test_table_restored_into_a_new_database_or_under_a_new_name_includes_child_rows(make_live):
     live = make_live(HISTORY)
     name = live.restores.name()
     completed(
@@ -54,7 +54,7 @@ def test_a_new_database_and_a_renamed_table_get_the_rows_of_child_tables(make_li
     assert live.state() == before
 
 
-def test_a_child_with_more_columns_is_refused_for_a_renamed_table(make_live):
+def test_restore_under_a_new_table_name_refuses_a_child_table_with_extra_columns(make_live):
     live = make_live(HISTORY + 'ALTER TABLE old."History 1a" ADD extra int')
     arguments = "--table=history", "--as-table=copy"
     assert "The columns of old.History 1a differ from public.history's" in live.check(*arguments)
@@ -62,7 +62,7 @@ def test_a_child_with_more_columns_is_refused_for_a_renamed_table(make_live):
     assert live.ask("SELECT count(*) FROM copy") == [60]
 
 
-def test_the_check_names_child_tables_that_the_restore_does_not_cover(make_live):
+def test_preflight_names_child_tables_that_the_restore_does_not_cover(make_live):
     live = make_live(HISTORY)
     live.run("CREATE TABLE history_2 () INHERITS (history)")
     assert "the source lacks keep their rows: public.history_2" in live.check("--table=history")
@@ -80,7 +80,7 @@ def test_a_data_only_backup_needs_its_child_tables_selected(make_live):
     assert live.ask("SELECT count(*) FROM history") == [100]
 
 
-def test_a_hypertable_is_refused_except_under_another_name(make_live):
+def test_single_hypertable_can_be_restored_only_under_another_table_name(make_live):
     live = make_live(UNCOMPRESSED)
     for mode in ("existing", "replace"):
         assert "cannot restore a hypertable: public.metrics" in live.check(
@@ -90,7 +90,7 @@ def test_a_hypertable_is_refused_except_under_another_name(make_live):
     assert live.ask("SELECT count(*) FROM copy") == [20]
 
 
-def test_a_compressed_hypertable_is_refused_under_another_name_too(make_live):
+def test_compressed_hypertable_cannot_be_restored_even_under_another_table_name(make_live):
     live = make_live(HYPERTABLE)
     assert "public.metrics has compressed chunks" in live.check("--table=metrics", "--as-table=copy")
     assert "--as-table" not in live.check("--table=metrics")

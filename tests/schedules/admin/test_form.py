@@ -8,38 +8,17 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from jobs.models import ActivityEvent, Database, QueuedJob, Storage
+from jobs.models import ActivityEvent, Database, QueuedJob
 from schedules.models import Schedule
 from schedules.retention import Policy
-from schedules.spec import Plan, Target, plan_of, plan_to_copy
+from schedules.spec import Plan, Target, plan_of
 from schedules.tick import tick
 from tests.admin.conftest import Belongings
 from tests.schedules.admin.conftest import ADD, form_of, planned, step_of
+from tests.schedules.admin.forms import new, only, storage_of
 from tests.schedules.conftest import fresh
 
 pytestmark = pytest.mark.slow
-
-# As the page has it; `test_the_form_begins_with_every_day_in_utc` sends the page itself.
-DEFAULTS = {
-    "name": "mine", "preset": "daily", "time": "03:30", "timezone": "UTC", "enabled": "on",
-    "format": "custom", "jobs": "1", "lock_wait_timeout": "60",
-    "storages-TOTAL_FORMS": "1", "storages-INITIAL_FORMS": "1",
-}  # fmt: skip
-
-
-def new(ada: Belongings, **changed: Any) -> dict[str, Any]:
-    """`None`: left out."""
-    named = {name.replace("__", "-"): value for name, value in changed.items()}
-    fields = DEFAULTS | {"database": str(ada.database.pk)} | named
-    return {name: value for name, value in fields.items() if value is not None}
-
-
-def only() -> Schedule:
-    return Schedule.objects.get()
-
-
-def storage_of(owned: Belongings, name: str) -> Storage:
-    return Storage.objects.create(user=owned.user, name=name, kind="folder", folder=f"/srv/{name}")
 
 
 FULL: dict[str, Any] = {
@@ -48,6 +27,7 @@ FULL: dict[str, Any] = {
     "flags": {"format": "directory", "jobs": 3, "exclude_tables": ["public.logs", "audit.*"], "clean": False},
     "skip_missed": True,
     "overlap": "skip",
+    "rerun_failed": 2,
     "policy": Policy(keep_last=3, keep_daily=7, keep_yearly=1, keep_bytes=1_234_567_891),
     "keep_failed": 0,
     "ping_start_url": "https://monitor.test/a",
@@ -56,7 +36,7 @@ FULL: dict[str, Any] = {
 }
 
 
-def test_the_form_begins_with_every_day_in_utc(ada: Belongings) -> None:
+def test_schedule_form_defaults_to_daily_in_utc(ada: Belongings) -> None:
     form = form_of(ada, f"{ADD}?database={ada.database.pk}")
     response = ada.client.post(ADD, form.sent(name="mine"))
     made = only()
@@ -79,7 +59,9 @@ def test_the_form_begins_with_every_day_in_utc(ada: Belongings) -> None:
         ({"preset": "daily", "time": "01:00", "minute": "99", "day": "x", "cron": "x"}, "0 1 * * *"),
     ],
 )
-def test_presets_and_expressions(ada: Belongings, given: dict[str, Any], expression: str) -> None:
+def test_schedule_form_saves_each_frequency_preset_as_a_cron_expression(
+    ada: Belongings, given: dict[str, Any], expression: str
+) -> None:
     ada.client.post(ADD, new(ada, timezone="europe/berlin", **given))
     assert (only().cron_expression, only().timezone) == (expression, "Europe/Berlin")
     again = form_of(ada, step_of(only(), "edit"))
@@ -116,7 +98,7 @@ def test_presets_and_expressions(ada: Belongings, given: dict[str, Any], express
         ({"storages__TOTAL_FORMS": None}, "ManagementForm"),
     ],
 )
-def test_what_cannot_be_is_refused_with_the_reason(
+def test_schedule_form_rejects_invalid_values_with_the_reason(
     ada: Belongings, changed: dict[str, Any], reason: str
 ) -> None:
     response = ada.client.post(ADD, new(ada, **changed))
@@ -125,7 +107,7 @@ def test_what_cannot_be_is_refused_with_the_reason(
     assert not Schedule.objects.exists()
 
 
-def test_a_name_is_given_once_an_account(ada: Belongings, eve: Belongings) -> None:
+def test_schedule_form_requires_a_name_that_is_unique_per_user(ada: Belongings, eve: Belongings) -> None:
     planned(ada, "mine")
     planned(eve, "theirs")
     response = ada.client.post(ADD, new(ada))
@@ -133,8 +115,8 @@ def test_a_name_is_given_once_an_account(ada: Belongings, eve: Belongings) -> No
     assert ada.client.post(ADD, new(ada, name="theirs")).status_code == 302
 
 
-def test_saving_what_was_opened_changes_nothing(ada: Belongings) -> None:
-    """Zone, flags, storages in their order, rules, switches and pings all survive."""
+def test_saving_an_unedited_schedule_form_changes_nothing(ada: Belongings) -> None:
+    """The time zone, options, storage order, retention and heartbeat URLs are all preserved."""
     near, far = storage_of(ada, "zz near"), storage_of(ada, "aa far")
     own = Policy(keep_last=2, keep_bytes=10**9)
     made = planned(ada, storages=[Target(near), Target(far, own)], **FULL)
@@ -146,14 +128,14 @@ def test_saving_what_was_opened_changes_nothing(ada: Belongings) -> None:
     assert ActivityEvent.objects.get(action="change").detail == {"changed": []}
 
 
-def test_editing_one_thing_changes_that_alone(ada: Belongings) -> None:
+def test_renaming_a_schedule_in_the_form_leaves_its_other_settings_unchanged(ada: Belongings) -> None:
     made = planned(ada, storages=[Target(ada.storage, Policy(keep_weekly=4))], **FULL)
     before, url = plan_of(made), step_of(made, "edit")
     ada.client.post(url, form_of(ada, url).sent(name="renamed"))
     assert plan_of(fresh(made)) == Plan(**vars(before) | {"name": "renamed"})
 
 
-def test_a_form_that_was_opened_before_a_tick_does_not_fire_the_slot_again(
+def test_saving_a_form_opened_before_a_scheduled_run_does_not_repeat_the_run(
     ada: Belongings, nightly: Schedule
 ) -> None:
     slot = timezone.now().replace(microsecond=0) - timedelta(minutes=1)
@@ -168,7 +150,7 @@ def test_a_form_that_was_opened_before_a_tick_does_not_fire_the_slot_again(
     assert QueuedJob.objects.filter(schedule_id=nightly.pk).count() == 1
 
 
-def test_a_form_that_was_opened_while_it_was_on_does_not_switch_it_on_again(
+def test_saving_a_stale_form_does_not_reenable_a_disabled_schedule(
     ada: Belongings, nightly: Schedule
 ) -> None:
     url = step_of(nightly, "edit")
@@ -178,7 +160,7 @@ def test_a_form_that_was_opened_while_it_was_on_does_not_switch_it_on_again(
     assert (fresh(nightly).name, fresh(nightly).enabled) == ("renamed", False)
 
 
-def test_it_stays_with_its_database(ada: Belongings, nightly: Schedule) -> None:
+def test_schedule_form_rejects_a_change_of_database(ada: Belongings, nightly: Schedule) -> None:
     other = Database.objects.create(user=ada.user, name="second", sealed_url="x")
     url = step_of(nightly, "edit")
     opened = form_of(ada, url)
@@ -189,31 +171,35 @@ def test_it_stays_with_its_database(ada: Belongings, nightly: Schedule) -> None:
     assert fresh(nightly).database_id == ada.database.pk
 
 
-def test_the_same_for_another_database_but_for_the_monitor(ada: Belongings) -> None:
+def test_form_prefilled_from_a_schedule_copies_its_settings_except_heartbeat_urls(ada: Belongings) -> None:
     made = planned(ada, storages=[Target(ada.storage, Policy(keep_weekly=4))], **FULL)
-    opened = form_of(ada, f"{ADD}?like={made.pk}&database={ada.database.pk}")
+    other = Database.objects.create(user=ada.user, name="other", sealed_url=ada.database.sealed_url)
+    opened = form_of(ada, f"{ADD}?like={made.pk}&database={other.pk}")
     ada.client.post(ADD, opened.sent(name="again"))
     again = Schedule.objects.get(name="again")
-    assert plan_of(again) == replace(plan_to_copy(made), name="again")
+    assert again.database == other
+    assert plan_of(again) == replace(
+        plan_of(made), name="again", ping_start_url="", ping_success_url="", ping_failure_url=""
+    )
 
 
-def test_the_only_database_is_chosen_already(ada: Belongings) -> None:
+def test_schedule_form_preselects_the_database_if_there_is_only_one(ada: Belongings) -> None:
     assert ada.client.get(ADD).context["parts"].name["database"].value() == ada.database.pk
     Database.objects.create(user=ada.user, name="other", sealed_url=ada.database.sealed_url)
     assert ada.client.get(ADD).context["parts"].name["database"].value() is None
 
 
-def test_saving_says_when_it_runs_next(ada: Belongings) -> None:
+def test_saving_a_schedule_reports_its_next_run_time(ada: Belongings) -> None:
     text = ada.client.post(ADD, new(ada, timezone="Asia/Tokyo"), follow=True).content.decode()
     assert re.search(r"mine was saved. Next run: \w{3} [\d-]+ 03:30 JST\.", text)
 
 
-def test_off_from_the_start(ada: Belongings) -> None:
+def test_schedule_created_disabled_has_no_next_run(ada: Belongings) -> None:
     assert "It is disabled." in ada.client.post(ADD, new(ada, enabled=None), follow=True).content.decode()
     assert (only().enabled, only().next_run_at) == (False, None)
 
 
-def test_an_expression_that_was_broken_by_hand_can_be_opened_and_mended(
+def test_invalid_stored_cron_expression_can_be_fixed_in_the_schedule_form(
     ada: Belongings, nightly: Schedule
 ) -> None:
     Schedule.objects.update(cron_expression="61 2 * * *", timezone="Nowhere/Gone", broken="minute")
@@ -227,21 +213,21 @@ def test_an_expression_that_was_broken_by_hand_can_be_opened_and_mended(
     assert fresh(nightly).next_run_at > datetime.now(UTC)  # type: ignore[operator]
 
 
-def test_a_wrong_address_is_told_at_its_own_field(ada: Belongings) -> None:
+def test_invalid_heartbeat_url_is_reported_on_its_own_form_field(ada: Belongings) -> None:
     page = ada.client.post(ADD, new(ada, ping_failure_url="ftp://monitor.test/x"))
     pings = page.context["parts"].pings
     assert list(pings.errors) == ["ping_failure_url"]
     assert page.context["parts"].name.errors == {}
 
 
-def test_a_size_is_given_as_people_write_it(ada: Belongings) -> None:
+def test_retention_size_limit_is_entered_and_shown_with_units(ada: Belongings) -> None:
     ada.client.post(ADD, new(ada, keep_size="1.5 TB"))
     assert Schedule.objects.get().keep_bytes == 1_500_000_000_000
     page = ada.client.get(f"/admin/schedules/schedule/{Schedule.objects.get().pk}/edit/")
     assert page.context["parts"].retention["keep_size"].value() == "1500 GB"
 
 
-def test_from_a_databases_page_saving_is_all_that_is_left_to_do(ada: Belongings) -> None:
+def test_schedule_form_for_a_database_prefills_a_unique_name_time_and_retention(ada: Belongings) -> None:
     for name in (f"nightly {ada.database.name}", f"nightly {ada.database.name}-2"):
         form = form_of(ada, f"{ADD}?database={ada.database.pk}")
         assert ada.client.post(ADD, form.sent()).status_code == 302
@@ -250,12 +236,12 @@ def test_from_a_databases_page_saving_is_all_that_is_left_to_do(ada: Belongings)
         assert (made.database, made.cron_expression) == (ada.database, "30 3 * * *")
 
 
-def test_a_new_schedule_begins_in_the_zone_of_whoever_looks(ada: Belongings) -> None:
+def test_new_schedule_form_defaults_to_the_viewers_time_zone(ada: Belongings) -> None:
     ada.client.cookies["pgbr_zone"] = "Asia/Tokyo"
     assert form_of(ada, ADD).sent()["timezone"] == ["Asia/Tokyo"]
 
 
-def test_rules_and_options_are_filled_by_presets_and_the_rest_stays(ada: Belongings) -> None:
+def test_retention_and_dump_presets_fill_their_own_form_fields_and_keep_the_others(ada: Belongings) -> None:
     page = ada.client.post(ADD, new(ada, step="keep:week", keep_daily="9", no_comments="on", keep_failed="3"))
     parts = page.context["parts"]
     assert (parts.retention["keep_last"].value(), parts.retention["keep_daily"].value()) == (7, None)

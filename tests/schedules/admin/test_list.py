@@ -10,7 +10,7 @@ from django.utils import timezone
 from jobs.models import ActivityEvent, BackupJob, QueuedJob
 from schedules.models import Schedule
 from tests.admin.conftest import Belongings, browser
-from tests.admin.test_databases import HOSTILE
+from tests.admin.resources import HOSTILE
 from tests.schedules.admin.conftest import LIST, planned, step_of
 from tests.schedules.conftest import fresh
 
@@ -29,7 +29,7 @@ def failed_run(schedule: Schedule) -> BackupJob:
     )  # fmt: skip
 
 
-def test_the_list_says_when_each_runs_in_words(ada: Belongings, nightly: Schedule) -> None:
+def test_schedule_list_shows_the_timing_in_words_and_the_next_run(ada: Belongings, nightly: Schedule) -> None:
     text = page(ada)
     assert "At 02:30" in text
     assert 'title="30 2 * * *"' in text
@@ -40,7 +40,9 @@ def test_the_list_says_when_each_runs_in_words(ada: Belongings, nightly: Schedul
     assert nightly.next_run_at.isoformat() in text
 
 
-def test_health_is_colour_icon_and_word(ada: Belongings, nightly: Schedule) -> None:
+def test_schedule_list_shows_failed_broken_and_overdue_health_badges(
+    ada: Belongings, nightly: Schedule
+) -> None:
     failed_run(nightly)
     assert "last run failed" in page(ada)
     failed_run(nightly)
@@ -52,7 +54,7 @@ def test_health_is_colour_icon_and_word(ada: Belongings, nightly: Schedule) -> N
     assert "overdue" in page(ada)
 
 
-def test_the_health_of_the_whole_page_is_one_query(ada: Belongings) -> None:
+def test_schedule_list_reads_the_health_of_all_schedules_in_one_query(ada: Belongings) -> None:
     def queries() -> list[str]:
         with CaptureQueriesContext(connection) as seen:
             ada.client.get(LIST)
@@ -64,10 +66,13 @@ def test_the_health_of_the_whole_page_is_one_query(ada: Belongings) -> None:
         failed_run(planned(ada, f"more {number}"))
     after = queries()
     assert len(after) == len(before)
-    assert len([sql for sql in after if '"backup_copies"' in sql]) == 1
+    # One counts the lagging copies, and one finds each schedule's last backup with a surviving copy.
+    assert len([sql for sql in after if '"backup_copies"' in sql]) == 2
 
 
-def test_a_click_switches_off_and_on_and_leads_back(ada: Belongings, nightly: Schedule) -> None:
+def test_schedule_toggle_disables_enables_and_redirects_to_the_referring_page(
+    ada: Belongings, nightly: Schedule
+) -> None:
     here = f"http://testserver{LIST}?q=night"
     url = step_of(nightly, "enable")
     response = ada.client.post(url, {"enabled": "no"}, headers={"Referer": here})
@@ -81,13 +86,15 @@ def test_a_click_switches_off_and_on_and_leads_back(ada: Belongings, nightly: Sc
     assert ActivityEvent.objects.filter(action="disable").count() == 1
 
 
-def test_nobody_is_led_to_another_site(ada: Belongings, nightly: Schedule) -> None:
+def test_schedule_toggle_does_not_redirect_to_an_external_referer(ada: Belongings, nightly: Schedule) -> None:
     url = step_of(nightly, "enable")
     response = ada.client.post(url, {"enabled": "no"}, headers={"Referer": "https://evil.test/"})
     assert response.headers["Location"] == step_of(nightly)
 
 
-def test_one_that_cannot_fire_is_not_switched_on(ada: Belongings, nightly: Schedule) -> None:
+def test_schedule_whose_cron_date_never_occurs_cannot_be_enabled_from_the_list(
+    ada: Belongings, nightly: Schedule
+) -> None:
     Schedule.objects.update(cron_expression="0 0 31 2 *", enabled=False)
     text = ada.client.post(step_of(nightly, "enable"), {"enabled": "yes"}, follow=True).content.decode()
     assert "nightly: The schedule cannot be enabled" in text
@@ -101,7 +108,7 @@ def test_run_now_queues_a_backup_of_the_schedule(ada: Belongings, nightly: Sched
     assert str(job.pk) in ada.client.get(step_of(nightly)).content.decode()
 
 
-def test_a_clone_is_the_same_under_another_name_and_off_and_calls_no_monitor(
+def test_cloned_schedule_is_disabled_with_a_new_name_and_no_heartbeat_url(
     ada: Belongings, nightly: Schedule
 ) -> None:
     Schedule.objects.update(ping_success_url="https://monitor.test/ok")
@@ -132,7 +139,7 @@ def test_a_clone_is_the_same_under_another_name_and_off_and_calls_no_monitor(
         ("?_facets=True", ["nightly", "hourly"]),
     ],
 )
-def test_the_list_is_searched_and_filtered(
+def test_schedule_list_search_and_filters_return_the_matching_schedules(
     ada: Belongings, nightly: Schedule, query: str, found: list[str]
 ) -> None:
     hourly = planned(ada, "hourly", cron_expression="0 * * * *", enabled=False)
@@ -144,7 +151,9 @@ def test_the_list_is_searched_and_filtered(
     assert sorted(row.name for row in rows) == sorted(found)
 
 
-def test_several_are_switched_and_run_at_once(ada: Belongings, nightly: Schedule) -> None:
+def test_bulk_actions_disable_run_and_enable_the_selected_schedules(
+    ada: Belongings, nightly: Schedule
+) -> None:
     chosen = [nightly.pk, planned(ada, "second").pk]
     ada.client.post(LIST, {"action": "disable", "_selected_action": chosen})
     assert set(Schedule.objects.values_list("enabled", flat=True)) == {False}
@@ -156,16 +165,18 @@ def test_several_are_switched_and_run_at_once(ada: Belongings, nightly: Schedule
     assert "1 schedule enabled." in text.content.decode()
 
 
-def test_names_are_escaped(ada: Belongings) -> None:
+def test_schedule_names_are_html_escaped_on_every_page(ada: Belongings) -> None:
     made = planned(ada, HOSTILE)
-    Schedule.objects.update(broken=HOSTILE)  # so that the first page tells of it
+    Schedule.objects.update(broken=HOSTILE)  # so that the Overview lists the schedule
     for url in (LIST, step_of(made), step_of(made, "edit"), step_of(made, "delete"), "/admin/"):
         text = ada.client.get(url).content.decode()
         assert HOSTILE not in text, url
         assert "&lt;script&gt;" in text, url
 
 
-def test_deleting_says_that_the_backups_stay(ada: Belongings, nightly: Schedule) -> None:
+def test_deleting_a_schedule_keeps_its_backups_and_the_confirmation_says_so(
+    ada: Belongings, nightly: Schedule
+) -> None:
     BackupJob.objects.filter(pk=ada.backup.pk).update(schedule_id=nightly.pk)
     url = step_of(nightly, "delete")
     text = ada.client.get(url).content.decode()
@@ -181,7 +192,9 @@ def test_deleting_says_that_the_backups_stay(ada: Belongings, nightly: Schedule)
     )
 
 
-def test_the_healthy_ones_are_those_whose_badge_says_so(ada: Belongings, nightly: Schedule) -> None:
+def test_healthy_filter_excludes_disabled_schedules_and_those_with_retention_errors(
+    ada: Belongings, nightly: Schedule
+) -> None:
     off = planned(ada, "off", enabled=False)
     for schedule in (nightly, off):
         run = failed_run(schedule)

@@ -1,4 +1,4 @@
-"""Schedules of somebody else do not exist: no page shows them and no request changes them."""
+"""No page shows another user's schedules, and no request changes them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from schedules.spec import Target
 from tests.admin.conftest import Belongings, browser
 from tests.schedules.admin.conftest import ADD, LIST, form_of, planned, step_of
 
-NOBODYS = "00000000-0000-4000-8000-000000000000"
+UNKNOWN_ID = "00000000-0000-4000-8000-000000000000"
 PAGES = ("change", "edit", "delete", "history")
 STEPS = ("edit", "enable", "run", "clone", "delete")
 
@@ -23,16 +23,18 @@ def snapshot() -> list[dict[str, Any]]:
     return [row for kind in kinds for row in kind.objects.order_by("pk").values()]
 
 
-def test_pages_of_somebody_else_are_missing_like_those_of_nobody(nightly: Schedule, eve: Belongings) -> None:
+def test_pages_of_another_users_schedule_respond_as_if_it_did_not_exist(
+    nightly: Schedule, eve: Belongings
+) -> None:
     for page in PAGES:
         url = step_of(nightly, page)
-        for address in (url, url.replace(str(nightly.pk), NOBODYS)):
+        for address in (url, url.replace(str(nightly.pk), UNKNOWN_ID)):
             response = eve.client.get(address)
             missing = response.status_code == 404 or response.headers.get("Location") == "/admin/"
             assert missing, address
 
 
-def test_no_request_changes_what_is_somebody_elses(nightly: Schedule, eve: Belongings) -> None:
+def test_no_request_changes_another_users_schedule(nightly: Schedule, eve: Belongings) -> None:
     form = form_of(eve, f"{ADD}?database={eve.database.pk}").sent(name="mine", enabled="no", word="nightly")
     before = snapshot()
     for step in STEPS:
@@ -44,7 +46,9 @@ def test_no_request_changes_what_is_somebody_elses(nightly: Schedule, eve: Belon
     assert snapshot() == before
 
 
-def test_lists_and_forms_show_only_ones_own(nightly: Schedule, ada: Belongings, eve: Belongings) -> None:
+def test_schedule_list_and_form_show_nothing_of_other_users(
+    nightly: Schedule, ada: Belongings, eve: Belongings
+) -> None:
     planned(eve, "theirs")
     like = f"{ADD}?like={nightly.pk}&database={ada.database.pk}"
     for url in (LIST, "/admin/", like):
@@ -56,7 +60,7 @@ def test_lists_and_forms_show_only_ones_own(nightly: Schedule, ada: Belongings, 
     assert "30 2 * * *" not in eve.client.get(like).content.decode()
 
 
-def test_databases_and_storages_of_somebody_else_cannot_be_chosen(ada: Belongings, eve: Belongings) -> None:
+def test_schedule_form_rejects_another_users_database_or_storage(ada: Belongings, eve: Belongings) -> None:
     form = form_of(eve, ADD)
     for changed in (
         {"database": str(ada.database.pk)},
@@ -66,7 +70,7 @@ def test_databases_and_storages_of_somebody_else_cannot_be_chosen(ada: Belonging
     assert not Schedule.objects.exists()
 
 
-def test_a_superuser_works_with_the_rights_of_the_owner(
+def test_superuser_editing_a_schedule_can_select_only_the_owners_storages(
     ada: Belongings, eve: Belongings, root: Client
 ) -> None:
     made = planned(ada, storages=[Target(ada.storage)])
@@ -83,20 +87,24 @@ def test_a_superuser_works_with_the_rights_of_the_owner(
     assert (changed.name, changed.user) == ("by root", ada.user)
 
 
-def test_what_a_superuser_makes_belongs_to_the_owner_of_the_database(ada: Belongings, root: Client) -> None:
+def test_schedule_created_by_a_superuser_belongs_to_the_owner_of_the_database(
+    ada: Belongings, root: Client
+) -> None:
     form = form_of(ada, f"{ADD}?database={ada.database.pk}")
     root.post(ADD, form.sent(name="for ada"))
     assert Schedule.objects.get().user == ada.user
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_every_page_asks_for_a_login(nightly: Schedule, page: str) -> None:
+def test_every_schedule_page_redirects_anonymous_users_to_the_login(nightly: Schedule, page: str) -> None:
     for url in (step_of(nightly, page), LIST, ADD, f"{LIST}reading/", f"{LIST}preview/"):
         response = Client().get(url)
         assert "/admin/login/" in response.headers["Location"], url
 
 
-def test_a_post_without_the_csrf_token_does_nothing(nightly: Schedule, ada: Belongings) -> None:
+def test_schedule_post_without_a_csrf_token_is_rejected_and_changes_nothing(
+    nightly: Schedule, ada: Belongings
+) -> None:
     strict = browser(ada.user, enforce_csrf_checks=True)
     before = snapshot()
     for url in (*(step_of(nightly, step) for step in STEPS), ADD, f"{LIST}preview/"):
@@ -104,7 +112,7 @@ def test_a_post_without_the_csrf_token_does_nothing(nightly: Schedule, ada: Belo
     assert snapshot() == before
 
 
-def test_steps_are_not_taken_by_following_a_link(nightly: Schedule, ada: Belongings) -> None:
+def test_get_request_cannot_enable_run_or_clone_a_schedule(nightly: Schedule, ada: Belongings) -> None:
     before = snapshot()
     for step in ("enable", "run", "clone"):
         assert ada.client.get(step_of(nightly, step)).status_code == 405, step

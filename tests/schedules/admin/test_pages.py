@@ -1,4 +1,4 @@
-"""The page of a schedule, and what others show of it."""
+"""The schedule page, and the schedule details on other pages."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from schedules.models import Schedule, SchedulePing, SkippedSlot
 from schedules.retention import Policy
 from schedules.spec import Target
 from tests.admin.conftest import Belongings, stored_backup
-from tests.dashboard.test_pages import INLINE
+from tests.dashboard.markup import INLINE
 from tests.schedules.admin.conftest import ADD, LIST, planned, step_of
-from tests.schedules.admin.test_form import storage_of
+from tests.schedules.admin.forms import storage_of
 
 pytestmark = pytest.mark.slow
 
@@ -36,7 +36,7 @@ def run_of(schedule: Schedule, owned: Belongings, **columns: Any) -> BackupJob:
     return stored_backup(schedule.database, owned.storage, schedule_id=schedule.pk, **columns)
 
 
-def test_the_page_shows_what_comes_next_and_what_was(ada: Belongings, nightly: Schedule) -> None:
+def test_schedule_page_shows_upcoming_past_and_skipped_runs(ada: Belongings, nightly: Schedule) -> None:
     slot = timezone.now() - timedelta(days=1)
     backup = run_of(nightly, ada, slot=slot, late=True)
     services.run_now(nightly, by=ada.user)
@@ -50,14 +50,16 @@ def test_the_page_shows_what_comes_next_and_what_was(ada: Belongings, nightly: S
     assert f"/admin/jobs/backupjob/{backup.pk}/change/" in text
     assert (
         text.count(f">{format_in_zone(slot, nightly.timezone)}</time>") == 2
-    )  # the run, and what was skipped
+    )  # the run and the skipped time
     assert "late" in text
     assert "queued</span>" in text
     assert "the previous one was running" in text
     assert "only on the pgbr host (in &#x27;store-ada&#x27;)" in text
 
 
-def test_the_first_of_the_next_runs_is_when_it_fires(ada: Belongings, nightly: Schedule) -> None:
+def test_schedule_page_lists_five_upcoming_runs_starting_at_the_stored_next_run(
+    ada: Belongings, nightly: Schedule
+) -> None:
     due = timezone.now().replace(microsecond=0) + timedelta(minutes=3)
     Schedule.objects.update(next_run_at=due)
     runs = ada.client.get(step_of(nightly)).context["upcoming"].runs
@@ -66,7 +68,9 @@ def test_the_first_of_the_next_runs_is_when_it_fires(ada: Belongings, nightly: S
     assert runs == sorted(runs)
 
 
-def test_one_that_is_off_or_broken_promises_nothing(ada: Belongings, nightly: Schedule) -> None:
+def test_page_of_a_disabled_or_broken_schedule_explains_why_it_will_not_run(
+    ada: Belongings, nightly: Schedule
+) -> None:
     services.set_enabled(nightly, False, by=ada.user)
     text = page(ada, step_of(nightly))
     assert "while the schedule is disabled" in text
@@ -85,7 +89,7 @@ def test_one_that_is_off_or_broken_promises_nothing(ada: Belongings, nightly: Sc
         {"timezone": "Asia/Tokyo", "next_run_at": "8999-12-31T23:59:59Z"},
     ],
 )  # fmt: skip
-def test_whatever_was_written_into_a_row_by_hand_its_pages_open(
+def test_schedule_pages_load_when_the_row_holds_invalid_values(
     ada: Belongings, nightly: Schedule, column: dict[str, Any]
 ) -> None:
     Schedule.objects.update(**column)
@@ -97,14 +101,16 @@ def test_whatever_was_written_into_a_row_by_hand_its_pages_open(
         assert ada.client.post(step_of(nightly, step)).status_code == 302, step
 
 
-def test_flags_that_python_cannot_read_take_no_page_down(ada: Belongings, nightly: Schedule) -> None:
+def test_schedule_pages_load_when_the_flags_json_is_too_deeply_nested_to_parse(
+    ada: Belongings, nightly: Schedule
+) -> None:
     with connection.cursor() as cursor:
         cursor.execute("UPDATE backup_schedules SET flags = %s::jsonb", ["[" * 5000 + "]" * 5000])
     for url in (LIST, "/admin/", *(step_of(nightly, step) for step in ("change", "edit", "delete"))):
         assert ada.client.get(url).status_code == 200, url
 
 
-def test_trouble_is_shown_with_its_reason(ada: Belongings) -> None:
+def test_schedule_page_shows_copy_ping_and_retention_failures_with_their_reasons(ada: Belongings) -> None:
     far = storage_of(ada, "far")
     made = planned(
         ada,
@@ -130,9 +136,7 @@ def test_trouble_is_shown_with_its_reason(ada: Belongings) -> None:
         assert part in text, part
 
 
-def test_a_copy_that_waits_for_its_next_try_is_not_called_being_written(
-    ada: Belongings, nightly: Schedule
-) -> None:
+def test_schedule_page_shows_a_copy_awaiting_a_retry_as_queued(ada: Belongings, nightly: Schedule) -> None:
     BackupCopy.objects.create(
         backup=run_of(nightly, ada), storage=storage_of(ada, "far"), is_first=False, state="writing",
         storage_key="x", error="unreachable", next_attempt_at=timezone.now() + timedelta(hours=3), attempts=2,
@@ -141,7 +145,7 @@ def test_a_copy_that_waits_for_its_next_try_is_not_called_being_written(
     assert (copy.word, copy.again) == ("queued", copy.copy.next_attempt_at)
 
 
-def test_the_outcome_is_listed_above_the_start_of_the_same_instant(
+def test_success_ping_is_listed_above_a_start_ping_with_the_same_timestamp(
     ada: Belongings, nightly: Schedule
 ) -> None:
     calls = [SchedulePing(schedule=nightly, backup_id=uuid4(), kind=kind) for kind in ("start", "success")]
@@ -151,7 +155,7 @@ def test_the_outcome_is_listed_above_the_start_of_the_same_instant(
     assert [ping.kind for ping in shown] == ["success", "start"]
 
 
-def test_a_backup_tells_its_schedule_and_slot(ada: Belongings, nightly: Schedule) -> None:
+def test_backup_page_shows_its_schedule_and_scheduled_time(ada: Belongings, nightly: Schedule) -> None:
     backup = run_of(nightly, ada, slot="2026-01-02T01:30:00Z", late=True)
     text = page(ada, f"/admin/jobs/backupjob/{backup.pk}/change/")
     assert step_of(nightly) in text
@@ -162,7 +166,7 @@ def test_a_backup_tells_its_schedule_and_slot(ada: Belongings, nightly: Schedule
     assert "<dt>Schedule</dt>" not in page(ada, f"/admin/jobs/backupjob/{ada.backup.pk}/change/")
 
 
-def test_all_runs_of_a_schedule_are_listed(ada: Belongings, nightly: Schedule) -> None:
+def test_backup_list_can_be_filtered_by_schedule(ada: Belongings, nightly: Schedule) -> None:
     backup = run_of(nightly, ada)
     rows = ada.client.get(f"/admin/jobs/backupjob/?schedule={nightly.pk}").context["cl"].result_list
     assert [row.pk for row in rows] == [backup.pk]
@@ -172,7 +176,9 @@ def test_all_runs_of_a_schedule_are_listed(ada: Belongings, nightly: Schedule) -
         assert list(answer.context["cl"].result_list) == [], nonsense
 
 
-def test_a_database_shows_its_schedules_and_offers_one(ada: Belongings, nightly: Schedule) -> None:
+def test_database_page_lists_its_schedules_and_links_to_adding_one(
+    ada: Belongings, nightly: Schedule
+) -> None:
     other = Database.objects.create(user=ada.user, name="other", sealed_url=ada.database.sealed_url)
     text = page(ada, f"/admin/jobs/database/{ada.database.pk}/change/")
     assert step_of(nightly) in text
@@ -182,7 +188,7 @@ def test_a_database_shows_its_schedules_and_offers_one(ada: Belongings, nightly:
     assert form["database"].value() == str(other.pk)
 
 
-def test_a_storage_that_a_schedule_names_is_not_deleted(ada: Belongings) -> None:
+def test_storage_used_by_a_schedule_cannot_be_deleted_in_the_admin(ada: Belongings) -> None:
     storage = storage_of(ada, "named")
     planned(ada, storages=[Target(storage)])
     url = f"/admin/jobs/storage/{storage.pk}/delete/"
@@ -191,18 +197,20 @@ def test_a_storage_that_a_schedule_names_is_not_deleted(ada: Belongings) -> None
     storage.refresh_from_db()
 
 
-def test_deleting_tells_what_watching_loses(ada: Belongings, nightly: Schedule) -> None:
+def test_deleting_a_schedule_warns_that_auto_discovered_databases_will_get_none(
+    ada: Belongings, nightly: Schedule
+) -> None:
     Database.objects.update(watch=True, watch_schedule_id=nightly.pk)
     assert "server of shop-ada will get no schedule" in page(ada, step_of(nightly, "delete"))
 
 
-def test_without_a_database_the_form_says_what_comes_first(ada: Belongings) -> None:
+def test_schedule_form_says_when_no_database_has_been_added_yet(ada: Belongings) -> None:
     QueuedJob.objects.all().delete()
     Database.objects.all().delete()
     assert "No database has been added yet." in page(ada, ADD)
 
 
-def test_every_page_carries_the_policy_and_no_inline_code(
+def test_every_schedule_page_has_the_content_security_policy_and_no_inline_code(
     ada: Belongings, nightly: Schedule, root: Client
 ) -> None:
     steps = ("change", "edit", "delete", "history")
@@ -225,14 +233,16 @@ def test_schedules_are_in_the_navigation(ada: Belongings, url: str) -> None:
     )
 
 
-def test_a_schedule_without_a_storage_names_the_one_that_it_uses(ada: Belongings, nightly: Schedule) -> None:
+def test_page_of_a_schedule_without_a_storage_shows_the_database_or_default_storage(
+    ada: Belongings, nightly: Schedule
+) -> None:
     Database.objects.update(storage=None)
     assert f">{default_storage().name}</a>" in page(ada, step_of(nightly))
     Database.objects.update(storage=ada.storage)
     assert f">{ada.storage.name}</a>" in page(ada, step_of(nightly))
 
 
-def test_a_storage_explains_how_to_use_it_until_it_is_used(ada: Belongings) -> None:
+def test_storage_page_shows_a_usage_hint_only_while_it_is_working_and_unused(ada: Belongings) -> None:
     address, hint = f"/admin/jobs/storage/{ada.storage.pk}/change/", "uses this storage yet"
     Database.objects.update(storage=ada.storage)
     assert hint not in page(ada, address)
@@ -245,6 +255,8 @@ def test_a_storage_explains_how_to_use_it_until_it_is_used(ada: Belongings) -> N
     assert hint not in page(ada, address)
 
 
-def test_the_off_site_warning_names_the_backup_that_it_means(ada: Belongings, nightly: Schedule) -> None:
+def test_schedules_off_site_warning_refers_to_the_last_successful_backup(
+    ada: Belongings, nightly: Schedule
+) -> None:
     run_of(nightly, ada, slot=timezone.now())
     assert "last successful backup is stored only on" in page(ada, step_of(nightly))

@@ -13,7 +13,7 @@ from schedules.spec import Target
 from tests.admin.conftest import Belongings
 from tests.admin.forms import Form
 from tests.schedules.admin.conftest import ADD, form_of, planned, step_of
-from tests.schedules.admin.test_form import new, only, storage_of
+from tests.schedules.admin.forms import new, only, storage_of
 from tests.schedules.conftest import PUBLIC_KEY
 
 pytestmark = pytest.mark.slow
@@ -35,7 +35,7 @@ def is_advanced_open(response: Any) -> bool:
         (Policy(keep_bytes=1), "custom"),
     ],
 )
-def test_a_schedule_opens_on_its_preset_and_keeps_its_policy(
+def test_schedule_form_selects_the_matching_retention_preset_and_keeps_the_policy(
     ada: Belongings, policy: Policy, preset: str
 ) -> None:
     url = step_of(planned(ada, policy=policy), "edit")
@@ -52,24 +52,26 @@ def test_recommended_daily_policies_keep_every_backup_for_a_day() -> None:
     assert nightly.POLICY in daily
 
 
-def test_a_preset_ignores_the_hidden_rules(ada: Belongings) -> None:
+def test_retention_preset_overrides_the_hidden_custom_retention_fields(ada: Belongings) -> None:
     ada.client.post(ADD, new(ada, keep_preset="week", keep_daily="9", keep_size="much", keep_failed="2"))
     assert (Policy.of(only()), only().keep_failed) == (Policy(keep_last=7), 2)
 
 
 @pytest.mark.parametrize("changed", [{"step": "check"}, {"name": ""}])
-def test_a_request_without_a_preset_stays_custom(ada: Belongings, changed: dict[str, str]) -> None:
+def test_form_posted_without_a_retention_preset_keeps_its_custom_retention(
+    ada: Belongings, changed: dict[str, str]
+) -> None:
     form = Form(ada.client.post(ADD, new(ada, keep_daily="9", **changed)).content.decode())
     ada.client.post(ADD, form.sent(name="mine"))
     assert Policy.of(only()) == Policy(keep_daily=9)
 
 
-def test_an_unknown_preset_is_rejected(ada: Belongings) -> None:
+def test_unknown_retention_preset_is_rejected(ada: Belongings) -> None:
     response = ada.client.post(ADD, new(ada, keep_preset="decade"))
     assert list(response.context["parts"].retention.errors) == ["keep_preset"]
 
 
-def test_advanced_stays_closed_while_it_holds_only_defaults(ada: Belongings) -> None:
+def test_advanced_form_section_stays_collapsed_while_it_holds_only_defaults(ada: Belongings) -> None:
     assert not is_advanced_open(ada.client.get(ADD))
     made = planned(ada, storages=[Target(ada.storage)], policy=Policy(keep_last=2))
     for url in (ADD, step_of(made, "edit")):
@@ -79,7 +81,7 @@ def test_advanced_stays_closed_while_it_holds_only_defaults(ada: Belongings) -> 
         assert not is_advanced_open(ada.client.post(url, form.sent("check")))
 
 
-def test_the_weekly_drill_is_summarized_and_survives_a_save(ada: Belongings) -> None:
+def test_schedule_form_summarizes_the_weekly_drill_and_keeps_it_on_save(ada: Belongings) -> None:
     assert "set to weekly" not in ada.client.get(ADD).text
     url = step_of(nightly.ensure_schedule(ada.database, "UTC", by=ada.user)[0], "edit")
     form = form_of(ada, url)
@@ -90,7 +92,7 @@ def test_the_weekly_drill_is_summarized_and_survives_a_save(ada: Belongings) -> 
     assert only().drill_days == 7
 
 
-def test_advanced_opens_for_each_saved_setting_in_it(ada: Belongings) -> None:
+def test_advanced_form_section_is_expanded_for_any_non_default_setting_in_it(ada: Belongings) -> None:
     settings: list[dict[str, Any]] = [
         {"skip_missed": True},
         {"overlap": "skip"},
@@ -110,7 +112,7 @@ def test_advanced_opens_for_each_saved_setting_in_it(ada: Belongings) -> None:
         assert is_advanced_open(ada.client.get(step_of(made, "edit"))), setting
 
 
-def test_advanced_opens_for_errors_and_after_its_buttons(ada: Belongings) -> None:
+def test_advanced_form_section_is_expanded_after_its_errors_or_button_presses(ada: Belongings) -> None:
     form = form_of(ada, ADD)
     changes: list[dict[str, Any]] = [
         {"keep_failed": "many"},

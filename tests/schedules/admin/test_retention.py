@@ -1,4 +1,4 @@
-"""Storages and rules in the form, and what they would delete."""
+"""Storages and retention in the schedule form, and the retention preview."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from schedules.retention import Policy
 from schedules.spec import Target, plan_of
 from tests.admin.conftest import Belongings, stored_backup
 from tests.schedules.admin.conftest import ADD, LIST, form_of, planned, step_of
-from tests.schedules.admin.test_form import storage_of
+from tests.schedules.admin.forms import storage_of
 
 pytestmark = pytest.mark.slow
 
@@ -35,13 +35,13 @@ def history(schedule: Schedule, owned: Belongings, count: int) -> list[BackupJob
 
 
 def rows(ada: Belongings, url: str, pressed: str, **changed: Any) -> list[str | None]:
-    """The storages chosen after a button."""
+    """Press a button in the form and return the storages that are then selected."""
     response = ada.client.post(url, form_of(ada, url).sent(pressed, **changed))
     assert response.status_code == 200
     return [form["storage"].value() for form in response.context["parts"].rows]
 
 
-def test_rows_are_added_moved_and_removed_by_buttons(ada: Belongings) -> None:
+def test_schedule_form_buttons_add_move_and_remove_storage_rows_without_saving(ada: Belongings) -> None:
     near, far = storage_of(ada, "near"), storage_of(ada, "far")
     made = planned(ada, storages=[Target(near), Target(far, Policy(keep_last=2))])
     url = step_of(made, "edit")
@@ -62,7 +62,7 @@ def test_rows_are_added_moved_and_removed_by_buttons(ada: Belongings) -> None:
     assert [target.storage for target in plan_of(made).storages] == [near, far], "nothing is saved yet"
 
 
-def test_storages_are_saved_in_order_with_their_rules(ada: Belongings) -> None:
+def test_schedule_form_saves_storages_in_order_with_per_storage_retention(ada: Belongings) -> None:
     near, far = storage_of(ada, "near"), storage_of(ada, "far")
     first = form_of(ada, f"{ADD}?database={ada.database.pk}")
     text = ada.client.post(ADD, first.sent("row:add", name="mine")).content.decode()
@@ -79,7 +79,9 @@ def test_storages_are_saved_in_order_with_their_rules(ada: Belongings) -> None:
 @pytest.mark.parametrize(
     ("chosen", "reason"), [(["a", "a"], "is already selected"), (["", "a"], "Select a primary storage")]
 )
-def test_rows_that_do_not_go_together_are_refused(ada: Belongings, chosen: list[str], reason: str) -> None:
+def test_schedule_form_rejects_a_duplicate_storage_or_a_missing_primary_storage(
+    ada: Belongings, chosen: list[str], reason: str
+) -> None:
     a = storage_of(ada, "a")
     url = step_of(planned(ada, storages=[Target(ada.storage), Target(a)]), "edit")
     given = [str(a.pk) if name else "" for name in chosen]
@@ -91,7 +93,7 @@ def test_rows_that_do_not_go_together_are_refused(ada: Belongings, chosen: list[
 
 
 @pytest.mark.parametrize("with_script", [True, False])
-def test_the_preview_says_what_would_go_and_why_others_stay(
+def test_retention_preview_shows_which_copies_would_expire_and_why_others_are_kept(
     ada: Belongings, with_script: bool, settings: Any
 ) -> None:
     made = planned(ada, policy=Policy(keep_last=4))
@@ -121,7 +123,7 @@ def test_the_preview_says_what_would_go_and_why_others_stay(
     assert BackupCopy.objects.filter(delete_after=None, state="good").count() == 6, "it only looks"
 
 
-def test_the_preview_counts_days_in_the_zone_that_is_typed(ada: Belongings) -> None:
+def test_retention_preview_counts_days_in_the_time_zone_entered_in_the_form(ada: Belongings) -> None:
     made = planned(ada, timezone="Europe/Berlin", policy=Policy(keep_daily=2))
     for backup, hour in zip(history(made, ada, 2), (23, 22), strict=True):
         BackupJob.objects.filter(pk=backup.pk).update(slot=f"2026-01-10T{hour}:30Z")
@@ -135,7 +137,7 @@ def test_the_preview_counts_days_in_the_zone_that_is_typed(ada: Belongings) -> N
     assert "Nothing would be deleted now." in preview("Nowhere/At_All")
 
 
-def test_the_preview_of_rules_that_are_wrong_says_so(ada: Belongings, nightly: Schedule) -> None:
+def test_retention_preview_reports_invalid_retention_values(ada: Belongings, nightly: Schedule) -> None:
     form = form_of(ada, step_of(nightly, "edit"))
     wrong = {"keep_preset": "custom", "keep_daily": "-1", "storages__0__keep_last": "x"}
     text = ada.client.post(PREVIEW, form.sent(**wrong)).content.decode()
@@ -145,7 +147,9 @@ def test_the_preview_of_rules_that_are_wrong_says_so(ada: Belongings, nightly: S
     assert response.status_code == 400
 
 
-def test_the_preview_of_a_new_or_a_broken_schedule_is_calm(ada: Belongings, nightly: Schedule) -> None:
+def test_retention_preview_handles_a_new_schedule_and_an_invalid_time_zone(
+    ada: Belongings, nightly: Schedule
+) -> None:
     assert (
         "Nothing would be deleted now." in ada.client.post(PREVIEW, form_of(ada, ADD).sent()).content.decode()
     )
@@ -154,7 +158,7 @@ def test_the_preview_of_a_new_or_a_broken_schedule_is_calm(ada: Belongings, nigh
     assert "not a known time zone" in ada.client.post(PREVIEW, form.sent()).content.decode()
 
 
-def test_a_tightened_policy_puts_into_the_trash_what_the_preview_said(ada: Belongings) -> None:
+def test_saving_a_stricter_retention_policy_moves_expired_copies_to_the_trash(ada: Belongings) -> None:
     made = planned(ada)
     history(made, ada, 3)
     url = step_of(made, "edit")
@@ -166,13 +170,13 @@ def test_a_tightened_policy_puts_into_the_trash_what_the_preview_said(ada: Belon
 
 
 @pytest.mark.parametrize("count", [1, 999, 1_000_000_000, 1_234_567_891, 5 * 10**13])
-def test_a_cap_in_gigabytes_is_the_same_number_again(count: int) -> None:
+def test_size_limit_formatted_in_gigabytes_parses_back_to_the_same_byte_count(count: int) -> None:
     shown = retention.format_gigabytes(count)
     assert parse_bytes(shown) == count
     assert "E" not in shown
 
 
-def test_policies_in_words() -> None:
+def test_retention_policy_is_described_in_plain_english() -> None:
     assert retention.describe_policy(Policy()) == "all backups"
     assert retention.describe_policy(Policy(keep_days=1, keep_daily=7)) == "the last 24 hours, 7 daily"
     full = Policy(keep_last=3, keep_days=2, keep_daily=7, keep_yearly=1, keep_bytes=5 * 10**10)

@@ -1,4 +1,4 @@
-"""When a schedule fires: fields, refusals, zones. The days on which clocks change are in test_cron_clocks."""
+"""Cron fields, errors and time zones. Daylight saving time is tested in test_cron_clocks."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def runs(expression: str, count: int = 3) -> list[str]:
         ("@monthly", ["Tue 2026-09-01 00:00", "Thu 2026-10-01 00:00", "Sun 2026-11-01 00:00"]),
         ("@yearly", ["Fri 2027-01-01 00:00", "Sat 2028-01-01 00:00", "Mon 2029-01-01 00:00"]),
         ("@annually", ["Fri 2027-01-01 00:00", "Sat 2028-01-01 00:00", "Mon 2029-01-01 00:00"]),
-        # Both days set: either will do, also where one side names all, or a date that never occurs.
+        # If both day fields are set, either may match, even if one covers all days or never occurs.
         ("0 0 13 * fri", ["Fri 2026-08-07 00:00", "Thu 2026-08-13 00:00", "Fri 2026-08-14 00:00"]),
         ("0 0 */15 * fri", ["Fri 2026-08-07 00:00", "Fri 2026-08-14 00:00", "Sun 2026-08-16 00:00"]),
         ("0 0 1-31 * fri", ["Sun 2026-08-02 00:00", "Mon 2026-08-03 00:00", "Tue 2026-08-04 00:00"]),
@@ -59,7 +59,9 @@ def runs(expression: str, count: int = 3) -> list[str]:
         ("0 0 */1 * fri", ["Fri 2026-08-07 00:00", "Fri 2026-08-14 00:00", "Fri 2026-08-21 00:00"]),
     ],
 )
-def test_the_fields(expression: str, expected: list[str]) -> None:
+def test_cron_field_syntax_and_shorthands_give_the_expected_run_times(
+    expression: str, expected: list[str]
+) -> None:
     assert runs(expression) == expected
 
 
@@ -92,7 +94,7 @@ def test_the_fields(expression: str, expected: list[str]) -> None:
         ("*/90 * * * *", "minute: a step of 90 is out of range; expected 1-60"),
         ("0 22-2 * * *", "hour: the range '22-2' is reversed; use 22-23,0-2 instead"),
         ("0 0 * * sat-mon", "day of week: the range 'sat-mon' is reversed; use sat-7,0-mon instead"),
-        # What croniter takes beyond cron.
+        # Extensions that croniter accepts but standard cron does not.
         ("0 0 L * *", "day of month: 'L' is invalid"),
         ("0 0 15W * *", "day of month: '15W' is invalid"),
         ("0 0 * * L5", "day of week: 'L5' is invalid"),
@@ -103,7 +105,7 @@ def test_the_fields(expression: str, expected: list[str]) -> None:
         ("0 0 ? * *", "day of month: '.' is invalid"),
         ("@reboot", "'@reboot' is not a supported shorthand.*@hourly, @daily"),
         ("@every 1h", "'@every 1h' is not a supported shorthand"),
-        # What never occurs.
+        # Dates that never occur.
         ("0 0 31 2 *", "day of month: this date never occurs"),
         ("0 0 30 feb *", "day of month: this date never occurs"),
         ("0 0 30-31 2 *", "day of month: this date never occurs"),
@@ -111,7 +113,7 @@ def test_the_fields(expression: str, expected: list[str]) -> None:
         (",".join(["1"] * 200) + " * * * *", "longer than 200 characters"),
     ],
 )
-def test_what_is_refused_says_the_field_and_what_is_wrong(expression: str, says: str) -> None:
+def test_invalid_cron_expression_error_names_the_field_and_the_problem(expression: str, says: str) -> None:
     with pytest.raises(CronError, match=says):
         check(expression, "UTC")
     with pytest.raises(CronError, match=says):
@@ -119,7 +121,7 @@ def test_what_is_refused_says_the_field_and_what_is_wrong(expression: str, says:
 
 
 @pytest.mark.parametrize("zone", ["UTC", BERLIN, "America/Argentina/Ushuaia", "Etc/GMT+3", "Pacific/Chatham"])
-def test_zones_by_their_names(zone: str) -> None:
+def test_iana_time_zone_names_are_accepted(zone: str) -> None:
     check("@daily", zone)
 
 
@@ -138,12 +140,12 @@ def test_zones_by_their_names(zone: str) -> None:
         ("UTC\0", "not a known time zone"),
     ],
 )
-def test_an_unknown_zone_is_a_clear_error(zone: str, says: str) -> None:
+def test_unknown_time_zone_is_rejected_with_a_clear_error(zone: str, says: str) -> None:
     with pytest.raises(CronError, match=says):
         check("@daily", zone)
 
 
-def test_strictly_after_and_in_utc() -> None:
+def test_next_run_is_strictly_after_the_given_time_and_in_utc() -> None:
     slot = next_run("30 2 * * *", BERLIN, NOON)
     assert slot == datetime(2026, 8, 2, 0, 30, tzinfo=UTC)
     assert slot.tzinfo is UTC
@@ -152,35 +154,35 @@ def test_strictly_after_and_in_utc() -> None:
     assert next_run("30 2 * * *", BERLIN, slot + timedelta(microseconds=1)) == slot + timedelta(days=1)
 
 
-def test_after_may_be_given_in_any_zone() -> None:
+def test_next_run_accepts_a_start_time_in_any_time_zone() -> None:
     there = NOON.astimezone(ZoneInfo("Asia/Kathmandu"))
     assert next_run("*/5 * * * *", BERLIN, there) == NOON + timedelta(minutes=5)
 
 
-def test_a_time_without_zone_is_no_instant() -> None:
+def test_next_run_rejects_a_naive_datetime() -> None:
     with pytest.raises(ValueError, match="zone"):
         next_run("@daily", BERLIN, datetime(2026, 8, 1))
 
 
-def test_a_leap_day_is_found_over_a_century_without_one() -> None:
+def test_next_run_on_february_29_skips_the_non_leap_year_2100() -> None:
     assert next_run("0 0 29 2 *", "UTC", datetime(2096, 3, 1, tzinfo=UTC)) == datetime(
         2104, 2, 29, tzinfo=UTC
     )
 
 
-def test_both_days_set_is_warned_of() -> None:
+def test_cron_with_both_day_of_month_and_day_of_week_gets_a_warning() -> None:
     assert "either" in warnings("0 0 13 * fri")[0]
     assert warnings("0 0 13 * *") == warnings("0 0 * * fri") == warnings("@daily") == []
 
 
-def test_the_previous_run() -> None:
+def test_previous_run_is_the_latest_cron_match_in_the_window_or_none() -> None:
     week = NOON - timedelta(days=7)
     assert previous_run("30 2 * * *", BERLIN, NOON, week) == datetime(2026, 8, 1, 0, 30, tzinfo=UTC)
     assert previous_run("0 0 * * mon", BERLIN, NOON, week) == datetime(2026, 7, 26, 22, 0, tzinfo=UTC)
     assert previous_run("0 0 1 1 *", BERLIN, NOON, week) is None
 
 
-def test_the_previous_run_includes_both_ends() -> None:
+def test_previous_run_search_window_includes_both_bounds() -> None:
     slot = datetime(2026, 8, 1, 0, 30, tzinfo=UTC)
     second, day = timedelta(seconds=1), timedelta(days=1)
     assert previous_run("30 2 * * *", BERLIN, slot, slot) == slot
@@ -189,7 +191,7 @@ def test_the_previous_run_includes_both_ends() -> None:
     assert previous_run("30 2 * * *", BERLIN, slot, slot + second) is None
 
 
-def test_the_previous_run_walks_through_no_half_a_million(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_previous_run_takes_few_steps_even_for_a_long_search_window(monkeypatch: pytest.MonkeyPatch) -> None:
     steps = 0
 
     def counted(expression: str, zone: str, after: datetime) -> datetime:

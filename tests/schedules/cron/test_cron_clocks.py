@@ -1,4 +1,4 @@
-"""The days on which clocks change: a table from many zones, and random expressions against the rule."""
+"""Cron around clock changes: fixed cases in many zones, and random ones against the test oracle."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 
 from schedules import cron
 from schedules.cron import CronError, next_run, previous_run
-from tests.schedules.clocks import DAY, MINUTE, by_minute
+from tests.schedules.cron.expressions import EXPRESSIONS
+from tests.schedules.cron_oracle import DAY, MINUTE, by_minute
 
 
 def between(expression: str, zone: str, start: datetime, end: datetime) -> list[datetime]:
@@ -44,7 +45,7 @@ CASES = [
         "15 * 29 * *",
         ["00:15+0100", "01:15+0100", *each(range(3, 24), "15", "+0200")],
     ),
-    # Back, 03:00 to 02:00: the first time only; by the hour both.
+    # Back, 03:00 to 02:00: a fixed hour fires only the first time, a wildcard hour both times.
     ("Europe/Berlin", "2026-10-25", "30 2 * * *", ["02:30+0200"]),
     ("Europe/Berlin", "2026-10-25", "0,30 2 * * *", ["02:00+0200", "02:30+0200"]),
     ("Europe/Berlin", "2026-10-25", "0 2-3 * * *", ["02:00+0200", "03:00+0100"]),
@@ -124,7 +125,9 @@ CASES = [
 
 
 @pytest.mark.parametrize(("zone", "day", "expression", "expected"), CASES)
-def test_a_day_of_change(zone: str, day: str, expression: str, expected: list[str]) -> None:
+def test_cron_fires_at_the_expected_times_on_days_when_the_clocks_change(
+    zone: str, day: str, expression: str, expected: list[str]
+) -> None:
     start = datetime.fromisoformat(day).replace(tzinfo=ZoneInfo(zone)).astimezone(UTC)
     slots = between(expression, zone, start - 2 * DAY, start + 3 * DAY)
     local = [slot.astimezone(ZoneInfo(zone)) for slot in slots]
@@ -132,7 +135,7 @@ def test_a_day_of_change(zone: str, day: str, expression: str, expected: list[st
 
 
 def made_up_zone(changes: list[tuple[datetime, int]]) -> ZoneInfo:
-    """A zone at UTC until its first change; each is an instant and the hours from UTC that hold then."""
+    """Build a zone that starts at UTC. Each change is an instant and the new offset in hours."""
     offsets = sorted({0, *(hours for _, hours in changes)}, key=abs)
     header = struct.pack(">4s16x6l", b"TZif", 0, 0, 0, len(changes), len(offsets), 4)
     times = b"".join(struct.pack(">l", int(moment.timestamp())) for moment, _ in changes)
@@ -141,7 +144,9 @@ def made_up_zone(changes: list[tuple[datetime, int]]) -> ZoneInfo:
     return ZoneInfo.from_file(io.BytesIO(header + times + kinds + types + b"ODD\0"), key="Odd")
 
 
-def test_clocks_that_jump_back_and_on_again_stop_no_search(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_next_run_is_found_when_clocks_jump_back_and_then_forward_within_hours(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """03:00 is 01:00 again, and at 02:00 it is 04:00: the next 02:30 is tomorrow's."""
     turn = datetime(2026, 6, 1, 3, tzinfo=UTC)
     zone = made_up_zone([(turn, -2), (turn + timedelta(hours=1), 0)])
@@ -151,7 +156,7 @@ def test_clocks_that_jump_back_and_on_again_stop_no_search(monkeypatch: pytest.M
     assert next_run("30 2 * * *", "Odd", turn + 10 * MINUTE) == turn - 30 * MINUTE + DAY
 
 
-# Around a change each, as instants.
+# The UTC time of a clock change in each zone.
 CHANGES = [
     ("Europe/Berlin", "2026-03-29T01:00"),
     ("Europe/Berlin", "2026-10-25T01:00"),
@@ -175,27 +180,6 @@ CHANGES = [
 ]
 
 
-def field(low: int, high: int) -> st.SearchStrategy[str]:
-    number = st.integers(low, high)
-    spans = st.tuples(number, number).map(sorted).map(lambda ends: f"{ends[0]}-{ends[1]}")
-    steps = st.integers(1, high)
-    part = number.map(str) | spans | st.builds(lambda span, step: f"{span}/{step}", spans, steps)
-    return (
-        st.just("*")
-        | steps.map(lambda step: f"*/{step}")
-        | st.lists(part, min_size=1, max_size=3).map(",".join)
-    )
-
-
-EXPRESSIONS = st.tuples(
-    field(0, 59),
-    field(0, 23) | st.sampled_from(["0", "1", "2", "23", "0,1", "1-3"]),
-    st.just("*") | field(1, 31),
-    st.just("*"),
-    st.just("*") | st.just("*") | field(0, 6),
-).map(" ".join)
-
-
 @settings(max_examples=150, deadline=None)
 @given(
     expression=EXPRESSIONS,
@@ -203,10 +187,10 @@ EXPRESSIONS = st.tuples(
     minutes=st.lists(st.integers(-1400, 1400), min_size=2, max_size=2).map(sorted),
     seconds=st.integers(0, 59),
 )
-def test_any_expression_around_any_change(
+def test_random_cron_expressions_match_the_reference_around_clock_changes(
     expression: str, change: tuple[str, str], minutes: list[int], seconds: int
 ) -> None:
-    """Always later, each slot of the rule and none besides, from wherever one looks."""
+    """From any starting point, the next and previous runs are exactly those of the test oracle."""
     zone, turn = change[0], datetime.fromisoformat(change[1]).replace(tzinfo=UTC)
     start, end = turn - DAY, turn + DAY
     slots = between(expression, zone, start, end)
@@ -222,7 +206,7 @@ def test_any_expression_around_any_change(
 
 @settings(max_examples=150, deadline=None)
 @given(text=st.text(alphabet="0123456789*/-,LRHW#?@ \tmonja", max_size=24))
-def test_whatever_is_typed_is_refused_or_comes_later(text: str) -> None:
+def test_random_cron_text_is_rejected_or_gives_a_future_run_time(text: str) -> None:
     now = datetime(2026, 10, 25, tzinfo=UTC)
     with suppress(CronError):
         assert next_run(text, "Europe/Berlin", now) > now

@@ -1,4 +1,4 @@
-"""A year of twenty expressions in thirteen zones: the rule, and what another implementation says."""
+"""A year of twenty expressions in thirteen zones, compared with the test oracle and with cronsim."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ import pytest
 from cronsim import CronSim
 
 from schedules.cron import next_run
-from tests.schedules.clocks import by_stretch
+from tests.schedules.cron_oracle import by_stretch
 
 pytestmark = pytest.mark.slow
 
-# Each in a year in which its clocks did something.
+# Each zone is tested in a year with a notable offset or clock change.
 YEARS = {
     "Europe/Berlin": 2026,
     "America/New_York": 2026,
@@ -61,7 +61,7 @@ HALF_HOUR = (
     "cronsim steps through the hours in real hours from a full one; after a change by half an hour it "
     "arrives at half past and misses the one wanted."
 )
-# Expression and zone: slots that only we have, slots that only cronsim has (as the clocks read), and why.
+# Maps (expression, zone) to the local times only pgbr has, those only cronsim has, and the reason.
 DIFFERENCES: dict[tuple[str, str], tuple[list[str], list[str], str]] = {
     ("*/15 2 * * *", "Europe/Berlin"): (
         ["2026-03-29 03:00+0200"],
@@ -104,7 +104,7 @@ def walk(step: Callable[[datetime], datetime], start: datetime, end: datetime) -
 
 
 @pytest.mark.parametrize("zone", YEARS)
-def test_a_year_of_each_expression(zone: str) -> None:
+def test_a_year_of_cron_runs_matches_the_reference_implementation_and_cronsim(zone: str) -> None:
     start = datetime(YEARS[zone], 1, 1, tzinfo=ZoneInfo(zone)).astimezone(UTC)
     end = datetime(YEARS[zone] + 1, 1, 1, tzinfo=UTC)
     for expression in EXPRESSIONS:

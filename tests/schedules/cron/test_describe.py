@@ -7,7 +7,7 @@ from hypothesis import given, settings
 
 from schedules.cron import CronError
 from schedules.cron.describe import describe_cron
-from tests.schedules.cron.test_cron_clocks import EXPRESSIONS
+from tests.schedules.cron.expressions import EXPRESSIONS
 
 
 @pytest.mark.parametrize(
@@ -27,10 +27,10 @@ from tests.schedules.cron.test_cron_clocks import EXPRESSIONS
         ("@Weekly", "At 00:00, only on Sunday"),
         ("@monthly", "At 00:00, on day 1 of the month"),
         ("@yearly", "At 00:00, on day 1 of the month, only in January"),
-        # Either day will do.
+        # Either day field may match.
         ("0 2 1 * mon-fri", "At 02:00, on day 1 of the month; also at 02:00, Monday through Friday"),
         ("0 2 1-31 * fri", "At 02:00, every day"),
-        # Not said to be regular where the last step is shorter.
+        # A step that does not divide the range is listed, not described as "every N".
         ("*/25 * * * *", "At 0, 25, and 50 minutes past the hour"),
         ("0 3 */10 * *", "At 03:00, on day 1, 11, 21, and 31 of the month"),
         ("0 3 * * */2", "At 03:00, only on Sunday, Tuesday, Thursday, and Saturday"),
@@ -38,21 +38,21 @@ from tests.schedules.cron.test_cron_clocks import EXPRESSIONS
         ("*/60 * * * *", "Every hour"),
     ],
 )
-def test_an_expression_in_words(expression: str, words: str) -> None:
+def test_cron_expression_is_described_in_plain_english(expression: str, words: str) -> None:
     assert describe_cron(expression) == words
 
 
-def test_it_is_english_on_every_server(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cron_description_is_english_in_any_locale(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("locale.getlocale", lambda: ("de_DE", "UTF-8"))
     assert describe_cron("31 2 * * mon") == "At 02:31, only on Monday"
 
 
-def test_what_cannot_be_read_is_refused() -> None:
+def test_describing_an_invalid_cron_expression_raises_an_error() -> None:
     with pytest.raises(CronError, match="minute: 61 is out of range"):
         describe_cron("61 * * * *")
 
 
 @settings(max_examples=150, deadline=None)
 @given(expression=EXPRESSIONS)
-def test_whatever_is_accepted_has_words(expression: str) -> None:
+def test_every_valid_cron_expression_has_a_description(expression: str) -> None:
     assert describe_cron(expression)

@@ -1,4 +1,4 @@
-"""What is to be told follows from the history: once, and of what has been since there is an address."""
+"""Pings are derived from the backup history: once each, and only for events after the URL was set."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def kinds() -> list[str]:
     [
         ("pending", {"started_at": None}, []),
         ("running", {}, ["start"]),
-        ("pending", {}, ["start"]),  # handed back: it had started
+        ("pending", {}, ["start"]),  # requeued after it had started
         ("completed", {}, ["start", "success"]),
         ("failed", {}, ["failure", "start"]),
         ("cancelled", {}, ["failure", "start"]),
@@ -42,7 +42,7 @@ def kinds() -> list[str]:
         ("completed", {"started_at": 2 * DAY, "completed_at": DAY + HOUR}, []),
     ],
 )
-def test_outbox_follows_from_the_history(
+def test_heartbeat_pings_are_queued_once_from_the_status_of_recent_backups(
     pinged: Schedule, status: str, columns: dict[str, Any], expected: list[str]
 ) -> None:
     run_of(pinged, status, **columns)
@@ -52,7 +52,9 @@ def test_outbox_follows_from_the_history(
     assert pings.collect_pings() == 0
 
 
-def test_only_what_the_schedule_has_an_address_for(make_schedule: MakeSchedule, monitor: Monitor) -> None:
+def test_ping_is_queued_only_if_the_schedule_has_a_url_for_that_event(
+    make_schedule: MakeSchedule, monitor: Monitor
+) -> None:
     run_of(make_schedule("quiet"))
     run_of(make_schedule("loud", ping_failure_url=monitor.url), "failed")
 
@@ -60,7 +62,7 @@ def test_only_what_the_schedule_has_an_address_for(make_schedule: MakeSchedule, 
     assert kinds() == ["failure"]
 
 
-def test_manual_backups_are_nobodys(pinged: Schedule) -> None:
+def test_backup_without_a_schedule_queues_no_heartbeat_ping(pinged: Schedule) -> None:
     run_of(pinged)
     BackupJob.objects.update(schedule_id=None)
 
@@ -81,7 +83,7 @@ def test_manual_backups_are_nobodys(pinged: Schedule) -> None:
         (("", "https://example.com/key/nightly", ""), ("", None, "")),
     ],
 )
-def test_address_of_a_check_implies_the_others(
+def test_healthchecks_success_url_implies_the_start_and_failure_urls(
     make_schedule: MakeSchedule, urls: tuple[str, str, str], expected: tuple[str, str | None, str]
 ) -> None:
     start, success, failure = urls
@@ -93,7 +95,7 @@ def test_address_of_a_check_implies_the_others(
     assert found == {kind: url for kind, url in told.items() if url}
 
 
-def test_new_address_is_not_told_what_has_been(
+def test_newly_added_heartbeat_url_gets_no_pings_for_earlier_events(
     make_schedule: MakeSchedule, monitor: Monitor, user: User
 ) -> None:
     schedule = make_schedule()
@@ -110,7 +112,7 @@ def test_new_address_is_not_told_what_has_been(
     assert monitor.paths == ["/failure"]
 
 
-def test_collecting_goes_by_the_index_of_a_schedules_runs(pinged: Schedule) -> None:
+def test_ping_collection_query_uses_the_schedule_index_of_backup_jobs(pinged: Schedule) -> None:
     with connection.cursor() as cursor:
         cursor.execute(
             "INSERT INTO backup_jobs (id, user_id, database_name, schedule_id, status, flags, warnings, log,"
@@ -128,7 +130,7 @@ def test_collecting_goes_by_the_index_of_a_schedules_runs(pinged: Schedule) -> N
     assert "Seq Scan on backup_jobs" not in plan
 
 
-def test_old_rows_are_forgotten(pinged: Schedule) -> None:
+def test_old_heartbeat_ping_rows_are_purged(pinged: Schedule) -> None:
     run_of(pinged)
     pings.collect_pings()
     SchedulePing.objects.filter(kind="start").update(created_at=Now() - 31 * DAY)

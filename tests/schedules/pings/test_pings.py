@@ -1,9 +1,8 @@
-"""Calls get through to a monitor that answers, in order and once, and hold up nobody where one does not."""
+"""Pings are delivered once and in order, and an unresponsive monitor does not delay the others."""
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
 from datetime import timedelta
 
 import pytest
@@ -14,9 +13,10 @@ from jobs.models import BackupJob
 from jobs.util import http
 from schedules import pings
 from schedules.models import Schedule, SchedulePing
-from tests.schedules.conftest import MakeSchedule
+from tests.schedules.conftest import MakeSchedule, clock
 from tests.schedules.monitor import Answer, Monitor
 from tests.schedules.outbox import HOUR, monitor, pinged, run_of
+from tests.schedules.pings.threads import in_a_thread
 
 __all__ = ["monitor", "pinged"]
 
@@ -27,7 +27,9 @@ def due_now() -> None:
     SchedulePing.objects.filter(next_attempt_at__isnull=False).update(next_attempt_at=Now())
 
 
-def test_start_goes_before_the_verdict(pinged: Schedule, monitor: Monitor) -> None:
+def test_start_ping_is_sent_before_the_failure_ping_of_the_same_backup(
+    pinged: Schedule, monitor: Monitor
+) -> None:
     backup = run_of(pinged, "failed", error="The disk is full.")
     pings.collect_pings()
     SchedulePing.objects.filter(kind="failure").update(next_attempt_at=Now() - HOUR)
@@ -41,7 +43,7 @@ def test_start_goes_before_the_verdict(pinged: Schedule, monitor: Monitor) -> No
     assert pings.send_due_pings() == 0
 
 
-def test_success_says_how_much_it_was(pinged: Schedule, monitor: Monitor) -> None:
+def test_success_ping_reports_the_backup_size_and_duration(pinged: Schedule, monitor: Monitor) -> None:
     run_of(pinged, size=15_300_000)
     pings.collect_pings()
     pings.send_due_pings()
@@ -49,7 +51,7 @@ def test_success_says_how_much_it_was(pinged: Schedule, monitor: Monitor) -> Non
     assert "15.3 MB in 1m" in monitor.calls[1].body
 
 
-def test_failed_call_is_made_again_later(pinged: Schedule, monitor: Monitor) -> None:
+def test_failed_heartbeat_ping_is_retried_after_a_delay(pinged: Schedule, monitor: Monitor) -> None:
     monitor.answers["/start"] = [500]
     run_of(pinged, "running")
     pings.collect_pings()
@@ -75,7 +77,7 @@ def test_failed_call_is_made_again_later(pinged: Schedule, monitor: Monitor) -> 
         (b'{"ok":false,"msg":"Monitor not found or not active."}', "rejected"),
     ],
 )
-def test_a_ping_that_the_monitor_ignores_is_not_delivered(
+def test_ping_answered_with_200_and_a_rejection_body_counts_as_failed_and_is_retried(
     pinged: Schedule, monitor: Monitor, body: bytes, reason: str
 ) -> None:
     monitor.answers["/start"] = [body, b"OK"]
@@ -90,12 +92,18 @@ def test_a_ping_that_the_monitor_ignores_is_not_delivered(
     assert pings.send_due_pings() == 1
 
 
-def test_pauses_grow_and_after_an_hour_it_is_given_up(pinged: Schedule, monitor: Monitor) -> None:
+def test_failing_heartbeat_ping_backs_off_and_is_abandoned_after_an_hour(
+    pinged: Schedule, monitor: Monitor
+) -> None:
     monitor.answers["/start"] = [500] * 20
     run_of(pinged, "running")
     pings.collect_pings()
-    for _ in range(4):
+    for seconds in (15, 30, 60, 120):
+        before = clock()
         pings.send_due_pings()
+        next_attempt_at = SchedulePing.objects.get().next_attempt_at
+        assert next_attempt_at is not None
+        assert before <= next_attempt_at - timedelta(seconds=seconds) <= clock()
         due_now()
     SchedulePing.objects.update(created_at=Now() - timedelta(minutes=57))
 
@@ -108,7 +116,9 @@ def test_pauses_grow_and_after_an_hour_it_is_given_up(pinged: Schedule, monitor:
     assert len(monitor.calls) == 5
 
 
-def test_start_is_not_told_after_the_verdict(pinged: Schedule, monitor: Monitor) -> None:
+def test_failed_start_ping_is_not_retried_once_the_success_ping_is_sent(
+    pinged: Schedule, monitor: Monitor
+) -> None:
     monitor.answers["/start"] = [500]
     run_of(pinged)
     pings.collect_pings()
@@ -122,7 +132,9 @@ def test_start_is_not_told_after_the_verdict(pinged: Schedule, monitor: Monitor)
     assert start.error == f"127.0.0.1 answered 500 Internal Server Error. {pings.LATE_START_REASON}"
 
 
-def test_verdict_waits_while_its_start_is_on_its_way(pinged: Schedule, monitor: Monitor) -> None:
+def test_failure_ping_waits_while_another_worker_is_sending_the_start_ping(
+    pinged: Schedule, monitor: Monitor
+) -> None:
     run_of(pinged, "running")
     pings.collect_pings()
     arrived, go_on = threading.Event(), threading.Event()
@@ -140,7 +152,7 @@ def test_verdict_waits_while_its_start_is_on_its_way(pinged: Schedule, monitor: 
 
 
 def after(event: threading.Event | None = None, *, telling: threading.Event | None = None) -> Answer:
-    """A monitor's answer that comes only then, or tells that the call is there."""
+    """Return a monitor response that sets `telling` when the request arrives, then waits for `event`."""
 
     def answer() -> int:
         if telling:
@@ -150,19 +162,7 @@ def after(event: threading.Event | None = None, *, telling: threading.Event | No
     return answer
 
 
-def in_a_thread(work: Callable[[], object]) -> threading.Thread:
-    def run() -> None:
-        try:
-            work()
-        finally:
-            connections.close_all()
-
-    thread = threading.Thread(target=run)
-    thread.start()
-    return thread
-
-
-def test_silent_monitor_holds_nobody_up(
+def test_unresponsive_monitor_does_not_delay_pings_to_other_monitors(
     make_schedule: MakeSchedule, monitor: Monitor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(http, "TIMEOUT_SECONDS", 5.0)
@@ -178,7 +178,7 @@ def test_silent_monitor_holds_nobody_up(
         assert pings.send_due_pings() == 3, "the silent ones answer only once the lively one has been called"
 
 
-def test_host_that_was_silent_is_not_waited_for_again(
+def test_remaining_pings_in_a_batch_skip_a_host_that_timed_out(
     make_schedule: MakeSchedule, monitor: Monitor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(http, "TIMEOUT_SECONDS", 0.3)
@@ -196,7 +196,7 @@ def test_host_that_was_silent_is_not_waited_for_again(
     assert ["Not sent" in error for error in errors] == [False, True, True]
 
 
-def test_worker_that_is_about_to_end_leaves_the_rest_to_others(
+def test_worker_that_is_shutting_down_leaves_due_pings_queued(
     pinged: Schedule, monitor: Monitor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run_of(pinged)
@@ -208,7 +208,7 @@ def test_worker_that_is_about_to_end_leaves_the_rest_to_others(
     assert SchedulePing.objects.exclude(next_attempt_at=None).count() == 2
 
 
-def test_no_connection_is_held_while_a_monitor_takes_its_time(
+def test_no_database_connection_is_held_while_a_heartbeat_ping_is_sent(
     pinged: Schedule, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own, held = connections["default"], []
@@ -232,7 +232,7 @@ def test_no_connection_is_held_while_a_monitor_takes_its_time(
         (http.RequestFailed("Bad status: \x00"), "Bad status"),
     ],
 )
-def test_an_error_in_one_ping_keeps_the_other_results(
+def test_exception_in_one_ping_does_not_lose_the_results_of_the_other_pings(
     pinged: Schedule, monkeypatch: pytest.MonkeyPatch, raised: Exception, stored: str
 ) -> None:
     def call(url: str, *_: object, **__: object) -> str:
@@ -250,7 +250,9 @@ def test_an_error_in_one_ping_keeps_the_other_results(
     assert [stored in str(ping.error) for ping in SchedulePing.objects.filter(kind="start")] == [True, True]
 
 
-def test_address_that_was_taken_away_is_not_called(pinged: Schedule, monitor: Monitor) -> None:
+def test_queued_ping_is_abandoned_when_its_url_is_removed_from_the_schedule(
+    pinged: Schedule, monitor: Monitor
+) -> None:
     run_of(pinged, "running")
     pings.collect_pings()
     Schedule.objects.update(ping_start_url="")
@@ -261,7 +263,7 @@ def test_address_that_was_taken_away_is_not_called(pinged: Schedule, monitor: Mo
     assert not monitor.calls
 
 
-def test_three_workers_make_each_call_once(pinged: Schedule, monitor: Monitor) -> None:
+def test_three_concurrent_workers_send_each_heartbeat_ping_once(pinged: Schedule, monitor: Monitor) -> None:
     for _ in range(20):
         run_of(pinged)
 
@@ -278,7 +280,9 @@ def test_three_workers_make_each_call_once(pinged: Schedule, monitor: Monitor) -
     assert len({called.body for called in monitor.calls}) == 40
 
 
-def test_lease_of_a_worker_that_died_runs_out(pinged: Schedule, monitor: Monitor) -> None:
+def test_pings_leased_by_a_dead_worker_are_sent_after_the_lease_expires(
+    pinged: Schedule, monitor: Monitor
+) -> None:
     run_of(pinged)
     pings.collect_pings()
     assert len(pings._lease()) == 2

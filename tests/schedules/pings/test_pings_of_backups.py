@@ -1,4 +1,4 @@
-"""Real backups of a schedule, and what its monitor hears of them."""
+"""The heartbeat pings that real backups of a schedule send."""
 
 from __future__ import annotations
 
@@ -19,14 +19,16 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 
 def run(backups: Backups, url: str, **urls: Any) -> BackupJob:
-    """The finished backup of a schedule that pings these."""
+    """Run a backup of a schedule with these heartbeat URLs, and return the finished job."""
     database = backups.register(url)
     plan = services.Plan(name="nightly", cron_expression="@daily", **urls)
     schedule = services.create(database, plan, by=backups.user)
     return backups.finish(services.run_now(schedule, by=backups.user))
 
 
-def test_backup_that_succeeds_is_told_at_start_and_end(backups: Backups, make_source: MakeSource) -> None:
+def test_successful_scheduled_backup_sends_start_and_success_pings(
+    backups: Backups, make_source: MakeSource
+) -> None:
     with Monitor() as monitor:
         urls = {f"ping_{kind}_url": f"{monitor.url}/{kind}" for kind in ("start", "success", "failure")}
         backup = run(backups, make_source(17).url, **urls)
@@ -36,7 +38,7 @@ def test_backup_that_succeeds_is_told_at_start_and_end(backups: Backups, make_so
     assert (backup.status, monitor.paths) == ("completed", ["/start", "/success"])
 
 
-def test_backup_that_fails_is_told_with_its_error(backups: Backups) -> None:
+def test_failed_backup_sends_a_failure_ping_with_the_error_but_no_password(backups: Backups) -> None:
     check = "/ping/0123abcd-0123-0123-0123-0123456789ab"
     with Monitor() as monitor:
         url = f"postgresql://app:hunter2@127.0.0.1:{free_port()}/gone"
@@ -49,7 +51,9 @@ def test_backup_that_fails_is_told_with_its_error(backups: Backups) -> None:
     assert "hunter2" not in monitor.calls[1].body
 
 
-def test_monitor_that_is_down_fails_no_backup(backups: Backups, make_source: MakeSource) -> None:
+def test_unreachable_heartbeat_monitor_does_not_fail_the_backup(
+    backups: Backups, make_source: MakeSource
+) -> None:
     backup = run(backups, make_source(17).url, ping_success_url=f"http://127.0.0.1:{free_port()}/x")
     pings.collect_pings()
 

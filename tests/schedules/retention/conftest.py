@@ -26,7 +26,7 @@ Backup = Callable[..., BackupJob]
 
 
 @pytest.fixture(autouse=True)
-def _patient(settings: Settings) -> None:
+def _no_storage_retries(settings: Settings) -> None:
     settings.STORAGE_RETRY_SECONDS = 0
 
 

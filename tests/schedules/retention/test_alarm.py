@@ -1,4 +1,4 @@
-"""An alarm is answered on the page of its backup, which has to be there for that."""
+"""An anomaly alert is acknowledged on its backup's page, so the backup is kept until then."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 @pytest.mark.parametrize("rule", ["keep_last", "keep_bytes"])
-def test_a_backup_stays_until_its_alarm_is_seen(
+def test_retention_keeps_a_backup_until_its_anomaly_alert_is_acknowledged(
     make_schedule: MakeSchedule, backup: Backup, rule: str
 ) -> None:
     schedule = make_schedule(**{rule: 1})

@@ -1,4 +1,4 @@
-"""Random histories as rows and objects, pruned for real."""
+"""Prunes random backup histories that have real rows and files."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ policies = st.builds(Policy, numbers, numbers, numbers, numbers, numbers, number
 @given(
     history=st.lists(runs, max_size=9, unique_by=lambda run: run.hours), policy=policies, keep_failed=numbers
 )
-def test_the_newest_good_one_survives_and_nothing_pinned_or_foreign_is_touched(
+def test_pruning_any_history_keeps_the_newest_valid_pinned_and_unrelated_backups(
     history: list[Run],
     policy: Policy,
     keep_failed: int | None,

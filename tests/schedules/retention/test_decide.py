@@ -1,9 +1,9 @@
-"""Retention as a function of values: cases by hand, then what holds for all of them."""
+"""Retention decisions as a pure function: example cases, then property tests."""
 
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -12,53 +12,29 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from schedules.retention import Candidate, Policy, apply_policy
+from tests.schedules.retention.histories import DAY, KATHMANDU, NOW, UTC_ZONE, daily, history, kept
 
 pytestmark = pytest.mark.slow
 
 BERLIN, NEW_YORK, LORD_HOWE = (
     ZoneInfo(name) for name in ("Europe/Berlin", "America/New_York", "Australia/Lord_Howe")
 )
-KATHMANDU, UTC_ZONE = ZoneInfo("Asia/Kathmandu"), ZoneInfo("UTC")
-NOW = datetime(2026, 3, 20, 12, 0, tzinfo=UTC)
-DAY = timedelta(days=1)
 
 
 def at(text: str, zone: ZoneInfo = UTC_ZONE, *, fold: int = 0) -> datetime:
     return datetime.fromisoformat(text).replace(tzinfo=zone, fold=fold)
 
 
-def history(*moments: datetime, size: int = 10, pinned: tuple[int, ...] = ()) -> list[Candidate]:
-    """Candidates with the ids 1, 2, … in this order."""
-    return [
-        Candidate(UUID(int=number), moment, size, number in pinned)
-        for number, moment in enumerate(moments, 1)
-    ]
-
-
-def kept(
-    candidates: list[Candidate], policy: Policy, *, now: datetime = NOW, zone: ZoneInfo = UTC_ZONE
-) -> list[int]:
-    decision = apply_policy(candidates, policy, now, zone)
-    assert {*decision.keep, *decision.delete} == {each.id for each in candidates}
-    assert not decision.keep.keys() & set(decision.delete)
-    return sorted(found.int for found in decision.keep)
-
-
-def daily(count: int, *, until: datetime = NOW) -> list[Candidate]:
-    """One a day, the oldest first, the last at `until`."""
-    return history(*(until - DAY * ago for ago in reversed(range(count))))
-
-
 # Each rule ---------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("policy", [Policy(), Policy(keep_hourly=0, keep_last=0, keep_bytes=0)])
-def test_without_a_rule_everything_stays(policy: Policy) -> None:
+def test_empty_retention_policy_keeps_every_backup(policy: Policy) -> None:
     assert kept(daily(30), policy) == list(range(1, 31))
     assert not policy.is_set
 
 
-def test_nothing_is_nothing() -> None:
+def test_retention_on_an_empty_history_returns_no_backups() -> None:
     assert kept([], Policy(keep_last=1)) == []
 
 
@@ -79,40 +55,40 @@ def test_nothing_is_nothing() -> None:
         (Policy(keep_bytes=1), [10]),
     ],
 )
-def test_rules_keep_what_they_say(policy: Policy, expected: list[int]) -> None:
+def test_each_retention_rule_keeps_the_expected_backups(policy: Policy, expected: list[int]) -> None:
     """Ten days up to Friday, 20 March: number 5 is the Sunday that ends the week before."""
     assert kept(daily(10), policy) == expected
 
 
-def test_days_are_of_24_hours_and_the_border_belongs_to_the_older() -> None:
+def test_keep_days_counts_24_hour_days_and_expires_a_backup_exactly_at_the_limit() -> None:
     candidates = history(NOW - 2 * DAY, NOW - 2 * DAY + timedelta(microseconds=1), NOW)
     assert kept(candidates, Policy(keep_days=2)) == [2, 3]
 
 
-def test_a_period_without_a_backup_does_not_count() -> None:
-    """As restic and borg count: a pause of half a year makes no daily backup too many."""
+def test_gfs_retention_does_not_count_days_or_months_without_a_backup() -> None:
+    """As in restic and borg, half a year without backups does not use up the daily backups."""
     old = [at("2025-09-01T10:00"), at("2025-09-02T10:00"), at("2025-09-03T10:00")]
     assert kept(history(*old, NOW), Policy(keep_daily=3)) == [2, 3, 4]
     assert kept(history(*old, NOW), Policy(keep_monthly=2)) == [3, 4]
 
 
-def test_of_a_period_the_newest_stays() -> None:
+def test_keep_daily_keeps_the_newest_backup_of_each_day() -> None:
     candidates = history(at("2026-03-19T01:00"), at("2026-03-19T23:00"), at("2026-03-20T01:00"))
     assert kept(candidates, Policy(keep_daily=5)) == [2, 3]
 
 
-def test_weeks_are_iso_weeks_also_over_new_year() -> None:
+def test_keep_weekly_uses_iso_weeks_across_new_year() -> None:
     """2026 began on a Thursday: the Monday before belongs to its first week."""
     candidates = history(at("2025-12-28T10:00"), at("2025-12-29T10:00"), at("2026-01-02T10:00"))
     assert kept(candidates, Policy(keep_weekly=9)) == [1, 3]
     assert kept(candidates, Policy(keep_yearly=9)) == [2, 3]
 
 
-def test_what_is_to_come_by_this_clock_is_young() -> None:
+def test_keep_days_keeps_a_backup_with_a_future_timestamp() -> None:
     assert kept(history(NOW - 9 * DAY, NOW + DAY), Policy(keep_days=1)) == [2]
 
 
-def test_of_two_at_the_same_moment_one_is_the_newest() -> None:
+def test_keep_last_1_keeps_exactly_one_of_two_backups_with_the_same_timestamp() -> None:
     assert kept(history(NOW, NOW), Policy(keep_last=1)) == [2]
 
 
@@ -163,7 +139,7 @@ def test_of_two_at_the_same_moment_one_is_the_newest() -> None:
             Policy(keep_hourly=9),
             [1, 2],
         ),
-        # Hours begin a quarter past those of UTC.
+        # Local hours begin 15 minutes after UTC hours.
         (KATHMANDU, [at("2026-01-10T10:10"), at("2026-01-10T10:20")], Policy(keep_hourly=9), [1, 2]),
         (UTC_ZONE, [at("2026-01-10T10:10"), at("2026-01-10T10:20")], Policy(keep_hourly=9), [2]),
         # Sunday evening in New York is Monday in UTC, and 31 December is next year.
@@ -172,7 +148,7 @@ def test_of_two_at_the_same_moment_one_is_the_newest() -> None:
         (NEW_YORK, [at("2026-01-31T12:00"), at("2026-02-01T03:00")], Policy(keep_monthly=9), [2]),
     ],
 )
-def test_periods_are_those_of_the_schedules_zone(
+def test_retention_periods_follow_the_schedules_time_zone(
     zone: ZoneInfo, moments: list[datetime], policy: Policy, expected: list[int]
 ) -> None:
     assert kept(history(*moments), policy, zone=zone) == expected
@@ -181,21 +157,21 @@ def test_periods_are_those_of_the_schedules_zone(
 # Pins, caps, reasons -----------------------------------------------------------------------------
 
 
-def test_pinned_ones_stay_and_count_in_the_cap() -> None:
+def test_pinned_backups_are_kept_and_count_towards_the_size_limit() -> None:
     candidates = history(*(NOW - DAY * ago for ago in (4, 3, 2, 1, 0)), pinned=(1,))
     assert kept(candidates, Policy(keep_last=2)) == [1, 4, 5]
     assert kept(candidates, Policy(keep_last=3, keep_bytes=30)) == [1, 4, 5]
     assert kept(candidates, Policy(keep_bytes=1)) == [1, 5]
 
 
-def test_the_cap_takes_the_oldest_until_it_fits_and_no_more() -> None:
+def test_size_limit_expires_the_oldest_backups_only_until_the_rest_fit() -> None:
     sizes = [50, 5, 40, 10]
     candidates = [replace(each, size=size) for each, size in zip(daily(4), sizes, strict=True)]
     assert kept(candidates, Policy(keep_bytes=60)) == [2, 3, 4]
     assert kept(candidates, Policy(keep_bytes=105)) == [1, 2, 3, 4]
 
 
-def test_every_reason_is_told() -> None:
+def test_retention_decision_lists_every_reason_for_keeping_a_backup() -> None:
     policy = Policy(keep_last=2, keep_days=1, keep_daily=2, keep_weekly=1, keep_monthly=1, keep_yearly=1)
     candidates = history(NOW - DAY, NOW, pinned=(2,))
     decision = apply_policy(candidates, policy, NOW, UTC_ZONE)
@@ -212,7 +188,7 @@ def test_every_reason_is_told() -> None:
     assert decision.keep[UUID(int=1)] == ["2 of the last 2", "newest of 2026-03-19 (2 of 2 days)"]
 
 
-# Whatever the history ----------------------------------------------------------------------------
+# Property tests ----- ----------------------------------------------------------------------------
 
 RULES = ("keep_last", "keep_days", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly")
 numbers = st.none() | st.integers(0, 12)
@@ -245,7 +221,7 @@ def ids(candidates: list[Candidate], policy: Policy, zone: ZoneInfo) -> set[UUID
 
 @settings(max_examples=300, deadline=None)
 @given(histories(), rules, caps, zones)
-def test_the_newest_and_the_pinned_survive_and_nothing_else_appears(
+def test_any_policy_decides_each_backup_once_and_keeps_the_newest_and_the_pinned(
     candidates: list[Candidate], policy: Policy, cap: int | None, zone: ZoneInfo
 ) -> None:
     policy = replace(policy, keep_bytes=cap)
@@ -262,10 +238,10 @@ def test_the_newest_and_the_pinned_survive_and_nothing_else_appears(
 
 @settings(max_examples=300, deadline=None)
 @given(histories(), rules, st.sampled_from(RULES), st.integers(0, 12), zones)
-def test_a_stricter_rule_never_keeps_more(
+def test_stricter_retention_rule_never_keeps_more_backups(
     candidates: list[Candidate], policy: Policy, name: str, number: int, zone: ZoneInfo
 ) -> None:
-    """Smaller, or left out while another rule stays."""
+    """A rule is stricter if its number is smaller, or if it is removed while another rule remains."""
     stricter = replace(policy, **{name: min(number, getattr(policy, name) or 0)})
     if stricter.is_set:
         assert ids(candidates, stricter, zone) <= ids(candidates, policy, zone)
@@ -273,7 +249,7 @@ def test_a_stricter_rule_never_keeps_more(
 
 @settings(max_examples=300, deadline=None)
 @given(histories(), rules, caps, st.integers(1, 400), zones)
-def test_a_smaller_cap_never_keeps_more(
+def test_smaller_size_limit_never_keeps_more_backups(
     candidates: list[Candidate], policy: Policy, cap: int | None, smaller: int, zone: ZoneInfo
 ) -> None:
     smaller = min(smaller, cap or smaller)
@@ -288,7 +264,7 @@ def test_a_smaller_cap_never_keeps_more(
 
 @settings(max_examples=200, deadline=None)
 @given(histories(), rules, caps, zones)
-def test_what_was_decided_once_is_decided_again(
+def test_applying_a_retention_policy_twice_deletes_nothing_more(
     candidates: list[Candidate], policy: Policy, cap: int | None, zone: ZoneInfo
 ) -> None:
     """With the deleted ones gone the same policy deletes nothing more."""

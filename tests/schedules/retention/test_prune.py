@@ -37,10 +37,10 @@ EVERY_KIND: dict[str, int] = {
 }
 
 
-# What stays --------------------------------------------------------------------------------------
+# Kept backups ------------------------------------------------------------------------------------
 
 
-def test_what_the_policy_gives_up_is_deleted_with_its_history(
+def test_prune_deletes_the_rows_and_files_of_expired_backups(
     make_schedule: MakeSchedule, backup: Backup, storage: Storage
 ) -> None:
     schedule = make_schedule(keep_last=2)
@@ -53,7 +53,7 @@ def test_what_the_policy_gives_up_is_deleted_with_its_history(
 
 
 @pytest.mark.parametrize("rule", EVERY_KIND)
-def test_ten_failed_runs_leave_the_newest_good_one_to_be_restored(
+def test_prune_keeps_the_newest_successful_backup_after_ten_failed_runs(
     rule: str, make_schedule: MakeSchedule, backup: Backup
 ) -> None:
     schedule = make_schedule(keep_failed=3, **{rule: EVERY_KIND[rule]})
@@ -66,7 +66,7 @@ def test_ten_failed_runs_leave_the_newest_good_one_to_be_restored(
     assert stored.sha256 == newest.sha256
 
 
-def test_manual_pinned_trashed_and_foreign_ones_are_no_candidates(
+def test_prune_skips_manual_pinned_trashed_and_other_schedules_backups(
     make_schedule: MakeSchedule, backup: Backup
 ) -> None:
     schedule, other = make_schedule(keep_last=1), make_schedule("other")
@@ -83,14 +83,16 @@ def test_manual_pinned_trashed_and_foreign_ones_are_no_candidates(
     assert gone.id not in remaining()
 
 
-def test_one_in_the_trash_is_no_newest_good_one(make_schedule: MakeSchedule, backup: Backup) -> None:
+def test_prune_does_not_count_a_trashed_backup_as_the_newest_successful_one(
+    make_schedule: MakeSchedule, backup: Backup
+) -> None:
     schedule = make_schedule(keep_last=1)
     good, trashed = backup(schedule, ago(days=2)), backup(schedule, ago(days=1), trashed_at=ago(hours=1))
     assert task.prune_schedule(schedule) == 0
     assert remaining() == {good.id, trashed.id}
 
 
-def test_when_the_newest_lost_its_object_the_newest_good_one_stays_as_well(
+def test_prune_also_keeps_the_previous_backup_when_the_newest_has_lost_its_file(
     make_schedule: MakeSchedule, backup: Backup
 ) -> None:
     schedule = make_schedule(keep_last=1)
@@ -101,7 +103,9 @@ def test_when_the_newest_lost_its_object_the_newest_good_one_stays_as_well(
     assert oldest.id not in remaining()
 
 
-def test_by_its_slot_not_by_when_it_was_caught_up(make_schedule: MakeSchedule, backup: Backup) -> None:
+def test_prune_dates_a_catch_up_backup_by_its_scheduled_time(
+    make_schedule: MakeSchedule, backup: Backup
+) -> None:
     schedule = make_schedule(keep_last=1)
     late = backup(schedule, ago(hours=1), slot=ago(days=5))
     punctual = backup(schedule, ago(days=1), slot=ago(days=1))
@@ -110,7 +114,9 @@ def test_by_its_slot_not_by_when_it_was_caught_up(make_schedule: MakeSchedule, b
     assert late.id not in remaining()
 
 
-def test_without_a_rule_nothing_goes(make_schedule: MakeSchedule, backup: Backup) -> None:
+def test_prune_deletes_nothing_without_a_retention_policy(
+    make_schedule: MakeSchedule, backup: Backup
+) -> None:
     schedule = make_schedule()
     for day in range(5):
         backup(schedule, ago(days=day))
@@ -119,7 +125,7 @@ def test_without_a_rule_nothing_goes(make_schedule: MakeSchedule, backup: Backup
     assert len(remaining()) == 10
 
 
-def test_a_restore_that_waits_keeps_its_backup(
+def test_prune_keeps_a_backup_that_a_queued_restore_needs(
     make_schedule: MakeSchedule, backup: Backup, enqueue: Enqueue
 ) -> None:
     schedule = make_schedule(keep_last=1)
@@ -142,7 +148,7 @@ def second(user: User, tmp_path: Path) -> Storage:
     return folder(user, tmp_path / "second", "second")
 
 
-def test_each_storage_keeps_by_its_own_rules(
+def test_prune_applies_per_storage_retention(
     make_schedule: MakeSchedule, backup: Backup, storage: Storage, second: Storage
 ) -> None:
     schedule = make_schedule(keep_last=3)
@@ -155,7 +161,7 @@ def test_each_storage_keeps_by_its_own_rules(
     assert remaining() == {each.id for each in made[2:]}
 
 
-def test_the_newest_in_each_storage_stays_however_old(
+def test_prune_keeps_the_newest_backup_in_each_storage_however_old(
     make_schedule: MakeSchedule, backup: Backup, storage: Storage, second: Storage
 ) -> None:
     schedule = make_schedule(keep_days=1)
@@ -167,7 +173,7 @@ def test_the_newest_in_each_storage_stays_however_old(
     assert older.id not in remaining()
 
 
-def test_the_only_source_of_a_copy_stays_for_a_week(
+def test_prune_keeps_the_only_source_of_a_pending_copy_for_a_week(
     make_schedule: MakeSchedule, backup: Backup, second: Storage
 ) -> None:
     schedule = make_schedule(keep_last=1)
@@ -183,7 +189,9 @@ def test_the_only_source_of_a_copy_stays_for_a_week(
 # Failed runs -------------------------------------------------------------------------------------
 
 
-def test_failed_and_cancelled_runs_have_their_own_limit(make_schedule: MakeSchedule, backup: Backup) -> None:
+def test_prune_limits_failed_and_cancelled_runs_to_keep_failed(
+    make_schedule: MakeSchedule, backup: Backup
+) -> None:
     schedule, other = make_schedule(keep_failed=2), make_schedule("other")
     stays = [
         backup(schedule, ago(days=9)),
@@ -200,7 +208,7 @@ def test_failed_and_cancelled_runs_have_their_own_limit(make_schedule: MakeSched
     assert remaining() == {each.id for each in stays}
 
 
-def test_the_monitor_is_told_of_a_failed_run_before_it_goes(
+def test_prune_keeps_a_recent_failed_run_so_that_its_failure_ping_can_be_sent(
     make_schedule: MakeSchedule, backup: Backup
 ) -> None:
     schedule = make_schedule(keep_failed=0, ping_failure_url="https://monitor.example.com/fail")
@@ -210,10 +218,10 @@ def test_the_monitor_is_told_of_a_failed_run_before_it_goes(
     assert len(remaining()) == 1
 
 
-# When --------------------------------------------------------------------------------------------
+# When pruning runs -------------------------------------------------------------------------------
 
 
-def test_it_runs_after_each_backup_each_copy_and_once_a_day(
+def test_pruning_is_due_after_each_backup_after_each_copy_and_once_a_day(
     make_schedule: MakeSchedule, backup: Backup, second: Storage
 ) -> None:
     schedule = make_schedule(keep_last=1)
@@ -240,7 +248,9 @@ def test_it_runs_after_each_backup_each_copy_and_once_a_day(
     assert is_due()
 
 
-def test_trouble_of_one_schedule_stops_no_other(make_schedule: MakeSchedule, backup: Backup) -> None:
+def test_pruning_error_in_one_schedule_does_not_stop_the_others(
+    make_schedule: MakeSchedule, backup: Backup
+) -> None:
     broken, sound = make_schedule("broken", keep_last=1, timezone="Mars/Base"), make_schedule(keep_last=1)
     made = [backup(each, ago(days=days)) for each in (broken, sound) for days in (2, 1)]
     assert task.prune_due() == 1
@@ -252,7 +262,7 @@ def test_trouble_of_one_schedule_stops_no_other(make_schedule: MakeSchedule, bac
     assert fresh(broken).retention_error is None
 
 
-def test_it_is_a_duty_of_every_worker(settings: Any) -> None:
+def test_pruning_deletion_and_storage_scans_are_registered_as_maintenance_tasks(settings: Any) -> None:
     duties = {path: pace for path, pace, _ in settings.UPKEEP_DUTIES}
     for path in (
         "jobs.catalog.deletion.delete_due",
@@ -269,7 +279,7 @@ def test_it_is_a_duty_of_every_worker(settings: Any) -> None:
 # Pinned in between -------------------------------------------------------------------------------
 
 
-def test_what_is_pinned_after_the_decision_stays(
+def test_backup_pinned_after_the_retention_decision_is_not_expired(
     make_schedule: MakeSchedule, backup: Backup, storage: Storage
 ) -> None:
     schedule = make_schedule(keep_last=1)

@@ -1,4 +1,4 @@
-"""Two at once: whoever comes second sees what the first has done, and the last good copy is never taken."""
+"""In a race, the second transaction sees the first one's result, and the last valid copy is kept."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 Aside = Callable[[Callable[[], object]], Future[object]]
 
 
-def in_a_session_of_its_own(work: Callable[[], object]) -> object:
+def run_and_close_connection(work: Callable[[], object]) -> object:
     try:
         return work()
     finally:
@@ -39,12 +39,12 @@ def in_a_session_of_its_own(work: Callable[[], object]) -> object:
 def aside() -> Iterator[Aside]:
     """Run something in another thread, on a connection of its own."""
     with ThreadPoolExecutor(6) as pool:
-        yield lambda work: pool.submit(in_a_session_of_its_own, work)
+        yield lambda work: pool.submit(run_and_close_connection, work)
 
 
 @contextmanager
 def held_open(aside: Aside, work: Callable[[], object]) -> Iterator[Future[object]]:
-    """What `work` has done is committed when this block ends."""
+    """Run `work` in another thread's transaction, which commits when this block ends."""
     done, commit = threading.Event(), threading.Event()
 
     def run() -> object:
@@ -62,8 +62,8 @@ def held_open(aside: Aside, work: Callable[[], object]) -> Iterator[Future[objec
         commit.set()
 
 
-def waits(running: Future[object]) -> bool:
-    """For a lock of somebody else's; fails when it has ended."""
+def is_waiting_for_lock(running: Future[object]) -> bool:
+    """Return whether a session is waiting for a lock. Fail if `running` has already finished."""
     assert not running.done(), running.result()
     with connection.cursor() as cursor:
         cursor.execute("SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'")
@@ -80,21 +80,23 @@ def three(make_schedule: MakeSchedule, backup: Backup) -> Three:
     return schedule, [backup(schedule, ago(days=days)) for days in (1, 2, 3)]
 
 
-def test_a_pin_that_came_first_keeps_it(three: Three, aside: Aside) -> None:
+def test_prune_waits_for_a_concurrent_pin_and_keeps_the_pinned_backup(three: Three, aside: Aside) -> None:
     schedule, made = three
     with held_open(aside, lambda: trash.set_pinned(made[1], True, by=made[1].user)):
         pruning = aside(lambda: task.prune_schedule(schedule))
-        until(lambda: waits(pruning), "prune waits for the pin")
+        until(lambda: is_waiting_for_lock(pruning), "prune waits for the pin")
     assert pruning.result(30) == 1
     assert remaining() == {made[0].id, made[1].id}
 
 
-def test_a_pin_that_comes_second_is_told_no(three: Three, aside: Aside, storage: Storage) -> None:
+def test_pinning_a_backup_that_a_concurrent_prune_is_deleting_is_refused(
+    three: Three, aside: Aside, storage: Storage
+) -> None:
     schedule, made = three
     mark = lambda: deletion.mark_expired(schedule.id, storage.id, [made[1].id])  # noqa: E731
     with held_open(aside, mark):
         pinning = aside(lambda: trash.set_pinned(made[1], True, by=made[1].user))
-        until(lambda: waits(pinning), "the pin waits for prune")
+        until(lambda: is_waiting_for_lock(pinning), "the pin waits for prune")
     with pytest.raises(ServiceError, match="already being deleted"):
         pinning.result(30)
     assert not BackupJob.objects.get(id=made[1].id).pinned
@@ -105,30 +107,30 @@ def order(backup: BackupJob, database: Database) -> object:
     return enqueue_restore(wanted, by=database.user)
 
 
-def test_a_restore_that_is_being_queued_keeps_its_backup(
+def test_prune_waits_for_a_restore_being_queued_and_keeps_its_backup(
     three: Three, aside: Aside, database: Database
 ) -> None:
     schedule, made = three
     with held_open(aside, lambda: order(made[1], database)):
         pruning = aside(lambda: task.prune_schedule(schedule))
-        until(lambda: waits(pruning), "prune waits for the restore")
+        until(lambda: is_waiting_for_lock(pruning), "prune waits for the restore")
     assert pruning.result(30) == 1
     assert remaining() == {made[0].id, made[1].id}
 
 
-def test_a_restore_of_what_is_being_deleted_is_refused(
+def test_restore_of_a_backup_that_a_concurrent_prune_is_deleting_is_refused(
     three: Three, aside: Aside, database: Database, storage: Storage
 ) -> None:
     schedule, made = three
     mark = lambda: deletion.mark_expired(schedule.id, storage.id, [made[1].id])  # noqa: E731
     with held_open(aside, mark):
         ordering = aside(lambda: order(made[1], database))
-        until(lambda: waits(ordering), "the restore waits for prune")
+        until(lambda: is_waiting_for_lock(ordering), "the restore waits for prune")
     with pytest.raises(ServiceError, match=r"is being deleted\. Select another backup"):
         ordering.result(30)
 
 
-def test_a_restore_from_the_trash_keeps_it_from_being_emptied(
+def test_emptying_the_trash_skips_a_backup_whose_restore_is_being_queued(
     three: Three, aside: Aside, database: Database
 ) -> None:
     _, made = three
@@ -139,7 +141,7 @@ def test_a_restore_from_the_trash_keeps_it_from_being_emptied(
     assert made[1].id in remaining()
 
 
-def test_what_is_taken_back_while_the_trash_is_emptied_stays(three: Three, aside: Aside) -> None:
+def test_backup_undeleted_while_the_trash_is_being_emptied_is_kept(three: Three, aside: Aside) -> None:
     _, made = three
     BackupJob.objects.filter(id=made[1].id).update(trashed_at=ago(days=9))
     with held_open(aside, lambda: trash.undelete(made[1], by=made[1].user)):
@@ -148,19 +150,23 @@ def test_what_is_taken_back_while_the_trash_is_emptied_stays(three: Three, aside
     assert BackupJob.objects.get(id=made[1].id).pinned
 
 
-def test_the_newest_goes_into_the_trash_while_the_others_are_pruned(three: Three, aside: Aside) -> None:
-    """Prune has decided already, and finds what it counted on gone."""
+def test_prune_keeps_the_next_backup_if_the_newest_is_trashed_concurrently(
+    three: Three, aside: Aside
+) -> None:
+    """Prune has already decided, and then finds that the backup it meant to keep is in the trash."""
     schedule, made = three
     with held_open(aside, lambda: trash.move_to_trash(made[0], by=made[0].user)):
         pruning = aside(lambda: task.prune_schedule(schedule))
-        until(lambda: waits(pruning), "prune waits for the newest")
+        until(lambda: is_waiting_for_lock(pruning), "prune waits for the newest")
     pruning.result(30)
     task.prune_schedule(schedule)
     assert remaining() == {made[0].id, made[1].id}
     assert BackupCopy.objects.filter(backup=made[1], state=CopyState.GOOD).exists()
 
 
-def test_the_newest_is_lost_while_the_others_are_pruned(three: Three, aside: Aside) -> None:
+def test_prune_keeps_the_next_backup_if_the_newest_copy_fails_concurrently(
+    three: Three, aside: Aside
+) -> None:
     schedule, made = three
 
     def lose() -> None:
@@ -168,12 +174,14 @@ def test_the_newest_is_lost_while_the_others_are_pruned(three: Three, aside: Asi
 
     with held_open(aside, lose):
         pruning = aside(lambda: task.prune_schedule(schedule))
-        until(lambda: waits(pruning), "prune waits for the newest copy")
+        until(lambda: is_waiting_for_lock(pruning), "prune waits for the newest copy")
     pruning.result(30)
     assert BackupCopy.objects.filter(backup=made[1], state=CopyState.GOOD).exists()
 
 
-def test_a_policy_that_is_being_loosened_is_waited_for(three: Three, aside: Aside) -> None:
+def test_prune_waits_for_a_concurrent_policy_change_and_applies_the_new_policy(
+    three: Three, aside: Aside
+) -> None:
     schedule, _ = three
 
     def loosen() -> None:
@@ -181,23 +189,23 @@ def test_a_policy_that_is_being_loosened_is_waited_for(three: Three, aside: Asid
 
     with held_open(aside, loosen):
         pruning = aside(lambda: task.prune_schedule(schedule))
-        until(lambda: waits(pruning), "prune waits for the schedule")
+        until(lambda: is_waiting_for_lock(pruning), "prune waits for the schedule")
     assert pruning.result(30) == 0
     assert len(remaining()) == 3
 
 
-def test_a_policy_is_loosened_once_what_was_decided_is_marked(
+def test_retention_policy_change_waits_until_prune_has_marked_the_expired_copies(
     three: Three, aside: Aside, storage: Storage
 ) -> None:
     schedule, _ = three
     with held_open(aside, lambda: task._mark_expired(schedule.id, storage.id)):
         loosening = aside(lambda: Schedule.objects.filter(id=schedule.id).update(keep_last=9))
-        until(lambda: waits(loosening), "the policy waits for prune")
+        until(lambda: is_waiting_for_lock(loosening), "the policy waits for prune")
     assert loosening.result(30) == 1
 
 
 @transaction.atomic
-def test_a_decision_that_is_out_of_date_takes_not_the_newest(three: Three, storage: Storage) -> None:
+def test_outdated_retention_decision_never_expires_the_newest_backup(three: Three, storage: Storage) -> None:
     schedule, made = three
     assert deletion.mark_expired(schedule.id, storage.id, [each.id for each in made]) == []
     assert deletion.mark_expired(schedule.id, storage.id, [made[0].id, made[1].id]) == []
@@ -205,7 +213,7 @@ def test_a_decision_that_is_out_of_date_takes_not_the_newest(three: Three, stora
     assert BackupCopy.objects.get(id=marked).backup_id == made[2].id
 
 
-def test_two_prunes_at_once_delete_each_copy_once(
+def test_concurrent_prunes_delete_each_copy_once(
     make_schedule: MakeSchedule, backup: Backup, storage: Storage, aside: Aside
 ) -> None:
     schedule = make_schedule(keep_last=2)
@@ -232,10 +240,10 @@ def disturb(schedule: Schedule, backups: list[BackupJob], seed: int) -> None:
             copies.update(delete_after=ago(days=1))
 
 
-def test_whatever_happens_at_once_a_good_copy_stays(
+def test_a_valid_copy_survives_random_concurrent_prunes_and_policy_changes(
     make_schedule: MakeSchedule, backup: Backup, storage: Storage, aside: Aside
 ) -> None:
-    """Prunes, policies that change and copies that are given up, all over each other."""
+    """Prunes, policy changes and copy expiries run concurrently in random order."""
     schedule = make_schedule(keep_last=1)
     made = [backup(schedule, ago(hours=hours)) for hours in range(8)]
     for each in [aside(partial(disturb, schedule, made, seed)) for seed in range(4)]:

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from jobs.catalog import deletion
-from jobs.health.doctor.finding import Level
 from jobs.models import BackupJob, Storage
+from jobs.restore.preflight.finding import Level
 from schedules import doctor
 from schedules.health import health_by_schedule
 from schedules.models import Schedule
@@ -31,7 +31,7 @@ FLAGS: dict[str, dict[str, Any]] = {"F": {}, "t": {"tables": ["orders"]}, "s": {
         ({"keep_bytes": 1}, "FFttss", ".F.t.s"),
     ],
 )
-def test_a_partial_backup_never_replaces_a_full_one(
+def test_retention_never_expires_a_full_backup_in_favour_of_a_partial_one(
     make_schedule: MakeSchedule, backup: Backup, policy: dict[str, int], history: str, kept: str
 ) -> None:
     schedule = make_schedule(**policy)
@@ -50,7 +50,7 @@ def test_the_last_full_copy_is_not_deleted_on_an_outdated_decision(
     assert deletion.mark_expired(schedule.id, storage.id, [full.id]) == []
 
 
-def test_a_schema_only_backup_is_no_success_of_a_full_schedule(
+def test_schema_only_backup_does_not_make_a_full_backup_schedule_healthy(
     make_schedule: MakeSchedule, backup: Backup
 ) -> None:
     schedule = make_schedule(flags=FLAGS["s"])

@@ -1,4 +1,4 @@
-"""What only a changed policy would delete waits, and can be taken back."""
+"""Backups that expire only because the policy changed go to the trash, where they can be undeleted."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def keep(schedule: Schedule, database: Database, **changes: Any) -> Schedule:
     return services.update(schedule, replace(services.plan_of(schedule), **changes), by=database.user)
 
 
-def given_up() -> set[Any]:
+def pending_expiry() -> set[Any]:
     return set(BackupCopy.objects.filter(delete_after__isnull=False).values_list("backup_id", flat=True))
 
 
@@ -51,10 +51,12 @@ def five(make_schedule: MakeSchedule, backup: Backup) -> tuple[Schedule, list[Ba
 Five = tuple[Schedule, list[BackupJob]]
 
 
-def test_what_only_the_new_policy_deletes_waits(five: Five, database: Database, storage: Storage) -> None:
+def test_backups_expired_only_by_a_stricter_policy_stay_in_the_trash_for_a_week(
+    five: Five, database: Database, storage: Storage
+) -> None:
     schedule, made = five
     keep(schedule, database, policy=Policy(keep_last=2))
-    assert given_up() == {each.id for each in made[2:]}
+    assert pending_expiry() == {each.id for each in made[2:]}
     assert 6.9 < days_until(made[4]) < 7.1
     assert task.prune_schedule(schedule) == 0
     assert b"".join(backup_artifact(made[4]).read()) == content_of(made[4])
@@ -64,16 +66,18 @@ def test_what_only_the_new_policy_deletes_waits(five: Five, database: Database, 
     assert objects(storage) == {str(each.id) for each in made[:2]}
 
 
-def test_what_the_old_policy_deletes_too_goes_at_once(five: Five, backup: Backup, database: Database) -> None:
+def test_backup_expired_under_both_old_and_new_policy_skips_the_trash(
+    five: Five, backup: Backup, database: Database
+) -> None:
     schedule, made = five
     overdue = backup(schedule, ago(days=6))
     keep(schedule, database, policy=Policy(keep_last=2))
-    assert given_up() == {each.id for each in made[2:]}
+    assert pending_expiry() == {each.id for each in made[2:]}
     assert task.prune_schedule(schedule) == 1
     assert overdue.id not in remaining()
 
 
-def test_new_backups_take_the_place_of_old_ones_meanwhile(
+def test_normal_pruning_continues_while_a_policy_change_holds_backups_in_the_trash(
     five: Five, backup: Backup, database: Database
 ) -> None:
     schedule, made = five
@@ -83,22 +87,26 @@ def test_new_backups_take_the_place_of_old_ones_meanwhile(
     assert remaining() == {new.id, made[0].id, *(each.id for each in made[2:])}
 
 
-def test_a_policy_that_is_loosened_again_keeps_what_it_keeps(five: Five, database: Database) -> None:
+def test_loosening_the_retention_policy_again_takes_backups_out_of_the_trash(
+    five: Five, database: Database
+) -> None:
     schedule, made = five
     keep(schedule, database, policy=Policy(keep_last=1))
     keep(schedule, database, policy=Policy(keep_last=4))
-    assert given_up() == {made[4].id}
+    assert pending_expiry() == {made[4].id}
     keep(schedule, database, policy=Policy())
-    assert given_up() == set()
+    assert pending_expiry() == set()
 
 
-def test_one_storage_can_be_tightened_alone(five: Five, database: Database, storage: Storage) -> None:
+def test_stricter_per_storage_retention_moves_its_expired_copies_to_the_trash(
+    five: Five, database: Database, storage: Storage
+) -> None:
     schedule, made = five
     keep(schedule, database, storages=[Target(storage, Policy(keep_last=3))])
-    assert given_up() == {each.id for each in made[3:]}
+    assert pending_expiry() == {each.id for each in made[3:]}
 
 
-def test_other_days_of_another_zone_count_as_tightened(
+def test_backup_expired_by_a_schedule_time_zone_change_goes_to_the_trash(
     make_schedule: MakeSchedule, backup: Backup, database: Database
 ) -> None:
     """Two days in UTC are one in Berlin."""
@@ -106,18 +114,20 @@ def test_other_days_of_another_zone_count_as_tightened(
     new = backup(schedule, ago(days=1), slot="2026-01-10T23:30:00Z")
     old = backup(schedule, ago(days=1), slot="2026-01-11T02:00:00Z")
     keep(schedule, database, timezone="Europe/Berlin")
-    assert given_up() == {new.id}
+    assert pending_expiry() == {new.id}
     assert old.id in remaining()
 
 
-def test_pinned_ones_are_not_given_up(five: Five, database: Database) -> None:
+def test_stricter_retention_policy_does_not_expire_pinned_backups(five: Five, database: Database) -> None:
     schedule, made = five
     BackupJob.objects.filter(id=made[4].id).update(pinned=True)
     keep(schedule, database, policy=Policy(keep_last=3))
-    assert given_up() == {made[3].id}
+    assert pending_expiry() == {made[3].id}
 
 
-def test_one_that_is_taken_back_stays_for_good(five: Five, database: Database) -> None:
+def test_backup_undeleted_or_pinned_after_a_retention_change_is_not_pruned(
+    five: Five, database: Database
+) -> None:
     schedule, made = five
     keep(schedule, database, policy=Policy(keep_last=1))
     trash.undelete(made[3], by=database.user)
@@ -127,50 +137,56 @@ def test_one_that_is_taken_back_stays_for_good(five: Five, database: Database) -
     assert remaining() == {each.id for each in (made[0], made[3], made[4])}
 
 
-def test_the_newest_good_one_stays_though_it_was_given_up(five: Five, database: Database) -> None:
-    """Those that were to stay were deleted by hand meanwhile."""
+def test_expired_backups_are_kept_after_all_if_the_newer_ones_are_trashed_manually(
+    five: Five, database: Database
+) -> None:
+    """The backups that the policy keeps were deleted manually in the meantime."""
     schedule, made = five
     keep(schedule, database, policy=Policy(keep_last=2))
     for each in made[:2]:
         trash.move_to_trash(each, by=database.user)
     later(days=8)
     task.prune_due()
-    assert given_up() == set()
+    assert pending_expiry() == set()
     assert remaining() == {each.id for each in made[:3]}
 
 
-def test_a_restore_that_waits_puts_it_off(five: Five, database: Database, enqueue: Enqueue) -> None:
+def test_queued_restore_postpones_deleting_a_backup_expired_by_a_retention_change(
+    five: Five, database: Database, enqueue: Enqueue
+) -> None:
     schedule, made = five
     keep(schedule, database, policy=Policy(keep_last=4))
     enqueue("restore", {"backup_id": str(made[4].id)})
     later(days=8)
     assert task.prune_due() == 0
-    assert given_up() == {made[4].id}
+    assert pending_expiry() == {made[4].id}
     QueuedJob.objects.filter(queue="restore").update(status="failed")
     assert task.prune_due() == 1
 
 
-def test_with_its_schedule_gone_nothing_is_given_up(five: Five, database: Database) -> None:
+def test_deleting_the_database_cancels_pending_expiry_from_a_retention_change(
+    five: Five, database: Database
+) -> None:
     keep(five[0], database, policy=Policy(keep_last=1))
     database.delete()
     later(days=8)
     assert task.prune_due() == 0
-    assert given_up() == set()
+    assert pending_expiry() == set()
     assert len(remaining()) == 5
 
 
-def test_without_a_trash_it_goes_with_the_next_prune(
+def test_with_the_trash_disabled_a_stricter_policy_deletes_at_the_next_prune(
     five: Five, database: Database, settings: Settings
 ) -> None:
     settings.TRASH_DAYS = 0
     schedule, made = five
     keep(schedule, database, policy=Policy(keep_last=1))
-    assert given_up() == set()
+    assert pending_expiry() == set()
     assert task.prune_schedule(schedule) == 4
     assert remaining() == {made[0].id}
 
 
-def test_the_preview_tells_what_goes_and_why_the_rest_stays(five: Five) -> None:
+def test_prune_preview_lists_deletions_and_reasons_to_keep_and_changes_nothing(five: Five) -> None:
     schedule, made = five
     fates = preview_pruning(schedule, Policy(keep_last=1, keep_days=3))
     assert [(fate.backup.id, fate.delete) for fate in fates] == [

@@ -1,4 +1,4 @@
-"""What one tick does with due rows."""
+"""How one scheduler tick handles due schedules."""
 
 from __future__ import annotations
 
@@ -21,12 +21,14 @@ from tests.schedules.conftest import RARELY, MakeSchedule, ago, clock, fresh, ne
 pytestmark = pytest.mark.django_db
 
 
-def many(number: int, like: Schedule, **columns: object) -> None:
+def create_schedules_like(number: int, like: Schedule, **columns: object) -> None:
     row = {"user": like.user, "database": like.database, "cron_expression": RARELY} | columns
     Schedule.objects.bulk_create(Schedule(name=f"s{n}", **row) for n in range(number))
 
 
-def test_due_schedule_gets_its_job_and_its_next_time(make_schedule: MakeSchedule, database: Database) -> None:
+def test_due_schedule_queues_a_backup_job_and_advances_its_next_run_time(
+    make_schedule: MakeSchedule, database: Database
+) -> None:
     due = ago(seconds=20)
     schedule = make_schedule(next_run_at=due, flags={"format": "plain"})
 
@@ -37,6 +39,7 @@ def test_due_schedule_gets_its_job_and_its_next_time(make_schedule: MakeSchedule
     assert (job.schedule_id, job.slot, job.max_attempts) == (schedule.id, due, 1)
     assert job.payload == {
         "database_id": str(database.id), "database_name": "shop", "flags": {"format": "plain"},
+        "schedule_name": "nightly",
     }  # fmt: skip
     line = TimelineLine.objects.get(job_id=job.id)
     assert (line.event, line.detail) == ("enqueued", "by its schedule")
@@ -46,7 +49,9 @@ def test_due_schedule_gets_its_job_and_its_next_time(make_schedule: MakeSchedule
     assert tick() == 0
 
 
-def test_next_time_is_the_first_one_from_now_in_the_schedules_zone(make_schedule: MakeSchedule) -> None:
+def test_scheduler_computes_the_next_run_from_now_in_the_schedules_time_zone(
+    make_schedule: MakeSchedule,
+) -> None:
     columns = {"cron_expression": "30 2 29 2 *", "timezone": "Asia/Kolkata"}
     schedule = make_schedule(**columns, next_run_at=ago(seconds=1))
 
@@ -64,8 +69,12 @@ def test_schedule_that_is_not_due_or_disabled_is_left_alone(make_schedule: MakeS
     assert fresh(off).next_run_at == off.next_run_at
 
 
-def test_thousand_schedules_without_a_next_time_fire_none(make_schedule: MakeSchedule) -> None:
-    many(1000, make_schedule("first", next_run_at=clock() + timedelta(days=1)), cron_expression="* * * * *")
+def test_thousand_schedules_without_a_next_run_time_get_one_but_queue_no_job(
+    make_schedule: MakeSchedule,
+) -> None:
+    create_schedules_like(
+        1000, make_schedule("first", next_run_at=clock() + timedelta(days=1)), cron_expression="* * * * *"
+    )
     before = clock()
 
     assert tick() == 0
@@ -76,22 +85,22 @@ def test_thousand_schedules_without_a_next_time_fire_none(make_schedule: MakeSch
     assert times <= {(moment, None) for moment in expected}
 
 
-def test_batches_follow_each_other_until_nothing_is_due(
+def test_scheduler_tick_processes_batches_until_no_schedule_is_due(
     make_schedule: MakeSchedule, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ticking, "BATCH", 7)
-    many(30, make_schedule("first", next_run_at=ago(minutes=1)), next_run_at=ago(seconds=30))
+    create_schedules_like(30, make_schedule("first", next_run_at=ago(minutes=1)), next_run_at=ago(seconds=30))
 
     assert tick() == 31
     assert QueuedJob.objects.values("schedule_id").distinct().count() == 31
 
 
-def test_rest_is_left_to_the_next_turn_when_time_is_up(
+def test_scheduler_tick_that_runs_out_of_time_leaves_the_rest_to_the_next_tick(
     make_schedule: MakeSchedule, monkeypatch: pytest.MonkeyPatch, settings: Settings
 ) -> None:
     monkeypatch.setattr(ticking, "BATCH", 7)
     settings.HEARTBEAT_SECONDS = 0.0
-    many(20, make_schedule("first", next_run_at=ago(minutes=1)), next_run_at=ago(seconds=30))
+    create_schedules_like(20, make_schedule("first", next_run_at=ago(minutes=1)), next_run_at=ago(seconds=30))
 
     assert [tick() for _ in range(4)] == [7, 7, 7, 0]
 
@@ -100,7 +109,7 @@ def test_number_of_queries_does_not_grow_with_the_schedules(make_schedule: MakeS
     first = make_schedule("first", next_run_at=ago(seconds=30), overlap="skip")
     with CaptureQueriesContext(connection) as one:
         tick()
-    many(200, first, next_run_at=ago(seconds=30), overlap="skip")
+    create_schedules_like(200, first, next_run_at=ago(seconds=30), overlap="skip")
 
     with CaptureQueriesContext(connection) as more:
         assert tick() == 200
@@ -108,7 +117,9 @@ def test_number_of_queries_does_not_grow_with_the_schedules(make_schedule: MakeS
     assert len(more) <= len(one)
 
 
-def test_backup_goes_into_the_first_storage(make_schedule: MakeSchedule, user: User) -> None:
+def test_scheduled_backup_is_queued_for_the_schedules_primary_storage(
+    make_schedule: MakeSchedule, user: User
+) -> None:
     schedule = make_schedule(next_run_at=ago(seconds=1))
     first, second = (Storage.objects.create(user=user, name=name, bucket="b") for name in ("z", "a"))
     for position, storage in ((1, second), (0, first)):
@@ -124,14 +135,14 @@ def test_backup_goes_into_the_first_storage(make_schedule: MakeSchedule, user: U
 
 @pytest.fixture
 def slot(make_schedule: MakeSchedule) -> datetime:
-    """The slot of a schedule that is due beside another one."""
+    """Create two due schedules and return their common scheduled time."""
     due = ago(seconds=10)
     make_schedule("used", next_run_at=due)
     make_schedule("other", next_run_at=due)
     return due
 
 
-def test_slot_that_has_a_job_gets_no_second_one(slot: datetime) -> None:
+def test_scheduled_time_that_already_has_a_queued_job_gets_no_duplicate(slot: datetime) -> None:
     used = Schedule.objects.get(name="used")
     QueuedJob.objects.create(queue="backup", user=used.user, schedule_id=used.id, slot=slot)
 
@@ -140,7 +151,7 @@ def test_slot_that_has_a_job_gets_no_second_one(slot: datetime) -> None:
     assert next_of(used) > clock()
 
 
-def test_slot_that_only_the_history_remembers_gets_no_second_one(slot: datetime) -> None:
+def test_scheduled_time_already_in_the_backup_history_gets_no_duplicate_job(slot: datetime) -> None:
     used = Schedule.objects.get(name="used")
     BackupJob.objects.create(
         user=used.user, database_name="shop", schedule_id=used.id, slot=slot, status="failed"
@@ -155,7 +166,9 @@ def test_slot_that_only_the_history_remembers_gets_no_second_one(slot: datetime)
 
 
 @pytest.mark.parametrize(("status", "words"), [("pending", "queued"), ("active", "running")])
-def test_overlap_is_skipped_with_the_reason(make_schedule: MakeSchedule, status: str, words: str) -> None:
+def test_scheduled_run_is_skipped_with_a_reason_while_the_previous_is_unfinished(
+    make_schedule: MakeSchedule, status: str, words: str
+) -> None:
     due = ago(seconds=10)
     schedule = make_schedule(next_run_at=due, overlap="skip")
     job = QueuedJob.objects.create(
@@ -175,7 +188,7 @@ def test_overlap_is_skipped_with_the_reason(make_schedule: MakeSchedule, status:
     assert next_of(schedule) > clock()
 
 
-def test_overlap_is_allowed_unless_said_otherwise_and_ended_ones_are_none(
+def test_scheduled_runs_may_overlap_by_default_and_finished_jobs_are_no_overlap(
     make_schedule: MakeSchedule,
 ) -> None:
     allowing = make_schedule("allowing", next_run_at=ago(seconds=10))
@@ -187,7 +200,9 @@ def test_overlap_is_allowed_unless_said_otherwise_and_ended_ones_are_none(
     assert not SkippedSlot.objects.exists()
 
 
-def test_slot_is_not_skipped_for_its_own_job(make_schedule: MakeSchedule) -> None:
+def test_scheduled_run_is_not_recorded_as_skipped_for_overlapping_its_own_job(
+    make_schedule: MakeSchedule,
+) -> None:
     schedule = make_schedule(next_run_at=ago(seconds=10), overlap="skip")
     tick()
     Schedule.objects.update(next_run_at=schedule.next_run_at)
@@ -196,10 +211,12 @@ def test_slot_is_not_skipped_for_its_own_job(make_schedule: MakeSchedule) -> Non
     assert not SkippedSlot.objects.exists()
 
 
-# Whoever else holds something -------------------------------------------------------------------
+# Errors in a single schedule --------------------------------------------------------------------
 
 
-def test_unexpected_trouble_of_one_row_is_its_own(make_schedule: MakeSchedule) -> None:
+def test_unexpected_error_in_one_schedule_marks_it_broken_and_others_still_run(
+    make_schedule: MakeSchedule,
+) -> None:
     odd = make_schedule("odd", cron_expression="0 3 * * *", next_run_at=ago(seconds=10))
     make_schedule("plain", next_run_at=ago(seconds=10))
     real = cron.next_run

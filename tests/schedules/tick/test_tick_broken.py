@@ -1,4 +1,4 @@
-"""Rows that cannot fire: they say why, and the others fire."""
+"""A schedule that cannot run records the reason, and the other schedules still run."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.schedules.conftest import RARELY, MakeSchedule, ago, fresh, next_of
 pytestmark = pytest.mark.django_db
 
 
-def by_hand(schedule: Schedule, column: str, value: str) -> None:
+def set_column_with_sql(schedule: Schedule, column: str, value: str) -> None:
     with connection.cursor() as cursor:
         cursor.execute(f"UPDATE backup_schedules SET {column} = %s WHERE id = %s", [value, schedule.id])
 
@@ -35,12 +35,12 @@ def by_hand(schedule: Schedule, column: str, value: str) -> None:
         ("flags", "[" * 3000 + "]" * 3000, "must be a JSON object"),
     ],
 )
-def test_row_broken_by_hand_says_why_and_the_others_fire(
+def test_schedule_made_invalid_by_sql_records_the_reason_and_others_still_run(
     make_schedule: MakeSchedule, column: str, value: str, reason: str
 ) -> None:
     due = ago(seconds=30)
     broken, fine = make_schedule("broken", next_run_at=due), make_schedule("fine", next_run_at=due)
-    by_hand(broken, column, value)
+    set_column_with_sql(broken, column, value)
 
     assert tick() == 1
 
@@ -51,12 +51,12 @@ def test_row_broken_by_hand_says_why_and_the_others_fire(
     assert tick() == 0
 
 
-def test_mended_row_fires_for_the_slot_it_missed(make_schedule: MakeSchedule) -> None:
+def test_broken_schedule_queues_its_missed_run_once_fixed(make_schedule: MakeSchedule) -> None:
     due = ago(seconds=30)
     schedule = make_schedule(next_run_at=due)
-    by_hand(schedule, "cron_expression", "nonsense")
+    set_column_with_sql(schedule, "cron_expression", "nonsense")
     tick()
-    by_hand(schedule, "cron_expression", RARELY)
+    set_column_with_sql(schedule, "cron_expression", RARELY)
 
     assert tick() == 1
     assert QueuedJob.objects.get().slot == due
@@ -64,7 +64,7 @@ def test_mended_row_fires_for_the_slot_it_missed(make_schedule: MakeSchedule) ->
     assert next_of(schedule) > due
 
 
-def test_broken_rows_do_not_stand_in_the_way(
+def test_several_batches_of_broken_schedules_do_not_block_a_valid_schedule(
     make_schedule: MakeSchedule, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ticking, "BATCH", 5)
@@ -76,61 +76,67 @@ def test_broken_rows_do_not_stand_in_the_way(
     assert Schedule.objects.filter(broken__isnull=False).count() == 12
 
 
-def test_row_that_is_still_broken_is_not_written_again(make_schedule: MakeSchedule) -> None:
+def test_scheduler_does_not_rewrite_the_row_of_a_schedule_that_is_still_broken(
+    make_schedule: MakeSchedule,
+) -> None:
     schedule = make_schedule(cron_expression="nonsense", next_run_at=ago(hours=1))
     tick()
-    before = version(schedule)
+    before = row_ctid(schedule)
 
     tick()
 
-    assert version(schedule) == before
+    assert row_ctid(schedule) == before
 
 
-def version(schedule: Schedule) -> str:
+def row_ctid(schedule: Schedule) -> str:
     with connection.cursor() as cursor:
         cursor.execute("SELECT ctid::text FROM backup_schedules WHERE id = %s", [schedule.id])
         return str(cursor.fetchone()[0])
 
 
 @pytest.mark.parametrize("moment", ["-infinity", "infinity", "0044-03-15 BC", "20000-01-01"])
-def test_next_time_that_nobody_can_read_is_refused(make_schedule: MakeSchedule, moment: str) -> None:
+def test_check_constraint_rejects_an_infinite_or_out_of_range_next_run_time(
+    make_schedule: MakeSchedule, moment: str
+) -> None:
     odd = make_schedule("odd", next_run_at=ago(hours=1))
     with pytest.raises(IntegrityError, match="next_run_at_is_a_time"):
-        by_hand(odd, "next_run_at", moment)
+        set_column_with_sql(odd, "next_run_at", moment)
 
 
-def test_broken_row_without_a_next_time_is_told_too(make_schedule: MakeSchedule) -> None:
+def test_invalid_schedule_without_a_next_run_time_is_marked_broken_until_fixed(
+    make_schedule: MakeSchedule,
+) -> None:
     schedule = make_schedule(cron_expression="nonsense")
 
     assert tick() == 0
     assert fresh(schedule).broken
-    by_hand(schedule, "cron_expression", RARELY)
+    set_column_with_sql(schedule, "cron_expression", RARELY)
     tick()
     assert fresh(schedule).broken is None
     assert next_of(schedule)
     assert not QueuedJob.objects.exists()
 
 
-def elsewhere(schedule: Schedule, other: User) -> str:
+def add_other_users_storage(schedule: Schedule, other: User) -> str:
     storage = Storage.objects.create(user=other, name="theirs", bucket="b")
     ScheduleStorage.objects.create(schedule=schedule, storage=storage)
     return "The storage 'theirs' belongs to another user"
 
 
-def moved(schedule: Schedule, other: User) -> str:
+def transfer_database_to_other_user(schedule: Schedule, other: User) -> str:
     schedule.database.user = other
     schedule.database.save()
     return "The database 'shop' now belongs to another user"
 
 
-@pytest.mark.parametrize("change", [elsewhere, moved])
-def test_what_belongs_to_others_by_now_stops_only_that_schedule(
+@pytest.mark.parametrize("change", [add_other_users_storage, transfer_database_to_other_user])
+def test_storage_or_database_owned_by_another_user_stops_only_that_schedule(
     make_schedule: MakeSchedule, other_user: User, change: Any
 ) -> None:
     schedule = make_schedule("first", next_run_at=ago(seconds=30))
     reason = change(schedule, other_user)
     second = Schedule.objects.get(id=make_schedule("second", next_run_at=ago(seconds=30)).id)
-    if change is moved:
+    if change is transfer_database_to_other_user:
         Schedule.objects.filter(id=second.id).update(user=other_user)
 
     assert tick() == 1

@@ -1,4 +1,4 @@
-"""Slots that came while nobody ticked: one run for the latest, or none."""
+"""Runs missed while no scheduler was running lead to one catch-up run, or to none."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def expression() -> str:
     return EXPRESSION.format((clock().minute + 30) % 60)
 
 
-def test_downtime_gives_one_late_run_for_the_latest_slot(
+def test_scheduler_downtime_causes_one_catch_up_run_for_the_latest_missed_time(
     make_schedule: MakeSchedule, expression: str
 ) -> None:
     now = clock()
@@ -39,10 +39,14 @@ def test_downtime_gives_one_late_run_for_the_latest_slot(
     assert (job.slot, job.payload["late"]) == (latest, True)
     assert next_of(schedule) == cron.next_run(expression, "UTC", now)
     assert fresh(schedule).last_slot == latest
-    assert not SkippedSlot.objects.exists()
+    missed = SkippedSlot.objects.get()
+    assert missed.first_slot == slots[0]
+    assert cron.next_run(expression, "UTC", missed.slot) == latest
 
 
-def test_history_says_that_a_run_was_late(make_schedule: MakeSchedule) -> None:
+def test_backup_queued_six_minutes_after_its_scheduled_time_is_recorded_as_late(
+    make_schedule: MakeSchedule,
+) -> None:
     make_schedule(next_run_at=ago(minutes=6))
     tick()
     job = QueuedJob.objects.get()
@@ -52,14 +56,18 @@ def test_history_says_that_a_run_was_late(make_schedule: MakeSchedule) -> None:
     assert BackupJob.objects.get().late
 
 
-def test_some_minutes_are_not_late(make_schedule: MakeSchedule) -> None:
+def test_scheduled_run_delayed_by_four_minutes_is_neither_late_nor_skipped(
+    make_schedule: MakeSchedule,
+) -> None:
     make_schedule(next_run_at=ago(minutes=4), skip_missed=True)
 
     assert tick() == 1
     assert "late" not in QueuedJob.objects.get().payload
 
 
-def test_frequent_schedule_is_on_time_again_at_once(make_schedule: MakeSchedule) -> None:
+def test_every_minute_schedule_queues_one_on_time_run_after_long_downtime(
+    make_schedule: MakeSchedule,
+) -> None:
     make_schedule(cron_expression="* * * * *", next_run_at=ago(days=300))
 
     assert tick() == 1
@@ -70,7 +78,7 @@ def test_frequent_schedule_is_on_time_again_at_once(make_schedule: MakeSchedule)
     assert "late" not in job.payload
 
 
-def test_missed_runs_are_skipped_where_the_schedule_says_so(
+def test_schedule_with_skip_missed_records_missed_runs_and_queues_no_job(
     make_schedule: MakeSchedule, expression: str
 ) -> None:
     now = clock()
@@ -93,7 +101,9 @@ def test_missed_runs_are_skipped_where_the_schedule_says_so(
     assert not QueuedJob.objects.exists()
 
 
-def test_single_missed_slot_is_skipped_once(make_schedule: MakeSchedule) -> None:
+def test_single_missed_scheduled_run_is_recorded_as_one_skip_with_a_reason(
+    make_schedule: MakeSchedule,
+) -> None:
     due = ago(hours=1)
     make_schedule(next_run_at=due, skip_missed=True)
 

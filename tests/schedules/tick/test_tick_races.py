@@ -1,4 +1,4 @@
-"""Ticks that meet each other, and people who save meanwhile."""
+"""Scheduler ticks that run concurrently with each other and with schedule edits."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.waiting import until
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-def in_a_session_of_its_own(work: Callable[[], object]) -> object:
+def run_and_close_connection(work: Callable[[], object]) -> object:
     try:
         return work()
     finally:
@@ -35,14 +35,14 @@ def in_a_session_of_its_own(work: Callable[[], object]) -> object:
 def aside() -> Iterator[Callable[..., Future[object]]]:
     """Run something in another thread, on a connection of its own."""
     with ThreadPoolExecutor(4) as pool:
-        yield lambda work: pool.submit(in_a_session_of_its_own, work)
+        yield lambda work: pool.submit(run_and_close_connection, work)
 
 
 Aside = Callable[..., Future[object]]
 
 
 @contextmanager
-def held_before_it_writes(monkeypatch: pytest.MonkeyPatch, aside: Aside) -> Iterator[Future[object]]:
+def tick_paused_before_writing(monkeypatch: pytest.MonkeyPatch, aside: Aside) -> Iterator[Future[object]]:
     """A tick that has read what is due and writes when this block ends."""
     read, write_now = threading.Event(), threading.Event()
     real = ticking._save_decisions
@@ -62,12 +62,12 @@ def held_before_it_writes(monkeypatch: pytest.MonkeyPatch, aside: Aside) -> Iter
         write_now.set()
 
 
-def test_two_overlapping_ticks_make_one_job(
+def test_two_concurrent_scheduler_ticks_queue_only_one_job(
     make_schedule: MakeSchedule, monkeypatch: pytest.MonkeyPatch, aside: Aside
 ) -> None:
     schedule = make_schedule(next_run_at=ago(seconds=20))
 
-    with held_before_it_writes(monkeypatch, aside) as first:
+    with tick_paused_before_writing(monkeypatch, aside) as first:
         make_schedule("due meanwhile", next_run_at=ago(seconds=10))
         assert aside(tick).result(30) == 0
         assert not QueuedJob.objects.exists()
@@ -78,22 +78,24 @@ def test_two_overlapping_ticks_make_one_job(
     assert tick() == 0
 
 
-def test_unique_slot_is_the_backstop_where_the_lock_protects_nothing(
+def test_unique_constraint_prevents_a_duplicate_scheduled_job_without_locks(
     make_schedule: MakeSchedule, monkeypatch: pytest.MonkeyPatch, aside: Aside
 ) -> None:
     make_schedule(next_run_at=ago(seconds=20))
-    # As if another program ticked that knows of no lock, and passed by the row's own, too.
+    # Simulate a scheduler that takes neither the tick lock nor the row lock.
     monkeypatch.setattr(Schedule.objects.all().__class__, "select_for_update", lambda rows, **_: rows.all())
     monkeypatch.setattr(ticking, "TRY_TICK_LOCK", "SELECT true AS got, statement_timestamp() AS now")
 
-    with held_before_it_writes(monkeypatch, aside) as first:
+    with tick_paused_before_writing(monkeypatch, aside) as first:
         assert aside(tick).result(30) == 1
 
     assert first.result(30) == 0
     assert QueuedJob.objects.count() == 1
 
 
-def test_lock_goes_with_the_transaction(make_schedule: MakeSchedule, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scheduler_tick_that_crashes_does_not_block_the_next_tick(
+    make_schedule: MakeSchedule, monkeypatch: pytest.MonkeyPatch, aside: Aside
+) -> None:
     make_schedule(next_run_at=ago(seconds=20))
 
     def write(_: Sequence[TickDecision]) -> int:
@@ -104,10 +106,11 @@ def test_lock_goes_with_the_transaction(make_schedule: MakeSchedule, monkeypatch
         with pytest.raises(RuntimeError):
             tick()
 
-    assert tick() == 1
+    # Advisory locks are re-entrant, so only another session would notice a leaked lock.
+    assert aside(tick).result(30) == 1
 
 
-def test_row_that_somebody_is_saving_waits_and_the_others_fire(
+def test_scheduler_defers_a_locked_schedule_row_and_runs_the_others(
     make_schedule: MakeSchedule, aside: Aside
 ) -> None:
     saved, other = (make_schedule(name, next_run_at=ago(seconds=20)) for name in ("saved", "other"))
@@ -120,7 +123,9 @@ def test_row_that_somebody_is_saving_waits_and_the_others_fire(
     assert tick() == 1
 
 
-def test_row_that_something_is_just_tied_to_fires(make_schedule: MakeSchedule, aside: Aside) -> None:
+def test_foreign_key_lock_on_a_schedule_row_does_not_stop_it_from_running(
+    make_schedule: MakeSchedule, aside: Aside
+) -> None:
     schedule = make_schedule(next_run_at=ago(seconds=20))
 
     with transaction.atomic():
@@ -130,7 +135,7 @@ def test_row_that_something_is_just_tied_to_fires(make_schedule: MakeSchedule, a
 
 
 @pytest.mark.parametrize("change", [{"name": "renamed"}, {"timezone": "Asia/Tokyo"}, {"skip_missed": True}])
-def test_form_opened_before_a_tick_and_saved_after_it_fires_nothing_again(
+def test_saving_a_schedule_form_opened_before_a_run_does_not_repeat_the_run(
     make_schedule: MakeSchedule, change: dict[str, Any]
 ) -> None:
     schedule = make_schedule(next_run_at=ago(seconds=20))
@@ -146,13 +151,13 @@ def test_form_opened_before_a_tick_and_saved_after_it_fires_nothing_again(
     assert fresh(schedule).last_slot == schedule.next_run_at
 
 
-def test_form_saved_while_a_tick_holds_the_row_waits_for_it(
+def test_schedule_update_waits_for_the_scheduler_to_release_the_row_lock(
     make_schedule: MakeSchedule, monkeypatch: pytest.MonkeyPatch, aside: Aside
 ) -> None:
     schedule = make_schedule(cron_expression="* * * * *", next_run_at=ago(seconds=20))
     plan = replace(services.plan_of(schedule), cron_expression="*/1 * * * *")
 
-    with held_before_it_writes(monkeypatch, aside) as ticked:
+    with tick_paused_before_writing(monkeypatch, aside) as ticked:
         saving = aside(lambda: services.update(schedule, plan, by=schedule.user))
         until(_somebody_waits_for_a_row, "the form waits for the tick")
 

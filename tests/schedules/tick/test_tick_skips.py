@@ -1,4 +1,4 @@
-"""What was left out long ago is forgotten, batch by batch."""
+"""Skipped runs are permanent history."""
 
 from __future__ import annotations
 
@@ -12,14 +12,9 @@ from tests.schedules.conftest import MakeSchedule, ago
 pytestmark = pytest.mark.django_db
 
 
-def test_skipped_slots_are_forgotten_after_ninety_days(
-    make_schedule: MakeSchedule, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(tick, "PURGE_BATCH", 3)
-    schedule = make_schedule()
-    for days in (89, *range(91, 98)):
-        SkippedSlot.objects.create(schedule=schedule, slot=ago(days=days), reason="…")
+def test_old_skipped_runs_are_kept(make_schedule: MakeSchedule) -> None:
+    SkippedSlot.objects.create(schedule=make_schedule(), slot=ago(days=1000), reason="…")
 
-    assert tick.purge_old_skips() == 7
-    assert SkippedSlot.objects.get().slot > ago(days=90)
-    assert "schedules.tick.purge_old_skips" in {path for path, _, _ in settings.UPKEEP_DUTIES}
+    assert tick.purge_old_skips() == 0
+    assert SkippedSlot.objects.exists()
+    assert "schedules.tick.purge_old_skips" not in {path for path, _, _ in settings.UPKEEP_DUTIES}

@@ -24,7 +24,7 @@ TIMES, WORKERS, KILLS = 40, 3, 8
 TIMINGS = {"TICK_SECONDS": 0.1, "STALL_LIMIT": 50, "POLL_SECONDS": 0.2}
 
 
-def test_forty_slots_give_one_job_each_while_workers_are_killed(
+def test_forty_scheduled_runs_get_exactly_one_job_each_while_workers_are_killed(
     make_schedule: MakeSchedule, start_worker: StartWorker, runs: Callable[[], list[tuple[uuid.UUID, str]]]
 ) -> None:
     schedule = make_schedule(next_run_at=ago(seconds=0))
@@ -55,6 +55,6 @@ def _make_due(schedule: Schedule) -> datetime:
 
 
 def _replace(workers: list[RunningWorker], place: int, start_worker: StartWorker) -> None:
-    """SIGKILL to all of one worker, and another one in its place."""
+    """Send SIGKILL to all processes of one worker, and start a replacement."""
     workers[place].kill_all()
     workers[place] = start_worker("--queue", "backup", noop=True, **TIMINGS)

@@ -1,0 +1,32 @@
+"""The options in a message, named as the fields of the API and of configuration files."""
+
+from __future__ import annotations
+
+from jobs.migrate.dump_options import PREFIXED
+from jobs.pgtools.dump.options import FIELDS as DUMP_FIELDS
+from jobs.pgtools.restore.options import RESTORE_FIELDS
+from jobs.util.references import Option, Reference
+
+# The fields of a request that are not dump or restore options, by flag.
+REQUEST_FIELDS = {"as": "target_name", "key-file": "private_key"} | {
+    "reset-recovery-setting": "recovery_settings",
+    **{
+        flag: flag.replace("-", "_")
+        for flag in ("mode", "preset", "staged", "into", "at", "slot-dropped", "allow-unlimited-wal")
+    },
+}
+FIELDS = REQUEST_FIELDS | {field.option: field.name for field in (*RESTORE_FIELDS, *DUMP_FIELDS)}
+FIELDS |= {PREFIXED[f.option]: f"dump_options.{f.name}" for f in DUMP_FIELDS if f.option in PREFIXED}
+
+
+def as_fields(reference: Reference) -> str | None:
+    """Describe `--mode new --as NAME` as "`mode: new` and `target_name`". Return None for anything else."""
+    fields = [_as_field(option) for option in reference.options]
+    return None if reference.words or "" in fields else " and ".join(fields)
+
+
+def _as_field(option: Option) -> str:
+    if name := FIELDS.get(option.name):
+        return f"`{name}: {option.chosen}`" if option.chosen else f"`{name}`"
+    negated = FIELDS.get(option.name.removeprefix("no-"))
+    return f"`{negated}: false`" if negated else ""

@@ -1,0 +1,44 @@
+"""Queries for successful, drilled and finished backups."""
+
+from __future__ import annotations
+
+from django.db.models import OuterRef, QuerySet, Subquery
+
+from jobs.catalog.survivors import has_survivor
+from jobs.models import BackupJob, Database
+from jobs.models.history import Status
+from jobs.models.scope_queries import preferred_value
+
+
+def good_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
+    """Filter backups to those that completed, have an intact copy that counts and are not in the trash."""
+    return rows.filter(has_survivor(), status=Status.COMPLETED, trashed_at=None)
+
+
+def drilled_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
+    """Return the successful backups that have a drill result."""
+    return good_backups(rows).filter(proof__isnull=False)
+
+
+def finished_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
+    """Filter backups to those that either completed or failed, leaving out cancelled ones."""
+    return rows.filter(status__in=[Status.COMPLETED, Status.FAILED], completed_at__isnull=False)
+
+
+def annotate_backups(databases: QuerySet[Database]) -> QuerySet[Database]:
+    """Annotate databases with their preferred backup and their last finished run.
+
+    good_id, good_at, good_size and good_flags describe the backup that a restore would use. run_id and
+    run_status describe the last run that ended.
+    """
+    of_this = BackupJob.objects.filter(database=OuterRef("pk"))
+    good = good_backups(of_this)
+    run = of_this.filter(completed_at__isnull=False).order_by("-completed_at")[:1]
+    return databases.annotate(
+        good_id=preferred_value(good, "id"),
+        good_at=preferred_value(good, "completed_at"),
+        good_size=preferred_value(good, "size"),
+        good_flags=preferred_value(good, "flags"),
+        run_id=Subquery(run.values("id")),
+        run_status=Subquery(run.values("status")),
+    )

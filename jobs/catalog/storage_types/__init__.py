@@ -1,0 +1,1 @@
+"""The types of storage. Each module defines one, and `registry` lists them."""

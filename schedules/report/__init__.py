@@ -1,0 +1,1 @@
+"""The report on backups and drills in a period, which a user can hand to an auditor."""

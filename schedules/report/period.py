@@ -1,0 +1,55 @@
+"""The period of a report, read from typed dates or times."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
+
+from django.utils import timezone
+
+from jobs.errors import InvalidValue, ServiceError
+from jobs.pitr.recovery.times import FIRST_YEAR, LAST_YEAR, MAX_LENGTH, format_time, parse_time
+
+DEFAULT_DAYS = 30
+DATE = re.compile(r"\d{4}-\d\d-\d\d", re.ASCII)
+
+
+@dataclass(frozen=True)
+class Period:
+    """The time from `since` up to, but not including, `until`. Both are in UTC."""
+
+    since: datetime
+    until: datetime
+
+
+def read_period(since: str | None, until: str | None, zone: tzinfo = UTC) -> Period:
+    """Return the period between two typed dates or times, or raise `InvalidValue`.
+
+    A date stands for its whole day in `zone`. The period never extends into the future, which would count as
+    time without a backup. By default it ends now and is 30 days long.
+    """
+    now = timezone.now()
+    end = now if until is None else min(now, _read("until", until, zone, days_later=1))
+    start = end - timedelta(days=DEFAULT_DAYS) if since is None else _read("since", since, zone)
+    if start >= end:
+        limit = "in the past" if end == now else f"before its end, {format_time(end, zone)}"
+        raise InvalidValue("since", f"The period must start {limit}. Choose an earlier start.")
+    return Period(start, end)
+
+
+def _read(field: str, text: str, zone: tzinfo, days_later: int = 0) -> datetime:
+    text = text.strip()
+    if not DATE.fullmatch(text):
+        try:
+            return parse_time(text, zone)
+        except ServiceError as error:
+            raise InvalidValue(field, f'{error} A date such as "2025-03-01" also works.') from error
+    invalid = InvalidValue(field, f'{text[:MAX_LENGTH]!r} is not a valid date, such as "2025-03-01".')
+    try:
+        day = date.fromisoformat(text)
+    except ValueError:
+        raise invalid from None
+    if not FIRST_YEAR <= day.year <= LAST_YEAR:
+        raise invalid
+    return datetime.combine(day + timedelta(days=days_later), time(), zone).astimezone(UTC)
