@@ -137,7 +137,8 @@ def test_chaos_monitor_detects_overloaded_workers_status_mismatches_and_two_writ
         two.execute("CREATE TABLE b (n int)")
         watch.look_at_target(root)
     server.drop_database(name)
-    assert two_writers(watch._seen, {ONE: [NOW], TWO: [NOW]})
+    own = [seen for seen in watch._seen if seen[0] == name]  # Other processes run jobs on this server too.
+    assert two_writers(own, {ONE: [NOW], TWO: [NOW]})
 
 
 def test_chaos_check_reports_live_pages_with_wrong_statuses_or_other_users_jobs(

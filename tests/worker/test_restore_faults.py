@@ -4,6 +4,7 @@ exactly the dump's content or the target as it was."""
 from __future__ import annotations
 
 import os
+import re
 import signal
 from collections.abc import Iterator
 from typing import Any
@@ -112,8 +113,8 @@ def test_cancelled_or_disconnected_restores_and_migrations_leave_the_target_unch
     until(shop.no_sessions, "no session is left")
     assert (shop.temporary(), scratch()) == (set(), [])
     assert shop.state() == before
-    for job in cut:
-        assert "terminating connection due to administrator command" in (shop.row(job).error or "")
+    for job in cut:  # The job reports whichever of its two lost sessions it notices first.
+        assert re.search("due to administrator command|held the lock .* was lost", shop.row(job).error or "")
     assert "held the lock" in (shop.row(unlocked).error or "")
     assert "was dropped or renamed while the job" in (shop.row(dropped).error or "")
     assert "pg_dump" in (shop.row(dumpless).error or "")
