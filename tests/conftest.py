@@ -24,11 +24,13 @@ from tests import s3server, scheduling, tiers
 from tests import servers as test_servers
 from tests.database import django_db_setup as django_db_setup
 from tests.environment import STATE
+from tests.frames import with_large_chunk
 from tests.workers import RunningWorker
 
 
 def pytest_configure() -> None:
     gc.set_threshold(50_000, 10, 10)
+    pytest.Function.runtest = with_large_chunk(pytest.Function.runtest)
     admin.autodiscover()
     settings.BACKUP_FOLDER, settings.SCRATCH_FOLDER = STATE / "backups", STATE / "scratch"
     settings.WHITENOISE_AUTOREFRESH = True  # Otherwise every test client indexes all static files.
@@ -41,9 +43,11 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> scheduling.G
     return scheduling.GroupScheduling(config, log) if config.getvalue("dist") == "loadfile" else None
 
 
-@pytest.hookimpl(tryfirst=True)  # The markers must be set before `-m` is applied.
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Iterator[None]:
+    """Set the markers before `-m` is applied, and sort after pytest-django has sorted by database access."""
     tiers.mark(config, items)
+    yield
     scheduling.sort_longest_first(items)
 
 
