@@ -24,21 +24,37 @@ CSRF = "0123456789abcdefghijklmnopqrstuv"
 
 
 class Website:
+    stop_signal = signal.SIGQUIT  # quick shutdown
+
     def __init__(self, log: Path, **environment: Any) -> None:
         """Start the server. `environment` adds variables; BASE_URL defaults to the server's address."""
         self.port = free_port()
+        self.url = f"http://127.0.0.1:{self.port}"
         self.log = log
+        self._environment = process_environment(**{"BASE_URL": self.url} | environment)
+        self.start()
+
+    def start(self) -> None:
+        """Start the server and wait until it responds. A restart uses the same address."""
         address = f"127.0.0.1:{self.port}"
-        with log.open("ab") as file:
+        with self.log.open("ab") as file:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "gunicorn", "--config", "gunicorn.conf.py", "--bind", address],
                 cwd=CHECKOUT,
-                env=process_environment(**{"BASE_URL": f"http://{address}"} | environment),
+                env=self._environment,
                 stdin=subprocess.DEVNULL,
                 stdout=file,
                 stderr=file,
             )
         until(self.answers, "the web server answers")
+
+    def manage(self, *arguments: str) -> str:
+        """Run a command on the same instance and return its standard output."""
+        command = [sys.executable, "manage.py", *arguments]
+        done = subprocess.run(
+            command, cwd=CHECKOUT, env=self._environment, capture_output=True, text=True, check=True
+        )
+        return done.stdout.strip()
 
     def request(
         self, user: User, method: str, path: str, body: bytes | Iterable[bytes] | None = None, **headers: str
@@ -55,14 +71,13 @@ class Website:
         return connection.getresponse()
 
     def stop(self) -> None:
-        self.process.send_signal(signal.SIGQUIT)  # quick shutdown
+        self.process.send_signal(self.stop_signal)
         self.process.wait(30)
 
     def answers(self) -> bool:
         assert self.process.poll() is None, self.log.read_text()
         try:
-            url = f"http://127.0.0.1:{self.port}/api/health"
-            return bool(urllib.request.urlopen(url, timeout=30).status == 200)
+            return bool(urllib.request.urlopen(f"{self.url}/api/health", timeout=30).status == 200)
         except OSError:
             return False
 

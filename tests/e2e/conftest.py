@@ -5,10 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import subprocess
-import sys
 import tempfile
-import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -16,10 +13,8 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
 
-from pgbr.postgres.free_port import free_port
 from tests.e2e.loading import waiting_for_pages
-from tests.waiting import until
-from tests.workers import CHECKOUT, process_environment
+from tests.website import Website
 
 # Three sets of browser, server and worker may share two cores, so pages can be slow to update.
 expect.set_options(timeout=20_000)
@@ -38,52 +33,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.e2e)
 
 
-class Site:
-    """A running Gunicorn server. `manage` runs a command on the same instance and returns stdout."""
+class Site(Website):
+    """The web server of a browser test, with a fast password hasher."""
+
+    stop_signal = signal.SIGTERM  # A browser logs an error if its event stream is cut off.
 
     def __init__(self, log: Path, **environment: Any) -> None:
-        self.address = f"127.0.0.1:{free_port()}"
-        self.url = f"http://{self.address}"
-        self.log = log
-        self._given = environment
-        self.start()
-
-    def start(self) -> None:
-        """Start the server and wait until it responds. A restart uses the same address."""
-        command = [sys.executable, "-m", "gunicorn", "--config", "gunicorn.conf.py", "--bind", self.address]
-        with self.log.open("ab") as file:
-            self._process = subprocess.Popen(
-                command,
-                cwd=CHECKOUT,
-                env=self._environment(),
-                stdin=subprocess.DEVNULL,
-                stdout=file,
-                stderr=file,
-            )
-        until(self._answers, "the web server answers")
-
-    def manage(self, *arguments: str) -> str:
-        command = [sys.executable, "manage.py", *arguments]
-        done = subprocess.run(
-            command, cwd=CHECKOUT, env=self._environment(), capture_output=True, text=True, check=True
-        )
-        return done.stdout.strip()
-
-    def stop(self) -> None:
-        self._process.send_signal(signal.SIGTERM)
-        self._process.wait(30)
-
-    def _environment(self) -> dict[str, str]:
-        return process_environment(
-            BASE_URL=self.url, DJANGO_SETTINGS_MODULE="tests.settings_browser", **self._given
-        )
-
-    def _answers(self) -> bool:
-        assert self._process.poll() is None, self.log.read_text()
-        try:
-            return bool(urllib.request.urlopen(f"{self.url}/api/health", timeout=30).status == 200)
-        except OSError:
-            return False
+        super().__init__(log, DJANGO_SETTINGS_MODULE="tests.settings_browser", **environment)
 
 
 @pytest.fixture
