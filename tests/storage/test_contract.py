@@ -13,10 +13,13 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from jobs.storage.azure.blocks import MIN_BLOCK_BYTES
 from jobs.storage.azure.store import AzureStore
 from jobs.storage.base import AlreadyExists, ObjectMissing, Store, StoreError, Writer
 from jobs.storage.s3.store import S3Store
+from tests.azurite import server as azurite_server
 from tests.storage.stores import PART, content, fetch, save, sha
+from tests.waiting import until
 
 KEY = "db/20261129T230300Z_db_0123abcd-9f00.dump"
 # Writes more than any backend buffers, so that data has reached the storage, and then dies.
@@ -29,12 +32,27 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-def assert_discarded(store: Store, writer: Writer) -> None:
+def unfinished_blobs(store: AzureStore) -> list[str]:
+    return azurite_server.shared().unfinished(store._container._credentials.container)
+
+
+def write_without_commit(store: Store, writer: Writer, key: str) -> None:
+    """Write more than the store buffers. On Azure, wait for it: a late block would undo a discard."""
+    if isinstance(store, AzureStore):
+        writer.write(content(MIN_BLOCK_BYTES + 1))
+        until(lambda: key in unfinished_blobs(store), "the only full block is stored")
+    else:
+        writer.write(content(2 * PART + 1))
+
+
+def assert_discarded(store: Store, writer: Writer, key: str) -> None:
     """Check that a discarded write cannot be committed.
 
-    Azurite keeps the blocks of a deleted blob, so test_azure.py checks the listing instead.
+    Azurite can still commit the blocks of a deleted blob, so its listing is checked instead.
     """
-    if not isinstance(store, AzureStore):
+    if isinstance(store, AzureStore):
+        assert key not in unfinished_blobs(store)
+    else:
         with pytest.raises(StoreError):
             writer.commit()
     writer.abort()
@@ -180,13 +198,13 @@ def test_discard_removes_an_unfinished_write_and_never_a_finished_object(store: 
     tokens: list[str] = []
     save(store, KEY, content(PART + 1), on_token=tokens.append)
     unfinished = store.writer("db/second.dump", on_token=tokens.append)
-    unfinished.write(content(2 * PART + 1))
+    write_without_commit(store, unfinished, "db/second.dump")
     assert tokens[1] == unfinished.token
     store.discard(KEY, tokens[0])
     store.discard("db/second.dump", tokens[1])
     store.discard("db/second.dump", tokens[1])
     store.discard("db/second.dump", "")
-    assert_discarded(store, unfinished)
+    assert_discarded(store, unfinished, "db/second.dump")
     assert [info.key for info in store.list()] == [KEY]
     assert sha(fetch(store, KEY)) == sha(content(PART + 1))
 
@@ -195,14 +213,15 @@ def test_discard_stale_removes_only_old_unfinished_writes_in_the_folder(store: S
     now = datetime.now(UTC)
     store.discard_stale("absent/", now)
     save(store, "wal/finished", b"kept")
-    young, old, elsewhere = (store.writer(key) for key in ("wal/young", "wal/old", "wall/other"))
-    for writer in (young, old, elsewhere):
-        writer.write(content(2 * PART + 1))
+    writers = {key: store.writer(key) for key in ("wal/young", "wal/old", "wall/other")}
+    for key, writer in writers.items():
+        write_without_commit(store, writer, key)
+    young, old, elsewhere = writers.values()
     store.discard_stale("wal/", now - timedelta(hours=1))
     young.commit()
     store.discard_stale("wal/", now + timedelta(hours=1))
     elsewhere.commit()
-    assert_discarded(store, old)
+    assert_discarded(store, old, "wal/old")
     assert {info.key for info in store.list()} == {"wal/finished", "wal/young", "wall/other"}
 
 
