@@ -5,12 +5,17 @@ The source is evaluated through the debugger, so the page's Content-Security-Pol
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import cache
 from importlib.resources import files
 from typing import Any
 
 from playwright.sync_api import Page
 
+from tests.e2e.walking import LOOKS, horizontal_overflow, look
+
+APPEARANCE_RULES = ("color-contrast", "link-in-text-block", "scrollable-region-focusable", "target-size")
+UNFOLD = "document.querySelectorAll('details').forEach((part) => { part.open = true; })"
 SERIOUS_IMPACTS = ("serious", "critical")
 RUN = """async ([rules, preload]) => {
   const only = rules.length ? { runOnly: { type: "rule", values: rules } } : {};
@@ -40,3 +45,15 @@ def findings(page: Page, *rules: str, preload: bool = True) -> list[str]:
         if each["impact"] in SERIOUS_IMPACTS
         for html, summary in each["nodes"]
     ]
+
+
+def accessibility_violations(page: Page, *, preload: bool = True) -> Iterator[str]:
+    """Expand all sections, check all rules in light mode, then the appearance rules in narrow dark mode."""
+    page.evaluate(UNFOLD)
+    rules: tuple[str, ...] = ()
+    for width, scheme in LOOKS:
+        look(page, width, scheme)
+        if pixels := horizontal_overflow(page):
+            yield f"{width} {scheme}: {pixels} pixels stick out"
+        yield from (f"{width} {scheme}: {finding}" for finding in findings(page, *rules, preload=preload))
+        rules = APPEARANCE_RULES

@@ -1,9 +1,8 @@
-"""axe-core finds nothing serious or critical: on every page, light and dark, wide and narrow."""
+"""axe-core finds nothing serious or critical on the pages that the crawl in test_pages.py cannot reach."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,14 +15,12 @@ from playwright.sync_api import Browser, Page, Route, expect
 from jobs.databases.registration import register
 from jobs.roles import Role, set_role
 from jobs.services import enqueue_backup
-from tests.e2e.awkward import PASSWORD, fill, urls_of
-from tests.e2e.axe import findings
+from tests.e2e.awkward import PASSWORD
+from tests.e2e.axe import accessibility_violations
 from tests.e2e.conftest import Site
 from tests.e2e.flows import backed_up, real_server, registered
-from tests.e2e.walking import LOOKS, horizontal_overflow, log_in, look, submit_login_form, walk
+from tests.e2e.walking import log_in, submit_login_form
 
-APPEARANCE_RULES = ("color-contrast", "link-in-text-block", "scrollable-region-focusable", "target-size")
-UNFOLD = "document.querySelectorAll('details').forEach((part) => { part.open = true; })"
 NOWHERE = "postgresql://backup:secret@127.0.0.1:1/away"
 # Error pages that are rendered directly, because a test cannot easily trigger them.
 BROKEN = {
@@ -43,27 +40,8 @@ def page(chromium: Browser, site: Site) -> Iterator[Page]:
     context.close()
 
 
-def accessibility_violations(page: Page) -> Iterator[str]:
-    """Expand all sections, check all rules in light mode, then the appearance rules in narrow dark mode."""
-    page.evaluate(UNFOLD)
-    rules: tuple[str, ...] = ()
-    for width, scheme in LOOKS:
-        look(page, width, scheme)
-        if pixels := horizontal_overflow(page):
-            yield f"{width} {scheme}: {pixels} pixels stick out"
-        yield from (f"{width} {scheme}: {finding}" for finding in findings(page, *rules))
-        rules = APPEARANCE_RULES
-
-
 def assert_none(found: list[str]) -> None:
     assert not found, "\n".join(found)
-
-
-def test_every_page_has_no_serious_accessibility_violations(page: Page, tmp_path: Path) -> None:
-    full = fill(tmp_path)
-    log_in(page, "root", PASSWORD)
-    kinds = walk(page, urls_of(full).values(), filters=False)
-    assert_none([f"{kind} {finding}" for kind in kinds for finding in accessibility_violations(page)])
 
 
 def test_expanded_api_reference_has_no_serious_accessibility_violations(page: Page) -> None:

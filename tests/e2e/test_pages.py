@@ -1,19 +1,23 @@
 """Every page, wide and narrow, light and dark, for every role: no browser errors, no links to
-forbidden pages, and no horizontal overflow."""
+forbidden pages, no serious accessibility violations and no horizontal overflow."""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from django.contrib.auth.models import User
+from playwright.sync_api import Page
 
 from jobs.roles import Role, set_role
-from tests.admin.conftest import Belongings
+from tests.admin.conftest import Belongings, browser
 from tests.e2e.awkward import PASSWORD, fill, urls_of
+from tests.e2e.axe import accessibility_violations
 from tests.e2e.conftest import OpenPage, Site
-from tests.e2e.walking import LOOKS, horizontal_overflow, log_in, walk
+from tests.e2e.walking import LOOKS, horizontal_overflow, log_in, look, walk
+from tests.e2e.walking import kind as kind_of
 
 
 @pytest.fixture
@@ -21,31 +25,50 @@ def full_instance(site: Site, tmp_path: Path) -> Belongings:
     return fill(tmp_path)
 
 
-@pytest.mark.parametrize(("width", "scheme"), LOOKS)
-def test_every_page_loads_without_browser_errors_or_horizontal_overflow(
-    open_page: OpenPage, full_instance: Belongings, width: int, scheme: str
-) -> None:
-    page = open_page(width, scheme)
-    log_in(page, "root", PASSWORD)
-    shots = os.environ.get("SCREENSHOTS")
-    too_wide = {}
-    for kind in walk(page, urls_of(full_instance).values()):
+def layout_problems(page: Page, kind: str) -> Iterator[str]:
+    """Check the page for overflow in each look. Save screenshots if SCREENSHOTS names a directory."""
+    for width, scheme in LOOKS:
+        look(page, width, scheme)
         if pixels := horizontal_overflow(page):
-            too_wide[kind] = pixels
-        if shots:
+            yield f"{width} {scheme}: {pixels} pixels of overflow"
+        if directory := os.environ.get("SCREENSHOTS"):
             name = kind.strip("/").replace("/", "-")
-            page.screenshot(path=f"{shots}/{name}-{scheme}-{width}.png", full_page=True)
-    assert too_wide == {}
+            page.screenshot(path=f"{directory}/{name}-{scheme}-{width}.png", full_page=True)
 
 
-def test_start_urls_of_the_page_crawl_load_without_redirecting(
+def test_every_page_loads_without_browser_errors_overflow_or_accessibility_violations(
     open_page: OpenPage, full_instance: Belongings
 ) -> None:
-    page = open_page(1280, "light")
+    page = open_page(*LOOKS[0])
     log_in(page, "root", PASSWORD)
-    for name, url in urls_of(full_instance).items():
-        page.goto(url)
-        assert page.url.endswith(url), f"{name}: led to {page.url}"
+    urls = urls_of(full_instance).values()
+    start_kinds = {kind_of(url) for url in urls}
+    found = []
+    for kind in walk(page, urls):
+        problems = list(layout_problems(page, kind))
+        if kind in start_kinds or "?" not in kind:  # A filter changes only the rows of a list.
+            problems += accessibility_violations(page, preload=False)
+        found += [f"{kind} {problem}" for problem in problems]
+        look(page, *LOOKS[0])
+    assert not found, "\n".join(found)
+
+
+def test_main_pages_load_without_browser_errors_overflow_or_accessibility_violations(
+    open_page: OpenPage, full_instance: Belongings
+) -> None:
+    page = open_page(*LOOKS[0])
+    log_in(page, "root", PASSWORD)
+    urls = urls_of(full_instance)
+    for name in ("home", "backups", "backup-failed", "backup-restore"):
+        page.goto(urls[name])
+        assert list(accessibility_violations(page, preload=False)) == [], name
+
+
+@pytest.mark.django_db(transaction=True)
+def test_start_urls_of_the_page_crawl_load_without_redirecting(tmp_path: Path) -> None:
+    full = fill(tmp_path)
+    client = browser(full.user)
+    assert [name for name, url in urls_of(full).items() if client.get(url).status_code != 200] == []
 
 
 @pytest.mark.parametrize("role", [Role.ADMIN, Role.OPERATOR, Role.VIEWER], ids=lambda role: role.group)

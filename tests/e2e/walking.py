@@ -24,11 +24,11 @@ def kind(url: str) -> str:
     return "?".join([ID.sub("/…", urlsplit(url).path), *_parameters(url)])
 
 
-def walk(page: Page, urls: Iterable[str], *, filters: bool = True) -> Iterator[str]:
+def walk(page: Page, urls: Iterable[str]) -> Iterator[str]:
     """Visit `urls` and one page of each kind reachable from them, yielding each kind once loaded.
 
     Links are collected before yielding, so the caller may change the page. Lists are visited with one filter
-    at a time, or with none if `filters` is false.
+    at a time.
     """
     waiting, seen = list(urls), set()
     while waiting:
@@ -39,14 +39,13 @@ def walk(page: Page, urls: Iterable[str], *, filters: bool = True) -> Iterator[s
         assert len(seen) <= MOST, sorted(seen)
         page.goto(url)
         page.locator("main[aria-busy]").wait_for(state="detached")  # A script may still be drawing the page.
-        most = 1 if filters else 0
-        waiting += [link for link in page.evaluate(LINKS) if _should_follow(link, page.url, most)]
+        waiting += [link for link in page.evaluate(LINKS) if _should_follow(link, page.url)]
         yield this
 
 
-def _should_follow(link: str, here: str, most: int) -> bool:
+def _should_follow(link: str, here: str) -> bool:
     same_site = urlsplit(link)[:2] == urlsplit(here)[:2]
-    return same_site and len(_parameters(link)) <= most and not SENT_AS_FILE.search(urlsplit(link).path)
+    return same_site and len(_parameters(link)) <= 1 and not SENT_AS_FILE.search(urlsplit(link).path)
 
 
 def _parameters(url: str) -> list[str]:
