@@ -12,6 +12,26 @@ import pytest
 from tests import tiers
 from tests.environment import CHECKOUT
 
+ACCESS_TESTS = (
+    "tests/abuse/test_roles.py",
+    "tests/abuse/test_roles_services.py",
+    "tests/abuse/test_web_foreign_ids.py",
+    "tests/abuse/test_web_secrets.py",
+    "tests/abuse/test_web_sessions.py",
+    "tests/abuse/test_web_strangers.py",
+    "tests/admin/test_ownership.py",
+    "tests/api/test_access.py",
+    "tests/dashboard/accounts/",
+    "tests/dashboard/home/test_scope.py",
+    "tests/dashboard/test_logins.py",
+    "tests/embedded/test_access.py",
+    "tests/schedules/admin/test_ownership.py",
+    "tests/services/test_ownership.py",
+    "tests/sso/",
+    "tests/teams/",
+    "tests/tokens/",
+)
+
 
 @pytest.fixture
 def runs_in_ci(request: pytest.FixtureRequest) -> dict[str, bool]:
@@ -25,11 +45,29 @@ def test_every_line_of_the_table_names_an_existing_test(runs_in_ci: dict[str, bo
     assert [name for name, file in files.items() if file in collected and name not in collected] == []
 
 
-def test_every_file_in_the_guarantee_table_has_tests_in_ci(runs_in_ci: dict[str, bool]) -> None:
+def test_every_test_function_of_a_guarantee_has_a_case_in_ci(runs_in_ci: dict[str, bool]) -> None:
     table = (CHECKOUT / "tests" / "README.md").read_text().partition("## Guarantees and their tests")[2]
     named = set(re.findall(r"`(tests/[\w/]+\.py)`", table))
-    collected = {node_id.partition("::")[0] for node_id in runs_in_ci}
-    in_ci = {node_id.partition("::")[0] for node_id, runs in runs_in_ci.items() if runs}
+    required = {tiers.enclosing(node_id)[1] for node_id in runs_in_ci if node_id.partition("::")[0] in named}
+    in_ci = {tiers.enclosing(node_id)[1] for node_id, runs in runs_in_ci.items() if runs}
     assert named
     assert [file for file in named if not (CHECKOUT / file).is_file()] == []
-    assert (named & collected) - in_ci == set()
+    assert required - in_ci == set()
+
+
+def test_every_case_of_the_access_tests_runs_in_ci(runs_in_ci: dict[str, bool]) -> None:
+    assert [path for path in ACCESS_TESTS if not (CHECKOUT / path).exists()] == []
+    assert [name for name, runs in runs_in_ci.items() if name.startswith(ACCESS_TESTS) and not runs] == []
+
+
+def test_sample_keeps_each_functions_first_case_in_ci_unless_another_line_is_more_specific() -> None:
+    table = {"a.py": "sample", "a.py::f[3]": "ci", "a.py::h": "all"}
+    expected = {
+        "a.py::f[1]": "ci",
+        "a.py::f[2]": "all",
+        "a.py::f[3]": "ci",
+        "a.py::g": "ci",
+        "a.py::h[1]": "all",
+        "b.py::f": "quick",
+    }
+    assert tiers.assign(table, list(expected)) == expected

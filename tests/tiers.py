@@ -19,8 +19,10 @@ def read_table() -> dict[str, str]:
         if line and not line.startswith("#"):
             tier, name = line.split(maxsplit=1)
             if name.startswith("tests/"):
-                file = name
-            tiers[name if name == file else f"{file}::{name}"] = tier
+                file = name.partition("::")[0]
+                tiers[name] = tier
+            else:
+                tiers[f"{file}::{name}"] = tier
     return tiers
 
 
@@ -29,11 +31,22 @@ def enclosing(node_id: str) -> tuple[str, str, str]:
     return node_id, node_id.partition("[")[0], node_id.partition("::")[0]
 
 
+def assign(table: dict[str, str], node_ids: list[str]) -> dict[str, str]:
+    """Return each test's tier, from the most specific line of `table` that matches it."""
+    assigned, first_cases = {}, {}
+    for node_id in node_ids:
+        case, function, file = enclosing(node_id)
+        tier = table.get(case) or table.get(function) or table.get(file, "quick")
+        if tier == "sample":
+            tier = "ci" if first_cases.setdefault(function, case) == case else "all"
+        assigned[node_id] = tier
+    return assigned
+
+
 def mark(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Give each test the marker of the most specific line that matches it."""
-    tiers = read_table()
+    """Give each test the marker of its tier."""
+    tiers = assign(read_table(), [item.nodeid for item in items])
     for item in items:
-        tier = next((tiers[name] for name in enclosing(item.nodeid) if name in tiers), "quick")
-        if marker := MARKERS[tier]:
+        if marker := MARKERS[tiers[item.nodeid]]:
             item.add_marker(marker)
     config.stash[RUNS_IN_CI] = {item.nodeid: not item.get_closest_marker("exhaustive") for item in items}
