@@ -36,7 +36,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 class Site(Website):
     """The web server of a browser test, with a fast password hasher."""
 
-    stop_signal = signal.SIGTERM  # A browser logs an error if its event stream is cut off.
+    stop_signal = signal.SIGTERM  # A graceful shutdown ends the open event streams cleanly.
 
     def __init__(self, log: Path, **environment: Any) -> None:
         super().__init__(log, DJANGO_SETTINGS_MODULE="tests.settings_browser", **environment)

@@ -106,7 +106,7 @@ def test_managed_preset_skips_and_lists_objects_that_need_a_superuser(
         source.execute("ALTER SUBSCRIPTION feed SET (slot_name = NONE); DROP SUBSCRIPTION feed")
 
     assert_names(without, *REFUSED[:9], "subscription feed", "`--preset managed`")
-    assert "“Preset: Managed cloud”" in with_labels(without)
+    assert "“Preset: Managed cloud, such as RDS or Cloud SQL”" in with_labels(without)
     assert_names(before, *REFUSED[:9], "subscription feed")
     assert "--preset" not in before
     refused, dependents = (warning for warning in warnings if warning.startswith("Skipped"))
