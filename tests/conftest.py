@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 import uuid
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
@@ -75,6 +76,12 @@ def no_unfinished_files() -> None:
 def no_token_failures() -> None:
     """Forget the unknown tokens of earlier tests, which all come from the same address."""
     bearer.failures.clear()
+
+
+@pytest.fixture(autouse=True)
+def storage_warnings_are_logged() -> None:
+    """Undo an earlier test's `doctor` command, which silences these warnings for its whole process."""
+    logging.getLogger("jobs.storage").setLevel(logging.NOTSET)
 
 
 FAILED = pytest.StashKey[bool]()

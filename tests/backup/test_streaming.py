@@ -71,8 +71,10 @@ def test_backup_survives_a_short_s3_outage_during_the_upload(
     seaweed_server = s3server.shared()
     until(lambda: BackupCopy.objects.filter(backup=job_id).exclude(upload_token=""), "the upload has begun")
     seaweed_server.kill()
-    until(lambda: "Retrying for up to" in caplog.text, "the upload meets the outage")
-    seaweed_server.restart()
+    try:
+        until(lambda: "Retrying for up to" in caplog.text, "the upload meets the outage")
+    finally:
+        seaweed_server.restart()
     thread.join(60)
     row = BackupJob.objects.get(id=job_id)
     backups.assert_whole(row)
