@@ -12,6 +12,7 @@ from django.db.models import Count, Max, QuerySet
 from django.db.models.functions import Now
 
 from jobs.audit import record_action
+from jobs.catalog.directory_reports import directory_error, local_storages
 from jobs.catalog.hosts import live_homes
 from jobs.catalog.storage_rules import lock_visible
 from jobs.catalog.storages import default_storage_rows
@@ -145,18 +146,21 @@ def _drop_slot(server: PitrServer) -> str:
     return advice
 
 
-@transaction.atomic
 def undo_lost(storages: Sequence[Storage], *, by: User) -> list[str]:
     """Use storages again that were declared lost, and return what the user should do next.
 
     Each is scanned soon, which finds any missing file. Raise `Forbidden`, `NotFound` or `Conflict`.
     """
-    for storage in storages:
-        row = lock_visible(storage, by)
-        _require_change(row, by, lost=False)
-        Storage.objects.filter(pk=row.pk).update(lost_at=None, swept_at=None)
-        record_action(by, "undo lost", row)
-    return [
+    with transaction.atomic():
+        for storage in storages:
+            row = lock_visible(storage, by)
+            _require_change(row, by, lost=False)
+            Storage.objects.filter(pk=row.pk).update(lost_at=None, swept_at=None)
+            record_action(by, "undo lost", row)
+    # Check after the commit, so that a hung network mount does not keep the rows locked.
+    errors = map(directory_error, local_storages().filter(pk__in=[storage.pk for storage in storages]))
+    warnings = [f"The directory is still unavailable on this host. {error}" for error in errors if error]
+    return warnings + [
         f"Point-in-time recovery of {server.name} stays disabled. `{command('enable_pitr')}` enables it."
         for server in PitrServer.objects.filter(storage__in=storages, enabled=False, keep_days__gt=0)
     ]
