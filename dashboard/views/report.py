@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
 from typing import Any
 
 from django.http import HttpRequest, HttpResponseBase
@@ -14,7 +13,7 @@ from jobs.admin.common.base import current_user
 from jobs.admin.common.views import render_site_page
 from jobs.errors import InvalidValue
 from schedules.report.build import build_report
-from schedules.report.period import DEFAULT_DAYS, read_period
+from schedules.report.period import read_period
 
 MAX_DRILLS_SHOWN = 100
 
@@ -23,11 +22,11 @@ MAX_DRILLS_SHOWN = 100
 def report_page(request: HttpRequest) -> HttpResponseBase:
     """Show or download the report. Dates are days in the viewer's time zone."""
     today, zone = timezone.localdate(), timezone.get_current_timezone()
-    since = request.GET.get("since") or str(today - timedelta(days=DEFAULT_DAYS))
+    since = request.GET.get("since", "")
     until = request.GET.get("until") or str(today)
     context: dict[str, Any] = {"since": since, "until": until}
     try:
-        report = build_report(read_period(since, until, zone), by=current_user(request))
+        report = build_report(read_period(since or None, until, zone), by=current_user(request))
     except InvalidValue as error:
         context["error"] = str(error)
     else:
@@ -36,6 +35,7 @@ def report_page(request: HttpRequest) -> HttpResponseBase:
         drills = [(row, drill) for row in report.rows for drill in row.drills]
         drills.sort(key=lambda pair: pair[1].completed_at, reverse=True)
         context |= {
+            "since": since or str(timezone.localdate(report.period.since)),
             "report": report,
             "drills": drills[:MAX_DRILLS_SHOWN],
             "drill_count": len(drills),

@@ -27,11 +27,12 @@ def read_period(since: str | None, until: str | None, zone: tzinfo = UTC) -> Per
     """Return the period between two typed dates or times, or raise `InvalidValue`.
 
     A date stands for its whole day in `zone`. The period never extends into the future, which would count as
-    time without a backup. By default it ends now and is 30 days long.
+    time without a backup. By default it ends now and starts at midnight, 30 days before its end.
     """
     now = timezone.now()
     end = now if until is None else min(now, _read("until", until, zone, days_later=1))
-    start = end - timedelta(days=DEFAULT_DAYS) if since is None else _read("since", since, zone)
+    first_day = end.astimezone(zone).date() - timedelta(days=DEFAULT_DAYS)
+    start = _midnight(first_day, zone) if since is None else _read("since", since, zone)
     if start >= end:
         limit = "in the past" if end == now else f"before its end, {format_time(end, zone)}"
         raise InvalidValue("since", f"The period must start {limit}. Choose an earlier start.")
@@ -52,4 +53,8 @@ def _read(field: str, text: str, zone: tzinfo, days_later: int = 0) -> datetime:
         raise invalid from None
     if not FIRST_YEAR <= day.year <= LAST_YEAR:
         raise invalid
-    return datetime.combine(day + timedelta(days=days_later), time(), zone).astimezone(UTC)
+    return _midnight(day + timedelta(days=days_later), zone)
+
+
+def _midnight(day: date, zone: tzinfo) -> datetime:
+    return datetime.combine(day, time(), zone).astimezone(UTC)
