@@ -149,7 +149,9 @@ def restart_if_crashed(home: Path) -> None:
 
 
 def _print_welcome(base_url: str) -> None:
-    print(f"\nDashboard: {base_url}", flush=True)
+    print(flush=True)
     # Use a separate session, so that Ctrl-C reaches only this process. The command prints its own errors.
     subprocess.run(child_argv("login_link"), stdin=subprocess.DEVNULL, start_new_session=True, check=False)
+    # The address signals readiness, so it follows `login_link`, which creates the first superuser.
+    print(f"Dashboard: {base_url}", flush=True)
     print("Press Ctrl-C to stop the web server and the worker.\n", flush=True)
