@@ -5,9 +5,7 @@ Deletion first transfers what the account owns, so that no schedule stops.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any
-from uuid import UUID
 
 from django.contrib import messages
 from django.contrib.admin.options import ModelAdmin
@@ -34,6 +32,7 @@ from jobs.audit import record_action
 from jobs.errors import Forbidden
 from jobs.models import Database
 from jobs.roles import ROLE_DESCRIPTIONS, owner_phrase, role_of
+from jobs.util.text import valid_uuids
 
 EVERYTHING = "everything"
 DELETION_LOSES = ["The user account, with its role, sessions, API tokens and notification channels."]
@@ -69,10 +68,7 @@ def account_url(user: User) -> str:
 def _requested_scope(request: HttpRequest, old: User) -> TransferScope | None:
     if request.GET.get("what") == EVERYTHING:
         return TransferScope(old)
-    requested = set()
-    for word in request.GET.getlist("database"):
-        with suppress(ValueError):
-            requested.add(UUID(word))
+    requested = valid_uuids(request.GET.getlist("database"))
     owned = frozenset(Database.objects.filter(user=old, id__in=requested).values_list("id", flat=True))
     return TransferScope(old, owned) if owned and owned == requested else None
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from contextlib import suppress
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -14,6 +13,7 @@ from dashboard.events.mailbox import StreamMessage
 from jobs import tokens
 from jobs.models import ApiToken, QueuedJob
 from jobs.roles import is_backup_only, is_database_limited, sees_all_users, visible_to
+from jobs.util.text import valid_uuids
 
 
 class TokenFilter:
@@ -50,9 +50,5 @@ class TokenFilter:
 
 
 def _job_ids(messages: list[StreamMessage]) -> set[UUID]:
-    found = set()
-    for message in messages:
-        if message.event is not None:
-            with suppress(ValueError):  # Any database session can send a notification.
-                found.add(UUID(message.event.id))
-    return found
+    # Any database session can send a notification.
+    return valid_uuids(message.event.id for message in messages if message.event is not None)

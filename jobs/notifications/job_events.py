@@ -6,7 +6,6 @@ They are read from the queue, which keeps finished jobs for a week even if their
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID, uuid5
@@ -27,6 +26,7 @@ from jobs.notifications.event_routing import Event, enqueue_events
 from jobs.notifications.message import Message
 from jobs.notifications.watermark import Watermark
 from jobs.processors.summaries import format_problems, shorten_error, subject_of, warnings_of
+from jobs.util.text import valid_uuids
 
 MAX_NAME_LENGTH = 250
 MAX_ERROR_LENGTH = 1000  # characters of an error or warning included in a message
@@ -153,8 +153,5 @@ def _related_ids(job: Any) -> frozenset[UUID]:
     For a migration, both the source and the target are included.
     """
     payload = job.payload if isinstance(job.payload, dict) else {}
-    found = {job.schedule_id} if job.schedule_id else set()
-    for name in ("database_id", "source_database_id", "target_database_id"):
-        with suppress(ValueError):
-            found.add(UUID(str(payload.get(name))))
-    return frozenset(found)
+    names = ("database_id", "source_database_id", "target_database_id")
+    return frozenset(valid_uuids([job.schedule_id, *map(payload.get, names)]))

@@ -37,6 +37,11 @@ def uuid_or_none(value: object) -> UUID | None:
         return None
 
 
+def valid_uuids(values: Iterable[object]) -> set[UUID]:
+    """Parse untrusted IDs, omitting those that are not UUIDs."""
+    return set(filter(None, map(uuid_or_none, values)))
+
+
 def format_bytes(count: float) -> str:
     """Format bytes in decimal units with three significant digits: "512 B", "15.3 MB", "1.25 GB"."""
     if abs(count) < 1000:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from copy import copy
 from dataclasses import dataclass, field
 from typing import Any
-from uuid import UUID
 
 from django.conf import settings
 from django.contrib import messages
@@ -25,6 +24,7 @@ from jobs.models import Database
 from jobs.pgtools.dump.options import PRESET_LABELS
 from jobs.pgtools.errors import InvalidFlags
 from jobs.services import visible_to
+from jobs.util.text import uuid_or_none
 from schedules import services
 from schedules.admin import form_set, retention
 from schedules.admin.form_set import FormFactory, InitialValues, ScheduleForms, initial_from_plan
@@ -227,10 +227,8 @@ def _requested_schedule(request: HttpRequest) -> Schedule | None:
     given = request.POST.get("schedule", "")
     if not given:
         return None
-    try:
-        schedule_id = UUID(given)
-    except ValueError:
-        raise Http404("The schedule does not exist.") from None
+    if (schedule_id := uuid_or_none(given)) is None:
+        raise Http404("The schedule does not exist.")
     schedules = visible_to(current_user(request), Schedule.objects.select_related("user"))
     found = schedules.filter(pk=schedule_id).first()
     if found is None:

@@ -30,6 +30,7 @@ from jobs.history.feed.selection import search_cutoff
 from jobs.models.base import Configurable
 from jobs.roles import Role, owner_label
 from jobs.services import cancel_job, visible_to
+from jobs.util.text import uuid_or_none
 
 Row = TypeVar("Row", bound=Model)
 TEST_FOLLOWS = "test_follows"  # A request attribute: the saved row is about to be tested.
@@ -78,9 +79,7 @@ def requested_row(request: HttpRequest, parameter: str, model: type[Row]) -> Row
 
 def visible_row(request: HttpRequest, rows: QuerySet[Row], object_id: str) -> Row | None:
     """Return the row with this id, or None if the id is malformed or the user can see no such row."""
-    try:
-        pk = UUID(object_id)
-    except ValueError:
+    if (pk := uuid_or_none(object_id)) is None:
         return None
     return visible_to(current_user(request), rows.filter(pk=pk)).first()
 

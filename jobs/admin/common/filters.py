@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import Any
-from uuid import UUID
 
 from django.contrib import admin
 from django.contrib.auth.models import User
@@ -17,6 +16,7 @@ from jobs.kinds import MARKING_MODES
 from jobs.models import Database
 from jobs.pgtools.restore.options import MODES
 from jobs.services import visible_to
+from jobs.util.text import valid_uuids
 
 MAX_NAME_CHOICES = 200  # The number of database names offered in the filter.
 RECENT_ROWS = 1000
@@ -43,10 +43,7 @@ class ScheduleFilter(admin.SimpleListFilter):
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
         if self.value() is None:
             return queryset
-        try:
-            return queryset.filter(schedule_id=UUID(str(self.value())))
-        except ValueError:
-            return queryset.none()
+        return queryset.filter(schedule_id__in=valid_uuids([self.value()]))
 
 
 class DatabaseFilter(admin.SimpleListFilter):

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from itertools import islice
 from typing import Any
-from uuid import UUID
 
 from django.contrib import messages
 from django.contrib.admin import site
@@ -23,6 +22,7 @@ from jobs.crypto.fernet import CannotDecrypt
 from jobs.pgtools.errors import PgToolsError
 from jobs.services import ServiceError
 from jobs.storage.base import StoreError
+from jobs.util.text import valid_uuids
 from pgbr.invocation import command
 
 MAX_ACTION_ROWS = 500  # Rows are processed one at a time while the user waits.
@@ -85,10 +85,7 @@ def filter_by_ids(
     Malformed ids are ignored. The default `count` loads the rows. Pass `QuerySet.count` if they are not
     needed in memory.
     """
-    ids = set()
-    for part in request.GET.get("ids", "").split(","):
-        with suppress(ValueError):
-            ids.add(UUID(part))
+    ids = valid_uuids(request.GET.get("ids", "").split(","))
     rows = rows.filter(pk__in=ids)
     if not ids or count(rows) != len(ids):
         raise Http404(f"Not all of these {rows.model._meta.verbose_name_plural} exist.")
