@@ -1,5 +1,8 @@
 """Exceptions that services raise to refuse a request, with messages meant for the user."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 
 class ServiceError(Exception):
     """The request cannot be fulfilled. The message gives the reason and the remedy."""
@@ -31,3 +34,12 @@ class InvalidValue(ServiceError):
     def __init__(self, field: str, message: str) -> None:
         super().__init__(message)
         self.field = field
+
+
+@contextmanager
+def as_invalid_value(field: str, *kinds: type[Exception]) -> Iterator[None]:
+    """Raise any of `kinds` in the block as an `InvalidValue` of the setting `field`."""
+    try:
+        yield
+    except kinds as error:
+        raise InvalidValue(field, str(error)) from error

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 from django.http import Http404, HttpRequest, HttpResponse
@@ -15,7 +15,15 @@ from dashboard.api_errors import ApiError, error_response
 from dashboard.resources.field_names import FIELDS, REQUEST_FIELDS
 from jobs.crypto.age import InvalidAgeKey
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.errors import AmbiguousName, Conflict, Forbidden, InvalidValue, NotFound, ServiceError
+from jobs.errors import (
+    AmbiguousName,
+    Conflict,
+    Forbidden,
+    InvalidValue,
+    NotFound,
+    ServiceError,
+    as_invalid_value,
+)
 from jobs.history.rerun import Unconfirmed
 from jobs.pgtools.errors import InvalidConninfo, InvalidFlags, PgToolsError
 from jobs.processors.request_limits import TooManyRequests
@@ -97,14 +105,9 @@ def options_in(field: str) -> Iterator[None]:
         raise InvalidValue(name, str(error)) from error
 
 
-@contextmanager
-def value_of(field: str, *others: type[Exception]) -> Iterator[None]:
+def value_of(field: str, *others: type[Exception]) -> AbstractContextManager[None]:
     """Attribute an unknown name, a bad URL or key, or one of `others` in the block to a body field."""
-    kinds: tuple[type[Exception], ...] = (NotFound, InvalidConninfo, InvalidAgeKey, *others)
-    try:
-        yield
-    except kinds as error:
-        raise InvalidValue(field, str(error)) from error
+    return as_invalid_value(field, NotFound, InvalidConninfo, InvalidAgeKey, *others)
 
 
 def _without_entries(message: str) -> str:

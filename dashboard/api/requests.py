@@ -11,8 +11,9 @@ from django.contrib.auth.models import User
 from django.http import HttpRequest, HttpResponseBase
 from ninja.operation import Operation
 
+from dashboard.accounts.bearer import unauthorized
 from dashboard.api.errors import MAX_FIELD_CHARS, unknown_field
-from dashboard.api_errors import ApiError, error_response
+from dashboard.api_errors import ApiError
 from jobs.roles import token_of
 
 View = Callable[..., HttpResponseBase]
@@ -37,7 +38,7 @@ def checked(run: View) -> View:
 
     def view(request: HttpRequest, **path: Any) -> HttpResponseBase:
         if not isinstance(request.user, User) or token_of(request.user) is None:
-            return _token_required()
+            return unauthorized(request, "Send an API token in the header `Authorization: Bearer TOKEN`.")
         try:
             _check_parameters(request, parameters, path)
             body = _parse(_read_body(request))
@@ -50,13 +51,6 @@ def checked(run: View) -> View:
         return run(request, **path)
 
     return view
-
-
-def _token_required() -> HttpResponseBase:
-    message = "Send an API token in the header `Authorization: Bearer TOKEN`."
-    response = error_response(401, "unauthorized", message)
-    response.headers["WWW-Authenticate"] = "Bearer"
-    return response
 
 
 def _check_parameters(request: HttpRequest, known: set[str], path: dict[str, Any]) -> None:

@@ -25,7 +25,7 @@ from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases import editing
 from jobs.databases.conninfo import conninfo_for, last_check_failure, server_facts, tunnel_key_line
 from jobs.databases.registration import check_connection
-from jobs.errors import InvalidValue, NotFound
+from jobs.errors import InvalidValue, NotFound, as_invalid_value
 from jobs.models import Database, Storage
 from jobs.pgtools.connection.user_input import read_connection
 from jobs.pgtools.errors import InvalidConninfo, PgToolsError
@@ -291,10 +291,8 @@ def _read_url(row: Database, text: str) -> str:
 def _storage(row: Database, name: str) -> Storage | None:
     if row.storage and row.storage.name == name:  # An instance-wide storage can have a namesake.
         return row.storage
-    try:
+    with as_invalid_value("storage", NotFound):
         return find_storage(row, name) if name else None
-    except NotFound as error:
-        raise InvalidValue("storage", str(error)) from None
 
 
 def _schedule_id(row: Database, name: str) -> str:

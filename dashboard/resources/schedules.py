@@ -16,7 +16,7 @@ from pydantic import BaseModel, BeforeValidator, Field
 from dashboard.resources.base import SETTING_NAME, Resource, Settings, parse_settings, storable_name
 from dashboard.resources.field_names import FIELDS
 from jobs.crypto.age import InvalidAgeKey
-from jobs.errors import Conflict, InvalidValue, NotFound
+from jobs.errors import Conflict, InvalidValue, NotFound, as_invalid_value
 from jobs.models import Database
 from jobs.pgtools.dump import options
 from jobs.pgtools.dump.flags import DumpFlags
@@ -225,7 +225,7 @@ class Schedules(Resource[Schedule]):
         """Create a schedule. It belongs to the owner of its database."""
         require_role(by, Role.ADMIN)
         given = parse_settings(ScheduleSettings, values)
-        with _blaming("database", NotFound):
+        with as_invalid_value("database", NotFound):
             database = find_database(by, given.database)
         plan = _plan(given, database, by, zone_given="timezone" in values)
         with _public_names():
@@ -279,16 +279,16 @@ def _plan(
     given: ScheduleSettings, database: Database, by: User, *, zone_given: bool, current: Sequence[Target] = ()
 ) -> Plan:
     """Convert settings to a `Plan`. A storage in `current` is preferred to another one with its name."""
-    with _blaming("timezone", cron.CronError):
+    with as_invalid_value("timezone", cron.CronError):
         zone = read_zone(given.timezone) if zone_given else None
-    with _blaming("cron", cron.CronError):
+    with as_invalid_value("cron", cron.CronError):
         expression, zone = read_timing(given.cron, zone)
     with _public_names():
         recipients = join_recipients(given.encrypt_to)
     known = {target.storage.name: target.storage for target in current}
     stored = [target.storage for target in current]
     if [entry.name for entry in given.storages] != [storage.name for storage in stored]:
-        with _blaming("storages", NotFound):
+        with as_invalid_value("storages", NotFound):
             stored = [
                 known.get(entry.name) or find_storage(database, entry.name, by=by) for entry in given.storages
             ]
@@ -329,18 +329,10 @@ def _checked_options(given: dict[str, Any]) -> dict[str, Any]:
 
 
 @contextmanager
-def _blaming(field: str, kind: type[Exception]) -> Iterator[None]:
-    try:
-        yield
-    except kind as error:
-        raise InvalidValue(field, str(error)) from error
-
-
-@contextmanager
 def _public_names() -> Iterator[None]:
     """Report the errors of `schedules.services` under the names of the settings."""
     try:
-        with _blaming("cron", cron.CronError):
+        with as_invalid_value("cron", cron.CronError):
             yield
     except InvalidAgeKey:  # Its message quotes the text, which may be a misplaced secret.
         message = "Each item must be a public age key, which starts with age1 and has 62 characters."

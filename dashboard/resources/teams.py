@@ -12,7 +12,7 @@ from pydantic import BaseModel, Field
 
 from dashboard.resources.base import Resource, Settings, parse_settings
 from jobs import teams
-from jobs.errors import InvalidValue, NotFound
+from jobs.errors import NotFound, as_invalid_value
 from jobs.models.team import MemberRole, Membership, Team
 from jobs.roles import is_database_limited
 from jobs.util.text import iso_time
@@ -108,10 +108,8 @@ def _describe_member(row: Membership) -> dict[str, Any]:
 
 
 def _replace_members(team: Team, roles: Mapping[str, str], by: User) -> None:
-    try:
+    with as_invalid_value("members", NotFound):
         wanted: dict[User, str | None] = {teams.find_person(name): role for name, role in roles.items()}
-    except NotFound as error:
-        raise InvalidValue("members", str(error)) from None
     for row in teams.members(team).filter(from_sso=False):
         wanted.setdefault(row.member, None)
     # New admins come first, so that the team always has one. The caller comes last, to keep the right to act.

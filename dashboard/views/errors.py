@@ -7,10 +7,11 @@ import sys
 
 from django.core.exceptions import DisallowedHost
 from django.db.utils import Error
-from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.http import HttpRequest, HttpResponse
 from django.template.loader import render_to_string
 from django.views.defaults import bad_request, page_not_found, server_error
 
+from dashboard.accounts.bearer import json_error
 from dashboard.api_errors import API_PREFIX, error_response
 from jobs.db.connections import is_outage
 
@@ -46,10 +47,8 @@ def handle_server_error(request: HttpRequest) -> HttpResponse:
         return server_error(request)
     reason = " ".join(str(error).split())
     log.warning("cannot serve %s because the metadata database is unreachable: %s", request.path, reason)
-    if request.path.startswith(API_PREFIX):
-        answer: HttpResponse = error_response(503, "unavailable", OUTAGE_MESSAGE)
-    elif request.path.startswith("/api/"):
-        answer = JsonResponse({"error": OUTAGE_MESSAGE}, status=503)
+    if request.path.startswith("/api/"):
+        answer: HttpResponse = json_error(request, 503, "unavailable", OUTAGE_MESSAGE)
     else:
         answer = HttpResponse(render_to_string("away.html"), status=503)
     answer.headers["Retry-After"] = RETRY_AFTER
