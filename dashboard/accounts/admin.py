@@ -154,15 +154,8 @@ class AccountAdmin(IdLookupAdmin[User]):
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
         return views.delete_account_view(self, request, self._get_user_or_404(request, object_id))
 
-    def render_change_form(
-        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
-    ) -> Any:
-        if (user := context["original"]) is not None:
-            context |= {
-                "own": user == current_user(request),
-                "sessions": sessions.active_sessions(user, None),
-            }
-        return super().render_change_form(request, context, *args, **kwargs)
+    def detail_context(self, request: HttpRequest, row: User) -> dict[str, Any]:
+        return {"own": row == current_user(request), "sessions": sessions.active_sessions(row, None)}
 
     def _get_user_or_404(self, request: HttpRequest, object_id: int | str) -> User:
         user = self.get_object(request, str(object_id))

@@ -16,8 +16,7 @@ from jobs.admin.common.base import SEARCH_SCOPE_HELP, LongListAdmin
 from jobs.audit import display_name
 from jobs.models import QueuedJob
 from jobs.models.history import HISTORY
-
-STATUS_LABELS = {"pending": "queued", "active": "running"}
+from jobs.models.queue import IN_QUEUE
 
 
 @admin.register(QueuedJob)
@@ -35,7 +34,7 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
     @admin.display(description="status", ordering="status")
     def state(self, job: QueuedJob) -> SafeString:
         cancelling = job.status == "active" and job.cancel_requested_at
-        shown = "cancelling" if cancelling else STATUS_LABELS.get(job.status)
+        shown = "cancelling" if cancelling else None
         return format_html("<span {}>{}</span>", formats.marks(job), formats.status(job.status, shown))
 
     @admin.display(description="type")
@@ -80,8 +79,8 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
             "timeline": job_admin.timeline_steps(job.pk),
             "lacks_worker": job_admin.lacks_worker(job),
             "history": _history_url(job),
-            "unfinished": job.status in STATUS_LABELS,
-            "can_cancel": job.status in STATUS_LABELS,
+            "unfinished": job.status in IN_QUEUE,
+            "can_cancel": job.status in IN_QUEUE,
             "title": f"{job.kind.title} of {self.about(job)}",
             "subtitle": "",
         }

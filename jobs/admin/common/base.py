@@ -133,6 +133,17 @@ class IdLookupAdmin(TypedAdmin[Row]):
         """
         return None if "\0" in str(object_id) else super().get_object(request, object_id, from_field or None)
 
+    def detail_context(self, request: HttpRequest, row: Row) -> dict[str, Any]:
+        """Return extra template context for the detail page of an existing row."""
+        return {}
+
+    def render_change_form(
+        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
+    ) -> Any:
+        if (row := context["original"]) is not None:
+            context |= self.detail_context(request, row)
+        return super().render_change_form(request, context, *args, **kwargs)
+
 
 class OwnedAdmin(IdLookupAdmin[Row]):
     """An admin that hides other users' rows: lists omit them and their pages report a missing object."""
@@ -199,17 +210,6 @@ class OwnedAdmin(IdLookupAdmin[Row]):
 
     def detail_url(self, row: Row) -> str:
         return reverse(self.url_name("change"), args=[row.pk])
-
-    def detail_context(self, request: HttpRequest, row: Row) -> dict[str, Any]:
-        """Return extra template context for the detail page of an existing row."""
-        return {}
-
-    def render_change_form(
-        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
-    ) -> Any:
-        if (row := context["original"]) is not None:
-            context |= self.detail_context(request, row)
-        return super().render_change_form(request, context, *args, **kwargs)
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[ChangeList]:
         return StableChangeList
