@@ -17,7 +17,7 @@ from jobs.admin.common.base import current_user
 from jobs.admin.common.filters import database_names
 from jobs.admin.common.views import render_site_page
 from jobs.catalog.backup_queries import good_backups
-from jobs.history.feed import EntryKind, FeedFilter
+from jobs.history.feed.filters import EntryKind, FeedFilter
 from jobs.kinds import BY_NAME
 from jobs.models import BackupJob, Database
 from jobs.roles import visible_to

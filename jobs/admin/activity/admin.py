@@ -24,8 +24,7 @@ from jobs.admin.common.bulk_delete import confirm_bulk_delete, selection_cutoff
 from jobs.admin.common.filters import database_names
 from jobs.admin.common.views import render_page
 from jobs.audit import object_type_of
-from jobs.history.feed import EntryKind, FeedFilter
-from jobs.history.feed.filters import EXPIRED, MAX_SEARCHED_ROWS
+from jobs.history.feed.filters import EXPIRED, MAX_SEARCHED_ROWS, EntryKind, FeedFilter
 from jobs.history.feed.selection import select_by_keys, select_matching
 from jobs.models import ActivityEvent, BackupJob
 from jobs.models.history import Status

@@ -8,7 +8,8 @@ from django.http import HttpRequest
 
 from jobs.admin.activity.rows import FeedRow
 from jobs.admin.common.base import current_user
-from jobs.history.feed import FeedCursor, FeedFilter, read_page
+from jobs.history.feed.filters import FeedCursor, FeedFilter
+from jobs.history.feed.query import read_page
 
 PER_PAGE = 50
 NON_FILTER_PARAMS = ("older", "newer", "all", "asked", "chosen")  # Query parameters that are not filters.

@@ -15,7 +15,8 @@ from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
 from jobs.admin.restores.selection import job_title
-from jobs.history.feed import EntryKind, FeedEntry
+from jobs.history.feed.filters import EntryKind
+from jobs.history.feed.query import FeedEntry
 from jobs.models.history import DRILL
 from jobs.models.team import ACCOUNT_PREFIX
 from jobs.pgtools.dump.scope import scope_of
