@@ -33,6 +33,7 @@ from jobs.processors.request_limits import ConcurrencyLimit, TooManyRequests
 from jobs.roles import token_of
 from jobs.services import NotFound, visible_to
 from jobs.storage.base import ObjectMissing, StoreError
+from jobs.util.chunks import split_chunks
 
 SINGLE_RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 # Each download occupies a thread for as long as its client reads.
@@ -173,6 +174,4 @@ class DownloadBody:
     def __iter__(self) -> Iterator[bytes]:
         close_db_connections()  # A download can take hours and must not hold a connection.
         leave_pool()
-        for chunk in chain([self._first], self._chunks):
-            for at in range(0, len(chunk), CHUNK_BYTES):
-                yield chunk[at : at + CHUNK_BYTES]
+        yield from split_chunks(chain([self._first], self._chunks), CHUNK_BYTES)

@@ -29,6 +29,7 @@ from typing import IO, Any, Protocol
 
 from jobs.pgtools.archive.inputs import close_chunks
 from jobs.pgtools.errors import PgToolsError
+from jobs.util.chunks import ChunkReader
 
 MAGIC_PREFIXES = (b"age-encryption.org/v1\n", b"-----BEGIN AGE ENCRYPTED FILE-----")  # Binary, ASCII-armored.
 MAGIC_BYTES = max(map(len, MAGIC_PREFIXES))
@@ -140,7 +141,7 @@ def encrypt_stream(chunks: Iterable[bytes], target: Writable, keys: Sequence[str
     """
     import pyrage
 
-    reader, writer = _ChunkReader(chunks), _Writer(target)
+    reader, writer = ChunkReader(chunks), _Writer(target)
     try:
         pyrage.encrypt_io(reader, writer, [_parse_recipient(key) for key in keys])
     except pyrage.EncryptError:
@@ -189,7 +190,7 @@ def decrypt_stream(chunks: Iterable[bytes], keys: Sequence[str]) -> Iterator[byt
 def _decrypt_into(chunks: Iterable[bytes], target: IO[bytes], identities: Sequence[Any]) -> None:
     import pyrage
 
-    reader, writer = _ChunkReader(chunks), _Writer(target)
+    reader, writer = ChunkReader(chunks), _Writer(target)
     try:
         pyrage.decrypt_io(reader, writer, identities)
     except (pyrage.DecryptError, OSError) as error:
@@ -201,31 +202,6 @@ def _decrypt_into(chunks: Iterable[bytes], target: IO[bytes], identities: Sequen
 
 
 # Adapters between files, chunks and threads
-
-
-class _ChunkReader:
-    """A file-like view of an iterable of chunks, which pyrage reads 8 KiB at a time.
-
-    `error` saves any exception that the iterable raised, because pyrage keeps only its message.
-    """
-
-    def __init__(self, chunks: Iterable[bytes]) -> None:
-        self._chunks = iter(chunks)
-        self._chunk = io.BytesIO()
-        self.count = 0
-        self.error: BaseException | None = None
-
-    def read(self, size: int) -> bytes:
-        if piece := self._chunk.read(size):
-            return piece
-        try:
-            chunk = next(filter(None, self._chunks), b"")
-        except BaseException as error:
-            self.error = error
-            raise
-        self.count += len(chunk)
-        self._chunk = io.BytesIO(chunk)
-        return self._chunk.read(size)
 
 
 class _Writer:

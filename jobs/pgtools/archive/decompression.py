@@ -19,6 +19,7 @@ import zstandard
 
 from jobs.pgtools.archive import cancellation
 from jobs.pgtools.errors import CorruptArchive
+from jobs.util.chunks import ChunkReader, split_chunks
 
 # The zstd frame layout.
 SKIPPABLE = range(0x184D2A50, 0x184D2A60)
@@ -73,12 +74,6 @@ def decompress_chunks(chunks: Iterable[bytes], codec: str) -> Iterator[bytes]:
         yield piece
 
 
-def _split_chunks(chunks: Iterable[bytes], size: int = PIECE_BYTES) -> Iterator[bytes]:
-    for chunk in chunks:
-        for start in range(0, len(chunk), size):
-            yield chunk[start : start + size]
-
-
 def _decompress_gzip(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Decompress consecutive gzip members, ignoring the zero padding that tapes and some tools add."""
     member = zlib.decompressobj(WITH_GZIP_HEADER)
@@ -115,23 +110,9 @@ def _inflate(member: zlib._Decompress, data: bytes) -> bytes:
         ) from error
 
 
-class _ChunkFile:
-    """A file-like view of an iterator of chunks, for zstandard to read from."""
-
-    def __init__(self, chunks: Iterator[bytes]) -> None:
-        self._chunks = chunks
-        self._left = b""
-
-    def read(self, size: int) -> bytes:
-        if not self._left:
-            self._left = next(self._chunks, b"")
-        piece, self._left = self._left[:size], self._left[size:]
-        return piece
-
-
 def _decompress_zstd(chunks: Iterable[bytes]) -> Iterator[bytes]:
     decoder = zstandard.ZstdDecompressor(max_window_size=MAX_WINDOW_BYTES)
-    source = cast(IO[bytes], _ChunkFile(_split_chunks(require_whole_frames(chunks))))
+    source = cast(IO[bytes], ChunkReader(require_whole_frames(chunks)))
     with decoder.stream_reader(source, read_across_frames=True) as reader:
         try:
             while piece := reader.read(PIECE_BYTES):
@@ -163,7 +144,7 @@ def _decompress_streams(
 ) -> Iterator[bytes]:
     """Decompress consecutive streams, as parallel compressors write them, ignoring zero padding."""
     decoder: _Decoder | None = None
-    for chunk in _split_chunks(chunks, INPUT_BYTES):
+    for chunk in split_chunks(chunks, INPUT_BYTES):
         while chunk := chunk if decoder else chunk.lstrip(b"\0"):
             cancellation.check_cancelled()
             decoder = decoder or create()
@@ -189,7 +170,7 @@ def _decode_chunk(codec: str, decoder: _Decoder, data: bytes) -> Iterator[bytes]
 
 
 DECODERS: dict[str, Callable[[Iterable[bytes]], Iterator[bytes]]] = {
-    "none": _split_chunks,
+    "none": partial(split_chunks, size=PIECE_BYTES),
     "gzip": _decompress_gzip,
     "zstd": _decompress_zstd,
     "bzip2": partial(_decompress_streams, "bzip2", bz2.BZ2Decompressor),

@@ -37,6 +37,7 @@ from jobs.storage.base import (
     never_stop,
 )
 from jobs.storage.retry import Retrier
+from jobs.util.chunks import split_chunks
 from jobs.util.threads import in_background
 
 if TYPE_CHECKING:
@@ -129,9 +130,9 @@ class AzureStore(Store):
             for at in range(start + len(data), end, RANGE_BYTES):
                 pending.append(request(at, min(RANGE_BYTES, end - at), etag))
                 if len(pending) > RANGES_AHEAD:
-                    yield from _chunks(wait_for(pending.popleft(), stop).data)
+                    yield from split_chunks([wait_for(pending.popleft(), stop).data], CHUNK_BYTES)
             while pending:
-                yield from _chunks(wait_for(pending.popleft(), stop).data)
+                yield from split_chunks([wait_for(pending.popleft(), stop).data], CHUNK_BYTES)
         finally:
             closed = True
 
@@ -239,11 +240,6 @@ class AzureStore(Store):
         if len(found.data) != min(length, found.total - start):
             raise invalid_response_error(where, "read the blob")
         return found
-
-
-def _chunks(data: bytes) -> Iterator[bytes]:
-    for at in range(0, len(data), CHUNK_BYTES):
-        yield data[at : at + CHUNK_BYTES]
 
 
 def _object_info(blob: Any) -> ObjectInfo | None:

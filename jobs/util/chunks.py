@@ -1,0 +1,36 @@
+"""Adapters for streams of byte chunks."""
+
+import io
+from collections.abc import Iterable, Iterator
+
+
+def split_chunks(chunks: Iterable[bytes], size: int) -> Iterator[bytes]:
+    """Yield the same bytes in pieces of at most `size`."""
+    for chunk in chunks:
+        for start in range(0, len(chunk), size):
+            yield chunk[start : start + size]
+
+
+class ChunkReader:
+    """A file-like view of an iterable of chunks, for zstandard and for pyrage, which reads 8 KiB at a time.
+
+    `error` saves any exception that the iterable raised, because pyrage keeps only its message.
+    """
+
+    def __init__(self, chunks: Iterable[bytes]) -> None:
+        self._chunks = iter(chunks)
+        self._chunk = io.BytesIO()
+        self.count = 0
+        self.error: BaseException | None = None
+
+    def read(self, size: int) -> bytes:
+        if piece := self._chunk.read(size):
+            return piece
+        try:
+            chunk = next(filter(None, self._chunks), b"")
+        except BaseException as error:
+            self.error = error
+            raise
+        self.count += len(chunk)
+        self._chunk = io.BytesIO(chunk)
+        return self._chunk.read(size)
