@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Collection, Mapping
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from ipaddress import ip_address
 from typing import Any
@@ -13,6 +13,7 @@ from django.db import models
 
 from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, RestoreJob
 from jobs.roles import person_of
+from jobs.util.threads import set_during
 
 MAX_VALUE_LENGTH = 200  # Characters kept of a field's old and new values.
 MAX_NAME_LENGTH = 300
@@ -25,8 +26,7 @@ _address: ContextVar[str | None] = ContextVar("address", default=None)
 _token_name: ContextVar[str] = ContextVar("token_name", default="")
 
 
-@contextmanager
-def client_address(address: str) -> Iterator[None]:
+def client_address(address: str) -> AbstractContextManager[None]:
     """Attribute the events recorded in the block to a client address.
 
     A value that is not an IP address, such as a Unix socket, is recorded as no address.
@@ -35,21 +35,12 @@ def client_address(address: str) -> Iterator[None]:
         found = str(ip_address(address))
     except ValueError:
         found = None
-    token = _address.set(found)
-    try:
-        yield
-    finally:
-        _address.reset(token)
+    return set_during(_address, found)
 
 
-@contextmanager
-def using_token(name: str) -> Iterator[None]:
+def using_token(name: str) -> AbstractContextManager[None]:
     """Attribute the events recorded in the block to an API token."""
-    previous = _token_name.set(name)
-    try:
-        yield
-    finally:
-        _token_name.reset(previous)
+    return set_during(_token_name, name)
 
 
 def record_action(by: User, action: str, subject: models.Model, **detail: Any) -> None:

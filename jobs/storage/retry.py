@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from jobs.storage.base import CorruptTransfer, StopCheck, StoreError, StoreInterrupted
 from jobs.util.backoff import backoff_delay
+from jobs.util.threads import set_during
 
 T = TypeVar("T")
 
@@ -32,11 +33,8 @@ def single_attempt() -> Iterator[None]:
 
     Unlike a store with a short retry period, this keeps the usual timeout for each response.
     """
-    token = _single_attempt.set(True)
-    try:
+    with set_during(_single_attempt, True):
         yield
-    finally:
-        _single_attempt.reset(token)
 
 
 class Retrier:

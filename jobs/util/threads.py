@@ -1,4 +1,4 @@
-"""Daemon threads, which cannot keep the process from exiting if they hang."""
+"""Daemon threads, which cannot keep the process from exiting if they hang, and per-thread state."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -36,3 +37,13 @@ def run_alongside(work: Callable[[threading.Event], None], name: str | None = No
     finally:
         done.set()
         thread.join()
+
+
+@contextmanager
+def set_during(variable: ContextVar[T], value: T) -> Iterator[None]:
+    """Set a context variable in this block and thread."""
+    token = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(token)

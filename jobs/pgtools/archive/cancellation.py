@@ -6,23 +6,19 @@ by calling `check_cancelled`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 
 from jobs.pgtools.archive.inputs import ArchiveReadCancelled, never_stop
+from jobs.util.threads import set_during
 
 _stop: ContextVar[Callable[[], bool]] = ContextVar("stop", default=never_stop)
 
 
-@contextmanager
-def cancel_when(stop: Callable[[], bool]) -> Iterator[None]:
+def cancel_when(stop: Callable[[], bool]) -> AbstractContextManager[None]:
     """Make archive inspection in this block and thread raise `ArchiveReadCancelled` once `stop()` is true."""
-    token = _stop.set(stop)
-    try:
-        yield
-    finally:
-        _stop.reset(token)
+    return set_during(_stop, stop)
 
 
 def check_cancelled() -> None:

@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 
 from jobs.pgtools.errors import UploadLimitExceeded
+from jobs.util.threads import set_during
 
 _lifted: ContextVar[bool] = ContextVar("lifted", default=False)
 
@@ -18,11 +19,8 @@ _lifted: ContextVar[bool] = ContextVar("lifted", default=False)
 @contextmanager
 def lifted(own_dump: bool = True) -> Iterator[None]:
     """Lift the limits for uploads in this block and thread, if `own_dump` is true."""
-    token = _lifted.set(own_dump)
-    try:
+    with set_during(_lifted, own_dump):
         yield
-    finally:
-        _lifted.reset(token)
 
 
 def reinstated(compressed: bool) -> AbstractContextManager[None]:
