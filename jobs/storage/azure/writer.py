@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from base64 import b64encode
 from collections.abc import Callable
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -54,12 +54,9 @@ class AzureWriter(PartWriter):
         stop: StopCheck,
         overwrite: bool = False,
     ) -> None:
-        super().__init__(key, stop)
+        super().__init__(key, size_hint, on_token, stop, overwrite=overwrite)
         self._container = container
-        self._size_hint = size_hint
-        self._on_token = on_token
         self._stop = stop
-        self._overwrite = overwrite
         self._nonce = new_token()
         self._retrier = Retrier(container.retry_seconds, lambda: self._sender.closed or stop())
         self._confirmed = True  # Every response so far repeated the MD5 of its request.
@@ -78,10 +75,7 @@ class AzureWriter(PartWriter):
 
     def _abort_upload(self) -> bool:
         idle = self._sender.close(ABORT_SECONDS / 2) and (self._request is None or self._request.done())
-        self._published = self._published and not self.relied_on()
-        removal = in_background(self._remove, "pgbr-azure-abort")
-        wait([removal], ABORT_SECONDS)
-        return idle and removal.done() and removal.exception() is None
+        return self._remove_within(ABORT_SECONDS) and idle
 
     def _part_size(self, number: int) -> int:
         if number > MAX_BLOCKS:

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import urlsplit
 
-from jobs.storage.base import FOREVER, StopCheck, StoreError, never_stop
+from jobs.storage.base import FOREVER, StoreError, never_stop
 from jobs.storage.retry import Retrier
 from jobs.storage.s3 import client as s3_client
 from jobs.storage.s3.credentials import NoCredentials
@@ -98,9 +98,6 @@ class Bucket:
         This is shorter than the retry period of uploads, because a caller is waiting.
         """
         return Retrier(min(BRIEF_RETRY_SECONDS, self.retry_seconds), never_stop).run(attempt)
-
-    def create_retrier(self, stop: StopCheck) -> Retrier:
-        return Retrier(self.retry_seconds, stop)
 
     def describe_location(self, key: str) -> str:
         location = f"Storage {self.name}, bucket {self.bucket}"

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 import mmap
 from abc import abstractmethod
 
-from jobs.storage.base import StopCheck, StoreError, Writer
+from jobs.storage.base import StopCheck, StoreError, TokenCallback, Writer
 from jobs.storage.s3.parts import PartSender
+from jobs.util.threads import in_background
+
+log = logging.getLogger(__name__)
 
 
 class PartWriter(Writer):
@@ -15,8 +19,13 @@ class PartWriter(Writer):
     A full buffer is sent only when more data follows, so an object that fits in one needs a single request.
     """
 
-    def __init__(self, key: str, stop: StopCheck) -> None:
+    def __init__(
+        self, key: str, size_hint: int | None, on_token: TokenCallback, stop: StopCheck, *, overwrite: bool
+    ) -> None:
         self._key = key
+        self._size_hint = size_hint
+        self._on_token = on_token
+        self._overwrite = overwrite
         self._sender = PartSender(self._send_part, stop)
         self._parts = 0  # handed to the sender
         self._buffer: mmap.mmap | None = None
@@ -71,6 +80,21 @@ class PartWriter(Writer):
     @abstractmethod
     def _abort_upload(self) -> bool:
         """Close the sender and remove what was written. Return False if data may remain."""
+
+    @abstractmethod
+    def _remove(self) -> None:
+        """Remove the uploaded parts, and the object if this writer published it."""
+
+    def _remove_within(self, seconds: float) -> bool:
+        """Return whether `_remove` succeeded in time. After a timeout, it continues in the background."""
+        self._published = self._published and not self.relied_on()
+        try:
+            in_background(self._remove, "pgbr-abort").result(seconds)
+        except Exception as error:  # The token identifies any leftovers, which are discarded later.
+            if not isinstance(error, StoreError | TimeoutError):
+                log.exception("removing the unfinished upload of %s failed", self._key)
+            return False
+        return True
 
     @property
     def _content_type(self) -> str:

@@ -23,6 +23,7 @@ from jobs.storage.base import (
     ignore_token,
     never_stop,
 )
+from jobs.storage.retry import Retrier
 from jobs.storage.s3 import versions
 from jobs.storage.s3.bucket import Bucket, ObjectMetadata
 from jobs.storage.s3.client import INTERACTIVE_READ_SECONDS, READ_SECONDS, ClientParameters
@@ -117,7 +118,7 @@ class S3Store(Store):
         self, key: str, start: int = 0, end: int | None = None, *, stop: StopCheck = never_stop
     ) -> Iterator[bytes]:
         """Yield the object's bytes, resuming after a broken connection if the object is unchanged."""
-        retrier, failures, at, etag = self._bucket.create_retrier(stop), 0, start, ""
+        retrier, failures, at, etag = Retrier(self._bucket.retry_seconds, stop), 0, start, ""
         while end is None or at < end:
             try:
                 body, etag = self._open(key, at, end, etag)

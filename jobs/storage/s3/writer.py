@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import threading
 from base64 import b64encode
 from collections.abc import Callable
 from contextlib import suppress
@@ -50,14 +49,11 @@ class S3Writer(PartWriter):
         overwrite: bool = False,
         max_parts: int = MAX_PARTS,
     ) -> None:
-        super().__init__(key, stop)
+        super().__init__(key, size_hint, on_token, stop, overwrite=overwrite)
         self._bucket = bucket
-        self._size_hint = size_hint
         self._max_parts = max_parts
-        self._on_token = on_token
-        self._overwrite = overwrite
         self._nonce = uuid4().hex
-        self._retrier = bucket.create_retrier(lambda: self._sender.closed or stop())
+        self._retrier = Retrier(bucket.retry_seconds, lambda: self._sender.closed or stop())
         self._digests: dict[int, bytes] = {}  # MD5 by part number; a single PUT is number 0
 
     def _complete_upload(self) -> None:
@@ -70,8 +66,7 @@ class S3Writer(PartWriter):
 
     def _abort_upload(self) -> bool:
         stopped = self._sender.close(ABORT_SECONDS / 2)
-        self._published = self._published and not self.relied_on()
-        return _run_with_timeout(ABORT_SECONDS, self._remove) and stopped
+        return self._remove_within(ABORT_SECONDS) and stopped
 
     def _part_size(self, number: int) -> int:
         if number > self._max_parts:
@@ -241,21 +236,3 @@ class S3Writer(PartWriter):
 
 def _already_exists_error(bucket: Bucket, key: str) -> AlreadyExists:
     return AlreadyExists(f"{bucket.describe_location(key)} already exists. pgbr never overwrites an object.")
-
-
-def _run_with_timeout(seconds: float, step: Callable[[], None]) -> bool:
-    """Run `step` in a thread, and return whether it succeeded within `seconds`.
-
-    After a timeout, it continues in the background.
-    """
-    done = threading.Event()
-
-    def run() -> None:
-        with suppress(StoreError):  # The token identifies any leftovers, which are discarded later.
-            step()
-            done.set()
-
-    thread = threading.Thread(target=run, name="pgbr-s3-abort", daemon=True)
-    thread.start()
-    thread.join(seconds)
-    return done.is_set()
