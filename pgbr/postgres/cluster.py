@@ -284,7 +284,7 @@ def _usable_socket_dir(run: Path, account: Account | None) -> Path:
 
 
 def fsync_directory(folder: Path) -> None:
-    """Flush a directory's entries to disk, so that new names in it survive a power failure."""
+    """Flush a directory's entries, or a file, to disk, so that they survive a power failure."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         os.fsync(descriptor)

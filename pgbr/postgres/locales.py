@@ -16,6 +16,7 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
+from pgbr.postgres.cluster import fsync_directory
 from pgbr.postgres.os_user import chown_if_root
 
 BUILT_IN = frozenset({"", "C", "POSIX"})
@@ -158,11 +159,7 @@ def _store(built: Path, cached: Path) -> None:
     with tempfile.TemporaryDirectory(prefix=".", dir=cached.parent) as staging:
         copy = shutil.copytree(built, Path(staging, "locale"))
         for path in (*copy.rglob("*"), copy):
-            descriptor = os.open(path, os.O_RDONLY)
-            try:
-                os.fsync(descriptor)
-            finally:
-                os.close(descriptor)
+            fsync_directory(path)
             chown_if_root(path, cached.parent.stat(), follow_symlinks=False)
         copy.rename(cached)
 

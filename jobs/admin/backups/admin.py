@@ -39,6 +39,7 @@ from jobs.drill.enqueue import enqueue_drill
 from jobs.history.bulk_delete import Selection
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
 from jobs.models import BackupCopy, BackupJob
+from jobs.util.text import pluralize
 
 
 @admin.register(BackupJob)
@@ -222,8 +223,7 @@ def _retry_copy(request: HttpRequest, backup: BackupJob) -> str:
 
 def _request_verification(request: HttpRequest, backup: BackupJob) -> str:
     number = verify.request_verification(backup, by=current_user(request))
-    what = "1 copy" if number == 1 else f"{number} copies"
-    return f"Checksum verification was requested for {what}."
+    return f"Checksum verification was requested for {pluralize(number, 'copy', 'copies')}."
 
 
 def _enqueue_drill(request: HttpRequest, backup: BackupJob) -> str:

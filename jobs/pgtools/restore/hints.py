@@ -10,6 +10,7 @@ from jobs.pgtools.error_messages import MAX_SEARCHED_CHARS, find_hint
 from jobs.pgtools.restore.causes import Cause, find_cause
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.server_errors import ErrorFacts, quoted_names
+from jobs.util.text import quote_identifier
 
 # The errors of pgbr's archive readers end with their own advice.
 OWN_ADVICE = re.compile(r"(?:upload (?:it|the file)|create the dump) again|rows are never skipped")
@@ -292,7 +293,7 @@ def format_advice(cause: Cause, attempt: Attempt, facts: ErrorFacts) -> str:
     explanation, *remedies = ADVICE[cause]
     texts = [remedy.text for remedy in remedies if remedy.helps(attempt, facts)]
     names = quoted_names(facts.message)
-    role = '"{}"'.format(names[0].replace('"', '""')) if names else "…"
+    role = quote_identifier(names[0]) if names else "…"
     texts = [text for text in texts if not (attempt.fixed_options and "`" in text)]
     texts = [text.format(owner_flags=attempt.owner_flags, role=role) for text in texts]
     sentences = [f"Or {text}." if at else f"{text[0].upper()}{text[1:]}." for at, text in enumerate(texts)]

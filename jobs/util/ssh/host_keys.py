@@ -65,9 +65,9 @@ def scan_host_key(address: SshAddress, seconds: int = CONNECT_SECONDS) -> HostKe
     return _scan(address, seconds, "")[0]
 
 
-def scan_host_keys(address: SshAddress, seconds: int = CONNECT_SECONDS) -> list[HostKey]:
+def scan_host_keys(address: SshAddress) -> list[HostKey]:
     """Ask a server for all its host keys, beginning with the preferred one. Raise `SshFailed`."""
-    return _scan(address, seconds, None)
+    return _scan(address, CONNECT_SECONDS, None)
 
 
 def find_host_key(address: SshAddress, fingerprint: str, seconds: int = CONNECT_SECONDS) -> HostKey:
