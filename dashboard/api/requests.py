@@ -15,6 +15,7 @@ from dashboard.accounts.bearer import unauthorized
 from dashboard.api.errors import MAX_FIELD_CHARS, unknown_field
 from dashboard.api_errors import ApiError
 from jobs.roles import token_of
+from jobs.util.text import UNSTORABLE
 
 View = Callable[..., HttpResponseBase]
 
@@ -126,5 +127,5 @@ def _check_strings(body: dict[str, Any]) -> None:
 
 def _check_text(field: str, text: str) -> None:
     """Refuse the characters that PostgreSQL cannot store."""
-    if "\0" in text or text.encode(errors="replace").decode() != text:
+    if UNSTORABLE.search(text):
         raise ApiError(422, "invalid_value", f"`{field}` contains NUL or an unpaired surrogate.", field)

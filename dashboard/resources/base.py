@@ -15,11 +15,11 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.errors import Conflict, InvalidValue, NotFound
+from jobs.util.text import UNSTORABLE
 
 Row = TypeVar("Row", bound=models.Model)
 Model = TypeVar("Model", bound=BaseModel)
 
-UNSTORABLE = re.compile(r"[\x00\ud800-\udfff]")  # PostgreSQL stores neither NUL nor lone surrogates.
 SETTING_NAME = re.compile(r"[\w-]{1,40}", re.ASCII)  # Any other unknown key may be a misplaced secret.
 MAX_DEPTH = 8
 # By pydantic's error type. Its own messages for these name Python types.

@@ -29,6 +29,7 @@ from jobs.pgtools.options import AUTO, Field
 from jobs.pitr.recovery.latest import Moment, is_latest, resolve_time
 from jobs.pitr.recovery.times import format_time, lacks_date, parse_time
 from jobs.services import NotFound, visible_to
+from jobs.util.text import UNSTORABLE
 from pgbr.invocation import command
 
 ANY_BACKUP_HELP = f"backup ID or prefix, or {LATEST_PREFIX}NAME for a database's newest backup of any scope"
@@ -64,7 +65,7 @@ def find_backup(user: User, reference: str) -> BackupJob:
 
 def require_text(value: str, what: str) -> str:
     """Return an argument that is used in a query. Raise `Refused` if PostgreSQL cannot accept it as text."""
-    if any(character == "\0" or "\ud800" <= character <= "\udfff" for character in value):
+    if UNSTORABLE.search(value):
         raise Refused(f"{what} must be valid UTF-8 text without NUL characters.")
     return value
 

@@ -14,6 +14,7 @@ SIZE_PATTERN = re.compile(
     r"(?P<number>\d{1,20}(?:\.\d{1,20})?)\s*(?P<unit>[kmgtp]i?b?|b)?", re.ASCII | re.IGNORECASE
 )
 MAX_NAMES_SHOWN = 10
+UNSTORABLE = re.compile(r"[\x00\ud800-\udfff]")  # PostgreSQL stores neither NUL nor lone surrogates.
 
 
 def parse_bytes(text: str, *, unit: str = "B") -> int:

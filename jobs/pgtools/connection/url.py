@@ -16,6 +16,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
 from jobs.pgtools.errors import InvalidConninfo
+from jobs.util.text import UNSTORABLE
 
 SCHEMES = ("postgresql://", "postgres://")
 SSLMODES = ("disable", "allow", "prefer", "require", "verify-ca", "verify-full")
@@ -69,7 +70,7 @@ def parse_url(url: str, *, trusted: bool) -> dict[str, str]:
         raise InvalidConninfo(f"The URL has {len(url):,} characters. The limit is {MAX_URL_CHARS:,}.")
     if not url.startswith(SCHEMES):
         raise InvalidConninfo("The URL must begin with postgresql:// (or postgres://).")
-    if re.search(r"[\x00\ud800-\udfff]", url):  # JSON input can contain lone surrogates
+    if UNSTORABLE.search(url):  # JSON input can contain lone surrogates
         raise InvalidConninfo(f"The URL contains an invalid character. {ENCODE_HINT}")
     values = {
         key: value for key, value in read_keywords(url).items() if key not in IGNORED_OPTIONS and value != ""

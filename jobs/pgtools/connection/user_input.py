@@ -17,6 +17,7 @@ from jobs.pgtools.connection.dialects import is_option, translate
 from jobs.pgtools.connection.url import ENCODE_HINT, MAX_URL_CHARS, SCHEMES, read_keywords
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.util.pasted import remove_invisible, strip_quotes
+from jobs.util.text import UNSTORABLE
 
 PARTS = ("host", "port", "dbname", "user", "password")
 SCHEME = re.compile(
@@ -67,7 +68,7 @@ def read_connection(text: str, *, password_follows: bool = False) -> PastedConne
 
     Raise `InvalidConninfo` if the format is recognized but the meaning is unclear.
     """
-    if len(text) > MAX_URL_CHARS or re.search(r"[\x00\ud800-\udfff]", text):
+    if len(text) > MAX_URL_CHARS or UNSTORABLE.search(text):
         return PastedConnection(text)
     reader = _Reader(password_follows)
     url = reader.read(_unwrap(remove_invisible(text).strip()))

@@ -26,6 +26,7 @@ from jobs.storage.sftp.session import (
     Session,
 )
 from jobs.storage.sftp.transport import Account, ConnectionFailed
+from jobs.util.text import UNSTORABLE
 
 T = TypeVar("T")
 
@@ -47,7 +48,7 @@ class Directory:
     def path(self, key: str) -> str:
         """Return the path of an object. Raise `StoreError` if the key leaves the root or names a part."""
         steps = key.split("/")
-        if is_part(steps[-1]) or any(step in ("", ".", "..") or not _is_name(step) for step in steps):
+        if is_part(steps[-1]) or any(step in ("", ".", "..") or UNSTORABLE.search(step) for step in steps):
             raise StoreError(f"{self.name}: {key!r} is not a valid file path in an SFTP storage.")
         return posixpath.join(self.root, key)
 
@@ -187,7 +188,3 @@ def make_directories(session: Session, path: str) -> None:
             if session.find(path, follow=True) is None:  # Otherwise another worker came first.
                 raise
         session.sync_directory(posixpath.dirname(path) or ".")
-
-
-def _is_name(step: str) -> bool:
-    return not any(char == "\0" or "\ud800" <= char <= "\udfff" for char in step)
