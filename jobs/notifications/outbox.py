@@ -7,7 +7,6 @@ These functions run as upkeep tasks. If no upkeep process is alive, the web serv
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -16,7 +15,7 @@ from uuid import UUID
 from django.db import connection
 
 from jobs.db.outbox import SKIPPED_SHUTDOWN, Outbox, send_grouped
-from jobs.db.sql import execute, fetch_rows, sanitize_text
+from jobs.db.sql import execute, fetch_rows
 from jobs.models import Notification, NotificationTarget
 from jobs.notifications.channel_senders import deliver
 from jobs.notifications.event_routing import active_targets
@@ -34,7 +33,6 @@ SKIPPED_UNREACHABLE = "Postponed because the previous message to this channel ti
 SKIPPED_OUT_OF_TIME = "Postponed because other messages took too long."
 TARGET_DISABLED = "Not sent because the channel or its user was disabled."
 
-log = logging.getLogger(__name__)
 
 # Messages about one problem are delivered in order: while one is pending or being sent, the next waits.
 LEASE = """
@@ -110,7 +108,7 @@ def send_due() -> int:
         if message not in errors:
             OUTBOX.record_failure(message.pk, message.attempts, TARGET_DISABLED, retry=False)
         elif (error := errors[message]) is not None:
-            OUTBOX.record_failure(message.pk, message.attempts, sanitize_text(error))
+            OUTBOX.record_failure(message.pk, message.attempts, error)
         else:
             OUTBOX.record_sent(message.pk, message.attempts)
             execute(MARK_TARGET_VERIFIED, {"target": message.target_id})
@@ -139,7 +137,4 @@ def _send_one(message: Notification, unreachable: set[UUID], deadline: float) ->
         if isinstance(error, RequestTimeout):
             unreachable.add(message.target_id)
         return str(error)
-    except Exception as error:
-        log.exception("notification %s failed with an internal error", message.pk)
-        return f"Internal error in pgbr ({type(error).__name__}). Please report this bug."
     return None
