@@ -6,7 +6,8 @@ from dashboard.accounts import login_link, login_pages, second_factor_page, toke
 from dashboard.accounts.sso import views as sso
 from dashboard.teams import views as teams
 from dashboard.teams.move_page import move_database
-from dashboard.views import downloads, events, health, home, job_list, job_summary, settings, uploads, wipe
+from dashboard.views import downloads, events, health, home, job_list, job_summary, settings, uploads
+from dashboard.views.delete_data import delete_data_page
 from dashboard.views.report import report_page
 
 guarded = admin.site.admin_view
@@ -65,6 +66,6 @@ urlpatterns: list[URLPattern | URLResolver] = [
     ),
     path("admin/move-database/<uuid:database_id>/", guarded(move_database), name="move-database"),
     path("admin/self-backup/", guarded(home.enable_self_backup), name="self-backup"),
-    path("admin/wipe/", guarded(wipe.wipe), name="wipe-my-data"),
+    path("admin/wipe/", guarded(delete_data_page), name="wipe-my-data"),
     path("login/<uidb64>/<token>/", login_link.LoginLinkView.as_view(), name="login-link"),
 ]

@@ -9,7 +9,7 @@ from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.paging import format_thousands
 from jobs.admin.common.progress import job_progress
 from jobs.audit import display_name
-from jobs.pgtools.dump.privileges import privileges_remedy
+from jobs.pgtools.dump.privileges import privileges_advice
 from jobs.roles import owner_label, owner_phrase
 from pgbr import __version__
 from pgbr.invocation import public_command
@@ -24,7 +24,7 @@ FORMATTERS = (
 for name in FORMATTERS:
     register.filter(name, getattr(formats, name))
 register.filter("about", display_name)
-register.filter("privileges_remedy", lambda found: privileges_remedy(list(map(str, formats.listed(found)))))
+register.filter("privileges_advice", lambda found: privileges_advice(list(map(str, formats.listed(found)))))
 register.filter("owner_label", owner_label)
 register.filter("owner_phrase", owner_phrase)
 register.filter("labels", with_labels)

@@ -81,7 +81,7 @@ def undelete_many(rows: QuerySet[BackupJob], *, by: User) -> int:
     ids = list(deletion.in_lock_order(selected).values_list("id", flat=True))
     owners: Counter[int] = Counter()
     for batch in deletion.id_batches(ids):
-        recoverable = BackupJob.objects.filter(~_is_wiped(), ~_is_being_deleted(), id__in=batch)
+        recoverable = BackupJob.objects.filter(~_is_erased(), ~_is_being_deleted(), id__in=batch)
         owner_ids = dict(recoverable.values_list("id", "user_id"))
         _undelete_rows(BackupJob.objects.filter(id__in=owner_ids))
         owners.update(owner_ids.values())
@@ -247,8 +247,8 @@ def _require_own_retention(row: BackupJob) -> None:
 
 
 def _require_recoverable(row: BackupJob) -> None:
-    wiped, being_deleted = BackupJob.objects.values_list(_is_wiped(), _is_being_deleted()).get(id=row.id)
-    if wiped:
+    erased, being_deleted = BackupJob.objects.values_list(_is_erased(), _is_being_deleted()).get(id=row.id)
+    if erased:
         raise Conflict(
             f"{_describe_backup(row)} cannot be recovered: its storage was removed when all of its owner's "
             "data was deleted."
@@ -257,7 +257,7 @@ def _require_recoverable(row: BackupJob) -> None:
         raise Conflict(f"{_describe_backup(row)} is already being deleted and cannot be recovered.")
 
 
-def _is_wiped() -> Exists:
+def _is_erased() -> Exists:
     return Exists(BackupCopy.objects.filter(backup=OuterRef("pk"), storage__wiped_at__isnull=False))
 
 

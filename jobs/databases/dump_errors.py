@@ -8,7 +8,7 @@ from pathlib import Path
 from jobs.databases.source import source_session
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.flags import DumpFlags
-from jobs.pgtools.dump.privileges import missing_privileges, privileges_remedy
+from jobs.pgtools.dump.privileges import missing_privileges, privileges_advice
 from jobs.pgtools.error_messages import RECOVERY_CONFLICT_HINT, find_hint
 from jobs.pgtools.errors import PgToolsError, ToolFailed
 from jobs.pgtools.server_errors import ERROR_SEVERITY
@@ -42,7 +42,7 @@ def add_privilege_advice(
         text = str(error).removesuffix(find_hint(error.message)).rstrip(". ")
         more = ", and more" if len(missing) > MAX_PRIVILEGES_SHOWN else ""
         shown = "; ".join(missing[:MAX_PRIVILEGES_SHOWN])
-        error.message = f"{text}. The role lacks {shown}{more}. {privileges_remedy(missing)}"
+        error.message = f"{text}. The role lacks {shown}{more}. {privileges_advice(missing)}"
         error.args = (error.message,)
     elif in_recovery and not find_hint(error.message):
         error.message = (

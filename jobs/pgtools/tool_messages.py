@@ -26,7 +26,7 @@ FAILURE = re.compile(ERROR.pattern + rb"|" + _COMMAND_ERROR)
 _ESCAPE = rb"\x1b(?:\[[0-?]{0,20}[ -/]{0,2}[@-~]|\][^\x07\x1b\n]{0,200}\x07|[()][0-B]|[=>])"
 ESCAPE = re.compile(_ESCAPE)
 # The start of a line that a tool wrote. No SQL statement starts like this.
-STRAY_LINE = re.compile(
+TOOL_LINE = re.compile(
     PROGRAM + rb"|" + _COMMAND_ERROR + rb"|Password(?: for user [^\r\n]{1,63})?:|\[sudo\] password"
     rb"|(?:WARNING|Warning|NOTICE|DETAIL|HINT|nohup|mesg|stdin|sudo|perl|-?bash|mysqldump): |WARN\[|time=\""
     rb"|(?:Shared c|C)onnection to \S+ closed|Pseudo-terminal will not|Last login: |Script (?:started|done)"
@@ -36,11 +36,11 @@ STRAY_LINE = re.compile(
 _CREDENTIALS = re.compile(r"(?<=://)\S*(?=@)|(?<=password=)\S+")
 
 
-def is_stray_line(line: bytes) -> bool:
+def is_tool_line(line: bytes) -> bool:
     """Return whether a tool wrote this line. A prompt that is followed by a statement does not count."""
     if MESSAGE.match(line):
         return True
-    return bool(STRAY_LINE.match(line)) and not line.rstrip().endswith(b";")
+    return bool(TOOL_LINE.match(line)) and not line.rstrip().endswith(b";")
 
 
 def failed_dump_error(message: bytes) -> UnknownContent:

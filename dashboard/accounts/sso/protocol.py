@@ -43,7 +43,7 @@ ERROR_CODE = re.compile(
     r"\b(invalid_(request|client|grant|scope)|unauthorized_client|unsupported_(grant|response)_type"
     r"|access_denied|server_error|temporarily_unavailable|(login|consent|interaction)_required)\b"
 )
-REMEDIES = {
+ADVICE = {
     "access_denied": "The login was cancelled, or your account is not assigned to pgbr at the provider.",
     "invalid_client": "Check OIDC_CLIENT_ID and OIDC_CLIENT_SECRET.",
     "unauthorized_client": "Check OIDC_CLIENT_ID and OIDC_CLIENT_SECRET.",
@@ -296,5 +296,5 @@ def _unavailable(what: str, error: Exception) -> ProviderError:
 
 def _refusal(answer: str) -> SsoError:
     code = found[0] if (found := ERROR_CODE.search(answer)) else ""
-    remedy = REMEDIES.get(code, "Try again, or see the provider's log.")
-    return SsoError(f"The provider refused the login{f' ({code})' if code else ''}. {remedy}")
+    advice = ADVICE.get(code, "Try again, or see the provider's log.")
+    return SsoError(f"The provider refused the login{f' ({code})' if code else ''}. {advice}")

@@ -23,7 +23,7 @@ from jobs.host.identity import host_of
 from jobs.models import Database, Storage
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.flags import DumpFlags
-from jobs.pgtools.dump.privileges import missing_privileges, privileges_remedy
+from jobs.pgtools.dump.privileges import missing_privileges, privileges_advice
 from jobs.pgtools.errors import NoClientTools, PgToolsError
 from jobs.pgtools.programs import binaries
 from jobs.pgtools.programs.toolset import Toolset
@@ -156,6 +156,6 @@ def _check_server(subject: str, conninfo: Conninfo, tools: Sequence[Toolset], ad
     if missing:
         more = len(missing) - MAX_PRIVILEGES_SHOWN
         shown = "; ".join(missing[:MAX_PRIVILEGES_SHOWN]) + (f" and {more} more" if more > 0 else "")
-        remedy = f"{privileges_remedy(missing)} Otherwise, full backups fail or are incomplete."
+        remedy = f"{privileges_advice(missing)} Otherwise, full backups fail or are incomplete."
         return warning(subject, f"{where}: the role lacks {shown}.", remedy)
     return ok(subject, f"{where}, using pg_dump {toolset.label}")

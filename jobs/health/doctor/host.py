@@ -66,8 +66,8 @@ def check_machine(tools: Sequence[Toolset]) -> Iterator[Finding]:
 def check_time_zones() -> Finding:
     if (ZONEINFO_PATH / "UTC").exists():
         return ok("time zones", str(ZONEINFO_PATH))
-    remedy = "Install the tzdata package. Schedules and the embedded PostgreSQL need it."
-    return failed("time zones", f"{ZONEINFO_PATH} is missing.", remedy)
+    advice = "Install the tzdata package. Schedules and the embedded PostgreSQL need it."
+    return failed("time zones", f"{ZONEINFO_PATH} is missing.", advice)
 
 
 def check_parent_death_signal() -> Finding:
@@ -111,11 +111,11 @@ def check_client_tools(tools: Sequence[Toolset]) -> Iterator[Finding]:
         except NoClientTools as error:
             yield failed("client tools", str(error), f"Correct PGBR_PG_BIN, which includes {directory_name}.")
     if not tools:
-        remedy = f"Run `{command('pgtools install MAJOR')}`, or install postgresql-client."
+        advice = f"Run `{command('pgtools install MAJOR')}`, or install postgresql-client."
         message = (
             "pg_dump, pg_restore and psql were not found. The first job downloads them from conda-forge."
         )
-        yield warning("client tools", message, remedy)
+        yield warning("client tools", message, advice)
 
 
 def check_directory(subject: str, path: Path) -> Iterator[Finding]:
@@ -126,7 +126,7 @@ def check_directory(subject: str, path: Path) -> Iterator[Finding]:
             file.flush()
         free = shutil.disk_usage(path).free
     except OSError as error:
-        yield failed(subject, f"{path} cannot be written: {error.strerror or error}.", _remedy(error))
+        yield failed(subject, f"{path} cannot be written: {error.strerror or error}.", _advice(error))
         return
     yield check_free_space(subject, str(path), free, "backups fail when the disk is full")
 
@@ -151,7 +151,7 @@ def check_free_space(subject: str, where: str, free: int, consequence: str) -> F
     return ok(subject, message)
 
 
-def _remedy(error: OSError) -> str:
+def _advice(error: OSError) -> str:
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         return "Free disk space on that file system."
     if error.errno == errno.EROFS:

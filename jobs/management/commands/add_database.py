@@ -20,7 +20,7 @@ from jobs.management.secret_input import STDIN, read_text
 from jobs.management.text import format_size, printable
 from jobs.models import Database
 from jobs.models.database import SslMode
-from jobs.pgtools.dump.privileges import privileges_remedy
+from jobs.pgtools.dump.privileges import privileges_advice
 from jobs.pgtools.versions import old_version_note
 from jobs.roles import Role, require_role
 from jobs.util.ssh.errors import InvalidSshSetting
@@ -116,7 +116,7 @@ def _describe_facts(facts: Mapping[str, Any]) -> list[str]:
         *lines,
         "  A full backup needs these missing privileges:",
         *(f"    {privilege}" for privilege in missing),
-        f"  {privileges_remedy(missing)}",
+        f"  {privileges_advice(missing)}",
     ]
 
 

@@ -29,7 +29,7 @@ SUBSCRIPTIONS = """
 SUPERUSER = "SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user"
 MAX_NAMES_SHOWN = 20
 # How the phrases of `missing_privileges` begin, and the remedy for each. The phrases are stored as text.
-REMEDIES = (
+ADVICE = (
     (r"USAGE on schema |SELECT on (?:table|sequence) ", GRANT_HINT),
     (r"BYPASSRLS ", ROW_SECURITY_HINT),
     (r"SELECT on \d+ large objects", LARGE_OBJECT_HINT),
@@ -60,9 +60,9 @@ def missing_privileges(conn: Session, flags: DumpFlags) -> list[str]:
     return found
 
 
-def privileges_remedy(missing: Sequence[str]) -> str:
+def privileges_advice(missing: Sequence[str]) -> str:
     """Return a sentence for each kind of privilege in `missing` that says how to obtain it."""
-    return " ".join(text for start, text in REMEDIES if any(re.match(start, phrase) for phrase in missing))
+    return " ".join(text for start, text in ADVICE if any(re.match(start, phrase) for phrase in missing))
 
 
 def _denied_schemas(flags: DumpFlags) -> Condition:

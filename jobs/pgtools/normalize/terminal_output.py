@@ -18,9 +18,9 @@ from jobs.pgtools.tool_messages import (
     FAILURE,
     MESSAGE,
     PROGRAM,
-    STRAY_LINE,
+    TOOL_LINE,
     failed_dump_error,
-    is_stray_line,
+    is_tool_line,
     quote_message,
 )
 
@@ -86,7 +86,7 @@ def detect_terminal_output(head: bytes) -> Layer | None:
     if start and (start.start() == 0 or _is_banner(head[: start.start()], script=start[0].startswith(b"--"))):
         length = start.start()
     else:
-        start, length = None, _stray_lines_length(head)
+        start, length = None, _tool_lines_length(head)
     if not length:
         return None
     before = ESCAPE.sub(b"", head[:length])
@@ -118,16 +118,16 @@ def _is_banner(raw: bytes, *, script: bool) -> bool:
         return text != raw or not script
     if _BINARY.search(text) or text.lstrip().startswith((b"<", b"{")):
         return False
-    lines = (line for line in text.splitlines() if not STRAY_LINE.match(line))
+    lines = (line for line in text.splitlines() if not TOOL_LINE.match(line))
     return not looks_like_sql(text) and not any(map(_STATEMENT_END.search, lines))
 
 
-def _stray_lines_length(head: bytes) -> int:
-    """Return the length of the escape sequences and known stray lines at the start of a file."""
+def _tool_lines_length(head: bytes) -> int:
+    """Return the length of the escape sequences and known tool output at the start of a file."""
     at = length = 0
     while (end := head.find(b"\n", at) + 1) or (at < len(head) and FAILURE.match(head, at)):
         line = ESCAPE.sub(b"", head[at : end or None]).strip()
-        if line and not is_stray_line(line):
+        if line and not is_tool_line(line):
             break
         start, at = at, end or len(head)
         length = at if line or b"\x1b" in head[start:at] else length

@@ -39,7 +39,7 @@ class Attempt:
 
 
 @dataclass(frozen=True)
-class Remedy:
+class Fix:
     """A sentence of advice and the condition under which it helps.
 
     The text may contain {owner_flags}, and {role} for the SQL name of the role in the server's message.
@@ -57,32 +57,32 @@ def _assigns_superuser_object(facts: ErrorFacts) -> bool:
     return bool(ASSIGNS_SUPERUSER_OBJECT.match(facts.statement))
 
 
-# An error does not show whether the source is partial, so no remedy recommends the mode "replace".
-NEW_DATABASE = Remedy(
+# An error does not show whether the source is partial, so no fix recommends the mode "replace".
+NEW_DATABASE = Fix(
     "restore into a new database (`--mode new --as NAME`)", lambda run, _: not run.creates_database
 )
-IN_PLACE = Remedy(
+IN_PLACE = Fix(
     "restore tables in place: use an archive with definitions and rows, select them with `--table`, and omit "
     "`--schema-only`, `--data-only` and `--section`",
     lambda run, _: run.mode == "existing" and not run.flags.tables,
 )
-WHOLE_TABLES = Remedy(
+WHOLE_TABLES = Fix(
     "restore the selected tables in place: use an archive with definitions and rows, and omit "
     "`--schema-only`, `--data-only`, `--section`, `--continue-on-error` and `--no-single-transaction`",
     lambda run, _: run.mode == "existing" and run.flags.tables and not run.flags.restores_tables_in_place,
 )
-CORRECT_FILE = Remedy("correct the statement in the file", lambda run, _: run.plain and run.creates_database)
-WITHOUT_OWNERS = Remedy(
+CORRECT_FILE = Fix("correct the statement in the file", lambda run, _: run.plain and run.creates_database)
+WITHOUT_OWNERS = Fix(
     "restore without owners and privileges (`{owner_flags}`)",
     lambda run, facts: run.owner_flags and not _is_about(facts, "POLICY"),
 )
-SKIP_OBJECTS = Remedy(
+SKIP_OBJECTS = Fix(
     "skip such objects with `--skip-superuser-objects`", lambda run, _: not run.flags.skip_superuser_objects
 )
-ANOTHER_COPY = Remedy("restore another copy or backup, or upload a new dump")
+ANOTHER_COPY = Fix("restore another copy or backup, or upload a new dump")
 
-# An explanation, followed by alternative remedies.
-ADVICE: dict[Cause, tuple[str, *tuple[Remedy, ...]]] = {
+# An explanation, followed by alternative fixes.
+ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
     Cause.CORRUPT: ("The dump is corrupt or truncated.", ANOTHER_COPY),
     Cause.TRUNCATED: ("", ANOTHER_COPY),
     Cause.OBJECT_EXISTS: (
@@ -103,7 +103,7 @@ ADVICE: dict[Cause, tuple[str, *tuple[Remedy, ...]]] = {
         "The target already has rows with these keys.",
         IN_PLACE,
         WHOLE_TABLES,
-        Remedy(
+        Fix(
             f"{NEW_DATABASE.text}, where a data-only source needs the table definitions restored first",
             NEW_DATABASE.helps,
         ),
@@ -111,43 +111,43 @@ ADVICE: dict[Cause, tuple[str, *tuple[Remedy, ...]]] = {
     ),
     Cause.FOREIGN_KEY: (
         "These rows reference rows that the target does not have yet.",
-        Remedy(
+        Fix(
             "restore the referenced tables first (`--table`)",
             lambda run, _: not (run.plain or run.flags.tables or run.creates_database),
         ),
-        Remedy("select the referenced tables too", lambda run, _: run.flags.selects),
-        Remedy("load the referenced rows first", lambda run, _: run.plain),
-        Remedy(
+        Fix("select the referenced tables too", lambda run, _: run.flags.selects),
+        Fix("load the referenced rows first", lambda run, _: run.plain),
+        Fix(
             "connect as a superuser and load all tables with `--disable-triggers`",
             lambda run, _: run.flags.data_only and not run.flags.disable_triggers,
         ),
-        Remedy(
+        Fix(
             "connect as a superuser and load all tables with `--data-only --disable-triggers`",
             lambda run, _: not (run.plain or run.flags.data_only or run.creates_database),
         ),
     ),
     Cause.CHECK: (
         "The target has a constraint that these rows do not meet.",
-        Remedy("correct the constraint"),
-        Remedy(f"{NEW_DATABASE.text} with the source's definitions", NEW_DATABASE.helps),
+        Fix("correct the constraint"),
+        Fix(f"{NEW_DATABASE.text} with the source's definitions", NEW_DATABASE.helps),
     ),
     Cause.EXTENSION: (
         "",
-        Remedy(
+        Fix(
             "install the extension as a superuser first, in an empty database, and restore into that "
             "database with `--mode empty --no-extension-comments`",
             lambda run, _: run.creates_database and not run.flags.no_extension_comments,
         ),
-        Remedy(
+        Fix(
             "install the extension as a superuser first, in an empty database, and restore into that "
             "database with `--mode empty`",
             lambda run, _: run.creates_database and run.flags.no_extension_comments,
         ),
-        Remedy(
+        Fix(
             "install the extension in the target as a superuser first, and add `--no-extension-comments`",
             lambda run, _: not (run.creates_database or run.flags.no_extension_comments),
         ),
-        Remedy(
+        Fix(
             "install the extension in the target as a superuser first",
             lambda run, _: not run.creates_database and run.flags.no_extension_comments,
         ),
@@ -155,114 +155,110 @@ ADVICE: dict[Cause, tuple[str, *tuple[Remedy, ...]]] = {
     ),
     Cause.EXTENSION_COMMENT: (
         "Only the owner of an extension may comment on it.",
-        Remedy("add `--no-extension-comments`", lambda run, _: not run.flags.no_extension_comments),
+        Fix("add `--no-extension-comments`", lambda run, _: not run.flags.no_extension_comments),
     ),
     Cause.NOT_OWNER: (
         "The object belongs to another role.",
-        Remedy("connect as its owner or as a superuser"),
-        Remedy(
+        Fix("connect as its owner or as a superuser"),
+        Fix(
             f"{NEW_DATABASE.text} with `{{owner_flags}}`",
             lambda run, _: not run.creates_database and run.owner_flags,
         ),
-        Remedy(NEW_DATABASE.text, lambda run, _: not (run.creates_database or run.owner_flags)),
-        Remedy(WITHOUT_OWNERS.text, lambda run, _: run.creates_database and run.owner_flags),
+        Fix(NEW_DATABASE.text, lambda run, _: not (run.creates_database or run.owner_flags)),
+        Fix(WITHOUT_OWNERS.text, lambda run, _: run.creates_database and run.owner_flags),
     ),
     Cause.CANNOT_ASSIGN: (
         "",
         WITHOUT_OWNERS,
-        Remedy("make the new owner a superuser", lambda _, facts: _assigns_superuser_object(facts)),
-        Remedy(
+        Fix("make the new owner a superuser", lambda _, facts: _assigns_superuser_object(facts)),
+        Fix(
             "connect as a superuser or a member of the roles",
             lambda _, facts: not _assigns_superuser_object(facts),
         ),
     ),
     Cause.MISSING_ROLE: (
         "",
-        Remedy("create the role first: CREATE ROLE {role} NOLOGIN"),
+        Fix("create the role first: CREATE ROLE {role} NOLOGIN"),
         WITHOUT_OWNERS,
-        Remedy(
+        Fix(
             "use `--continue-on-error` to restore without the policies that name this role",
             lambda run, facts: _is_about(facts, "POLICY") and not run.flags.accept_errors,
         ),
     ),
     Cause.CANNOT_CREATE: (
         "The connecting role and the owners of the objects need the CREATE privilege there.",
-        Remedy("have the database's owner GRANT CREATE"),
-        Remedy(
+        Fix("have the database's owner GRANT CREATE"),
+        Fix(
             "restore into a database of your own with `--no-owner`", lambda run, _: run.flags.restores_owners
         ),
     ),
     Cause.CHANGES_ROLES: (
         "The file creates or changes roles.",
-        Remedy("connect as a superuser or a role with CREATEROLE, or remove those statements from the file"),
+        Fix("connect as a superuser or a role with CREATEROLE, or remove those statements from the file"),
     ),
     Cause.NEEDS_SUPERUSER: (
         "",
-        Remedy("connect as a superuser"),
+        Fix("connect as a superuser"),
         SKIP_OBJECTS,
-        Remedy(
+        Fix(
             "add `--no-publications`",
             lambda run, facts: _is_about(facts, "PUBLICATION") and not run.flags.no_publications,
         ),
-        Remedy(
+        Fix(
             "add `--no-subscriptions`",
             lambda run, facts: _is_about(facts, "SUBSCRIPTION") and not run.flags.no_subscriptions,
         ),
-        Remedy(
+        Fix(
             "use `--continue-on-error` to skip the statements that fail",
             lambda run, _: not run.flags.accept_errors,
         ),
     ),
     Cause.OUT_OF_LOCKS: (
         "The transaction ran out of locks.",
-        Remedy("use `--no-single-transaction`", lambda run, _: run.single_transaction),
-        Remedy("raise max_locks_per_transaction on the server"),
+        Fix("use `--no-single-transaction`", lambda run, _: run.single_transaction),
+        Fix("raise max_locks_per_transaction on the server"),
     ),
     Cause.SHARED_MEMORY: (
         "The database server has too little shared memory for parallel workers.",
-        Remedy("enlarge its /dev/shm (shm_size in Docker)"),
-        Remedy(
-            "run as the connecting role: ALTER ROLE CURRENT_USER SET max_parallel_maintenance_workers = 0"
-        ),
+        Fix("enlarge its /dev/shm (shm_size in Docker)"),
+        Fix("run as the connecting role: ALTER ROLE CURRENT_USER SET max_parallel_maintenance_workers = 0"),
     ),
     Cause.DISK_FULL: (
         "The database server's disk is full.",
-        Remedy("free up space there, then re-run the job"),
+        Fix("free up space there, then re-run the job"),
     ),
     Cause.ENCODING: (
         "",
-        Remedy(f"to keep the encoding of the source, {NEW_DATABASE.text}", NEW_DATABASE.helps),
-        Remedy(
+        Fix(f"to keep the encoding of the source, {NEW_DATABASE.text}", NEW_DATABASE.helps),
+        Fix(
             "check that the file is saved in the encoding that its client_encoding names, or else as UTF-8",
             lambda run, _: run.plain,
         ),
     ),
     Cause.DISCONNECTED: (
         "The server or an administrator terminated the connection.",
-        Remedy("check the server log"),
+        Fix("check the server log"),
     ),
     Cause.SEARCH_PATH: (
         "A function names an object without its schema, and a restore runs with an empty search_path.",
-        Remedy(
+        Fix(
             "run ALTER FUNCTION … SET search_path = public (or the object's schema) in the database that "
             "defines it, and use a new dump if that is the source"
         ),
-        Remedy(
+        Fix(
             "use `--continue-on-error`, then alter the restored function and run REFRESH MATERIALIZED VIEW",
             lambda run, facts: facts.statement.upper().startswith("REFRESH") and not run.flags.accept_errors,
         ),
     ),
     Cause.MISSING_OBJECT: (
         "The dump needs an object that the target does not have.",
-        Remedy("select that object too", lambda run, _: run.flags.selects and run.flags.restores_definitions),
-        Remedy(
-            "to create it, restore the definitions too", lambda run, _: not run.flags.restores_definitions
-        ),
-        Remedy(
+        Fix("select that object too", lambda run, _: run.flags.selects and run.flags.restores_definitions),
+        Fix("to create it, restore the definitions too", lambda run, _: not run.flags.restores_definitions),
+        Fix(
             "create that object in the target first, or restore the definitions too",
             lambda run, _: run.flags.restores_definitions and not run.creates_database,
         ),
-        Remedy(
+        Fix(
             "use a dump that includes it, or restore into a database that has it (`--mode existing`)",
             lambda run, _: run.creates_database,
         ),
@@ -289,9 +285,9 @@ def with_restore_hint(
 
 
 def format_advice(cause: Cause, attempt: Attempt, facts: ErrorFacts) -> str:
-    """Return the explanation of a cause, followed by the remedies that can help this attempt."""
-    explanation, *remedies = ADVICE[cause]
-    texts = [remedy.text for remedy in remedies if remedy.helps(attempt, facts)]
+    """Return the explanation of a cause, followed by the fixes that can help this attempt."""
+    explanation, *fixes = ADVICE[cause]
+    texts = [fix.text for fix in fixes if fix.helps(attempt, facts)]
     names = quoted_names(facts.message)
     role = quote_identifier(names[0]) if names else "…"
     texts = [text for text in texts if not (attempt.fixed_options and "`" in text)]

@@ -26,7 +26,7 @@ from jobs.pgtools.script.lexer import (
     token_end,
 )
 from jobs.pgtools.script.meta_commands import SEND, meta_command_error, parse_meta_commands
-from jobs.pgtools.script.stray import skip_stray_text
+from jobs.pgtools.script.non_sql import skip_non_sql
 from jobs.pgtools.script.truncation import HEADER, TruncationDetector
 
 _COMMENTS = (b"/*", b"--")
@@ -235,8 +235,8 @@ class Scanner:
         while not self._quit and skip_blank(source, dumps):
             if dumps.found:
                 yield from self._take_found()
-            if self._on_stray and (stray := skip_stray_text(source)):
-                self._on_stray(source.line, stray)
+            if self._on_stray and (skipped := skip_non_sql(source)):
+                self._on_stray(source.line, skipped)
                 continue
             if source.masked_text.startswith(b"\\", source.start) and not is_separator(source, 0):
                 yield from self._read_meta_commands()

@@ -34,7 +34,7 @@ URL_NAME = "wipe-my-data"
 
 
 @require_http_methods(["GET", "HEAD", "POST"])
-def wipe(request: HttpRequest) -> HttpResponse:
+def delete_data_page(request: HttpRequest) -> HttpResponse:
     """Show the page on which a user deletes all their data, or handle its form.
 
     The page lists what would be deleted and what remains from an earlier deletion. A POST with `step=cancel`
@@ -51,7 +51,9 @@ def wipe(request: HttpRequest) -> HttpResponse:
         if not wrong and _try_deletion(request, user):
             return redirect(URL_NAME)
     context = _context(user) | {"wrong": wrong}
-    return render_site_page(request, "wipe.html", "Delete all account data", invalid=bool(wrong), **context)
+    return render_site_page(
+        request, "delete_data.html", "Delete all account data", invalid=bool(wrong), **context
+    )
 
 
 def _context(user: User) -> dict[str, Any]:

@@ -12,18 +12,18 @@ from jobs.pgtools.script.errors import ScriptError
 from jobs.pgtools.tool_messages import (
     ESCAPE,
     FAILURE,
-    STRAY_LINE,
+    TOOL_LINE,
     failed_dump_error,
-    is_stray_line,
+    is_tool_line,
 )
 
 # Joining files on Windows with `copy` appends Ctrl-Z.
 _INVISIBLE = re.compile(BYTE_ORDER_MARK + rb"|\x1a|" + ESCAPE.pattern)
-_CANDIDATE = re.compile(_INVISIBLE.pattern + rb"|" + STRAY_LINE.pattern)
+_CANDIDATE = re.compile(_INVISIBLE.pattern + rb"|" + TOOL_LINE.pattern)
 _MAX_LINE_BYTES = 4096
 
 
-def skip_stray_text(source: ScriptBuffer) -> str:
+def skip_non_sql(source: ScriptBuffer) -> str:
     """Skip text that is no SQL at the start of a statement, and return a name for it, or "" if there is none.
 
     Raise `ScriptError` at the error message of a failed dump.
@@ -44,7 +44,7 @@ def skip_stray_text(source: ScriptBuffer) -> str:
     if failure := FAILURE.match(ESCAPE.sub(b"", line)):
         message = str(failed_dump_error(failure[0]))
         raise ScriptError(source.line, message[0].lower() + message[1:])
-    if not is_stray_line(line) or (not newline and len(line) == _MAX_LINE_BYTES):
+    if not is_tool_line(line) or (not newline and len(line) == _MAX_LINE_BYTES):
         return ""
     source.advance(start + len(line))
     return "terminal output"
