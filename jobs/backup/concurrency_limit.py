@@ -116,7 +116,7 @@ _spares = SpareSessions()
 
 @contextmanager
 def hold_dump_slot(
-    conninfo: Conninfo, limit: int | None, job: Job, folder: Path, control: JobControl
+    conninfo: Conninfo, limit: int | None, job: Job, directory: Path, control: JobControl
 ) -> Iterator[list[str]]:
     """Hold one of the server's `limit` dump slots inside the block, and yield a list of warnings.
 
@@ -128,7 +128,7 @@ def hold_dump_slot(
     if limit is None:
         yield []
         return
-    slot = control.run_interruptibly(partial(_acquire, conninfo, limit, job, folder, control))
+    slot = control.run_interruptibly(partial(_acquire, conninfo, limit, job, directory, control))
     try:
         yield slot.warnings
     except BaseException:
@@ -146,8 +146,8 @@ def _login(conninfo: Conninfo) -> str:
     return ascii(astuple(conninfo.replace_database(LOCK_DATABASE)))
 
 
-def _acquire(conninfo: Conninfo, limit: int, job: Job, folder: Path, control: JobControl) -> DumpSlot:
-    slot = _connect(conninfo, limit, folder, f"pgbr/{job.id}")
+def _acquire(conninfo: Conninfo, limit: int, job: Job, directory: Path, control: JobControl) -> DumpSlot:
+    slot = _connect(conninfo, limit, directory, f"pgbr/{job.id}")
     try:
         _lock_free_slot(slot.session, conninfo, limit, job)
         control.check()  # After a stop, no caller is left to close this session.
@@ -157,7 +157,7 @@ def _acquire(conninfo: Conninfo, limit: int, job: Job, folder: Path, control: Jo
     return slot
 
 
-def _connect(conninfo: Conninfo, limit: int, folder: Path, application_name: str) -> DumpSlot:
+def _connect(conninfo: Conninfo, limit: int, directory: Path, application_name: str) -> DumpSlot:
     """Connect to the database that holds the slot locks, without taking a lock yet.
 
     If the role cannot connect to "postgres", use the source database. The limit then covers only dumps of
@@ -167,7 +167,7 @@ def _connect(conninfo: Conninfo, limit: int, folder: Path, application_name: str
         return DumpSlot(spare, [])
     try:
         lock_database = conninfo.replace_database(LOCK_DATABASE)
-        return DumpSlot(lock_database.connect(folder, application_name), [])
+        return DumpSlot(lock_database.connect(directory, application_name), [])
     except ConnectionFailed as error:
         if conninfo.dbname == LOCK_DATABASE:
             raise
@@ -176,7 +176,7 @@ def _connect(conninfo: Conninfo, limit: int, folder: Path, application_name: str
             f'databases on the server. {error} Allow the role to connect to "{LOCK_DATABASE}", where dumps '
             "are counted."
         )
-    return DumpSlot(conninfo.connect(folder, application_name), [warning])
+    return DumpSlot(conninfo.connect(directory, application_name), [warning])
 
 
 def _lock_free_slot(session: Session, conninfo: Conninfo, limit: int, job: Job) -> None:

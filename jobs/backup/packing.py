@@ -78,9 +78,9 @@ def is_finished(path: Path) -> bool:
     return True
 
 
-def can_pack_early(folder: Path) -> bool:
-    """Return whether `is_finished` works on the file system of `folder`."""
-    probe = folder / "lease"
+def can_pack_early(directory: Path) -> bool:
+    """Return whether `is_finished` works on the file system of `directory`."""
+    probe = directory / "lease"
     try:
         probe.write_bytes(b"\n")
         return is_finished(probe)

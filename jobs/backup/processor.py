@@ -101,18 +101,18 @@ class BackupProcessor:
 def _back_up(job: Job, request: BackupRequest, control: JobControl) -> Iterator[Outcome]:
     with (
         as_job_failure(control, request.conninfo.secrets),
-        job_directory(job) as folder,
-        watch_locks(job, control, f"pgbr/{job.id}", WatchedServer(request.conninfo, folder)),
-        SourceConnection(request.conninfo, folder, f"pgbr/{job.id}") as connection,
+        job_directory(job) as directory,
+        watch_locks(job, control, f"pgbr/{job.id}", WatchedServer(request.conninfo, directory)),
+        SourceConnection(request.conninfo, directory, f"pgbr/{job.id}") as connection,
     ):
         source = inspect_source(
-            request.conninfo, request.flags, folder, f"pgbr/{job.id}", control, keep_in=connection
+            request.conninfo, request.flags, directory, f"pgbr/{job.id}", control, keep_in=connection
         )
         request = replace(request, flags=replace(request.flags, children=source.children))
         request, source = _with_available_codec(request, source)
         control.check()
         with concurrency_limit.hold_dump_slot(
-            request.conninfo, request.database.max_parallel, job, folder, control
+            request.conninfo, request.database.max_parallel, job, directory, control
         ) as warnings:
             failovers = request.choice.warnings(request.storage)
             source = replace(source, warnings=[*failovers, *source.warnings, *warnings])
@@ -247,16 +247,16 @@ def _write_backup(
     control: JobControl,
     copy: BackupCopy,
 ) -> Outcome:
-    key, folder = copy.storage_key, connection.folder
+    key, directory = copy.storage_key, connection.folder
     request = replace(request, flags=with_chosen_jobs(request.flags, source, connection, control))
-    environment = source.environment(folder, f"pgbr/{job.id}")
+    environment = source.environment(directory, f"pgbr/{job.id}")
     globals_sql, warning = current_globals(request.database.user_id, source, connection, environment, control)
     passwords = passwords_entry(source, globals_sql)
     if globals_sql and request.seal_to:  # The globals contain password hashes.
         globals_sql = age.encrypt_bytes(globals_sql, request.seal_to)
     warnings = [*source.warnings, *([warning] if warning else [])]
     dump = Dump(
-        source, request.flags, folder, environment, control, request.database.max_duration, request.seal_to
+        source, request.flags, directory, environment, control, request.database.max_duration, request.seal_to
     )
     try:
         level = fingerprint_level(source, sealed=bool(request.seal_to), flags=request.flags)

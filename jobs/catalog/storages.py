@@ -148,12 +148,12 @@ def _local_directory_storage() -> Storage | None:
 
     If the directory's path has changed, the old row becomes an ordinary storage.
     """
-    rows, folder = Storage.objects.filter(origin=Origin.BUILT_IN), str(settings.BACKUP_FOLDER)
+    rows, directory = Storage.objects.filter(origin=Origin.BUILT_IN), str(settings.BACKUP_FOLDER)
     row = rows.select_for_update().filter(home=home_name()).first()
-    if row is not None and row.folder != folder:
+    if row is not None and row.folder != directory:
         _retire(row)
         row = None
-    return row or _first_reachable(rows.select_for_update().filter(folder=folder))
+    return row or _first_reachable(rows.select_for_update().filter(folder=directory))
 
 
 def _first_reachable(rows: QuerySet[Storage]) -> Storage | None:

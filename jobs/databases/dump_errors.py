@@ -18,7 +18,7 @@ MAX_PRIVILEGES_SHOWN = 3
 
 
 def add_privilege_advice(
-    error: ToolFailed, conninfo: Conninfo, flags: DumpFlags, folder: Path, application_name: str
+    error: ToolFailed, conninfo: Conninfo, flags: DumpFlags, directory: Path, application_name: str
 ) -> None:
     """If the server rejected a query of pg_dump and the role lacks privileges, name them in `error`.
 
@@ -29,7 +29,7 @@ def add_privilege_advice(
         return
     try:
         with source_session(
-            conninfo, folder, application_name, seconds=SESSION_SECONDS, connect_seconds=CONNECT_SECONDS
+            conninfo, directory, application_name, seconds=SESSION_SECONDS, connect_seconds=CONNECT_SECONDS
         ) as session:
             if flags.role:
                 session.execute("SELECT pg_catalog.set_config('role', %s, false)", [flags.role])

@@ -40,9 +40,9 @@ def interactive_session(conninfo: Conninfo) -> Iterator[Session]:
     """
     try:
         with (
-            scratch.make_temporary_directory("session") as folder,
+            scratch.make_temporary_directory("session") as directory,
             source.source_session(
-                conninfo, folder, "pgbr", seconds=MAX_SESSION_SECONDS, connect_seconds=CONNECT_SECONDS
+                conninfo, directory, "pgbr", seconds=MAX_SESSION_SECONDS, connect_seconds=CONNECT_SECONDS
             ) as found,
         ):
             yield found

@@ -119,8 +119,8 @@ class DrillProcessor:
         if not _drill_lock.acquire(blocking=False):
             raise HandBack("Queued behind another drill on this worker.", blocked_job_delay(job.created_at))
         try:
-            with record_backup_failure(job, backup, control), job_directory(job) as folder:
-                outcome = _run_drill(job, backup, folder, control)
+            with record_backup_failure(job, backup, control), job_directory(job) as directory:
+                outcome = _run_drill(job, backup, directory, control)
         finally:
             _drill_lock.release()
         yield outcome
@@ -133,7 +133,7 @@ def _load_backup(job: Job) -> BackupJob:
     return found
 
 
-def _run_drill(job: Job, backup: BackupJob, folder: Path, control: JobControl) -> Outcome:
+def _run_drill(job: Job, backup: BackupJob, directory: Path, control: JobControl) -> Outcome:
     source = open_source(
         lambda: [copy.storage for copy in copies.good_copies(backup)],
         lambda: artifact.backup_files(backup),
@@ -142,13 +142,13 @@ def _run_drill(job: Job, backup: BackupJob, folder: Path, control: JobControl) -
     needs = _read_needs(source)
     if job.payload.get("target_name"):  # The user chose an existing server.
         login = control.retry_on_outage(lambda: conninfo_for(load_database(job, job.payload)))
-        return _restore_and_compare(job, backup, source, needs, Sandbox(login), folder, control)
-    require_disk_space(folder, _source_table_bytes(source.stored.database), settings.DRILL_MAX_BYTES)
+        return _restore_and_compare(job, backup, source, needs, Sandbox(login), directory, control)
+    require_disk_space(directory, _source_table_bytes(source.stored.database), settings.DRILL_MAX_BYTES)
     roles = stand_ins.source_roles(source, needs.recorded)
     public_owner = stand_ins.assumed_public_owner(needs.recorded, selects_schemas=bool(needs.flags.schemas))
-    with _temporary_server(folder, source, needs) as server:
-        sandbox = prepare_sandbox(server, roles, public_owner, needs.extensions, needs.locales, folder)
-        return _restore_and_compare(job, backup, source, needs, sandbox, folder, control)
+    with _temporary_server(directory, source, needs) as server:
+        sandbox = prepare_sandbox(server, roles, public_owner, needs.extensions, needs.locales, directory)
+        return _restore_and_compare(job, backup, source, needs, sandbox, directory, control)
 
 
 def _read_needs(source: RestoreSource) -> _Needs:
@@ -172,17 +172,17 @@ def _source_table_bytes(database: dict[str, Any]) -> int:
 
 
 @contextmanager
-def _temporary_server(folder: Path, source: RestoreSource, needs: _Needs) -> Iterator[DrillServer]:
+def _temporary_server(directory: Path, source: RestoreSource, needs: _Needs) -> Iterator[DrillServer]:
     version = str(source.stored.manifest.get("server_version") or "")
     major = source.contents.server_major or major_of(version) or OLDEST_SUPPORTED_MAJOR
-    server_directory = folder / drill_server.SERVER_DIRECTORY
+    server_directory = directory / drill_server.SERVER_DIRECTORY
     try:
         with (
             drill_server.run_server(
-                folder, major, extensions=needs.extensions.schemas, locales=needs.locales.names
+                directory, major, extensions=needs.extensions.schemas, locales=needs.locales.names
             ) as server,
             limit_disk_usage(
-                server_directory, settings.DRILL_MAX_BYTES, partial(drill_server.stop_server, folder),
+                server_directory, settings.DRILL_MAX_BYTES, partial(drill_server.stop_server, directory),
                 partial(drill_server.accepts_connections, server.superuser),
             ),
         ):  # fmt: skip
@@ -199,7 +199,7 @@ def _restore_and_compare(
     source: RestoreSource,
     needs: _Needs,
     sandbox: Sandbox,
-    folder: Path,
+    directory: Path,
     control: JobControl,
 ) -> Outcome:
     """Restore the backup into a temporary database, compare it, and return the drill's outcome."""
@@ -229,12 +229,12 @@ def _restore_and_compare(
             if sandbox.temporary and needs.extensions.outside:
                 found.gaps = describe_used_extensions(session, needs.extensions.outside)
 
-    with lock_target(sandbox.login, name, folder, job.id, job.created_at, control) as lock:
+    with lock_target(sandbox.login, name, directory, job.id, job.created_at, control) as lock:
         session = lock.maintenance_session
         if not sandbox.temporary:
             missing = unavailable_extensions(session, needs.extensions.dumped)
             sandbox = replace(sandbox, missing_extensions=dict.fromkeys(missing, ""))
-        prepared = prepare_restore(request, source, lock, folder, control)
+        prepared = prepare_restore(request, source, lock, directory, control)
         assert not isinstance(prepared, Outcome)  # noqa: S101  # A drill always restores from the start.
         owner = STAND_IN_GROUP if sandbox.temporary else ""
         spec = replace(prepared.destination_spec, inspect=compare, owner=owner)
@@ -248,7 +248,7 @@ def _restore_and_compare(
         if not speaks_english(session) or (sandbox.temporary and needs_adapting(source.contents, flags)):
             loader.plan = replace(loader.plan, via_sql=True, jobs=1)
         started = time.monotonic()
-        with run_restore(job, replace(prepared, destination_spec=spec), folder) as outcome:
+        with run_restore(job, replace(prepared, destination_spec=spec), directory) as outcome:
             log = log_comparison(outcome.columns["log"] or "", found.compared, found.data)
     result = _evaluate(source, needs, sandbox, loader, found, money_gap)
     if result.proof is Proof.FAILED:

@@ -28,9 +28,9 @@ def home_name() -> str:
         return ""
 
 
-def is_in_home(home: str, folder: str) -> bool:
-    """Return whether the PGBR_HOME that contains `folder`, as seen from this host, is named `home`."""
-    name_file = Path(folder).parent / settings.HOME_NAME_FILE.name
+def is_in_home(home: str, directory: str) -> bool:
+    """Return whether the PGBR_HOME that contains `directory`, as seen from this host, is named `home`."""
+    name_file = Path(directory).parent / settings.HOME_NAME_FILE.name
     try:
         return name_file.read_text(encoding="utf-8").strip() == home
     except (OSError, UnicodeDecodeError):

@@ -39,24 +39,24 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
     restore_flags = RestoreFlags.from_dict(order.restore_flags)
     source_conninfo, target = (endpoint.with_connect_timeout(CONNECT_SECONDS) for endpoint in endpoints)
     with interactive_call(by, "The pre-flight check") as control, ExitStack() as stack:
-        folder = stack.enter_context(work_directory("check"))
+        directory = stack.enter_context(work_directory("check"))
         # Inspecting the source terminates sessions with this application name. A unique name protects other
         # users' checks.
         name = f"{APPLICATION_NAME} {uuid.uuid4().hex[:8]}"
-        # The source and the target overwrite each other's password file in `folder`.
-        (watch_directory := folder / "locks").mkdir()
+        # The source and the target overwrite each other's password file in `directory`.
+        (watch_directory := directory / "locks").mkdir()
         stack.enter_context(watch_locks(None, control, name, WatchedServer(source_conninfo, watch_directory)))
         with dump_side_errors():
             source = inspect_source(
-                source_conninfo, dump_flags, folder, name, control, read=run_and_disconnect
+                source_conninfo, dump_flags, directory, name, control, read=run_and_disconnect
             )
         # Close these sessions before the check counts the target's connections.
         with ExitStack() as target_sessions:
-            session, inside = open_sessions(target, order.target_name, folder, target_sessions)
-            if is_source_database(source, inside, folder):
+            session, inside = open_sessions(target, order.target_name, directory, target_sessions)
+            if is_source_database(source, inside, directory):
                 raise ServiceError("Source and target are the same database. Select a different target.")
             tools = choose_toolset(source, session)
-        pipe = DumpPipe(replace(source, toolset=tools), dump_flags, order.staged, folder, name, control)
+        pipe = DumpPipe(replace(source, toolset=tools), dump_flags, order.staged, directory, name, control)
         pipe.try_money_as_c()
         spec = migration_spec(pipe, pipe.outline(), restore_flags, order.mode)
         # The worker reports these among the warnings of the source.
@@ -66,7 +66,7 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
         )
         cautions = (Finding("warn", prefix_dump_flags(text).rstrip(".")) for text in source.cautions)
         spec = replace(spec, source_findings=(*missing, *cautions))
-        inventory = partial(migration_inventory, source, dump_flags, spec.contents, folder, name)
+        inventory = partial(migration_inventory, source, dump_flags, spec.contents, directory, name)
         result = check_target(target, order.target_name, spec, inventory, stack)
     if result.facts.exists:
         require_own_target(by, target, order.target_name)

@@ -74,9 +74,9 @@ class MigrationProcessor:
         secrets = (*request.source.secrets, *request.target.secrets)
         with ExitStack() as stack:
             stack.enter_context(as_job_failure(control, secrets))
-            folder = stack.enter_context(job_directory(job))
+            directory = stack.enter_context(job_directory(job))
             # Each side writes its password file and certificates to its own directory.
-            target_dir, source_dir = folder / "target", folder / "source"
+            target_dir, source_dir = directory / "target", directory / "source"
             for side in (target_dir, source_dir):
                 side.mkdir()
             lock = stack.enter_context(
@@ -92,27 +92,27 @@ class MigrationProcessor:
 
 @contextmanager
 def _run_migration(
-    job: Job, request: MigrationRequest, lock: TargetLock, folder: Path, control: JobControl
+    job: Job, request: MigrationRequest, lock: TargetLock, directory: Path, control: JobControl
 ) -> Iterator[Outcome]:
     with dump_side_errors():
         source = inspect_source(
-            request.source, request.dump, folder, lock.application_name, control, spare=lock.pids
+            request.source, request.dump, directory, lock.application_name, control, spare=lock.pids
         )
     require_distinct_target(source, lock)
     limit = request.database.max_parallel if request.database else None
-    with concurrency_limit.hold_dump_slot(request.source, limit, job, folder, control) as warnings:
+    with concurrency_limit.hold_dump_slot(request.source, limit, job, directory, control) as warnings:
         source = replace(source, toolset=choose_toolset(source, lock.any_session))
-        pipe = DumpPipe(source, request.dump, request.staged, folder, lock.application_name, control)
+        pipe = DumpPipe(source, request.dump, request.staged, directory, lock.application_name, control)
         pipe.try_money_as_c()
         contents = pipe.outline()
         spec = migration_spec(pipe, contents, request.restore, request.mode)
-        preflight = run_locked_preflight(lock, spec, folder, control)
+        preflight = run_locked_preflight(lock, spec, directory, control)
         preflight.warnings += [*map(prefix_dump_flags, source.warnings), *warnings]
         if earlier := recover_committed(lock, request.row, contents, preflight):
             yield earlier
             return
         require_repeatable(request.row, contents, preflight)
-        prepare_target(lock, preflight, spec, folder)
+        prepare_target(lock, preflight, spec, directory)
         loader = ArchiveLoader(contents, preflight.flags, request.mode, preflight.plan, lock, control, None)
         loader.warnings = preflight.warnings  # One list, because the pipe adds to it later.
         pipe.attach(loader, preflight)

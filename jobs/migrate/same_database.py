@@ -12,7 +12,7 @@ from jobs.restore.target.same_database import is_same_database
 from jobs.restore.target.sessions import Session
 
 
-def is_source_database(source: SourceDatabase, target: Session | None, folder: Path) -> bool:
+def is_source_database(source: SourceDatabase, target: Session | None, directory: Path) -> bool:
     """Return whether a migration's source is the same database as its target, or a replica of it.
 
     `target` is a session in the target database, or None if that database does not exist.
@@ -25,7 +25,7 @@ def is_source_database(source: SourceDatabase, target: Session | None, folder: P
         if row is None or (identifier, row[0]) != (source.facts.system_identifier, source.facts.oid):
             return False
     return (source.facts.in_recovery and bool(identifier)) or is_same_database(
-        source.conninfo, target, folder
+        source.conninfo, target, directory
     )
 
 

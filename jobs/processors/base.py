@@ -100,6 +100,6 @@ def processor_for(queue: str, payload: object = None) -> Processor:
 @contextmanager
 def job_directory(job: Job) -> Iterator[Path]:
     """Yield a job's temporary directory, after freeing the space that killed jobs left on this host."""
-    with scratch.make_temporary_directory(f"{job.log_fields['kind']}-{job.id.hex[:8]}") as folder:
+    with scratch.make_temporary_directory(f"{job.log_fields['kind']}-{job.id.hex[:8]}") as directory:
         scratch.sweep_orphans()
-        yield folder
+        yield directory

@@ -114,7 +114,7 @@ def interactive_call(user: User, what: str) -> Iterator[JobControl]:
 def work_directory(name: str) -> Iterator[Path]:
     """Yield a temporary directory that is removed afterwards. Raise `ServiceError` if it is unusable."""
     try:
-        with scratch.make_temporary_directory(name) as folder:
-            yield folder
+        with scratch.make_temporary_directory(name) as directory:
+            yield directory
     except OSError as error:
         raise ServiceError(scratch.error_message(error)) from error

@@ -61,10 +61,10 @@ def is_pitr_key(key: str) -> bool:
 
 def split_pitr_key(key: str) -> tuple[str, str]:
     """Split a key for which `is_pitr_key` is true into its server's folder and the rest."""
-    folder = key.rsplit("/", 1)[0]
-    if folder.endswith(("/base", "/wal")):
-        folder = folder.rsplit("/", 1)[0]
-    return f"{folder}/", key[len(folder) + 1 :]
+    directory = key.rsplit("/", 1)[0]
+    if directory.endswith(("/base", "/wal")):
+        directory = directory.rsplit("/", 1)[0]
+    return f"{directory}/", key[len(directory) + 1 :]
 
 
 def manifest_key(key: str) -> str:

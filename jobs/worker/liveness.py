@@ -76,8 +76,8 @@ class Demand:
 class LivenessFile:
     """The file `worker-<host>-<pid>.alive`, whose mtime is when the worker was last healthy."""
 
-    def __init__(self, folder: Path) -> None:
-        self.path = folder / f"worker-{socket.gethostname()}-{os.getpid()}.alive"
+    def __init__(self, directory: Path) -> None:
+        self.path = directory / f"worker-{socket.gethostname()}-{os.getpid()}.alive"
         self._write_failed = False
 
     def touch(self) -> None:

@@ -117,10 +117,10 @@ def _upgrade(
 
 def _require_disk_space(config: Config) -> None:
     size = 0
-    for folder, _, names in os.walk(config.data):
-        for name in names if "pg_wal" not in folder else ():
+    for directory, _, names in os.walk(config.data):
+        for name in names if "pg_wal" not in directory else ():
             with suppress(FileNotFoundError):  # The server may still be running.
-                size += Path(folder, name).lstat().st_size
+                size += Path(directory, name).lstat().st_size
     needed, free = size + min(size, MAX_WAL_BYTES) + MARGIN_BYTES, shutil.disk_usage(config.folder).free
     if free < needed:
         raise ClusterError(

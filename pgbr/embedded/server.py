@@ -244,7 +244,7 @@ def _programs(config: Config) -> ServerTools:
 def _configured_bin_dirs() -> list[Path]:
     from pgbr import env  # Imported late because it loads Django and the .env file.
 
-    return [Path(folder) for folder in env.comma_list("PGBR_PG_BIN")]
+    return [Path(directory) for directory in env.comma_list("PGBR_PG_BIN")]
 
 
 def _cluster(config: Config, account: Account | None) -> Cluster:
@@ -273,9 +273,9 @@ def _start_server(config: Config, account: Account | None, saved: Connection | N
 
 
 def _fix_ownership(config: Config, account: Account) -> None:
-    for folder in (config.data, config.run, config.folder / "log"):
-        if folder.is_dir() and not folder.is_symlink() and folder.stat().st_uid != account.uid:
-            chown_tree(folder, account)
+    for directory in (config.data, config.run, config.folder / "log"):
+        if directory.is_dir() and not directory.is_symlink() and directory.stat().st_uid != account.uid:
+            chown_tree(directory, account)
 
 
 def superuser_password(config: Config, cluster: Cluster) -> str:

@@ -176,7 +176,7 @@ def available_extensions(tools: ServerTools) -> set[str]:
     files = list(Path(share).glob("extension/*.control")) if share else []
     if not files:
         major = tools.version[0] if tools.version else 0
-        patterns = (f"{folder.format(major)}/*.control" for folder in CONTROL_DIRECTORIES)
+        patterns = (f"{directory.format(major)}/*.control" for directory in CONTROL_DIRECTORIES)
         files = [file for pattern in patterns for file in tools.bin.glob(pattern)]
     return {file.stem for file in files}
 

@@ -68,8 +68,8 @@ def _count_libraries(tools: ServerTools, libraries: Collection[str]) -> int:
     if not libraries:
         return 0
     try:
-        folder = tools.run("pg_config", "--pkglibdir", account=None, timeout=20).stdout.strip()
+        directory = tools.run("pg_config", "--pkglibdir", account=None, timeout=20).stdout.strip()
     except ClusterError:
         return 0
-    present = {file.stem for file in Path(folder).glob("*.*")} if folder else set()
+    present = {file.stem for file in Path(directory).glob("*.*")} if directory else set()
     return sum(Path(name).stem in present for name in libraries)

@@ -97,8 +97,8 @@ def _postgres_pids_in(data: Path, account: Account | None, pids: Iterable[int]) 
     """Return the pids that are the account's live PostgreSQL processes running in `data`."""
     uid = os.geteuid() if account is None else account.uid
     candidates = [pid for pid in pids if _is_postgres_of(pid, uid)]
-    folder = str(data.resolve())
-    return {pid for pid, cwd in _working_directories(candidates, account) if cwd == folder}
+    directory = str(data.resolve())
+    return {pid for pid, cwd in _working_directories(candidates, account) if cwd == directory}
 
 
 def _all_pids() -> list[int]:

@@ -223,12 +223,12 @@ def candidates(major: int | None, installed: Path, also: Iterable[Path]) -> Iter
     """Yield the directories that may have server programs, in order of preference. Some may have none."""
     yield from map(ServerTools, also)
     for pattern in SYSTEM_GLOBS:
-        yield from (ServerTools(folder) for folder in sorted(Path("/").glob(pattern)))
+        yield from (ServerTools(directory) for directory in sorted(Path("/").glob(pattern)))
     on_path = shutil.which("pg_ctl")
     if on_path is not None:
         yield ServerTools(Path(on_path).resolve().parent)
-    for folder in installed_directories(installed, major):
-        yield ServerTools(folder, None if conda.is_build(folder.parent) else folder.parent / "lib")
+    for directory in installed_directories(installed, major):
+        yield ServerTools(directory, None if conda.is_build(directory.parent) else directory.parent / "lib")
 
 
 def _check_time_zones() -> None:

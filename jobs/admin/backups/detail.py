@@ -182,8 +182,8 @@ def format_dump_command(flags: DumpFlags, version: str) -> str:
     It contains no secrets, because connection settings are passed in the environment. Raise InvalidFlags if
     the flags are not valid for that version.
     """
-    folder = Path("dump") if flags.format == "directory" else None
-    return shlex.join(flags.argv(display_toolset(version), folder))
+    directory = Path("dump") if flags.format == "directory" else None
+    return shlex.join(flags.argv(display_toolset(version), directory))
 
 
 @dataclass(frozen=True)

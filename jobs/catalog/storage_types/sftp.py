@@ -97,9 +97,9 @@ class Sftp(StorageType):
         return with_prefix(sftp_location(row.ssh, row.folder), row) if can_manage else "SFTP server"
 
 
-def sftp_location(address: str, folder: str) -> str:
+def sftp_location(address: str, directory: str) -> str:
     """Return an SFTP directory in the form USER@HOST/PATH, where ~ is the account's home."""
-    return f"{address}{folder}" if folder.startswith("/") else f"{address}/~/{folder}"
+    return f"{address}{directory}" if directory.startswith("/") else f"{address}/~/{directory}"
 
 
 def public_key_line(storage: Storage) -> str:

@@ -50,15 +50,15 @@ class PitrScanner:
 
     def scan_page(self, infos: list[ObjectInfo]) -> None:
         """Classify objects whose keys satisfy `is_pitr_key`."""
-        folders = defaultdict(list)
+        directories = defaultdict(list)
         for info in infos:
-            folders[split_pitr_key(info.key)[0]].append(info)
-        for folder, found in folders.items():
-            if server := self._servers.get(folder):
+            directories[split_pitr_key(info.key)[0]].append(info)
+        for directory, found in directories.items():
+            if server := self._servers.get(directory):
                 self._scan_server(server, found)
             else:
                 for info in found:
-                    self._unknown[folder].tally(info.size)
+                    self._unknown[directory].tally(info.size)
 
     def _scan_server(self, server: PitrServer, infos: list[ObjectInfo]) -> None:
         keys = {backup_file_key(info.key) for info in infos}
@@ -81,9 +81,9 @@ class PitrScanner:
 
     def finish(self) -> None:
         """Record missing and returned WAL files, and delete unneeded orphans. Raise `StoreError`."""
-        for folder, tally in self._unknown.items():
+        for directory, tally in self._unknown.items():
             words = f"{pluralize(tally.count, 'file')} of an unknown server's point-in-time recovery"
-            self._report.strays.add(folder, tally.bytes, f"{words}; {IMPORT_HINT}")
+            self._report.strays.add(directory, tally.bytes, f"{words}; {IMPORT_HINT}")
         for server in self._servers.values():
             if server.storage_id == self._storage.pk:
                 self._check_rows(server)

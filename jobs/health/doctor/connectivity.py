@@ -102,7 +102,7 @@ def _prepare_storage_check(row: Storage) -> PreparedCheck:
     return lambda: _check_storage(subject, store, row.prefix, advice, "")
 
 
-def _check_storage(subject: str, store: Store, prefix: str, advice: Advice, folder: str) -> Finding:
+def _check_storage(subject: str, store: Store, prefix: str, advice: Advice, directory: str) -> Finding:
     try:
         store.prepare()
     except StoreError as error:
@@ -122,8 +122,8 @@ def _check_storage(subject: str, store: Store, prefix: str, advice: Advice, fold
         message += " (the bucket keeps deleted files behind delete markers)"
     if store.overwrites:
         return warning(subject, f"{message}. {OVERWRITES}", OVERWRITES_ADVICE)
-    if folder:
-        return check_free_space(subject, message, shutil.disk_usage(folder).free, FULL_CONSEQUENCE)
+    if directory:
+        return check_free_space(subject, message, shutil.disk_usage(directory).free, FULL_CONSEQUENCE)
     return ok(subject, message)
 
 

@@ -51,13 +51,13 @@ class Command(PgbrCommand):
         if options["action"] == "upgrade":
             self._upgrade(options["major"], as_json=options["json"])
             return
-        folder = settings.PGTOOLS_FOLDER
+        directory = settings.PGTOOLS_FOLDER
         if options["action"] == "install":
             major, add_ons = options["major"], options["extension"]
-            builds = [install.install_add_ons(major, add_ons, folder)] if add_ons else []
-            toolsets = [binaries.install_toolset(major, folder)]
+            builds = [install.install_add_ons(major, add_ons, directory)] if add_ons else []
+            toolsets = [binaries.install_toolset(major, directory)]
         else:
-            toolsets, builds = host.find_toolsets(), extensions.add_on_builds(folder)
+            toolsets, builds = host.find_toolsets(), extensions.add_on_builds(directory)
         if options["json"]:
             for row in [*map(_as_dict, toolsets), *map(_build_as_dict, builds)]:
                 self.print_json(row)
@@ -83,9 +83,9 @@ class Command(PgbrCommand):
 
         `only` limits the upgrade to one major version. A version that fails does not stop the others.
         """
-        folder, failures = settings.PGTOOLS_FOLDER, []
-        present = {tools.major for tools in install.installed_toolsets(folder)} & set(binaries.INSTALLABLE)
-        present |= {build.version[0] for build in extensions.add_on_builds(folder)}
+        directory, failures = settings.PGTOOLS_FOLDER, []
+        present = {tools.major for tools in install.installed_toolsets(directory)} & set(binaries.INSTALLABLE)
+        present |= {build.version[0] for build in extensions.add_on_builds(directory)}
         majors = sorted(present) if only is None else [only]
         if not majors and not as_json:
             self.print_line(
@@ -93,23 +93,23 @@ class Command(PgbrCommand):
             )
         for major in majors:
             try:
-                self._upgrade_major(major, folder, as_json=as_json)
+                self._upgrade_major(major, directory, as_json=as_json)
             except NoClientTools as error:
                 failures.append(str(error))
         for package in (PACKAGE, *extensions.BUILDS):
-            for build in conda.prune(folder, package, _used_by_embedded_server()):
+            for build in conda.prune(directory, package, _used_by_embedded_server()):
                 self.stderr.write(f"Deleted the superseded build {build.prefix}.")
         if failures:
             raise NoClientTools(" ".join(failures))
 
-    def _upgrade_major(self, major: int, folder: Path, *, as_json: bool) -> None:
-        result = install.upgrade_toolset(major, folder)
+    def _upgrade_major(self, major: int, directory: Path, *, as_json: bool) -> None:
+        result = install.upgrade_toolset(major, directory)
         if as_json:
             previous = result.before.label if result.before else None
             self.print_json(_as_dict(result.after) | {"previous": previous, "changed": result.changed})
         else:
             self.print_line(_describe(result))
-        for before, after in install.upgrade_add_ons(major, folder):
+        for before, after in install.upgrade_add_ons(major, directory):
             if as_json:
                 self.print_json(
                     _build_as_dict(after) | {"previous": before.label, "changed": before != after}

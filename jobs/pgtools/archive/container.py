@@ -152,15 +152,15 @@ class Container:
         return member
 
     def _classify(self, member: TarMember) -> None:
-        folder, name = split_member_path(member)
+        directory, name = split_member_path(member)
         if name in TOC_NAMES:
-            if folder != self._toc_directory:
-                self._toc_directory = folder
+            if directory != self._toc_directory:
+                self._toc_directory = directory
                 self.dumps.append(member.name)
         elif self._search and not is_archive_file(name) and not name.startswith("._"):  # macOS metadata
             self._sample = self.reader.read(SAMPLE_BYTES)
             if name == RESTORE_SCRIPT and (
-                folder == self._toc_directory or RESTORE_SCRIPT_NOTE in self._sample
+                directory == self._toc_directory or RESTORE_SCRIPT_NOTE in self._sample
             ):
                 return
             if _may_be_dump(name.lower(), self._sample):
@@ -181,8 +181,8 @@ class Container:
 def split_member_path(member: TarMember) -> tuple[str, str]:
     """Split a member's path into its directory ("" if there is none) and its file name."""
     path = member.name.removeprefix("./")
-    folder, _, name = path.rpartition("/")
-    return folder, name
+    directory, _, name = path.rpartition("/")
+    return directory, name
 
 
 def is_archive_file(name: str) -> bool:

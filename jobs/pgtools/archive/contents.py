@@ -305,8 +305,8 @@ def _inspect_members(reader: Container, codec: str, *, complete: bool = False) -
     while (member := reader.next()) is not None:
         if reader.at_dump:
             return None
-        folder, name = split_member_path(member)
-        flat &= not folder
+        directory, name = split_member_path(member)
+        flat &= not directory
         if member.kind == "file" and name in TOC_NAMES and toc is None:
             first = not found
             toc = _read_toc_member(reader, TOC_NAMES[name])

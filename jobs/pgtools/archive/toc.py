@@ -242,7 +242,7 @@ def _read_entries(
     if count > MAX_ENTRIES:
         limits.exceeded(f"{count:,} entries in its table of contents, more than {MAX_ENTRIES:,}")
     entries: dict[int, Entry] = {}
-    folder = LargeObjectDirectory()
+    directory = LargeObjectDirectory()
     dependencies = 0
     while count:
         cancellation.check_cancelled()
@@ -252,13 +252,13 @@ def _read_entries(
         if entry.dump_id in entries:
             raise corrupt_toc_error(f"it has two entries numbered {entry.dump_id}")
         count -= 1
-        if folder.add(entry, reader, start, len(entries)):
-            count -= folder.skip_similar(reader, count)
+        if directory.add(entry, reader, start, len(entries)):
+            count -= directory.skip_similar(reader, count)
             continue
         entries[entry.dump_id] = entry
         if entry.kind == "ENCODING":
             text.set_encoding(entry.definition)
-    return folder.merge(tuple(entries.values()))
+    return directory.merge(tuple(entries.values()))
 
 
 def _read_entry(

@@ -41,14 +41,14 @@ def discover_toolsets(extra: Sequence[Path] = (), installed: Path | None = None)
     its files. Directories without a complete, working set are skipped. Call `probe_toolset` to find out why.
     """
     toolsets: dict[tuple[int, int], Toolset] = {}
-    for folder in _candidate_directories(extra, installed):
+    for directory in _candidate_directories(extra, installed):
         try:
-            status = folder.stat()
+            status = directory.stat()
         except OSError:
             continue
         if (identity := (status.st_dev, status.st_ino)) not in toolsets:
             with suppress(NoClientTools):
-                toolsets[identity] = probe_toolset(folder)
+                toolsets[identity] = probe_toolset(directory)
     return list(toolsets.values())
 
 

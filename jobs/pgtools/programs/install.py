@@ -32,9 +32,9 @@ class Upgrade:
 def installed_toolsets(into: Path, major: int | None = None) -> list[Toolset]:
     """Return the working tools that pgbr has installed in a directory, newest first."""
     found = []
-    for folder in installed_directories(into, major):
+    for directory in installed_directories(into, major):
         with suppress(NoClientTools):
-            found.append(probe_toolset(folder))
+            found.append(probe_toolset(directory))
     return sorted(found, key=lambda tools: tools.version, reverse=True)
 
 

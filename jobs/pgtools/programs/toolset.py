@@ -45,17 +45,17 @@ class Toolset:
         return f"{self.version[0]}.{self.version[1]}"
 
 
-def probe_toolset(folder: Path) -> Toolset:
-    """Return the toolset in `folder`, or raise `NoClientTools` with the reason why it is unusable.
+def probe_toolset(directory: Path) -> Toolset:
+    """Return the toolset in `directory`, or raise `NoClientTools` with the reason why it is unusable.
 
     The result is cached per process until the pg_dump file changes.
     """
     for name in TOOLS:
-        _check_tool(folder / name)
-    pg_dump = folder / "pg_dump"
+        _check_tool(directory / name)
+    pg_dump = directory / "pg_dump"
     key = (str(pg_dump), pg_dump.stat().st_mtime_ns)
     if key not in _probe_cache:
-        _probe_cache[key] = _probe_uncached(folder)
+        _probe_cache[key] = _probe_uncached(directory)
     return _probe_cache[key]
 
 
@@ -67,16 +67,18 @@ def _check_tool(path: Path) -> None:
         raise NoClientTools(f"{path} is Debian's wrapper script. Use /usr/lib/postgresql/*/bin instead.")
 
 
-def _probe_uncached(folder: Path) -> Toolset:
-    library_path = _bundled_library_path(folder)
-    pg_dump = folder / "pg_dump"
+def _probe_uncached(directory: Path) -> Toolset:
+    library_path = _bundled_library_path(directory)
+    pg_dump = directory / "pg_dump"
     result = _run([str(pg_dump), "--version"], library_path)
     match = re.search(r"^pg_dump \([^)]*\) (\d+)(?:\.(\d+))?", result.stdout)
     if result.returncode != 0 or match is None:
         reason = (result.stderr or result.stdout).strip().splitlines()
         raise NoClientTools(f"{pg_dump} cannot be run: {reason[-1] if reason else 'no output'}")
     version = (int(match[1]), int(match[2] or 0))
-    return Toolset(version[0], version, folder, library_path, _compressors(pg_dump, version[0], library_path))
+    return Toolset(
+        version[0], version, directory, library_path, _compressors(pg_dump, version[0], library_path)
+    )
 
 
 def _compressors(pg_dump: Path, major: int, library_path: Path | None) -> frozenset[str]:
@@ -106,10 +108,10 @@ def _run(command: list[str], library_path: Path | None) -> subprocess.CompletedP
         raise NoClientTools(f"{command[0]} cannot be run: {error}") from error
 
 
-def _bundled_library_path(folder: Path) -> Path | None:
-    if conda.is_build(folder.parent):
+def _bundled_library_path(directory: Path) -> Path | None:
+    if conda.is_build(directory.parent):
         return None
-    lib = folder.parent / "lib"
+    lib = directory.parent / "lib"
     return lib if any(lib.glob("libpq.so*")) or any(lib.glob("libpq.*dylib")) else None
 
 

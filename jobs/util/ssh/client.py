@@ -134,7 +134,7 @@ def secret_file(text: str) -> Iterator[str]:
 def _own_descriptors() -> Path | None:
     """Return this process's /proc/PID/fd if its children can read it, which a change of user prevents."""
     with suppress(OSError):
-        folder = Path("/proc/self/fd").resolve()
-        if hasattr(os, "memfd_create") and folder.stat().st_uid == os.geteuid():
-            return folder
+        directory = Path("/proc/self/fd").resolve()
+        if hasattr(os, "memfd_create") and directory.stat().st_uid == os.geteuid():
+            return directory
     return None
