@@ -28,7 +28,7 @@ NOT_EXPANDED = (
     "quotes if the $ is meant literally."
 )
 SECRET_COMMENT = (
-    "has a # that is read as part of the secret. Move a comment to a line of its own, or put the whole value "  # noqa: S105
+    "has a # that is read as part of the secret. Move a comment to a separate line, or put the whole value "  # noqa: S105
     "in quotes."
 )
 OPEN_QUOTE = "has a quote that does not enclose the whole value, so it is read as part of the value."

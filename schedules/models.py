@@ -127,7 +127,7 @@ class ScheduleStorage(Keeping):
     """A storage that receives a schedule's backups.
 
     The dump is written to the first one that works, by position, and copied to the others later. A storage
-    without retention rules of its own uses the schedule's.
+    without its own retention rules uses the schedule's.
     """
 
     schedule = models.ForeignKey(Schedule, on_delete=models.DO_NOTHING)

@@ -51,7 +51,7 @@ class ThrottleHandler(AxesDatabaseHandler):  # type: ignore[misc]  # axes has no
     def get_failures(self, request: HttpRequest, credentials: Mapping[str, Any] | None = None) -> int:
         """Return the number of recent failed logins that django-axes uses to decide on a lockout.
 
-        Of the limits that apply, the one closest to a lockout counts, scaled to AXES_FAILURE_LIMIT.
+        The applicable limit that is closest to a lockout counts, scaled to AXES_FAILURE_LIMIT.
         """
         scale = MAX_ACCOUNT_ADDRESS_FAILURES
         return max(count * scale // limit for count, _, limit in _failures_by_limit(request, credentials))

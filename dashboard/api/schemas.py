@@ -26,7 +26,7 @@ class RequestBody(BaseModel):
 
 
 class JobRecovery(BaseModel):
-    """What a point-in-time recovery was asked for and, once it has replayed the WAL, what it reached."""
+    """A point-in-time recovery's target and, once it has replayed the WAL, the point that it reached."""
 
     server_id: Id
     server: str

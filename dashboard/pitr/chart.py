@@ -52,7 +52,7 @@ class Event:
 
 @dataclass(frozen=True)
 class Mark:
-    """An event's position. `label` is empty if newer labels leave no room for it."""
+    """An event's position. `label` is empty if newer labels would overlap it."""
 
     event: Event
     x: float

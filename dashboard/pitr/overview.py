@@ -56,7 +56,7 @@ class JobRow:
 
 
 class ServerView:
-    """What the pages show about one server. Each part is read only when a template needs it."""
+    """One server's details for the pages. Each part is read only when a template needs it."""
 
     def __init__(self, server: PitrServer) -> None:
         self.server = server

@@ -1,4 +1,4 @@
-"""What each worker sees at the paths of the local storages, which other hosts cannot check for themselves."""
+"""Each worker's report on the local storages' directories, which other hosts cannot check for themselves."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ _DROPPED: dict[str, Any] = {
 def expire(runs: QuerySet[BackupJob]) -> int:
     """Reduce finished runs without a stored copy to their records, and return how many there were.
 
-    Those that a user deleted from the history are deleted instead. The caller must hold their row locks.
+    Runs that a user deleted from the history are deleted instead. The caller must hold their row locks.
     """
     ids = list(runs.values_list("id", flat=True))
     if not ids:

@@ -195,7 +195,7 @@ class DatabaseChange:
     def _set_columns(self) -> list[str]:
         """Copy the settings to the row, and return the columns to save.
 
-        Those that workers write are reset only if the change outdates them.
+        Columns that workers write are reset only if the change outdates them.
         """
         values, changed = self.after, self.changed
         set_connection(self.database, **{name: values[name] for name in CONNECTION})

@@ -64,7 +64,7 @@ class NeededLocales:
     """The locales of a backup's source.
 
     `monetary` is "" if the backup does not record it. `imported` are the collations of pg_catalog that the
-    backup uses, and `defined` the locales of its own collations.
+    backup uses, and `defined` the locales of the collations that it creates.
     """
 
     properties: DatabaseProperties

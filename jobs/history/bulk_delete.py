@@ -250,7 +250,7 @@ def _stored_totals(backups: QuerySet[BackupJob]) -> dict[str, Any]:
 def _losing_last_full(deletable: QuerySet[BackupJob], *, but: Sequence[str]) -> list[str]:
     """Return the names of the databases that a bulk deletion would leave without a full backup.
 
-    Those named in `but` are omitted.
+    Databases named in `but` are omitted.
     """
     full = deletable.filter(is_full(), status=Status.COMPLETED).exclude(database_name__in=but)
     names = full.order_by().values_list("database_name", flat=True).distinct()

@@ -93,7 +93,7 @@ def _report_lock_wait(
 ) -> tuple[Any, Any] | None:
     """Print a notice if the job's blocking session and table differ from `reported`, and return them.
 
-    The notice has a line of its own, because a progress bar would truncate it.
+    The notice is on a separate line, because a progress bar would truncate it.
     """
     running = view.status == "running"
     message = blocked_message(view.progress) if running else ""

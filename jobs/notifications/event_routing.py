@@ -86,7 +86,7 @@ def _is_due(event: Event, sent: _Sent | None, since: datetime) -> bool:
     """Return whether `event` should be sent, given the last message `sent` about the same problem.
 
     A resolution goes only to channels that were notified about the problem. A problem that began before
-    `since`, the channel's start time, counts as having been reported then. A channel that was told of a
+    `since`, the channel's start time, counts as having been reported then. A channel that was notified of a
     re-run also learns that the re-runs have failed.
     """
     if event.kind == EventKind.RECOVERED:

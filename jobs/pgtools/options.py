@@ -216,7 +216,7 @@ def describe_option(field: Field, value: Any) -> str:
 def manual_url(page: str, option: str) -> str:
     """Return the URL of an option's description on a page of the PostgreSQL manual.
 
-    Options have no anchors of their own, so the URL ends in a text fragment for the browser to scroll to.
+    Options have no anchors, so the URL ends in a text fragment for the browser to scroll to.
     `page` is a URL such as `MANUAL`.
     """
     return f"{page}:~:text={quote('--' + option, safe='').replace('-', '%2D')}"

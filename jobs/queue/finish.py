@@ -55,7 +55,7 @@ class JobResult:
 
 @dataclass(frozen=True)
 class Sequel:
-    """What follows a scheduled backup's transient failure: a `note` for its error, and any re-run's time."""
+    """The result of a scheduled backup's transient failure: a `note` for its error and any re-run's time."""
 
     note: str = ""
     rerun_at: datetime | None = None

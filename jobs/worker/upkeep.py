@@ -116,7 +116,7 @@ class TaskLoop:
     def _pause_reaper_after_gap(self) -> None:
         """Pause the recovery of stalled jobs after a long gap between iterations, as after a suspend.
 
-        The gap is measured by the wall clock, as the database measures heartbeats. Other clocks stand still
+        The gap is measured by the wall clock, as the database measures heartbeats. Other clocks stop
         while the host is suspended and do not jump when the time is set.
         """
         now = time.time()

@@ -1,6 +1,6 @@
 """Server programs that have the extensions of a database.
 
-pgvector and PostGIS come from conda-forge, in builds of their own. Only temporary servers run those builds,
+pgvector and PostGIS come from conda-forge, in separate builds. Only temporary servers run those builds,
 so installing one changes neither the client tools nor the programs of a running server.
 """
 

@@ -1,6 +1,6 @@
 """Template tags that show schedules on database, backup and storage pages.
 
-Those pages belong to `jobs`, which cannot import `schedules`.
+The pages belong to `jobs`, which cannot import `schedules`.
 """
 
 from __future__ import annotations

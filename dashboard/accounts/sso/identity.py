@@ -1,4 +1,4 @@
-"""What the provider says about a person, and the errors that end a login."""
+"""The provider's claims about a user, and the errors that end a login."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ class TimelineStep:
     """A timeline event.
 
     `elapsed` is the formatted time since the previous one, or "" if none passed. `restarted` is set if the
-    job has had more than one attempt or worker, which then need to be told apart.
+    job has had more than one attempt or worker, which then need to be distinguished.
     """
 
     line: TimelineLine

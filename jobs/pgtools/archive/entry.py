@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from jobs.pgtools.archive import cancellation, limits
 
-# Object kinds that have no owner of their own. See _getObjectDescription in pg_backup_archiver.c.
+# Object kinds that have no separate owner. See _getObjectDescription in pg_backup_archiver.c.
 OWNERLESS = frozenset(
     {"CAST", "CHECK CONSTRAINT", "CONSTRAINT", "DEFAULT", "FK CONSTRAINT", "INDEX", "RULE", "TRIGGER"}
     | {"ROW SECURITY", "POLICY", "USER MAPPING", "DATABASE PROPERTIES"}

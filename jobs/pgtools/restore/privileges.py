@@ -46,7 +46,7 @@ def optional_entries(toc: Toc, flags: RestoreFlags, mode: str) -> list[Entry]:
         if entry.kind in PRIVILEGES
         and (flags.restores_privileges or "FROM PUBLIC" in entry.definition)
         and not (is_large_object(entry) or entry.name.startswith("DATABASE "))
-        # An ACL entry has no section of its own.
+        # An ACL entry belongs to no section.
         and (not flags.section or ("pre-data" if entry.kind == "ACL" else entry.section) in flags.section)
     ]
     if not (found and flags.selects):
