@@ -14,7 +14,6 @@ from psycopg import sql
 from tests.servers import SUPERUSER, TestServer
 
 FOLDER = Path(__file__).parent
-READER = "sample reader"
 SEARCH_PATH = '"select", public'
 SETTINGS = {"DateStyle": "German", "work_mem": "7MB", "application_name": 'it\'s "quoted", a = b\\c'}
 
@@ -51,7 +50,7 @@ ACLS = {
 def make(server: TestServer, name: str, statements: str = DDL) -> str:
     """Create and populate a database owned by the application role, and return its URL.
 
-    The role `READER` is also created if it does not exist.
+    The role `servers.READER` is also created if it does not exist.
     """
     url = server.create_database(name)
     with psycopg.connect(server.superuser_url(name), autocommit=True) as session:

@@ -36,6 +36,8 @@ SUPERUSER = "postgres"
 APP = "app"
 # This role can only create databases and make `APP` their owner.
 RESTORER = "restorer"
+# The sample grants to this role. Shared servers always have it, whichever test ran first.
+READER = "sample reader"
 # The passwords contain characters that are special in a URL, a .pgpass file, a conninfo string or a shell.
 PASSWORDS = {SUPERUSER: "super \\ $ecret", APP: "p@ss:w\\rd /%41 'x'", RESTORER: "re:storer"}
 SETTINGS = {
@@ -106,7 +108,7 @@ class TestServer:
 
 def get(major: int) -> TestServer:
     """Return the shared server for a major version, starting it on first use."""
-    return _server(major, _session() / str(major))
+    return _server(major, _session() / str(major), shared=True)
 
 
 def private(major: int) -> TestServer:
@@ -198,7 +200,7 @@ def _old_toolset(major: int) -> binaries.Toolset:
     return binaries.probe_toolset(build.bin)
 
 
-def _server(major: int, folder: Path) -> TestServer:
+def _server(major: int, folder: Path, *, shared: bool = False) -> TestServer:
     tools = _old_toolset(major) if major in OLD_MAJORS else binaries.install_toolset(major, cache())
     folder.mkdir(exist_ok=True)
     folder.chmod(0o711)
@@ -214,6 +216,8 @@ def _server(major: int, folder: Path) -> TestServer:
         server = TestServer(major, cluster, tools.version)
         if fresh:
             _make_app(server)
+        if fresh and shared:
+            server.execute(sql.SQL("CREATE ROLE {}").format(sql.Identifier(READER)))
         return server
 
 

@@ -71,7 +71,7 @@ def _objects(word: str, role: str) -> sql.Composed:
         sequence=sql.Identifier(f"{short} s"),
         view=sql.Identifier(f"{short} v"),
         body=sql.Literal(f"SELECT {literal.as_string(None)}::text"),
-        reader=sql.Identifier(sample.READER),
+        reader=sql.Identifier(servers.READER),
     )
 
 
