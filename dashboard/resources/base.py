@@ -11,6 +11,7 @@ from typing import Any, Generic, TypeVar
 
 from django.contrib.auth.models import User
 from django.db import IntegrityError, models
+from psycopg.errors import UniqueViolation
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from jobs.crypto.fernet import CannotDecrypt
@@ -125,7 +126,9 @@ def name_must_be_free(kind: str) -> Iterator[None]:
     """Raise `Conflict` if a concurrent request took the name after it was validated."""
     try:
         yield
-    except IntegrityError:
+    except IntegrityError as error:
+        if not isinstance(error.__cause__, UniqueViolation):
+            raise
         raise Conflict(f"Another request just added a {kind} with this name. Choose another name.") from None
 
 
