@@ -12,7 +12,7 @@ from ninja import NinjaAPI
 from ninja.errors import ValidationError
 
 from dashboard.api_errors import ApiError, error_response
-from dashboard.resources.field_names import FIELDS, REQUEST_FIELDS
+from dashboard.resources.field_names import field_path
 from jobs.crypto.age import InvalidAgeKey
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.errors import (
@@ -99,9 +99,7 @@ def options_in(field: str) -> Iterator[None]:
         yield
     except InvalidFlags as error:
         flag = next((option.name for option in options_named(str(error))), "")
-        name = FIELDS.get(flag) or FIELDS.get(flag.removeprefix("no-"), "")
-        if flag not in REQUEST_FIELDS and "." not in name:
-            name = f"{field}.{name}" if name else field
+        name = field_path(flag, field) or field_path(flag.removeprefix("no-"), field) or field
         raise InvalidValue(name, str(error)) from error
 
 

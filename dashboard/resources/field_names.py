@@ -19,6 +19,12 @@ FIELDS = REQUEST_FIELDS | {field.option: field.name for field in (*RESTORE_FIELD
 FIELDS |= {PREFIXED[f.option]: f"dump_options.{f.name}" for f in DUMP_FIELDS if f.option in PREFIXED}
 
 
+def field_path(flag: str, parent: str = "options") -> str:
+    """Return the dotted path of a flag's field, or "". Dump and restore options are nested in `parent`."""
+    name = FIELDS.get(flag, "")
+    return f"{parent}.{name}" if name and flag not in REQUEST_FIELDS and "." not in name else name
+
+
 def as_fields(reference: Reference) -> str | None:
     """Describe `--mode new --as NAME` as "`mode: new` and `target_name`". Return None for anything else."""
     fields = [_as_field(option) for option in reference.options]
@@ -26,7 +32,7 @@ def as_fields(reference: Reference) -> str | None:
 
 
 def _as_field(option: Option) -> str:
-    if name := FIELDS.get(option.name):
+    if name := field_path(option.name):
         return f"`{name}: {option.chosen}`" if option.chosen else f"`{name}`"
-    negated = FIELDS.get(option.name.removeprefix("no-"))
+    negated = field_path(option.name.removeprefix("no-"))
     return f"`{negated}: false`" if negated else ""

@@ -52,7 +52,7 @@ def test_a_stored_error_and_its_warnings_are_rendered_but_stay_stored_with_flags
     api: ApiClient, user: User
 ) -> None:
     stored = 'Use `--no-owner` for "`--clean`". See `python manage.py pitr_status`.'
-    shown = 'Use `no_owner` for "`--clean`". See `GET /api/v1/pitr/servers`.'
+    shown = 'Use `options.no_owner` for "`--clean`". See `GET /api/v1/pitr/servers`.'
     row = RestoreJob.objects.create(
         user=user, status="failed", error=stored, warnings=[stored], database_name="`--clean`"
     )
@@ -67,7 +67,9 @@ def test_a_schedule_error_names_the_fields_of_its_options(api: ApiClient, user: 
     body = {"name": "nightly", "database": database.name, "cron": "0 2 * * *", "options": {"jobs": 4}}
     error = api.post("/schedules", body).json()["error"]
     assert error["field"] == "options.jobs"
-    assert error["message"] == "`jobs` requires the directory format. Use `format: directory`."
+    assert (
+        error["message"] == "`options.jobs` requires the directory format. Use `options.format: directory`."
+    )
 
 
 def test_edit_schedule_advises_flags_for_the_same_error(api: ApiClient, user: User) -> None:
@@ -85,7 +87,7 @@ def test_an_error_repeats_no_rejected_entry_and_advises_no_flag(api: ApiClient, 
     register(user, "shop", "postgresql://app@127.0.0.1/shop", by=user)
     error = api.post("/databases/shop/backups", {"options": {"tables": ["a.b.c.d"]}}).json()["error"]
     assert error["field"] == "options.tables"
-    assert error["message"].startswith("`tables`: an entry ")
+    assert error["message"].startswith("`options.tables`: an entry ")
 
 
 def test_an_ambiguous_name_advises_a_token_of_the_owner(db: None) -> None:
@@ -105,4 +107,4 @@ def test_a_configuration_file_gets_the_same_field_names(db: None, tmp_path: Path
     printed = StringIO()
     with pytest.raises((CommandError, SystemExit)) as raised:
         call_command("apply_config", str(file), stderr=printed)
-    assert "Use `format: directory`." in f"{printed.getvalue()} {raised.value}"
+    assert "Use `options.format: directory`." in f"{printed.getvalue()} {raised.value}"

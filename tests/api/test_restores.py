@@ -221,10 +221,10 @@ def test_a_migration_is_checked_once_and_outside_a_transaction(
 @pytest.mark.parametrize(
     ("message", "expected"),
     [
-        ("Use `--mode existing --data-only`.", "Use `mode: existing` and `data_only`."),
-        ("Use `--table PATTERN` or `--key-file`.", "Use `tables` or `private_key`."),
+        ("Use `--mode existing --data-only`.", "Use `mode: existing` and `options.data_only`."),
+        ("Use `--table PATTERN` or `--key-file`.", "Use `options.tables` or `private_key`."),
         ("Use `--dump-exclude-table`.", "Use `dump_options.exclude_tables`."),
-        ("Use `--no-analyze` or `--no-owner`.", "Use `analyze: false` or `no_owner`."),
+        ("Use `--no-analyze` or `--no-owner`.", "Use `options.analyze: false` or `options.no_owner`."),
     ],
 )
 def test_api_error_advice_names_json_fields_instead_of_command_line_flags(
