@@ -28,7 +28,8 @@ NOT_RENAMABLE = Finding(
     "The selection cannot be restored under another name",
     "This requires one table with its definition and rows, from a backup or upload that is not in plain "
     "format.",
-    "Use `--mode existing`, and omit `--schema-only`, `--data-only`, `--section` and `--continue-on-error`.",
+    "Select the table with `--table`, and use `--mode existing`. Omit `--schema-only`, `--data-only`, "
+    "`--section` and `--continue-on-error`.",
 )
 ERRORS_ACCEPTED = Finding(
     "warn",

@@ -114,8 +114,8 @@ def test_with_clean_a_table_with_changed_columns_is_still_dropped_and_recreated(
         (["--table=*", "--as-table=copy"], "Only one table"),
         (["--table=orders", "--as-table=two words"], "not a valid table name"),
         (["--table=orders", "--as-table=nowhere.copy"], 'The schema "nowhere" does not exist'),
-        (["--as-table=copy"], "requires one table"),
-        (["--table=orders", "--as-table=copy", "--mode=replace"], "Use `--mode existing`"),
+        (["--as-table=copy"], "Select the table with `--table`"),
+        (["--table=orders", "--as-table=copy", "--mode=replace"], "use `--mode existing`"),
     ],
 )
 def test_restore_refuses_an_existing_invalid_or_misused_as_table_name(
