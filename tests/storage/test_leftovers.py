@@ -25,7 +25,7 @@ def test_discard_all_spares_finished_objects_and_uploads_to_other_paths(store: S
     store.discard_all(KEY)
     store.discard_all("nowhere/none.dump")
     for writer in lost:
-        assert_discarded(store, writer)
+        assert_discarded(store, writer, KEY)
     other.commit()
     assert [info.key for info in store.list()] == ["db/one.dump.json"]
     save(store, KEY, b"finished")
