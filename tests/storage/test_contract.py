@@ -13,13 +13,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from jobs.storage.azure.blocks import MIN_BLOCK_BYTES
-from jobs.storage.azure.store import AzureStore
-from jobs.storage.base import AlreadyExists, ObjectMissing, Store, StoreError, Writer
+from jobs.storage.base import AlreadyExists, ObjectMissing, Store
 from jobs.storage.s3.store import S3Store
-from tests.azurite import server as azurite_server
 from tests.storage.stores import PART, content, fetch, save, sha
-from tests.waiting import until
+from tests.storage.unfinished import assert_discarded, write_without_commit
 
 KEY = "db/20261129T230300Z_db_0123abcd-9f00.dump"
 # Writes more than any backend buffers, so that data has reached the storage, and then dies.
@@ -30,32 +27,6 @@ for _ in range(32):
     writer.write(bytes(1024 * 1024))
 os.kill(os.getpid(), signal.SIGKILL)
 """
-
-
-def unfinished_blobs(store: AzureStore) -> list[str]:
-    return azurite_server.shared().unfinished(store._container._credentials.container)
-
-
-def write_without_commit(store: Store, writer: Writer, key: str) -> None:
-    """Write more than the store buffers. On Azure, wait for it: a late block would undo a discard."""
-    if isinstance(store, AzureStore):
-        writer.write(content(MIN_BLOCK_BYTES + 1))
-        until(lambda: key in unfinished_blobs(store), "the only full block is stored")
-    else:
-        writer.write(content(2 * PART + 1))
-
-
-def assert_discarded(store: Store, writer: Writer, key: str) -> None:
-    """Check that a discarded write cannot be committed.
-
-    Azurite can still commit the blocks of a deleted blob, so its listing is checked instead.
-    """
-    if isinstance(store, AzureStore):
-        assert key not in unfinished_blobs(store)
-    else:
-        with pytest.raises(StoreError):
-            writer.commit()
-    writer.abort()
 
 
 @pytest.mark.parametrize("size", [0, 1, PART - 1, PART, PART + 1, 3 * PART + 5])

@@ -10,7 +10,7 @@ from jobs.storage.s3.store import S3Store
 from tests.proxy import Proxy
 from tests.s3server import PUT_ONLY, S3Server
 from tests.storage.stores import PART, content, fetch, save
-from tests.storage.test_contract import assert_discarded
+from tests.storage.unfinished import assert_discarded, write_without_commit
 
 KEY = "db/one.dump"
 
@@ -19,9 +19,9 @@ def test_discard_all_spares_finished_objects_and_uploads_to_other_paths(store: S
     """The writers are not aborted first, as if their process was killed before it recorded the tokens."""
     lost = [store.writer(KEY) for _ in range(2)]
     other = store.writer("db/one.dump.json")
-    for writer in (*lost, other):
-        writer.write(content(2 * PART + 1))
-        assert writer.token  # The upload has started.
+    write_without_commit(store, other, "db/one.dump.json")
+    for writer in lost:
+        write_without_commit(store, writer, KEY)
     store.discard_all(KEY)
     store.discard_all("nowhere/none.dump")
     for writer in lost:
