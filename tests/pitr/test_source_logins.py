@@ -122,7 +122,7 @@ def test_pitr_continues_when_the_only_accessible_database_is_dropped_in_a_base_b
 
     def held(sink, data):
         reached.set()
-        released.wait(120)
+        released.wait(1)  # Only slow down: DROP DATABASE waits for a WAL sender whose socket is full.
         return write(sink, data)
 
     with monkeypatch.context() as patch:
