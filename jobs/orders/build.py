@@ -94,7 +94,7 @@ def build_recovery(
 ) -> RecoveryOrder:
     """Return the order to recover to `moment`, or to just before the recovery point with the ID `before`.
 
-    `named` is the name by which the user found the server. `notify` is told if the target is in one of the
+    `named` is the name by which the user found the server. `notify` is called if the target is in one of the
     server's earlier histories. Raises `ServiceError`.
     """
     if source_database == "":  # It is usually an unset variable.

@@ -135,7 +135,7 @@ def test_overview_reports_local_backups_on_a_host_without_a_worker_for_a_day(
 ) -> None:
     folder = Storage.objects.create(name="its folder", kind="folder", folder="/b", home="alpha 1f")
     Storage.objects.filter(pk=folder.pk).update(seen_at=ago(hours=25))
-    assert of_kind(superuser, problem_kinds.HOST_UNSEEN) == [], "nothing lies there"
+    assert of_kind(superuser, problem_kinds.HOST_UNSEEN) == [], "it stores no backup"
     add_backup_copy(new_run(shop), folder)
     (found,) = of_kind(superuser, problem_kinds.HOST_UNSEEN)
     assert "the host alpha, where no worker has run for over a day" in found.detail
