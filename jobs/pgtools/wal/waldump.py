@@ -69,8 +69,11 @@ class Scan:
         self._segments = segments
         self._end_lsn = end_lsn
 
-    def records(self) -> Generator[Record, None, None]:
-        """Yield the records that `WANTED_RECORD` selects, or raise `ToolFailed`."""
+    def records(self, wanted: re.Pattern[str] = WANTED_RECORD) -> Generator[Record, None, None]:
+        """Yield the records that `wanted` selects, or raise `ToolFailed`.
+
+        The pattern has the groups of `ANY_RECORD`, and must also select the records in `WITH_USER_TEXT`.
+        """
         if self.next_lsn >= self._end_lsn:
             return
         # Without --end, pg_waldump waits five seconds for the next segment to appear.
@@ -78,16 +81,16 @@ class Scan:
         argv += [f"--start={format_lsn(self.next_lsn)}", f"--end={format_lsn(self._end_lsn)}"]
         environment = {"PATH": os.defpath, **self._tools.environment(), "LC_ALL": "C", "TZ": "UTC0"}
         with spawn(argv, environment, cwd=self._segments.folder) as process:
-            yield from self._parse(process.stdout)
+            yield from self._parse(process.stdout, wanted)
             if process.wait() and END_OF_WAL in process.log:
                 self.damage = process.log.strip().splitlines()[-1]
             elif NO_RECORD not in process.log:
                 process.check()
 
-    def _parse(self, output: IO[bytes]) -> Iterator[Record]:
+    def _parse(self, output: IO[bytes], wanted: re.Pattern[str]) -> Iterator[Record]:
         after_user_text = False
         for lines in _whole_lines(output):
-            for found in WANTED_RECORD.finditer(lines):
+            for found in wanted.finditer(lines):
                 record = _record(found)
                 if not after_user_text or self._is_real(record):
                     after_user_text = after_user_text or record.description.startswith(WITH_USER_TEXT)

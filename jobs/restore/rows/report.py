@@ -1,0 +1,105 @@
+"""What a repair, its preview or its Undo found. Only `Sample` contains row values."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+from jobs.processors.base import FailedAtTarget
+from jobs.util.text import format_names, pluralize
+
+MAX_SAMPLES = 20  # of each table, for its conflicts and for its other rows
+MAX_VALUE_CHARS = 500  # A sample's longer values are cut, and end in "…".
+
+
+@dataclass(frozen=True)
+class TableReport:
+    """The rows that are changed in one table. `unchanged` counts those that already have their old state."""
+
+    name: str
+    inserted: int = 0
+    updated: int = 0
+    deleted: int = 0
+    unchanged: int = 0
+    conflicts: int = 0
+    added_columns: list[str] = field(default_factory=list)
+
+    def __str__(self) -> str:
+        counts = {"inserted": self.inserted, "updated": self.updated, "deleted": self.deleted}
+        parts = [f"{pluralize(count, 'row')} {verb}" for verb, count in counts.items() if count]
+        parts += [f"the column {name} added" for name in self.added_columns]
+        return f"{self.name}: {', '.join(parts) or 'no changes'}"
+
+
+@dataclass(frozen=True)
+class Conflict:
+    """The rows of a table that cannot be changed for one reason, such as "changed later (price)"."""
+
+    table: str
+    reason: str
+    rows: int
+
+    def __str__(self) -> str:
+        return f"{pluralize(self.rows, 'row')} of {self.table}: {self.reason}"
+
+
+@dataclass(frozen=True)
+class Sample:
+    """One row as text, in the order of `columns`. `old` or `current` is None if the row is absent then.
+
+    `action` is "insert", "update", "delete", or "none" for a row that is only shown. `conflict` is the reason
+    why the action is not taken, or "". `key` names the identifying columns, and `changed` those that an update
+    sets.
+    """
+
+    table: str
+    action: str
+    columns: list[str]
+    old: list[str | None] | None
+    current: list[str | None] | None
+    key: list[str] = field(default_factory=list)
+    changed: list[str] = field(default_factory=list)
+    conflict: str = ""
+
+
+@dataclass(frozen=True)
+class Report:
+    """The counts leave out the rows with conflicts. `blocked_seconds` is how long writers had to wait."""
+
+    tables: list[TableReport]
+    conflicts: list[Conflict] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    blocked_seconds: float = 0.0
+    samples: list[Sample] = field(default_factory=list, repr=False)
+
+    @property
+    def has_changes(self) -> bool:
+        return any(one.inserted or one.updated or one.deleted or one.added_columns for one in self.tables)
+
+    @property
+    def conflict_text(self) -> str:
+        """The number of rows with conflicts, and their tables and reasons."""
+        total = pluralize(sum(conflict.rows for conflict in self.conflicts), "row")
+        return f"{total} with conflicts ({format_names(map(str, self.conflicts))})"
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return the counts as JSON, without warnings and samples."""
+        return {
+            "tables": [asdict(table) for table in self.tables],
+            "conflicts": [asdict(conflict) for conflict in self.conflicts],
+            "blocked_seconds": self.blocked_seconds,
+        }
+
+    @classmethod
+    def from_dict(cls, values: dict[str, Any]) -> Report:
+        tables = [TableReport(**table) for table in values["tables"]]
+        conflicts = [Conflict(**conflict) for conflict in values["conflicts"]]
+        return cls(tables, conflicts, blocked_seconds=values["blocked_seconds"])
+
+
+class HasConflicts(FailedAtTarget):
+    """Nothing was changed, because some rows have conflicts."""
+
+    def __init__(self, message: str, report: Report, **values: Any) -> None:
+        super().__init__(message, **values)
+        self.report = report
