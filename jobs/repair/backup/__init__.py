@@ -1,0 +1,1 @@
+"""The source of a repair that compares live tables with a backup or an earlier time."""

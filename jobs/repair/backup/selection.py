@@ -1,0 +1,45 @@
+"""The tables, columns and rows that a repair from a backup or a time covers."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from jobs.errors import ServiceError
+
+MAX_CONDITIONS = 1000
+MAX_CONDITION_CHARS = 10_000
+
+
+@dataclass(frozen=True)
+class Selection:
+    """`tables` are patterns. With `columns`, old values are restored instead of missing rows.
+
+    `where` has pairs of a column, or TABLE.COLUMN, and its old value as text. These values are row data.
+    """
+
+    tables: tuple[str, ...]
+    columns: tuple[str, ...] = ()
+    where: tuple[tuple[str, str], ...] = field(default=(), repr=False)
+
+    def require_valid(self) -> None:
+        """Raise `ServiceError` if the selection is incomplete or too large."""
+        if not self.tables:
+            raise ServiceError("Select the tables to repair with `--table`.")
+        if len(self.where) > MAX_CONDITIONS:
+            raise ServiceError(f"`--where` can be given at most {MAX_CONDITIONS:,} times.")
+
+
+def parse_where(text: str) -> tuple[str, str]:
+    """Split COLUMN=VALUE at its first equals sign outside double quotes. Raises `ServiceError`."""
+    if len(text) > MAX_CONDITION_CHARS or "\0" in text or not _is_encodable(text):
+        raise ServiceError(f"`--where` must be valid text of at most {MAX_CONDITION_CHARS:,} characters.")
+    quoted = False
+    for at, character in enumerate(text):
+        quoted ^= character == '"'
+        if character == "=" and not quoted and text[:at].strip():
+            return text[:at].strip(), text[at + 1 :]
+    raise ServiceError("`--where` must have the form COLUMN=VALUE, such as customer_id=42.")
+
+
+def _is_encodable(text: str) -> bool:
+    return not any("\ud800" <= character <= "\udfff" for character in text)
