@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from datetime import datetime
-from functools import cached_property, partial
+from functools import partial
 from typing import Any
 
 from django import forms
@@ -13,61 +13,40 @@ from django.core.exceptions import ValidationError
 from django.http import HttpRequest
 from django.utils import timezone
 
-from jobs.admin.common import formats, secret_inputs
+from dashboard.pitr.time_form import PointInTimeForm
+from jobs.admin.common import formats
 from jobs.admin.common.base import current_user
 from jobs.admin.common.option_labels import (
     MISSING_ROLES_CHOICES,
-    PRIVATE_KEY_LABEL,
     RECOVERY_MODE_LABEL,
     RECOVERY_MODES,
     TARGET_NAME_LABEL,
 )
-from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS, WriteOnlyTextarea
-from jobs.admin.restores.forms import DatabaseChoice, DatabaseNameField, with_values
-from jobs.crypto import age
+from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
+from jobs.admin.restores.forms import DatabaseChoice, DatabaseNameField
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
-from jobs.errors import ServiceError
-from jobs.models import CatalogNames, Database, PitrServer, RecoveryPoint, WalFile
+from jobs.models import Database, PitrServer, RecoveryPoint
 from jobs.orders.build import build_recovery, read_choices
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.pitr.own_points import user_points
 from jobs.pitr.recovery.enqueue import RecoveryOrder
-from jobs.pitr.recovery.latest import resolve_time
 from jobs.pitr.servers import databases_on
-from jobs.pitr.wal_files import private_keys_for
 from jobs.restore.check import dated_name
 from jobs.restore.target.names import MAX_NAME_BYTES
 from jobs.util.text import quote_identifier
-from schedules.admin.timing import clean_zone
 from schedules.cron.zones import get_zone
 
 TABLES, NEW, REPLACE, EMPTY = "existing", "new", "replace", "empty"
 PLAIN_NAME = re.compile(r"[a-z_][a-z0-9_]*")
 
 
-class RecoveryForm(forms.Form):
+class RecoveryForm(PointInTimeForm):
     """A form for recovering to just before `point`, or to a typed time if that is None."""
 
+    server: PitrServer
+
     before = forms.CharField(required=False, widget=forms.HiddenInput)
-    at = forms.CharField(
-        label="Time",
-        max_length=100,
-        widget=forms.TextInput(NO_AUTOFILL_ATTRS),
-        help_text="Transactions that committed up to this time are included. "
-        "Examples: “14:05” (the most recent one), “2026-01-31 14:05:30”, “10 minutes ago”, “latest”.",
-    )
-    timezone = forms.CharField(
-        label="Time zone",
-        max_length=100,
-        widget=forms.TextInput(NO_AUTOFILL_ATTRS),
-        help_text="It applies unless the time ends in UTC or an offset such as +01:00.",
-    )
-    source_database = DatabaseNameField(
-        label="Source database",
-        widget=forms.TextInput(NO_AUTOFILL_ATTRS | {"list": "source-databases"}),
-        help_text="Its name in PostgreSQL at that time. It does not have to be added to pgbr.",
-    )
     mode = forms.ChoiceField(
         label=RECOVERY_MODE_LABEL, choices=list(RECOVERY_MODES.items()), widget=forms.RadioSelect
     )
@@ -77,14 +56,6 @@ class RecoveryForm(forms.Form):
         widget=forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 2}),
         help_text="One name or pattern per line, such as public.orders.",
     )
-    private_key = forms.CharField(
-        label=PRIVATE_KEY_LABEL,
-        required=False,
-        widget=WriteOnlyTextarea({"rows": 2}),
-        help_text="The data is encrypted with a key that pgbr does not store. The key is used only for this "
-        "recovery, and is deleted when it ends.",
-    )
-    kept_key = forms.CharField(required=False, widget=forms.HiddenInput)
     database = DatabaseChoice(
         Database.objects.none(),
         label="Database",
@@ -108,8 +79,8 @@ class RecoveryForm(forms.Form):
     def __init__(
         self, request: HttpRequest, server: PitrServer, point: RecoveryPoint | None, *args: Any, **kwargs: Any
     ) -> None:
-        super().__init__(*args, **kwargs)
-        self.request, self.server, self.point = request, server, point
+        super().__init__(request, server, *args, **kwargs)
+        self.point = point
         if point is not None:
             del self.fields["at"], self.fields["timezone"]
             self.fields["source_database"].required = False  # The point knows its database by OID.
@@ -117,25 +88,6 @@ class RecoveryForm(forms.Form):
         assert isinstance(field, DatabaseChoice)  # noqa: S101
         field.queryset = Database.objects.select_related("user").order_by("name")
         field.viewer_id = current_user(request).pk
-        if self._kept_key():
-            self.fields["private_key"].help_text = "The key was entered. Leave this field blank to use it."
-
-    def known_databases(self) -> list[str]:
-        names = CatalogNames.objects.filter(server=self.server).values_list("database_name", flat=True)
-        return sorted(set(names) - {"", "template0"})
-
-    @cached_property
-    def may_need_key(self) -> bool:
-        """Return whether some of the server's WAL is encrypted only to keys that pgbr does not store."""
-        try:
-            stored = set(map(age.public_key, private_keys_for(self.server)))
-        except CannotDecrypt:
-            stored = set()
-        files = WalFile.objects.filter(server=self.server, delete_after=None).exclude(recipients=[])
-        return any(map(stored.isdisjoint, files.values_list("recipients", flat=True).distinct()))
-
-    def clean_timezone(self) -> str:
-        return clean_zone(self.cleaned_data["timezone"])
 
     def clean_tables(self) -> list[str]:
         if self.cleaned_data.get("mode") != TABLES:
@@ -143,26 +95,6 @@ class RecoveryForm(forms.Form):
         if tables := [line.strip() for line in self.cleaned_data["tables"].splitlines() if line.strip()]:
             return tables
         raise ValidationError("Enter at least one table, or recover the whole database.")
-
-    def clean_private_key(self) -> list[str]:
-        """Return the private keys. They are kept in the session, and pages carry only a token for them."""
-        typed = str(self.cleaned_data["private_key"])
-        try:
-            keys = age.parse_private_keys(typed or self._kept_key())
-        except age.InvalidAgeKey as error:
-            raise ValidationError(str(error)) from error
-        if typed:
-            self.data = with_values(self.data, {"kept_key": secret_inputs.store_secret(self.request, typed)})
-        return keys
-
-    def clean(self) -> dict[str, Any]:
-        values = self.cleaned_data
-        if "at" in values and "timezone" in values:
-            try:
-                values["at"] = resolve_time(self.server, values["at"], get_zone(values["timezone"]))
-            except ServiceError as error:
-                self.add_error("at", str(error))
-        return values
 
     @property
     def moment(self) -> datetime:
@@ -199,9 +131,6 @@ class RecoveryForm(forms.Form):
         """
         values = {name: self.data.get(name, "") for name in self.fields if name != "private_key"}
         return values if self.point else values | {"at": self.moment.isoformat(sep=" ")}
-
-    def _kept_key(self) -> str:
-        return secret_inputs.load_secret(self.request, self.data.get("kept_key", ""))
 
 
 def initial_for_time(database: Database | None, at: datetime | None) -> dict[str, Any]:
