@@ -193,7 +193,7 @@ def check_restore(order: RestoreOrder, *, by: User) -> CheckResult:
     require_key(source, order.keys)
     flags = RestoreFlags.from_dict(order.flags)
     with interactive_call(by, "The pre-flight check") as control, ExitStack() as stack:
-        copies, contents = _open_source(source, by, control.stopped, order.keys, flags.source_database)
+        copies, contents = open_for_check(source, by, control.stopped, order.keys, flags.source_database)
         stored = copies[0]
         spec = restore_spec(stored, contents, flags, order.mode)
         if stored.has_globals:
@@ -212,7 +212,7 @@ def read_contents(source: BackupJob | Upload, *, by: User, stop: StopCheck = nev
     `StoreError`. It also raises as soon as `stop()` returns true.
     """
     require_role(by, Role.OPERATOR)
-    return _open_source(source, by, stop)[1]
+    return open_for_check(source, by, stop)[1]
 
 
 def suggested_mode(facts: TargetFacts) -> str:
@@ -294,7 +294,7 @@ def open_sessions(
     return outside or inside, inside
 
 
-def _open_source(
+def open_for_check(
     source: BackupJob | Upload,
     by: User,
     stop: StopCheck,

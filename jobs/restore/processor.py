@@ -170,7 +170,7 @@ def run_restore(job: Job, prepared: PreparedRestore, folder: Path) -> Iterator[O
     with report_progress(job, control, loader), limits.lifted(not prepared.found[0].is_upload):
         if prepared.tables is not None:
             with note_target_unchanged(prepared.row, control):
-                archive = _stage_intact_copy(list(prepared.found), loader, folder, control)
+                archive = stage_intact_copy(list(prepared.found), loader, folder, control)
             yield restore_tables(job, prepared.tables, archive, loader)
             return
         with note_target_unchanged(prepared.row, control):
@@ -243,7 +243,7 @@ def _make_load_function(
         return partial(_load_linked, found[0], loader, linked)
     remaining = list(found)
     try:
-        path = _stage_intact_copy(remaining, loader, folder, control)
+        path = stage_intact_copy(remaining, loader, folder, control)
     except (JobFailed, OSError) as error:
         plan = loader.plan.streamed(loader.contents)
         if plan is None or not is_out_of_space(error):
@@ -271,7 +271,7 @@ def _load_linked(stored: BackupFile, loader: ArchiveLoader, path: Path, destinat
         verify_during(lambda: loader.load_staged(destination.conninfo, path), loader, stored, path)
 
 
-def _stage_intact_copy(
+def stage_intact_copy(
     remaining: list[BackupFile], loader: ArchiveLoader, folder: Path, control: JobControl
 ) -> Path:
     """Put the first intact copy of a backup or upload on local disk, and return its path.

@@ -50,6 +50,19 @@ def columns_of(toc: Toc, table: Entry) -> list[Column]:
     return list(found.values())
 
 
+def column_options(table: Entry, name: str) -> str:
+    """Return what follows a column's type in a TABLE entry, such as "DEFAULT 0 NOT NULL"."""
+    for clause in _clauses(table.definition):
+        if (column := _column(clause)) and column.name == name:
+            return _text(options) if (options := clause[_end_of_type(clause) :]) else ""
+    return ""
+
+
+def table_constraints(table: Entry) -> list[str]:
+    """Return the clauses "CONSTRAINT name ..." of a TABLE entry."""
+    return [_text(clause) for clause in _clauses(table.definition) if clause and clause[0][0] == "CONSTRAINT"]
+
+
 def column_differences(expected: list[Column], actual: list[Column]) -> list[str]:
     """Describe each column that was added, dropped or changed in `actual`. Column order does not matter."""
     before, now = ({column.name: column for column in columns} for columns in (expected, actual))
@@ -119,11 +132,15 @@ def _column(clause: Clause) -> Column | None:
     Return None for a table constraint, and for the options of a typed table's column.
     """
     words = [match[0] for match in clause]
-    end = next((at for at, word in enumerate(words) if at and word in AFTER_TYPE), len(words))
+    end = _end_of_type(clause)
     if end < 2 or words[0] in NOT_A_COLUMN:
         return None
     name = next(tokenize(words[0])).value
     return Column(name, _text(clause[1:end]), _generation(clause[end:]))
+
+
+def _end_of_type(clause: Clause) -> int:
+    return next((at for at, match in enumerate(clause) if at and match[0] in AFTER_TYPE), len(clause))
 
 
 def _generation(options: Clause) -> str:

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from psycopg import sql
 
@@ -26,6 +26,7 @@ from jobs.pgtools.connection.session import decode_name, name_bytes
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.missing_rows import find_missing_rows
 from jobs.pgtools.errors import PgToolsError, ToolFailed
+from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.scope import restore_scope
 from jobs.pitr.recovery.replay import Recovered
 from jobs.pitr.recovery.temporary_server import MISSING_LIBRARY, explain_failure
@@ -35,7 +36,6 @@ from jobs.processors.progress_writer import ByteMeter, report_progress
 from jobs.queue.job import Job
 from jobs.restore.preflight.money import SOURCE_KEY
 from jobs.restore.processor import RestoreSource
-from jobs.restore.request import RestoreRequest
 from jobs.restore.text_formats import MONETARY
 from jobs.storage.local.store import LocalStore
 from jobs.storage.object_names import globals_key
@@ -60,11 +60,21 @@ ORDER BY s.setrole = 0, s.setdatabase = 0 LIMIT 1
 """
 
 
+class Request(Protocol):
+    """The options and the mode of a restore, which decide whose rows are dumped."""
+
+    @property
+    def flags(self) -> RestoreFlags: ...
+
+    @property
+    def mode(self) -> str: ...
+
+
 def dump_database(
     job: Job,
     recovered: Recovered,
     name: str,
-    request: RestoreRequest | None,
+    request: Request | None,
     folder: Path,
     control: JobControl,
 ) -> RestoreSource:
@@ -105,7 +115,7 @@ def _dump(
     job: Job,
     recovered: Recovered,
     name: str,
-    request: RestoreRequest | None,
+    request: Request | None,
     folder: Path,
     control: JobControl,
 ) -> RestoreSource:
@@ -162,7 +172,7 @@ def _prepare(login: Conninfo, folder: Path) -> tuple[list[str], str]:
         return list(unlogged), decode_name(monetary)
 
 
-def _unselected_tables(toc: Toc, request: RestoreRequest, source: SourceDatabase) -> dict[str, str]:
+def _unselected_tables(toc: Toc, request: Request, source: SourceDatabase) -> dict[str, str]:
     """Return a pg_dump pattern by "schema.table" for the largest tables that the restore will not load."""
     flags = replace(request.flags, data_only=False, section=())
     selected = restore_scope(toc, flags, request.mode).toc.by_id

@@ -72,13 +72,13 @@ def _recover_and_dump(job: Job, request: RestoreRequest, folder: Path, control: 
     """Return the dump to restore. The temporary server is gone by then, which frees its disk space."""
     target = control.retry_on_outage(partial(_load_target, request))
     with recover(job, target, folder, control) as recovered:
-        name = _source_name(target, recovered)
+        name = source_name(target, recovered)
         recovery = (request.row.recovery or {}) | recovered.as_dict() | {"source_database": name}
         save_history(job, control, recovery=recovery)
         return dump_database(job, recovered, name, request, folder / "recovered", control)
 
 
-def _source_name(target: RecoveryTarget, recovered: Recovered) -> str:
+def source_name(target: RecoveryTarget, recovered: Recovered) -> str:
     """Return the name that the database to dump had at the target. A point knows its database by OID."""
     point, name = target.point, target.database
     if point is not None and name in ("", point.database_name) and point.database_oid in recovered.databases:

@@ -43,3 +43,7 @@ class Finding:
 
 class Forecast(Finding):
     """A finding that the job itself settles, and so does not repeat among its warnings."""
+
+
+class LaterRows(Forecast):
+    """A finding about the rows that were added after the source's time, which a restore removes."""

@@ -33,13 +33,13 @@ def parse_new_name(
             Finding("stop", title, f"{format_names(map(qualified_name, selected))}.", "Select one table.")
         ]
     match = NAME.fullmatch(text)
-    if match is None or len(_unquote(match[2]).encode()) > MAX_NAME_BYTES:
+    if match is None or len(unquote(match[2]).encode()) > MAX_NAME_BYTES:
         remedy = (
             f"Use name or schema.name, with at most {MAX_NAME_BYTES} bytes. "
             "Put names with spaces in double quotes."
         )
         return source, [Finding("stop", f"{text} is not a valid table name", remedy=remedy)]
-    key = _unquote(match[1]) if match[1] else source[0], _unquote(match[2])
+    key = unquote(match[1]) if match[1] else source[0], unquote(match[2])
     if existing.has(RELATION, *key):
         return key, [Finding("stop", f"{qualified_name(key)} already exists", remedy="Choose another name.")]
     if not existing.has("schema", "", key[0]):
@@ -84,7 +84,8 @@ def _column_definition(column: Column) -> str:
     return f"{quote_identifier(column.name)} {column.type}{generated}"
 
 
-def _unquote(identifier: str) -> str:
+def unquote(identifier: str) -> str:
+    """Return the name that an SQL identifier stands for."""
     if identifier.startswith('"'):
         return identifier[1:-1].replace('""', '"')
     return identifier.encode().lower().decode()  # PostgreSQL folds ASCII letters only.

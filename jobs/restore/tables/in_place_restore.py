@@ -87,16 +87,38 @@ def stage_tables(
         columns = (sql.SQL("{} text").format(sql.Identifier(column.name)) for column in table.columns)
         create = sql.SQL("CREATE UNLOGGED TABLE {} ({})")
         transaction.session.execute(create.format(sql.Identifier(*staged), sql.SQL(", ").join(columns)))
-        # A partition may have its columns in another order, which INSERT statements rely on.
-        by_order: dict[tuple[str, ...], list[Entry]] = defaultdict(list)
-        for definition, data in plan.data[table.key]:
-            by_order[tuple(column.name for column in columns_of(toc, definition))].append(data)
-        for order, entries in by_order.items():
-            with closing(scripts(entries)) as script:
-                transaction.run(
-                    script, partial(_redirect_load, _identifiers(staged, b"."), _identifiers(order, b", "))
-                )
+        load_rows(transaction, toc, plan.data[table.key], staged, scripts)
     return journal
+
+
+def load_rows(
+    transaction: Transaction,
+    toc: Toc,
+    data: Iterable[tuple[Entry, Entry]],
+    staged: RelationKey,
+    scripts: ScriptSource,
+) -> None:
+    """Load the rows of pairs of TABLE and TABLE DATA entries into the table `staged`."""
+    # A partition may have its columns in another order, which INSERT statements rely on.
+    by_order: dict[tuple[str, ...], list[Entry]] = defaultdict(list)
+    for definition, rows in data:
+        by_order[tuple(column.name for column in columns_of(toc, definition))].append(rows)
+    for order, entries in by_order.items():
+        with closing(scripts(entries)) as script:
+            transaction.run(
+                script, partial(_redirect_load, _identifiers(staged, b"."), _identifiers(order, b", "))
+            )
+
+
+def script_source(loader: ArchiveLoader, archive: Path) -> ScriptSource:
+    """Return the function that runs pg_restore on the dump at `archive`. Call `loader.begin` first."""
+
+    def scripts(entries: Iterable[Entry]) -> Generator[bytes, None, None]:
+        loader.list_file = loader.lock.folder / "list"
+        loader.list_file.write_text(format_use_list(entry.dump_id for entry in entries), encoding="utf-8")
+        yield from loader.generate_sql(archive)
+
+    return scripts
 
 
 def _redirect_load(table: bytes, columns: bytes, statement: bytes) -> bytes:
@@ -166,12 +188,7 @@ def _prepare_commit(
     lock, control = loader.lock, loader.control
     name = undo_names.undo_schema_name(job.id)
     assert loader.contents.toc is not None  # noqa: S101  only archives are planned
-
-    def scripts(entries: Iterable[Entry]) -> Generator[bytes, None, None]:
-        loader.list_file = lock.folder / "list"
-        loader.list_file.write_text(format_use_list(entry.dump_id for entry in entries), encoding="utf-8")
-        yield from loader.generate_sql(archive)
-
+    scripts = script_source(loader, archive)
     try:
         with as_job_failure(control, lock.conninfo.secrets), translate_server_errors():
             loader.begin(lock.conninfo.replace_database(lock.name), None)
