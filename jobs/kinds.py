@@ -39,6 +39,11 @@ class JobKind:
     def title(self) -> str:
         return self.label.capitalize()
 
+    @property
+    def modes(self) -> list[str]:
+        """The modes that mark the kinds with this name, or none if they take all other modes."""
+        return sorted({kind.mode for kind in KINDS if kind.name == self.name and kind.mode})
+
     def url(self, job_id: UUID | str) -> str:
         """Return the address of a job's page, which also exists while the job is queued."""
         return reverse(f"admin:jobs_{self.queue}job_change", args=[job_id])
@@ -111,6 +116,20 @@ KINDS = (
         mode="drill",
         pitr=True,
         phases=_REPLAY,
+    ),
+    *(
+        JobKind(
+            name="repair",
+            label=label,
+            queue="restore",
+            processor="jobs.repair.processor.RepairProcessor",
+            rerun="jobs.repair.enqueue.rerun_repair",
+            mode=mode,
+            pitr=pitr,
+            writes=mode == "repair",
+        )
+        for mode, label in (("repair", "repair"), ("preview", "repair preview"))
+        for pitr in (False, True)
     ),
 )
 # The first kind with each name, which stands for the others in filters.

@@ -9,7 +9,16 @@ from django.conf import settings
 from django.db import models, transaction
 
 from jobs.crypto.fernet import Keyring
-from jobs.models import Database, MigrationJob, NotificationTarget, QueuedJob, SecondFactor, Storage, Upload
+from jobs.models import (
+    Database,
+    MigrationJob,
+    NotificationTarget,
+    QueuedJob,
+    RepairChunk,
+    SecondFactor,
+    Storage,
+    Upload,
+)
 
 ENCRYPTED_COLUMNS: tuple[tuple[type[models.Model], tuple[str, ...]], ...] = (
     (Database, ("sealed_url", "sealed_client_key", "sealed_ssh_key")),
@@ -19,6 +28,7 @@ ENCRYPTED_COLUMNS: tuple[tuple[type[models.Model], tuple[str, ...]], ...] = (
     (Upload, ("sealed_key",)),
     (MigrationJob, ("source_sealed_url", "target_sealed_url")),
     (SecondFactor, ("sealed_secret", "sealed_recovery_codes")),
+    (RepairChunk, ("sealed_data",)),
 )
 
 

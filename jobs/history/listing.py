@@ -35,7 +35,7 @@ UNFINISHED_STATUSES = {
 JSON_FIELDS = (
     "id", "queue", "status", "database", "size", "sha256", "storage_key", "error",
     "created_at", "started_at", "completed_at", "failed_statements", "proof", "label", "pinned", "expires_at",
-    "kept_name", "undone_at", "recovery", "expired_at",
+    "kept_name", "undone_at", "recovery", "expired_at", "repair",
 )  # fmt: skip
 
 
@@ -71,6 +71,7 @@ class JobView:
     expires_at: datetime | None = None
     expired_at: datetime | None = None
     recovery: Mapping[str, Any] | None = None  # See `jobs.pitr.recovery.record`.
+    repair: Mapping[str, Any] | None = None  # See `jobs.repair.order`.
     notes: Sequence[str] = ()  # Only `find_job` sets these, because lists do not load manifests.
 
     @property

@@ -15,7 +15,8 @@ including those of `schedules.models`, are:
 - `api_tokens`, `api_idempotency_keys`: hashed API tokens; the jobs that recent API requests created.
 - `teams`, `team_memberships`: teams, whose objects belong to an account that cannot log in; their members.
 - `second_factors`: users' encrypted TOTP secrets and recovery codes.
-- `pitr_*`: servers with point-in-time recovery, their base backups, WAL files and recovery points.
+- `repair_chunks`: the encrypted row values of repairs and their previews, for less than a day.
+- `pitr_*`: servers with point-in-time recovery, their base backups, WAL, recovery points and transactions.
 """
 
 from jobs.models.activity import ActivityEvent, TimelineLine
@@ -24,8 +25,18 @@ from jobs.models.database import Database
 from jobs.models.history import BackupJob, HistoryRow, MigrationJob, RestoreJob, WritingRow
 from jobs.models.instance import Instance, Origin
 from jobs.models.notification import LastingTrouble, Notification, NotificationTarget
-from jobs.models.pitr import BaseBackup, CatalogNames, PitrServer, RecoveryPoint, WalFile, WalGap, WalTimeline
+from jobs.models.pitr import (
+    BaseBackup,
+    CatalogNames,
+    LargeTransaction,
+    PitrServer,
+    RecoveryPoint,
+    WalFile,
+    WalGap,
+    WalTimeline,
+)
 from jobs.models.queue import QueuedJob
+from jobs.models.repair import RepairChunk
 from jobs.models.second_factor import SecondFactor
 from jobs.models.storage import BackupCopy, Storage, Upload, UsageSample
 from jobs.models.team import Membership, Team
@@ -42,6 +53,7 @@ __all__ = [
     "HistoryRow",
     "IdempotencyKey",
     "Instance",
+    "LargeTransaction",
     "LastingTrouble",
     "Membership",
     "MigrationJob",
@@ -51,6 +63,7 @@ __all__ = [
     "PitrServer",
     "QueuedJob",
     "RecoveryPoint",
+    "RepairChunk",
     "RestoreJob",
     "SecondFactor",
     "Storage",

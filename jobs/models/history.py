@@ -28,6 +28,7 @@ class Status(models.TextChoices):
 
 
 DRILL = "drill"  # the mode of a restore that only tests a backup
+REPAIR, PREVIEW = "repair", "preview"  # the modes of a repair of rows, and of its preview
 BASE_BACKUPS = Q(flags__has_key=PHYSICAL)
 UNEXPIRED = Q(expired_at=None)
 
@@ -136,7 +137,7 @@ class WritingRow(HistoryRow):
 
         If so, `kept_name` and `kept_oid` refer to those undo tables.
         """
-        return self.mode == "existing"
+        return self.mode in ("existing", REPAIR)
 
 
 class UnexpiredManager(models.Manager["BackupJob"]):
@@ -303,6 +304,7 @@ class RestoreJob(WritingRow):
     recovery = models.JSONField(
         null=True, help_text="For a point-in-time recovery, what was requested and what was recovered."
     )
+    repair = models.JSONField(null=True, help_text="For a repair or its preview, the request and the counts.")
     proof = models.CharField(
         "drill result",
         max_length=20,

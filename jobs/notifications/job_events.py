@@ -19,7 +19,7 @@ from jobs.audit import payload_name
 from jobs.kinds import PITR_KEY, is_pitr
 from jobs.models import BackupJob, HistoryRow, MigrationJob, NotificationTarget, QueuedJob
 from jobs.models.base import Queue
-from jobs.models.history import HISTORY, Proof, Status
+from jobs.models.history import HISTORY, PREVIEW, REPAIR, Proof, Status
 from jobs.models.notification import EventKind
 from jobs.models.queue import QueueStatus
 from jobs.notifications.event_routing import Event, enqueue_events
@@ -103,7 +103,8 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
         return
     if job.schedule_id:
         yield event(EventKind.RECOVERED, thread, f"{description} succeeded again")
-    yield event(EventKind.SUCCESS, job.id, f"{description} completed{_caveat(facts)}")
+    if job.kind.mode != PREVIEW:
+        yield event(EventKind.SUCCESS, job.id, f"{description} completed{_caveat(facts)}")
 
 
 def _caveat(facts: dict[str, Any]) -> str:
@@ -119,7 +120,7 @@ def _describe_job(job: Any) -> str:
     if kind.queue == Queue.MIGRATION:
         return f"The {kind.label} {name}"
     scope = f" ({subject.scope.label})" if subject.scope and not (subject.scope.is_full or kind.pitr) else ""
-    return f"The {kind.label} {'into' if kind.writes else 'of'} {name}{scope}"
+    return f"The {kind.label} {'into' if kind.writes and kind.mode != REPAIR else 'of'} {name}{scope}"
 
 
 def _message_fields(job: Any, row: HistoryRow | None, schedule: str | None) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""The one path from a user's request to a queued restore, migration or recovery.
+"""The one path from a user's request to a queued restore, migration, recovery or repair.
 
-Commands, forms and the API parse their input, call `build` and then `approval`, and present the result.
+Commands, forms and the API parse their input, build an order, call `approval`, and present the result.
 """

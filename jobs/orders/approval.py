@@ -13,11 +13,14 @@ from jobs.errors import Conflict, ServiceError
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.pgtools.restore.options import DESTRUCTIVE_MODES
 from jobs.pitr.recovery.enqueue import RecoveryOrder, check_recovery, enqueue_recovery
+from jobs.repair.enqueue import check_repair, enqueue_repair
+from jobs.repair.order import RepairOrder
 from jobs.restore.check import CheckResult
 from jobs.restore.enqueue import RestoreOrder
 from jobs.util.text import format_bytes, pluralize
 
-Order = TypeVar("Order", bound=RestoreOrder | MigrationOrder | RecoveryOrder)
+AnyOrder = RestoreOrder | MigrationOrder | RecoveryOrder | RepairOrder
+Order = TypeVar("Order", bound=AnyOrder)
 
 
 class Blocked(Conflict):
@@ -54,16 +57,19 @@ class Checked(Generic[Order]):
         if self.result.stops:
             raise Blocked(self.result.refusal)
         if self.needs_confirmation and confirm != self.order.target_name:
-            raise NotConfirmed(f"{self.target} will be {DESTRUCTIVE_MODES[self.order.mode]}")
+            effect = f". {self.order.effect}" if isinstance(self.order, RepairOrder) else ""
+            raise NotConfirmed(f"{self.target} will be {DESTRUCTIVE_MODES[self.order.mode]}{effect}")
 
     def enqueue(self, confirm: str | None) -> UUID:
         """Approve and enqueue the order, and return the job's id."""
         self.approve(confirm)
-        order: RestoreOrder | MigrationOrder | RecoveryOrder = self.order
+        order: AnyOrder = self.order
         if isinstance(order, RestoreOrder):
             return services.enqueue_restore(order, by=self.by)
         if isinstance(order, MigrationOrder):
             return services.enqueue_migration(order, by=self.by)
+        if isinstance(order, RepairOrder):
+            return enqueue_repair(order, by=self.by)
         return enqueue_recovery(order, by=self.by)
 
 
@@ -73,9 +79,11 @@ def check_order(order: Order, *, by: User) -> Checked[Order]:
     return Checked(replace(order, mode=order.mode or result.suggested_mode), result, by)
 
 
-def _run_check(order: RestoreOrder | MigrationOrder | RecoveryOrder, by: User) -> CheckResult:
+def _run_check(order: AnyOrder, by: User) -> CheckResult:
     if isinstance(order, RestoreOrder):
         return services.check_restore(order, by=by)
     if isinstance(order, MigrationOrder):
         return services.check_migration(order, by=by)
+    if isinstance(order, RepairOrder):
+        return check_repair(order, by=by)
     return check_recovery(order, by=by)

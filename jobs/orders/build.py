@@ -108,12 +108,12 @@ def build_recovery(
     in_options = flags.pop("source_database", "")
     source = source_database or in_options
     if not source and point is None:
-        source = _default_source_database(named, server, into, by)
+        source = default_source_database(named, server, into, by)
     name = choices.name or default_target_name(server, into, source, point)
     return RecoveryOrder(server, source, at, point, into, choices.mode, name, flags, choices.keys, warnings)
 
 
-def _default_source_database(name: str, server: PitrServer, into: Database, user: User) -> str:
+def default_source_database(name: str, server: PitrServer, into: Database, user: User) -> str:
     """Return the name on the server of the database to recover, if the user gave only `name`.
 
     This is the registered database `name`. The fallback is the one that connects to the server.

@@ -142,13 +142,14 @@ def backup_payload(backup: BackupJob, by: User) -> dict[str, Any]:
             f"The backup {backup.id} is {backup.get_status_display().lower()}. Only a completed backup can "
             "be restored."
         )
+    return {"backup_id": str(backup.id), "source_name": describe_backup(backup), "source_size": backup.size}
+
+
+def describe_backup(backup: BackupJob) -> str:
+    """Return a job's `source_name`, such as "shop, 2026-01-02 03:04 UTC"."""
     moment = backup.started_at or backup.created_at
     scope = "" if backup.scope.is_full else f" ({backup.scope.label})"
-    return {
-        "backup_id": str(backup.id),
-        "source_name": f"{backup.database_name}, {moment:%Y-%m-%d %H:%M} UTC{scope}",
-        "source_size": backup.size,
-    }
+    return f"{backup.database_name}, {moment:%Y-%m-%d %H:%M} UTC{scope}"
 
 
 def require_dump(source: BackupJob | Upload) -> None:

@@ -257,7 +257,7 @@ def _mode_conditions(query: FeedQuery, mode: str) -> list[str]:
     if kind is None:
         return []
     if kind.mode:
-        return [f"{mode} = {query.bind('mode', kind.mode)}"]
+        return [f"{mode} = ANY({query.bind('modes', kind.modes)})"]
     return [f"coalesce({mode}, '') <> ALL({query.bind('modes', list(MARKING_MODES))})"]
 
 

@@ -1,0 +1,135 @@
+"""Validate, check and enqueue repairs and their previews."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from uuid import UUID
+
+import psycopg
+from django.contrib.auth.models import User
+from django.db import transaction
+
+from jobs.audit import record_action
+from jobs.catalog.encryption import require_key
+from jobs.databases.conninfo import conninfo_for
+from jobs.databases.metadata_database import QueryRunner, is_own_database, run_directly
+from jobs.databases.needs import target_need
+from jobs.kinds import PITR_KEY
+from jobs.models import RestoreJob
+from jobs.models.base import Queue
+from jobs.models.history import PREVIEW
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.session import Session
+from jobs.pgtools.errors import QueryFailed
+from jobs.pgtools.introspect.target import TargetFacts, inspect_target
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pitr.recovery.check import FUTURE_DUMP
+from jobs.pitr.recovery.enqueue import plan_when_stored, require_keys
+from jobs.processors.errors import masked_reason
+from jobs.processors.request_limits import CONNECT_SECONDS, interactive_call, work_directory
+from jobs.queue.admission import need_columns
+from jobs.queue.enqueue import enqueue
+from jobs.repair import stored
+from jobs.repair.access import require_rights
+from jobs.repair.order import RepairOrder, recorded_order
+from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
+from jobs.restore.enqueue import backup_payload, require_same_owner
+from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.target_state import check_server
+from jobs.restore.repeated_repair import refuse_repeat
+from jobs.restore.target.protection import protection_reason
+from jobs.secrets import encrypt
+
+PAYLOAD_COLUMNS = ("database_name", "target_name", "mode", "flags", "source_name")
+
+
+def enqueue_repair(order: RepairOrder, *, by: User) -> UUID:
+    """Enqueue a repair or a preview, create its history row and return the job's id.
+
+    A job that uses point-in-time recovery belongs to a superuser: the target's owner, or else `by`. Raises
+    `InvalidFlags` or `ServiceError`.
+    """
+    row, database = _validate(order, by), order.database
+    row.user = by if order.server and not database.user.is_superuser else database.user
+    payload = {name: getattr(row, name) for name in PAYLOAD_COLUMNS} | {"database_id": str(database.id)}
+    need = target_need(database.user_id, conninfo_for(database), order.target_name)
+    needs = need_columns([] if order.replays_unlocked else [need])
+    with transaction.atomic():
+        payload |= backup_payload(order.backup, by) if order.backup else {}
+        payload |= {PITR_KEY: str(order.server.id)} if order.server else {}
+        # The keys are erased when the job ends, whatever its final status (see `jobs.queue.sql`).
+        job_id = enqueue(
+            Queue.RESTORE, row.user_id, payload, sealed_key=encrypt("\n".join(order.keys)), **needs
+        )
+        row.id = job_id
+        row.save(force_insert=True)
+        stored.save_filter(job_id, order.selection.where)
+        action = "preview repair" if order.mode == PREVIEW else "repair"
+        record_action(by, action, order.server or database, job=str(job_id), target=order.target_name)
+    return job_id
+
+
+def rerun_repair(row: RestoreJob, *, by: User) -> UUID:
+    """Enqueue a repair or preview like an earlier one. Raises `ServiceError` if its source is gone."""
+    order = recorded_order(row, stored.load_filter(row))
+    return enqueue_repair(replace(order, preview_id=None) if row.mode == PREVIEW else order, by=by)
+
+
+def check_repair(order: RepairOrder, *, by: User) -> CheckResult:
+    """Check a repair as far as possible without reading its rows, and change nothing.
+
+    Raises `InvalidFlags`, `ServiceError`, `PgToolsError` or `StoreError`.
+    """
+    _validate(order, by)
+    conninfo = conninfo_for(order.database).with_connect_timeout(CONNECT_SECONDS)
+    with interactive_call(by, "The pre-flight check"), ExitStack() as stack:
+        folder = stack.enter_context(work_directory("check"))
+        session, inside = open_sessions(conninfo, order.target_name, folder, stack)
+        try:
+            facts, findings = check_target(order, conninfo, session, inside, folder, run_directly)
+        except psycopg.Error as error:
+            reason = masked_reason(error, conninfo.secrets)
+            raise QueryFailed(
+                f'Asking {conninfo.host_label} about "{order.target_name}" failed: {reason}'
+            ) from None
+    result = CheckResult(findings, FUTURE_DUMP, facts, order.mode, conninfo.host_label)
+    return result if order.mode == PREVIEW else add_queue_warning(result, order.database, order.target_name)
+
+
+def check_target(
+    order: RepairOrder,
+    conninfo: Conninfo,
+    session: Session,
+    inside: Session | None,
+    folder: Path,
+    read: QueryRunner,
+) -> tuple[TargetFacts, list[Finding]]:
+    """Return the facts about a repair's target and the findings that block it. The worker repeats this."""
+    name = order.target_name
+    facts = inspect_target(session, inside, name)
+    if inside is None:
+        title = f'The database "{name}" on {conninfo.host_label} does not exist or refuses the connection'
+        return facts, [Finding("stop", title, remedy="A repair needs the live database. Check its URL.")]
+    protected = protection_reason(conninfo, name, facts.system_identifier, inside, folder, read) is not None
+    return facts, list(
+        check_server(facts, "existing", protected=protected, own=is_own_database(inside, read))
+    )
+
+
+def _validate(order: RepairOrder, by: User) -> RestoreJob:
+    """Return the order's unsaved history row, after the checks that need no connection to the target."""
+    require_rights(order, by)
+    row = replace(order, flags=RestoreFlags.from_dict(order.flags).to_dict()).history_row()
+    if not order.transaction:
+        order.selection.require_valid()
+    if order.backup is not None:
+        require_same_owner(order.backup, order.database)
+    refuse_repeat(row)
+    if stored.find_changes(row) is None:
+        if order.backup is not None:
+            require_key(order.backup, order.keys)
+        elif order.server is not None:
+            require_keys(order.server, plan_when_stored(order.server, at=order.at), order.keys)
+    return row

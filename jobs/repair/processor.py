@@ -1,0 +1,202 @@
+"""The processor of repairs and their previews, which reads the changes and previews or applies them."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for
+from jobs.errors import ServiceError
+from jobs.models import QueuedJob, RestoreJob
+from jobs.models.history import PREVIEW
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pitr.recovery.target import RecoveryTarget
+from jobs.pitr.transactions import TransactionId
+from jobs.processors.base import FailedAtTarget, JobFailed, Outcome, job_directory
+from jobs.processors.control import JobControl
+from jobs.processors.errors import as_job_failure
+from jobs.processors.lock_watch import watch_locks
+from jobs.queue.job import Job
+from jobs.repair import stored
+from jobs.repair.backup.sources import changes_from_backup, changes_from_time
+from jobs.repair.enqueue import check_target
+from jobs.repair.order import CANNOT_TELL, RepairOrder, format_counts, recorded_order
+from jobs.repair.transaction import transaction_changes
+from jobs.restore.repeated_repair import refuse_applied, refuse_repeat
+from jobs.restore.rows.changes import Changes
+from jobs.restore.rows.report import HasConflicts, Report, Sample
+from jobs.restore.rows.running import apply_repair, committed_repair, preview_repair
+from jobs.restore.target.lock import TargetLock, lock_target
+from jobs.secrets import decrypt
+from pgbr.invocation import command
+
+COMMITTED_BEFORE = (
+    "The worker stopped right after the repair was committed. Another worker completed the job."
+)
+NOT_STORED = "The rows are too many to store, so applying them reads the source again."
+
+
+class RepairProcessor:
+    @contextmanager
+    def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
+        with _as_failure(control):
+            row, order, conninfo = control.retry_on_outage(partial(_load_request, job))
+        with _as_failure(control, conninfo.secrets), job_directory(job) as folder:
+            run = _Run(job, control, row, order, folder)
+            if order.replays_unlocked:
+                with run.locked(conninfo) as lock:
+                    run.check(lock)
+                run.replay_and_store()
+            # The lock is held until the final status is written, from which the next job learns of this one.
+            with run.locked(conninfo) as lock:
+                yield run.preview(lock) if order.mode == PREVIEW else run.repair(lock)
+
+
+@contextmanager
+def _as_failure(control: JobControl, secrets: tuple[str, ...] = ()) -> Iterator[None]:
+    try:
+        with as_job_failure(control, secrets):
+            yield
+    except (ServiceError, CannotDecrypt) as error:
+        raise JobFailed(str(error)) from error
+
+
+def _load_request(job: Job) -> tuple[RestoreJob, RepairOrder, Conninfo]:
+    row = RestoreJob.objects.select_related("user", "database__user", "backup").get(id=job.id)
+    if row.recovery is not None and not row.user.is_superuser:
+        raise JobFailed("Only a superuser can repair from the WAL, and the job's owner is not one.")
+    encrypted = QueuedJob.objects.values_list("sealed_key", flat=True).get(id=job.id)
+    keys = decrypt(encrypted, "The private key for this repair").splitlines()
+    order = replace(recorded_order(row, stored.load_filter(row)), keys=keys)
+    return row, order, conninfo_for(order.database)
+
+
+@dataclass
+class _Run:
+    """One attempt of a job. `shown` are samples of rows that a filter selects, but that need no change."""
+
+    job: Job
+    control: JobControl
+    row: RestoreJob
+    order: RepairOrder
+    folder: Path
+    changes: Changes | None = None
+    shown: list[Sample] = field(default_factory=list)
+    is_stored: bool | None = None
+
+    @property
+    def flags(self) -> RestoreFlags:
+        return RestoreFlags.from_dict(self.order.flags)
+
+    @contextmanager
+    def locked(self, conninfo: Conninfo) -> Iterator[TargetLock]:
+        job, control = self.job, self.control
+        with (
+            lock_target(
+                conninfo, self.order.target_name, self.folder, job.id, job.created_at, control
+            ) as lock,
+            watch_locks(job, control, lock.application_name, lock.watched_server),
+        ):
+            yield lock
+
+    def check(self, lock: TargetLock) -> None:
+        """Repeat the pre-flight checks, and refuse changes that another job has made."""
+        read = self.control.retry_on_outage
+        with lock.session_group.query_limits():
+            _, blockers = check_target(
+                self.order, lock.conninfo, lock.any_session, lock.inside, self.folder, read
+            )
+        if blockers:
+            raise JobFailed(" ".join(finding.text for finding in blockers))
+        for other in read(partial(refuse_repeat, self.row)):
+            if committed := committed_repair(lock, other):
+                refuse_applied(other, committed[1])
+
+    def replay_and_store(self) -> None:
+        """Read a transaction's changes, and store them in case the job then has to wait for the target."""
+        self.changes = self._stored_changes() or self._transaction_changes()
+        self.is_stored = stored.save_changes(self.job, self.changes, self.control)
+
+    def preview(self, lock: TargetLock) -> Outcome:
+        self.check(lock)
+        changes = self.changes or self._read_changes(lock)
+        report = preview_repair(lock, self.control, changes, self.flags, self.order.policy)
+        return Outcome(self._result(report, self._keep(changes, report)))
+
+    def repair(self, lock: TargetLock) -> Outcome:
+        if committed := committed_repair(lock, self.row):
+            return Outcome(committed[0] | self._result(committed[1], [COMMITTED_BEFORE]))
+        self.check(lock)
+        changes = self._read_changes(lock)
+        try:
+            columns, report = apply_repair(
+                self.job, lock, self.control, changes, self.flags, self.order.policy
+            )
+        except HasConflicts as failure:
+            values = failure.values | self._result(failure.report, self._keep(changes, failure.report))
+            values["repair"]["stopped_by_conflicts"] = True
+            raise FailedAtTarget(_explain_conflicts(self.job, failure.report), **values) from None
+        return Outcome(columns | self._result(report, []))
+
+    def _read_changes(self, lock: TargetLock) -> Changes:
+        order = self.order
+        if changes := self._stored_changes():
+            return changes
+        if order.transaction:
+            return self._transaction_changes()
+        arguments = (order.selection, self.flags, lock, self.folder, self.control)
+        if order.backup is not None:
+            comparison = changes_from_backup(self.job, order.backup, order.keys, *arguments)
+        else:
+            assert order.server is not None  # noqa: S101  # An order has a backup or a server.
+            target = RecoveryTarget(order.server, order.at, None, order.keys, order.source_database)
+            comparison = changes_from_time(self.job, target, *arguments)
+        self.shown = comparison.samples
+        return comparison.changes
+
+    def _transaction_changes(self) -> Changes:
+        order = self.order
+        assert order.server is not None  # noqa: S101  # A transaction is on a server.
+        transaction_id = TransactionId.parse(order.transaction)
+        return transaction_changes(
+            self.job, order.server, transaction_id, order.keys, self.folder, self.control
+        )
+
+    def _stored_changes(self) -> Changes | None:
+        holder = self.control.retry_on_outage(partial(stored.find_changes, self.row))
+        folder = self.folder / "stored"
+        changes = stored.load_changes(holder, folder, self.control) if holder else None
+        if changes is None:
+            shutil.rmtree(folder, ignore_errors=True)
+        return changes
+
+    def _keep(self, changes: Changes, report: Report) -> list[str]:
+        """Store the changes and the samples, and return any warning about them."""
+        if self.is_stored is None:
+            self.is_stored = stored.save_changes(self.job, changes, self.control)
+        stored.save_samples(self.job, [*report.samples, *self.shown], self.control)
+        return [] if self.is_stored else [NOT_STORED]
+
+    def _result(self, report: Report, warnings: list[str]) -> dict[str, Any]:
+        """Return the history columns with the job's counts and warnings."""
+        warnings = [*report.warnings, *warnings]
+        if not self.order.transaction and report.has_changes:
+            warnings.append(f"{CANNOT_TELL} Check the counts: {format_counts(report)}.")
+        return {"repair": (self.row.repair or {}) | {"result": report.as_dict()}, "warnings": warnings}
+
+
+def _explain_conflicts(job: Job, report: Report) -> str:
+    advice = "To repair the other rows, add `--skip-conflicts`."
+    if any(conflict.reason.startswith("changed later") for conflict in report.conflicts):
+        advice += " To keep the later writes to a column such as updated_at, add `--keep-column`."
+    return (
+        f"Nothing was changed, because the repair found {report.conflict_text}. {advice} To see the rows, "
+        f"run `{command('wait_job')} {job.id}`."
+    )

@@ -1,0 +1,158 @@
+"""The row values that a repair or its preview keeps in the metadata database.
+
+A job has up to three parts, which expire together: the values of its filter, its samples, and the directory
+of its changes. Each is split into compressed and encrypted chunks.
+"""
+
+from __future__ import annotations
+
+import json
+import zlib
+from base64 import b64decode, b64encode
+from dataclasses import asdict
+from datetime import datetime, timedelta
+from functools import partial
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+from django.db.models import QuerySet
+from django.db.models.functions import Now
+
+from jobs.errors import Conflict
+from jobs.models import RepairChunk, RestoreJob
+from jobs.processors.control import JobControl
+from jobs.queue.finish import lock_claim
+from jobs.queue.job import Job
+from jobs.restore.repeated_repair import same_repairs
+from jobs.restore.rows.changes import Changes
+from jobs.restore.rows.report import Sample
+from jobs.secrets import decrypt, encrypt
+
+LIFETIME = timedelta(hours=23)  # Upkeep has an hour left to delete them within a day.
+CHUNK_BYTES = 256 << 10
+MAX_STORED_BYTES = 256 << 20  # of one job's encrypted changes
+FILTER, SAMPLES = "filter", "samples"
+FILES = "files"  # The number of chunks of each file of the changes. It is written last.
+FILE_PREFIX = "file "
+
+Where = tuple[tuple[str, str], ...]
+
+
+def save_filter(job_id: UUID, where: Where) -> None:
+    if where:
+        _put(job_id, FILTER, 0, _seal_json(where))
+
+
+def load_filter(row: RestoreJob) -> Where:
+    """Return the job's pairs of a column and a value. Raise `Conflict` if they have expired."""
+    where = _load_json(row.id, FILTER)
+    if where is None and row.repair and row.repair["where_columns"]:
+        raise Conflict(f"The `--where` values of job {row.id} were deleted after a day. Start a new repair.")
+    return tuple((column, value) for column, value in where or ())
+
+
+def save_samples(job: Job, samples: list[Sample], control: JobControl) -> None:
+    _put_as_worker(job, SAMPLES, 0, _seal_json([asdict(sample) for sample in samples]), control)
+
+
+def load_samples(row: RestoreJob) -> list[Sample] | None:
+    """Return the job's samples, or None. Show them only through `jobs.repair.access.view_rows`."""
+    samples = _load_json(row.id, SAMPLES)
+    return None if samples is None else [Sample(**sample) for sample in samples]
+
+
+def available_until(row: RestoreJob) -> datetime | None:
+    """Return until when the job's samples can be viewed and its changes applied, or None if they cannot."""
+    return _unexpired().filter(job=row, part=SAMPLES).values_list("expires_at", flat=True).first()
+
+
+def save_changes(job: Job, changes: Changes, control: JobControl) -> bool:
+    """Store the changes. Return False, and store nothing, if they exceed `MAX_STORED_BYTES`."""
+    control.retry_on_outage(partial(_discard_changes, job))
+    files: dict[str, int] = {}
+    total = 0
+    for path in sorted(filter(Path.is_file, changes.folder.iterdir())):
+        files[path.name] = 0
+        with path.open("rb") as file:
+            while data := file.read(CHUNK_BYTES):
+                control.check()
+                sealed = _seal(data)
+                if (total := total + len(sealed)) > MAX_STORED_BYTES:
+                    control.retry_on_outage(partial(_discard_changes, job))
+                    return False
+                _put_as_worker(job, FILE_PREFIX + path.name, files[path.name], sealed, control)
+                files[path.name] += 1
+    _put_as_worker(job, FILES, 0, _seal_json(files), control)
+    return True
+
+
+def find_changes(row: RestoreJob) -> UUID | None:
+    """Return a job that has stored the changes that `row` needs: itself or a preview of the same repair."""
+    stored = _unexpired().filter(part=FILES).order_by("-expires_at").values_list("job_id", flat=True)
+    return stored.filter(job_id=row.id).first() or stored.filter(job__in=same_repairs(row)).first()
+
+
+def load_changes(job_id: UUID, folder: Path, control: JobControl) -> Changes | None:
+    """Write a job's changes to the new directory `folder`. Return None if any have been deleted meanwhile."""
+    files = control.retry_on_outage(partial(_load_json, job_id, FILES))
+    if files is None:
+        return None
+    folder.mkdir()
+    for name, count in files.items():
+        with (folder / name).open("wb") as file:
+            for number in range(count):
+                control.check()
+                data = control.retry_on_outage(partial(_load, job_id, FILE_PREFIX + name, number))
+                if data is None:
+                    return None
+                file.write(data)
+    return Changes.load(folder)
+
+
+def purge_expired() -> int:
+    """Delete the expired chunks and return their number. This is an upkeep task."""
+    return RepairChunk.objects.filter(expires_at__lte=Now()).delete()[0]
+
+
+def _unexpired() -> QuerySet[RepairChunk]:
+    return RepairChunk.objects.filter(expires_at__gt=Now())
+
+
+def _seal(data: bytes) -> str:
+    return encrypt(b64encode(zlib.compress(data, 1)).decode())
+
+
+def _seal_json(value: object) -> str:
+    return _seal(json.dumps(value).encode())
+
+
+def _put(job_id: UUID, part: str, number: int, sealed: str) -> None:
+    expiry = _unexpired().filter(job_id=job_id).values_list("expires_at", flat=True).first()
+    values = {"sealed_data": sealed, "expires_at": expiry or Now() + LIFETIME}
+    RepairChunk.objects.update_or_create(values, job_id=job_id, part=part, number=number)
+
+
+def _put_as_worker(job: Job, part: str, number: int, sealed: str, control: JobControl) -> None:
+    def write() -> None:
+        with lock_claim(job):
+            _put(job.id, part, number, sealed)
+
+    control.retry_on_outage(write)
+
+
+def _discard_changes(job: Job) -> None:
+    with lock_claim(job):
+        RepairChunk.objects.filter(job_id=job.id).exclude(part=FILTER).delete()
+
+
+def _load(job_id: UUID, part: str, number: int = 0) -> bytes | None:
+    chunk = _unexpired().filter(job_id=job_id, part=part, number=number).first()
+    return (
+        zlib.decompress(b64decode(decrypt(chunk.sealed_data, f"The data of job {job_id}"))) if chunk else None
+    )
+
+
+def _load_json(job_id: UUID, part: str) -> Any:
+    data = _load(job_id, part)
+    return None if data is None else json.loads(data)
