@@ -46,7 +46,7 @@ class ChannelCommand(SettingsCommand):
             "events",
             action="append",
             choices=EventKind.values,
-            help="notify about this event; repeatable (default: all except success)",
+            help="notify about this event; repeatable (default: all except success and mass_change)",
         )
         for kind in ("database", "schedule"):
             text = f"notify only about this {kind}; repeatable"

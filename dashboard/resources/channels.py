@@ -25,7 +25,7 @@ from jobs.secrets import decrypt
 from schedules.models import Schedule
 
 ChannelType = Literal["email", "webhook", "apprise"]
-Event = Literal["failed", "shrunk", "overdue", "recovered", "no_worker", "storage", "success"]
+Event = Literal["failed", "shrunk", "overdue", "recovered", "no_worker", "storage", "success", "mass_change"]
 
 SUBJECTS: dict[str, type[Database | Schedule]] = {"databases": Database, "schedules": Schedule}
 NO_SUBJECT = UUID(int=0)  # Stands in `chosen` for deleted subjects, because an empty list means all.
@@ -45,7 +45,7 @@ class ChannelSettings(Settings):
     )
     enabled: bool = True
     events: list[Event] = Field(
-        cast(Any, usual_kinds()), max_length=100, description="Default: all except success."
+        cast(Any, usual_kinds()), max_length=100, description="Default: all except success and mass_change."
     )
     databases: list[str] = Field(
         [], max_length=MAX_SUBJECTS, description="Notify only about these databases and `schedules`."

@@ -25,11 +25,12 @@ class EventKind(models.TextChoices):
     NO_WORKER = "no_worker", "no worker is online to run jobs or schedules"
     STORAGE = "storage", "a storage is unhealthy or copies to it are delayed"
     SUCCESS = "success", "a backup, restore or migration succeeds"
+    MASS_CHANGE = "mass_change", "a transaction deletes or rewrites most of a table (superusers only)"
 
 
 def usual_kinds() -> list[str]:
-    """Return the event kinds that a new channel subscribes to: all except successful jobs."""
-    return [kind.value for kind in EventKind if kind != EventKind.SUCCESS]
+    """Return the event kinds that a new channel subscribes to: all except the two that are often routine."""
+    return [kind.value for kind in EventKind if kind not in (EventKind.SUCCESS, EventKind.MASS_CHANGE)]
 
 
 class NotificationTarget(UuidModel, Configurable):

@@ -85,6 +85,11 @@ class PitrServer(Owned, Configurable):
     )
     lag_bytes = models.BigIntegerField(null=True, help_text="WAL that is written but not yet stored.")
     retained_bytes = models.BigIntegerField(null=True, help_text="WAL that the slot keeps on the server.")
+    open_transactions = models.JSONField(
+        default=dict,
+        db_default={},
+        help_text="The row counts of the open transactions at the stored WAL's end.",
+    )
 
     pruned_at = models.DateTimeField(null=True)
 
@@ -258,6 +263,44 @@ class RecoveryPoint(ServerRow):
         if not self.table_name:
             return f"table with OID {self.relation_oid}"
         return f"{self.schema_name}.{self.table_name}" if self.schema_name else self.table_name
+
+
+class LargeTransaction(ServerRow):
+    """A committed transaction that changed many rows or most of a table, or that dropped a column.
+
+    `jobs.pitr.transactions.summary` defines the JSON columns, which hold only names and counts.
+    """
+
+    timeline = models.IntegerField()
+    commit_lsn = models.BigIntegerField(help_text="The start of its commit record.")
+    xid = models.BigIntegerField()
+    time = models.DateTimeField()
+    database_oid = models.BigIntegerField()
+    database_name = models.TextField(default="")
+    tables = models.JSONField(default=list)
+    dropped_columns = models.JSONField(default=list)
+    is_exact = models.BooleanField(default=True, help_text="Otherwise, the counts are lower bounds.")
+    rows = models.BigIntegerField(help_text="The rows that it inserted, updated or deleted.")
+    lost_rows = models.BigIntegerField(help_text="The rows that it updated or deleted.")
+    is_drastic = models.BooleanField(help_text="It dropped a column, or changed most of a table.")
+    streamed_at = models.DateTimeField(null=True, help_text="When streaming found it. NULL if imported.")
+
+    class Meta:
+        db_table = "pitr_transactions"
+        constraints = [
+            models.UniqueConstraint(
+                fields=["server", "timeline", "commit_lsn"], name="pitr_transactions_once"
+            )
+        ]
+        indexes = [
+            models.Index(fields=["server", "-time"], name="pitr_transactions_time"),
+            models.Index(
+                fields=["streamed_at"], condition=models.Q(is_drastic=True), name="pitr_transactions_drastic"
+            ),
+        ]
+
+    def __str__(self) -> str:
+        return str(self.xid)
 
 
 class CatalogNames(ServerRow):

@@ -1,0 +1,5 @@
+"""Finding transactions: large ones are recorded during streaming, and others are searched for in the WAL."""
+
+from jobs.pitr.transactions.summary import Transaction, TransactionId
+
+__all__ = ["Transaction", "TransactionId"]

@@ -1,0 +1,173 @@
+"""A committed transaction's ID, and what it changed, as names and counts. WAL has no SQL and no user name."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import asdict, dataclass
+from datetime import datetime, timedelta
+from typing import Any
+
+from jobs.errors import ServiceError
+from jobs.models.pitr import LargeTransaction, PitrServer
+from jobs.util.text import format_names
+from pgbr.invocation import command
+
+PUBLIC_ID = re.compile(r"(\d{1,9})-([0-9A-F]{1,15})-(\d{1,10})", re.ASCII | re.IGNORECASE)
+VERBS = {"deleted": "from", "updated": "in", "inserted": "into"}
+NAMED_TABLES = 3  # for each verb of a summary
+
+
+@dataclass(frozen=True)
+class TransactionId:
+    """The ID that users see. `commit_lsn` is the start of the commit record."""
+
+    timeline: int
+    commit_lsn: int
+    xid: int
+
+    def __str__(self) -> str:
+        return f"{self.timeline}-{self.commit_lsn:X}-{self.xid}"
+
+    @classmethod
+    def parse(cls, text: str) -> TransactionId:
+        """Return the ID that `str` formats as `text`, or raise `ServiceError`."""
+        if not (found := PUBLIC_ID.fullmatch(text.strip())):
+            raise ServiceError(
+                f"{text[:50]!r} is not a transaction ID, which looks like 1-3000A28-741. "
+                f"`{command('list_transactions')}` lists the IDs."
+            )
+        return cls(int(found[1]), int(found[2], 16), int(found[3]))
+
+
+@dataclass(frozen=True)
+class TableCounts:
+    """The row versions that a transaction wrote in a table and its partitions.
+
+    `most` says that it deleted or updated more than half of the table's estimated rows.
+    """
+
+    schema: str
+    table: str
+    inserted: int = 0
+    updated: int = 0
+    deleted: int = 0
+    most: bool = False
+
+    @property
+    def name(self) -> str:
+        return qualified_name(self.schema, self.table)
+
+    @property
+    def rows(self) -> int:
+        return self.inserted + self.updated + self.deleted
+
+
+@dataclass(frozen=True)
+class DroppedColumn:
+    """`column` is empty if the column was dropped before pgbr could read its name."""
+
+    schema: str
+    table: str
+    column: str
+
+    @property
+    def table_name(self) -> str:
+        return qualified_name(self.schema, self.table)
+
+    def __str__(self) -> str:
+        table = _short_name(self)
+        return f"column {self.column} of {table}" if self.column else f"a column of {table}"
+
+
+@dataclass(frozen=True)
+class Transaction:
+    """A committed transaction. Unless `is_exact`, it may have changed more than `tables` says."""
+
+    id: TransactionId
+    time: datetime
+    database_oid: int
+    database_name: str
+    tables: tuple[TableCounts, ...] = ()
+    dropped_columns: tuple[DroppedColumn, ...] = ()
+    is_exact: bool = True
+
+    @classmethod
+    def from_row(cls, row: LargeTransaction) -> Transaction:
+        return cls(
+            TransactionId(row.timeline, row.commit_lsn, row.xid),
+            row.time,
+            row.database_oid,
+            row.database_name,
+            tuple(TableCounts(**each) for each in row.tables),
+            tuple(DroppedColumn(**each) for each in row.dropped_columns),
+            row.is_exact,
+        )
+
+    def to_row(self, server: PitrServer) -> LargeTransaction:
+        return LargeTransaction(
+            server=server,
+            **asdict(self.id),
+            time=self.time,
+            database_oid=self.database_oid,
+            database_name=self.database_name,
+            tables=[asdict(each) for each in self.tables],
+            dropped_columns=[asdict(each) for each in self.dropped_columns],
+            is_exact=self.is_exact,
+            rows=self.rows,
+            lost_rows=sum(each.updated + each.deleted for each in self.tables),
+            is_drastic=bool(self.dropped_columns) or any(each.most for each in self.tables),
+        )
+
+    @property
+    def rows(self) -> int:
+        return sum(each.rows for each in self.tables)
+
+    @property
+    def just_before(self) -> datetime:
+        """The latest time whose recovery lacks this transaction. Commit times have microseconds."""
+        return self.time - timedelta(microseconds=1)
+
+    @property
+    def summary(self) -> str:
+        """A phrase such as "deleted 1,204 rows from orders and 3,310 from order_items"."""
+        dropped = [f"dropped {format_names(map(str, self.dropped_columns))}"] if self.dropped_columns else []
+        return "; ".join(dropped + [phrase for verb in VERBS if (phrase := self._phrase(verb))])
+
+    def _phrase(self, verb: str) -> str:
+        found = [(rows, _short_name(each)) for each in self.tables if (rows := getattr(each, verb))]
+        if len(rest := found[NAMED_TABLES:]) > 1:
+            found[NAMED_TABLES:] = [(sum(rows for rows, _ in rest), f"{len(rest):,} other tables")]
+        if not found:
+            return ""
+        (rows, name), *others = found
+        parts = [f"{rows:,} row{'s' * (rows != 1)} {VERBS[verb]} {name}"]
+        parts += [f"{rows:,} {VERBS[verb]} {name}" for rows, name in others]
+        listed = " and ".join(filter(None, (", ".join(parts[:-1]), parts[-1])))
+        return f"{verb} {listed}" if self.is_exact else f"{verb} at least {listed}"
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return it as JSON. Names that are unknown are null."""
+        tables = [
+            {"name": each.name, "inserted": each.inserted, "updated": each.updated, "deleted": each.deleted}
+            for each in self.tables
+        ]
+        columns = [
+            {"table": each.table_name, "column": each.column or None, "at": self.just_before.isoformat()}
+            for each in self.dropped_columns
+        ]
+        return {
+            "id": str(self.id),
+            "time": self.time.isoformat(),
+            "database": self.database_name or None,
+            "tables": tables,
+            "exact": self.is_exact,
+            **({"dropped_columns": columns} if columns else {}),
+        }
+
+
+def qualified_name(schema: str, table: str) -> str:
+    return f"{schema}.{table}" if schema else table
+
+
+def _short_name(each: TableCounts | DroppedColumn) -> str:
+    return each.table if each.schema == "public" else qualified_name(each.schema, each.table)
