@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from jobs.errors import ServiceError
+from jobs.restore.tables.as_table import unquote
 
 MAX_CONDITIONS = 1000
 MAX_CONDITION_CHARS = 10_000
@@ -39,6 +41,11 @@ def parse_where(text: str) -> tuple[str, str]:
         if character == "=" and not quoted and text[:at].strip():
             return text[:at].strip(), text[at + 1 :]
     raise ServiceError("`--where` must have the form COLUMN=VALUE, such as customer_id=42.")
+
+
+def find_column(text: str, names: Collection[str]) -> str | None:
+    """Return the name that a user means: `text` itself, or else what it stands for in SQL."""
+    return next((name for name in (text, unquote(text)) if name in names), None)
 
 
 def _is_encodable(text: str) -> bool:
