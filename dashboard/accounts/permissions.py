@@ -161,6 +161,8 @@ URL_RULES: dict[str, AccessRule] = {
     **_api_rules("POST", Role.OPERATOR, "pin-backup", "unpin-backup", "start-drill"),
     **_api_rules("POST", Role.OPERATOR, "check-restore", "start-restore"),
     **_api_rules("POST", Role.OPERATOR, "check-migration", "start-migration"),
+    **_api_rules("POST", Role.OPERATOR, "start-repair", "apply-repair"),
+    **_api_rules("GET", Role.OPERATOR, "get-repair-samples"),
     **_api_rules("POST", Role.OPERATOR, "cancel-job", "rerun-job", "undo-job", "redo-job"),
     **_api_rules("POST", Role.ADMIN, "undelete-backup", "drop-previous"),
     **_api_rules("GET", "watch", "list-databases"),

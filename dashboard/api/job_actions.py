@@ -26,6 +26,10 @@ class Confirmation(RequestBody):
     confirm: str | None = Field(None, description="The job's `target_database`.")
 
 
+class UndoRequest(Confirmation):
+    skip_conflicts: bool = Field(False, description="For a repair: change the rows without a conflict.")
+
+
 class DropConfirmation(RequestBody):
     confirm: str | None = Field(None, description="The name of the previous database or of the saved rows.")
 
@@ -46,7 +50,7 @@ def cancel_job(request: HttpRequest, id: UUID) -> JsonResponse:
 
 @router.post("/jobs/{id}/rerun", response={202: Job}, url_name="rerun-job")
 def rerun_job(request: HttpRequest, id: UUID, body: Confirmation) -> JsonResponse:
-    """Queue a new job with the settings of a finished one. The modes replace and existing need `confirm`."""
+    """Queue a new job with the settings of a finished one. One that changes data needs `confirm`."""
 
     def create() -> UUID:
         try:
@@ -59,22 +63,22 @@ def rerun_job(request: HttpRequest, id: UUID, body: Confirmation) -> JsonRespons
 
 
 @router.post("/jobs/{id}/undo", response=UndoableJob, url_name="undo-job")
-def undo_job(request: HttpRequest, id: UUID, body: Confirmation) -> JsonResponse:
-    """Bring back what a restore or migration replaced, and keep the restored data. Answers when done."""
+def undo_job(request: HttpRequest, id: UUID, body: UndoRequest) -> JsonResponse:
+    """Bring back what a restore, migration or repair replaced, and keep its data. Answers when done."""
     user = caller(request)
     row = _find_undoable(user, id)
     require_confirmation(body.confirm, row.target_name)
-    undo.undo(row, by=user)
+    undo.undo(row, by=user, skip_conflicts=body.skip_conflicts)
     return _describe(user, row)
 
 
 @router.post("/jobs/{id}/redo", response=UndoableJob, url_name="redo-job")
-def redo_job(request: HttpRequest, id: UUID, body: Confirmation) -> JsonResponse:
+def redo_job(request: HttpRequest, id: UUID, body: UndoRequest) -> JsonResponse:
     """Reverse an undo. Answers when done."""
     user = caller(request)
     row = _find_undoable(user, id)
     require_confirmation(body.confirm, row.target_name)
-    undo.redo(row, by=user)
+    undo.redo(row, by=user, skip_conflicts=body.skip_conflicts)
     return _describe(user, row)
 
 

@@ -35,6 +35,7 @@ REQUESTS = {
     "encrypt_storage --key-file": "PATCH storages/{} encrypt_to",
     "enqueue_base_backup": "POST pitr/servers/{}/base-backups",
     "enqueue_recovery": "POST recoveries",
+    "enqueue_repair": "POST repairs",
     "list_jobs": "GET jobs",
     "list_recovery_points": "GET pitr/servers/{}/points",
     "pitr_status": "GET pitr/servers",

@@ -208,7 +208,7 @@ def check_recovery(request: HttpRequest, body: RecoveryRequest) -> JsonResponse:
 @router.post("/recoveries", response={202: Job}, url_name="start-recovery")
 def start_recovery(request: HttpRequest, body: RecoveryRequest) -> JsonResponse:
     """Run the pre-flight check, and queue a recovery. The check's warnings are in `warnings`."""
-    return start_checked(request, body, partial(_check_recovery, caller(request), body))
+    return start_checked(request, body.confirm, partial(_check_recovery, caller(request), body))
 
 
 def _read_enable_request(request: HttpRequest, body: EnableRequest) -> tuple[Database, PitrSettings]:

@@ -121,7 +121,7 @@ def check_restore(request: HttpRequest, body: RestoreRequest) -> JsonResponse:
 @router.post("/restores", response={202: Job}, url_name="start-restore")
 def start_restore(request: HttpRequest, body: RestoreRequest) -> JsonResponse:
     """Run the pre-flight check, and queue a restore. The check's warnings are in `warnings`."""
-    return start_checked(request, body, partial(_check_restore, caller(request), body))
+    return start_checked(request, body.confirm, partial(_check_restore, caller(request), body))
 
 
 @router.post("/migrations/check", response=Check, url_name="check-migration")
@@ -133,7 +133,7 @@ def check_migration(request: HttpRequest, body: MigrationRequest) -> JsonRespons
 @router.post("/migrations", response={202: Job}, url_name="start-migration")
 def start_migration(request: HttpRequest, body: MigrationRequest) -> JsonResponse:
     """Run the pre-flight check, and queue a migration. The check's warnings are in `warnings`."""
-    return start_checked(request, body, partial(_check_migration, caller(request), body))
+    return start_checked(request, body.confirm, partial(_check_migration, caller(request), body))
 
 
 def check_response(checked: Checked[Any], notes: list[str]) -> JsonResponse:
@@ -141,19 +141,19 @@ def check_response(checked: Checked[Any], notes: list[str]) -> JsonResponse:
     return JsonResponse(values | {"notes": notes})
 
 
-def start_checked(request: HttpRequest, body: TargetRequest, check: Callable[[], Reviewed]) -> JsonResponse:
+def start_checked(request: HttpRequest, confirm: str | None, check: Callable[[], Reviewed]) -> JsonResponse:
     """Run a request's pre-flight check, and return 202 with its job unless that refuses it."""
 
     def approved() -> tuple[Callable[[], UUID], list[str]]:
         checked, notes = check()
         warnings = [*notes, *checked.result.warnings]
         try:
-            checked.approve(body.confirm)
+            checked.approve(confirm)
         except Blocked as error:
             raise ApiError(409, "preflight_failed", str(error)) from error
         except NotConfirmed as error:
             require_confirmation(None, checked.order.target_name, " ".join([f"{error}.", *warnings]))
-        return partial(checked.enqueue, body.confirm), warnings
+        return partial(checked.enqueue, confirm), warnings
 
     # The check is slow, so it runs before the transaction that records the idempotency key. A retry skips
     # it, because the first job may have changed the target by now.
@@ -188,8 +188,13 @@ def _find_source(user: User, body: RestoreRequest) -> tuple[BackupJob | Upload, 
             if upload := visible_to(user, uploads).first():
                 return upload, ""
             raise NotFound(f"Upload {body.upload} was not found. GET /api/uploads lists uploads.")
+    return backup_in(user, body.backup)
+
+
+def backup_in(user: User, reference: str) -> tuple[BackupJob, str]:
+    """Return the backup that the field `backup` names, and a note if it is partial or not the newest."""
     with value_of("backup"):
-        return choose_backup(user, body.backup, lambda text: find_backup(user, _parse_id("backup", text)))
+        return choose_backup(user, reference, lambda text: find_backup(user, _parse_id("backup", text)))
 
 
 def _check_migration(user: User, body: MigrationRequest) -> Reviewed:
@@ -217,12 +222,13 @@ def _endpoint(user: User, body: MigrationRequest, side: str) -> tuple[Database |
     return found.url, list(found.notes)
 
 
-def require_one(body: RequestBody, first: str, second: str) -> None:
-    given = [name for name in (first, second) if getattr(body, name) is not None]
+def require_one(body: RequestBody, *names: str) -> None:
+    given = [name for name in names if getattr(body, name) is not None]
     if not given:
-        raise ApiError(422, "missing_field", f"`{first}` or `{second}` is required.", first)
+        choices = " or ".join(f"`{name}`" for name in names)
+        raise ApiError(422, "missing_field", f"{choices} is required.", names[0])
     if len(given) > 1:
-        raise InvalidValue(second, f"Give either `{first}` or `{second}`, not both.")
+        raise InvalidValue(given[1], f"Give either `{given[0]}` or `{given[1]}`, not both.")
 
 
 def _parse_id(name: str, text: str) -> UUID:

@@ -22,6 +22,7 @@ ROUTERS = [
     "dashboard.api.backups.router",
     "dashboard.api.restores.router",
     "dashboard.api.pitr.router",
+    "dashboard.api.repairs.router",
     "dashboard.api.resources.router",
     "dashboard.api.lost.router",
     "dashboard.api.teams.router",

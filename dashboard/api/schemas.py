@@ -39,6 +39,51 @@ class JobRecovery(BaseModel):
     last_commit_at: Time | None = Field(description="The time of the last commit that was recovered.")
 
 
+class RepairedTable(BaseModel):
+    name: str
+    inserted: int
+    updated: int
+    deleted: int
+    unchanged: int = Field(description="Rows that already have their old state.")
+    conflicts: int
+    added_columns: list[str]
+
+
+class RepairConflict(BaseModel):
+    table: str
+    reason: str
+    rows: int
+
+
+class RepairCounts(BaseModel):
+    """The rows that are changed, without those that have conflicts."""
+
+    tables: list[RepairedTable]
+    conflicts: list[RepairConflict]
+    blocked_seconds: float = Field(description="How long writers had to wait.")
+
+
+class JobRepair(BaseModel):
+    """The request for a repair or its preview and, once it has ended, its counts. It has no row values."""
+
+    preview: bool
+    transaction: str | None
+    summary: str | None = Field(description="What the transaction did.")
+    database_oid: int | None = Field(description="The OID of the transaction's database.")
+    backup_id: Id | None
+    at: Time | None = Field(description="The time of the old rows, or that of the transaction's commit.")
+    tables: list[str]
+    columns: list[str]
+    where_columns: list[str]
+    skip_conflicts: bool
+    keep_tables: list[str]
+    keep_columns: list[str]
+    preview_id: Id | None = Field(description="The preview whose rows the job uses.")
+    result: RepairCounts | None
+    stopped_by_conflicts: bool = Field(description="The repair failed, and `result` was not applied.")
+    undo: RepairCounts | None = Field(description="The counts of the last undo or redo.")
+
+
 class Job(BaseModel):
     """A job, as commands print it with `--json`."""
 
@@ -70,6 +115,7 @@ class Job(BaseModel):
     kept_name: str | None = Field(description="The database or saved rows that are kept for undo or redo.")
     undone_at: Time | None = Field(description="When a restore or migration was undone. Redo clears it.")
     recovery: JobRecovery | None
+    repair: JobRepair | None
 
 
 def options_schema(name: str, fields: Iterable[options.Field]) -> type[RequestBody]:

@@ -10,12 +10,15 @@ from jobs.util.references import Option, Reference
 # The fields of a request that are not dump or restore options, by flag.
 REQUEST_FIELDS = {"as": "target_name", "key-file": "private_key"} | {
     "reset-recovery-setting": "recovery_settings",
+    "from": "backup",
+    **{flag: flag.replace("-", "_") for flag in ("transaction", "preview", "skip-conflicts")},
     **{
         flag: flag.replace("-", "_")
         for flag in ("mode", "preset", "staged", "into", "at", "slot-dropped", "allow-unlimited-wal")
     },
 }
 FIELDS = REQUEST_FIELDS | {field.option: field.name for field in (*RESTORE_FIELDS, *DUMP_FIELDS)}
+FIELDS |= {"column": "columns", "where": "where", "keep-table": "keep_tables", "keep-column": "keep_columns"}
 FIELDS |= {PREFIXED[f.option]: f"dump_options.{f.name}" for f in DUMP_FIELDS if f.option in PREFIXED}
 
 

@@ -12,7 +12,7 @@ import math
 import os
 import shlex
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 from uuid import UUID
 
@@ -131,24 +131,29 @@ class JobCommand(UserCommand):
         view = self.wait_for(job_id, user, options) if options["wait"] else listing.find_job(user, job_id)
         self.report(view, options)
 
-    def wait_for(self, job_id: UUID, user: User, options: Mapping[str, Any]) -> JobView:
+    def wait_for(
+        self, job_id: UUID, user: User, options: Mapping[str, Any], check: Callable[[], object] = str
+    ) -> JobView:
         try:
             quiet = options["verbosity"] == 0
-            return follow_job(job_id, user, self.stderr, quiet=quiet, timeout=options["timeout"])
+            return follow_job(job_id, user, self.stderr, quiet=quiet, timeout=options["timeout"], check=check)
         except WaitTimedOut as late:
             if options["json"] and late.view is not None:
                 self.print_json(late.view.as_dict())
             self.print_notice(
                 f"Stopped waiting after {options['timeout']:g}s. The job continues. To wait again, run "
-                f"`{command('wait_job')} {job_id}{_account_options(options)}`."
+                f"`{command('wait_job')} {job_id}{account_options(options)}`."
             )
             raise SystemExit(EXIT_TIMED_OUT) from None
         except KeyboardInterrupt:
             self.print_notice(
                 "Stopped waiting. The job continues. To cancel it, run "
-                f"`{command('cancel_job')} {job_id}{_account_options(options)}`."
+                f"`{command('cancel_job')} {job_id}{account_options(options)}`."
             )
             raise SystemExit(EXIT_INTERRUPTED) from None
+
+    def job_as_dict(self, view: JobView) -> dict[str, Any]:
+        return view.as_dict()
 
     def format_result(self, view: JobView) -> str:
         return format_result(view) + format_details(view)
@@ -159,7 +164,7 @@ class JobCommand(UserCommand):
         Exit with status 1 if the job failed or was cancelled.
         """
         if options["json"]:
-            self.print_json(view.as_dict())
+            self.print_json(self.job_as_dict(view))
         elif options["wait"]:
             self.print_line(self.format_result(view))
         elif not live_workers(view.queue).exists():
@@ -168,7 +173,7 @@ class JobCommand(UserCommand):
             raise SystemExit(1)
 
 
-def _account_options(options: Mapping[str, Any]) -> str:
+def account_options(options: Mapping[str, Any]) -> str:
     """Return the options with which another command acts in the same account."""
     return "".join(f" --{name} {shlex.quote(options[name])}" for name in ("user", "team") if options[name])
 

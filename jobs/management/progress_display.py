@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import shutil
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 from uuid import UUID
 
@@ -36,13 +36,19 @@ class WaitTimedOut(Exception):
 
 
 def follow_job(
-    job_id: UUID, user: User, stream: OutputWrapper, *, quiet: bool, timeout: float | None = None
+    job_id: UUID,
+    user: User,
+    stream: OutputWrapper,
+    *,
+    quiet: bool,
+    timeout: float | None = None,
+    check: Callable[[], object] = str,
 ) -> JobView:
     """Wait for a job to finish and return it, writing its progress to `stream` unless `quiet`.
 
     Warn once if its queue has no worker, and when a lock blocks it. Keep waiting through an outage of the
     metadata database. Raise `jobs.services.NotFound` if the job is deleted, and `WaitTimedOut` after
-    `timeout` seconds.
+    `timeout` seconds. `check` is called after each look at the unfinished job, and may raise.
     """
     display = _SilentDisplay() if quiet else _BarDisplay(stream) if stream.isatty() else _LineDisplay(stream)
     had_worker, blocker, last_seen = True, None, None
@@ -55,6 +61,7 @@ def follow_job(
             elif view.ended:
                 return view
             else:
+                check()
                 if had_worker and not has_worker:
                     display.notice(no_worker_message(view.queue))
                 had_worker = has_worker

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from datetime import datetime
 
 from jobs.history.listing import JobView
-from jobs.management.text import format_elapsed, format_size, format_time, printable
+from jobs.management.text import format_elapsed, format_seconds, format_size, format_time, printable
 from jobs.models.history import Proof, Status
 from jobs.pitr.recovery.times import format_time as format_exact_time
+from jobs.repair.order import recorded_report
 from pgbr.invocation import command
 
 MAX_WARNINGS = 20
@@ -39,6 +41,7 @@ def format_result(view: JobView, warnings: Sequence[str] | None = None) -> str:
         last = view.recovery.get("last_commit_at")
         moment = format_exact_time(datetime.fromisoformat(last)) if last else "before the base backup"
         lines += [f"  last commit recovered: {moment}"]
+    lines += _format_repair(view)
     if view.kept_name:
         undo = command(f"undo_restore {view.id}")
         lines += [f"  undo    `{undo}` (previous data: {printable(view.kept_name)})"]
@@ -52,6 +55,24 @@ def format_result(view: JobView, warnings: Sequence[str] | None = None) -> str:
     if len(warnings) > MAX_WARNINGS:
         lines += [f"  … and {len(warnings) - MAX_WARNINGS} more warnings"]
     return "\n".join(lines)
+
+
+def _format_repair(view: JobView) -> list[str]:
+    """Return the lines with the counts of a repair or its preview, and the command that applies a preview."""
+    if view.repair is None or (report := recorded_report(view.repair)) is None:
+        return []
+    is_preview = view.repair["preview"]
+    lines = [f"{'preview' if is_preview else 'changed'} {table}" for table in report.tables]
+    skipped = "skipped" if view.repair["skip_conflicts"] else "conflict:"
+    lines += [f"{skipped} {conflict}" for conflict in report.conflicts]
+    lines = [f"  {printable(line)}" for line in lines or ["no changes"]]
+    if is_preview and report.has_changes:
+        skip = " --skip-conflicts" if report.conflicts else ""
+        apply = f"{command('enqueue_repair')} {shlex.quote(view.database)} --apply {view.id}{skip}"
+        lines += [f"  Nothing was changed. To repair these rows, run `{printable(apply)}`."]
+    elif report.has_changes:
+        lines += [f"  writers were blocked for {format_seconds(report.blocked_seconds)}"]
+    return lines
 
 
 def no_worker_message(queue: str) -> str:

@@ -33,6 +33,7 @@ from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
 from jobs.repair import stored
 from jobs.repair.access import require_rights
+from jobs.repair.backup.check import check_selection
 from jobs.repair.order import RepairOrder, recorded_order
 from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
 from jobs.restore.enqueue import backup_payload, require_same_owner
@@ -65,7 +66,7 @@ def enqueue_repair(order: RepairOrder, *, by: User) -> UUID:
         )
         row.id = job_id
         row.save(force_insert=True)
-        stored.save_filter(job_id, order.selection.where)
+        stored.put_filter(job_id, order.selection.where)
         action = "preview repair" if order.mode == PREVIEW else "repair"
         record_action(by, action, order.server or database, job=str(job_id), target=order.target_name)
     return job_id
@@ -82,7 +83,7 @@ def check_repair(order: RepairOrder, *, by: User) -> CheckResult:
 
     Raises `InvalidFlags`, `ServiceError`, `PgToolsError` or `StoreError`.
     """
-    _validate(order, by)
+    row = _validate(order, by)
     conninfo = conninfo_for(order.database).with_connect_timeout(CONNECT_SECONDS)
     with interactive_call(by, "The pre-flight check"), ExitStack() as stack:
         folder = stack.enter_context(work_directory("check"))
@@ -94,6 +95,8 @@ def check_repair(order: RepairOrder, *, by: User) -> CheckResult:
             raise QueryFailed(
                 f'Asking {conninfo.host_label} about "{order.target_name}" failed: {reason}'
             ) from None
+    if not (findings or order.transaction or stored.find_changes(row)):
+        check_selection(order.database, order.target_name, order.backup, order.keys, order.selection, by=by)
     result = CheckResult(findings, FUTURE_DUMP, facts, order.mode, conninfo.host_label)
     return result if order.mode == PREVIEW else add_queue_warning(result, order.database, order.target_name)
 

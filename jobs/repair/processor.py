@@ -142,8 +142,10 @@ class _Run:
         except HasConflicts as failure:
             values = failure.values | self._result(failure.report, self._keep(changes, failure.report))
             values["repair"]["stopped_by_conflicts"] = True
-            raise FailedAtTarget(_explain_conflicts(self.job, failure.report), **values) from None
-        return Outcome(columns | self._result(report, []))
+            shown = f"The job's page and `{command('wait_job')} {self.job.id}` show the rows."
+            raise FailedAtTarget(f"{failure} {shown}", **values) from None
+        keep_skipped = partial(stored.put_samples, self.job.id, report.samples) if report.conflicts else None
+        return Outcome(columns | self._result(report, []), keep_skipped)
 
     def _read_changes(self, lock: TargetLock) -> Changes:
         order = self.order
@@ -181,7 +183,9 @@ class _Run:
         """Store the changes and the samples, and return any warning about them."""
         if self.is_stored is None:
             self.is_stored = stored.save_changes(self.job, changes, self.control)
-        stored.save_samples(self.job, [*report.samples, *self.shown], self.control)
+        stored.as_worker(
+            self.job, self.control, stored.put_samples, self.job.id, [*report.samples, *self.shown]
+        )
         return [] if self.is_stored else [NOT_STORED]
 
     def _result(self, report: Report, warnings: list[str]) -> dict[str, Any]:
@@ -190,13 +194,3 @@ class _Run:
         if not self.order.transaction and report.has_changes:
             warnings.append(f"{CANNOT_TELL} Check the counts: {format_counts(report)}.")
         return {"repair": (self.row.repair or {}) | {"result": report.as_dict()}, "warnings": warnings}
-
-
-def _explain_conflicts(job: Job, report: Report) -> str:
-    advice = "To repair the other rows, add `--skip-conflicts`."
-    if any(conflict.reason.startswith("changed later") for conflict in report.conflicts):
-        advice += " To keep the later writes to a column such as updated_at, add `--keep-column`."
-    return (
-        f"Nothing was changed, because the repair found {report.conflict_text}. {advice} To see the rows, "
-        f"run `{command('wait_job')} {job.id}`."
-    )

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import zlib
 from base64 import b64decode, b64encode
+from collections.abc import Callable
 from dataclasses import asdict
 from datetime import datetime, timedelta
 from functools import partial
@@ -39,7 +40,7 @@ FILE_PREFIX = "file "
 Where = tuple[tuple[str, str], ...]
 
 
-def save_filter(job_id: UUID, where: Where) -> None:
+def put_filter(job_id: UUID, where: Where) -> None:
     if where:
         _put(job_id, FILTER, 0, _seal_json(where))
 
@@ -52,8 +53,8 @@ def load_filter(row: RestoreJob) -> Where:
     return tuple((column, value) for column, value in where or ())
 
 
-def save_samples(job: Job, samples: list[Sample], control: JobControl) -> None:
-    _put_as_worker(job, SAMPLES, 0, _seal_json([asdict(sample) for sample in samples]), control)
+def put_samples(job_id: UUID, samples: list[Sample]) -> None:
+    _put(job_id, SAMPLES, 0, _seal_json([asdict(sample) for sample in samples]))
 
 
 def load_samples(row: RestoreJob) -> list[Sample] | None:
@@ -63,13 +64,13 @@ def load_samples(row: RestoreJob) -> list[Sample] | None:
 
 
 def available_until(row: RestoreJob) -> datetime | None:
-    """Return until when the job's samples can be viewed and its changes applied, or None if they cannot."""
+    """Return until when the job's samples can be viewed, or None if it has none."""
     return _unexpired().filter(job=row, part=SAMPLES).values_list("expires_at", flat=True).first()
 
 
 def save_changes(job: Job, changes: Changes, control: JobControl) -> bool:
     """Store the changes. Return False, and store nothing, if they exceed `MAX_STORED_BYTES`."""
-    control.retry_on_outage(partial(_discard_changes, job))
+    as_worker(job, control, _discard_changes, job.id)
     files: dict[str, int] = {}
     total = 0
     for path in sorted(filter(Path.is_file, changes.folder.iterdir())):
@@ -79,11 +80,11 @@ def save_changes(job: Job, changes: Changes, control: JobControl) -> bool:
                 control.check()
                 sealed = _seal(data)
                 if (total := total + len(sealed)) > MAX_STORED_BYTES:
-                    control.retry_on_outage(partial(_discard_changes, job))
+                    as_worker(job, control, _discard_changes, job.id)
                     return False
-                _put_as_worker(job, FILE_PREFIX + path.name, files[path.name], sealed, control)
+                as_worker(job, control, _put, job.id, FILE_PREFIX + path.name, files[path.name], sealed)
                 files[path.name] += 1
-    _put_as_worker(job, FILES, 0, _seal_json(files), control)
+    as_worker(job, control, _put, job.id, FILES, 0, _seal_json(files))
     return True
 
 
@@ -115,6 +116,16 @@ def purge_expired() -> int:
     return RepairChunk.objects.filter(expires_at__lte=Now()).delete()[0]
 
 
+def as_worker(job: Job, control: JobControl, write: Callable[..., None], *arguments: object) -> None:
+    """Call `write` if this worker still holds the job, waiting out an outage of the metadata database."""
+
+    def fenced() -> None:
+        with lock_claim(job):
+            write(*arguments)
+
+    control.retry_on_outage(fenced)
+
+
 def _unexpired() -> QuerySet[RepairChunk]:
     return RepairChunk.objects.filter(expires_at__gt=Now())
 
@@ -133,17 +144,8 @@ def _put(job_id: UUID, part: str, number: int, sealed: str) -> None:
     RepairChunk.objects.update_or_create(values, job_id=job_id, part=part, number=number)
 
 
-def _put_as_worker(job: Job, part: str, number: int, sealed: str, control: JobControl) -> None:
-    def write() -> None:
-        with lock_claim(job):
-            _put(job.id, part, number, sealed)
-
-    control.retry_on_outage(write)
-
-
-def _discard_changes(job: Job) -> None:
-    with lock_claim(job):
-        RepairChunk.objects.filter(job_id=job.id).exclude(part=FILTER).delete()
+def _discard_changes(job_id: UUID) -> None:
+    RepairChunk.objects.filter(job_id=job_id).exclude(part=FILTER).delete()
 
 
 def _load(job_id: UUID, part: str, number: int = 0) -> bytes | None:

@@ -38,6 +38,11 @@ def refuse_repeat(row: RestoreJob) -> list[RestoreJob]:
                 f"Job {other.id} has the same changes, and its Undo or Redo has not ended. Try again in a "
                 "minute."
             )
+        if other.undone_at and (repair.get("undo") or {}).get("conflicts"):
+            raise Conflict(
+                f"Job {other.id} has made the same changes, and its Undo skipped some of them. Redo that job "
+                "instead."
+            )
         if repair.get("result") and not repair.get("stopped_by_conflicts") and other.undone_at is None:
             refuse_applied(other, Report.from_dict(repair["result"]))
     return [other for other in others if other.temporary_name is not None]

@@ -6,11 +6,12 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.management.base import JobCommand, add_json_option, add_timeout_option, add_user_option
+from jobs.management.base import add_json_option, add_timeout_option, add_user_option
 from jobs.management.ids import JOB_ID_HELP, resolve_id
+from jobs.management.repair_rows import RowsCommand
 
 
-class Command(JobCommand):
+class Command(RowsCommand):
     help = "Wait for a job and print its result. Exit with status 1 if it failed or was cancelled."
 
     def add_arguments(self, parser: CommandParser) -> None:

@@ -1,0 +1,171 @@
+"""The operations that start repairs and their previews, and that return sample rows."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Literal
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.http import HttpRequest, JsonResponse
+from ninja import Router
+from pydantic import BaseModel, Field
+
+from dashboard.api.errors import value_of
+from dashboard.api.requests import caller
+from dashboard.api.restores import WRITE_ONLY, Reviewed, backup_in, require_one, start_checked
+from dashboard.api.schemas import Job, RequestBody, Time, options_schema
+from jobs import services
+from jobs.catalog.latest import LATEST_PREFIX
+from jobs.crypto.age import parse_private_keys
+from jobs.errors import InvalidValue, ServiceError
+from jobs.orders import repair
+from jobs.orders.approval import check_order
+from jobs.orders.build import MAX_KEY_CHARS
+from jobs.pitr.recovery.latest import resolve_time
+from jobs.pitr.servers import find_server
+from jobs.repair.access import find_repair, view_rows
+from jobs.repair.order import REPAIR_FIELDS
+
+router = Router(tags=["Repairs"])
+
+ConnectionOptions: Any = options_schema("RepairConnectionOptions", REPAIR_FIELDS)
+
+
+class ApplyOptions(ConnectionOptions):  # type: ignore[misc]
+    keep_tables: list[str] = Field([], description="Patterns of tables to leave as they are.")
+    keep_columns: list[str] = Field(
+        [], description="Columns in which a later write is kept, and no conflict."
+    )
+
+
+class RepairOptions(ApplyOptions):
+    tables: list[str] = Field([], description="Patterns of the tables. `backup` and `at` require them.")
+    columns: list[str] = Field([], description="Restore these columns' old values instead of missing rows.")
+    where: list[str] = Field(
+        [], description="Only the rows that had these values, as COLUMN=VALUE.", json_schema_extra=WRITE_ONLY
+    )
+    source_database: str | None = Field(None, description="With `at`, the database to read on the server.")
+
+
+class ApplyRequest(RequestBody):
+    preview: bool = Field(False, description="Change nothing, and store the counts and sample rows.")
+    skip_conflicts: bool = Field(False, description="Repair the rows without a conflict.")
+    options: ApplyOptions = Field(default_factory=ApplyOptions)
+    private_key: str | None = Field(
+        None,
+        max_length=MAX_KEY_CHARS,
+        description="The key of an encrypted source. It is erased when the job ends.",
+        json_schema_extra=WRITE_ONLY,
+    )
+    confirm: str | None = Field(None, description="The target's name on its server. A preview needs none.")
+
+
+class RepairRequest(ApplyRequest):
+    model_config = {
+        "json_schema_extra": {
+            "examples": [{"database": "shop", "backup": "latest:shop", "options": {"tables": ["orders"]}}]
+        }
+    }
+
+    database: str = Field(description="The name in pgbr of the database to repair.")
+    into: str | None = Field(None, description="Another database to repair with the rows of `database`.")
+    transaction: str | None = Field(None, description="The ID of the transaction to revert.")
+    backup: str | None = Field(None, description=f"Instead: a backup's ID, or {LATEST_PREFIX}NAME.")
+    at: str | None = Field(None, description="Instead: the time to take rows from, as for a recovery.")
+    options: RepairOptions = Field(default_factory=RepairOptions)
+
+
+class SampleRow(BaseModel):
+    table: str
+    action: Literal["insert", "update", "delete", "none"]
+    columns: list[str]
+    old: list[str | None] | None = Field(description="The values as text, or null if the row did not exist.")
+    current: list[str | None] | None
+    key: list[str] = Field(description="The columns that identify the row.")
+    changed: list[str] = Field(description="The columns that an update sets.")
+    conflict: str = Field(description="Why the action is not taken. It is empty if there is no conflict.")
+
+
+class Samples(BaseModel):
+    samples: list[SampleRow]
+    samples_expire_at: Time
+
+
+@router.post("/repairs", response={202: Job}, url_name="start-repair")
+def start_repair(request: HttpRequest, body: RepairRequest) -> JsonResponse:
+    """Run the pre-flight check, and queue a repair or its preview. The counts will be in `repair.result`."""
+    with _in_options():
+        return start_checked(request, body.confirm, partial(_check_repair, caller(request), body))
+
+
+@router.post("/repairs/{id}/apply", response={202: Job}, url_name="apply-repair")
+def apply_repair(request: HttpRequest, id: UUID, body: ApplyRequest) -> JsonResponse:
+    """Queue a repair with the rows that a preview stored. The body's choices are added to the preview's."""
+
+    def check() -> Reviewed:
+        user = caller(request)
+        order = repair.build_apply(find_repair(user, id), _choices(body), by=user)
+        return check_order(order, by=user), []
+
+    with _in_options():
+        return start_checked(request, body.confirm, check)
+
+
+@router.get("/repairs/{id}/samples", response=Samples, url_name="get-repair-samples")
+def get_samples(request: HttpRequest, id: UUID) -> JsonResponse:
+    """Return the sample rows of a preview, or of a repair that conflicts stopped. Each view is audited."""
+    user = caller(request)
+    values = view_rows(find_repair(user, id), by=user)
+    return JsonResponse(values.as_dict(), headers={"Cache-Control": "no-store"})
+
+
+@contextmanager
+def _in_options() -> Iterator[None]:
+    """Attribute an invalid choice in the block to its field in `options`, if it is one of those."""
+    try:
+        yield
+    except InvalidValue as error:
+        if error.field in RepairOptions.model_fields:
+            error.field = f"options.{error.field}"
+        raise
+
+
+def _choices(body: ApplyRequest) -> repair.RepairChoices:
+    with value_of("private_key"):
+        keys = parse_private_keys(body.private_key or "")
+    given = body.options.model_dump(exclude_unset=True, exclude={"source_database"})
+    flags = {field.name: given.pop(field.name) for field in REPAIR_FIELDS if field.name in given}
+    return repair.read_repair_choices(
+        preview=body.preview, skip_conflicts=body.skip_conflicts, options=flags, keys=keys, **given
+    )
+
+
+def _check_repair(user: User, body: RepairRequest) -> Reviewed:
+    require_one(body, "transaction", "backup", "at")
+    if body.options.source_database is not None and body.at is None:
+        raise InvalidValue("source_database", "`--source-database` is only for `--at`.")
+    choices = _choices(body)
+    with value_of("database" if body.into is None else "into"):
+        into = services.find_database(user, body.database if body.into is None else body.into)
+    if body.backup is not None:
+        backup, note = backup_in(user, body.backup)
+        return check_order(repair.build_backup_repair(backup, into, choices), by=user), [note] if note else []
+    with value_of("database"):
+        server = find_server(body.database, user)
+    if body.transaction is not None:
+        return check_order(repair.build_revert(server, into, choices, body.transaction, by=user), by=user), []
+    with value_of("at", ServiceError):
+        moment = resolve_time(server, body.at or "")
+    notes: list[str] = []
+    order = repair.build_time_repair(
+        server,
+        into,
+        choices,
+        named=body.database,
+        source_database=body.options.source_database,
+        moment=moment,
+        by=user,
+        notify=notes.append,
+    )
+    return check_order(order, by=user), notes
