@@ -52,11 +52,12 @@ from jobs.restore.default_mode import (
 )
 from jobs.restore.enqueue import RestoreOrder, require_dump, require_visible
 from jobs.restore.inventories import backup_file_inventory, restored_part
+from jobs.restore.later_rows_check import check_later_rows
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.losses import Losses, loss_findings, predict_losses
 from jobs.restore.preflight.run import blocking_findings, sort_by_severity
 from jobs.restore.preflight.superuser import check_script
-from jobs.restore.prepare import RestoreSpec, run_preflight
+from jobs.restore.prepare import PreflightResult, RestoreSpec, run_preflight
 from jobs.restore.processor import restore_spec
 from jobs.restore.target import maintenance, sessions
 from jobs.restore.target.names import MAX_NAME_BYTES
@@ -155,6 +156,7 @@ class CheckResult:
     host: str
     losses: Losses = field(default_factory=Losses)
     in_place: bool = False  # whether the selected tables are restored in place
+    preflight: PreflightResult | None = field(default=None, repr=False, compare=False)
 
     @property
     def stops(self) -> bool:
@@ -200,8 +202,11 @@ def check_restore(order: RestoreOrder, *, by: User) -> CheckResult:
             spec = replace(spec, globals_sql=partial(artifact.read_globals, copies))
         inventory = partial(backup_file_inventory, stored, contents, control.stopped)
         found = check_target(conninfo, order.target_name, spec, inventory, stack)
-    if found.facts.exists:
-        require_own_target(by, conninfo, order.target_name)
+        if found.facts.exists:
+            require_own_target(by, conninfo, order.target_name)
+        if found.preflight and not found.stops:
+            later = check_later_rows(conninfo, stored, contents, found.preflight)
+            found = replace(found, findings=[*later, *found.findings])
     return add_queue_warning(found, order.database, order.target_name)
 
 
@@ -260,7 +265,9 @@ def check_target(
         found += check_script(source(), facts, spec.flags, mode)
     found = sort_by_severity(found)
     in_place, default, host = preflight.tables is not None, compared.default_mode, conninfo.host_label
-    return CheckResult(found, spec.contents, preflight.facts, default, host, compared.losses, in_place)
+    return CheckResult(
+        found, spec.contents, preflight.facts, default, host, compared.losses, in_place, preflight
+    )
 
 
 def _returns_tables(spec: RestoreSpec, facts: TargetFacts) -> bool:

@@ -30,6 +30,7 @@ from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.losses import Losses
 from jobs.restore.preflight.pg_cron import check_scheduler
 from jobs.restore.preflight.target_state import check_database, check_server
+from jobs.restore.tables.later_rows import COUNTED_LATER, uncounted_finding
 from jobs.restore.target.protection import protection_reason
 from jobs.util.text import format_names, pluralize
 
@@ -64,6 +65,10 @@ def check_target(
     ]
     if inside is not None and (mode == "replace" or (flags.clean and not in_place)):
         found += _check_unlogged(inside, name)
+    if losses.unverified and not flags.as_table:
+        where = f'"{name}"' if mode == "replace" else format_names(losses.unverified)
+        detail = f"The recovered rows are known only after the replay. {COUNTED_LATER if in_place else ''}"
+        found.append(uncounted_finding(where, detail.strip()))
     if losses.unverified and not in_place:
         found.append(
             Finding(

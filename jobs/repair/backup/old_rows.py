@@ -11,7 +11,7 @@ from jobs.repair.backup.narrowing import Narrowing
 from jobs.repair.backup.plan import AS_TABLE_ADVICE, ComparedTable, RepairPlan
 from jobs.restore.rows.catalog import Reference, qualified
 from jobs.restore.rows.errors import without_values
-from jobs.restore.tables.in_place_restore import ScriptSource, load_rows
+from jobs.restore.tables.in_place_restore import ScriptSource, create_staging_table, load_rows
 from jobs.restore.tables.transaction import Transaction
 from jobs.util.text import quote_identifier
 
@@ -32,9 +32,9 @@ class OldRows:
         conditions = {one.table.oid: self._value_conditions(one) for one in plan.narrowings}
         for oid, table in self._tables.items():
             with without_values(f"Loading the old rows of {table.live.name}"):
-                columns = ", ".join(f"{quote_identifier(column.name)} text" for column in table.old)
-                self._run(f"CREATE TEMPORARY TABLE {self._staged[oid]} ({columns})")
-                load_rows(transaction, plan.dump.toc, table.data, ("pg_temp", self._staged[oid]), scripts)
+                staged = "pg_temp", self._staged[oid]
+                create_staging_table(self._session, staged, table.old)
+                load_rows(transaction, plan.dump.toc, table.data, staged, scripts)
         for narrowing in plan.narrowings:
             self._narrow(narrowing, conditions[narrowing.table.oid])
         for table in plan.tables:

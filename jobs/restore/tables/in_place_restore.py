@@ -20,7 +20,7 @@ from psycopg import sql
 
 from jobs.models.history import WritingRow
 from jobs.pgtools import undo_names
-from jobs.pgtools.archive.columns import columns_of
+from jobs.pgtools.archive.columns import Column, columns_of
 from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.relations import RelationKey
 from jobs.pgtools.archive.select import format_use_list
@@ -34,7 +34,7 @@ from jobs.processors.errors import as_job_failure
 from jobs.queue.job import Job
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.preflight.losses import Losses, loss_warnings
-from jobs.restore.tables import journal
+from jobs.restore.tables import journal, later_rows
 from jobs.restore.tables.findings import AS_TABLE_ADVICE
 from jobs.restore.tables.foreign_keys import ForeignKeyConflict
 from jobs.restore.tables.journal import Journal, Step, create_schema
@@ -84,11 +84,16 @@ def stage_tables(
     create_schema(transaction.session, journal)
     for table in journal.tables:
         staged = journal.undo_table(table)
-        columns = (sql.SQL("{} text").format(sql.Identifier(column.name)) for column in table.columns)
-        create = sql.SQL("CREATE UNLOGGED TABLE {} ({})")
-        transaction.session.execute(create.format(sql.Identifier(*staged), sql.SQL(", ").join(columns)))
+        create_staging_table(transaction.session, staged, table.columns)
         load_rows(transaction, toc, plan.data[table.key], staged, scripts)
     return journal
+
+
+def create_staging_table(session: Session, staged: RelationKey, columns: Iterable[Column]) -> None:
+    """Create a table that takes a dump's values as text. It is temporary if its schema is pg_temp."""
+    kind = sql.SQL("TEMPORARY" if staged[0] == "pg_temp" else "UNLOGGED")
+    texts = sql.SQL(", ").join(sql.SQL("{} text").format(sql.Identifier(column.name)) for column in columns)
+    session.execute(sql.SQL("CREATE {} TABLE {} ({})").format(kind, sql.Identifier(*staged), texts))
 
 
 def load_rows(
@@ -159,27 +164,34 @@ def restore_tables(job: Job, plan: TablePlan, archive: Path, loader: ArchiveLoad
         session.close()
     emptied = loss_warnings(Losses(emptied=tuple(sorted(map(qualified_name, switched.emptied)))), lock.name)
     loader.warnings += transaction.grants.warnings() if transaction.grants else ()
-    columns = _undo_columns(switched.journal, switched.oid, loader.flags)
+    columns = undo_columns(switched.journal.name, switched.oid, loader.flags)
     return Outcome(columns | {"log": loader.log, "warnings": emptied + loader.warnings})
 
 
 def committed_columns(lock: TargetLock, row: WritingRow) -> dict[str, Any] | None:
     """Return the history columns to save if a table restore was committed but not recorded.
 
-    Otherwise return None. The job writes the journal's name into `temporary_name` just before it commits.
+    Otherwise return None.
+    """
+    found = find_committed(lock, row)
+    return undo_columns(found[0].name, found[1], RestoreFlags.from_dict(row.flags)) if found else None
+
+
+def find_committed(lock: TargetLock, row: WritingRow) -> tuple[Journal, int] | None:
+    """Return a job's journal and its oid, if the job has committed without recording that.
+
+    The job writes the journal's name into `temporary_name` before it commits.
     """
     if row.temporary_name != undo_names.undo_schema_name(row.pk) or not lock.has_database(lock.name):
         return None
-    flags = RestoreFlags.from_dict(row.flags)
     with lock.open_session(lock.name) as session:
-        Transaction(session, flags, lambda: False)
-        found = journal.find(session, row.temporary_name, None)
-    return _undo_columns(*found, flags) if found else None
+        Transaction(session, RestoreFlags.from_dict(row.flags), lambda: False)
+        return journal.find(session, row.temporary_name, None)
 
 
-def _undo_columns(journal: Journal, oid: int, flags: RestoreFlags) -> dict[str, Any]:
+def undo_columns(name: str, oid: int, flags: RestoreFlags) -> dict[str, Any]:
     until = datetime.now(UTC) + timedelta(days=flags.keep_days) if flags.keep_days else None
-    return {"kept_name": journal.name, "kept_oid": oid, "kept_until": until, "temporary_name": None}
+    return {"kept_name": name, "kept_oid": oid, "kept_until": until, "temporary_name": None}
 
 
 def _prepare_commit(
@@ -202,6 +214,7 @@ def _prepare_commit(
             save_history(job, control, temporary_name=name)
             loader.phase = "replacing rows"
             switched = switch(transaction, journal)
+            loader.warnings[:0] = later_rows.warnings_after(session, switched.journal)
         control.check()
         lock.confirm()
     except (JobFailed, Interrupted) as failure:
