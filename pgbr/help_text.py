@@ -40,6 +40,7 @@ GROUPS = {
         "disable_pitr": "Disable point-in-time recovery and drop its slot",
         "pitr_status": "Show the recovery windows, lag and problems",
         "list_recovery_points": "List the drops and truncations found in the WAL",
+        "list_transactions": "List large transactions, or search the WAL for any",
         "enqueue_recovery": "Recover a database or table to a point in time",
         "recover_server": "Recover a whole server into a data directory",
         "enqueue_base_backup": "Take a base backup for point-in-time recovery",
