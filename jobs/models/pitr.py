@@ -300,7 +300,11 @@ class LargeTransaction(ServerRow):
         ]
 
     def __str__(self) -> str:
-        return str(self.xid)
+        return self.public_id
+
+    @property
+    def public_id(self) -> str:
+        return f"{self.timeline}-{self.commit_lsn:X}-{self.xid}"
 
 
 class CatalogNames(ServerRow):

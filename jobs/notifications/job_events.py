@@ -24,6 +24,7 @@ from jobs.models.notification import EventKind
 from jobs.models.queue import QueueStatus
 from jobs.notifications.event_routing import Event, enqueue_events
 from jobs.notifications.message import Message
+from jobs.notifications.transaction_events import transaction_events
 from jobs.notifications.watermark import Watermark
 from jobs.processors.summaries import format_problems, shorten_error, subject_of, warnings_of
 from jobs.util.text import valid_uuids
@@ -38,9 +39,11 @@ OVERLAP = timedelta(minutes=5)
 
 
 def enqueue_job_events(watermark: Watermark, targets: Sequence[NotificationTarget]) -> int:
-    """Enqueue notifications for jobs that finished since the last scan, and return their number."""
-    jobs = list(_finished_jobs((watermark.last or watermark.now) - OVERLAP, targets))
+    """Enqueue notifications for the jobs and transactions since the last scan, and return their number."""
+    since = (watermark.last or watermark.now) - OVERLAP
+    jobs = list(_finished_jobs(since, targets))
     events = [event for found in _with_history(jobs) for event in _events(*found)]
+    events += transaction_events(since, targets)
     watermark.advance()
     return enqueue_events(events, targets)
 

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from functools import partial
 from itertools import chain, islice
 from typing import Any, TypeVar
 
@@ -35,14 +34,16 @@ from jobs.catalog.sweep.task import request_sweep
 from jobs.db.sql import execute, sanitize_text
 from jobs.errors import Conflict
 from jobs.models import BackupCopy, BackupJob, Storage
-from jobs.models.pitr import BaseBackup, PitrServer, RecoveryPoint, WalFile, WalTimeline
+from jobs.models.pitr import BaseBackup, LargeTransaction, PitrServer, RecoveryPoint, WalFile, WalTimeline
 from jobs.pitr import layout
 from jobs.pitr.base_backup.manifest import BaseManifest, parse_base_manifest
+from jobs.pitr.large_transactions import save_transactions
 from jobs.pitr.servers import require_superuser
 from jobs.pitr.stored_metadata import (
     MAX_HISTORY_BYTES,
     parse_description,
     parse_stored_history,
+    parse_transactions,
     parse_wal_manifest,
 )
 from jobs.pitr.wal_files import DELETE_DELAY
@@ -220,15 +221,22 @@ class _Importer:
     def _import_wal(self) -> None:
         rows = WalFile.objects.filter(server_id=self._server.pk)
         keys = self._new_keys(layout.WAL, set(rows.values_list("storage_key", flat=True)))
-        for batch in self._parse_all(keys, partial(parse_wal_manifest, self._server)):
+        for batch in self._parse_all(keys, self._parse_wal_manifest):
             self._found.wal_files += len(batch)
             if not self._dry_run:
                 with transaction.atomic():
-                    WalFile.objects.bulk_create([file for file, _ in batch], ignore_conflicts=True)
-                    points = [point for _, points in batch for point in points]
+                    WalFile.objects.bulk_create([file for file, _, _ in batch], ignore_conflicts=True)
+                    points = [point for _, points, _ in batch for point in points]
                     RecoveryPoint.objects.bulk_create(points, BATCH_SIZE, ignore_conflicts=True)
+                    save_transactions(self._server, [row for _, _, rows in batch for row in rows])
         if self._found.wal_files and not self._dry_run:
             execute(SUPERSEDE_SQL, {"server": self._server.pk, "delay": DELETE_DELAY})
+
+    def _parse_wal_manifest(
+        self, content: Mapping[str, Any], key: str, size: int
+    ) -> tuple[WalFile, list[RecoveryPoint], list[LargeTransaction]]:
+        file, points = parse_wal_manifest(self._server, content, key, size)
+        return file, points, parse_transactions(self._server, content)
 
     def _import_base_backups(self) -> None:
         copies = BackupCopy.objects.filter(

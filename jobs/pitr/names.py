@@ -12,7 +12,7 @@ from django.utils import timezone
 from jobs.models.pitr import CatalogNames, PitrServer
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import ConnectionFailed, LoginRefused, PgToolsError
-from jobs.pgtools.wal.catalog import Catalog, DatabaseRow, read_catalog
+from jobs.pgtools.wal.catalog import Catalog, Column, DatabaseRow, read_catalog
 from jobs.pgtools.wal.tables import KnownTables, Table
 from jobs.pitr.logins import Logins
 
@@ -35,26 +35,29 @@ class DatabaseNames:
             {int(oid): Table(*values) for oid, values in stored.get("tables", {}).items()},
             {int(oid): name for oid, name in stored.get("schemas", {}).items()},
             is_complete=self._row.read_at is not None,
+            columns={
+                int(oid): [Column(*each) for each in columns]
+                for oid, columns in stored.get("columns", {}).items()
+            },
         )
 
-    def save(self) -> None:
-        """Save the row if it has changed."""
+    def save(self) -> bool:
+        """Save the row if it has changed, and return whether it had."""
         row = self._row
         relations = {
             "tables": {str(oid): list(vars(table).values()) for oid, table in self.known.tables.items()},
             "schemas": {str(oid): name for oid, name in self.known.schemas.items()},
+            "columns": {str(oid): list(map(list, columns)) for oid, columns in self.known.columns.items()},
         }
-        if (relations, self.name, self.known.is_complete) != (
-            row.relations,
-            row.database_name,
-            bool(row.read_at),
-        ):
+        stored = (row.relations, row.database_name, bool(row.read_at))
+        if has_changed := (relations, self.name, self.known.is_complete) != stored:
             read_at = timezone.now() if self.known.is_complete else None
             CatalogNames.objects.update_or_create(
                 server_id=row.server_id,
                 database_oid=row.database_oid,
                 defaults={"database_name": self.name, "relations": relations, "read_at": read_at},
             )
+        return has_changed
 
 
 class CatalogReader:
@@ -131,8 +134,8 @@ class CatalogReader:
         return catalog
 
 
-def save_databases(server: PitrServer, reader: CatalogReader, indexed_lsn: int) -> None:
-    """Save the names of the listed databases, and forget those whose drop has been indexed."""
+def save_databases(server: PitrServer, reader: CatalogReader, indexed_lsn: int) -> set[int]:
+    """Save the databases' names, forget those whose drop is indexed, and return the OIDs of new names."""
     rows = CatalogNames.objects.filter(server=server)
     stored = dict(rows.values_list("database_oid", "database_name"))
     changed = [
@@ -150,3 +153,4 @@ def save_databases(server: PitrServer, reader: CatalogReader, indexed_lsn: int) 
         rows.filter(database_oid__in=gone, relations__gone_lsn__lt=indexed_lsn).delete()
         for row in rows.filter(database_oid__in=gone).exclude(relations__has_key="gone_lsn"):
             rows.filter(pk=row.pk).update(relations=row.relations | {"gone_lsn": reader.lsn})
+    return {row.database_oid for row in changed}

@@ -39,8 +39,9 @@ class PointFinder:
     """
 
     def __init__(self, server: PitrServer, conninfo: Conninfo, folder: Path) -> None:
-        self._server = server
-        self._reader = CatalogReader(conninfo, folder, Logins(server))
+        self.server = server
+        self.reader = CatalogReader(conninfo, folder, Logins(server))
+        self.changed_databases: set[int] = set()  # Their stored names changed since this was last emptied.
         self._indexed_lsn = 0
         self._changed_lsn = 0
 
@@ -48,12 +49,13 @@ class PointFinder:
         """Read the catalogs that are due. Call this at the start and then regularly. It is usually free."""
         deadline = time.monotonic() + READ_SECONDS
         self._list_databases(now=False)
-        for database_oid in self._reader.due():
-            if catalog := self._reader.read(database_oid, None):
-                names = DatabaseNames(self._server, database_oid)
+        for database_oid in self.reader.due():
+            if catalog := self.reader.read(database_oid, None):
+                names = DatabaseNames(self.server, database_oid)
                 names.known.forget_gone(self._indexed_lsn)
                 names.known.learn_from_catalog(catalog, None, self._changed_lsn)
-                names.save()
+                if names.save():
+                    self.changed_databases.add(database_oid)
             if time.monotonic() > deadline:
                 break
 
@@ -73,23 +75,23 @@ class PointFinder:
             not isinstance(e, SchemaChange) or e.created_files or e.removed_files for e in index.events
         )
         is_reachable = (
-            self._list_databases(now=changes_files or not self._reader.databases) or not changes_files
+            self._list_databases(now=changes_files or not self.reader.databases) or not changes_files
         )
         drops = [each for each in index.events if isinstance(each, DatabaseDrop)]
         points = [self._database_point(drop) for drop in drops]
         for database_oid, each in changes.items():
             points += self._table_points(database_oid, each, is_reachable and time.monotonic() < deadline)
         for point in points:
-            point.server, point.timeline = self._server, index.timeline
+            point.server, point.timeline = self.server, index.timeline
         return self._without_inherited([point for point in points if not is_own(point)], index.timeline)
 
     def _list_databases(self, *, now: bool) -> bool:
-        if listed := self._reader.list_databases(now=now):
-            save_databases(self._server, self._reader, self._indexed_lsn)
+        if listed := self.reader.list_databases(now=now):
+            self.changed_databases |= save_databases(self.server, self.reader, self._indexed_lsn)
         return listed
 
     def _database_point(self, drop: DatabaseDrop) -> RecoveryPoint:
-        rows = CatalogNames.objects.filter(server=self._server, database_oid=drop.database_oid)
+        rows = CatalogNames.objects.filter(server=self.server, database_oid=drop.database_oid)
         return RecoveryPoint(
             kind=PointKind.DROP_DATABASE,
             time=drop.time,
@@ -101,19 +103,19 @@ class PointFinder:
     def _table_points(
         self, database_oid: int, changes: list[SchemaChange], read: bool
     ) -> list[RecoveryPoint]:
-        names = DatabaseNames(self._server, database_oid)
+        names = DatabaseNames(self.server, database_oid)
         known = names.known
         known.forget_gone(self._indexed_lsn)
         for change in changes:
             known.learn_from_wal(change)
         files_now = {}
         if oids := {oid for change in changes if known.may_concern(change) for oid in touched(change)}:
-            if read and (catalog := self._reader.read(database_oid, oids)):
+            if read and (catalog := self.reader.read(database_oid, oids)):
                 known.learn_from_catalog(catalog, oids, self._changed_lsn)
                 if catalog.lsn > self._changed_lsn:
                     files_now = {oid: row.file for oid, row in catalog.tables.items()}
             else:
-                self._reader.mark_due(database_oid)
+                self.reader.mark_due(database_oid)
         is_temporary = read and is_temporary_name(names.name)
         restores = _restore_periods(database_oid, names.name) if any(c.removed_files for c in changes) else []
 
@@ -136,7 +138,8 @@ class PointFinder:
             for oid, kind in known.apply(change, files_now).items()
             if kind != PointKind.TRUNCATE or not is_loading(change, oid)
         ]
-        names.save()
+        if names.save():
+            self.changed_databases.add(database_oid)
         return [] if is_temporary else points
 
     def _without_inherited(self, points: list[RecoveryPoint], timeline: int) -> list[RecoveryPoint]:
@@ -144,7 +147,7 @@ class PointFinder:
         if timeline == 1 or not points:
             return points
         earlier = RecoveryPoint.objects.filter(
-            server=self._server, timeline__lt=timeline, time__in={point.time for point in points}
+            server=self.server, timeline__lt=timeline, time__in={point.time for point in points}
         )
         seen = set(earlier.values_list("stop_lsn", "time"))
         return [point for point in points if (point.stop_lsn, point.time) not in seen]

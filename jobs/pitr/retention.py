@@ -31,7 +31,7 @@ from jobs.db.connections import describe_outage, release_connection
 from jobs.db.lease import Lease, take_until_round_ends
 from jobs.models import BackupJob
 from jobs.models.base import Queue
-from jobs.models.pitr import BaseBackup, PitrServer, RecoveryPoint, WalFile, WalGap
+from jobs.models.pitr import BaseBackup, LargeTransaction, PitrServer, RecoveryPoint, WalFile, WalGap
 from jobs.models.queue import QueueStatus
 from jobs.pgtools.wal.lsn import segment_start
 from jobs.pitr.base_backup.enqueue import request_base_backup
@@ -139,6 +139,7 @@ def _expire(server: PitrServer, chains: list[Chain], *, unanchored: bool) -> Non
     if not (unanchored and running.exists()):
         _expire_wal(server, chains[-1], [base for base in bases if base.consistent_at >= horizon], cutoff)
     RecoveryPoint.objects.filter(server=server, time__lt=horizon).delete()
+    LargeTransaction.objects.filter(server=server, time__lt=horizon).delete()
     WalGap.objects.filter(server=server, detected_at__lt=horizon).delete()
 
 

@@ -12,15 +12,17 @@ from typing import Any
 
 from jobs.catalog.adopt.manifest_record import MAX_NAME_LENGTH, SHA256_PATTERN, InvalidManifest
 from jobs.db.sql import sanitize_text
-from jobs.models.pitr import PitrServer, PointKind, RecoveryPoint, WalFile
+from jobs.models.pitr import LargeTransaction, PitrServer, PointKind, RecoveryPoint, WalFile
 from jobs.pgtools.wal.indexer import minute_of
 from jobs.pgtools.wal.lsn import parse_history, parse_lsn, segment_start
 from jobs.pitr.layout import FORMAT_VERSION
+from jobs.pitr.transactions.summary import DroppedColumn, TableCounts, Transaction, TransactionId
 from jobs.pitr.wal_files import segment_bytes_of
 from jobs.pitr.wal_manifest import MAX_COMMIT_MINUTES
 from jobs.storage.object_names import ENCRYPTED_SUFFIX
 
 MAX_INTEGER, MAX_OID, MAX_LSN = 2**31 - 1, 2**32 - 1, 2**63 - 1
+MAX_ROWS = 10**13  # The sum of a manifest's counts fits a bigint.
 MAX_KEEP_DAYS = 36500
 SEGMENT_SIZES = [2**power for power in range(20, 31)]  # those that initdb accepts
 MAX_TEXT_LENGTH = 1000
@@ -72,6 +74,14 @@ def parse_wal_manifest(
     if recorded != size:
         raise InvalidManifest(f"it has {size} bytes, but its manifest specifies {recorded}")
     return file, points
+
+
+def parse_transactions(server: PitrServer, content: Mapping[str, Any]) -> list[LargeTransaction]:
+    """Return the unsaved large transactions of a WAL manifest. Bad ones cost no WAL, so they are ignored."""
+    try:
+        return [_transaction(each).to_row(server) for each in content.get("transactions", ())]
+    except MALFORMED:
+        return []
 
 
 def parse_stored_history(name: str, content: bytes) -> tuple[int, str]:
@@ -139,6 +149,32 @@ def _point(server: PitrServer, content: Mapping[str, Any]) -> RecoveryPoint:
         database_name=_text(content["database"]),
         schema_name=_text(content["schema"]),
         table_name=_text(content["table"]),
+    )
+
+
+def _transaction(content: Mapping[str, Any]) -> Transaction:
+    timeline, xid = _integer(content["timeline"], 1, MAX_INTEGER), _integer(content["xid"], 0, MAX_OID)
+    tables = (
+        TableCounts(
+            _text(each["schema"]),
+            _text(each["table"]),
+            most=each["most"] is True,
+            **{verb: _integer(each[verb], 0, MAX_ROWS) for verb in ("inserted", "updated", "deleted")},
+        )
+        for each in content["tables"]
+    )
+    columns = (
+        DroppedColumn(_text(each["schema"]), _text(each["table"]), _text(each["column"]))
+        for each in content["dropped_columns"]
+    )
+    return Transaction(
+        TransactionId(timeline, _lsn(content["commit_lsn"]), xid),
+        _time(content["time"]),
+        _integer(content["database_oid"], 0, MAX_OID),
+        _text(content["database"]),
+        tuple(tables),
+        tuple(columns),
+        content["exact"] is True,
     )
 
 

@@ -26,7 +26,7 @@ from jobs.db.sql import delete_in_batches, sanitize_text
 from jobs.errors import Conflict, NotFound
 from jobs.models import BackupCopy, BackupJob, Database
 from jobs.models.base import Queue
-from jobs.models.pitr import BaseBackup, PitrServer, RecoveryPoint, WalFile, WalTimeline
+from jobs.models.pitr import BaseBackup, LargeTransaction, PitrServer, RecoveryPoint, WalFile, WalTimeline
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import InvalidConninfo, PgToolsError
 from jobs.pgtools.introspect.server import system_identifier
@@ -142,6 +142,7 @@ def mark_forgotten(server: PitrServer) -> None:
     PitrServer.objects.filter(pk=server.pk).update(keep_days=0, leased_until=None)
     BaseBackup.objects.filter(server=server).delete()
     delete_in_batches(RecoveryPoint.objects.filter(server=server))
+    delete_in_batches(LargeTransaction.objects.filter(server=server))
     WalFile.objects.filter(server=server, delete_after=None).update(delete_after=Now())
     _mark_base_backups(server)
 

@@ -32,11 +32,12 @@ from jobs.crypto import age
 from jobs.errors import Conflict
 from jobs.host import scratch
 from jobs.models import Storage
-from jobs.models.pitr import PitrServer, RecoveryPoint, WalFile, WalTimeline
+from jobs.models.pitr import LargeTransaction, PitrServer, RecoveryPoint, WalFile, WalTimeline
 from jobs.pgtools.archive.decompression import decompress_chunks
 from jobs.pgtools.errors import CorruptArchive
 from jobs.pgtools.wal.lsn import format_lsn, history_name, parse_history, segment_name, segment_start
 from jobs.pitr import slot
+from jobs.pitr.large_transactions import manifest_entries, save_transactions
 from jobs.pitr.layout import history_key, new_wal_key
 from jobs.pitr.wal_digests import digests_of, matches_commits, matches_digests
 from jobs.pitr.wal_manifest import build_wal_manifest
@@ -97,12 +98,13 @@ def store_range(
     segment: IO[bytes],
     wal: WalRange,
     points: Iterable[RecoveryPoint] = (),
+    transactions: Sequence[LargeTransaction] = (),
     *,
     stop: StopCheck = never_stop,
 ) -> WalFile:
     """Store a range of the open file `segment`, save its row, and supersede the files that it contains.
 
-    `points` are the unsaved recovery points that were found in it. Known ones may be repeated or left out.
+    `points` and `transactions` are unsaved, and were found in it. Known ones may be repeated or left out.
     Raise `OtherHistory` if other bytes are stored for a part of it, `StoreError`, or `OSError` if the segment
     cannot be read.
     """
@@ -143,11 +145,13 @@ def store_range(
     file.complete_until = max(filter(None, (earlier, wal.complete_until)), default=None)
     found = _points_in(server, wal, points)
     manifest = build_wal_manifest(server, file, found[:MAX_MANIFEST_POINTS])
+    manifest["transactions"] = manifest_entries(file, transactions)
     store.put_bytes(manifest_key(key), encode_manifest(manifest), stop=stop)
     with transaction.atomic():
         file.save()
         contained.update(delete_after=Now() + DELETE_DELAY)
         RecoveryPoint.objects.bulk_create([point for point in found if not point.pk], ignore_conflicts=True)
+        save_transactions(server, transactions)
     return file
 
 

@@ -7,7 +7,7 @@ sessions here are shorter than that, and the server ends them if this process fr
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -45,6 +45,19 @@ FROM pg_class c LEFT JOIN pg_inherits i ON c.relispartition AND i.inhrelid = c.o
 WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND c.oid >= 16384
     AND (%(all)s OR c.oid = ANY (%(oids)s::oid[]))
 """  # noqa: S608
+# A dropped column loses its name, but its row has the ID of the transaction that dropped it.
+COLUMNS = f"""
+SELECT attrelid, array_agg({name_bytes("attname")} ORDER BY attnum),
+    array_agg(CASE WHEN attisdropped THEN a.xmin::text::bigint ELSE 0 END ORDER BY attnum)
+FROM pg_attribute a JOIN pg_class c ON c.oid = attrelid
+WHERE attnum > 0 AND c.relkind IN ('r', 'p') AND c.relpersistence = 'p' AND NOT c.relispartition
+    AND c.oid >= 16384 AND (%(all)s OR c.oid = ANY (%(oids)s::oid[]))
+GROUP BY attrelid
+"""  # noqa: S608
+SIZES = """
+SELECT oid, reltuples, pg_stat_get_live_tuples(oid), pg_stat_get_dead_tuples(oid)
+FROM pg_class WHERE oid = ANY (%(oids)s::oid[]) AND relkind = 'r'
+"""
 
 
 class DatabaseRow(NamedTuple):
@@ -62,14 +75,34 @@ class TableRow(NamedTuple):
     parent_oid: int
 
 
+class Column(NamedTuple):
+    """`dropped_by` is the ID of the transaction or savepoint that dropped it, or 0."""
+
+    name: str
+    dropped_by: int
+
+
+class TableSize(NamedTuple):
+    """A table's rows according to the planner (-1 if unknown) and to the cumulative statistics."""
+
+    planned: float
+    live: int
+    dead: int
+
+
 @dataclass(frozen=True)
 class Catalog:
-    """A catalog snapshot, by OID. Missing objects were dropped before `lsn`."""
+    """A catalog snapshot, by OID. Missing objects were dropped before `lsn`.
+
+    Partitions have no `columns`. Only the tables that were requested by OID have `sizes`.
+    """
 
     databases: dict[int, DatabaseRow]
     schemas: dict[int, str]
     tables: dict[int, TableRow]
     lsn: int
+    columns: dict[int, list[Column]] = field(default_factory=dict)
+    sizes: dict[int, TableSize] = field(default_factory=dict)
 
 
 def read_catalog(conninfo: Conninfo, folder: Path, oids: Collection[int] | None) -> Catalog:
@@ -86,12 +119,14 @@ def read_catalog(conninfo: Conninfo, folder: Path, oids: Collection[int] | None)
             raise QueryFailed(
                 f'Cannot read the names in "{conninfo.dbname}": {limit.reason or error}'
             ) from None
-    databases, schemas, tables, ((lsn,),) = rows
+    databases, schemas, tables, columns, sizes, ((lsn,),) = rows
     return Catalog(
         {oid: DatabaseRow(decode_name(name), bool(readable)) for oid, name, readable in databases},
         {oid: decode_name(name) for oid, name in schemas},
         {oid: TableRow(schema, decode_name(name), *rest) for oid, schema, name, *rest in tables},
         parse_lsn(lsn),
+        {oid: list(map(Column, map(decode_name, names), xids)) for oid, names, xids in columns},
+        {oid: TableSize(*rest) for oid, *rest in sizes},
     )
 
 
@@ -99,9 +134,12 @@ def _fetch(conn: Session, oids: Collection[int] | None) -> list[psycopg.Cursor[A
     """Return cursors that hold their results, so that the session can end before the rows are converted."""
     pinned = pinned_settings(conn.info.server_version, role="none")
     conn.execute(f"{pinned}; {SETUP.format(STATEMENT_SECONDS, IDLE_SECONDS)}")
+    selection = {"all": oids is None, "oids": list(oids or ())}
     return [
         conn.execute(DATABASES),
         conn.execute(SCHEMAS),
-        conn.execute(TABLES, {"all": oids is None, "oids": list(oids or ())}),
+        conn.execute(TABLES, selection),
+        conn.execute(COLUMNS, selection),
+        conn.execute(SIZES, selection),
         conn.execute(POSITION),
     ]

@@ -1,4 +1,4 @@
-"""Indexing WAL range by range as it arrives: its commits, its last whole record, and its schema changes."""
+"""Indexing WAL range by range as it arrives: its commits, last whole record, and changes."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ from pathlib import Path
 
 from jobs.pgtools.wal.lsn import format_lsn, parse_segment_name, segment_start
 from jobs.pgtools.wal.records import PAGE_BYTES, Segments
+from jobs.pgtools.wal.row_counts import RowChanges, RowCounter
 from jobs.pgtools.wal.transactions import Barrier, BarrierCause, Event, TransactionTracker
 from jobs.pgtools.wal.waldump import Record, Scan, UnreadableWal, commit_time
 from pgbr.postgres.server_tools import ServerTools
 
+MIN_ROWS = 10  # Smaller transactions are not reported, even if they empty a table.
 COPY_BYTES = 1 << 20
 MINIMAL_WAL = re.compile(r"PARAMETER_CHANGE .* wal_level=minimal\b")
 
@@ -24,7 +26,7 @@ class RangeIndex:
 
     `records_end_lsn` is before `start_lsn` if the range is in the middle of a long record. Commit times are
     not quite in LSN order, so `first_commit_at` is the earliest and `last_commit_at` the latest.
-    `commit_minutes` counts the commits by `minute_of` their time.
+    `commit_minutes` counts the commits by `minute_of` their time. `counter` is the state at the range's end.
     """
 
     timeline: int
@@ -36,6 +38,8 @@ class RangeIndex:
     last_commit_at: datetime | None = None
     commit_minutes: dict[str, int] = field(default_factory=dict)
     events: list[Event] = field(default_factory=list)
+    transactions: list[RowChanges] = field(default_factory=list)
+    counter: RowCounter | None = None
 
     @property
     def barriers(self) -> list[Barrier]:
@@ -53,13 +57,21 @@ class WalIndexer:
     `folder` is a private directory, in which it keeps a copy of the segments that it still needs.
     """
 
-    def __init__(self, tools: ServerTools, folder: Path, segment_bytes: int) -> None:
+    def __init__(
+        self, tools: ServerTools, folder: Path, segment_bytes: int, min_rows: int = MIN_ROWS
+    ) -> None:
         folder.mkdir(mode=0o700, exist_ok=True)
         self._tools = tools
         self._major = tools.version[0] if tools.version else 0
         self._segments = Segments(folder, segment_bytes)
         # The next record and the open transactions, by the timeline and LSN at which a range may start.
-        self._states: dict[tuple[int, int], tuple[int, TransactionTracker]] = {}
+        self._states: dict[tuple[int, int], tuple[int, TransactionTracker, RowCounter]] = {}
+        self._min_rows = min_rows
+        self._resumed: dict[tuple[int, int], RowCounter] = {}
+
+    def resume(self, timeline: int, lsn: int, counter: RowCounter) -> None:
+        """Continue counting rows from the `counter` of another indexer's range that ended at `lsn`."""
+        self._resumed = {(timeline, lsn): counter}
 
     def index(self, segment: Path, timeline: int, start_lsn: int, end_lsn: int | None = None) -> RangeIndex:
         """Index a range of the file `segment`, which may have any name and may still be written to.
@@ -75,18 +87,23 @@ class WalIndexer:
         state = self._states.get((timeline, start_lsn))
         self._discard_segments(before=state[0] if state else None)
         copied_lsn = self._copy(segment, first_lsn, start_lsn if state else first_lsn, end_lsn)
-        state = state or (first_lsn, TransactionTracker(self._segments, self._major))
+        state = state or (
+            first_lsn,
+            TransactionTracker(self._segments, self._major),
+            RowCounter(self._min_rows),
+        )
         self._states = {(timeline, start_lsn): state}
 
         scan, tracker = Scan(self._tools, self._segments, state[0], copied_lsn), state[1].copy()
-        index = RangeIndex(timeline, start_lsn, copied_lsn, start_lsn)
-        self._read(scan, tracker, index)
+        counter = self._resumed.get((timeline, start_lsn), state[2]).copy()
+        index = RangeIndex(timeline, start_lsn, copied_lsn, start_lsn, counter=counter)
+        self._read(scan, tracker, counter, index)
         if scan.damage and end_lsn is not None:
             raise UnreadableWal(f"The WAL after {format_lsn(scan.next_lsn)} is damaged: {scan.damage}")
         index.records_end_lsn = min(scan.next_lsn, copied_lsn)
         if end_lsn is None:
             index.end_lsn = max(index.records_end_lsn, start_lsn)
-        self._states[timeline, index.end_lsn] = (scan.next_lsn, tracker)
+        self._states[timeline, index.end_lsn] = (scan.next_lsn, tracker, counter)
         return index
 
     def split_at_barriers(
@@ -98,13 +115,23 @@ class WalIndexer:
         """
         whole = self.index(segment, timeline, start_lsn, end_lsn)
         cuts = [lsn for barrier in whole.barriers for lsn in (barrier.lsn, barrier.end_lsn)]
-        for cut in (*cuts, whole.end_lsn):
+        cuts += [lsn for _, lsn in self._resumed if start_lsn < lsn < whole.end_lsn]
+        for cut in (*sorted(cuts), whole.end_lsn):
             if cut > start_lsn:
                 yield self.index(segment, timeline, start_lsn, cut) if cuts else whole
                 start_lsn = cut
 
-    def _read(self, scan: Scan, tracker: TransactionTracker, index: RangeIndex) -> None:
-        for record in scan.records():
+    def _read(self, scan: Scan, tracker: TransactionTracker, counter: RowCounter, index: RangeIndex) -> None:
+        records: list[Record] = []
+        first_lsn = None  # of the commits that end inside the range
+
+        def count_rows(lines: str) -> None:
+            found = counter.read(lines, records)
+            index.transactions += [each for each in found if first_lsn and each.lsn >= first_lsn]
+            records.clear()
+
+        for record in scan.records(on_lines=count_rows):
+            records.append(record)
             if cause := _barrier_cause(record):
                 end_lsn = self._segments.record_end(record.lsn, record.length)
                 index.events.append(Barrier(cause, record.lsn, end_lsn))
@@ -116,6 +143,7 @@ class WalIndexer:
                 record.lsn >= index.start_lsn
                 or self._segments.record_end(record.lsn, record.length) > index.start_lsn
             ):
+                first_lsn = first_lsn or record.lsn
                 index.commits += 1
                 minute = minute_of(time)
                 index.commit_minutes[minute] = index.commit_minutes.get(minute, 0) + 1

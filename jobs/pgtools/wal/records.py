@@ -6,6 +6,7 @@ The structures are those of xlogrecord.h and bufpage.h, in PostgreSQL 14 to 18.
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -45,15 +46,29 @@ class Segments:
 
     def read(self, lsn: int, length: int) -> bytes:
         """Return `length` bytes of the record at `lsn` without page headers, or fewer if WAL is missing."""
-        content = b""
+        return b"".join(self._read_pages(lsn, length))
+
+    def line_breaks(self, lsn: int, length: int, offset: int) -> int:
+        """Count the line breaks of the string at `offset` of a record's data. The record has no blocks."""
+        header, position = self.read(lsn, min(length, PAGE_BYTES)), RECORD_HEADER_BYTES
+        while header[position] in (252, 253):
+            position += TRAILING_HEADERS[header[position]]
+        skip, count = position + TRAILING_HEADERS[header[position]] + offset, 0
+        for page in self._read_pages(lsn, length):
+            text, end, _ = page[skip:].partition(b"\0")
+            skip, count = max(skip - len(page), 0), count + text.count(b"\n")
+            if end:
+                break
+        return count
+
+    def _read_pages(self, lsn: int, length: int) -> Iterator[bytes]:
         for start, size in self._pieces(lsn, length):
             try:
                 with self.path(start).open("rb", buffering=0) as file:
                     file.seek(start % self.segment_bytes)
-                    content += file.read(size)
+                    yield file.read(size)
             except FileNotFoundError:
                 break
-        return content
 
     def _pieces(self, lsn: int, length: int) -> list[tuple[int, int]]:
         pieces = []

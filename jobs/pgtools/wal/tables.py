@@ -9,8 +9,9 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from itertools import chain, repeat
 
-from jobs.pgtools.wal.catalog import Catalog
+from jobs.pgtools.wal.catalog import Catalog, Column
 from jobs.pgtools.wal.transactions import NewRelation, SchemaChange
 
 ORDINARY, PARTITIONED, UNLOGGED, UNKNOWN = "r", "p", "u", "?"
@@ -47,6 +48,7 @@ class KnownTables:
     tables: dict[int, Table] = field(default_factory=dict)
     schemas: dict[int, str] = field(default_factory=dict)
     is_complete: bool = False
+    columns: dict[int, list[Column]] = field(default_factory=dict)  # A dropped one keeps its name, if known.
 
     def learn_from_wal(self, change: SchemaChange) -> None:
         """Add the relations that a transaction created. They may be gone before the catalog can be read."""
@@ -77,6 +79,12 @@ class KnownTables:
             files = self.tables[oid].files if oid in self.tables else []
             self.tables[oid] = Table(row.schema_oid, row.name, row.kind, files, row.parent_oid)
             self.tables[oid].add_file(row.file)
+        for oid, columns in catalog.columns.items():
+            names = chain((each.name for each in self.columns.get(oid, ())), repeat(""))
+            self.columns[oid] = [
+                Column(name, each.dropped_by) if each.dropped_by else each
+                for each, name in zip(columns, names, strict=False)
+            ]
         if catalog.lsn <= changed_lsn:
             return
         for oid in (self.tables.keys() & (self.tables if oids is None else oids)) - catalog.tables.keys():
@@ -88,6 +96,7 @@ class KnownTables:
 
     def forget_gone(self, indexed_lsn: int) -> None:
         self.tables = {oid: each for oid, each in self.tables.items() if not 0 < each.gone_lsn < indexed_lsn}
+        self.columns = {oid: columns for oid, columns in self.columns.items() if oid in self.tables}
 
     def may_concern(self, change: SchemaChange) -> bool:
         """Return whether the catalog is worth reading after this change, unlike for temporary tables."""

@@ -10,13 +10,13 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from jobs.pgtools.wal.records import Segments, oid_and_name, written_row
-from jobs.pgtools.wal.waldump import COMMIT, Record
+from jobs.pgtools.wal.waldump import Record
 
 PG_CLASS, PG_INHERITS = 1259, 2611
 LOCK = re.compile(r"xid \d+ db (\d+) rel (\d+)")
 FILE = re.compile(r"(?:base|pg_tblspc/\d+/\w+)/(\d+)/(\d+)")
 ROW = re.compile(r"(INSERT|INPLACE|DELETE)\b.*?\boff:? (\d+).* rel \d+/(\d+)/(\d+) blk (\d+)")
-ABORT = re.compile(r"ABORT(?:_PREPARED (\d+):)? ")
+END = re.compile(r"(?:COMMIT|ABORT)(?:_PREPARED (\d+):)? ")
 SUBTRANSACTIONS = re.compile(r"; subxacts:([ \d]+)")
 REMOVED_FILES = re.compile(r"; rels:([^;]+)")
 INVALIDATED = re.compile(r" relcache (\d+)")
@@ -134,16 +134,15 @@ class TransactionTracker:
             self._note(record, _Step(record.lsn, "drop database", int(found[1])))
         elif record.manager == "Database" and text.startswith("CREATE"):
             self._note(record, _Step(record.lsn, "create database", 0))
-        elif record.manager == "Transaction" and (found := ABORT.match(text)):
-            self._end(int(found[1] or record.xid), text)
+        else:
+            self._end(record)
 
     def commit(self, record: Record, time: datetime) -> list[Event]:
         """Return the events of the transaction that this record commits."""
         text = record.description
         if ";" not in text and record.xid and record.xid not in self._steps:
             return []
-        prepared = COMMIT.match(text)
-        steps = self._end(int((prepared and prepared[1]) or record.xid), text)
+        steps = self._end(record)
         if drop := _database_drop(steps, time):
             return [drop]
         if any(step.action == "create database" for step in steps):
@@ -173,10 +172,9 @@ class TransactionTracker:
         if record.xid:  # Checkpoints repeat the held locks outside any transaction.
             self._steps.setdefault(record.xid, []).append(step)
 
-    def _end(self, xid: int, description: str) -> list[_Step]:
-        """Forget a transaction and return its steps, with those of the savepoints that it kept."""
-        children = SUBTRANSACTIONS.search(description)
-        xids = [xid, *map(int, children[1].split() if children else ())]
+    def _end(self, record: Record) -> list[_Step]:
+        """Forget the transaction that a record ends, if any, and return its steps."""
+        xids = ended_xids(record)
         return sorted((step for each in xids for step in self._steps.pop(each, ())), key=lambda s: s.lsn)
 
     def _add_row(self, record: Record) -> None:
@@ -210,6 +208,17 @@ class TransactionTracker:
             self._segments.read(record.lsn, record.length), offset, self._major, in_place=in_place
         )
         return row if row and len(row) >= min_bytes else None
+
+
+def ended_xids(record: Record) -> list[int]:
+    """Return the ID of the transaction that a record commits or aborts, then those of its savepoints.
+
+    A savepoint that was rolled back has its own ABORT record. Other records end nothing.
+    """
+    if record.manager != "Transaction" or not (found := END.match(record.description)):
+        return []
+    children = SUBTRANSACTIONS.search(record.description)
+    return [int(found[1] or record.xid), *map(int, children[1].split() if children else ())]
 
 
 def _database_drop(steps: list[_Step], time: datetime) -> DatabaseDrop | None:

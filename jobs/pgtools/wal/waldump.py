@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from datetime import UTC, datetime
 from typing import IO, NamedTuple
 
@@ -69,10 +69,13 @@ class Scan:
         self._segments = segments
         self._end_lsn = end_lsn
 
-    def records(self, wanted: re.Pattern[str] = WANTED_RECORD) -> Generator[Record, None, None]:
+    def records(
+        self, wanted: re.Pattern[str] = WANTED_RECORD, on_lines: Callable[[str], None] = lambda _: None
+    ) -> Generator[Record, None, None]:
         """Yield the records that `wanted` selects, or raise `ToolFailed`.
 
         The pattern has the groups of `ANY_RECORD`, and must also select the records in `WITH_USER_TEXT`.
+        `on_lines` receives all lines of records, in large pieces, each after its records have been yielded.
         """
         if self.next_lsn >= self._end_lsn:
             return
@@ -81,21 +84,38 @@ class Scan:
         argv += [f"--start={format_lsn(self.next_lsn)}", f"--end={format_lsn(self._end_lsn)}"]
         environment = {"PATH": os.defpath, **self._tools.environment(), "LC_ALL": "C", "TZ": "UTC0"}
         with spawn(argv, environment, cwd=self._segments.folder) as process:
-            yield from self._parse(process.stdout, wanted)
+            yield from self._parse(process.stdout, wanted, on_lines)
             if process.wait() and END_OF_WAL in process.log:
                 self.damage = process.log.strip().splitlines()[-1]
             elif NO_RECORD not in process.log:
                 process.check()
 
-    def _parse(self, output: IO[bytes], wanted: re.Pattern[str]) -> Iterator[Record]:
-        after_user_text = False
+    def _parse(
+        self, output: IO[bytes], wanted: re.Pattern[str], on_lines: Callable[[str], None]
+    ) -> Iterator[Record]:
+        user_lines = 0  # They continue a user's text, and may look like records.
         for lines in _whole_lines(output):
-            for found in wanted.finditer(lines):
-                record = _record(found)
-                if not after_user_text or self._is_real(record):
-                    after_user_text = after_user_text or record.description.startswith(WITH_USER_TEXT)
-                    yield record
-            self._note_last(lines)
+            start = 0
+            while start < len(lines):
+                end = len(lines)
+                if user_lines:
+                    start, user_lines = _line_end(lines, start), user_lines - 1
+                    continue
+                for found in wanted.finditer(lines, start):
+                    yield (record := _record(found))
+                    has_text = record.description.startswith(WITH_USER_TEXT)
+                    if has_text and (user_lines := self._user_lines(record)):
+                        end = found.end()
+                        break
+                on_lines(piece := lines[start:end])
+                self._note_last(piece)
+                start = end
+
+    def _user_lines(self, record: Record) -> int:
+        """Return how many line breaks pg_waldump prints in a record of `WITH_USER_TEXT`."""
+        before_gid = 64 if self._tools.version and self._tools.version[0] == 14 else 72
+        offset = {"LogicalMessage": 24, "XLOG": 8, "Transaction": before_gid}.get(record.manager)
+        return self._segments.line_breaks(record.lsn, record.length, offset) if offset else 0
 
     def _is_real(self, record: Record) -> bool:
         """Return whether the WAL has this record, unlike a line of a user's text that resembles one."""
@@ -119,6 +139,11 @@ class Scan:
 def _record(found: re.Match[str]) -> Record:
     manager, length, xid, lsn, previous, description = found.groups()
     return Record(manager, int(length), int(xid), parse_lsn(lsn), previous, description)
+
+
+def _line_end(lines: str, start: int) -> int:
+    end = lines.find("\n", start + 1)
+    return len(lines) if end < 0 else end
 
 
 def _whole_lines(output: IO[bytes]) -> Iterator[str]:

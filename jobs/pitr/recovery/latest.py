@@ -42,7 +42,7 @@ def resolve_time(server: PitrServer, text: str, zone: tzinfo = UTC) -> Moment:
     if not is_latest(text):
         return Moment(parse_time(text, zone))
     is_running = server.enabled and _source_answers(server)
-    is_complete = server.enabled and _wait_until_stored(server, is_running=is_running)
+    is_complete = server.enabled and wait_until_stored(server, is_running=is_running)
     at = _end_of_newest_history(server)
     if is_running and not is_complete:
         error = PitrServer.objects.values_list("error", flat=True).get(pk=server.pk)
@@ -67,7 +67,7 @@ def _source_answers(server: PitrServer) -> bool:
         return False
 
 
-def _wait_until_stored(server: PitrServer, *, is_running: bool) -> bool:
+def wait_until_stored(server: PitrServer, *, is_running: bool) -> bool:
     """Return whether all that the source had written at the time of the call is stored."""
     row = PitrServer.objects.filter(pk=server.pk)
     # `caught_up_at` follows the metadata database's clock, so the clocks of the other hosts do not matter.

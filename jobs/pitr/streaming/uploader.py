@@ -10,10 +10,11 @@ from pathlib import Path
 from typing import IO
 
 from jobs.catalog.storages import store_for
-from jobs.models.pitr import RecoveryPoint
-from jobs.pgtools.wal.indexer import RangeIndex, WalIndexer
+from jobs.models.pitr import LargeTransaction, RecoveryPoint
+from jobs.pgtools.wal.indexer import MIN_ROWS, RangeIndex, WalIndexer
 from jobs.pgtools.wal.lsn import segment_start
 from jobs.pgtools.wal.receive import Spool, system_identifier_of
+from jobs.pgtools.wal.row_counts import RowCounter
 from jobs.pitr.points import PointFinder
 from jobs.pitr.position import Position
 from jobs.pitr.source_access import check_identifier
@@ -21,11 +22,13 @@ from jobs.pitr.streaming.barriers import record_barrier
 from jobs.pitr.streaming.lease import Claim
 from jobs.pitr.streaming.parts import join_ranges, parts_to_merge
 from jobs.pitr.streaming.progress import COMMIT_MARGIN, Progress
+from jobs.pitr.transactions.finder import TransactionFinder
 from jobs.pitr.wal_files import WalRange, store_history, store_range
 from jobs.storage.base import StopCheck, Store, StoreError
 
 STORE_RETRY_SECONDS = 5.0  # The receiver keeps retrying, and reports the error meanwhile.
 HEADER_BYTES = 32
+MAX_SAVED_OPEN = 1000  # transactions and savepoints whose counts survive a restart
 
 
 class Uploader:
@@ -52,15 +55,21 @@ class Uploader:
         self._spool = spool
         self._indexer = indexer
         self._finder = finder
+        self._transaction_finder = TransactionFinder(finder)
         self._stop = stop
         self._stored = start
         self._store: Store | None = None
         self._has_history = self.timeline == 1
         self._pending: WalRange | None = None  # indexed, but not uploaded
-        self._unsearched: list[RangeIndex] = []  # for recovery points
+        self._unsearched: list[RangeIndex] = []  # for recovery points and large transactions
         self._points: list[RecoveryPoint] = []
+        self._transactions: list[LargeTransaction] = []
+        self._counter: RowCounter | None = None  # at the end of `_pending`
         self._parts: list[WalRange] = []
         self._uploads = 0  # of the open segment
+        saved = dict(finder.server.open_transactions)
+        if saved.pop("position", None) == [start.timeline, start.end_lsn]:
+            indexer.resume(start.timeline, start.end_lsn, RowCounter(MIN_ROWS, **saved))
 
     @property
     def has_unstored_wal(self) -> bool:
@@ -121,7 +130,7 @@ class Uploader:
     def _add(self, index: RangeIndex) -> None:
         new = _range_of(index)
         self._pending = join_ranges([self._pending, new]) if self._pending else new
-        self.read_lsn = index.end_lsn
+        self.read_lsn, self._counter = index.end_lsn, index.counter
         if index.end_lsn > self._stored.end_lsn:
             self._unsearched.append(index)
 
@@ -161,6 +170,7 @@ class Uploader:
         check_identifier(server, system_identifier_of(os.pread(segment.fileno(), HEADER_BYTES, 0)))
         while self._unsearched:
             self._points += self._finder.points_in(self._unsearched[0])
+            self._transactions += self._transaction_finder.transactions_in(self._unsearched[0])
             del self._unsearched[0]
         wal = replace(wal, complete_until=self._complete_until(wal))
         if server.storage.is_local:
@@ -174,11 +184,14 @@ class Uploader:
                 history = self._spool.history(self.timeline)
                 store_history(server, self._store, self.timeline, history, stop=self._stop)
                 self._has_history = True
-            store_range(server, self._store, segment, wal, self._points, stop=self._stop)
+            store_range(server, self._store, segment, wal, self._points, self._transactions, stop=self._stop)
         except StoreError:
             self._store = None  # Its settings may be corrected before the next attempt.
             raise
-        self._points = []
+        if self._counter and len(self._counter.open) <= MAX_SAVED_OPEN:
+            position = {"position": [wal.timeline, wal.end_lsn]}
+            self._claim.fence.update(open_transactions=position | self._counter.as_dict())
+        self._points, self._transactions = [], []
         self._progress.stored = self._stored = Position(wal.timeline, wal.end_lsn, wal.records_end_lsn)
 
     def _complete_until(self, wal: WalRange) -> datetime | None:

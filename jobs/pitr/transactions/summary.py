@@ -9,7 +9,7 @@ from typing import Any
 
 from jobs.errors import ServiceError
 from jobs.models.pitr import LargeTransaction, PitrServer
-from jobs.util.text import format_names
+from jobs.util.text import format_names, join_names, pluralize
 from pgbr.invocation import command
 
 PUBLIC_ID = re.compile(r"(\d{1,9})-([0-9A-F]{1,15})-(\d{1,10})", re.ASCII | re.IGNORECASE)
@@ -131,7 +131,8 @@ class Transaction:
     def summary(self) -> str:
         """A phrase such as "deleted 1,204 rows from orders and 3,310 from order_items"."""
         dropped = [f"dropped {format_names(map(str, self.dropped_columns))}"] if self.dropped_columns else []
-        return "; ".join(dropped + [phrase for verb in VERBS if (phrase := self._phrase(verb))])
+        phrases = dropped + [phrase for verb in VERBS if (phrase := self._phrase(verb))]
+        return "; ".join(phrases) or "changed no rows of a known table"
 
     def _phrase(self, verb: str) -> str:
         found = [(rows, _short_name(each)) for each in self.tables if (rows := getattr(each, verb))]
@@ -140,10 +141,9 @@ class Transaction:
         if not found:
             return ""
         (rows, name), *others = found
-        parts = [f"{rows:,} row{'s' * (rows != 1)} {VERBS[verb]} {name}"]
+        parts = [f"{pluralize(rows, 'row')} {VERBS[verb]} {name}"]
         parts += [f"{rows:,} {VERBS[verb]} {name}" for rows, name in others]
-        listed = " and ".join(filter(None, (", ".join(parts[:-1]), parts[-1])))
-        return f"{verb} {listed}" if self.is_exact else f"{verb} at least {listed}"
+        return f"{verb} {'' if self.is_exact else 'at least '}{join_names(parts)}"
 
     def as_dict(self) -> dict[str, Any]:
         """Return it as JSON. Names that are unknown are null."""

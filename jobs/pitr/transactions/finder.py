@@ -1,0 +1,134 @@
+"""Selecting the transactions that are worth storing, while WAL is streamed."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, deque
+from functools import partial
+
+from django.db.models.functions import Now
+
+from jobs.models.pitr import LargeTransaction
+from jobs.pgtools.wal.catalog import TableSize
+from jobs.pgtools.wal.indexer import MIN_ROWS, RangeIndex
+from jobs.pgtools.wal.row_counts import RowChanges
+from jobs.pitr.large_transactions import LARGE_ROWS, large_transactions
+from jobs.pitr.names import REFRESH_SECONDS
+from jobs.pitr.points import READ_SECONDS, PointFinder
+from jobs.pitr.transactions.naming import Namer, user_changes
+from jobs.pitr.transactions.summary import Transaction
+
+MAX_WAITING = 1000
+MAX_NAMERS = 20
+
+
+class TransactionFinder:
+    """Turns a receiver's indexed ranges into large transactions, after `points` has processed each."""
+
+    def __init__(self, points: PointFinder) -> None:
+        self._points = points
+        self._namers: dict[int, Namer] = {}
+        # A dropped column is discovered in the catalog, which may only be readable later.
+        self._waiting: deque[tuple[int, RowChanges]] = deque(maxlen=MAX_WAITING)
+        self._sizes: dict[tuple[int, int], float] = {}  # by database and root table
+        self._sizes_due = 0.0
+
+    def transactions_in(self, index: RangeIndex) -> list[LargeTransaction]:
+        """Return the unsaved large transactions of a range, for `store_range`. A range may be repeated."""
+        found = self._late_drops()
+        by_database: dict[int, list[RowChanges]] = {}
+        for changes in user_changes(index):
+            if changes.invalidated or sum(map(Counter.total, changes.files.values())) >= MIN_ROWS:
+                by_database.setdefault(changes.database_oid, []).append(changes)
+        deadline = time.monotonic() + READ_SECONDS
+        for database_oid, commits in by_database.items():
+            namer = self._namer(database_oid)
+            sizes = self._read_sizes(namer, commits) if time.monotonic() < deadline else {}
+            for changes in commits:
+                transaction = namer.describe(index.timeline, changes, partial(_is_most, sizes))
+                if _is_large(transaction):
+                    found.append(transaction)
+                if not transaction.dropped_columns and changes.invalidated & namer.known.tables.keys():
+                    self._waiting.append((index.timeline, changes))
+        rows = [each.to_row(self._points.server) for each in self._without_inherited(found, index.timeline)]
+        for row in rows:
+            row.streamed_at = Now()
+        return rows
+
+    def _namer(self, database_oid: int) -> Namer:
+        if database_oid not in self._namers:
+            if len(self._namers) >= MAX_NAMERS:
+                self._namers.popitem()
+            self._namers[database_oid] = Namer(self._points.server, database_oid)
+        return self._namers[database_oid]
+
+    def _late_drops(self) -> list[Transaction]:
+        """Forget the names that have changed, and return the dropped columns that the new ones reveal."""
+        changed, self._points.changed_databases = self._points.changed_databases, set()
+        found = []
+        for database_oid in changed:
+            self._namers.pop(database_oid, None)
+            for timeline, changes in [each for each in self._waiting if each[1].database_oid == database_oid]:
+                if self._namer(database_oid).dropped_columns(changes):
+                    found.append(self._namer(database_oid).describe(timeline, changes))
+                    self._waiting.remove((timeline, changes))
+        return found
+
+    def _read_sizes(self, namer: Namer, commits: list[RowChanges]) -> dict[int, TableSize]:
+        """Return the sizes of the root tables that the commits may have mostly deleted or rewritten.
+
+        The source is not asked about a table that was recently far larger than the change.
+        """
+        if time.monotonic() > self._sizes_due:
+            self._sizes, self._sizes_due = {}, time.monotonic() + REFRESH_SECONDS
+        roots = {
+            oid
+            for changes in commits
+            for oid, rows in namer.counts(changes).items()
+            if oid > 0 and _lost(rows) >= max(MIN_ROWS, self._sizes.get((namer.database_oid, oid), 0) / 10)
+        }
+        members = (
+            {oid: root for oid in namer.known.tables if (root := namer.root_of(oid)) in roots}
+            if roots
+            else {}
+        )
+        catalog = self._points.reader.read(namer.database_oid, members) if members else None
+        sizes: dict[int, TableSize] = {}
+        for oid, size in catalog.sizes.items() if catalog else ():
+            planned, live, dead = sizes.get(members[oid], (-1, 0, 0))
+            planned = size.planned + max(planned, 0) if size.planned >= 0 else planned
+            sizes[members[oid]] = TableSize(planned, live + size.live, dead + size.dead)
+        self._sizes |= {(namer.database_oid, oid): size.live for oid, size in sizes.items()}
+        return sizes
+
+    def _without_inherited(self, found: list[Transaction], timeline: int) -> list[Transaction]:
+        """Leave out the commits of earlier timelines, which a timeline's first segment repeats."""
+        if timeline == 1 or not found:
+            return found
+        earlier = large_transactions(self._points.server).filter(
+            timeline__lt=timeline, time__range=(min(t.time for t in found), max(t.time for t in found))
+        )
+        seen = set(earlier.values_list("commit_lsn", "time"))
+        return [each for each in found if (each.id.commit_lsn, each.time) not in seen]
+
+
+def _is_large(transaction: Transaction) -> bool:
+    is_drastic = transaction.dropped_columns or any(each.most for each in transaction.tables)
+    return bool(is_drastic) or transaction.rows >= LARGE_ROWS
+
+
+def _lost(rows: Counter[str]) -> int:
+    return rows["updated"] + rows["deleted"]
+
+
+def _is_most(sizes: dict[int, TableSize], oid: int, rows: Counter[str]) -> bool:
+    """Return whether more than half of a table's rows were deleted or updated.
+
+    The statistics are read after the commit, and may or may not include it. If they do, the deleted rows have
+    become dead ones. A table of a few rows is routinely rewritten, so it never counts.
+    """
+    size = sizes.get(oid)
+    if size is None or size == (-1, 0, 0):
+        return False
+    before = max(size.planned, size.live + min(rows["deleted"], size.dead), rows["deleted"])
+    return min(before, _lost(rows)) >= MIN_ROWS and _lost(rows) > before / 2

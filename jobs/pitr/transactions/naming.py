@@ -1,0 +1,117 @@
+"""Turning the file numbers of a transaction's changes into the tables and columns that users know."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from functools import cached_property
+
+from django.db import connection
+
+from jobs.db.sql import fetch_rows
+from jobs.models.pitr import PitrServer
+from jobs.pgtools.undo_names import NAME, TABLE_NAME
+from jobs.pgtools.wal.indexer import RangeIndex
+from jobs.pgtools.wal.row_counts import RowChanges
+from jobs.pgtools.wal.tables import ORDINARY, REWRITE_NAME, UNKNOWN, UNLOGGED
+from jobs.pgtools.wal.transactions import SchemaChange
+from jobs.pitr.names import DatabaseNames
+from jobs.pitr.transactions.summary import DroppedColumn, TableCounts, Transaction, TransactionId
+from jobs.restore.target.names import is_temporary_name
+
+MAX_LISTED = 200  # tables, and dropped columns, of one transaction
+IS_METADATA_DATABASE = "SELECT oid FROM pg_database WHERE datname = current_database() AND oid = %(oid)s"
+
+
+class Namer:
+    """The user's tables in one database, as far as they were known when it was created.
+
+    A partition counts as its root table. TOAST tables, catalogs and pgbr's own tables are left out.
+    """
+
+    def __init__(self, server: PitrServer, database_oid: int) -> None:
+        names = DatabaseNames(server, database_oid)
+        self.database_oid, self.database_name, self.known = database_oid, names.name, names.known
+        self._tables = {file: oid for oid, table in self.known.tables.items() for file in table.files}
+
+    def root_of(self, oid: int) -> int:
+        seen = set()  # Tables are read at different times, so their parents may form a cycle.
+        while oid not in seen and (parent := self.known.tables[oid].parent_oid) in self.known.tables:
+            seen.add(oid)
+            oid = parent
+        return oid
+
+    def name_of(self, oid: int) -> tuple[str, str]:
+        table = self.known.tables[oid]
+        return self.known.schemas.get(table.schema_oid, ""), table.name
+
+    def counts(self, changes: RowChanges) -> dict[int, Counter[str]]:
+        """Return the changes by root table. A file whose table is unknown has its negative number."""
+        found: dict[int, Counter[str]] = defaultdict(Counter)
+        for file, rows in changes.files.items():
+            table = self.known.tables.get(oid := self._tables.get(file, 0))
+            if table and table.kind in (ORDINARY, UNLOGGED):
+                if not self._is_own(root := self.root_of(oid)):
+                    found[root] += rows
+            elif (table.kind == UNKNOWN and not table.gone_lsn) if table else not self.known.is_complete:
+                found[-file] += rows
+        return found
+
+    def dropped_columns(self, changes: RowChanges) -> list[DroppedColumn]:
+        return [
+            DroppedColumn(*self.name_of(oid), column.name)
+            for oid in sorted(changes.invalidated & self.known.columns.keys())
+            for column in self.known.columns[oid]
+            if column.dropped_by and column.dropped_by in changes.xids and not self._is_own(oid)
+        ]
+
+    def describe(
+        self,
+        timeline: int,
+        changes: RowChanges,
+        is_most: Callable[[int, Counter[str]], bool] = lambda _oid, _rows: False,
+    ) -> Transaction:
+        """Return a transaction with its tables in the order of their first change, so cascades come last."""
+        tables = [
+            TableCounts(*self.name_of(oid), most=is_most(oid, rows), **rows)
+            if oid > 0
+            else TableCounts("", f"unknown table in file {-oid}", most=False, **rows)
+            for oid, rows in self.counts(changes).items()
+        ]
+        kept = set(sorted(tables, key=lambda each: (each.most, each.rows))[-MAX_LISTED:])
+        columns = self.dropped_columns(changes)
+        return Transaction(
+            TransactionId(timeline, changes.lsn, changes.xids[0]),
+            changes.time,
+            self.database_oid,
+            self.database_name,
+            tuple(each for each in tables if each in kept),
+            tuple(columns[:MAX_LISTED]),
+            changes.is_exact and max(len(tables), len(columns)) <= MAX_LISTED,
+        )
+
+    def _is_own(self, oid: int) -> bool:
+        schema, table = self.name_of(oid)
+        is_undo = re.fullmatch(NAME, schema) or re.fullmatch(TABLE_NAME, table, re.DOTALL)
+        return bool(is_undo) or is_temporary_name(self.database_name) or table in self._metadata_tables
+
+    @cached_property
+    def _metadata_tables(self) -> set[str]:
+        """The names of pgbr's tables, if this database has the name and the OID of the metadata database."""
+        is_same = self.database_name == connection.settings_dict["NAME"]
+        if is_same and fetch_rows(IS_METADATA_DATABASE, {"oid": self.database_oid}):
+            return set(connection.introspection.django_table_names())
+        return set()
+
+
+def user_changes(index: RangeIndex) -> list[RowChanges]:
+    """Return a range's transactions, without the rows that ALTER TABLE copied into a new file."""
+    created = {each.lsn: each.new_relations for each in index.events if isinstance(each, SchemaChange)}
+    for changes in index.transactions:
+        for oid, relation in created.get(changes.lsn, {}).items():
+            if REWRITE_NAME.fullmatch(relation.name):
+                changes.files.get(oid, Counter()).pop("inserted", 0)
+                if not changes.files.get(oid):
+                    changes.files.pop(oid, None)
+    return index.transactions

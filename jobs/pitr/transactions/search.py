@@ -1,0 +1,272 @@
+"""Listing a server's large transactions, and searching its stored WAL. Callers check the user's role."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
+from functools import cache, partial
+from itertools import islice
+
+from django.db.models import Count, F, Max, Min, QuerySet, Sum, Window
+from django.db.models.functions import TruncHour
+from django.utils import timezone
+
+from jobs.db.sql import sanitize_text
+from jobs.errors import InvalidValue, NotFound
+from jobs.models.pitr import CatalogNames, LargeTransaction, PitrServer, WalFile
+from jobs.pgtools.wal.tables import MAX_FILES
+from jobs.pitr.large_transactions import LARGE_ROWS, MAX_PER_HOUR, large_transactions
+from jobs.pitr.recovery.latest import wait_until_stored
+from jobs.pitr.recovery.times import format_time
+from jobs.pitr.transactions.naming import Namer
+from jobs.pitr.transactions.scan import read_commits, scan_starts
+from jobs.pitr.transactions.summary import Transaction, TransactionId, qualified_name
+from jobs.pitr.wal_files import live_files
+from jobs.pitr.windows import Chain, chains_of, describe_windows, merged_windows
+from jobs.processors.control import JobControl
+from jobs.util.text import format_bytes
+from pgbr.invocation import command
+
+DEFAULT_LIMIT, MAX_LIMIT = 200, 100_000
+DEFAULT_PERIOD = timedelta(days=1)
+DEFAULT_BYTES, MAX_BYTES = 512 * 2**20, 8 * 2**30  # of WAL that a search reads
+MAX_NAME_LENGTH = 300
+
+
+@dataclass(frozen=True)
+class Query:
+    """The transactions to find. With `table`, which is "name" or "schema.name", only its rows count."""
+
+    since: datetime | None = None
+    until: datetime | None = None
+    table: str = ""
+    min_rows: int | None = None
+    limit: int = DEFAULT_LIMIT
+    keys: Sequence[str] = field(default=(), repr=False)
+
+    def __post_init__(self) -> None:
+        if not 1 <= self.limit <= MAX_LIMIT:
+            raise InvalidValue("limit", f"The limit must be between 1 and {MAX_LIMIT:,}.")
+        if self.min_rows is not None and not 0 <= self.min_rows < 2**63:
+            raise InvalidValue("min_rows", "The minimum number of rows is out of range.")
+        if self.since and self.until and self.since > self.until:
+            raise InvalidValue("since", "The start of the period is after its end.")
+        if len(self.table) > MAX_NAME_LENGTH or sanitize_text(self.table) != self.table:
+            raise InvalidValue("table", "This is not a table's name.")
+
+    @property
+    def needs_wal(self) -> bool:
+        return bool(self.table) or (self.min_rows is not None and self.min_rows < LARGE_ROWS)
+
+    def names(self, schema: str, table: str) -> bool:
+        """Return whether this is the wanted table. Its name may be typed as it is, or as in SQL."""
+        typed = self.table.replace('"', "") if '"' in self.table else self.table.lower()
+        return not self.table or not {self.table, typed}.isdisjoint((table, qualified_name(schema, table)))
+
+    def matches(self, transaction: Transaction) -> bool:
+        rows = sum(each.rows for each in transaction.tables if self.names(each.schema, each.table))
+        is_dropped = any(self.names(each.schema, each.table) for each in transaction.dropped_columns)
+        return max(rows, is_dropped) >= (self.min_rows or 1)
+
+
+@dataclass(frozen=True)
+class Listing:
+    """The newest transactions that match, newest first. `notices` say what was searched or may be missing."""
+
+    transactions: list[Transaction]
+    notices: list[str]
+
+
+def list_transactions(server: PitrServer, query: Query, control: JobControl | None = None) -> Listing:
+    """Answer a query, from the stored WAL if the large transactions are not enough.
+
+    This first waits briefly for the latest commits. Raise `ServiceError`, and the errors of `read_commits`.
+    """
+    is_stored = bool(query.until and server.caught_up_at and query.until <= server.caught_up_at)
+    is_stored = is_stored or not server.enabled or wait_until_stored(server, is_running=False)
+    notices = [] if is_stored else ["Streaming has not caught up, so the latest transactions may be missing."]
+    found: dict[TransactionId, Transaction] = {}
+    if query.needs_wal:
+        search = _Search(server, query, control or JobControl())
+        query, found = search.query, {each.id: each for each in search.run()}
+        notices += search.notices
+    else:
+        notices += crowded_hours(server, query)
+    # A stored transaction has the names of its time, even if its tables were dropped since.
+    rows = stored_in(server, query).order_by("-time", "-commit_lsn").iterator()
+    for each in islice(filter(query.matches, map(Transaction.from_row, rows)), query.limit + 1):
+        if each.is_exact or each.id not in found:
+            found[each.id] = each
+    newest = sorted(found.values(), key=lambda each: (each.time, each.id.commit_lsn), reverse=True)
+    if len(newest) > query.limit:
+        notices.append(
+            f"Only the newest {query.limit:,} are listed. For older ones, end the period at "
+            f"{format_time(newest[query.limit].time)}."
+        )
+    return Listing(newest[: query.limit], notices)
+
+
+def stored_in(server: PitrServer, query: Query) -> QuerySet[LargeTransaction]:
+    bounds = {"time__gte": query.since, "time__lte": query.until, "rows__gte": query.min_rows}
+    if query.needs_wal:
+        del bounds["rows__gte"]  # A dropped column counts as one row.
+    return large_transactions(server).filter(**{key: value for key, value in bounds.items() if value})
+
+
+def crowded_hours(server: PitrServer, query: Query) -> list[str]:
+    """Return a notice if some of the period's large transactions were not stored."""
+    hour = timedelta(hours=1)
+    rows = stored_in(server, Query(query.since and query.since - hour, query.until and query.until + hour))
+    hours = rows.values(hour=TruncHour("time", tzinfo=UTC)).annotate(count=Count("pk"))
+    if not hours.filter(count__gte=MAX_PER_HOUR).exists():
+        return []
+    return [
+        f"Of a busy hour, only the {MAX_PER_HOUR:,} largest transactions are listed. Search for the others."
+    ]
+
+
+def find_transaction(server: PitrServer, public_id: str, keys: Sequence[str] = ()) -> Transaction:
+    """Return a transaction of any size. `keys` are private keys to try besides the stored ones.
+
+    Raise `NotFound`, another `ServiceError`, or the errors of `read_commits` if it is not a large one.
+    """
+    wanted = TransactionId.parse(public_id)
+    lsn = wanted.commit_lsn
+    if row := large_transactions(server).filter(**vars(wanted)).first():
+        return Transaction.from_row(row)
+    for chain in chains_of(server):
+        run = chain.run
+        if run.timeline != wanted.timeline or not _own_start(chain) <= lsn < run.records_end_lsn:
+            continue
+        last = _files_of(server, chain).filter(records_end_lsn__gt=lsn).order_by("end_lsn")[0]
+        for start in (starts := scan_starts(server, run, lsn)):
+            with closing(
+                read_commits(server, run.timeline, start, last.end_lsn, keys, JobControl())
+            ) as commits:
+                changes = next((each for each in commits if each.lsn >= lsn), None)
+            if changes is None or (changes.lsn, changes.xids[0]) != (lsn, wanted.xid):
+                break
+            if changes.is_exact or start == starts[-1]:
+                return Namer(server, changes.database_oid).describe(run.timeline, changes)
+    raise NotFound(
+        f"The stored WAL of {server.name!r} has no transaction {wanted}. It may have expired. "
+        f"`{command('list_transactions')}` lists the IDs."
+    )
+
+
+class _Search:
+    """One search of the stored WAL. Its `query` has the period that is searched."""
+
+    def __init__(self, server: PitrServer, query: Query, control: JobControl) -> None:
+        self._server, self._control, self._chains = server, control, chains_of(server)
+        self._namer = cache(partial(Namer, server))
+        self._windows = merged_windows(self._chains)
+        self._until = query.until or timezone.now()
+        self._since = query.since or self._default_start()
+        self._unnamed: set[str] = set()  # databases
+        self.query = replace(query, since=self._since)
+        self.notices = [f"Searched the WAL from {format_time(self._since)} to {format_time(self._until)}."]
+
+    def run(self) -> Iterator[Transaction]:
+        """Yield the newest matches of each run of WAL, with one more than the limit if there are more."""
+        self._check_table()
+        spans = [(chain, *span) for chain in self._chains if (span := self._span(chain))]
+        if (size := sum(end - start for _, start, end in spans)) > MAX_BYTES:
+            raise InvalidValue(
+                "since",
+                f"This period has {format_bytes(size)} of WAL, but a search reads at most "
+                f"{format_bytes(MAX_BYTES)}. Search a shorter period.",
+            )
+        for chain, first, end in spans:
+            for start in (starts := scan_starts(self._server, chain.run, first)):
+                if (found := self._read(chain, start, end, is_last=start == starts[-1])) is not None:
+                    yield from found
+                    break
+        end_time = min(self._until, self._windows[-1].end) if self._windows else self._until
+        if self._windows and not any(self._since in each and end_time in each for each in self._windows):
+            self.notices.append(f"The WAL is only complete {describe_windows(self._windows)}.")
+        self.notices += [
+            f"pgbr could not read the table names of {name}, so its tables may be missing or unnamed."
+            for name in sorted(self._unnamed)
+        ]
+
+    def _default_start(self) -> datetime:
+        """Return the start of the last day, or of as much of it as is quick to search."""
+        starts = [self._until - DEFAULT_PERIOD, *(each.start for each in self._windows[:1])]
+        files = live_files(self._server).filter(
+            first_commit_at__lte=self._until, last_commit_at__gte=starts[0]
+        )
+        newer = Window(Sum(F("end_lsn") - F("start_lsn")), order_by=("-timeline", "-start_lsn"))
+        too_old = files.annotate(newer=newer).filter(newer__gt=DEFAULT_BYTES).order_by("newer")
+        starts += filter(None, too_old.values_list("last_commit_at", flat=True)[:1])
+        return min(max(starts), self._until)
+
+    def _check_table(self) -> None:
+        """Refuse a name that no table has, because an empty answer would say that nothing changed it."""
+        if not self.query.table:
+            return
+        oids = CatalogNames.objects.filter(server=self._server).values_list("database_oid", flat=True)
+        files = []
+        for namer in map(partial(Namer, self._server), oids):
+            roots = {oid for oid in namer.known.tables if self.query.names(*namer.name_of(oid))}
+            files += [
+                len(each.files) for oid, each in namer.known.tables.items() if namer.root_of(oid) in roots
+            ]
+        if files and max(files) < MAX_FILES:
+            return
+        stored = map(Transaction.from_row, large_transactions(self._server).iterator())
+        if not files and not any(map(Query(table=self.query.table).matches, stored)):
+            raise InvalidValue(
+                "table",
+                f"pgbr knows no table {self.query.table!r} on {self._server.name!r}. Check the name. For a "
+                "partition, give its partitioned table. Or search all tables, with a minimum of 1 row.",
+            )
+        self.notices.append(
+            "The table was dropped, renamed or often rewritten, so older small transactions may be missing."
+        )
+
+    def _span(self, chain: Chain) -> tuple[int, int] | None:
+        """Return the part of a run that has the period's commits, if any."""
+        files = _files_of(self._server, chain)
+        found = files.filter(last_commit_at__gte=self._since, first_commit_at__lte=self._until).aggregate(
+            start=Min("start_lsn"), end=Max("end_lsn")
+        )
+        return None if found["end"] is None else (found["start"], found["end"])
+
+    def _read(self, chain: Chain, start: int, end: int, *, is_last: bool) -> deque[Transaction] | None:
+        """Return the newest matches, or None if a transaction began before `start` and can be read again."""
+        found: deque[Transaction] = deque(maxlen=self.query.limit + 1)
+        timeline, first, partly_read = chain.run.timeline, _own_start(chain), 0
+        with closing(
+            read_commits(self._server, timeline, start, end, self.query.keys, self._control)
+        ) as commits:
+            for changes in commits:
+                if changes.lsn < first or not self._since <= changes.time <= self._until:
+                    continue
+                if not (changes.is_exact or is_last):
+                    return None
+                partly_read += not changes.is_exact
+                namer = self._namer(changes.database_oid)
+                if changes.files and not namer.known.is_complete:
+                    self._unnamed.add(namer.database_name or f"the database with OID {namer.database_oid}")
+                if self.query.matches(transaction := namer.describe(timeline, changes)):
+                    found.append(transaction)
+        if partly_read:
+            self.notices.append(
+                f"{partly_read:,} of the period's transactions may have begun before the WAL that could be "
+                "read. They may be missing, or have counts that are too low."
+            )
+        return found
+
+
+def _files_of(server: PitrServer, chain: Chain) -> QuerySet[WalFile]:
+    run = chain.run
+    return live_files(server).filter(timeline=run.timeline, start_lsn__range=(run.start_lsn, run.end_lsn - 1))
+
+
+def _own_start(chain: Chain) -> int:
+    """Return where a run's own commits start. A timeline's first segment repeats those of its parent."""
+    return max([chain.run.start_lsn, *(switch for _, switch in chain.ancestors)])
