@@ -49,7 +49,7 @@ SECTIONS: dict[Page, tuple[Page, ...]] = {
     _model_list("Schedules", "schedules_schedule"): (),
     # Starting a job opens its queue entry, so that page belongs here rather than in Settings.
     Page("Jobs", "job-list", related=("start-restore", "admin:jobs_queuedjob_change")): (
-        _model_list("Restores", "jobs_restorejob"),
+        Page("Restores", "admin:jobs_restorejob_changelist", related=("repair-new", "repair-apply")),
         _model_list("Migrations", "jobs_migrationjob"),
         Page("Report", "report"),
     ),

@@ -103,13 +103,14 @@ URL_RULES: dict[str, AccessRule] = {
     **_model_rules("jobs_backupjob", ADMINISTER, "add", "delete", "delete_many", "destroy_many"),
     **_model_rules("jobs_backupjob", ADMINISTER, "delete-for-good", "take-back"),
     "download-backup": OPERATE,
-    # Restores and migrations
+    # Restores, migrations and repairs
     **_model_rules("jobs_restorejob", VIEW, *READ_VIEWS),
     **_model_rules("jobs_migrationjob", VIEW, *READ_VIEWS),
     **_model_rules("jobs_restorejob", OPERATE, "cancel", "rerun", "again", "undo", "redo"),
     **_model_rules("jobs_restorejob", ADMINISTER, "drop", "forget", "delete_many", *ADD_DELETE_VIEWS),
     **_model_rules("jobs_migrationjob", OPERATE, "add", "cancel", "rerun", "again", "undo", "redo"),
     **_model_rules("jobs_migrationjob", ADMINISTER, "drop", "forget", "delete", "delete_many"),
+    **dict.fromkeys(("repair-new", "repair-apply"), OPERATE),
     # Uploads
     **_model_rules("jobs_upload", VIEW, *READ_VIEWS),
     **_model_rules("jobs_upload", OPERATE, "add", "keep", "restore", "contents", "delete", "delete_many"),

@@ -23,8 +23,41 @@ from schedules.admin.timing import clean_zone
 from schedules.cron.zones import get_zone
 
 
-class PointInTimeForm(forms.Form):
-    """A form for a database of `server` at a typed time, and for a private key. `at` becomes a `Moment`."""
+class OptionalKeyForm(forms.Form):
+    """A form with a private key, which the service asks for if the job needs one."""
+
+    private_key = forms.CharField(
+        label=PRIVATE_KEY_LABEL,
+        required=False,
+        widget=WriteOnlyTextarea({"rows": 2}),
+        help_text="The data is encrypted with a key that pgbr does not store. The key is used only for this "
+        "job, and is deleted when it ends.",
+    )
+    kept_key = forms.CharField(required=False, widget=forms.HiddenInput)
+
+    def __init__(self, request: HttpRequest, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.request = request
+        if self._kept_key():
+            self.fields["private_key"].help_text = "The key was entered. Leave this field blank to use it."
+
+    def clean_private_key(self) -> list[str]:
+        """Return the private keys. They are kept in the session, and pages carry only a token for them."""
+        typed = str(self.cleaned_data["private_key"])
+        try:
+            keys = age.parse_private_keys(typed or self._kept_key())
+        except age.InvalidAgeKey as error:
+            raise ValidationError(str(error)) from error
+        if typed:
+            self.data = with_values(self.data, {"kept_key": secret_inputs.store_secret(self.request, typed)})
+        return keys
+
+    def _kept_key(self) -> str:
+        return secret_inputs.load_secret(self.request, self.data.get("kept_key", ""))
+
+
+class PointInTimeForm(OptionalKeyForm):
+    """A form for a database of `server` at a typed time. `at` becomes a `Moment`."""
 
     at = forms.CharField(
         label="Time",
@@ -44,20 +77,10 @@ class PointInTimeForm(forms.Form):
         widget=forms.TextInput(NO_AUTOFILL_ATTRS | {"list": "source-databases"}),
         help_text="Its name in PostgreSQL at that time. It does not have to be added to pgbr.",
     )
-    private_key = forms.CharField(
-        label=PRIVATE_KEY_LABEL,
-        required=False,
-        widget=WriteOnlyTextarea({"rows": 2}),
-        help_text="The data is encrypted with a key that pgbr does not store. The key is used only for this "
-        "job, and is deleted when it ends.",
-    )
-    kept_key = forms.CharField(required=False, widget=forms.HiddenInput)
 
     def __init__(self, request: HttpRequest, server: PitrServer | None, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
-        self.request, self.server = request, server
-        if self._kept_key():
-            self.fields["private_key"].help_text = "The key was entered. Leave this field blank to use it."
+        super().__init__(request, *args, **kwargs)
+        self.server = server
 
     def known_databases(self) -> list[str]:
         names = CatalogNames.objects.filter(server=self.server).values_list("database_name", flat=True)
@@ -78,17 +101,6 @@ class PointInTimeForm(forms.Form):
     def clean_timezone(self) -> str:
         return clean_zone(self.cleaned_data["timezone"])
 
-    def clean_private_key(self) -> list[str]:
-        """Return the private keys. They are kept in the session, and pages carry only a token for them."""
-        typed = str(self.cleaned_data["private_key"])
-        try:
-            keys = age.parse_private_keys(typed or self._kept_key())
-        except age.InvalidAgeKey as error:
-            raise ValidationError(str(error)) from error
-        if typed:
-            self.data = with_values(self.data, {"kept_key": secret_inputs.store_secret(self.request, typed)})
-        return keys
-
     def clean(self) -> dict[str, Any]:
         values = self.cleaned_data
         if self.server and values.get("at") and "timezone" in values:
@@ -97,6 +109,3 @@ class PointInTimeForm(forms.Form):
             except ServiceError as error:
                 self.add_error("at", str(error))
         return values
-
-    def _kept_key(self) -> str:
-        return secret_inputs.load_secret(self.request, self.data.get("kept_key", ""))

@@ -17,7 +17,7 @@ from jobs.admin.common import formats
 from jobs.admin.restores.selection import job_title
 from jobs.history.feed.filters import EntryKind
 from jobs.history.feed.query import FeedEntry
-from jobs.models.history import DRILL
+from jobs.models.history import DRILL, REPAIR
 from jobs.models.team import ACCOUNT_PREFIX
 from jobs.pgtools.dump.scope import scope_of
 from jobs.processors.summaries import JobSubject, format_problems
@@ -36,6 +36,9 @@ VERBS = {
     "restore": "requested a restore into",
     "migrate": "requested a migration into",
     "drill": "requested a drill of",
+    "repair": "requested a repair of",
+    "preview repair": "requested a repair preview of",
+    "view rows": "viewed the sample rows of",
     "recover server": "requested a data directory from",
     "run": "ran",
     "rerun": "re-ran",
@@ -239,8 +242,9 @@ def _job_details(entry: FeedEntry) -> list[str]:
         found.append(MODE_PHRASES.get(mode, f"mode: {mode}"))
     if facts.get("kept"):
         state, action = ("restored", "Redo") if facts.get("undone") else ("previous", "Undo")
+        state = "changed" if mode == REPAIR else state
         # A restore into an existing database keeps rows in a schema, whose name is of no use here.
-        kept = "rows" if mode == "existing" else f"database {facts['kept']}"
+        kept = "rows" if mode in ("existing", REPAIR) else f"database {facts['kept']}"
         found.append(f"{state} {kept} kept for {action}")
     if warnings := formats.listed(facts.get("warnings")):
         found.append(format_problems(0, len(warnings)))

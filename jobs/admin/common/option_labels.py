@@ -53,6 +53,15 @@ RECOVERY_MODES = {
     "replace": "The whole database, replacing the live one. The previous one is kept for Undo",
     "empty": "The whole database, into an existing empty one. The role does not need CREATEDB",
 }
+REPAIR_LABELS = {
+    "from": "Backup",
+    "table": "Tables",
+    "column": "Columns",
+    "where": "Filter",
+    "keep-table": "Tables to keep",
+    "keep-column": "Columns to keep",
+    "skip-conflicts": "Skip conflicts",
+}
 
 
 @dataclass(frozen=True)
@@ -81,6 +90,8 @@ def with_labels(message: str | None, form: str = "") -> str:
     options for "backup" and as restore options otherwise.
     """
     controls = _controls(dump_first=form == "backup")
+    if form.startswith("repair"):
+        controls = controls | {"table": _Control(REPAIR_LABELS["table"]), "at": _Control("Time")}
 
     def describe(reference: Reference) -> str | None:
         if reference.words or not all(name in controls for name, _ in reference.options):
@@ -119,7 +130,8 @@ def _controls(*, dump_first: bool) -> dict[str, _Control]:
         "key-file": _Control(PRIVATE_KEY_LABEL),
         "staged": _Control(TRANSFER_LABEL, TRANSFER_METHODS, STAGED),
     }
-    return migration | target | (restore | dump if dump_first else dump | restore)
+    repair = {name: _Control(label) for name, label in REPAIR_LABELS.items()}
+    return repair | migration | target | (restore | dump if dump_first else dump | restore)
 
 
 def _option_controls(

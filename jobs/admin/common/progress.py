@@ -8,6 +8,7 @@ from typing import Any
 
 from jobs.admin.common import formats
 from jobs.models import BackupJob, HistoryRow, MigrationJob, WritingRow
+from jobs.models.history import REPAIR
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.processors.progress_state import blocked_message
 
@@ -121,7 +122,7 @@ def _expected_phases(row: HistoryRow) -> list[str]:
     phases = list(row.kind.phases)
     if isinstance(row, BackupJob) and flags.get("format") == "directory":
         return [*phases, "storing"]
-    if not (isinstance(row, WritingRow) and row.kind.writes):
+    if not (isinstance(row, WritingRow) and row.kind.writes) or row.mode == REPAIR:
         return phases
     first = ["dumping"] if flags.get("staged") else []
     restore = flags.get("restore") if isinstance(row, MigrationJob) else flags

@@ -5,12 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 from django.contrib import admin
-from django.http import HttpRequest
+from django.http import HttpRequest, HttpResponseBase
 
 from jobs.admin.common import formats
 from jobs.admin.common.filters import DatabaseFilter, DateFilter, ModeFilter
 from jobs.admin.restores import detail
 from jobs.admin.restores.base_admin import TargetJobAdmin
+from jobs.admin.restores.repair import repair_context
+from jobs.admin.restores.repair_undo import reverse_view
 from jobs.admin.restores.selection import job_title
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
 from jobs.models import RestoreJob
@@ -35,4 +37,19 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
     def detail_context(self, request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         about = self.about(row)
         title = job_title(row.kind, row.flags, about) if row.kind.writes else about
-        return super().detail_context(request, row) | detail.restore_context(row) | {"title": title}
+        own = detail.restore_context(row) if row.repair is None else repair_context(request, row)
+        return super().detail_context(request, row) | own | {"title": title}
+
+    def render_change_form(
+        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
+    ) -> Any:
+        response = super().render_change_form(request, context, *args, **kwargs)
+        if context["original"].repair is not None:
+            response.template_name = "admin/jobs/repair/job.html"
+        return response
+
+    def undo_view(self, request: HttpRequest, row: RestoreJob) -> HttpResponseBase:
+        return reverse_view(self, request, row, "Undo") if row.repair else super().undo_view(request, row)
+
+    def redo_view(self, request: HttpRequest, row: RestoreJob) -> HttpResponseBase:
+        return reverse_view(self, request, row, "Redo") if row.repair else super().redo_view(request, row)

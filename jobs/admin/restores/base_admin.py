@@ -29,7 +29,7 @@ from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import registered_names
 from jobs.history.bulk_delete import Selection
 from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob, WritingRow
-from jobs.models.history import DRILL
+from jobs.models.history import DRILL, REPAIR
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.pgtools.restore.options import DESTRUCTIVE_MODES
 from jobs.processors.summaries import subject_of
@@ -42,6 +42,8 @@ TargetJob = TypeVar("TargetJob", bound=RestoreJob | MigrationJob)
 
 
 def describe_kept_rows(row: WritingRow) -> str:
+    if row.mode == REPAIR:
+        return f"the copy of the rows that the repair changed in {row.target_name}"
     state = "previous" if row.undone_at is None else "restored"
     return f"the {state} rows of the selected tables in {row.target_name}"
 
@@ -54,7 +56,7 @@ def _adapt_for_kept_rows(plan: Confirmation, row: RestoreJob | MigrationJob) -> 
     """
     if not row.uses_undo_tables:
         return plan
-    until = _format_expiry(row)
+    until = format_expiry(row)
     if row.undone_at is None:
         effect = (
             "get their previous rows back. Tables and views that the restore created are dropped, with any "
@@ -119,7 +121,9 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
     def drop_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
         plan = drop_confirmation(row)
         if row.uses_undo_tables:
-            lost = f"{row.kept_name}, which holds {describe_kept_rows(row)}. They cannot be recovered."
+            after = "The repair can then not be undone or redone." if row.mode == REPAIR else ""
+            lost = f"{row.kept_name}, which holds {describe_kept_rows(row)}. "
+            lost += after or "They cannot be recovered."
             plan = replace(plan, lost=[lost], kept=["The live tables and all backups stay unchanged."])
         return self._confirm_and_run(request, row, plan, undo.drop_previous, f"Dropped {row.kept_name}.")
 
@@ -267,7 +271,7 @@ def _swap_confirmation(
             f"{_qualified_name(row.target_name, row)} returns to its {returns_to} state: "
             f"{row.kept_name} is renamed to {row.target_name}.",
             f"The {keeps} database is kept, including all changes made since. You can switch back to it "
-            f"{_format_expiry(row)}.",
+            f"{format_expiry(row)}.",
             DISCONNECT_NOTICE,
         ],
         blocked=blocked,
@@ -278,7 +282,7 @@ def _swap_confirmation(
     )
 
 
-def _format_expiry(row: RestoreJob | MigrationJob) -> str:
+def format_expiry(row: RestoreJob | MigrationJob) -> str:
     return f"until {formats.exact(row.kept_until)}" if row.kept_until else "until you drop it"
 
 
@@ -299,13 +303,18 @@ def drop_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
     )
 
 
+def _describe_job(row: RestoreJob | MigrationJob) -> str:
+    return f"{row.kind.label} {'of' if row.mode == REPAIR else 'into'} {row.target_name}"
+
+
 def rerun_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
     kept = "The current database is kept for Undo." if row.mode == "replace" else ""
     target = _qualified_name(row.target_name, row)
+    how = "without a new preview" if row.mode == REPAIR else f"restore mode: {row.mode}"
     return Confirmation(
-        title=f"Re-run the {row.kind.label} into {row.target_name}",
+        title=f"Re-run the {_describe_job(row)}",
         word=row.target_name,
-        steps=[f"The job writes to {target} again (restore mode: {row.mode}). {kept}".strip()],
+        steps=[f"The job writes to {target} again ({how}). {kept}".strip()],
         verb="Re-run",
         purpose="re-run the job",
         cannot="This job cannot be re-run.",
@@ -325,7 +334,7 @@ def delete_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
     if row.kept_name is not None:
         blocked.append(f"The job still keeps {row.kept_name} for Undo. Drop that first.")
     return Confirmation(
-        title=f"Delete the {row.kind.label} into {row.target_name}",
+        title=f"Delete the {_describe_job(row)}",
         word=row.target_name,
         lost=["The job record, including its options, log and warnings."],
         kept=[f"The database {row.target_name} and all backups stay unchanged."],

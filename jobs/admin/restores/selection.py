@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from jobs.kinds import JobKind
+from jobs.models.history import REPAIR
 from jobs.util.text import join_first, pluralize
 
 MAX_NAMES_SHOWN = 5
@@ -56,7 +57,7 @@ class SelectedObjects:
 
 def job_title(kind: JobKind, flags: object, name: str) -> str:
     """Return a title such as "Drill of shop", "Restore into shop" or "Restore of public.orders into shop"."""
-    if not kind.writes:
+    if not kind.writes or kind.mode == REPAIR:
         return f"{kind.title} of {name}"
     selected = SelectedObjects.from_flags(flags)
     return f"{kind.title} of {selected.short} into {name}" if selected else f"{kind.title} into {name}"

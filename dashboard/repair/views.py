@@ -1,0 +1,102 @@
+"""The page that starts a repair's preview, and the page that applies it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from uuid import UUID
+
+from django.contrib import messages
+from django.http import Http404, HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+
+from dashboard.pitr.views import form_page
+from dashboard.repair.forms import ApplyForm, PreviewForm
+from dashboard.repair.start import read_start
+from jobs.admin.common import secret_inputs
+from jobs.admin.common.base import current_user
+from jobs.admin.common.option_labels import with_labels
+from jobs.admin.common.views import USER_ERRORS, render_site_page
+from jobs.errors import InvalidValue, NotFound
+from jobs.orders.approval import Blocked, Checked, NotConfirmed, check_order
+from jobs.orders.repair import build_apply, read_repair_choices
+from jobs.repair import stored
+from jobs.repair.access import find_repair
+from jobs.repair.order import CANNOT_TELL, RepairOrder
+from jobs.restore.rows.report import Report
+
+
+@form_page
+def preview_page(request: HttpRequest) -> HttpResponseBase:
+    try:
+        start = read_start(request)
+    except USER_ERRORS as error:
+        messages.error(request, with_labels(str(error), "repair"))
+        return redirect("start-restore")
+    data = request.POST if request.method == "POST" else None
+    form = PreviewForm(request, start.sources, data, initial=start.initial)
+    if all([form.is_valid(), form.options.is_valid()]):
+        try:
+            return _enqueue(request, check_order(form.order(), by=current_user(request)))
+        except USER_ERRORS as error:
+            field = error.field if isinstance(error, InvalidValue) and error.field in form.fields else None
+            form.add_error(field, with_labels(str(error), "repair"))
+    return render_site_page(
+        request,
+        "admin/jobs/repair/preview.html",
+        "Revert a transaction" if start.sources.transaction else "Repair rows",
+        invalid=form.is_bound,
+        start=start,
+        form=form,
+        forms={"repair": form, "options": form.options},
+    )
+
+
+@form_page
+def apply_page(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
+    """Confirm and enqueue the repair that a preview showed, or preview it again with other choices."""
+    by, step = current_user(request), request.POST.get("step")
+    try:
+        row = find_repair(by, job_id)
+    except NotFound as error:
+        raise Http404(str(error)) from error
+    try:
+        order = build_apply(row, read_repair_choices(preview=False), by=by)
+    except USER_ERRORS as error:
+        messages.error(request, with_labels(str(error), "repair"))
+        return redirect(row.kind.url(row.pk))
+    form = ApplyForm(request, order.previewed or Report([]), request.POST if step else None)
+    checked, wrong = None, False
+    try:
+        chosen = (
+            build_apply(row, form.choices(preview=step == "preview"), by=by) if form.is_valid() else order
+        )
+        checked = check_order(chosen, by=by)
+        if form.is_valid():
+            with suppress(Blocked):  # The page shows the blockers.
+                return _enqueue(request, checked)
+    except NotConfirmed:
+        wrong = True
+    except USER_ERRORS as error:
+        messages.error(request, with_labels(str(error), "repair"))
+    return render_site_page(
+        request,
+        "admin/jobs/repair/apply.html",
+        f"Confirm the repair of {order.target_name}",
+        invalid=form.is_bound,
+        row=row,
+        order=order,
+        report=order.previewed,
+        caveat="" if order.transaction else CANNOT_TELL,
+        check=checked and checked.result,
+        concerns=[each for each in checked.result.findings if each.level != "ok"] if checked else [],
+        reads_again=stored.find_changes(row) is None,
+        form=form,
+        forms={"apply": form},
+        wrong=wrong,
+    )
+
+
+def _enqueue(request: HttpRequest, checked: Checked[RepairOrder]) -> HttpResponseBase:
+    job_id = checked.enqueue(request.POST.get("word"))
+    secret_inputs.clear_secrets(request)
+    return redirect("admin:jobs_restorejob_change", job_id)
