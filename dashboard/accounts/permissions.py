@@ -73,9 +73,9 @@ def _model_rules(model: str, rule: AccessRule, *steps: str) -> dict[str, AccessR
 READ_VIEWS = ("changelist", "change", "history")
 # URLs that Django creates even for models never added or deleted manually.
 ADD_DELETE_VIEWS = ("add", "delete")
-PITR_VIEWS = tuple(
-    f"pitr-{name}"
-    for name in ("enable", "server", "recover", "settings", "base-backup", "drill", "disable", "delete")
+PITR_VIEWS = (
+    *("pitr-enable", "pitr-server", "pitr-transactions", "pitr-recover", "pitr-settings"),
+    *("pitr-base-backup", "pitr-drill", "pitr-disable", "pitr-delete"),
 )
 
 URL_RULES: dict[str, AccessRule] = {
@@ -184,6 +184,8 @@ URL_RULES: dict[str, AccessRule] = {
     **_api_rules("GET", "superuser", "list-pitr-servers", "get-pitr-server", "list-recovery-points"),
     **_api_rules("POST", "superuser", "check-pitr", "enable-pitr", "disable-pitr", "start-base-backup"),
     **_api_rules("POST", "superuser", "start-pitr-drill", "check-recovery", "start-recovery"),
+    **_api_rules("GET", "superuser", "list-transactions"),
+    **_api_rules("POST", "superuser", "search-transactions"),
     **_api_rules("PATCH", "superuser", "update-pitr-server"),
     **_api_rules("DELETE", "superuser", "delete-pitr-server"),
 }

@@ -38,6 +38,7 @@ REQUESTS = {
     "enqueue_repair": "POST repairs",
     "list_jobs": "GET jobs",
     "list_recovery_points": "GET pitr/servers/{}/points",
+    "list_transactions": "GET pitr/servers/{}/transactions",
     "pitr_status": "GET pitr/servers",
 }
 

@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import replace
+from datetime import datetime
 from functools import partial
 from typing import Any, Literal
 
@@ -33,9 +34,10 @@ from jobs.errors import Conflict, ServiceError
 from jobs.models import Database, PitrServer, RecoveryPoint
 from jobs.models.pitr import PointKind
 from jobs.orders.approval import check_order
-from jobs.orders.build import build_recovery
+from jobs.orders.build import MAX_KEY_CHARS, build_recovery
 from jobs.pitr import enable, preflight
 from jobs.pitr.base_backup.enqueue import enqueue_base_backup
+from jobs.pitr.large_transactions import LARGE_ROWS, large_transactions
 from jobs.pitr.moved import dismiss_named
 from jobs.pitr.options import PitrSettings, find_allowed_storage, save_recovery_settings
 from jobs.pitr.own_points import user_points
@@ -44,8 +46,9 @@ from jobs.pitr.problems import status_with_problems
 from jobs.pitr.recovery.drill import enqueue_pitr_drill
 from jobs.pitr.recovery.latest import resolve_time
 from jobs.pitr.servers import find_server, require_superuser, server_for
+from jobs.pitr.transactions import Transaction, search
 from jobs.pitr.windows import chains_of, is_recoverable
-from jobs.processors.request_limits import inspection_limit
+from jobs.processors.request_limits import inspection_limit, interactive_call
 from schedules.pitr import enable_pitr, normalize
 
 router = Router(tags=["Point-in-time recovery"])
@@ -68,6 +71,21 @@ class DisableRequest(RequestBody):
 class PointsQuery(PageQuery):
     kind: Literal[tuple(PointKind.values)] | None = None  # type: ignore[valid-type]
     database: str | None = Field(None, description="The database's name on the server.")
+
+
+class TransactionSearch(RequestBody):
+    model_config = {"json_schema_extra": {"examples": [{"table": "orders", "since": "2 hours ago"}]}}
+
+    since: str | None = Field(None, description="A time (default zone: UTC). Default: at most a day ago.")
+    until: str | None = Field(None, description="A time. Default: now.")
+    table: str = Field("", description="Only changes to this table, as `name` or `schema.name`.")
+    min_rows: int = Field(
+        1,
+        ge=1,
+        description=f"Without `table`, {LARGE_ROWS} or more lists large transactions and reads no WAL.",
+    )
+    limit: int = Field(search.DEFAULT_LIMIT, ge=1, le=1000, description="The maximum number of items.")
+    private_key: str | None = Field(None, max_length=MAX_KEY_CHARS, description="The key of encrypted WAL.")
 
 
 class RecoveryRequest(StoredSourceRequest):
@@ -183,6 +201,36 @@ def list_recovery_points(request: HttpRequest, name: str, query: Query[PointsQue
 
     points = user_points(server).filter(**filters)
     return JsonResponse(paginate(points, query, describe, ("-time", "id")))
+
+
+@router.get(f"{SERVER}/transactions", response=Page[schemas.Transaction], url_name="list-transactions")
+def list_transactions(request: HttpRequest, name: str, query: Query[PageQuery]) -> JsonResponse:
+    """List the server's large transactions and dropped columns, newest first."""
+    rows = large_transactions(find_server(name, caller(request)))
+    return JsonResponse(
+        paginate(rows, query, lambda row: Transaction.from_row(row).as_dict(), ("-time", "id"))
+    )
+
+
+@router.post(
+    f"{SERVER}/transactions/search", response=schemas.FoundTransactions, url_name="search-transactions"
+)
+def search_transactions(request: HttpRequest, name: str, body: TransactionSearch) -> JsonResponse:
+    """Search the stored WAL for transactions of any size, and change nothing. This takes up to a minute."""
+    server = find_server(name, caller(request))
+
+    def read_time(field: str, text: str | None) -> datetime | None:
+        with value_of(field, ServiceError):
+            return None if text is None else resolve_time(server, text).at
+
+    with value_of("private_key"):
+        keys = parse_private_keys(body.private_key or "")
+    since, until = read_time("since", body.since), read_time("until", body.until)
+    query = search.Query(since, until, body.table, body.min_rows, body.limit, keys)
+    with interactive_call(caller(request), "The search") as control:
+        found = search.list_transactions(server, query, control)
+    items = [each.as_dict() for each in found.transactions]
+    return JsonResponse({"items": items, "complete": not found.has_more, "notices": found.notices})
 
 
 @router.post(f"{SERVER}/base-backups", response={202: Job}, url_name="start-base-backup")

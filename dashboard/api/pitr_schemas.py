@@ -118,6 +118,36 @@ class DisabledPitrServer(PitrServer):
     drop_slot_sql: str | None = Field(description="If pgbr could not drop the slot, run this on the server.")
 
 
+class TableChanges(BaseModel):
+    name: str = Field(description="`schema.table`. A partitioned table includes its partitions.")
+    inserted: int
+    updated: int
+    deleted: int
+
+
+class DroppedColumn(BaseModel):
+    table: str
+    column: str | None = Field(description="Null if it was dropped before pgbr could read its name.")
+    at: Time = Field(description="The value for a repair's `at`: just before the drop.")
+
+
+class Transaction(BaseModel):
+    """A committed transaction, as `list_transactions --json` prints it."""
+
+    id: str = Field(description="The value for a repair's `transaction`.")
+    time: Time
+    database: str | None
+    tables: list[TableChanges]
+    exact: bool = Field(description="If false, it may have changed more rows and tables.")
+    dropped_columns: list[DroppedColumn] = Field([], description="Present only if it dropped columns.")
+
+
+class FoundTransactions(BaseModel):
+    items: list[Transaction] = Field(description="The newest ones that match, newest first.")
+    complete: bool = Field(description="If false, more than `limit` match.")
+    notices: list[str] = Field(description="The period that was searched, and what may be missing.")
+
+
 class RecoveryPoint(BaseModel):
     """A destructive statement's effect on one object, as `list_recovery_points --json` prints it."""
 

@@ -43,11 +43,12 @@ class Bar:
 
 @dataclass(frozen=True)
 class Event:
-    """A recovery point to draw."""
+    """A recovery point or a large transaction to draw."""
 
     time: datetime
     name: str
     url: str
+    kind: str = "point"
 
 
 @dataclass(frozen=True)

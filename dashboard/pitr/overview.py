@@ -13,6 +13,7 @@ from django.utils import timezone
 from django.utils.safestring import SafeString
 
 from dashboard.pitr.chart import Event, WindowChart, window_chart
+from dashboard.pitr.transactions import TransactionRow
 from jobs.admin.common import formats
 from jobs.admin.restores.selection import job_title
 from jobs.models import BackupJob, PitrServer, QueuedJob, RecoveryPoint, RestoreJob
@@ -104,7 +105,9 @@ class ServerView:
     def rows(self, points: Iterable[RecoveryPoint]) -> list[PointRow]:
         return [PointRow(point, self._form_url(point)) for point in points]
 
-    def chart(self, period: str, rows: Iterable[PointRow]) -> WindowChart | None:
+    def chart(
+        self, period: str, rows: Iterable[PointRow], transactions: Iterable[TransactionRow]
+    ) -> WindowChart | None:
         """Return the chart of one of `PERIODS`, or None if there is no window."""
         if self.latest is None:
             return None
@@ -116,6 +119,10 @@ class ServerView:
         length = PERIODS[period][1] or max(end - min(window.start for window in self.windows), MIN_PERIOD)
         commits = activity(self.server, end - length, end, BUCKETS, self.windows)
         events = [Event(row.point.time, str(row.point), row.url) for row in rows]
+        events += [
+            Event(row.transaction.time, row.transaction.summary, row.url, "transaction")
+            for row in transactions
+        ]
         spans = [(window.start, window.end) for window in self.windows]
         return window_chart((end - length, end), spans, commits, events)
 

@@ -182,11 +182,14 @@ def _tables_at(point: RecoveryPoint) -> list[str]:
         database_oid=point.database_oid,
     )
     others = same.exclude(table_name="").exclude(pk=point.pk).order_by("schema_name", "table_name")
-    return [f"{_pattern(each.schema_name)}.{_pattern(each.table_name)}" for each in (point, *others)]
+    return [table_pattern(each.schema_name, each.table_name) for each in (point, *others)]
 
 
-def _pattern(name: str) -> str:
-    return name if PLAIN_NAME.fullmatch(name) else quote_identifier(name)
+def table_pattern(schema: str, table: str) -> str:
+    """Return the pattern, as in psql, that matches only this table."""
+    return ".".join(
+        name if PLAIN_NAME.fullmatch(name) else quote_identifier(name) for name in (schema, table)
+    )
 
 
 def _name_at(source: str, moment: datetime) -> str:

@@ -13,6 +13,7 @@ urlpatterns = [
     path("dismiss/<uuid:database_id>/", guarded(views.dismiss_move), name="pitr-dismiss"),
     path("<uuid:server_id>/", guarded(views.server_page), name="pitr-server"),
     path("<uuid:server_id>/recover/", guarded(recovery.recovery_page), name="pitr-recover"),
+    path("<uuid:server_id>/transactions/", guarded(views.transactions_page), name="pitr-transactions"),
     path("<uuid:server_id>/settings/", guarded(views.settings_page), name="pitr-settings"),
     path("<uuid:server_id>/base-backup/", guarded(views.start_base_backup), name="pitr-base-backup"),
     path("<uuid:server_id>/drill/", guarded(views.start_drill), name="pitr-drill"),

@@ -17,6 +17,8 @@ from django.views.decorators.http import require_http_methods, require_POST, req
 
 from dashboard.pitr.overview import PERIODS, ServerView
 from dashboard.pitr.settings_form import RecoverySettingsForm, SettingsForm
+from dashboard.pitr.transactions import SearchForm, notable_transactions, transaction_rows
+from jobs.admin.common import formats
 from jobs.admin.common.base import current_user
 from jobs.admin.common.confirm import Confirmation
 from jobs.admin.common.option_labels import with_labels
@@ -30,7 +32,9 @@ from jobs.pitr.options import save_recovery_settings
 from jobs.pitr.own_points import user_points
 from jobs.pitr.recovery.drill import enqueue_pitr_drill
 from jobs.pitr.servers import server_for
+from jobs.pitr.transactions.search import Query, list_transactions
 from jobs.pitr.wal_files import has_failed_over
+from jobs.pitr.windows import chains_of
 from jobs.processors.request_limits import inspection_limit
 from jobs.restore.preflight.finding import Finding
 from schedules.pitr import enable_pitr
@@ -66,6 +70,7 @@ def server_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
     search = sanitize_text(request.GET.get("q", "")).strip()[:MAX_SEARCH_LENGTH]
     points = user_points(server).filter(_matching(search))
     found = view.rows(points.order_by("-time", "-stop_lsn", "schema_name", "table_name")[: MAX_POINTS + 1])
+    transactions = transaction_rows(server, view.chains, notable_transactions(server))
     return render_site_page(
         request,
         "pitr/server.html",
@@ -77,10 +82,33 @@ def server_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
         search=search,
         points=found[:MAX_POINTS],
         more_points=len(found) > MAX_POINTS,
-        chart=view.chart(period, found[:MAX_POINTS]),
+        transactions=transactions,
+        search_form=SearchForm(request, server),
+        chart=view.chart(period, found[:MAX_POINTS], transactions),
         drop_sql=slot.drop_sql(server.slot_name) if server.slot_exists and not server.enabled else "",
         failover_sql=slot.drop_sql(server.slot_name) if has_failed_over(server) else "",
         has_drill=server.drill_id is not None and RestoreJob.objects.filter(pk=server.drill_id).exists(),
+    )
+
+
+@form_page
+def transactions_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
+    """List the large transactions, or the result of a search, which is posted because it may have a key."""
+    server = load_server(server_id)
+    form = SearchForm(request, server, request.POST if request.method == "POST" else None)
+    listing = form.search() if form.is_bound else list_transactions(server, Query(), wait=False)
+    return render_site_page(
+        request,
+        "pitr/transactions.html",
+        f"Transactions of {server.name}",
+        invalid=listing is None,
+        server=server,
+        crumb="Transactions",
+        search_form=form,
+        forms={"search": form},
+        listing=listing,
+        notices=listing and list(map(formats.localize_timestamps, listing.notices)),
+        transactions=listing and transaction_rows(server, chains_of(server), listing.transactions),
     )
 
 

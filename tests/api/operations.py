@@ -96,6 +96,8 @@ CASES: dict[str, list[Case]] = {
             "delete_pitr_server",
             "disable_pitr",
             "list_recovery_points",
+            "list_transactions",
+            "search_transactions",
             "start_base_backup",
             "start_pitr_drill",
         )

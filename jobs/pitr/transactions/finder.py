@@ -113,8 +113,7 @@ class TransactionFinder:
 
 
 def _is_large(transaction: Transaction) -> bool:
-    is_drastic = transaction.dropped_columns or any(each.most for each in transaction.tables)
-    return bool(is_drastic) or transaction.rows >= LARGE_ROWS
+    return bool(transaction.dropped_columns) or transaction.changed_most or transaction.rows >= LARGE_ROWS
 
 
 def _lost(rows: Counter[str]) -> int:

@@ -78,15 +78,18 @@ class Listing:
 
     transactions: list[Transaction]
     notices: list[str]
+    has_more: bool
 
 
-def list_transactions(server: PitrServer, query: Query, control: JobControl | None = None) -> Listing:
+def list_transactions(
+    server: PitrServer, query: Query, control: JobControl | None = None, *, wait: bool = True
+) -> Listing:
     """Answer a query, from the stored WAL if the large transactions are not enough.
 
-    This first waits briefly for the latest commits. Raise `ServiceError`, and the errors of `read_commits`.
+    `wait` waits briefly for the latest commits. Raise `ServiceError`, or the errors of `read_commits`.
     """
     is_stored = bool(query.until and server.caught_up_at and query.until <= server.caught_up_at)
-    is_stored = is_stored or not server.enabled or wait_until_stored(server, is_running=False)
+    is_stored = is_stored or not (wait and server.enabled) or wait_until_stored(server, is_running=False)
     notices = [] if is_stored else ["Streaming has not caught up, so the latest transactions may be missing."]
     found: dict[TransactionId, Transaction] = {}
     if query.needs_wal:
@@ -101,12 +104,12 @@ def list_transactions(server: PitrServer, query: Query, control: JobControl | No
         if each.is_exact or each.id not in found:
             found[each.id] = each
     newest = sorted(found.values(), key=lambda each: (each.time, each.id.commit_lsn), reverse=True)
-    if len(newest) > query.limit:
+    if has_more := len(newest) > query.limit:
         notices.append(
             f"Only the newest {query.limit:,} are listed. For older ones, end the period at "
             f"{format_time(newest[query.limit].time)}."
         )
-    return Listing(newest[: query.limit], notices)
+    return Listing(newest[: query.limit], notices, has_more)
 
 
 def stored_in(server: PitrServer, query: Query) -> QuerySet[LargeTransaction]:

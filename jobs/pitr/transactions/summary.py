@@ -115,12 +115,16 @@ class Transaction:
             is_exact=self.is_exact,
             rows=self.rows,
             lost_rows=sum(each.updated + each.deleted for each in self.tables),
-            is_drastic=bool(self.dropped_columns) or any(each.most for each in self.tables),
+            is_drastic=bool(self.dropped_columns) or self.changed_most,
         )
 
     @property
     def rows(self) -> int:
         return sum(each.rows for each in self.tables)
+
+    @property
+    def changed_most(self) -> bool:
+        return any(each.most for each in self.tables)
 
     @property
     def just_before(self) -> datetime:
