@@ -75,7 +75,7 @@ class Protected:
             store_history(self.server, store, timeline, history.read_text())
         ranges = self.follower.catch_up()
         for index in ranges:
-            values = {name: value for name, value in vars(index).items() if name != "events"}
+            values = {name: value for name, value in vars(index).items() if name in WalRange.__annotations__}
             wal = WalRange(**values, complete_until=now if index is ranges[-1] else None)
             with self.follower.segment(index.start_lsn).open("rb") as segment:
                 store_range(self.server, store, segment, wal, self.finder.points_in(index))
