@@ -26,8 +26,13 @@ class Confirmation(RequestBody):
     confirm: str | None = Field(None, description="The job's `target_database`.")
 
 
+class UndoOptions(RequestBody):
+    keep_columns: list[str] = Field([], description="For a repair: columns in which a later write is kept.")
+
+
 class UndoRequest(Confirmation):
     skip_conflicts: bool = Field(False, description="For a repair: change the rows without a conflict.")
+    options: UndoOptions = Field(default_factory=UndoOptions)
 
 
 class DropConfirmation(RequestBody):
@@ -68,7 +73,7 @@ def undo_job(request: HttpRequest, id: UUID, body: UndoRequest) -> JsonResponse:
     user = caller(request)
     row = _find_undoable(user, id)
     require_confirmation(body.confirm, row.target_name)
-    undo.undo(row, by=user, skip_conflicts=body.skip_conflicts)
+    undo.undo(row, by=user, skip_conflicts=body.skip_conflicts, keep_columns=body.options.keep_columns)
     return _describe(user, row)
 
 
@@ -78,7 +83,7 @@ def redo_job(request: HttpRequest, id: UUID, body: UndoRequest) -> JsonResponse:
     user = caller(request)
     row = _find_undoable(user, id)
     require_confirmation(body.confirm, row.target_name)
-    undo.redo(row, by=user, skip_conflicts=body.skip_conflicts)
+    undo.redo(row, by=user, skip_conflicts=body.skip_conflicts, keep_columns=body.options.keep_columns)
     return _describe(user, row)
 
 

@@ -16,6 +16,7 @@ from jobs.catalog.encryption import require_key
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.metadata_database import QueryRunner, is_own_database, run_directly
 from jobs.databases.needs import target_need
+from jobs.errors import ServiceError
 from jobs.kinds import PITR_KEY
 from jobs.models import RestoreJob
 from jobs.models.base import Queue
@@ -27,6 +28,7 @@ from jobs.pgtools.introspect.target import TargetFacts, inspect_target
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pitr.recovery.check import FUTURE_DUMP
 from jobs.pitr.recovery.enqueue import plan_when_stored, require_keys
+from jobs.pitr.transactions.summary import TransactionId
 from jobs.processors.errors import masked_reason
 from jobs.processors.request_limits import CONNECT_SECONDS, interactive_call, work_directory
 from jobs.queue.admission import need_columns
@@ -35,6 +37,8 @@ from jobs.repair import stored
 from jobs.repair.access import require_rights
 from jobs.repair.backup.check import check_selection
 from jobs.repair.order import RepairOrder, recorded_order
+from jobs.repair.transaction.changes import require_recoverable
+from jobs.repair.transaction.target import require_streamed_target
 from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
 from jobs.restore.enqueue import backup_payload, require_same_owner
 from jobs.restore.preflight.finding import Finding
@@ -116,9 +120,15 @@ def check_target(
         title = f'The database "{name}" on {conninfo.host_label} does not exist or refuses the connection'
         return facts, [Finding("stop", title, remedy="A repair needs the live database. Check its URL.")]
     protected = protection_reason(conninfo, name, facts.system_identifier, inside, folder, read) is not None
-    return facts, list(
-        check_server(facts, "existing", protected=protected, own=is_own_database(inside, read))
-    )
+    findings = list(check_server(facts, "existing", protected=protected, own=is_own_database(inside, read)))
+    if order.server is not None and order.transaction and not findings:
+        source = order.server, TransactionId.parse(order.transaction), order.database_oid
+        try:
+            require_streamed_target(inside, *source, read)
+        except ServiceError as error:
+            other = f'Its database is "{order.source_database}". Add that to pgbr, and set `--into` to it.'
+            findings.append(Finding("stop", str(error), remedy=other * (order.source_database != name)))
+    return facts, findings
 
 
 def _validate(order: RepairOrder, by: User) -> RestoreJob:
@@ -133,6 +143,8 @@ def _validate(order: RepairOrder, by: User) -> RestoreJob:
     if stored.find_changes(row) is None:
         if order.backup is not None:
             require_key(order.backup, order.keys)
+        elif order.server is not None and order.transaction:
+            require_recoverable(order.server, TransactionId.parse(order.transaction), order.keys)
         elif order.server is not None:
             require_keys(order.server, plan_when_stored(order.server, at=order.at), order.keys)
     return row

@@ -18,7 +18,7 @@ from jobs.models.history import PREVIEW
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pitr.recovery.target import RecoveryTarget
-from jobs.pitr.transactions import TransactionId
+from jobs.pitr.transactions.summary import TransactionId
 from jobs.processors.base import FailedAtTarget, JobFailed, Outcome, job_directory
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
@@ -28,7 +28,8 @@ from jobs.repair import stored
 from jobs.repair.backup.sources import changes_from_backup, changes_from_time
 from jobs.repair.enqueue import check_target
 from jobs.repair.order import CANNOT_TELL, RepairOrder, format_counts, recorded_order
-from jobs.repair.transaction import transaction_changes
+from jobs.repair.transaction.changes import transaction_changes
+from jobs.restore.apply import note_target_unchanged
 from jobs.restore.repeated_repair import refuse_applied, refuse_repeat
 from jobs.restore.rows.changes import Changes
 from jobs.restore.rows.report import HasConflicts, Report, Sample
@@ -133,8 +134,10 @@ class _Run:
     def repair(self, lock: TargetLock) -> Outcome:
         if committed := committed_repair(lock, self.row):
             return Outcome(committed[0] | self._result(committed[1], [COMMITTED_BEFORE]))
-        self.check(lock)
-        changes = self._read_changes(lock)
+        with note_target_unchanged(self.row, self.control):
+            self.check(lock)
+            changes = self._read_changes(lock)
+            lock.check()
         try:
             columns, report = apply_repair(
                 self.job, lock, self.control, changes, self.flags, self.order.policy
