@@ -74,7 +74,7 @@ def base_backup(place: Installation, server: PitrServer, worker: int) -> Run:
     spent = cpu(own_processes(worker)).since(before)
     assert row.started_at is not None
     assert row.completed_at is not None
-    _wait_until_stored(place)
+    wait_until_stored(place)
     seconds, waited = ((row.completed_at - at).total_seconds() for at in (row.started_at, queued.created_at))
     return Run(seconds, waited, spent.own, spent.tools, 0.0, row.size or 0)
 
@@ -95,13 +95,13 @@ def bare_base_backup(place: Installation) -> Run:
     path.unlink()
     if tar.returncode:
         raise SystemExit("pg_basebackup failed.")
-    _wait_until_stored(place)
+    wait_until_stored(place)
     return Run(seconds, seconds, 0.0, cpu([os.getpid()]).since(before).tools, 0.0, size)
 
 
 def stream(place: Installation, worker: int, seconds: int, tps_without: float) -> Streaming:
     """Run pgbench, and measure how long each sampled WAL position takes to reach the storage."""
-    _wait_until_stored(place)
+    wait_until_stored(place)
     pids = own_processes(worker)
     sizes, before, started = [memory(pids).total], cpu(pids), time.monotonic()
     waiting: list[tuple[float, int]] = []
@@ -140,7 +140,7 @@ def idle(place: Installation, server: PitrServer, seconds: int) -> Idle:
         for statement in ("VACUUM ANALYZE", "VACUUM"):
             place.server.execute(sql.SQL(statement), database)
     place.server.execute(sql.SQL("CHECKPOINT"))
-    _wait_until_stored(place)
+    wait_until_stored(place)
     time.sleep(SETTLE_SECONDS)
     with _connect(place) as conn:
         before, first_lsn = _objects(server), _flushed_lsn(conn)
@@ -167,7 +167,7 @@ def _stored_lsn() -> int:
     return WalFile.objects.order_by("-end_lsn").values_list("end_lsn", flat=True).first() or 0
 
 
-def _wait_until_stored(place: Installation) -> None:
+def wait_until_stored(place: Installation) -> None:
     """Wait for the receiver, so that its work does not slow down the next measurement."""
     with _connect(place) as conn:
         conn.execute("SELECT pg_logical_emit_message(true, 'bench', '')")  # flushes up to a record's end
@@ -202,7 +202,7 @@ def measure(place: Installation, given: argparse.Namespace) -> tuple[dict[str, l
         enable_pitr(place.database, PitrSettings(drill_cron=""), by=place.user)
         server = PitrServer.objects.get()
         until(lambda: not unfinished_base_backup(server), "the first base backup ends", seconds=LONGEST_JOB)
-        _wait_until_stored(place)
+        wait_until_stored(place)
         ways = {OURS: partial(base_backup, place, server, worker.pid), BARE: partial(bare_base_backup, place)}
         found = run_rounds(ways, given.rounds)
         if len(found) < len(ways):
