@@ -18,6 +18,7 @@ from jobs.admin.common.base import current_user, requested_row
 from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.views import USER_ERRORS, render_site_page
 from jobs.admin.restores.selection import SelectedObjects
+from jobs.admin.restores.source import repair_url
 from jobs.errors import ServiceError
 from jobs.models import Database, PitrServer
 from jobs.orders.approval import Blocked, NotConfirmed, check_order
@@ -53,6 +54,16 @@ class Review:
     def concerns(self) -> list[Finding]:
         """Return the blockers and warnings. The other findings would only repeat `effects`."""
         return [finding for finding in self.check.findings if finding.level != "ok"]
+
+    @property
+    def repair_url(self) -> str:
+        """The address of the repair form for the same time and tables."""
+        order = self.order
+        at = order.point.time - timedelta(microseconds=1) if order.point else self.moment
+        tables = order.flags.get("tables", ())
+        return repair_url(
+            tables, server=order.server.pk, at=at.isoformat(), source_database=order.source_name
+        )
 
     @property
     def word(self) -> str:

@@ -10,6 +10,7 @@ from jobs.admin.common.paging import format_thousands
 from jobs.admin.common.progress import job_progress
 from jobs.audit import display_name
 from jobs.pgtools.dump.privileges import privileges_advice
+from jobs.restore.preflight.finding import Finding, LaterRows
 from jobs.roles import owner_label, owner_phrase
 from pgbr import __version__
 from pgbr.invocation import public_command
@@ -38,6 +39,11 @@ register.simple_tag(public_command, name="command")
 @register.simple_tag
 def version() -> str:
     return __version__
+
+
+@register.filter
+def loses_later_rows(finding: Finding) -> bool:
+    return isinstance(finding, LaterRows)
 
 
 @register.filter

@@ -146,6 +146,13 @@ class SourceDisplay:
         return reverse(f"admin:jobs_{self._model}_{step}", args=[self.row.pk])
 
 
+def repair_url(tables: Sequence[str], **source: object) -> str:
+    """Return the address of the repair form for a source, with the table patterns if they fit."""
+    given = {name: value for name, value in source.items() if value}
+    query = urlencode(given | {"table": tables}, doseq=True)
+    return f"{reverse('repair-new')}?{query if len(query) <= MAX_QUERY_CHARS else urlencode(given)}"
+
+
 def describe_restored_scope(scope: Scope) -> str:
     """Describe what a restore without options brings back from a dump of this scope."""
     return "the whole database" if scope.is_complete else f"the contents of the dump: {scope.description}"

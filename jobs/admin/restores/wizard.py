@@ -16,7 +16,7 @@ from jobs.admin.restores.base_wizard import BaseWizard, Forms, Initial, format_t
 from jobs.admin.restores.detail import describe_restore_options
 from jobs.admin.restores.forms import KeyForm, RestoreOptionsForm, RestoreTargetForm, only_database_id
 from jobs.admin.restores.selection import SelectedObjects
-from jobs.admin.restores.source import Alternatives, SourceDisplay, SourceRow
+from jobs.admin.restores.source import Alternatives, SourceDisplay, SourceRow, repair_url
 from jobs.catalog.encryption import needs_private_key
 from jobs.errors import ServiceError
 from jobs.models import Database, RestoreJob, Upload
@@ -121,6 +121,7 @@ class RestoreWizard(BaseWizard):
             "title": f"Restore {selected.short} from {name}" if selected else f"Restore {name}",
             "selected": selected,
             "source": self.source,
+            "repair_url": self.source.is_backup and repair_url(selected.tables, backup=self.source.row.pk),
             "others": Alternatives(self.source, forms["target"], selection, has_other_options),
             "has_presets": "no_owner" in forms["options"].fields,
         }
