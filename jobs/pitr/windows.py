@@ -203,7 +203,7 @@ def plan_recovery(
     chains = chains_of(server)
     if point is not None and at is None:
         for chain in chains:
-            if base := _base_before(chain, point):
+            if base := _base_before(chain, point.timeline, point.stop_lsn):
                 return _plan(server, chain, base, Q(records_end_lsn__gt=point.stop_lsn))
         target = f"The moment before {point} at {_format_time(point.time)}"
     elif at is not None and point is None:
@@ -220,21 +220,42 @@ def plan_recovery(
     raise ServiceError(_refusal(server, target, merged_windows(chains)))
 
 
+def plan_commit(server: PitrServer, timeline: int, lsn: int, *, with_earlier: bool = False) -> RecoveryPlan:
+    """Return what a replay up to and including the record at `lsn` must read, or raise `ServiceError`.
+
+    With `with_earlier`, the files also have the continuous WAL before the base backup.
+    """
+    if server.storage.lost_at:
+        raise ServiceError(lost_message([server.storage]))
+    chains = chains_of(server)
+    for chain in chains:
+        if base := _base_before(chain, timeline, lsn):
+            return _plan(server, chain, base, Q(records_end_lsn__gt=lsn), with_earlier=with_earlier)
+    periods = describe_windows(merged_windows(chains))
+    raise ServiceError(
+        f"The transaction is outside the recovery window of {server.name!r}, so its rows cannot be read. "
+        + (f"Only transactions {periods} can be reverted." if periods else "The server has no window yet.")
+    )
+
+
 def is_recoverable(chains: list[Chain], point: RecoveryPoint) -> bool:
     """Return whether `plan_recovery` would accept the point, given the result of `chains_of`."""
-    return any(_base_before(chain, point) for chain in chains)
+    return any(_base_before(chain, point.timeline, point.stop_lsn) for chain in chains)
 
 
-def _base_before(chain: Chain, point: RecoveryPoint) -> BaseBackup | None:
-    """Return the chain's newest base backup from which replay reaches the point, or None."""
+def _base_before(chain: Chain, timeline: int, lsn: int) -> BaseBackup | None:
+    """Return the chain's newest base backup from which replay reaches a position, or None."""
     ends = {**dict(chain.ancestors), chain.run.timeline: chain.run.records_end_lsn}
-    if point.stop_lsn >= ends.get(point.timeline, -1):
+    if lsn >= ends.get(timeline, -1):
         return None
-    return next((base for base in reversed(chain.bases) if base.end_lsn <= point.stop_lsn), None)
+    return next((base for base in reversed(chain.bases) if base.end_lsn <= lsn), None)
 
 
-def _plan(server: PitrServer, chain: Chain, base: BaseBackup, passes_target: Q) -> RecoveryPlan:
-    run, start = chain.run, segment_start(base.start_lsn, segment_bytes_of(server))
+def _plan(
+    server: PitrServer, chain: Chain, base: BaseBackup, passes_target: Q, *, with_earlier: bool = False
+) -> RecoveryPlan:
+    run, size = chain.run, segment_bytes_of(server)
+    start = segment_start(chain.start_lsn + size - 1 if with_earlier else base.start_lsn, size)
     # Lower bounds on the start let the index skip the files before the base backup.
     files = live_files(server).filter(start_lsn__gte=start)
     own = Q(timeline=run.timeline, start_lsn__gte=run.start_lsn, start_lsn__lt=run.end_lsn)

@@ -9,9 +9,7 @@ from contextlib import contextmanager
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Protocol
-
-from psycopg import sql
+from typing import Protocol
 
 from jobs.backup.dump import Dump
 from jobs.backup.globals import dump_globals
@@ -19,17 +17,17 @@ from jobs.backup.sink import Sink
 from jobs.catalog.artifact import BackupFile
 from jobs.databases.source import SourceDatabase, inspect_source
 from jobs.host import scratch
-from jobs.host.programs import temporary_server_programs
 from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.connection.conninfo import Conninfo
-from jobs.pgtools.connection.session import decode_name, name_bytes
+from jobs.pgtools.connection.session import decode_name
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.missing_rows import find_missing_rows
 from jobs.pgtools.errors import PgToolsError, ToolFailed
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.scope import restore_scope
+from jobs.pitr.recovery.reading import APPLICATION_NAME, roll_back_prepared, with_extensions
 from jobs.pitr.recovery.replay import Recovered
-from jobs.pitr.recovery.temporary_server import MISSING_LIBRARY, explain_failure
+from jobs.pitr.recovery.temporary_server import explain_failure
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl, Stop
 from jobs.processors.progress_writer import ByteMeter, report_progress
@@ -40,17 +38,11 @@ from jobs.restore.text_formats import MONETARY
 from jobs.storage.local.store import LocalStore
 from jobs.storage.object_names import globals_key
 from jobs.util.text import format_names, quote_identifier
-from pgbr.postgres.extensions import available_extensions
 from pgbr.postgres.os_user import LocalServerError
 
-APPLICATION_NAME = "pgbr recovery"
 # Unlogged tables are empty. Without data entries, an in-place restore leaves the live rows alone.
 DUMP_FLAGS = DumpFlags(no_unlogged_table_data=True)
 MAX_SKIPPED_TABLES = 2000  # Each is an argument of pg_dump, and a query.
-EXTENSIONS = f"SELECT {name_bytes('extname')} FROM pg_catalog.pg_extension"  # noqa: S608
-# TimescaleDB's compressed chunks can be read only with its library preloaded.
-NOT_PRELOADED = 'extension "timescaledb" must be preloaded'
-PREPARED = "SELECT gid FROM pg_catalog.pg_prepared_xacts WHERE database = pg_catalog.current_database()"
 OWNERS_MONETARY = """
 SELECT pg_catalog.split_part(entry, '=', 2)
 FROM pg_catalog.pg_database d, pg_catalog.pg_db_role_setting s, pg_catalog.unnest(s.setconfig) AS entry
@@ -83,32 +75,10 @@ def dump_database(
     Without a request, dump all of it. If the dump needs an extension's library, the server is restarted with
     programs that have it, which may be downloaded. Raises `JobFailed`, `Stopped`, `StoreError` or `OSError`.
     """
-    dump = partial(_dump, job, recovered, name, request, folder, control)
     with _explained(recovered, name, control):
-        # Each database starts with the usual programs: those with extensions may lack ICU or lz4.
-        recovered.use_programs(recovered.server.usual_programs)
-        try:
-            return dump()
-        except PgToolsError as error:
-            needs_library = MISSING_LIBRARY.search(str(error)) or NOT_PRELOADED in str(error)
-            if not needs_library or not _add_extensions(recovered, name, folder):
-                raise
-        shutil.rmtree(folder)
-        return dump()
-
-
-def _add_extensions(recovered: Recovered, name: str, folder: Path) -> bool:
-    """Switch to the programs that have most of a database's extensions. Return whether they are others."""
-    with recovered.login.replace_database(name).connect(folder, APPLICATION_NAME) as session:
-        rows: list[Any] = session.execute(EXTENSIONS).fetchall()
-    server, previous = recovered.server, recovered.server.tools
-    extensions = [decode_name(extension) for (extension,) in rows]
-    programs = temporary_server_programs(server.major, server.account, extensions, only_dumps=True)
-    if "timescaledb" in extensions and "timescaledb" in available_extensions(programs.tools):
-        libraries = ",".join([*server.libraries, "timescaledb"])
-        programs = replace(programs, options=(f"--shared_preload_libraries={libraries}",))
-    recovered.use_programs(programs)
-    return server.tools != previous or bool(programs.options)
+        return with_extensions(
+            recovered, name, partial(_dump, job, recovered, name, request, folder, control)
+        )
 
 
 def _dump(
@@ -119,6 +89,7 @@ def _dump(
     folder: Path,
     control: JobControl,
 ) -> RestoreSource:
+    shutil.rmtree(folder, ignore_errors=True)  # It is left from an attempt without an extension's library.
     folder.mkdir()
     login = recovered.login.replace_database(name)
     unlogged, monetary = _prepare(login, folder)
@@ -164,9 +135,7 @@ def _prepare(login: Conninfo, folder: Path) -> tuple[list[str], str]:
     Return the unlogged tables, and the lc_monetary that overrides the server's for the owner, or "".
     """
     with login.connect(folder, APPLICATION_NAME) as session:
-        for (gid,) in session.execute(PREPARED).fetchall():
-            text = gid.decode() if isinstance(gid, bytes) else gid
-            session.execute(sql.SQL("ROLLBACK PREPARED {}").format(sql.Literal(text)))
+        roll_back_prepared(session)
         (monetary,) = session.execute(OWNERS_MONETARY).fetchone() or ("",)
         unlogged = find_missing_rows(session, DumpFlags(), in_recovery=True).unlogged
         return list(unlogged), decode_name(monetary)

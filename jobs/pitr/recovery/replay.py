@@ -21,7 +21,7 @@ from jobs.pgtools.wal.target import Stop
 from jobs.pitr.recovery.feed import WalFeed, wal_space
 from jobs.pitr.recovery.settings import has_commit_timestamps
 from jobs.pitr.recovery.target import RecoveryTarget, Route, locate_stop, plan_route
-from jobs.pitr.recovery.temporary_server import TemporaryServer, explain_failure, remove_server
+from jobs.pitr.recovery.temporary_server import HALTED, TemporaryServer, explain_failure, remove_server
 from jobs.pitr.recovery.unpack import require_space, unpack_base_backup
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
@@ -45,6 +45,7 @@ SERVER_ERROR = re.compile(
 )
 # Before it has read its configuration, the server puts a time at the start of each line.
 SETTING_ERROR = re.compile(r"LOG: +(.*parameter .*)(?s:.*)FATAL: +configuration file .* contains errors")
+NOT_REPLAYED = "The WAL could not be replayed up to the target"
 
 
 @dataclass(frozen=True)
@@ -110,10 +111,18 @@ def recover(job: Job, target: RecoveryTarget, folder: Path, control: JobControl)
     with ExitStack() as stack:
         with as_recovery_failure(control, progress), report_progress(job, control, progress):
             server, stop = stack.enter_context(replayed(route, folder, control, progress))
-            server.open_up()
-            process = _Process(server, stack.enter_context(ExitStack()))
-            with server.login.connect(server.folder, "pgbr recovery") as session:
-                rows: list[Any] = session.execute(DATABASES).fetchall()
+            recovered = stack.enter_context(opened(server, route, stop))
+        yield recovered
+
+
+@contextmanager
+def opened(server: TemporaryServer, route: Route, stop: Stop) -> Iterator[Recovered]:
+    """Run a promoted server for the block, with a superuser who can connect to every database."""
+    server.open_up()
+    with ExitStack() as stack:
+        process = _Process(server, stack)
+        with server.login.connect(server.folder, "pgbr recovery") as session:
+            rows: list[Any] = session.execute(DATABASES).fetchall()
         yield Recovered(server, route, stop, {oid: decode_name(name) for oid, name in rows}, process.use)
 
 
@@ -144,18 +153,31 @@ def replayed(
     route: Route, folder: Path, control: JobControl, progress: Progress
 ) -> Iterator[tuple[TemporaryServer, Stop]]:
     """Yield a server replayed to the target, promoted and shut down. Its files are removed on exit."""
+    with empty_server(route, folder, control, progress) as server:
+        unpack_verified(server, route, progress, control)
+        stop = locate_stop(route, server.tools, server.data, folder, control)
+        promote(server, stop, start_feed(server, route, stop, progress, control))
+        yield server, stop
+
+
+@contextmanager
+def empty_server(
+    route: Route, folder: Path, control: JobControl, progress: Progress
+) -> Iterator[TemporaryServer]:
+    """Yield a server without data, if the disk has space for the recovery. Its files are removed on exit."""
     require_space(folder, route.plan.base.data_bytes + wal_space(route))
     try:
-        server = TemporaryServer(folder, route.target.server, control, progress.log_tail.add)
-        progress.begin("unpacking", route.base.size)
-        _unpack(route.base, server.data, progress, control)
-        progress.begin("verifying")
-        verify_base_backup(server.tools, server.data, control)
-        stop = locate_stop(route, server.tools, server.data, folder, control)
-        _replay(server, route, stop, progress, control)
-        yield server, stop
+        yield TemporaryServer(folder, route.target.server, control, progress.log_tail.add)
     finally:
         remove_server(folder)
+
+
+def unpack_verified(server: TemporaryServer, route: Route, progress: Progress, control: JobControl) -> None:
+    """Fill a server's data directory from the base backup, and verify it."""
+    progress.begin("unpacking", route.base.size)
+    _unpack(route.base, server.data, progress, control)
+    progress.begin("verifying")
+    verify_base_backup(server.tools, server.data, control)
 
 
 def verify_base_backup(tools: ServerTools, data: Path, control: JobControl) -> None:
@@ -176,10 +198,7 @@ def target_settings(route: Route, stop: Stop) -> dict[str, str]:
     """Return the settings that end a recovery at `stop`. PostgreSQL fails if the WAL ends before it."""
     return {
         "recovery_target_lsn": format_lsn(stop.lsn),
-        "recovery_target_inclusive": "on",
         "recovery_target_timeline": str(route.plan.timeline),
-        # A paused server would keep the locks of the transactions that were running.
-        "recovery_target_action": "promote",
     }
 
 
@@ -212,12 +231,12 @@ def _unpack(stored: BackupFile, data: Path, progress: Progress, control: JobCont
         ) from error
 
 
-def _replay(
+def start_feed(
     server: TemporaryServer, route: Route, stop: Stop, progress: Progress, control: JobControl
-) -> None:
+) -> Callable[[], bool]:
+    """Configure an unpacked server to recover to `stop`, and return the step that downloads its WAL."""
     feed = WalFeed(route, stop, server, control)
     feed.prepare()
-    known = set(server.data.glob("pg_wal/*.history"))
     server.hand_over(server.data)
     control_data = server.control_data()
     if control_data.get("Database system identifier") != route.target.server.system_identifier:
@@ -231,22 +250,42 @@ def _replay(
         progress.advance(feed.taken * route.segment_bytes)
         return feed.step()
 
+    return step
+
+
+def promote(server: TemporaryServer, stop: Stop, step: Callable[[], bool], *, inclusive: bool = True) -> None:
+    """Replay up to the record `stop`, with or without it, and leave the server promoted and shut down."""
+    known = set(server.data.glob("pg_wal/*.history"))
+    server.reconfigure(_end_settings("promote", inclusive=inclusive))
     with server.running() as child:
         if not server.wait_until_ready(child, step):
-            raise _exited(server, child, "The WAL could not be replayed up to the target")
+            raise _exited(server, child, NOT_REPLAYED)
         server.shut_down(child)
-    _require_stopped_at(stop, set(server.data.glob("pg_wal/*.history")) - known)
-    if has_commit_timestamps(
-        server.control_data()
-    ):  # The source may have enabled them after the base backup.
+    histories = set(server.data.glob("pg_wal/*.history")) - known
+    _require_stopped_at(stop, "after" if inclusive else "before", histories)
+    # The source may have enabled them after the base backup.
+    if has_commit_timestamps(server.control_data()):
         server.source_settings["track_commit_timestamp"] = "on"
 
 
-def _require_stopped_at(stop: Stop, new_histories: set[Path]) -> None:
+def halt_before(server: TemporaryServer, step: Callable[[], bool]) -> None:
+    """Replay up to the target's record, without it, and leave a data directory that `promote` continues."""
+    server.reconfigure(_end_settings("shutdown", inclusive=False))
+    with server.running() as child:
+        if server.wait_until_ready(child, step) or HALTED not in child.log:
+            raise _exited(server, child, NOT_REPLAYED)
+
+
+def _end_settings(action: str, *, inclusive: bool) -> dict[str, str]:
+    # The action is never "pause": a paused server would keep the locks of the transactions that were running.
+    return {"recovery_target_inclusive": "on" if inclusive else "off", "recovery_target_action": action}
+
+
+def _require_stopped_at(stop: Stop, side: str, new_histories: set[Path]) -> None:
     """Check the reason for the promotion, which the server has written into its new timeline's history."""
     lines = [path.read_text(errors="replace").strip().rpartition("\n")[2] for path in new_histories]
     reason = lines[0].rpartition("\t")[2] if len(lines) == 1 else "unknown"
-    if reason != f"after LSN {format_lsn(stop.lsn)}":
+    if reason != f"{side} LSN {format_lsn(stop.lsn)}":
         raise JobFailed(
             f"The replay did not stop at the target, {format_lsn(stop.lsn)} (its end: {reason}), so the "
             "result was discarded. Select another target."

@@ -107,10 +107,15 @@ def plan_route(target: RecoveryTarget) -> Route:
         plan = plan_recovery(target.server, at=target.at, point=target.point)
     except ServiceError as error:
         raise JobFailed(str(error)) from error
-    base = backup_files(plan.base.backup, keys=target.keys)[0]
     before_lsn = target.point.stop_lsn if target.point else None
     if target.at and target.database:
         before_lsn = unfinished_drop_lsn(target.server, target.database, target.at, plan.timeline)
+    return route_for(target, plan, before_lsn)
+
+
+def route_for(target: RecoveryTarget, plan: RecoveryPlan, before_lsn: int | None = None) -> Route:
+    """Look up the base backup's file and the timeline histories of a plan."""
+    base = backup_files(plan.base.backup, keys=target.keys)[0]
     histories = WalTimeline.objects.filter(server=target.server, timeline__lte=plan.timeline)
     return Route(target, plan, base, before_lsn, dict(histories.values_list("timeline", "history")))
 

@@ -45,6 +45,7 @@ SOURCE_FILES = (
 )
 SOURCE_SUFFIX = ".source"
 MAINTENANCE_DATABASES = ("template0", "template1", "postgres")
+HALTED = "shutdown at recovery target"
 MISSING_LOCALE = re.compile(r'initialized with LC_\w+ "([^"]+)",\s+which is not recognized')
 MISSING_LIBRARY = re.compile(r'could not (?:access file|load library) "([^"]+)"')
 MISSING_FUNCTION = re.compile(r'could not find function "[^"]+" in file "([^"]+)"')
@@ -148,6 +149,11 @@ class TemporaryServer:
         # Replaying CREATE TABLESPACE must fail: on the source's host, it would write to the live tablespace.
         (self.data / "pg_tblspc").chmod(0o500)
 
+    def reconfigure(self, values: Mapping[str, str]) -> None:
+        """Override settings of `configure` from the next start on."""
+        with (self.folder / "postgresql.conf").open("a", encoding="utf-8") as file:
+            file.write(format_settings(values))
+
     def service_settings(self) -> dict[str, str]:
         """Return the settings that the data directory needs for a start elsewhere. It must be stopped."""
         return settings.service_settings(self.major, self.source_settings, self.chosen_settings, self.data)
@@ -192,7 +198,8 @@ class TemporaryServer:
                 self._control.wait(POLL_SECONDS)
         child.wait()
         # A service manager that stops the worker may signal the server first, which then exits normally.
-        self._control.check_tool(ToolFailed("postgres", -signal.SIGTERM, child.log, ""))
+        if HALTED not in child.log:
+            self._control.check_tool(ToolFailed("postgres", -signal.SIGTERM, child.log, ""))
         return False
 
     def shut_down(self, child: ToolProcess) -> None:

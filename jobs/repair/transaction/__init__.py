@@ -1,0 +1,1 @@
+"""Finding the rows that one committed transaction of a streamed server changed."""

@@ -1,0 +1,189 @@
+"""Finding the rows that a transaction changed, by replaying the WAL to both sides of its commit."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
+
+from jobs.catalog.storages import require_reachable
+from jobs.errors import ServiceError
+from jobs.models.pitr import PitrServer
+from jobs.pgtools.wal.target import Stop
+from jobs.pitr.recovery import replay
+from jobs.pitr.recovery.enqueue import require_keys
+from jobs.pitr.recovery.reading import with_extensions
+from jobs.pitr.recovery.replay import Progress, Recovered
+from jobs.pitr.recovery.target import RecoveryTarget, Route, route_for
+from jobs.pitr.recovery.temporary_server import TemporaryServer, explain_failure
+from jobs.pitr.recovery.unpack import require_space
+from jobs.pitr.transactions.summary import TransactionId
+from jobs.pitr.windows import RecoveryPlan, plan_commit
+from jobs.processors.base import JobFailed
+from jobs.processors.control import JobControl
+from jobs.processors.errors import as_job_failure
+from jobs.processors.progress_writer import report_progress
+from jobs.queue.job import Job
+from jobs.repair.transaction import refusals
+from jobs.repair.transaction.rows import RowReader
+from jobs.repair.transaction.steps import Steps
+from jobs.repair.transaction.wal import Commit, StartNotStored, TransactionWal
+from jobs.restore.rows.changes import SIDES, Changes, Side, rows_file
+from jobs.util.text import format_names
+from pgbr.postgres.postmaster import terminate_server
+
+
+def require_recoverable(
+    server: PitrServer, transaction_id: TransactionId, keys: Sequence[str]
+) -> RecoveryPlan:
+    """Raise `ServiceError` if a transaction is in no recovery window, or a key is missing. No WAL is read."""
+    plan = plan_commit(server, transaction_id.timeline, transaction_id.commit_lsn)
+    require_keys(server, plan, keys)
+    return plan
+
+
+def transaction_changes(
+    job: Job | None,
+    server: PitrServer,
+    transaction_id: TransactionId,
+    keys: Sequence[str],
+    folder: Path,
+    control: JobControl,
+) -> Changes:
+    """Save a transaction's old and new rows in the directory "changes" of the scratch directory `folder`.
+
+    Progress is saved to the history of `job`, if any. The temporary server is gone on return. Raise
+    `JobFailed`, `HandBack` or `Stopped`.
+    """
+    route, progress = (
+        control.retry_on_outage(partial(_plan, server, transaction_id, keys)),
+        Progress("reading WAL"),
+    )
+    with ExitStack() as stack:
+        stack.enter_context(replay.as_recovery_failure(control, progress))
+        if job is not None:
+            stack.enter_context(report_progress(job, control, progress))
+        temporary = stack.enter_context(replay.empty_server(route, folder, control, progress))
+        wal = TransactionWal(route, temporary.tools, temporary.folder / "transaction", control)
+        commit = wal.read_commit(transaction_id)
+        try:
+            reader = _find_rows(temporary, route, wal, commit, folder / "changes", progress, control)
+        except refusals.Irreversible as reason:
+            raise refusals.refusal(commit, str(reason)) from None
+        except StartNotStored:
+            raise refusals.refusal(
+                commit, "began before the oldest WAL that is stored without a gap"
+            ) from None
+        return _save(reader)
+
+
+def _plan(server: PitrServer, transaction: TransactionId, keys: Sequence[str]) -> Route:
+    require_reachable([server.storage])
+    try:
+        plan = plan_commit(server, transaction.timeline, transaction.commit_lsn, with_earlier=True)
+    except ServiceError as error:
+        raise JobFailed(str(error)) from error
+    return route_for(RecoveryTarget(server, keys=keys), plan)
+
+
+def _find_rows(
+    server: TemporaryServer,
+    route: Route,
+    wal: TransactionWal,
+    commit: Commit,
+    folder: Path,
+    progress: Progress,
+    control: JobControl,
+) -> RowReader:
+    path = server.folder / "steps"
+    with path.open("w", encoding="ascii") as output:
+        steps = Steps(output, commit.xids, wal.segments, server.major)
+        wal.read(commit, steps.add)
+    wal.remove()
+    server.hand_over(path)
+    control.retry_on_outage(partial(refusals.require_only_rows, server.source, commit, steps))
+
+    folder.mkdir(mode=0o700)
+    reader = RowReader(path, steps.files, commit.xids, folder)
+    database_oid = max(int(file.partition("/")[0]) for file in steps.files)  # Shared catalogs have 0.
+    sides = [side for side, is_needed in zip(SIDES, (steps.has_old, steps.has_new), strict=True) if is_needed]
+    for side in _promotions(server, route, commit.stop, sides, progress, control):
+        with replay.opened(server, route, commit.stop) as recovered:
+            if side == sides[-1]:  # Phases only move forward.
+                progress.begin("dumping")
+            _read_side(reader, recovered, database_oid, side, control)
+    if any(reader.definitions.values()):
+        raise refusals.Irreversible(refusals.DEFINITIONS)
+    if not reader.tables:
+        raise refusals.no_rows(commit)
+    return reader
+
+
+def _promotions(
+    server: TemporaryServer,
+    route: Route,
+    stop: Stop,
+    sides: list[Side],
+    progress: Progress,
+    control: JobControl,
+) -> Iterator[Side]:
+    """Yield each side once the server is promoted there, and stopped.
+
+    For two sides, the data directory is copied just before the commit. The copy later takes the original's
+    place, so that a killed job leaves at most one server, where a recovery would leave it.
+    """
+    replay.unpack_verified(server, route, progress, control)
+    step = replay.start_feed(server, route, stop, progress, control)
+    spare = server.folder / "spare"
+    if len(sides) > 1:
+        replay.halt_before(server, step)
+        _copy_directory(server.data, spare, control)
+        server.hand_over(spare)
+    for side in sides:
+        replay.promote(server, stop, step, inclusive=side == "new")
+        yield side
+        if spare.exists():
+            terminate_server(server.data, server.run, server.account)
+            shutil.rmtree(server.data)
+            spare.rename(server.data)
+            server.programs = server.usual_programs
+
+
+def _copy_directory(source: Path, copy: Path, control: JobControl) -> None:
+    def copy_file(path: str, destination: str) -> None:
+        control.check()
+        shutil.copy(path, destination)
+
+    require_space(source, sum(path.stat().st_size for path in source.rglob("*")))
+    shutil.copytree(source, copy, copy_function=copy_file)
+
+
+def _read_side(
+    reader: RowReader, recovered: Recovered, database_oid: int, side: Side, control: JobControl
+) -> None:
+    if (name := recovered.databases.get(database_oid)) is None:
+        raise refusals.Irreversible("changed no database of a user")
+    try:
+        with as_job_failure(control):
+            with_extensions(recovered, name, partial(reader.read, recovered.server, name, side))
+    except JobFailed as failure:
+        raise JobFailed(explain_failure(recovered.server, str(failure))) from failure
+
+
+def _save(reader: RowReader) -> Changes:
+    tables = sorted(reader.tables.values(), key=lambda table: table.key)
+    for index, table in enumerate(tables):
+        for side in SIDES:
+            with suppress(FileNotFoundError):
+                reader.path(table.oid, side).rename(rows_file(reader.folder, index, side))
+    warnings = []
+    if reader.unlogged:
+        warnings.append(
+            "The WAL does not contain the rows of unlogged tables, so any changes that the transaction made "
+            f"to {format_names(reader.unlogged)} are not reverted."
+        )
+    changes = Changes(reader.folder, tables, reader.encoding, warnings=warnings)
+    changes.save()
+    return changes

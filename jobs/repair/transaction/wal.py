@@ -1,0 +1,142 @@
+"""Reading all of one transaction's records from the stored WAL.
+
+Only the position of its commit is known. The WAL is therefore read backwards from there, a segment at a time,
+until a record proves that the transaction's ID had not been assigned yet.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+import struct
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+
+from jobs.models.pitr import WalFile
+from jobs.pgtools.wal.lsn import format_lsn, segment_name
+from jobs.pgtools.wal.records import Segments
+from jobs.pgtools.wal.target import Stop
+from jobs.pgtools.wal.transactions import REMOVED_FILES, XIDS, ended_xids
+from jobs.pgtools.wal.waldump import (
+    ANY_RECORD,
+    FIELDS,
+    WITH_USER_TEXT,
+    Scan,
+    UnreadableWal,
+    commit_time,
+)
+from jobs.pitr.recovery.target import Route
+from jobs.pitr.transactions.summary import TransactionId
+from jobs.processors.base import JobFailed
+from jobs.processors.control import JobControl
+from pgbr.invocation import command
+from pgbr.postgres.server_tools import ServerTools
+
+# Both records are written while no transaction ID can be assigned.
+NEXT_XID = re.compile(r"RUNNING_XACTS nextXid (\d+)|CHECKPOINT_SHUTDOWN .*?; xid \d+:(\d+)")
+DESCRIPTIONS = "|".join((*WITH_USER_TEXT, "RUNNING_XACTS", "CHECKPOINT_SHUTDOWN"))
+WANTED = re.compile(
+    rf"\nrmgr: (LogicalMessage|Transaction|XLOG|Standby)(?=[^d]*desc: (?:{DESCRIPTIONS})){FIELDS}", re.ASCII
+)
+REMAINING_BYTES = struct.Struct("=16xI")  # in a page's header, of the record that continues on it
+
+
+@dataclass(frozen=True)
+class Commit:
+    """A commit record. `xids` are the transaction's own ID and those of the subtransactions that it kept."""
+
+    transaction: TransactionId
+    stop: Stop
+    time: datetime
+    xids: frozenset[int]
+    removes_files: bool
+
+
+class StartNotStored(Exception):
+    """The stored WAL does not reach back to the transaction's first record."""
+
+
+class TransactionWal:
+    """The WAL that leads to a commit. It downloads `segments` into the new directory `folder`."""
+
+    def __init__(self, route: Route, tools: ServerTools, folder: Path, control: JobControl) -> None:
+        folder.mkdir(mode=0o700)
+        self.segments = Segments(folder / "segments", route.segment_bytes)
+        self.segments.folder.mkdir()
+        self._route, self._tools, self._control = route, tools, control
+        self._downloads = folder / "downloads"
+        self._fetched: set[int] = set()
+
+    def read_commit(self, transaction: TransactionId) -> Commit:
+        """Return the transaction's commit record, or raise `JobFailed` if the WAL has none there."""
+        lsn = transaction.commit_lsn
+        for start, files in self._route.segments(lsn).items():
+            self._fetch(start, files)
+        scan = Scan(self._tools, self.segments, lsn, self._route.plan.records_end_lsn)
+        with closing(scan.records(ANY_RECORD)) as records:
+            record = next(records, None)
+        xids = ended_xids(record) if record and record.lsn == lsn else []
+        if record and xids[:1] == [transaction.xid] and (time := commit_time(record)):
+            stop = Stop(lsn, self.segments.record_end(lsn, record.length), time)
+            return Commit(
+                transaction, stop, time, frozenset(xids), bool(REMOVED_FILES.search(record.description))
+            )
+        raise JobFailed(
+            f"The WAL of {self._route.target.server.name!r} has no commit of the transaction {transaction}. "
+            f"`{command('list_transactions')}` lists the IDs."
+        )
+
+    def read(self, commit: Commit, on_lines: Callable[[str], None]) -> None:
+        """Pass pg_waldump's lines for all WAL from the transaction's start to its commit to `on_lines`.
+
+        The pieces are in no particular order, and their records are in `segments` during the call. Raise
+        `StartNotStored`, `PgToolsError` or the errors of `Route.fetch`.
+        """
+        end_lsn, has_start = commit.stop.lsn, False
+        for start, files in reversed(self._route.segments(0, end_lsn).items()):
+            self._control.check()
+            self._fetch(start, files)
+            first_lsn = self._first_record(start)
+            if not self._has_record(first_lsn, end_lsn):
+                continue
+            scan = Scan(self._tools, self.segments, first_lsn, end_lsn)
+            for record in scan.records(WANTED, on_lines):
+                if found := NEXT_XID.match(record.description):
+                    has_start |= (commit.transaction.xid - int(found[1] or found[2])) % XIDS < XIDS // 2
+            if self.segments.record_end(scan.next_lsn, 1) <= end_lsn:
+                raise UnreadableWal(
+                    f"The stored WAL cannot be read after {format_lsn(scan.next_lsn)}, so the transaction's "
+                    "rows cannot be found."
+                )
+            if has_start:
+                return
+            end_lsn = first_lsn
+            for later in [each for each in self._fetched if each > end_lsn]:
+                self._fetched.remove(later)
+                self.segments.path(later).unlink()
+        raise StartNotStored
+
+    def remove(self) -> None:
+        shutil.rmtree(self.segments.folder.parent)
+
+    def _fetch(self, start: int, files: list[WalFile]) -> None:
+        if start in self._fetched:
+            return
+        self._route.fetch(files, self._downloads, self._control)
+        # A timeline's first segment begins with a copy of its parent's records.
+        name = segment_name(max(file.timeline for file in files), start, self.segments.segment_bytes)
+        (self._downloads / name).rename(self.segments.path(start))
+        self._fetched.add(start)
+
+    def _first_record(self, start: int) -> int:
+        """Return the end of the record that continues in the segment at `start`, or else `start`."""
+        with self.segments.path(start).open("rb") as segment:
+            (remaining,) = REMAINING_BYTES.unpack(segment.read(REMAINING_BYTES.size))
+        return self.segments.record_end(start, remaining) if remaining else start
+
+    def _has_record(self, lsn: int, end_lsn: int) -> bool:
+        """Return whether a record starts at `lsn`, unlike in the padding after a switch of segments."""
+        return self.segments.record_end(lsn, 1) <= end_lsn and any(self.segments.read(lsn, 4))
