@@ -53,6 +53,7 @@ class RepairConflict(BaseModel):
     table: str
     reason: str
     rows: int
+    columns: list[str] = Field(description="The columns to keep in order to resolve it, if that would.")
 
 
 class RepairCounts(BaseModel):
@@ -61,6 +62,10 @@ class RepairCounts(BaseModel):
     tables: list[RepairedTable]
     conflicts: list[RepairConflict]
     blocked_seconds: float = Field(description="How long writers had to wait.")
+
+
+class UndoCounts(RepairCounts):
+    warnings: list[str]
 
 
 class JobRepair(BaseModel):
@@ -81,7 +86,7 @@ class JobRepair(BaseModel):
     preview_id: Id | None = Field(description="The preview whose rows the job uses.")
     result: RepairCounts | None
     stopped_by_conflicts: bool = Field(description="The repair failed, and `result` was not applied.")
-    undo: RepairCounts | None = Field(description="The counts of the last undo or redo.")
+    undo: UndoCounts | None = Field(description="The counts of the last undo or redo.")
 
 
 class Job(BaseModel):

@@ -30,10 +30,10 @@ from jobs.repair.enqueue import check_target
 from jobs.repair.order import CANNOT_TELL, RepairOrder, format_counts, recorded_order
 from jobs.repair.transaction.changes import transaction_changes
 from jobs.restore.apply import note_target_unchanged
-from jobs.restore.repeated_repair import refuse_applied, refuse_repeat
+from jobs.restore.repeated_repair import refuse_repeat
 from jobs.restore.rows.changes import Changes
 from jobs.restore.rows.report import HasConflicts, Report, Sample
-from jobs.restore.rows.running import apply_repair, committed_repair, preview_repair
+from jobs.restore.rows.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
 from jobs.restore.target.lock import TargetLock, lock_target
 from jobs.secrets import decrypt
 from pgbr.invocation import command
@@ -116,9 +116,7 @@ class _Run:
             )
         if blockers:
             raise JobFailed(" ".join(finding.text for finding in blockers))
-        for other in read(partial(refuse_repeat, self.row)):
-            if committed := committed_repair(lock, other):
-                refuse_applied(other, committed[1])
+        refuse_unrecorded(lock, read(partial(refuse_repeat, self.row)))
 
     def replay_and_store(self) -> None:
         """Read a transaction's changes, and store them in case the job then has to wait for the target."""

@@ -1,0 +1,141 @@
+"""`enqueue_repair`, with a real worker wherever the command waits."""
+
+import io
+import re
+import shlex
+import sys
+
+import pytest
+from django.core.management import call_command
+
+from jobs.health.problems import live_workers
+from jobs.models import ActivityEvent, QueuedJob, RestoreJob
+from jobs.repair.order import CANNOT_TELL
+from tests.management.conftest import call as call
+from tests.management.helpers import Terminal
+from tests.pitr.recovering import complete_queued
+from tests.repair.ordering import CONFLICT, IDS, MARKER, VISITS
+from tests.repair.ordering import backed_up as backed_up
+from tests.repair.ordering import source as source
+from tests.repair.ordering import streamed as streamed
+from tests.waiting import until
+
+FROM_BACKUP = ("enqueue_repair", "shop", "--user", "ada", "--from", "latest", "--table", "orders")
+
+
+@pytest.fixture
+def work(start_worker):
+    def start():
+        start_worker("--queue", "restore")
+        until(live_workers("restore").exists, "the worker is ready")
+
+    return start
+
+
+def advised(text, name):
+    """Return the arguments of the command `name` in a message."""
+    return shlex.split(re.search(rf"`[^`]*?({name} [^`]*)`", text)[1])
+
+
+def test_repair_from_a_backup_is_confirmed_with_counts_and_its_advice_works(
+    backed_up, work, call, monkeypatch
+):
+    work()
+    refused = call(*FROM_BACKUP)
+    assert (refused.code, refused.out) == (2, "")
+    assert "public.orders: 2 rows inserted" in refused.err
+    assert CANNOT_TELL in refused.err
+    assert MARKER not in refused.err
+    assert backed_up.run(IDS) == [1, 4, 5, 6]
+
+    done = call(*advised(refused.err, "enqueue_repair"), "--wait")
+    assert done.code == 0, done
+    assert "changed public.orders: 2 rows inserted" in done.out
+    assert backed_up.run(IDS) == [1, 2, 3, 4, 5, 6]
+    nothing = call(*FROM_BACKUP)
+    assert (nothing.code, "There is nothing to repair." in nothing.err) == (0, True)
+
+    backed_up.run("DELETE FROM orders WHERE id = 1")
+    monkeypatch.setattr(sys, "stdin", Terminal(f"{backed_up.name}\n"))
+    call_command(*FROM_BACKUP, "--wait", stdout=io.StringIO(), stderr=(prompt := io.StringIO()))
+    assert f"public.orders: 1 row inserted. Type {backed_up.name} to confirm" in prompt.getvalue()
+    assert backed_up.run(IDS) == [1, 2, 3, 4, 5, 6]
+
+
+def test_transaction_is_previewed_stopped_by_a_conflict_reverted_and_undone(streamed, work, call):
+    mistake = streamed.mistake("UPDATE orders SET note = E'\\x1b[2Jwrong' WHERE id < 3; DELETE FROM visits")
+    streamed.run("UPDATE orders SET note = 'later' WHERE id = 2")
+    revert, notes = (
+        ("enqueue_repair", "shop", "--transaction", mistake),
+        "SELECT note FROM orders ORDER BY id",
+    )
+    refused = call(*revert)
+    assert (refused.code, QueuedJob.objects.filter(queue="restore").count()) == (2, 0)
+    assert "deleted 3 rows from visits; updated 2 rows in orders" in refused.err
+    work()
+
+    preview = call(*revert, "--preview", "--wait")
+    assert preview.code == 0, preview
+    assert "conflict: 1 row of public.orders: changed later in note" in preview.out
+    assert re.search(r"\*\s+note\s+old\s+\\x1b\[2Jwrong", preview.out)
+    assert "\x1b" not in preview.out
+
+    stopped = call(*revert, "--yes", "--wait", "--json")
+    (job,) = stopped.objects
+    assert (stopped.code, job["kind"], job["repair"]["stopped_by_conflicts"]) == (1, "repair", True)
+    assert "`--skip-conflicts`" in job["error"]
+    assert "`--keep-column`" in job["error"]
+    assert MARKER not in stopped.out
+    assert streamed.run(VISITS) == []
+    (shown,) = call(*advised(job["error"], "wait_job"), "--json").objects
+    assert [one["current"] for one in shown["samples"] if one["conflict"]] == [["2", f"{MARKER}-2", "later"]]
+
+    (job,) = call(*revert, "--skip-conflicts", "--yes", "--wait", "--json").objects
+    assert job["status"] == "completed", job["error"]
+    assert (streamed.run(notes)[:2], streamed.run(VISITS)) == (["old", "later"], ["a", "a", "b"])
+    again = call(*revert, "--yes")
+    assert (again.code, f"Job {job['id']} has already reverted" in again.err) == (2, True)
+    assert call(*advised(again.err, "undo_restore"), "--yes").code == 0
+    assert streamed.run(VISITS) == []
+    assert ActivityEvent.objects.filter(action="view rows").count() == 2
+
+
+def test_repair_from_a_time_restores_a_column_of_the_filtered_rows(streamed, call):
+    at = streamed.store().isoformat()
+    streamed.mistake("UPDATE orders SET note = 'wrong'")
+    queued = call("enqueue_repair", "shop", "--at", at, "--table", "orders", "--column", "note",
+                  "--where", "id=2", "--yes", "--json")  # fmt: skip
+    assert (queued.code, queued.objects[0]["repair"]["where_columns"]) == (0, ["id"])
+    assert CANNOT_TELL in queued.err
+    assert f"{CANNOT_TELL} Check the counts: public.orders: 1 row updated." in complete_queued().warnings
+    assert streamed.run("SELECT id FROM orders WHERE note = 'old'") == [2]
+
+
+def test_transaction_of_another_database_is_refused_with_advice_that_works(streamed, call):
+    mistake = streamed.mistake("DELETE FROM visits")
+    streamed.run("CREATE DATABASE other")
+    call("add_database", "other", "--url", "-", stdin=streamed.source.url("other"))
+    refused = call("enqueue_repair", "other", "--transaction", mistake, "--yes")
+    assert (refused.code, 'Its database is "shop"' in refused.err) == (2, True), refused
+    assert call("enqueue_repair", "other", "--into", "shop", "--transaction", mistake, "--yes").code == 0
+
+
+def test_invalid_requests_are_refused_before_a_job_is_queued(backed_up, call):
+    backed_up.run(CONFLICT)
+    base = ("enqueue_repair", "shop", "--user", "ada")
+    for arguments, words in (
+        (FROM_BACKUP, "No worker is running"),
+        ((*base, "--from", "latest", "--yes"), "Select the tables"),
+        ((*FROM_BACKUP, "visits", "--yes"), "visits"),
+        ((*FROM_BACKUP, "a.b.c"), "too many dots"),
+        ((*FROM_BACKUP, "--where", MARKER), "COLUMN=VALUE"),
+        ((*FROM_BACKUP, "--column", ""), "`--column` takes"),
+        ((*FROM_BACKUP, "--lock-timeout", "-1"), "--lock-timeout"),
+        ((*FROM_BACKUP, "--source-database", "x"), "only for `--at`"),
+        ((*FROM_BACKUP, "--into", "missing"), "no database named"),
+        ((*base, "--transaction", "1-1-1"), "requires a superuser"),
+        ((*base, "--apply", str(backed_up.backup.id)), "was not found"),
+    ):
+        said = call(*arguments)
+        assert (said.code, words in said.err, MARKER in said.err) == (2, True, False), said
+    assert not RestoreJob.objects.exists()

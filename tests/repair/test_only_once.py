@@ -1,0 +1,145 @@
+"""A transaction is reverted completely and once. A second time would show in `visits`, which has no key."""
+
+import pytest
+
+from jobs import services
+from jobs.errors import Conflict, ServiceError
+from jobs.models import QueuedJob, RestoreJob
+from jobs.pitr.recovery import replay
+from jobs.processors.base import VerdictUnknown
+from jobs.queue import finish
+from jobs.repair import processor
+from tests.pitr.recovering import start_queued
+from tests.repair.ordering import IDS, VISITS, finished
+from tests.repair.ordering import source as source
+from tests.repair.ordering import streamed as streamed
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
+
+MISTAKE = "DELETE FROM visits; DELETE FROM orders WHERE id < 3"
+UNCHANGED, REPAIRED = ([], [3, 4, 5, 6]), (["a", "a", "b"], [1, 2, 3, 4, 5, 6])
+BEFORE_COMMIT = "after jobs.restore.rows.running.prepare_changes"
+STEPS = {
+    "after COMMIT": ("before jobs.restore.rows.running.undo_columns", REPAIRED),
+    "before the lock": ("before jobs.repair.processor.lock_target", UNCHANGED),
+    "after the checks": ("after jobs.repair.processor.check_target", UNCHANGED),
+    "during the replay": ("after jobs.pitr.recovery.replay.start_feed", UNCHANGED),
+    "while reading rows": ("before jobs.repair.transaction.rows.RowReader.read", UNCHANGED),
+    "after the replay": ("after jobs.repair.processor.transaction_changes", UNCHANGED),
+    "after naming the journal": ("after jobs.restore.rows.running.save_history", UNCHANGED),
+    "before writing": ("before jobs.restore.rows.engine._write", UNCHANGED),
+    "after writing": ("after jobs.restore.rows.engine._write", UNCHANGED),
+    "before COMMIT": (BEFORE_COMMIT, UNCHANGED),
+    "before the final status": ("before jobs.queue.finish.complete", REPAIRED),
+    "after the final status": ("after jobs.queue.finish.complete", REPAIRED),
+}
+
+
+@pytest.fixture
+def mistake(streamed):
+    found = streamed.mistake(MISTAKE)
+    streamed.run("INSERT INTO orders VALUES (6, 'later', 'later')")
+    return found
+
+
+@pytest.fixture
+def paused_worker(start_worker, tmp_path):
+    def start(step):
+        file = tmp_path / "paused"
+        settings = {"DJANGO_SETTINGS_MODULE": "tests.settings_pausing", "PAUSE_AT": step, "PAUSE_FILE": file}
+        worker = start_worker("--queue", "restore", **settings)
+        until(file.exists, f"the worker pauses {step}")
+        return worker, file
+
+    return start
+
+
+def state(streamed):
+    return streamed.run(VISITS), streamed.run(IDS)
+
+
+def assert_finished_by_another_worker(streamed, job_id, start_worker):
+    start_worker("--queue", "restore")
+    row = until(RestoreJob.objects.filter(id=job_id).exclude(completed_at=None).first, "the job ends")
+    assert (row.status, row.error, state(streamed)) == ("completed", None, REPAIRED)
+    assert sum(table["inserted"] for table in row.repair["result"]["tables"]) == 5
+    return row
+
+
+@pytest.mark.parametrize("step", STEPS)
+def test_killed_worker_leaves_the_target_unchanged_or_repaired_and_another_finishes(
+    streamed, mistake, paused_worker, start_worker, step
+):
+    job_id = streamed.revert(mistake)
+    worker, _ = paused_worker(STEPS[step][0])
+    worker.kill_all()
+    assert state(streamed) == STEPS[step][1]
+    row = assert_finished_by_another_worker(streamed, job_id, start_worker)
+    until(
+        lambda: not streamed.admin("SELECT 1 FROM pg_locks WHERE locktype = 'advisory'"), "the lock is free"
+    )
+    services.undo(row, by=streamed.user)
+    assert state(streamed) == UNCHANGED
+
+
+def test_worker_killed_during_a_commit_that_is_not_visible_yet_does_not_repair_twice(
+    streamed, mistake, paused_worker, start_worker
+):
+    def wait_for_standby(name):
+        streamed.admin(f"ALTER SYSTEM SET synchronous_standby_names = '{name}'")
+        streamed.admin("SELECT pg_reload_conf()")
+        until(lambda: streamed.admin("SHOW synchronous_standby_names") == [name], "the setting applies")
+        streamed.admin("CHECKPOINT")  # The checkpointer tells the sessions whether to wait.
+
+    job_id = streamed.revert(mistake)
+    worker, file = paused_worker(BEFORE_COMMIT)
+    try:
+        wait_for_standby("nobody")
+        file.unlink()
+        until(
+            lambda: streamed.admin("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"), "it waits"
+        )
+        worker.kill_all()
+        assert state(streamed) == UNCHANGED
+        row = assert_finished_by_another_worker(streamed, job_id, start_worker)
+    finally:
+        wait_for_standby("")
+    assert processor.COMMITTED_BEFORE in row.warnings
+
+
+def test_second_job_is_refused_while_the_first_is_unrecorded_applied_or_without_undo(
+    streamed, mistake, monkeypatch
+):
+    def lose_the_status(*_, **__):
+        raise VerdictUnknown
+
+    def replay_unlocked(*arguments, original=replay.start_feed):
+        locks.extend(streamed.admin("SELECT objid FROM pg_locks WHERE locktype = 'advisory'"))
+        replays.append(arguments)
+        return original(*arguments)
+
+    user, locks, replays = streamed.user, [], []
+    monkeypatch.setattr(replay, "start_feed", replay_unlocked)
+    finished(streamed.revert(mistake, preview=True))
+    assert (locks, state(streamed)) == ([], UNCHANGED)
+
+    first = streamed.revert(mistake)
+    with monkeypatch.context() as patch:
+        patch.setattr(finish, "complete", lose_the_status)
+        run, thread = start_queued()
+        thread.join(120)
+    assert (len(replays), state(streamed)) == (1, REPAIRED)
+    finish.requeue(run.job, "Its worker was lost.", delay=600)
+    assert f"Job {first} has already reverted" in finished(streamed.revert(mistake), "failed").error
+    QueuedJob.objects.filter(id=first).update(run_at="2000-01-01T00:00Z")
+    first = finished(first)
+
+    services.undo(first, by=user)
+    second = finished(streamed.revert(mistake))
+    with pytest.raises(ServiceError, match=f"Job {second.id} has already reverted"):
+        services.redo(first, by=user)
+    services.drop_previous(second, by=user)
+    with pytest.raises(Conflict, match=f"Job {second.id} has already reverted"):
+        services.rerun_job(first.id, by=user, confirmed=True)
+    assert state(streamed) == REPAIRED
