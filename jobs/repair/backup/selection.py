@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
@@ -10,6 +11,8 @@ from jobs.restore.tables.as_table import unquote
 
 MAX_CONDITIONS = 1000
 MAX_CONDITION_CHARS = 10_000
+CONDITION = re.compile(r'((?:"[^"]*+"|[^"=])*+)=(.*)', re.DOTALL)
+NOT_TEXT = re.compile(r"[\0\ud800-\udfff]")
 
 
 @dataclass(frozen=True)
@@ -33,20 +36,14 @@ class Selection:
 
 def parse_where(text: str) -> tuple[str, str]:
     """Split COLUMN=VALUE at its first equals sign outside double quotes. Raises `ServiceError`."""
-    if len(text) > MAX_CONDITION_CHARS or "\0" in text or not _is_encodable(text):
+    if len(text) > MAX_CONDITION_CHARS or NOT_TEXT.search(text):
         raise ServiceError(f"`--where` must be valid text of at most {MAX_CONDITION_CHARS:,} characters.")
-    quoted = False
-    for at, character in enumerate(text):
-        quoted ^= character == '"'
-        if character == "=" and not quoted and text[:at].strip():
-            return text[:at].strip(), text[at + 1 :]
-    raise ServiceError("`--where` must have the form COLUMN=VALUE, such as customer_id=42.")
+    match = CONDITION.fullmatch(text)
+    if match is None or not match[1].strip():
+        raise ServiceError("`--where` must have the form COLUMN=VALUE, such as customer_id=42.")
+    return match[1].strip(), match[2]
 
 
 def find_column(text: str, names: Collection[str]) -> str | None:
     """Return the name that a user means: `text` itself, or else what it stands for in SQL."""
     return next((name for name in (text, unquote(text)) if name in names), None)
-
-
-def _is_encodable(text: str) -> bool:
-    return not any("\ud800" <= character <= "\udfff" for character in text)
