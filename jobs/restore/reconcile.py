@@ -12,18 +12,21 @@ from django.db.models.functions import Now
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.errors import ServiceError
 from jobs.models import QueuedJob, RestoreJob
-from jobs.models.history import DRILL, Status
+from jobs.models.history import DRILL, REPAIR, Status
 from jobs.pgtools.errors import PgToolsError
 from jobs.processors.request_limits import time_limit
 from jobs.restore.extensions.timescaledb import start_workers
+from jobs.restore.rows.running import committed_repair
 from jobs.restore.table_undo import reconcile_rows
 from jobs.restore.tables.in_place_restore import committed_columns
 from jobs.restore.target import destination
+from jobs.restore.target.lock import TargetLock
 from jobs.restore.undo import PER_DATABASE_SECONDS, iterate_fairly, lock_job_target
 from jobs.restore.undo_state import TargetJob, reconcile_swap
 
 RETRY_PERIOD = timedelta(days=7)
 TABLES_COMMITTED = "The restore had already been committed: the tables are restored, and Undo is available."
+REPAIR_COMMITTED = "The repair had already been committed: the rows are repaired, and Undo is available."
 
 log = logging.getLogger(__name__)
 
@@ -83,7 +86,9 @@ def _reconcile_job(row: TargetJob) -> None:
         destination.drop_leftovers(lock, row.pk)
         start_workers(lock)
         columns: dict[str, Any] = {"temporary_name": None}
-        if committed := committed_columns(lock, row):
+        if isinstance(row, RestoreJob) and row.mode == REPAIR:
+            columns |= _repair_columns(lock, row)
+        elif committed := committed_columns(lock, row):
             columns |= committed | {"error": f"{row.error or ''} {TABLES_COMMITTED}".strip()}
         elif row.status != Status.COMPLETED and row.landed_oid is not None:
             if swapped:
@@ -95,6 +100,17 @@ def _reconcile_job(row: TargetJob) -> None:
         type(row)._default_manager.filter(pk=row.pk).update(**columns)
         if "error" in columns:
             QueuedJob.objects.filter(pk=row.pk).update(last_error=columns["error"])
+
+
+def _repair_columns(lock: TargetLock, row: RestoreJob) -> dict[str, Any]:
+    if (committed := committed_repair(lock, row)) is None:
+        return {}
+    columns, report = committed
+    return columns | {
+        "error": f"{row.error or ''} {REPAIR_COMMITTED}".strip(),
+        "warnings": report.warnings,
+        "repair": (row.repair or {}) | {"result": report.as_dict()},
+    }
 
 
 def _swap_error_columns(row: TargetJob, replaced_since: bool) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Undo, redo and drop the rows that an in-place table restore keeps in its target database."""
+"""Undo, redo and drop the rows that an in-place table restore or a repair keeps in its target database."""
 
 from __future__ import annotations
 
@@ -6,10 +6,16 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from datetime import UTC, datetime
 
-from jobs.errors import ServiceError
+from jobs.errors import Conflict, ServiceError
+from jobs.models import RestoreJob
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
+from jobs.restore.repeated_repair import refuse_repeat
+from jobs.restore.rows.engine import journal_report, reverse_changes
+from jobs.restore.rows.policy import Policy
+from jobs.restore.rows.report import HasConflicts
+from jobs.restore.rows.running import refuse_unrecorded
 from jobs.restore.tables import journal as tables_journal
 from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.row_exchange import switch
@@ -19,29 +25,42 @@ from jobs.restore.target.lock import TargetLock
 from jobs.restore.undo_state import TargetJob, UndoAction, clear_previous, clear_swap_flag, set_swap_flag
 
 
-def switch_rows(lock: TargetLock, row: TargetJob, action: UndoAction, control: JobControl) -> None:
+def switch_rows(
+    lock: TargetLock, row: TargetJob, action: UndoAction, control: JobControl, policy: Policy | None = None
+) -> None:
     """Undo or redo an in-place table restore by exchanging the live rows with the saved ones.
 
+    A repair is reversed row by row instead, under `policy`.
     If an earlier attempt was committed but not recorded, only record it.
     """
     with _open_journal(lock, row, control) as (transaction, journal):
-        if journal is None or not journal.tables:
+        if journal is None or not (journal.tables or journal.repair):
             raise ServiceError(
                 f'The rows that job {row.pk} kept for Undo are no longer in "{row.target_name}". They were '
                 "dropped, or the database was replaced. Nothing was changed."
             )
         if journal.is_restored is (action == "undo"):
+            if isinstance(row, RestoreJob) and journal.repair and action == "redo":
+                refuse_unrecorded(lock, refuse_repeat(row))
             set_swap_flag(row)
             try:
-                with translate_server_errors():
-                    transaction.use_monetary(journal.monetary)
-                    journal = switch(transaction, journal).journal
+                journal = _next_generation(transaction, journal, row, policy or Policy())
             except JobFailed as failure:
                 if not transaction.session.closed:
                     clear_swap_flag(row)
+                if isinstance(failure, HasConflicts):
+                    raise Conflict(str(failure)) from failure
                 raise ServiceError(f"{failure} Nothing was changed.") from failure
             transaction.commit()
     _sync_history(row, journal)
+
+
+def _next_generation(transaction: Transaction, journal: Journal, row: TargetJob, policy: Policy) -> Journal:
+    if journal.repair:
+        return reverse_changes(transaction.session, journal, RestoreFlags.from_dict(row.flags), policy)
+    with translate_server_errors():
+        transaction.use_monetary(journal.monetary)
+        return switch(transaction, journal).journal
 
 
 def drop_rows(lock: TargetLock, row: TargetJob, control: JobControl) -> None:
@@ -81,7 +100,12 @@ def _sync_history(row: TargetJob, journal: Journal) -> bool:
     if differs:
         row.undone_at = None if journal.is_restored else datetime.now(UTC)
     row.changing = False
-    row.save(update_fields=["undone_at", "changing"])
+    fields = ["undone_at", "changing"]
+    if isinstance(row, RestoreJob) and journal.repair and journal.generation > 1:
+        report = journal_report(journal)
+        row.repair = (row.repair or {}) | {"undo": report.as_dict() | {"warnings": report.warnings}}
+        fields.append("repair")
+    row.save(update_fields=fields)
     return differs
 
 

@@ -6,7 +6,7 @@ import logging
 import random
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from typing import Any
@@ -23,6 +23,7 @@ from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.databases.metadata_database import run_directly
 from jobs.errors import Conflict, NotFound, ServiceError
 from jobs.models import MigrationJob, QueuedJob, RestoreJob
+from jobs.models.history import REPAIR
 from jobs.models.queue import IN_QUEUE
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import ConnectionFailed, PgToolsError
@@ -32,6 +33,8 @@ from jobs.processors.control import JobControl
 from jobs.processors.request_limits import TimeLimitExceeded, interactive_call, time_limit, work_directory
 from jobs.restore.enqueue import refuse_protected, require_visible
 from jobs.restore.extensions import pg_cron, timescaledb
+from jobs.restore.rows.policy import Policy
+from jobs.restore.rows.report import Report
 from jobs.restore.table_undo import drop_rows, switch_rows
 from jobs.restore.target import create, names
 from jobs.restore.target.lock import TargetLock, find_database_oid, lock_target
@@ -52,6 +55,7 @@ from jobs.restore.undo_state import (
 )
 from jobs.roles import Role, is_database_limited, require_all_databases, require_role, visible_to
 from jobs.secrets import decrypt
+from jobs.util.text import MAX_NAMES_SHOWN, join_first
 from pgbr.invocation import command
 
 # Upkeep's time limits for one database and for all databases of one user. The server finishes a DROP DATABASE
@@ -81,35 +85,54 @@ def find_target_job(user: User, job_id: UUID) -> TargetJob:
     raise NotFound(f"Restore or migration {job_id} was not found.")
 
 
-def undo(row: TargetJob, *, by: User, unlimited: bool = False) -> None:
+def undo(
+    row: TargetJob,
+    *,
+    by: User,
+    unlimited: bool = False,
+    skip_conflicts: bool = False,
+    keep_columns: Sequence[str] = (),
+) -> None:
     """Bring back the database or the rows that the job replaced, and keep what was restored.
 
     Swapping databases takes seconds. Copying rows back takes as long as restoring them, and is abandoned
     after a minute unless `unlimited` is true. Raises `NotFound`, `ServiceError` or `PgToolsError`. After an
     error, either nothing has changed or the next attempt detects the change.
+
+    A repair is reversed only in the rows that it changed. If later writes conflict with that, this raises
+    `Conflict`, unless `skip_conflicts` or `keep_columns` leave them alone (see `Policy`).
     """
     if row.kept_name is not None and row.undone_at is not None:
         raise Conflict(
             f"Job {row.pk} has already been undone. The restored data is kept, so you can redo it."
         )
-    _undo_or_redo(row, by, "undo", unlimited=unlimited)
+    _undo_or_redo(row, by, "undo", Policy(skip_conflicts, (), tuple(keep_columns)), unlimited=unlimited)
 
 
-def redo(row: TargetJob, *, by: User, unlimited: bool = False) -> None:
+def redo(
+    row: TargetJob,
+    *,
+    by: User,
+    unlimited: bool = False,
+    skip_conflicts: bool = False,
+    keep_columns: Sequence[str] = (),
+) -> None:
     """Reverse an undo: bring back what was restored, and keep what it replaces.
 
     Raises the same errors as `undo`.
     """
     if row.kept_name is not None and row.undone_at is None:
         raise Conflict(f"Job {row.pk} was not undone, so there is nothing to redo.")
-    _undo_or_redo(row, by, "redo", unlimited=unlimited)
+    _undo_or_redo(row, by, "redo", Policy(skip_conflicts, (), tuple(keep_columns)), unlimited=unlimited)
 
 
-def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, *, unlimited: bool) -> None:
+def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, policy: Policy, *, unlimited: bool) -> None:
     require_role(by, Role.OPERATOR)
     require_visible(row, by)
     if row.kept_name is None:
         raise ServiceError(f"Job {row.pk} has no previous database or rows, so there is nothing to undo.")
+    if policy != Policy() and row.mode != REPAIR:
+        raise ServiceError(f"Job {row.pk} is not a repair, so it has no conflicts to skip.")
     _require_within_token_limit(row, by)
     _refuse_unfinished(row)
     refuse_protected(_target_conninfo(row), row.target_name)
@@ -119,7 +142,7 @@ def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, *, unlimited: bo
         with limit as control, lock_job_target(row, control) as lock:
             _refuse_protected(lock, row.target_name, lock.inside)
             if row.uses_undo_tables:
-                switch_rows(lock, row, action, control)
+                switch_rows(lock, row, action, control, policy)
             else:
                 try:
                     _swap_names(lock, row, action)
@@ -145,6 +168,8 @@ def _require_within_token_limit(row: TargetJob, by: User) -> None:
 
 def undo_message(row: TargetJob) -> str:
     """Return the message that confirms an undo."""
+    if isinstance(row, RestoreJob) and row.mode == REPAIR:
+        return _reversal_message(row, "undone")
     if row.uses_undo_tables:
         return f"The selected tables in {row.target_name} are back in their state before the restore."
     return f"{row.target_name} is back in its state before the restore.{_scheduler_note(row)}"
@@ -152,9 +177,17 @@ def undo_message(row: TargetJob) -> str:
 
 def redo_message(row: TargetJob) -> str:
     """Return the message that confirms a redo."""
+    if isinstance(row, RestoreJob) and row.mode == REPAIR:
+        return _reversal_message(row, "redone")
     if row.uses_undo_tables:
         return f"The selected tables in {row.target_name} have the restored rows again."
     return f"{row.target_name} has the restored data again.{_scheduler_note(row)}"
+
+
+def _reversal_message(row: RestoreJob, verb: str) -> str:
+    result = (row.repair or {})["undo"]
+    tables = join_first([str(table) for table in Report.from_dict(result).tables], MAX_NAMES_SHOWN, "; ")
+    return " ".join([f"The repair of {row.target_name} was {verb} ({tables}).", *result["warnings"]])
 
 
 def _scheduler_note(row: TargetJob) -> str:

@@ -13,6 +13,7 @@ from jobs.management import text
 from jobs.management.base import UserCommand, add_yes_option
 from jobs.management.ids import JOB_ID_HELP, resolve_id
 from jobs.models import MigrationJob, RestoreJob
+from jobs.models.history import REPAIR
 from jobs.restore import undo
 
 HEADERS = ("JOB", "DATABASE", "PREVIOUS DATA", "KEPT UNTIL")
@@ -20,7 +21,7 @@ HEADERS = ("JOB", "DATABASE", "PREVIOUS DATA", "KEPT UNTIL")
 
 class Command(UserCommand):
     help = (
-        "Undo a restore or migration that replaced a database, or an in-place table restore. The "
+        "Undo a restore or migration that replaced a database, an in-place table restore, or a repair. The "
         "restored data is kept for --redo. Without an ID, list the jobs that can be undone."
     )
 
@@ -30,6 +31,18 @@ class Command(UserCommand):
         other.add_argument("--redo", action="store_true", help="reverse an undo")
         other.add_argument(
             "--drop", action="store_true", help="permanently drop the previous database or rows"
+        )
+        parser.add_argument(
+            "--skip-conflicts",
+            action="store_true",
+            help="for a repair: leave the rows that later writes conflict with",
+        )
+        parser.add_argument(
+            "--keep-column",
+            action="append",
+            default=[],
+            metavar="COLUMN",
+            help="for a repair: keep later writes to this column instead of reporting conflicts (repeatable)",
         )
         add_yes_option(parser)
         super().add_arguments(parser)
@@ -47,6 +60,9 @@ class Command(UserCommand):
             raise services.ServiceError(f"Job {row.id} has no previous database.")
         kept = text.printable(row.kept_name)
         subject = f"The selected tables in {row.target_name}" if row.uses_undo_tables else row.target_name
+        if row.mode == REPAIR:
+            subject = f"The repaired rows in {row.target_name}"
+        choices = {"skip_conflicts": options["skip_conflicts"], "keep_columns": options["keep_column"]}
         if options["drop"]:
             self.confirm(options, f"{kept} will be dropped permanently", row.kept_name)
             undo.drop_previous(row, by=user)
@@ -54,12 +70,12 @@ class Command(UserCommand):
         elif options["redo"]:
             consequence = f"{subject} will get the restored data again, and the current data is kept"
             self.confirm(options, consequence, row.target_name)
-            undo.redo(row, by=user, unlimited=True)
+            undo.redo(row, by=user, unlimited=True, **choices)
             message = text.printable(undo.redo_message(row))
         else:
             consequence = f"{subject} will return to the state before the job, and the restored data is kept"
             self.confirm(options, consequence, row.target_name)
-            undo.undo(row, by=user, unlimited=True)
+            undo.undo(row, by=user, unlimited=True, **choices)
             message = text.printable(undo.undo_message(row))
         if options["json"]:
             self.print_json(listing.find_job(user, row.id).as_dict())

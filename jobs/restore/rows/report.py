@@ -33,11 +33,15 @@ class TableReport:
 
 @dataclass(frozen=True)
 class Conflict:
-    """The rows of a table that cannot be changed for one reason, such as "changed later (price)"."""
+    """The rows of a table that cannot be changed for one reason, such as "changed later in price".
+
+    `columns` are those that `Policy.keep_columns` would have to name to resolve the conflict.
+    """
 
     table: str
     reason: str
     rows: int
+    columns: list[str] = field(default_factory=list)
 
     def __str__(self) -> str:
         return f"{pluralize(self.rows, 'row')} of {self.table}: {self.reason}"
@@ -48,8 +52,8 @@ class Sample:
     """One row as text, in the order of `columns`. `old` or `current` is None if the row is absent then.
 
     `action` is "insert", "update", "delete", or "none" for a row that is only shown. `conflict` is the reason
-    why the action is not taken, or "". `key` names the identifying columns, and `changed` those that an update
-    sets.
+    why the action is not taken, or "". `key` names the identifying columns, and `changed` those that an
+    update sets.
     """
 
     table: str

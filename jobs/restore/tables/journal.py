@@ -1,4 +1,4 @@
-"""The record of a table restore inside the target database.
+"""The record of a table restore or a repair inside the target database.
 
 The journal is written in the same transaction as the rows. It therefore shows whether a restore, undo or redo
 was committed, whatever happened to the process that ran it.
@@ -17,7 +17,7 @@ from jobs.pgtools.archive.relations import RelationKey
 from jobs.restore.target import names
 from jobs.restore.target.sessions import Session
 
-VERSION = 1
+VERSION, REPAIR_VERSION = 1, 2
 # Without a recorded oid, accept only our own table: another role could create one of the same name.
 FIND = """
 SELECT c.oid::bigint, n.nspname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
@@ -75,6 +75,8 @@ class Journal:
     partitions, and `linked` the existing tables at either end of a foreign key that they create.
     `reset_privileges` is true if the steps grant the privileges of what they create. `monetary` is the
     lc_monetary of the steps and of the undo tables' text, or "" for the session's own.
+
+    The journal of a repair has no `tables`, and keeps its state in `repair` (see `jobs.restore.rows.engine`).
     """
 
     schema: str
@@ -89,6 +91,7 @@ class Journal:
     sequences: list[SequencePosition] = field(default_factory=list)
     generation: int = 0
     monetary: str = ""
+    repair: dict[str, Any] | None = None
 
     @property
     def is_restored(self) -> bool:
@@ -122,7 +125,9 @@ def save(session: Session, journal: Journal) -> int:
     session.execute(sql.SQL("CREATE TABLE IF NOT EXISTS {} (state text)").format(table))
     session.execute(sql.SQL("ALTER TABLE {} SET UNLOGGED").format(table))
     session.execute(sql.SQL("DELETE FROM {}").format(table))
-    state = json.dumps({"version": VERSION, "journal": asdict(journal)}, default=bytes.hex)
+    values = {name: value for name, value in asdict(journal).items() if value is not None}
+    version = VERSION if journal.repair is None else REPAIR_VERSION
+    state = json.dumps({"version": version, "journal": values}, default=bytes.hex)
     session.execute(sql.SQL("INSERT INTO {} VALUES (%s)").format(table), [state])
     session.execute(sql.SQL("ALTER TABLE {} SET LOGGED").format(table))
     make_private(session, (journal.schema, journal.name))
@@ -214,4 +219,5 @@ def _parse_journal(state: dict[str, Any]) -> Journal:
         [SequencePosition(key(one["key"]), one["value"], one["is_called"]) for one in state["sequences"]],
         state["generation"],
         str(state.get("monetary", "")),
+        state.get("repair"),
     )

@@ -153,6 +153,10 @@ def find_tables(session: Session, keys: Collection[RelationKey]) -> list[Table]:
     return _query_tables(session, NAMED, [schema for schema, _ in keys], [name for _, name in keys])
 
 
+def tables_by_oid(session: Session, oids: Iterable[int]) -> list[Table]:
+    return _query_tables(session, "c.oid = ANY (%s::oid[])", list(oids))
+
+
 def with_partitions(session: Session, tables: Iterable[Table]) -> list[Table]:
     return _query_tables(session, PARTITIONS, [table.oid for table in tables])
 

@@ -87,7 +87,7 @@ ALREADY_DROPPED = (errors.UndefinedObject, errors.UndefinedTable, errors.Undefin
 
 
 @contextmanager
-def _suspended(session: Session, tables: Iterable[Table], *lookups: str) -> Iterator[None]:
+def suspended(session: Session, tables: Iterable[Table], *lookups: str) -> Iterator[None]:
     """Suspend constraints, triggers, rules or forced row security on `tables` inside the block.
 
     `lookups` are the queries that find what to suspend. Resuming validates foreign keys.
@@ -164,9 +164,9 @@ class _Switch:
         family = [table for table in affected.family if table.key not in dropped]
         validated = family + affected.referencing + queries.find_tables(self.session, self.old.linked)
         foreign = [table for table in affected.referencing if not table.owned]
-        with _suspended(self.session, validated, FORCED_ROW_SECURITY):
+        with suspended(self.session, validated, FORCED_ROW_SECURITY):
             with (
-                _suspended(self.session, family, CONSTRAINTS),
+                suspended(self.session, family, CONSTRAINTS),
                 foreign_keys.forbid_cascades(self.session, foreign),
             ):
                 # Where another role's foreign key cannot be dropped, the referenced rows must stay in place.
@@ -262,7 +262,7 @@ class _Switch:
         """Let rows of `tables` be read and written without their triggers, rules or policies."""
         found = [(table, self._live_table(table)) for table in tables]
         tree = queries.with_partitions(self.session, [live.table for _, live in found])
-        with _suspended(self.session, tree, TRIGGERS, RULES, FORCED_ROW_SECURITY):
+        with suspended(self.session, tree, TRIGGERS, RULES, FORCED_ROW_SECURITY):
             yield found
 
     def _incoming_keys(self, live: LiveTable) -> list[ForeignKey]:

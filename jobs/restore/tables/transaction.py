@@ -38,11 +38,17 @@ class LockTimeout(JobFailed):
 class Transaction:
     """An open transaction in the target. Closing the session without `commit` rolls it back."""
 
-    def __init__(self, session: Session, flags: RestoreFlags, stop: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        session: Session,
+        flags: RestoreFlags,
+        stop: Callable[[], bool],
+        isolation: str = "READ COMMITTED",
+    ) -> None:
         self.session = session
         self.grants = OptionalGrants(restores_all=True) if flags.skip_unavailable_grants else None
         self._stop = stop
-        session.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
+        session.execute(f"BEGIN ISOLATION LEVEL {isolation}")
         session.execute(SETTINGS)
         session.execute("SELECT set_config('lock_timeout', %s, false)", [f"{flags.lock_timeout}s"])
         if flags.role:

@@ -1,0 +1,226 @@
+"""Previewing, making and reversing changes to rows, each in one transaction that the caller ends.
+
+The changes are staged first. Writers are then held back while the changes are compared with the live rows
+and made, so no conflict can arise in between. A preview makes the same comparison in a snapshot instead.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict, replace
+
+from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.patterns import NamePattern
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.processors.base import JobFailed
+from jobs.restore.rows import catalog, columns, summary
+from jobs.restore.rows.catalog import Reference
+from jobs.restore.rows.changes import SIDES, TEXT_SETTINGS, Changes, Side, TableChanges
+from jobs.restore.rows.conflicts import find_conflicts
+from jobs.restore.rows.errors import ROLE_ADVICE, without_values
+from jobs.restore.rows.locks import lock_out_writers
+from jobs.restore.rows.matching import match_rows
+from jobs.restore.rows.policy import Policy
+from jobs.restore.rows.report import HasConflicts, Report
+from jobs.restore.rows.staging import Staged, file_loader, stage
+from jobs.restore.rows.writing import undo_table, write_rows
+from jobs.restore.tables import journal as journals
+from jobs.restore.tables import queries, sequences
+from jobs.restore.tables.journal import Journal
+from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
+from jobs.restore.tables.transaction import Transaction
+from jobs.restore.target.sessions import Session
+from jobs.util.text import format_names, quote_identifier
+
+# Compiling the large generated expressions takes longer than it saves.
+SETTINGS = f"{TEXT_SETTINGS}; SET jit = off; SET work_mem = '32MB'; SET default_statistics_target = 10"
+RESTRICTED = """
+SELECT oid::bigint FROM pg_class WHERE relforcerowsecurity AND row_security_active(oid)
+AND COALESCE(pg_partition_root(oid), oid) = ANY (%s::oid[])
+"""
+
+
+def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, policy: Policy) -> Report:
+    """Return what `prepare_changes` would do now, with sample rows. Raise `JobFailed` if it would refuse."""
+    with without_values():
+        Transaction(session, flags, bool, isolation="REPEATABLE READ")
+        tables = _stage_files(session, changes, policy)
+        _undo_schema(session, tables, "")
+        with _planned(session, tables, policy) as (_, report):
+            report = _with_samples(session, tables, replace(report, warnings=changes.warnings))
+        session.execute("ROLLBACK")
+    return report
+
+
+def prepare_changes(
+    session: Session, changes: Changes, flags: RestoreFlags, policy: Policy, name: str
+) -> tuple[Report, int | None]:
+    """Make the changes and write the journal `name`, without committing.
+
+    Return the oid of the journal's table, or None if there was nothing to change. Raise `HasConflicts` or
+    `JobFailed`.
+    """
+    with without_values():
+        Transaction(session, flags, bool)
+        tables = _stage_files(session, changes, policy)
+        journal = Journal(
+            _undo_schema(session, tables, name), name, [], sequences=changes.sequences, generation=1
+        )
+        started = _lock(session, tables, flags)
+        with _planned(session, tables, policy) as (references, report):
+            report = _refuse_conflicts(session, tables, replace(report, warnings=[*changes.warnings]), policy)
+            if not report.has_changes:
+                return report, None
+            journals.create_schema(session, journal)
+            kept = _write(session, tables, references, report, journal)
+        report = replace(report, blocked_seconds=round(time.monotonic() - started, 3))
+        _, oid = _save(session, journal, kept, report, policy)
+    return report, oid
+
+
+def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, policy: Policy) -> Journal:
+    """Undo or redo a repair in the session's `Transaction`, and return the journal's next generation."""
+    state = journal.repair or {}
+    earlier = [TableChanges.from_dict(table) for table in state["tables"]]
+    policy = replace(policy, keep_columns=(*policy.keep_columns, *state["keep_columns"]))
+
+    def load(index: int, side: Side, destination: str) -> None:
+        typed = "".join(f", {quote_identifier(one.name)}::{one.type}" for one in earlier[index].columns)
+        source = undo_table(journal, index, side)
+        session.execute(f"INSERT INTO {destination} SELECT pgbr_n{typed} FROM {source}")  # noqa: S608
+
+    with without_values():
+        session.execute(SETTINGS)
+        tables = [stage(session, index, table, load) for index, table in enumerate(earlier)]
+        started = _lock(session, tables, flags)
+        positions = sequences.furthest_positions(session, journal.sequences)
+        following = replace(journal, sequences=positions, generation=journal.generation + 1)
+        for staged in tables if journal.is_restored else ():
+            columns.allow_nulls(session, staged)
+        with _planned(session, tables, policy) as (references, report):
+            report = _refuse_conflicts(session, tables, report, policy)
+            kept = _write(session, tables, references, report, following)
+            for staged in tables if journal.is_restored else ():
+                report.warnings.extend(columns.drop_emptied(session, staged))
+        for index in range(len(earlier)):
+            session.execute(f"DROP TABLE {', '.join(undo_table(journal, index, side) for side in SIDES)}")
+        kept = [replace(one, dropped=before.dropped) for one, before in zip(kept, earlier, strict=True)]
+        report = replace(report, blocked_seconds=round(time.monotonic() - started, 3))
+        return _save(session, following, kept, report, policy)[0]
+
+
+def journal_report(journal: Journal) -> Report:
+    """Return the report of the repair, Undo or Redo that wrote the journal."""
+    state = journal.repair or {}
+    return replace(Report.from_dict(state["report"]), warnings=state["warnings"])
+
+
+def _stage_files(session: Session, changes: Changes, policy: Policy) -> list[Staged]:
+    session.execute(SETTINGS)
+    try:
+        patterns = [NamePattern(text, 1) for text in policy.keep_tables]
+    except InvalidFlags as error:
+        raise JobFailed(str(error)) from error
+    if unused := [
+        one.text for one in patterns if not any(one.matches(*table.key) for table in changes.tables)
+    ]:
+        raise JobFailed(f"`--keep-table` matches no table of this repair: {format_names(unused)}.")
+    if unknown := set(policy.keep_columns) - {one.name for table in changes.tables for one in table.columns}:
+        raise JobFailed(f"`--keep-column` names no column of this repair: {format_names(unknown)}.")
+    load = file_loader(session, changes)
+    return [
+        stage(session, index, table, load)
+        for index, table in enumerate(changes.tables)
+        if not any(pattern.matches(*table.key) for pattern in patterns)
+    ]
+
+
+def _undo_schema(session: Session, tables: Sequence[Staged], name: str) -> str:
+    """Return the schema for the undo tables: a new one called `name`, or else that of a repaired table."""
+    in_database, schemas = queries.get_create_privileges(session)
+    usable = [one.live.table.schema for one in tables if one.live.table.schema in schemas]
+    if in_database or not tables:
+        return name
+    if not usable:
+        raise JobFailed(
+            "To keep the rows for Undo, the role needs CREATE on the database or on the schema of a repaired "
+            f"table. {ROLE_ADVICE}"
+        )
+    return usable[0]
+
+
+def _lock(session: Session, tables: Sequence[Staged], flags: RestoreFlags) -> float:
+    """Hold back the writers, and return the time at which that began."""
+    started, live = time.monotonic(), [staged.live.table for staged in tables]
+    lock_out_writers(
+        session, [one.oid for one in live], catalog.references(session, live), flags.lock_timeout
+    )
+    return started
+
+
+@contextmanager
+def _planned(
+    session: Session, tables: Sequence[Staged], policy: Policy
+) -> Iterator[tuple[list[Reference], Report]]:
+    """Plan the changes, and yield the foreign keys and the counts. The owner sees all rows in the block."""
+    references = catalog.references(session, [staged.live.table for staged in tables])
+    oids = [one.live.table.oid for one in tables] + [
+        end.root for key in references for end in (key.child, key.parent)
+    ]
+    restricted = queries.tables_by_oid(session, [oid for (oid,) in session.execute(RESTRICTED, [oids])])
+    with suspended(session, restricted, FORCED_ROW_SECURITY):
+        for staged in tables:
+            match_rows(session, staged, policy.keep_columns)
+        find_conflicts(session, tables, references)
+        yield references, summary.count_rows(session, tables)
+
+
+def _with_samples(session: Session, tables: Sequence[Staged], report: Report) -> Report:
+    return replace(report, samples=[one for staged in tables for one in summary.sample_rows(session, staged)])
+
+
+def _refuse_conflicts(session: Session, tables: Sequence[Staged], report: Report, policy: Policy) -> Report:
+    if not report.conflicts:
+        return report
+    if policy.skip_conflicts:
+        skipped = f"Skipped {report.conflict_text}. Totals that triggers derive from these rows may be wrong."
+        return _with_samples(session, tables, replace(report, warnings=[*report.warnings, skipped]))
+    advice = "To change only the other rows, use `--skip-conflicts`."
+    if any(conflict.columns for conflict in report.conflicts):
+        advice += (
+            " To keep the later values of a column and revert the rest of those rows, use `--keep-column`."
+        )
+    message = f"Nothing was changed, because of {report.conflict_text}. {advice}"
+    raise HasConflicts(message, _with_samples(session, tables, report))
+
+
+def _write(
+    session: Session,
+    tables: Sequence[Staged],
+    references: Sequence[Reference],
+    report: Report,
+    journal: Journal,
+) -> list[TableChanges]:
+    for staged in tables:
+        columns.add_missing(session, staged)
+    kept = write_rows(session, tables, references, report, journal)
+    for staged in tables:
+        report.warnings.extend(columns.complete_added(session, staged))
+    return kept
+
+
+def _save(
+    session: Session, journal: Journal, kept: list[TableChanges], report: Report, policy: Policy
+) -> tuple[Journal, int]:
+    state = {
+        "tables": [asdict(table) for table in kept],
+        "keep_columns": sorted(set(policy.keep_columns)),
+        "report": report.as_dict(),
+        "warnings": report.warnings,
+    }
+    journal = replace(journal, repair=state)
+    oid = journals.save(session, journal)
+    sequences.advance(session, journal.sequences)
+    return journal, oid

@@ -1,0 +1,135 @@
+"""Carrying out the plans in one statement, and keeping the affected rows for Undo."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from psycopg import sql
+
+from jobs.processors.base import JobFailed
+from jobs.restore.rows.catalog import Reference, qualified
+from jobs.restore.rows.changes import SIDES, ChangedColumn, Side, TableChanges
+from jobs.restore.rows.report import Report, TableReport
+from jobs.restore.rows.staging import Staged, column_list
+from jobs.restore.tables import foreign_keys, queries
+from jobs.restore.tables.journal import Journal, make_private
+from jobs.restore.tables.row_exchange import RULES, TRIGGERS, suspended
+from jobs.restore.target.sessions import Session
+from jobs.util.text import quote_identifier
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+SAME_ROW = "(t.tableoid, t.ctid) = (p.pgbr_leaf, p.pgbr_tid)"
+
+
+def undo_key(journal: Journal, index: int, side: Side) -> tuple[str, str]:
+    """Return the table that holds one side of the changes that the journal's generation made."""
+    return journal.schema, f"{journal.name}_{journal.generation}_{index + 1}_{side}"
+
+
+def undo_table(journal: Journal, index: int, side: Side) -> str:
+    return ".".join(map(quote_identifier, undo_key(journal, index, side)))
+
+
+def write_rows(
+    session: Session,
+    tables: Sequence[Staged],
+    references: Sequence[Reference],
+    report: Report,
+    journal: Journal,
+) -> list[TableChanges]:
+    """Make the planned changes that have no conflict, and describe the undo tables that record them.
+
+    Foreign keys are checked, and their actions run, only after the whole statement. The order of the tables
+    therefore does not matter, and cycles work.
+    """
+    # Rows that are written while a table is unlogged are not replicated, even by a publication of all tables.
+    published = bool(session.execute("SELECT FROM pg_publication LIMIT 1").rowcount)
+    writers = [
+        _Writer(one, counts, journal, index)
+        for index, (one, counts) in enumerate(zip(tables, report.tables, strict=True))
+    ]
+    for writer in writers:
+        for statement in writer.preparations(published):
+            session.execute(statement)
+    family = queries.with_partitions(session, [staged.live.table for staged in tables])
+    children = queries.tables_by_oid(session, [key.child.root for key in references])
+    watched = [table.oid for table in queries.with_partitions(session, family + children)]
+    if steps := [step for writer in writers for step in writer.steps()]:
+        before = _changed_rows(session, watched)
+        with suspended(session, family, TRIGGERS, RULES):
+            definitions = ", ".join(f"{name} AS ({statement})" for name, statement, _ in steps)
+            counts = ", ".join(f"(SELECT count(*) FROM {name})" for name, _, _ in steps)
+            ((done,),) = session.execute(f"WITH {definitions} SELECT ARRAY[{counts}]")
+        # The statistics also count what a foreign key's action has changed.
+        planned = sum(table.updated + table.deleted for table in report.tables)
+        if done != [rows for _, _, rows in steps] or _changed_rows(session, watched) - before > planned:
+            raise JobFailed("The server would have changed other rows than the repair had planned.")
+    for index in range(len(writers)):
+        for side in SIDES:
+            session.execute(f"ALTER TABLE {undo_table(journal, index, side)} SET LOGGED")
+            make_private(session, undo_key(journal, index, side))
+    return [writer.description() for writer in writers]
+
+
+def _changed_rows(session: Session, oids: list[int]) -> int:
+    return sum(count for (count,) in session.execute(foreign_keys.CHANGED_ROWS, [oids]))
+
+
+class _Writer:
+    def __init__(self, staged: Staged, counts: TableReport, journal: Journal, index: int) -> None:
+        self.staged, self.counts = staged, counts
+        self.before, self.after = undo_table(journal, index, "old"), undo_table(journal, index, "new")
+        wanted = {*staged.live.key, *staged.changed, *(column.name for column in staged.changes.dropped)}
+        has_generated_key = any(one.generated and one.name in wanted for one in staged.columns)
+        self.whole_rows = bool(counts.inserted or counts.deleted or not staged.live.key or has_generated_key)
+        self.kept = [column for column in staged.stored if self.whole_rows or column.name in wanted]
+
+    def preparations(self, published: bool) -> Iterator[str]:
+        """Yield the statements that create the undo tables, and save the rows that are known already."""
+        create = f"CREATE {'UNLOGGED' if published else ''} TABLE"
+        yield f"""{create} {self.before} AS SELECT p.pgbr_n, {self._saved("t")}
+            FROM {self._planned("update", "delete")} JOIN {self.staged.live.source} t ON {SAME_ROW}"""
+        yield f"{create} {self.after} AS SELECT p.pgbr_n, {self._saved('p')} FROM {self._planned('update')}"
+
+    def steps(self) -> Iterator[tuple[str, str, int]]:
+        """Yield the name, statement and row count of each step. Each waits for the one before it."""
+        staged, counts, ready = self.staged, self.counts, "true"
+        live, prefix = staged.live, f"step_{staged.index}"
+        if counts.deleted:
+            statement = f"DELETE FROM {live.source} t USING {self._planned('delete')} WHERE {SAME_ROW}"
+            yield f"{prefix}_d", f"{statement} RETURNING 1", counts.deleted
+            ready += f" AND (SELECT count(*) FROM {prefix}_d) > 0"
+        if counts.updated:
+            names = [
+                one.name for one in staged.stored if one.name in staged.changed and not one.always_identity
+            ]
+            values = f"({column_list(names)}) = ROW({', '.join(qualified('p', names))})"
+            statement = f"UPDATE {live.source} t SET {values} FROM {self._planned('update')}"
+            yield f"{prefix}_u", f"{statement} WHERE {SAME_ROW} AND {ready} RETURNING 1", counts.updated
+            ready += f" AND (SELECT count(*) FROM {prefix}_u) > 0"
+        if counts.inserted:
+            columns = column_list(staged.names)
+            statement = f"""INSERT INTO {live.quoted} AS t ({columns}) OVERRIDING SYSTEM VALUE
+                SELECT {columns} FROM {self._planned("insert")} WHERE {ready} RETURNING {self._saved("t")}"""
+            yield f"{prefix}_i", statement, counts.inserted
+            # Only the server knows the defaults that the rows got. Negative numbers pair with no old row.
+            statement = f"INSERT INTO {self.after} SELECT -row_number() OVER (), * FROM {prefix}_i"
+            yield f"{prefix}_s", f"{statement} RETURNING 1", counts.inserted
+
+    def description(self) -> TableChanges:
+        table = self.staged.live.table
+        columns = [ChangedColumn(column.name, column.type) for column in self.kept]
+        return TableChanges(table.key, columns, self.whole_rows, table.oid, dropped=self.staged.missing)
+
+    def _planned(self, *actions: str) -> str:
+        listed = ", ".join(map(sql.quote, actions))
+        return (
+            f"(SELECT * FROM {self.staged.plan} WHERE pgbr_conflict IS NULL AND pgbr_action IN ({listed})) p"
+        )
+
+    def _saved(self, alias: str) -> str:
+        """Return the columns of an undo table. Other types become text, so that they can still be dropped."""
+        return ", ".join(
+            f"{alias}.{quote_identifier(one.name)}{'' if one.built_in else '::text'}" for one in self.kept
+        )
