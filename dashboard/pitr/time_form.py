@@ -38,22 +38,20 @@ class OptionalKeyForm(forms.Form):
     def __init__(self, request: HttpRequest, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.request = request
-        if self._kept_key():
-            self.fields["private_key"].help_text = "The key was entered. Leave this field blank to use it."
 
     def clean_private_key(self) -> list[str]:
         """Return the private keys. They are kept in the session, and pages carry only a token for them."""
         typed = str(self.cleaned_data["private_key"])
+        kept = secret_inputs.load_secret(self.request, self.data.get("kept_key", ""))
         try:
-            keys = age.parse_private_keys(typed or self._kept_key())
+            keys = age.parse_private_keys(typed or kept)
         except age.InvalidAgeKey as error:
             raise ValidationError(str(error)) from error
         if typed:
             self.data = with_values(self.data, {"kept_key": secret_inputs.store_secret(self.request, typed)})
+        if keys:
+            self["private_key"].help_text = "The key was entered. Leave this field blank to use it."
         return keys
-
-    def _kept_key(self) -> str:
-        return secret_inputs.load_secret(self.request, self.data.get("kept_key", ""))
 
 
 class PointInTimeForm(OptionalKeyForm):

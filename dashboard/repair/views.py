@@ -19,6 +19,7 @@ from jobs.admin.common.views import USER_ERRORS, render_site_page
 from jobs.errors import InvalidValue, NotFound
 from jobs.orders.approval import Blocked, Checked, NotConfirmed, check_order
 from jobs.orders.repair import build_apply, read_repair_choices
+from jobs.processors.summaries import warnings_of
 from jobs.repair import stored
 from jobs.repair.access import find_repair
 from jobs.repair.order import CANNOT_TELL, RepairOrder
@@ -86,7 +87,7 @@ def apply_page(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
         row=row,
         order=order,
         report=order.previewed,
-        caveat="" if order.transaction else CANNOT_TELL,
+        warnings=([] if order.transaction else [CANNOT_TELL]) + warnings_of(row),
         check=checked and checked.result,
         concerns=[each for each in checked.result.findings if each.level != "ok"] if checked else [],
         reads_again=stored.find_changes(row) is None,

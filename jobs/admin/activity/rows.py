@@ -17,7 +17,7 @@ from jobs.admin.common import formats
 from jobs.admin.restores.selection import job_title
 from jobs.history.feed.filters import EntryKind
 from jobs.history.feed.query import FeedEntry
-from jobs.models.history import DRILL, REPAIR
+from jobs.models.history import DRILL, PREVIEW, REPAIR
 from jobs.models.team import ACCOUNT_PREFIX
 from jobs.pgtools.dump.scope import scope_of
 from jobs.processors.summaries import JobSubject, format_problems
@@ -155,7 +155,8 @@ class FeedRow:
         if entry.kind is EntryKind.MIGRATION:
             subject = JobSubject(job_kind, target or "a URL", _text_fact(facts, "target_name"), entry.name)
             return f"{job_kind.title} {subject.full_name}"
-        name = JobSubject(job_kind, entry.name or "a database", target if job_kind.writes else None).name
+        has_target = job_kind.writes or job_kind.mode == PREVIEW
+        name = JobSubject(job_kind, entry.name or "a database", target if has_target else None).name
         if facts.get("scheduled") and job_kind.mode:
             return f"Scheduled {job_kind.label} of {name}"
         return job_title(job_kind, facts.get("flags"), name)

@@ -96,7 +96,7 @@ def repair_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         "available_until": until,
         "may_see_values": may_see,
         "can_apply": is_pending and may_see and until is not None,
-        "caveat": "" if repair["transaction"] else CANNOT_TELL,
+        "caveat": CANNOT_TELL,
         "choices": list(_describe_choices(row)),
     }
     if until and may_see and LIVE_HEADER not in request.headers:
