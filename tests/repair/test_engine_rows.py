@@ -16,7 +16,8 @@ CREATE TABLE orders (uid serial, id int PRIMARY KEY,
 CREATE TABLE notes (uid serial, id int PRIMARY KEY, order_id int REFERENCES orders ON DELETE SET NULL);
 INSERT INTO customers (id, email, name, doc)
     SELECT n, n || '@example.org', 'name ' || n, '{"a":  1}' FROM generate_series(1, 3) n;
-INSERT INTO orders (id, customer, total, touched) SELECT n, 1 + n % 3, n + 0.50, 0 FROM generate_series(1, 6) n;
+INSERT INTO orders (id, customer, total, touched)
+    SELECT n, 1 + n % 3, n + 0.50, 0 FROM generate_series(1, 6) n;
 INSERT INTO notes (id, order_id) SELECT n, n FROM generate_series(1, 6) n;
 """
 PARTITIONED = """
@@ -34,7 +35,14 @@ EXACT = {
     "cascade and SET NULL": (STORE, "DELETE FROM customers WHERE id < 3"),
     "update of all rows": (STORE, "UPDATE orders SET total = total * 1.0; UPDATE customers SET doc = '[]'"),
     "changed key with a cascade": (STORE, "UPDATE customers SET id = id + 10"),
-    "inserted parent and child": (STORE, "INSERT INTO customers (id) VALUES (9); INSERT INTO orders VALUES (90, 9, 9)"),
+    "inserted parent and child": (
+        STORE,
+        "INSERT INTO customers (id) VALUES (9); INSERT INTO orders VALUES (90, 9, 9)",
+    ),
+    "unrelated rows deleted and inserted": (
+        """CREATE TABLE t (uid int GENERATED ALWAYS AS IDENTITY PRIMARY KEY); INSERT INTO t DEFAULT VALUES""",
+        "DELETE FROM t; INSERT INTO t DEFAULT VALUES",
+    ),
     "row replaced under its key": (
         STORE,
         """DELETE FROM customers WHERE id = 1; INSERT INTO customers (id, email) VALUES (1, 'x');
@@ -46,10 +54,12 @@ EXACT = {
     ),
     "unique value passed from an updated to an inserted row": (
         STORE,
-        "UPDATE customers SET email = 'x' WHERE id = 1; INSERT INTO customers (id, email) VALUES (7, '1@example.org')",
+        """UPDATE customers SET email = 'x' WHERE id = 1;
+        INSERT INTO customers (id, email) VALUES (7, '1@example.org')""",
     ),
     "swap under a deferrable constraint": (
-        "CREATE TABLE t (uid int PRIMARY KEY, place int UNIQUE DEFERRABLE); INSERT INTO t VALUES (1, 1), (2, 2)",
+        """CREATE TABLE t (uid int PRIMARY KEY, place int UNIQUE DEFERRABLE);
+        INSERT INTO t VALUES (1, 1), (2, 2)""",
         "UPDATE t SET place = 3 - place",
     ),
     "foreign key cycle": (
@@ -80,10 +90,11 @@ EXACT = {
         CREATE DOMAIN code AS text NOT NULL CHECK (VALUE <> '');
         CREATE TABLE "a.b%s"."T ""x"" {}" (uid serial, "k'%" citext PRIMARY KEY, states pair, p code,
             n float8[], l money, o xml, "ü\\" bpchar, t point);
-        INSERT INTO "a.b%s"."T ""x"" {}" VALUES (1, 'Ab', '(,)', 'c', '[2:3]={-0,NaN}', 1.5, 'a<b/>', 'a ', '(1,2)'),
+        INSERT INTO "a.b%s"."T ""x"" {}" VALUES
+            (1, 'Ab', '(,)', 'c', '[2:3]={-0,NaN}', 1.5, 'a<b/>', 'a ', '(1,2)'),
             (2, 'cd', NULL, E'\\t\\n\\\\', NULL, NULL, NULL, '', NULL)""",
-        '''UPDATE "a.b%s"."T ""x"" {}" SET "k'%" = 'aB', states = NULL, n = '{0,NaN}', "ü\\" = 'a', t = '(2,1)'
-            WHERE uid = 1; DELETE FROM "a.b%s"."T ""x"" {}" WHERE uid = 2''',
+        '''UPDATE "a.b%s"."T ""x"" {}" SET "k'%" = 'aB', states = NULL, n = '{0,NaN}',
+            "ü\\" = 'a', t = '(2,1)' WHERE uid = 1; DELETE FROM "a.b%s"."T ""x"" {}" WHERE uid = 2''',
     ),
 }  # fmt: skip
 
@@ -119,8 +130,8 @@ def test_later_writes_to_other_rows_and_columns_survive_repair_and_undo(shop):
     assert shop.ask(query) == [("0", 1), ("0", 2), ("0", 2)]
 
 
-BOOKINGS = """CREATE TABLE t (uid int PRIMARY KEY, a int, b int, CONSTRAINT ordered CHECK (a < b), span int4range,
-    CONSTRAINT apart EXCLUDE USING gist (span WITH &&), name text);
+BOOKINGS = """CREATE TABLE t (uid int PRIMARY KEY, a int, b int, CONSTRAINT ordered CHECK (a < b),
+    span int4range, CONSTRAINT apart EXCLUDE USING gist (span WITH &&), name text);
     CREATE UNIQUE INDEX named ON t (lower(name)) WHERE a > 0;
     INSERT INTO t VALUES (1, 5, 9, '[1,5)', 'Ann'), (2, 0, 9, '[7,9)', 'Bob')"""
 # The set-up, the mistake, the later writes and the conflicts.
@@ -130,9 +141,11 @@ CONFLICTS = {
     "deleted after the update": (STORE, "UPDATE orders SET total = 0", "DELETE FROM orders WHERE id = 1",
         {("orders", "deleted later"): 1}),
     "inserted row changed": (STORE, "INSERT INTO customers (id) VALUES (9)",
-        "UPDATE customers SET doc = '1' WHERE id = 9", {("customers", "inserted, and changed later in doc"): 1}),
+        "UPDATE customers SET doc = '1' WHERE id = 9",
+        {("customers", "inserted, and changed later in doc"): 1}),
     "inserted row has a later child": (STORE, "INSERT INTO customers (id) VALUES (9)",
-        "INSERT INTO orders (id, customer) VALUES (9, 9)", {("customers", "rows of public.orders still refer to it"): 1}),
+        "INSERT INTO orders (id, customer) VALUES (9, 9)",
+        {("customers", "rows of public.orders still refer to it"): 1}),
     "changed key has a later child": (STORE, "UPDATE customers SET id = 11 WHERE id = 1",
         "INSERT INTO orders (id, customer) VALUES (9, 11)",
         {("customers", "rows of public.orders still refer to it"): 1,
@@ -142,7 +155,8 @@ CONFLICTS = {
         {("customers", 'another row has its value in "customers_email_key"'): 1,
          ("orders", "its parent in public.customers has a conflict"): 2,
          ("notes", "its parent in public.orders has a conflict"): 2}),
-    "key reused by a stranger": (STORE, "DELETE FROM customers WHERE id = 1", "INSERT INTO customers (id) VALUES (1)",
+    "key reused by a stranger": (STORE, "DELETE FROM customers WHERE id = 1",
+        "INSERT INTO customers (id) VALUES (1)",
         {("customers", 'another row has its value in "customers_pkey"'): 1,
          ("orders", "its parent in public.customers has a conflict"): 2,
          ("notes", "its parent in public.orders has a conflict"): 2}),
@@ -157,13 +171,16 @@ CONFLICTS = {
     "check on an old and a later value": (BOOKINGS, "UPDATE t SET a = 1 WHERE uid = 1", "UPDATE t SET b = 3",
         {("t", 'would violate the constraint "ordered"'): 1}),
     "NOT NULL added": (BOOKINGS + "; UPDATE t SET b = NULL", "DELETE FROM t WHERE uid = 1",
-        "UPDATE t SET b = 9; ALTER TABLE t ALTER b SET NOT NULL", {("t", 'would violate the constraint "b NOT NULL"'): 1}),
+        "UPDATE t SET b = 9; ALTER TABLE t ALTER b SET NOT NULL",
+        {("t", 'would violate the constraint "b NOT NULL"'): 1}),
     "exclusion constraint": (BOOKINGS, "DELETE FROM t", "INSERT INTO t (uid, span) VALUES (3, '[4,6)')",
         {("t", 'another row has its value in "apart"'): 1}),
     "partial index on an expression": (BOOKINGS, "DELETE FROM t",
-        "INSERT INTO t (uid, a, name) VALUES (3, 1, 'ANN'), (4, 1, 'BOB')", {("t", 'another row has its value in "named"'): 1}),
+        "INSERT INTO t (uid, a, name) VALUES (3, 1, 'ANN'), (4, 1, 'BOB')",
+        {("t", 'another row has its value in "named"'): 1}),
     "index of one partition": (PARTITIONED, "DELETE FROM events WHERE note = 'a'",
-        "INSERT INTO events (id, region, note) VALUES (8, 'us', 'a')", {("events", 'another row has its value in "us_note"'): 1}),
+        "INSERT INTO events (id, region, note) VALUES (8, 'us', 'a')",
+        {("events", 'another row has its value in "us_note"'): 1}),
     "citext value reused": ("""CREATE EXTENSION citext; CREATE TABLE t (uid int, name citext PRIMARY KEY);
         INSERT INTO t VALUES (1, 'Ann')""", "DELETE FROM t", "INSERT INTO t VALUES (2, 'ANN')",
         {("t", 'another row has its value in "t_pkey"'): 1}),
@@ -197,7 +214,8 @@ def test_children_of_a_skipped_parent_do_not_attach_to_a_stranger(shop):
     changes = shop.mistake("DELETE FROM customers WHERE id < 3")
     shop.run("INSERT INTO customers (id, name) VALUES (1, 'stranger')")
     shop.repair(changes, skip_conflicts=True)
-    query = "SELECT name, count(o.id) FROM customers c LEFT JOIN orders o ON customer = c.id GROUP BY 1 ORDER BY 1"
+    query = """SELECT name, count(o.id) FROM customers c LEFT JOIN orders o ON customer = c.id
+        GROUP BY 1 ORDER BY 1"""
     assert shop.ask(query) == [("name 2", 2), ("name 3", 2), ("stranger", 0)]
 
 

@@ -74,7 +74,7 @@ REFUSALS = {
     "ALTER TABLE parents ADD extra int": r"columns of public.parents have changed since \(extra\)",
     "ALTER TABLE parents ALTER name TYPE varchar(2)": r"have changed since \(name\)",
     "ALTER TABLE parents DROP name; ALTER TABLE parents ADD name text": r"have changed since \(name\)",
-    "DROP TABLE parents CASCADE; CREATE TABLE parents (uid int, name text)": "parents was dropped or replaced",
+    "DROP TABLE parents CASCADE; CREATE TABLE parents (uid int, name text)": "was dropped or replaced",
     "ALTER TABLE parents OWNER TO postgres": 'belongs to "postgres".*--role',
     "ALTER TABLE children OWNER TO postgres": "permission denied for table children.*--role",
     """ALTER TABLE children OWNER TO postgres; GRANT SELECT ON children TO app;

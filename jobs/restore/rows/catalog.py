@@ -36,7 +36,8 @@ SELECT ic.relname::text, {SOURCE.format("c")}, p.expressions, p.operators, p.col
     COALESCE(pg_get_expr(i.indpred, i.indrelid), 'true') || ' AND ' || {SCOPE.format("c.oid")},
     NOT i.indimmediate, to_jsonb(i) ->> 'indnullsnotdistinct' IS NOT DISTINCT FROM 'true',
     CASE WHEN c.oid = %(oid)s AND i.indisvalid AND i.indpred IS NULL AND NOT i.indisexclusion AND p.not_null
-        THEN p.names ELSE '{{}}' END
+        THEN p.names ELSE '{{}}' END,
+    CASE WHEN i.indisexclusion THEN substring(pg_get_indexdef(ic.oid) FROM '.* (USING .*)') ELSE '' END
 FROM pg_index i JOIN pg_class ic ON ic.oid = i.indexrelid JOIN pg_class c ON c.oid = i.indrelid
 LEFT JOIN pg_constraint k ON k.conindid = i.indexrelid AND k.contype <> 'f', LATERAL (
     SELECT array_agg(pg_get_indexdef(i.indexrelid, n, false) ORDER BY n) AS expressions,
@@ -96,7 +97,8 @@ class Column:
 class UniqueIndex:
     """A unique index or an exclusion constraint, which covers the rows of `source` that meet `condition`.
 
-    `key` names its columns if they identify every row of the table, and is otherwise empty.
+    `key` names its columns if they identify every row of the table, and is otherwise empty. `exclusion` is
+    the definition of an exclusion constraint's index from USING on, or "".
     """
 
     name: str
@@ -108,6 +110,7 @@ class UniqueIndex:
     deferrable: bool
     nulls_equal: bool
     key: list[str]
+    exclusion: str
 
 
 @dataclass(frozen=True)

@@ -19,6 +19,7 @@ from jobs.restore.target.sessions import Session
 MAX_ROUNDS = 100
 WRITTEN = "pgbr_action IN ('insert', 'update')"
 REPLACED = "pgbr_action IN ('update', 'delete')"
+VIOLATION = 'would violate the constraint "{}"'
 SAME_ROW = "({0}.pgbr_leaf, {0}.pgbr_tid) = ({1}.tableoid, {1}.ctid)"
 
 # The table whose rows have a conflict, the reason, and a query for their numbers.
@@ -31,9 +32,11 @@ def find_conflicts(session: Session, tables: Sequence[Staged], references: Seque
     Skipping a row can cause more conflicts, as for its children, so the checks repeat until they find none.
     """
     for staged in tables:
-        for rule in _check_rules(session, staged):
-            _mark(session, rule, 0)
+        _mark_violations(session, staged)
     indexes = [(one, index) for one in tables for index in catalog.unique_indexes(session, one.live.table)]
+    for staged, index in indexes:
+        if index.exclusion:  # Its operators cannot be hashed, so every pair of rows would be compared.
+            session.execute(f"CREATE INDEX ON {staged.plan} {index.exclusion}")
     by_oid = {staged.live.table.oid: staged for staged in tables}
     for number in count(1):
         state = _Round(number, by_oid)
@@ -50,21 +53,35 @@ def find_conflicts(session: Session, tables: Sequence[Staged], references: Seque
 
 def _mark(session: Session, rule: Rule, number: int) -> int:
     staged, reason, query = rule
-    return session.execute(f"""
+    marked = session.execute(f"""
         WITH found AS MATERIALIZED ({query})
         UPDATE {staged.plan} SET pgbr_conflict = {sql.quote(reason)}, pgbr_round = {number}
         WHERE pgbr_round = {NO_CONFLICT} AND pgbr_n IN (SELECT pgbr_n FROM found)""").rowcount
+    if marked:
+        _analyze_conflicts(session, staged)
+    return marked
 
 
-def _check_rules(session: Session, staged: Staged) -> Iterator[Rule]:
-    """Yield the rules for CHECK and NOT NULL. The defaults that an insert will get are not known yet."""
+def _analyze_conflicts(session: Session, staged: Staged) -> None:
+    """Keep the planner from expecting one conflict where there are many, which makes joins quadratic."""
+    session.execute(f"ANALYZE {staged.plan} (pgbr_round, pgbr_conflict, pgbr_action)")
+
+
+def _mark_violations(session: Session, staged: Staged) -> None:
+    """Mark the rows that violate CHECK or NOT NULL. The defaults of inserted rows are not known yet."""
     unknown = {column.name for column in staged.stored} - set(staged.names)
-    for check in catalog.checks(session, staged.live.table):
-        rows = WRITTEN if unknown.isdisjoint(check.columns) else "pgbr_action = 'update'"
-        query = (
-            f"SELECT pgbr_n FROM {staged.plan} WHERE {rows} AND {check.scope} AND NOT ({check.expression})"
-        )
-        yield staged, f'would violate the constraint "{check.name}"', query
+    cases = [
+        f"""WHEN {WRITTEN if unknown.isdisjoint(check.columns) else "pgbr_action = 'update'"}
+            AND {check.scope} AND NOT ({check.expression})
+            THEN {sql.quote(VIOLATION.format(check.name))}"""
+        for check in catalog.checks(session, staged.live.table)
+    ]
+    if cases:
+        reason = f"CASE {' '.join(cases)} END"
+        session.execute(f"""
+            UPDATE {staged.plan} SET pgbr_conflict = {reason}, pgbr_round = 0
+            WHERE pgbr_conflict IS NULL AND {reason} IS NOT NULL""")
+    _analyze_conflicts(session, staged)
 
 
 @dataclass(frozen=True)

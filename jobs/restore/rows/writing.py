@@ -113,8 +113,9 @@ class _Writer:
             statement = f"""INSERT INTO {live.quoted} AS t ({columns}) OVERRIDING SYSTEM VALUE
                 SELECT {columns} FROM {self._planned("insert")} WHERE {ready} RETURNING {self._saved("t")}"""
             yield f"{prefix}_i", statement, counts.inserted
-            # Only the server knows the defaults that the rows got. Negative numbers pair with no old row.
-            statement = f"INSERT INTO {self.after} SELECT -row_number() OVER (), * FROM {prefix}_i"
+            # Only the server knows the defaults that the rows got. Their new numbers pair with no old row.
+            number = f"(SELECT max(pgbr_n) FROM {staged.plan}) + row_number() OVER ()"
+            statement = f"INSERT INTO {self.after} SELECT {number}, * FROM {prefix}_i"
             yield f"{prefix}_s", f"{statement} RETURNING 1", counts.inserted
 
     def description(self) -> TableChanges:
