@@ -32,13 +32,14 @@ TABLES = """
 SELECT c.oid, c.relkind = 'p', c.oid::regclass::text, (
     SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
     WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '')
-FROM pg_class c WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence = 'p' AND c.oid >= 16384
+FROM pg_class c WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition
+    AND c.relpersistence = 'p' AND c.oid >= 16384
 """
 
 
 @dataclass
 class Found:
-    """The result of `transaction_changes`. `old` and `new` have each table's lines, by name and then number."""
+    """The result of `transaction_changes`. `old` and `new` have lines by table name and then number."""
 
     changes: Changes
     old: dict[str, dict[int, bytes]]
@@ -70,16 +71,19 @@ class Streamed(Protected):
 
     def id_of(self, xid: int, since_lsn: int) -> TransactionId:
         """Return the ID of a transaction that committed after `since_lsn`, on the followed timeline."""
-        timeline, end = self.follower.timeline, flushed_lsn(self.source)
-        start = max(since_lsn - since_lsn % 8192 - 8192, since_lsn - since_lsn % self.follower.size)
-        output = tools_of(self.source).run(
-            "pg_waldump", f"--path={self.source.cluster.data / 'pg_wal'}", f"--timeline={timeline}",
-            "--rmgr=Transaction", f"--start={format_lsn(start)}", f"--end={format_lsn(end)}", account=None,
-        )  # fmt: skip
         commit = rf"tx: +{xid}, lsn: (\S+), .*desc: COMMIT |lsn: (\S+), .*desc: COMMIT_PREPARED {xid}:"
-        found = re.search(commit, output.stdout)
-        assert found, output.stderr
-        return TransactionId(timeline, parse_lsn(found[1] or found[2]), xid)
+        found = re.search(commit, self.waldump(since_lsn, "Transaction"))
+        assert found
+        return TransactionId(self.follower.timeline, parse_lsn(found[1] or found[2]), xid)
+
+    def waldump(self, since_lsn: int, manager: str) -> str:
+        """Return pg_waldump's lines for one resource manager, from shortly before `since_lsn` on."""
+        start = max(since_lsn - since_lsn % 8192 - 8192, since_lsn - since_lsn % self.follower.size)
+        return tools_of(self.source).run(
+            "pg_waldump", f"--path={self.source.cluster.data / 'pg_wal'}", f"--rmgr={manager}",
+            f"--timeline={self.follower.timeline}", f"--start={format_lsn(start)}",
+            f"--end={format_lsn(flushed_lsn(self.source))}", account=None,
+        ).stdout  # fmt: skip
 
     def snapshot(self, database: str = sources.SHOP) -> dict[int, Counter[bytes]]:
         """Return the rows of each logged table and partition tree as COPY's lines, by OID."""

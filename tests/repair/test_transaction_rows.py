@@ -1,16 +1,21 @@
 """The rows that are found for a transaction, judged by snapshots of the source from before and after it."""
 
+import re
 import threading
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from psycopg import sql
 
 from jobs.restore.rows.changes import ChangedColumn
+from tests.pitr import base_backups
+from tests.pitr.indexing import flushed_lsn
 from tests.pitr.recovering import shared_source
-from tests.repair.streamed import Streamed, assert_explains
+from tests.repair.streamed import Streamed, assert_explains, current_xid
 from tests.servers import TestServer
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 SCHEMA = """
@@ -19,7 +24,8 @@ CREATE TABLE customers (id int PRIMARY KEY, email text UNIQUE, notes text, total
 CREATE TABLE orders (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     customer int REFERENCES customers ON DELETE CASCADE ON UPDATE CASCADE, amount float8, details json);
 ALTER TABLE customers ADD FOREIGN KEY (favorite) REFERENCES orders ON DELETE SET NULL;
-CREATE TABLE reviews (id int PRIMARY KEY, customer int REFERENCES customers ON DELETE SET NULL ON UPDATE CASCADE);
+CREATE TABLE reviews (id int PRIMARY KEY,
+    customer int REFERENCES customers ON DELETE SET NULL ON UPDATE CASCADE);
 CREATE TABLE audit (what text);
 CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS
     'BEGIN INSERT INTO audit VALUES (TG_OP || TG_TABLE_NAME); RETURN NEW; END';
@@ -42,7 +48,8 @@ CREATE FUNCTION long_text(int) RETURNS text LANGUAGE sql AS
     'SELECT string_agg(md5(($1 * n)::text), '''') FROM generate_series(1, 400) n';
 
 INSERT INTO customers SELECT n, n || '@example.com', long_text(n) FROM generate_series(1, 30) n;
-INSERT INTO orders (customer, amount, details) SELECT n % 30 + 1, n / 7.0, '{"a":  1}' FROM generate_series(1, 90) n;
+INSERT INTO orders (customer, amount, details)
+    SELECT n % 30 + 1, n / 7.0, '{"a":  1}' FROM generate_series(1, 90) n;
 UPDATE customers c SET favorite = (SELECT min(id) FROM orders WHERE customer = c.id);
 INSERT INTO reviews SELECT n, n FROM generate_series(1, 30) n;
 INSERT INTO events SELECT n, 'east', '2025-03-01 12:00+02', long_text(n) FROM generate_series(1, 5) n;
@@ -149,6 +156,52 @@ def test_every_kind_of_change_is_found_despite_other_writers_and_later_vacuums(s
     ]
     assert [column.name for column in tables["public", "customers"].columns][-1] == "favorite"
     assert (tables["public", "dogs"].partitions, found.changes.warnings) == ([], [])
+
+
+def test_prepared_transaction_from_before_the_base_backup_is_found_without_forged_or_aborted_rows(shop):
+    shop.run("""
+        CREATE TABLE items (id int, value text);
+        CREATE FUNCTION pause(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+            PERFORM pg_advisory_xact_lock_shared(1) WHERE current_setting('test.pause', true) = 'on';
+            RETURN $1;
+        END $$;
+        CREATE INDEX ON items (pause(id));
+        CREATE UNIQUE INDEX ON items (id);
+        CREATE TABLE locked (id int);
+        INSERT INTO items SELECT n, 'first' FROM generate_series(1, 4) n; INSERT INTO locked VALUES (1)""")
+    shop.back_up()
+    with shop.connect() as conn, shop.connect(autocommit=True) as other, ThreadPoolExecutor(1) as pool:
+        since = flushed_lsn(shop.source)
+        conn.execute("DELETE FROM items WHERE id = 1; LOCK locked; DELETE FROM locked")
+        xid = current_xid(conn)
+        shop.admin("SELECT pg_switch_wal()")
+        shop.store()
+        assert base_backups.start(shop.server).result().status == "completed"
+        # The upsert has inserted its row when it pauses in the first index, and then loses the race.
+        other.execute("SELECT pg_advisory_lock(1)")
+        conn.execute("SET test.pause = on")
+        upsert = "INSERT INTO items VALUES (5, 'upsert') ON CONFLICT (id) DO UPDATE SET value = 'conflict'"
+        pending = pool.submit(conn.execute, upsert)
+        until(lambda: shop.admin("SELECT 1 FROM pg_locks WHERE NOT granted"), "the upsert is paused")
+        other.execute("INSERT INTO items VALUES (5, 'winner'); SELECT pg_advisory_unlock(1)")
+        pending.result()
+        # This imitates one of its own records, with a real header, but for another row.
+        (real, *_) = re.findall(rf"rmgr: Heap .*tx: +{xid},.*desc: DELETE.*", shop.waldump(since, "Heap"))
+        forged = "\n" + re.sub(r"(off:? )1\b", r"\g<1>2", " ".join(real.split())) + "\n"
+        other.execute("SELECT pg_logical_emit_message(false, %s, 'x')", [forged])
+        conn.execute("SELECT pg_logical_emit_message(true, %s, repeat('x', 20000))", [forged])
+        conn.execute("UPDATE items SET value = 'last' WHERE id = 3")
+        conn.execute(sql.SQL("PREPARE TRANSACTION {}").format(forged))
+        shop.admin("CHECKPOINT")
+        other.execute(sql.SQL("COMMIT PREPARED {}").format(forged))
+
+    assert re.search("desc: DELETE .*flags:? 0x08", shop.waldump(since, "Heap"))
+    found = shop.find(shop.id_of(xid, since))
+
+    assert found.pairs("items") == Counter(
+        [(b"1\tfirst", None), (b"3\tfirst", b"3\tlast"), (b"5\twinner", b"5\tconflict")]
+    )
+    assert found.pairs("locked") == Counter([(b"1", None)])
 
 
 def paired_keys(found, table):

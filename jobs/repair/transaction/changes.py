@@ -156,7 +156,12 @@ def _copy_directory(source: Path, copy: Path, control: JobControl) -> None:
         control.check()
         shutil.copy(path, destination)
 
-    require_space(source, sum(path.stat().st_size for path in source.rglob("*")))
+    try:
+        require_space(source, sum(path.stat().st_size for path in source.rglob("*")))
+    except JobFailed as error:
+        raise JobFailed(
+            f"{error} This transaction needs that much for a second copy of the server."
+        ) from error
     shutil.copytree(source, copy, copy_function=copy_file)
 
 

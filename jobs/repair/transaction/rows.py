@@ -27,7 +27,8 @@ from jobs.util.text import pluralize
 # Text is neither converted nor checked, and arrives as bytes. The source's event triggers must not run.
 SETUP = f"""
 {TEXT_SETTINGS}; SET client_encoding = SQL_ASCII; SET work_mem = '64MB'; SET constraint_exclusion = off;
-SET session_replication_role = replica; UPDATE pg_event_trigger SET evtenabled = 'D' WHERE evtenabled IN ('A', 'R');
+SET session_replication_role = replica;
+UPDATE pg_event_trigger SET evtenabled = 'D' WHERE evtenabled IN ('A', 'R');
 CREATE SCHEMA {{schema}}; SET search_path = {{schema}};
 CREATE UNLOGGED TABLE xids AS SELECT unnest({{xids}}::xid[]) AS xid;
 CREATE UNLOGGED TABLE files AS
@@ -55,15 +56,16 @@ STORED = (
     "FROM pg_attribute WHERE attrelid = %(root)s AND attnum > 0 AND NOT attisdropped AND attgenerated = ''"
 )
 COLUMNS = f"""
-SELECT {name_bytes("attname")}, {name_bytes("format_type(atttypid, atttypmod)")}, attnum {STORED} ORDER BY attnum
+SELECT {name_bytes("attname")}, {name_bytes("format_type(atttypid, atttypmod)")}, attnum
+{STORED} ORDER BY attnum
 """
 # The server writes the statement, because names may be in any encoding.
 COPY_STATEMENT = f"""
 SELECT format(
     'COPY (SELECT p.lsn - ''0/0''%%s FROM positions p JOIN ONLY %%s t ON t.ctid = p.tid WHERE p.file = %%L '
     'AND %%s EXISTS (SELECT FROM xids WHERE xids.xid = t.xmin)) TO %%L (ENCODING %%L)',
-    string_agg(', t.' || quote_ident(attname), '' ORDER BY attnum), %(relation)s::oid::regclass, %(file)s::text,
-    %(negation)s::text, %(path)s::text, getdatabaseencoding())
+    string_agg(', t.' || quote_ident(attname), '' ORDER BY attnum), %(relation)s::oid::regclass,
+    %(file)s::text, %(negation)s::text, %(path)s::text, getdatabaseencoding())
 {STORED}
 """  # noqa: S608
 

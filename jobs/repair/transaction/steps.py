@@ -58,7 +58,7 @@ class Steps:
         }
 
     def add(self, lines: str) -> None:
-        """Add the transaction's records among pg_waldump's lines. Raise `UnreadableWal` for an unknown one."""
+        """Add the transaction's records among pg_waldump's lines, or raise `UnreadableWal`."""
         counts = Counter(kind for xid, kind in self._kind.findall(lines) if xid in self._xids)
         self.creates_files |= bool(counts.pop("CREATE", 0))
         for kind, count in counts.items():

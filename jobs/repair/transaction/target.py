@@ -43,8 +43,8 @@ FROM (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS next) n,
 class _Streamed:
     """What is known of the streamed server's present state.
 
-    It has written WAL up to `lsn` on `timeline`, and `switches` has the end of each earlier timeline. Its slot
-    is at `slot_lsn` or later, unless that is None. `is_retired` once a later history has taken its name.
+    It has written WAL up to `lsn` on `timeline`, and `switches` has the end of each earlier timeline. Its
+    slot is at `slot_lsn` or later, unless that is None. `is_retired` once a later history has taken its name.
     """
 
     timeline: int
