@@ -42,9 +42,8 @@ class OptionalKeyForm(forms.Form):
     def clean_private_key(self) -> list[str]:
         """Return the private keys. They are kept in the session, and pages carry only a token for them."""
         typed = str(self.cleaned_data["private_key"])
-        kept = secret_inputs.load_secret(self.request, self.data.get("kept_key", ""))
         try:
-            keys = age.parse_private_keys(typed or kept)
+            keys = age.parse_private_keys(typed or self._kept_key())
         except age.InvalidAgeKey as error:
             raise ValidationError(str(error)) from error
         if typed:
@@ -52,6 +51,9 @@ class OptionalKeyForm(forms.Form):
         if keys:
             self["private_key"].help_text = "The key was entered. Leave this field blank to use it."
         return keys
+
+    def _kept_key(self) -> str:
+        return secret_inputs.load_secret(self.request, self.data.get("kept_key", ""))
 
 
 class PointInTimeForm(OptionalKeyForm):

@@ -221,7 +221,8 @@ def test_rows_are_repaired_from_a_backup_and_undone_despite_conflicts(
         inspect(page, "confirmation")
         confirm(page, server.name, "Repair")
         see_completed(page)
-        expect(page.get_by_role("heading", name="Sample rows")).to_be_visible()
+        expect(page.get_by_role("heading", name="Skipped rows")).to_be_visible()
+        expect(rows.locator("summary")).to_contain_text(["id = 2"])
         shot(page, "repair-completed")
         assert run(server.url, "SELECT id FROM notes ORDER BY id") == [(1,), (3,), (4,), (5,)]
 

@@ -28,7 +28,8 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
 
     @admin.display(description="target", ordering="database_name")
     def about(self, row: RestoreJob) -> str:
-        return subject_of(row).name if row.kind.writes else job_title(row.kind, row.flags, row.database_name)
+        name = subject_of(row).name if row.kind.writes or row.repair else row.database_name
+        return name if row.kind.writes else job_title(row.kind, row.flags, name)
 
     @admin.display(description="source", ordering="source_name")
     def came_from(self, row: RestoreJob) -> str:

@@ -102,7 +102,9 @@ def repair_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
     if until and may_see and LIVE_HEADER not in request.headers:
         with suppress(Conflict):  # They expired just now.
             values = view_rows(row, by=user)
-            tables = groupby(values.samples, lambda sample: sample.table)
+            # Once a repair is applied, only the skipped rows still look like their samples.
+            shown = (sample for sample in values.samples if is_pending or sample.conflict)
+            tables = groupby(shown, lambda sample: sample.table)
             context |= {
                 "values": values,
                 "samples": [(name, list(map(SampleRow, rows))) for name, rows in tables],

@@ -39,7 +39,7 @@ class ConflictsForm(forms.Form):
     skip_conflicts = forms.BooleanField(
         label=REPAIR_LABELS["skip-conflicts"],
         required=False,
-        help_text="Change only the other rows. Otherwise one conflict is enough for nothing to be changed.",
+        help_text="Change only the other rows. Without this, any conflict prevents all changes.",
     )
 
     def offer_columns(self, report: Report) -> None:
