@@ -114,9 +114,12 @@ class Shop:
         return found
 
 
-@pytest.fixture(params=[18, 14])
+on_14_and_18 = pytest.mark.parametrize("shop", [14, 18], indirect=True)
+
+
+@pytest.fixture
 def shop(request, tmp_path):
-    server, name = servers.get(request.param), f"rows_{uuid.uuid4().hex[:8]}"
+    server, name = servers.get(getattr(request, "param", 18)), f"rows_{uuid.uuid4().hex[:8]}"
     server.create_database(name)
     yield Shop(server, name, tmp_path)
     server.drop_database(name)

@@ -5,7 +5,7 @@ import pytest
 from jobs.processors.base import JobFailed
 from jobs.restore.rows.changes import ChangedColumn, Changes, DroppedColumn, TableChanges, rows_file
 from jobs.restore.rows.report import MAX_VALUE_CHARS, HasConflicts
-from tests.repair.rows import reasons
+from tests.repair.rows import on_14_and_18, reasons
 from tests.repair.rows import shop as shop
 from tests.servers import SUPERUSER
 
@@ -99,6 +99,7 @@ EXACT = {
 }  # fmt: skip
 
 
+@on_14_and_18
 @pytest.mark.parametrize("case", EXACT)
 def test_repair_undo_and_redo_are_exact_without_later_writes(shop, case):
     shop.run(EXACT[case][0])
@@ -219,6 +220,7 @@ def test_children_of_a_skipped_parent_do_not_attach_to_a_stranger(shop):
     assert shop.ask(query) == [("name 2", 2), ("name 3", 2), ("stranger", 0)]
 
 
+@on_14_and_18
 def test_nulls_conflict_if_the_index_treats_them_as_equal(shop):
     distinct = "NOT DISTINCT" if shop.server.major >= 15 else ""
     shop.run(f"CREATE TABLE t (uid int PRIMARY KEY, a int UNIQUE {distinct and f'NULLS {distinct}'})")

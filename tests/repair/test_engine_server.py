@@ -9,6 +9,7 @@ import pytest
 from jobs.processors.base import JobFailed
 from jobs.restore.rows import engine
 from jobs.restore.rows.report import HasConflicts
+from tests.repair.rows import on_14_and_18
 from tests.repair.rows import shop as shop
 from tests.servers import SUPERUSER
 from tests.waiting import until
@@ -40,6 +41,7 @@ WAITING = (
 )
 
 
+@on_14_and_18
 def test_triggers_and_rules_do_not_fire_and_keep_their_states(shop):
     shop.run(TOTALS)
     before, states = shop.state(), shop.ask(STATES)
@@ -119,6 +121,7 @@ def test_a_server_error_does_not_quote_the_value(shop):
     assert "secret" not in str(failed.getrepr(style="native")).rpartition("shop.repair")[2]
 
 
+@on_14_and_18
 def test_a_cascade_that_the_plan_missed_is_rolled_back(shop, monkeypatch):
     shop.run(FAMILY)
     changes = shop.mistake("INSERT INTO parents VALUES (3)")
