@@ -96,11 +96,10 @@ class SearchForm(PointInTimeForm):
     def __init__(self, request: HttpRequest, server: PitrServer, *args: Any) -> None:
         super().__init__(request, server, *args)
         del self.fields["at"], self.fields["timezone"], self.fields["source_database"]
-        if not self._kept_key():
-            self.fields["private_key"].help_text = (
-                "The WAL is encrypted with a key that pgbr does not store. It is needed to search by table, "
-                f"or for fewer than {LARGE_ROWS} rows."
-            )
+        self.fields["private_key"].help_text = (
+            "The WAL is encrypted with a key that pgbr does not store. It is needed to search by table, or "
+            f"for fewer than {LARGE_ROWS} rows."
+        )
 
     def criteria(self) -> list[forms.BoundField]:
         return [self[name] for name in CRITERIA]

@@ -15,6 +15,7 @@ from jobs.pgtools.errors import ConnectionFailed, LoginRefused, PgToolsError
 from jobs.pgtools.wal.catalog import Catalog, Column, DatabaseRow, read_catalog
 from jobs.pgtools.wal.tables import KnownTables, Table
 from jobs.pitr.logins import Logins
+from jobs.restore.target.names import is_temporary_name
 
 logger = logging.getLogger(__name__)
 
@@ -88,7 +89,9 @@ class CatalogReader:
         self.databases, self.lsn = catalog.databases, catalog.lsn
         self._due = {oid: self._due.get(oid, 0.0) for oid, row in self.databases.items() if row.is_readable}
         self._failed_until = {oid: at for oid, at in self._failed_until.items() if oid in self._due}
-        self._list_due = time.monotonic() + REFRESH_SECONDS
+        # A restore renames its temporary database, whose changes then are the user's.
+        is_restoring = any(is_temporary_name(row.name) for row in self.databases.values())
+        self._list_due = time.monotonic() + (0 if is_restoring else REFRESH_SECONDS)
         return True
 
     def due(self) -> list[int]:

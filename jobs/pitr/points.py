@@ -48,7 +48,7 @@ class PointFinder:
     def refresh_names(self) -> None:
         """Read the catalogs that are due. Call this at the start and then regularly. It is usually free."""
         deadline = time.monotonic() + READ_SECONDS
-        self._list_databases(now=False)
+        self.list_databases(now=False)
         for database_oid in self.reader.due():
             if catalog := self.reader.read(database_oid, None):
                 names = DatabaseNames(self.server, database_oid)
@@ -75,7 +75,7 @@ class PointFinder:
             not isinstance(e, SchemaChange) or e.created_files or e.removed_files for e in index.events
         )
         is_reachable = (
-            self._list_databases(now=changes_files or not self.reader.databases) or not changes_files
+            self.list_databases(now=changes_files or not self.reader.databases) or not changes_files
         )
         drops = [each for each in index.events if isinstance(each, DatabaseDrop)]
         points = [self._database_point(drop) for drop in drops]
@@ -85,7 +85,7 @@ class PointFinder:
             point.server, point.timeline = self.server, index.timeline
         return self._without_inherited([point for point in points if not is_own(point)], index.timeline)
 
-    def _list_databases(self, *, now: bool) -> bool:
+    def list_databases(self, *, now: bool) -> bool:
         if listed := self.reader.list_databases(now=now):
             self.changed_databases |= save_databases(self.server, self.reader, self._indexed_lsn)
         return listed
@@ -117,7 +117,7 @@ class PointFinder:
             else:
                 self.reader.mark_due(database_oid)
         is_temporary = read and is_temporary_name(names.name)
-        restores = _restore_periods(database_oid, names.name) if any(c.removed_files for c in changes) else []
+        restores = restore_periods(database_oid, names.name) if any(c.removed_files for c in changes) else []
 
         def is_loading(change: SchemaChange, oid: int) -> bool:
             """A parallel pg_restore truncates each table that it has created, which has its first file."""
@@ -153,7 +153,7 @@ class PointFinder:
         return [point for point in points if (point.stop_lsn, point.time) not in seen]
 
 
-def _restore_periods(database_oid: int, name: str) -> list[tuple[datetime, datetime]]:
+def restore_periods(database_oid: int, name: str) -> list[tuple[datetime, datetime]]:
     """Return when the jobs ran that created this database. It may have been swapped in before indexing."""
     lookup = {"landed_oid": database_oid, "target_name": name}
     return [

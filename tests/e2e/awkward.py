@@ -26,6 +26,7 @@ from jobs.models import (
     Storage,
     WorkerProcess,
 )
+from jobs.pitr.transactions.summary import DroppedColumn, TableCounts, Transaction, TransactionId
 from jobs.services import enqueue_backup
 from jobs.storage.base import FOREVER
 from schedules.models import PingKind, Schedule, SchedulePing, SkippedSlot
@@ -145,6 +146,13 @@ def add_pitr_server(database: Database, tmp_path: Path) -> None:
         point = stored.drop_table(at)
         point.server, point.database_name, point.table_name = server, "production", table
         point.save()
+        tables = (
+            TableCounts("public", table, deleted=1204, most=True),
+            TableCounts("s", "items", updated=3310),
+        )
+        columns = (DroppedColumn("public", table, "z" * 63),) * (at == 27.5)
+        found = TransactionId(1, stored.lsn(at - 0.2), 741), stored.day(at - 0.2), 5, "production"
+        Transaction(*found, tables, columns).to_row(server).save()
 
 
 def watched(database: Database, reachable: Database) -> None:
@@ -200,6 +208,7 @@ def urls_of(full: Belongings) -> dict[str, str]:
         "pitr-servers": "/admin/pitr/",
         "pitr-server": f"{pitr}/",
         "pitr-recover": f"{pitr}/recover/?before={RecoveryPoint.objects.latest('time').public_id}",
+        "pitr-transactions": f"{pitr}/transactions/",
         "pitr-delete": f"{pitr}/delete/",
         "schedules": "/admin/schedules/schedule/",
         "schedule": f"{schedule}/change/",

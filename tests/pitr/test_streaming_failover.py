@@ -12,6 +12,7 @@ from jobs.pgtools.wal.receive import SourceIdentity
 from jobs.pitr.continuity import stored_position
 from jobs.pitr.enable import PitrSettings, enable
 from jobs.pitr.streaming import monitor
+from jobs.pitr.transactions.search import Query, list_transactions
 from jobs.pitr.windows import windows_of
 from pgbr.postgres.cluster import Cluster
 from pgbr.postgres.free_port import free_port
@@ -71,6 +72,7 @@ def test_wal_streaming_follows_a_promoted_standby_and_recreates_the_slot_there(
     standby = type(source)(source.major, clone, source.version)
     server = protect(proxied, superuser)
     with streaming(server) as streamer:
+        run(source, "CREATE TABLE orders AS SELECT generate_series(1, 200) AS id")
         lsn = commit(source)
         before = streamer.catch_up()
         until(
@@ -80,8 +82,11 @@ def test_wal_streaming_follows_a_promoted_standby_and_recreates_the_slot_there(
         commit(source)  # The old primary goes on, and its connection stays open.
         streamer.catch_up()
         proxy.redirect(("127.0.0.1", standby.port))
-        commit(standby)
+        run(standby, "DELETE FROM orders WHERE id <= 150")
         after = streamer.catch_up()
+        for query in (Query(), Query(table="orders")):  # Timeline 2 starts with a copy of timeline 1's WAL.
+            found = list_transactions(server, query, wait=False).transactions
+            assert [(each.id.timeline, each.rows) for each in found] == [(2, 150), (1, 200)]
         assert WalTimeline.objects.get().timeline == stored(server)[-1].timeline == 2
         assert slot_state(standby, server).restart_lsn
         assert_same_as_source(server, clone.data, tmp_path)

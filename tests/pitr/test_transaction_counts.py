@@ -128,8 +128,8 @@ def test_kept_savepoints_are_counted_and_rolled_back_work_is_not(watched):
         "BEGIN; DELETE FROM orders; ROLLBACK",
         "BEGIN; DELETE FROM orders WHERE id <= 5",
         "SAVEPOINT a; DELETE FROM orders WHERE id <= 100; SAVEPOINT b; DELETE FROM orders WHERE id <= 150",
-        "RELEASE a; SAVEPOINT c; DELETE FROM orders WHERE id <= 300; SAVEPOINT d; DELETE FROM orders; RELEASE d",
-        "ROLLBACK TO c; COMMIT",
+        "RELEASE a; SAVEPOINT c; DELETE FROM orders WHERE id <= 300; SAVEPOINT d; DELETE FROM orders",
+        "RELEASE d; ROLLBACK TO c; COMMIT",
     ) == ["deleted 150 rows from orders"]
 
 
@@ -153,11 +153,12 @@ def test_rows_that_others_have_locked_are_counted_and_mere_locks_are_not(watched
 
 
 def test_insert_that_loses_a_race_on_conflict_counts_neither_as_insert_nor_as_delete(watched):
-    # The first index makes the insert wait after it has written its row, and the second then finds a conflict.
+    # The first index makes the insert wait after writing its row, and the second then finds a conflict.
     watched.found(
         "CREATE FUNCTION waits(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN "
         "IF n = -1 THEN PERFORM pg_advisory_xact_lock_shared(1); END IF; RETURN n; END $$",
-        "CREATE TABLE raced (id int, n int); CREATE INDEX ON raced (waits(n)); CREATE UNIQUE INDEX ON raced (id)",
+        "CREATE TABLE raced (id int, n int); CREATE INDEX ON raced (waits(n))",
+        "CREATE UNIQUE INDEX ON raced (id)",
     )
     insert = "INSERT INTO raced SELECT n, -n FROM generate_series(1, 150) n ON CONFLICT (id) DO NOTHING"
     with watched.connect() as other, ThreadPoolExecutor(1) as pool:
@@ -226,7 +227,8 @@ def test_user_text_that_imitates_row_changes_is_not_counted(watched, way):
         f"\nrmgr: Heap        len (rec/tot):     54/    54, tx: {xid:>10}, lsn: 0/01000028, prev 0/00000000, "
         f"desc: DELETE off 1 flags 0x00 , blkref #0: rel 1663/{database}/{file} blk 0\n"
     )
-    assert row_counts.ROW_CHANGE.match(line)
+    (counter := row_counts.RowCounter(0)).read(line, [])
+    assert counter.open, "the line would count if it were a record"
     with watched.connect() as other:
         if way == "message":
             other.execute("SELECT pg_logical_emit_message(false, %s, %s)", [line * 9000, line])
@@ -248,6 +250,10 @@ def test_undo_tables_temporary_databases_and_metadata_tables_are_not_listed(watc
     with psycopg.connect(watched.source.url(temporary), autocommit=True) as conn:
         conn.execute(f"CREATE TABLE loaded {rows}")
     assert not watched.found()
+    watched.run(f"ALTER DATABASE {temporary} RENAME TO restored")
+    with psycopg.connect(watched.source.url("restored"), autocommit=True) as conn:
+        conn.execute("DELETE FROM loaded")
+    assert [(each.database_name, each.rows) for each in watched.found()] == [("restored", 200)]
     monkeypatch.setitem(naming.connection.settings_dict, "NAME", "shop")
     monkeypatch.setattr(naming, "fetch_rows", watched.conn.execute)
     watched.take_over()

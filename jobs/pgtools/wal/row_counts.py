@@ -11,15 +11,16 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import datetime
+from itertools import compress, repeat
 from typing import Any
 
 from jobs.pgtools.wal.transactions import INVALIDATED, XIDS, ended_xids
 from jobs.pgtools.wal.waldump import Record, commit_time
 
-HEAP_XID = re.compile(r"\nrmgr: Heap [^,]+, tx: +(\d+)", re.ASCII)
+HEAP_XID = re.compile(r"\nrmgr: Heap[^,]+, tx: +([1-9]\d*)", re.ASCII)
+# It matches a NUL, the transaction's ID and the rest of the line.
 ROW_CHANGE = re.compile(
-    r"\nrmgr: Heap[^,]+, tx: +(\d+), [^,]+, [^,]+, "
-    r"desc: (INSERT|MULTI_INSERT|UPDATE|HOT_UPDATE|DELETE)(?:\+INIT)? "
+    r"\0(\d+), [^,]+, [^,]+, desc: (INSERT|MULTI_INSERT|UPDATE|HOT_UPDATE|DELETE)(?:\+INIT)? "
     r"(?:ntuples: )?(\d*).*?flags:? 0x(..).*? rel \d+/([1-9]\d*/\d+)",
     re.ASCII,
 )
@@ -67,26 +68,26 @@ class RowCounter:
 
     def read(self, lines: str, records: Iterable[Record]) -> list[RowChanges]:
         """Count a piece of output, and return its commits. `records` are its lines of `WANTED_RECORD`."""
-        sizes = Counter(HEAP_XID.findall(lines))
-        has_batches = "MULTI_INSERT" in lines  # Their records have any number of rows.
-        small, others = set(), []
+        parts = HEAP_XID.split(lines)
+        xids, rests = parts[1::2], parts[2::2]
+        sizes = Counter(xids)
+        if "MULTI_INSERT" in lines:  # Such a record has any number of rows.
+            for xid in set(compress(xids, map(str.__contains__, rests, repeat("MULTI_INSERT")))):
+                sizes[xid] += self.min_rows
+        others = []
         for record in records:
             xid, text = str(record.xid), record.description
-            is_plain = text.startswith("COMMIT ") and text.endswith("UTC") and not has_batches
+            is_plain = text.startswith("COMMIT ") and text.endswith("UTC")
             if is_plain and 0 < sizes.get(xid, 0) < self.min_rows and xid not in self.open:
-                del sizes[xid]
-                small.add(xid)
+                sizes.pop(xid)
             else:
                 others.append(record)
-        if has_batches or sizes:
-            first = 0 if has_batches else lines.find(f"tx: {next(iter(sizes)):>10},")
-            self._count(ROW_CHANGE.findall(lines, max(lines.rfind("\n", 0, first), 0)), small)
+        kept = list(map(sizes.__contains__, xids))
+        self._count("".join(map("\0{}{}".format, compress(xids, kept), compress(rests, kept))))
         return [changes for record in others if (changes := self._follow(record))]
 
-    def _count(self, found: list[tuple[str, ...]], small: set[str]) -> None:
-        for (xid, action, batch, flags, file), records in Counter(found).items():
-            if xid in small:
-                continue
+    def _count(self, text: str) -> None:
+        for (xid, action, batch, flags, file), records in Counter(ROW_CHANGE.findall(text)).items():
             if xid not in self.open and len(self.open) >= MAX_OPEN:
                 self._raise_exact_from(int(xid) + 1)
                 continue

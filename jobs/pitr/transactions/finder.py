@@ -35,6 +35,8 @@ class TransactionFinder:
 
     def transactions_in(self, index: RangeIndex) -> list[LargeTransaction]:
         """Return the unsaved large transactions of a range, for `store_range`. A range may be repeated."""
+        if index.transactions:
+            self._points.list_databases(now=False)
         found = self._late_drops()
         by_database: dict[int, list[RowChanges]] = {}
         for changes in user_changes(index):
@@ -98,7 +100,9 @@ class TransactionFinder:
             planned, live, dead = sizes.get(members[oid], (-1, 0, 0))
             planned = size.planned + max(planned, 0) if size.planned >= 0 else planned
             sizes[members[oid]] = TableSize(planned, live + size.live, dead + size.dead)
-        self._sizes |= {(namer.database_oid, oid): size.live for oid, size in sizes.items()}
+        self._sizes |= {
+            (namer.database_oid, oid): max(size.planned, size.live) for oid, size in sizes.items()
+        }
         return sizes
 
     def _without_inherited(self, found: list[Transaction], timeline: int) -> list[Transaction]:
@@ -129,5 +133,8 @@ def _is_most(sizes: dict[int, TableSize], oid: int, rows: Counter[str]) -> bool:
     size = sizes.get(oid)
     if size is None or size == (-1, 0, 0):
         return False
-    before = max(size.planned, size.live + min(rows["deleted"], size.dead), rows["deleted"])
+    # Rows that were inserted just before an ANALYZE can be counted twice as live.
+    is_outdated = size.live > 2 * size.planned or size.planned < 1
+    estimate = size.live + min(rows["deleted"], size.dead) if is_outdated else size.planned
+    before = max(estimate, rows["deleted"])
     return min(before, _lost(rows)) >= MIN_ROWS and _lost(rows) > before / 2

@@ -17,6 +17,7 @@ from jobs.pgtools.wal.row_counts import RowChanges
 from jobs.pgtools.wal.tables import ORDINARY, REWRITE_NAME, UNKNOWN, UNLOGGED
 from jobs.pgtools.wal.transactions import SchemaChange
 from jobs.pitr.names import DatabaseNames
+from jobs.pitr.points import restore_periods
 from jobs.pitr.transactions.summary import DroppedColumn, TableCounts, Transaction, TransactionId
 from jobs.restore.target.names import is_temporary_name
 
@@ -33,6 +34,7 @@ class Namer:
     def __init__(self, server: PitrServer, database_oid: int) -> None:
         names = DatabaseNames(server, database_oid)
         self.database_oid, self.database_name, self.known = database_oid, names.name, names.known
+        self._restores = restore_periods(database_oid, names.name)
         self._tables = {file: oid for oid, table in self.known.tables.items() for file in table.files}
 
     def root_of(self, oid: int) -> int:
@@ -49,7 +51,7 @@ class Namer:
     def counts(self, changes: RowChanges) -> dict[int, Counter[str]]:
         """Return the changes by root table. A file whose table is unknown has its negative number."""
         found: dict[int, Counter[str]] = defaultdict(Counter)
-        for file, rows in changes.files.items():
+        for file, rows in () if self._is_loading(changes) else changes.files.items():
             table = self.known.tables.get(oid := self._tables.get(file, 0))
             if table and table.kind in (ORDINARY, UNLOGGED):
                 if not self._is_own(root := self.root_of(oid)):
@@ -91,10 +93,17 @@ class Namer:
             changes.is_exact and max(len(tables), len(columns)) <= MAX_LISTED,
         )
 
+    def _is_loading(self, changes: RowChanges) -> bool:
+        """Return whether a restore made these changes. It may have renamed its database since."""
+        if is_temporary_name(self.database_name):
+            return True
+        is_restoring = any(start <= changes.time <= end for start, end in self._restores)
+        return is_restoring and all(rows.keys() == {"inserted"} for rows in changes.files.values())
+
     def _is_own(self, oid: int) -> bool:
         schema, table = self.name_of(oid)
         is_undo = re.fullmatch(NAME, schema) or re.fullmatch(TABLE_NAME, table, re.DOTALL)
-        return bool(is_undo) or is_temporary_name(self.database_name) or table in self._metadata_tables
+        return bool(is_undo) or table in self._metadata_tables
 
     @cached_property
     def _metadata_tables(self) -> set[str]:

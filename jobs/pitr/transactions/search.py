@@ -105,10 +105,7 @@ def list_transactions(
             found[each.id] = each
     newest = sorted(found.values(), key=lambda each: (each.time, each.id.commit_lsn), reverse=True)
     if has_more := len(newest) > query.limit:
-        notices.append(
-            f"Only the newest {query.limit:,} are listed. For older ones, end the period at "
-            f"{format_time(newest[query.limit].time)}."
-        )
+        notices.append(f"Only the newest {query.limit:,} are listed. End the period earlier for older ones.")
     return Listing(newest[: query.limit], notices, has_more)
 
 
@@ -167,7 +164,7 @@ class _Search:
         self._server, self._control, self._chains = server, control, chains_of(server)
         self._namer = cache(partial(Namer, server))
         self._windows = merged_windows(self._chains)
-        self._until = query.until or timezone.now()
+        self._until = query.until or max([timezone.now(), *(each.end for each in self._windows)])
         self._since = query.since or self._default_start()
         self._unnamed: set[str] = set()  # databases
         self.query = replace(query, since=self._since)
