@@ -43,7 +43,7 @@ from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
 from jobs.restore.enqueue import backup_payload, require_same_owner
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.target_state import check_server
-from jobs.restore.repeated_repair import refuse_repeat
+from jobs.restore.rows.repeats import refuse_repeat
 from jobs.restore.target.protection import protection_reason
 from jobs.secrets import encrypt
 

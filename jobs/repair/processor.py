@@ -30,8 +30,8 @@ from jobs.repair.enqueue import check_target
 from jobs.repair.order import CANNOT_TELL, RepairOrder, format_counts, recorded_order
 from jobs.repair.transaction.changes import transaction_changes
 from jobs.restore.apply import note_target_unchanged
-from jobs.restore.repeated_repair import refuse_repeat
 from jobs.restore.rows.changes import Changes
+from jobs.restore.rows.repeats import refuse_repeat
 from jobs.restore.rows.report import HasConflicts, Report, Sample
 from jobs.restore.rows.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
 from jobs.restore.target.lock import TargetLock, lock_target

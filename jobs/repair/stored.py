@@ -25,8 +25,8 @@ from jobs.models import RepairChunk, RestoreJob
 from jobs.processors.control import JobControl
 from jobs.queue.finish import lock_claim
 from jobs.queue.job import Job
-from jobs.restore.repeated_repair import same_repairs
 from jobs.restore.rows.changes import Changes
+from jobs.restore.rows.repeats import same_repairs
 from jobs.restore.rows.report import Sample
 from jobs.secrets import decrypt, encrypt
 

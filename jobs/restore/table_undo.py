@@ -11,9 +11,9 @@ from jobs.models import RestoreJob
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
-from jobs.restore.repeated_repair import refuse_repeat
 from jobs.restore.rows.engine import journal_report, reverse_changes
 from jobs.restore.rows.policy import Policy
+from jobs.restore.rows.repeats import refuse_repeat
 from jobs.restore.rows.report import HasConflicts
 from jobs.restore.rows.running import refuse_unrecorded
 from jobs.restore.tables import journal as tables_journal

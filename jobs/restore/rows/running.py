@@ -16,11 +16,11 @@ from jobs.processors.base import FailedAtTarget, JobFailed
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
 from jobs.queue.job import Job
-from jobs.restore.repeated_repair import refuse_applied
 from jobs.restore.rows.changes import Changes
 from jobs.restore.rows.engine import journal_report, prepare_changes, preview_changes
 from jobs.restore.rows.errors import error_without_values
 from jobs.restore.rows.policy import Policy
+from jobs.restore.rows.repeats import refuse_applied
 from jobs.restore.rows.report import HasConflicts, Report
 from jobs.restore.tables.in_place_restore import UNCHANGED, find_committed, undo_columns
 from jobs.restore.tables.transaction import LockTimeout
