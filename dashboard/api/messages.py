@@ -36,10 +36,12 @@ REQUESTS = {
     "enqueue_base_backup": "POST pitr/servers/{}/base-backups",
     "enqueue_recovery": "POST recoveries",
     "enqueue_repair": "POST repairs",
+    "enqueue_repair --at": "POST repairs at",
     "list_jobs": "GET jobs",
     "list_recovery_points": "GET pitr/servers/{}/points",
     "list_transactions": "GET pitr/servers/{}/transactions",
     "pitr_status": "GET pitr/servers",
+    "wait_job": "GET repairs/{}/samples",  # Services recommend it only for viewing a repair's rows.
 }
 
 

@@ -28,7 +28,6 @@ from jobs.repair.order import RepairOrder, recorded_order, recorded_report
 from jobs.restore.enqueue import describe_backup
 from jobs.restore.rows.policy import Policy
 from jobs.restore.target.names import MAX_NAME_BYTES
-from pgbr.invocation import command
 
 
 @dataclass(frozen=True)
@@ -118,7 +117,7 @@ def build_apply(row: RestoreJob, choices: RepairChoices, *, by: User) -> RepairO
     _refuse_selection(choices, "A preview is applied as a whole. For other rows, start another preview.")
     report = recorded_report(row.repair)
     if row.completed_at is None:
-        raise Conflict(f"Job {row.id} has not finished. Wait for it with `{command('wait_job')} {row.id}`.")
+        raise Conflict(f"Job {row.id} has not finished. Wait for it, and check its counts.")
     if report is None or stored.available_until(row) is None:
         raise Conflict(
             f"Job {row.id} has no rows to apply. A preview or a repair with conflicts keeps them for less "

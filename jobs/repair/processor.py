@@ -192,6 +192,7 @@ class _Run:
     def _result(self, report: Report, warnings: list[str]) -> dict[str, Any]:
         """Return the history columns with the job's counts and warnings."""
         warnings = [*report.warnings, *warnings]
-        if not self.order.transaction and report.has_changes:
+        is_unseen = self.order.mode != PREVIEW and self.order.preview_id is None
+        if is_unseen and not self.order.transaction and report.has_changes:
             warnings.append(f"{CANNOT_TELL} Check the counts: {format_counts(report)}.")
         return {"repair": (self.row.repair or {}) | {"result": report.as_dict()}, "warnings": warnings}

@@ -9,7 +9,8 @@ import pytest
 from django.core.management import call_command
 
 from jobs.health.problems import live_workers
-from jobs.models import ActivityEvent, QueuedJob, RestoreJob
+from jobs.models import ActivityEvent, PitrServer, QueuedJob, RestoreJob
+from jobs.pitr.servers import addresses_of, join_addresses
 from jobs.repair.order import CANNOT_TELL
 from tests.management.conftest import call as call
 from tests.management.helpers import Terminal
@@ -115,6 +116,7 @@ def test_transaction_of_another_database_is_refused_with_advice_that_works(strea
     mistake = streamed.mistake("DELETE FROM visits")
     streamed.run("CREATE DATABASE other")
     call("add_database", "other", "--url", "-", stdin=streamed.source.url("other"))
+    PitrServer.objects.update(address=join_addresses(addresses_of(streamed.database)))
     refused = call("enqueue_repair", "other", "--transaction", mistake, "--yes")
     assert (refused.code, 'Its database is "shop"' in refused.err) == (2, True), refused
     assert call("enqueue_repair", "other", "--into", "shop", "--transaction", mistake, "--yes").code == 0

@@ -94,10 +94,10 @@ class Command(RowsCommand):
             keys=parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else (),
         )
         order = self._build(choices, user, options)
-        if order.mode == REPAIR and not (order.transaction or order.previewed):
+        if order.mode == REPAIR and not order.transaction:
             if options["yes"]:
                 self.print_notice(CANNOT_TELL)
-            else:
+            elif order.previewed is None:
                 order = self._preview_first(order, user, options)
         job_id = self._submit(order, user, options)
         noun = "Preview of the repair" if order.mode == PREVIEW else "Repair"
