@@ -126,6 +126,18 @@ def test_preview_shows_the_old_and_current_values_of_a_row_that_needs_no_change(
     assert "No row of public.customers in the source matches" in warned(unmatched)
 
 
+def test_preview_of_a_column_shows_matching_rows_that_are_unchanged_or_missing(make_live):
+    live = make_live(SHOP)
+    live.run("DELETE FROM items WHERE id = 10; ALTER TABLE items DROP order_id, ADD added int DEFAULT 5")
+
+    row = repair(live, "--table=items", "--column=state", "--preview", *where("order_id=1", "order_id=2"))
+
+    assert [(sample.old, sample.current) for sample in view_rows(row, by=row.user).samples] == [
+        (["10", "1", "paid", None], None),
+        (["20", "2", "paid", None], ["20", None, "paid", "5"]),
+    ]
+
+
 def test_unusable_value_fails_the_job_without_being_quoted(make_live):
     live = make_live(SHOP)
 

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import psycopg
 
-from jobs.pgtools.connection.session import decode_name, name_bytes
 from jobs.processors.base import JobFailed
 from jobs.repair.backup.old_rows import OldRows
 from jobs.repair.backup.plan import ComparedTable, RepairPlan
 from jobs.restore.rows.catalog import qualified, same_text
 from jobs.restore.rows.changes import TEXT_SETTINGS, Changes, Side, rows_file
 from jobs.restore.rows.errors import ROLE_ADVICE, without_values
-from jobs.restore.rows.report import MAX_SAMPLES, MAX_VALUE_CHARS, Sample
+from jobs.restore.rows.report import MAX_SAMPLES, Sample
+from jobs.restore.rows.summary import decode_values, sample_values
 from jobs.restore.tables.in_place_restore import ScriptSource
 from jobs.restore.tables.transaction import Transaction
 from jobs.restore.target.sessions import Session
@@ -133,23 +134,19 @@ class _Comparer:
         """Return the first old rows that the repair leaves alone, with all their columns."""
         present = [column.name for column in self.live.columns]
         names = list(dict.fromkeys([*self.table.types, *present]))
-        values = [
-            _shortened(f"{alias}.{quote_identifier(name)}") if name in known else "NULL"
-            for alias, known in (("old", self.table.types), ("live", present))
-            for name in names
-        ]
+        values = f"{sample_values('old', list(self.table.types))}, {sample_values('live', present)}"
         unchanged = (
             f"live.ctid IS NULL OR {self._has_old_values()}" if restores_columns else "live.ctid IS NOT NULL"
         )
         query = (
-            f"SELECT live.ctid IS NOT NULL, {', '.join(values)} FROM {self.old} AS old "
+            f"SELECT live.ctid IS NOT NULL, {values} FROM {self.old} AS old "
             f"LEFT JOIN {self.live.source} AS live ON {self.same_key} WHERE {unchanged} "
             f"ORDER BY {', '.join(qualified('old', self.live.key))} LIMIT {MAX_SAMPLES}"
         )
         samples = []
-        for exists, *row in self.session.execute(query.encode()):
-            texts = list(map(_sample_text, row))
-            old, current = texts[: len(names)], texts[len(names) :] if exists else None
+        for exists, before, now in self.session.execute(query.encode()):
+            old = _in_order(names, self.table.types, before)
+            current = _in_order(names, present, now) if exists else None
             samples.append(Sample(self.live.name, "none", names, old, current, self.live.key))
         return samples
 
@@ -213,10 +210,7 @@ class _Comparer:
         return self.session.execute(statement.encode()).rowcount
 
 
-def _shortened(column: str) -> str:
-    return name_bytes(f"left({column}::text, {MAX_VALUE_CHARS + 1})")
-
-
-def _sample_text(value: bytes | None) -> str | None:
-    text = None if value is None else decode_name(value)
-    return text if text is None or len(text) <= MAX_VALUE_CHARS else f"{text[:MAX_VALUE_CHARS]}…"
+def _in_order(names: list[str], columns: Iterable[str], values: list[bytes | None]) -> list[str | None]:
+    """Return the values of `columns` in the order of `names`, with None for a column that the row lacks."""
+    by_name = dict(zip(columns, decode_values(values), strict=True))
+    return [by_name.get(name) for name in names]

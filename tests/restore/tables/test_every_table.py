@@ -38,7 +38,9 @@ def restore_undo_and_redo(live: Live, tables: list[str], original: object) -> No
     broken = live.state()
     assert broken != original, tables
     row = live.restore(*(f"--table={table}" for table in tables))
-    assert (row.mode, row.warnings) == ("existing", []), tables
+    # In a table without a key, a changed row counts as a later one.
+    warnings = [warning for warning in row.warnings if "because it has no key" not in warning]
+    assert (row.mode, warnings) == ("existing", []), tables
     assert live.state() == original, tables
     live.undo(row)
     assert live.state() == broken, tables
