@@ -92,7 +92,7 @@ def test_a_row_that_the_wal_has_and_the_server_lacks_fails_the_job(shop, monkeyp
         JobFailed, match=r"has 1 old row .* in public\.orders, but the recovered server has 0"
     ):
         shop.find(transaction)
-    monkeypatch.setitem(steps.RECORDS, "DELETE", steps.RECORDS["INSERT"])
+    monkeypatch.setitem(steps.DETAILS, "DELETE", f" another format {steps.BLOCK}")
     with pytest.raises(JobFailed, match="DELETE in an unknown format"):
         shop.find(transaction)
 

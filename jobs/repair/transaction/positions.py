@@ -17,8 +17,9 @@ from jobs.restore.rows.changes import Side
 LOAD = """
 CREATE UNLOGGED TABLE steps (
     lsn pg_lsn, file text COLLATE "C", old tid, new tid, moves bool, new_file text COLLATE "C");
-COPY steps (lsn, file, old, new, moves) FROM {path} (FREEZE) WHERE file = ANY ({files});
-ANALYZE steps (old, new, moves)
+COPY steps (lsn, file, old, new, moves) FROM {path} (FREEZE, NULL '') WHERE file = ANY ({files});
+SET default_statistics_target = 10;
+ANALYZE steps
 """
 # A move is a delete and then an insert into another partition. Triggers may write to other tables in between.
 JOIN_MOVES = """
@@ -41,19 +42,22 @@ CREATE UNLOGGED TABLE later AS SELECT * FROM steps s WHERE EXISTS (
 CREATE UNIQUE INDEX ON later (old, file);
 ANALYZE later
 """
-FIRST = "FROM steps s WHERE NOT EXISTS (SELECT FROM later WHERE later.lsn = s.lsn)"
 POSITIONS = {
-    "old": f"SELECT lsn, file, old {FIRST} AND old IS NOT NULL",
+    "old": """
+        DELETE FROM steps USING later WHERE steps.lsn = later.lsn; DELETE FROM steps WHERE old IS NULL;
+        ALTER TABLE steps RENAME old TO tid; ALTER TABLE steps RENAME TO positions
+    """,
     # LIMIT forces an index lookup. A join would read all of "later" for each version in a long chain.
-    "new": f"""
-        WITH RECURSIVE versions (lsn, file, tid) AS (
-            SELECT lsn, coalesce(new_file, file), new {FIRST} AND new IS NOT NULL
+    "new": """
+        CREATE UNLOGGED TABLE positions AS WITH RECURSIVE versions (lsn, file, tid) AS (
+            SELECT lsn, coalesce(new_file, file), new FROM steps s
+            WHERE new IS NOT NULL AND NOT EXISTS (SELECT FROM later WHERE later.lsn = s.lsn)
             UNION ALL
             SELECT v.lsn, coalesce(l.new_file, l.file), l.new FROM versions v, LATERAL (
                 SELECT * FROM later WHERE old = v.tid AND file = v.file AND new IS NOT NULL LIMIT 1) l
         )
         SELECT * FROM versions v WHERE NOT EXISTS (SELECT FROM later WHERE old = v.tid AND file = v.file)
-    """,  # noqa: S608
+    """,
 }
 MAX_FILES_WITHOUT_INDEX = 8
 
@@ -67,7 +71,7 @@ def find_positions(session: Session, steps: Path, files: Collection[str], side: 
     if side == "new":
         session.execute(JOIN_MOVES)
     session.execute(LATER)
-    session.execute(f"CREATE UNLOGGED TABLE positions (lsn, file, tid) AS {POSITIONS[side]}")
+    session.execute(POSITIONS[side])
     if len(files) > MAX_FILES_WITHOUT_INDEX:
         session.execute("CREATE INDEX ON positions (file)")
     session.execute("ANALYZE positions (file, tid)")

@@ -59,15 +59,19 @@ COLUMNS = f"""
 SELECT {name_bytes("attname")}, {name_bytes("format_type(atttypid, atttypmod)")}, attnum
 {STORED} ORDER BY attnum
 """
-# The server writes the statement, because names may be in any encoding.
+# The server completes this, because names may be in any encoding. OFFSET forces a lookup of each position.
+COPY = """
+COPY (
+    SELECT p.lsn - '0/0'%s FROM positions p,
+        LATERAL (SELECT xmin, * FROM ONLY %s WHERE ctid = p.tid OFFSET 0) t
+    WHERE p.file = %L AND (t.xmin IN (TABLE xids)) IS %s
+) TO %L (ENCODING %L)
+"""
 COPY_STATEMENT = f"""
-SELECT format(
-    'COPY (SELECT p.lsn - ''0/0''%%s FROM positions p JOIN ONLY %%s t ON t.ctid = p.tid WHERE p.file = %%L '
-    'AND %%s EXISTS (SELECT FROM xids WHERE xids.xid = t.xmin)) TO %%L (ENCODING %%L)',
-    string_agg(', t.' || quote_ident(attname), '' ORDER BY attnum), %(relation)s::oid::regclass,
-    %(file)s::text, %(negation)s::text, %(path)s::text, getdatabaseencoding())
+SELECT format(%(copy)s, string_agg(', t.' || quote_ident(attname), '' ORDER BY attnum),
+    %(relation)s::oid::regclass, %(file)s::text, %(is_new)s::text, %(path)s::text, getdatabaseencoding())
 {STORED}
-"""  # noqa: S608
+"""
 
 
 class Relation(NamedTuple):
@@ -155,10 +159,11 @@ class RowReader:
     def _copy(self, session: Session, relation: Relation, side: Side, expected: int, spool: Path) -> None:
         """Append a relation's rows to its root's file. Only the new rows may be the transaction's own."""
         parameters = {
+            "copy": COPY,
             "root": relation.root,
             "relation": relation.oid,
             "file": relation.file,
-            "negation": "NOT" if side == "old" else "",
+            "is_new": side == "new",
             "path": str(spool),
         }
         ((statement,),) = session.execute(COPY_STATEMENT, parameters)
