@@ -79,7 +79,14 @@ def write_wal(place: Installation, transactions: int) -> tuple[PitrServer, int, 
         start_lsn = switch()
         conn.execute("CHECKPOINT")
         server = enable(place.database, PitrSettings(drill_cron=""), by=place.user)
-        pgbench([program, f"--client={CLIENTS}", f"--transactions={transactions // CLIENTS}"])
+        pgbench(
+            [
+                program,
+                f"--client={CLIENTS}",
+                "--protocol=prepared",
+                f"--transactions={transactions // CLIENTS}",
+            ]
+        )
         return server, start_lsn, switch()
 
 

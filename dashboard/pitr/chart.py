@@ -43,12 +43,13 @@ class Bar:
 
 @dataclass(frozen=True)
 class Event:
-    """A recovery point or a large transaction to draw."""
+    """A recovery point or a large transaction to draw. Routine ones get the labels that others leave."""
 
     time: datetime
     name: str
     url: str
     kind: str = "point"
+    is_routine: bool = False
 
 
 @dataclass(frozen=True)
@@ -114,10 +115,13 @@ def _x(period: Span, moment: datetime) -> float:
 
 
 def _marks(period: Span, events: Sequence[Event]) -> list[Mark]:
-    """Return the marks, newest first. Each label goes in the first lane where it overlaps no other."""
+    """Return the marks, newest first and routine ones last.
+
+    Each label goes in the first lane where it overlaps no other.
+    """
     taken: dict[float, list[tuple[float, float]]] = {lane: [] for lane in LANES}
     marks = []
-    for event in sorted(events, key=lambda each: each.time, reverse=True):
+    for event in sorted(events, key=lambda each: (not each.is_routine, each.time), reverse=True):
         if not period[0] <= event.time <= period[1]:
             continue
         label = (

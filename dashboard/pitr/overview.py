@@ -119,10 +119,7 @@ class ServerView:
         length = PERIODS[period][1] or max(end - min(window.start for window in self.windows), MIN_PERIOD)
         commits = activity(self.server, end - length, end, BUCKETS, self.windows)
         events = [Event(row.point.time, str(row.point), row.url) for row in rows]
-        events += [
-            Event(row.transaction.time, row.transaction.summary, row.url, "transaction")
-            for row in transactions
-        ]
+        events += [row.event for row in transactions]
         spans = [(window.start, window.end) for window in self.windows]
         return window_chart((end - length, end), spans, commits, events)
 

@@ -14,6 +14,7 @@ from django.http import HttpRequest
 from django.urls import reverse
 from django.utils import timezone
 
+from dashboard.pitr.chart import Event
 from dashboard.pitr.recovery_form import table_pattern
 from dashboard.pitr.time_form import PointInTimeForm
 from jobs.admin.common.base import current_user
@@ -47,6 +48,12 @@ class TransactionRow:
     @property
     def url(self) -> str:
         return self.columns[0][1] if self.columns else self.revert_url
+
+    @property
+    def event(self) -> Event:
+        each = self.transaction
+        only_inserts = not each.dropped_columns and all(table.rows == table.inserted for table in each.tables)
+        return Event(each.time, each.summary, self.url, "transaction", is_routine=only_inserts)
 
 
 def notable_transactions(server: PitrServer) -> list[Transaction]:
@@ -89,7 +96,7 @@ class SearchForm(PointInTimeForm):
     server: PitrServer
 
     table = _text_field("Table", "All tables")
-    since = _text_field("From", "14:05, or 2 hours ago")
+    since = _text_field("From", "2 hours ago")
     until = _text_field("To", "now")
     min_rows = forms.IntegerField(label="Minimum rows", required=False, initial=1, min_value=1)
 

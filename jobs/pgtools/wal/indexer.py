@@ -123,11 +123,11 @@ class WalIndexer:
 
     def _read(self, scan: Scan, tracker: TransactionTracker, counter: RowCounter, index: RangeIndex) -> None:
         records: list[Record] = []
-        first_lsn = None  # of the commits that end inside the range
+        first_lsn = 0  # of the commits that end inside the range
 
         def count_rows(lines: str) -> None:
             found = counter.read(lines, records)
-            index.transactions += [each for each in found if first_lsn and each.lsn >= first_lsn]
+            index.transactions += [each for each in found if 0 < first_lsn <= each.lsn]
             records.clear()
 
         for record in scan.records(on_lines=count_rows):

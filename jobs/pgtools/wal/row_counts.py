@@ -1,26 +1,26 @@
 """Counting the rows that each transaction inserted, updated and deleted, from pg_waldump's output.
 
 Most records are row changes of small transactions, so Python never handles single ones. A cheap pass counts
-each transaction's records, and only those that may be large are then counted by file and action.
+each transaction's records, and only the blocks of lines with one that is large or still open are parsed.
 """
 
 from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
-from itertools import compress, repeat
+from itertools import chain
 from typing import Any
 
 from jobs.pgtools.wal.transactions import INVALIDATED, XIDS, ended_xids
 from jobs.pgtools.wal.waldump import Record, commit_time
 
-HEAP_XID = re.compile(r"\nrmgr: Heap[^,]+, tx: +([1-9]\d*)", re.ASCII)
-# It matches a NUL, the transaction's ID and the rest of the line.
+HEAP_XID = re.compile(r"\nrmgr: Heap [^,]+, tx: +(\d+)", re.ASCII)
 ROW_CHANGE = re.compile(
-    r"\0(\d+), [^,]+, [^,]+, desc: (INSERT|MULTI_INSERT|UPDATE|HOT_UPDATE|DELETE)(?:\+INIT)? "
+    r"\nrmgr: Heap[^,]+, tx: +(\d+), [^,]+, [^,]+, "
+    r"desc: (INSERT|MULTI_INSERT|UPDATE|HOT_UPDATE|DELETE)(?:\+INIT)? "
     r"(?:ntuples: )?(\d*).*?flags:? 0x(..).*? rel \d+/([1-9]\d*/\d+)",
     re.ASCII,
 )
@@ -28,6 +28,7 @@ RUNNING = re.compile(r"RUNNING_XACTS nextXid (\d+) .*oldestRunningXid (\d+)")
 VERBS = {"INSERT": "inserted", "UPDATE": "updated", "DELETE": "deleted"}
 SUPER_DELETE = 0x08  # INSERT ... ON CONFLICT lost a race, and removes the row that it had inserted.
 FIRST_USER_FILE = 16384
+BLOCK_CHARACTERS = 8192
 MAX_OPEN = 100_000  # transactions and savepoints
 
 
@@ -68,26 +69,29 @@ class RowCounter:
 
     def read(self, lines: str, records: Iterable[Record]) -> list[RowChanges]:
         """Count a piece of output, and return its commits. `records` are its lines of `WANTED_RECORD`."""
-        parts = HEAP_XID.split(lines)
-        xids, rests = parts[1::2], parts[2::2]
-        sizes = Counter(xids)
-        if "MULTI_INSERT" in lines:  # Such a record has any number of rows.
-            for xid in set(compress(xids, map(str.__contains__, rests, repeat("MULTI_INSERT")))):
-                sizes[xid] += self.min_rows
-        others = []
+        blocks = {span: HEAP_XID.findall(lines, *span) for span in _blocks(lines)}
+        sizes = Counter(chain.from_iterable(blocks.values()))
+        for span, xids in blocks.items():
+            if lines.find("MULTI_INSERT", *span) >= 0:  # Such a record has any number of rows.
+                batches = [found[0] for found in ROW_CHANGE.findall(lines, *span) if found[2]]
+                xids += batches
+                sizes.update(dict.fromkeys(batches, self.min_rows))
+        small, others = set(), []
         for record in records:
             xid, text = str(record.xid), record.description
             is_plain = text.startswith("COMMIT ") and text.endswith("UTC")
             if is_plain and 0 < sizes.get(xid, 0) < self.min_rows and xid not in self.open:
-                sizes.pop(xid)
+                small.add(xid)
             else:
                 others.append(record)
-        kept = list(map(sizes.__contains__, xids))
-        self._count("".join(map("\0{}{}".format, compress(xids, kept), compress(rests, kept))))
+        wanted = [span for span, xids in blocks.items() if not small.issuperset(xids)]
+        self._count(chain.from_iterable(ROW_CHANGE.findall(lines, *span) for span in wanted), small)
         return [changes for record in others if (changes := self._follow(record))]
 
-    def _count(self, text: str) -> None:
-        for (xid, action, batch, flags, file), records in Counter(ROW_CHANGE.findall(text)).items():
+    def _count(self, found: Iterable[tuple[str, ...]], small: set[str]) -> None:
+        for (xid, action, batch, flags, file), records in Counter(found).items():
+            if xid in small:
+                continue
             if xid not in self.open and len(self.open) >= MAX_OPEN:
                 self._raise_exact_from(int(xid) + 1)
                 continue
@@ -124,6 +128,15 @@ class RowCounter:
     def _raise_exact_from(self, xid: int) -> None:
         if self.exact_from is not None and _precedes(self.exact_from, xid):
             self.exact_from = xid % XIDS
+
+
+def _blocks(lines: str) -> Iterator[tuple[int, int]]:
+    """Yield the start and end of consecutive runs of whole lines."""
+    start = 0
+    while (end := lines.find("\n", start + BLOCK_CHARACTERS)) >= 0:
+        yield start, end
+        start = end
+    yield start, len(lines)
 
 
 def _precedes(xid: int, other: int) -> bool:

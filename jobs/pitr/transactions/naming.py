@@ -75,12 +75,11 @@ class Namer:
         is_most: Callable[[int, Counter[str]], bool] = lambda _oid, _rows: False,
     ) -> Transaction:
         """Return a transaction with its tables in the order of their first change, so cascades come last."""
-        tables = [
-            TableCounts(*self.name_of(oid), most=is_most(oid, rows), **rows)
-            if oid > 0
-            else TableCounts("", f"unknown table in file {-oid}", most=False, **rows)
-            for oid, rows in self.counts(changes).items()
-        ]
+        tables = []
+        for oid, rows in self.counts(changes).items():
+            schema, table = self.name_of(oid) if oid > 0 else ("", f"unknown table in file {-oid}")
+            counts = rows["inserted"], rows["updated"], rows["deleted"]
+            tables.append(TableCounts(schema, table, *counts, is_most(oid, rows)))
         kept = set(sorted(tables, key=lambda each: (each.most, each.rows))[-MAX_LISTED:])
         columns = self.dropped_columns(changes)
         return Transaction(
