@@ -27,7 +27,7 @@ class Confirmation(RequestBody):
 
 
 class UndoOptions(RequestBody):
-    keep_columns: list[str] = Field([], description="For a repair: columns in which a later write is kept.")
+    keep_columns: list[str] = Field(default=[], description="For a repair: columns that keep later writes.")
 
 
 class UndoRequest(Confirmation):

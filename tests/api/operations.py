@@ -49,6 +49,9 @@ class Case:
 RESTORE = {"backup": "<backup>", "into": "<database>"}
 
 
+REPAIR = {"database": "<database>", "backup": "<backup>", "options": {"tables": ["orders"]}}
+
+
 MIGRATION = {"source": "<database>", "target": "<second>"}
 
 
@@ -84,6 +87,9 @@ CASES: dict[str, list[Case]] = {
         Case(OPERATORS, UNREACHABLE, body={"backup": "latest:<database>", "into": "<second>"}),
         Case(OPERATORS, UNREACHABLE, body={"upload": "<upload>", "into": "<database>"}),
     ],
+    "start_repair": [Case(OPERATORS, UNREACHABLE, body=REPAIR)],
+    "apply_repair": [Case(OPERATORS, 409, "<preview>")],
+    "get_repair_samples": [Case(OPERATORS, 200, "<preview>")],
     "check_migration": [Case(OPERATORS, UNREACHABLE, body=MIGRATION)],
     "start_migration": [Case(OPERATORS, UNREACHABLE, body=MIGRATION)],
     **{name: [Case(NOBODY, 403)] for name in ("list_pitr_servers", "check_recovery", "start_recovery")},

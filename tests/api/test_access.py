@@ -24,6 +24,8 @@ from django.utils import timezone
 from dashboard.api.urls import urlpatterns
 from jobs.models import ApiToken, BackupJob, Database
 from jobs.models.team import Team
+from jobs.repair.order import RepairOrder
+from jobs.repair.stored import put_samples
 from jobs.secrets import encrypt
 from tests.abuse.role_requests import OwnedObjects, owned_objects
 from tests.admin.conftest import PASSWORD, MakeBelongings, stored_backup
@@ -78,9 +80,13 @@ def world(user: User, other_user: User, belongings_of: MakeBelongings, tmp_path:
         # The owner's second set needs this directory again.
         owned.storage.folder = str(Path(owned.storage.folder).rename(tmp_path / suffix))
         owned.storage.save()
+        preview = RepairOrder(owned.database, "preview", "shop", "shop", owned.backup).history_row()
+        preview.user = owner
+        preview.save()
+        put_samples(preview.id, [])
         rows = {
             "backup": owned.backup, "queued": owned.waiting, "restore": made.restore, "upload": made.upload,
-            "migration": made.migration,
+            "migration": made.migration, "preview": preview,
             "trashed": stored_backup(owned.database, owned.storage, trashed_at=timezone.now()),
         }  # fmt: skip
         BackupJob.objects.filter(pk=owned.backup.pk).update(database_name="recorded")

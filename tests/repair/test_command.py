@@ -6,9 +6,11 @@ import shlex
 import sys
 
 import pytest
+from django.contrib.auth.models import User
 from django.core.management import call_command
 
 from jobs.health.problems import live_workers
+from jobs.management.commands import enqueue_repair
 from jobs.models import ActivityEvent, PitrServer, QueuedJob, RestoreJob
 from jobs.pitr.servers import addresses_of, join_addresses
 from jobs.repair.order import CANNOT_TELL
@@ -120,6 +122,16 @@ def test_transaction_of_another_database_is_refused_with_advice_that_works(strea
     refused = call("enqueue_repair", "other", "--transaction", mistake, "--yes")
     assert (refused.code, 'Its database is "shop"' in refused.err) == (2, True), refused
     assert call("enqueue_repair", "other", "--into", "shop", "--transaction", mistake, "--yes").code == 0
+
+
+def test_confirmation_stops_waiting_for_its_preview_when_the_last_worker_is_gone(
+    backed_up, call, monkeypatch
+):
+    answers = iter([User.objects.all(), User.objects.none()])
+    monkeypatch.setattr(enqueue_repair, "live_workers", lambda _queue: next(answers))
+    said = call(*FROM_BACKUP)
+    assert (said.code, "No worker is running" in said.err) == (2, True)
+    assert RestoreJob.objects.get().mode == "preview"
 
 
 def test_invalid_requests_are_refused_before_a_job_is_queued(backed_up, call):

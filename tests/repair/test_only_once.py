@@ -1,5 +1,6 @@
 """A transaction is reverted completely and once. A second time would show in `visits`, which has no key."""
 
+import psycopg
 import pytest
 
 from jobs import services
@@ -9,7 +10,8 @@ from jobs.pitr.recovery import replay
 from jobs.processors.base import VerdictUnknown
 from jobs.queue import finish
 from jobs.repair import processor
-from tests.pitr.recovering import start_queued
+from jobs.restore.target.lock import TARGET_LOCK_KEY
+from tests.pitr.recovering import run_queued, start_queued
 from tests.repair.ordering import IDS, VISITS, finished
 from tests.repair.ordering import source as source
 from tests.repair.ordering import streamed as streamed
@@ -108,21 +110,33 @@ def test_worker_killed_during_a_commit_that_is_not_visible_yet_does_not_repair_t
     assert processor.COMMITTED_BEFORE in row.warnings
 
 
+def test_preview_that_must_wait_for_its_target_does_not_replay_again(streamed, mistake, monkeypatch):
+    def replay_and_occupy(*arguments, original=processor.transaction_changes):
+        assert session.execute("SELECT pg_try_advisory_lock(%s)", [TARGET_LOCK_KEY]).fetchone() == (True,)
+        return original(*arguments)
+
+    job_id = streamed.revert(mistake, preview=True)
+    monkeypatch.setattr(processor, "transaction_changes", replay_and_occupy)
+    with psycopg.connect(streamed.source.url("shop"), autocommit=True) as session:
+        assert run_queued().status == "pending"
+    QueuedJob.objects.filter(id=job_id).update(run_at="2000-01-01T00:00Z")
+    assert sum(table["inserted"] for table in finished(job_id).repair["result"]["tables"]) == 5
+
+
 def test_second_job_is_refused_while_the_first_is_unrecorded_applied_or_without_undo(
     streamed, mistake, monkeypatch
 ):
     def lose_the_status(*_, **__):
         raise VerdictUnknown
 
-    def replay_unlocked(*arguments, original=replay.start_feed):
-        locks.extend(streamed.admin("SELECT objid FROM pg_locks WHERE locktype = 'advisory'"))
+    def count_replay(*arguments, original=replay.start_feed):
         replays.append(arguments)
         return original(*arguments)
 
-    user, locks, replays = streamed.user, [], []
-    monkeypatch.setattr(replay, "start_feed", replay_unlocked)
+    user, replays = streamed.user, []
+    monkeypatch.setattr(replay, "start_feed", count_replay)
     finished(streamed.revert(mistake, preview=True))
-    assert (locks, state(streamed)) == ([], UNCHANGED)
+    assert state(streamed) == UNCHANGED
 
     first = streamed.revert(mistake)
     with monkeypatch.context() as patch:
