@@ -155,6 +155,16 @@ def pitr(result: Result) -> list[str]:
     ]
 
 
+def indexing(result: Result) -> list[str]:
+    facts, (aim,) = result["facts"], result["aims"]
+    rows = [[row["way"], f"{row['cpu'] + row['tools cpu']:.2f} s"] for row in _rows(result, "Streaming")]
+    return [
+        f"The receiver stored the {facts['wal']} of WAL of {facts['transactions']:,} pgbench transactions. "
+        f"Counting each transaction's rows multiplied its CPU time by {aim['reached']}. {_rounds(result)}",
+        markdown(["Method", "CPU time"], rows),
+    ]
+
+
 def idle(result: Result) -> list[str]:
     rows = [[row["what"].capitalize(), row["MB"], row["cpu"]] for row in _rows(result, "Idle")]
     rows.append(["Total", round(sum(row[1] for row in rows), 1), round(sum(row[2] for row in rows), 2)])
@@ -280,6 +290,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "fleet": ("Many databases", fleet),
     "tables": ("Many tables", tables),
     "pitr": ("Point-in-time recovery", pitr),
+    "indexing": ("Finding transactions", indexing),
     "storages": ("Azure and SFTP", storages),
     "idle": ("Idle memory and CPU", idle),
     "memory": ("Memory during jobs", memory),
