@@ -149,3 +149,19 @@ def test_columns_that_cannot_be_restored_are_refused(make_live):
     assert "No selected table had the column 'typo'" in refusal(
         live, "--table=parent", "--column=n", "--column=typo"
     )
+
+
+@pytest.mark.parametrize("column", ["ticket", "country"])
+def test_recreated_column_is_dropped_by_undo_and_complete_after_redo(make_live, column):
+    live = make_live(PEOPLE)
+    catalog, rows = live.ask(CATALOG), live.ask(ROWS)
+    live.run(f'ALTER TABLE people DROP "{column}" CASCADE')
+    dropped = live.ask(CATALOG)
+    row = repair(live, "--table=people", f"--column={column}")
+
+    live.undo(row)
+    assert live.ask(CATALOG) == dropped
+    live.undo(row, "--redo")
+
+    assert (live.ask(CATALOG), live.ask(ROWS)) == (catalog, rows)
+    assert live.ask("SELECT nextval('people_ticket_seq'), nextval('people_badge_seq')") == [(3, 102)]
