@@ -151,7 +151,7 @@ def test_columns_that_cannot_be_restored_are_refused(make_live):
     )
 
 
-@pytest.mark.parametrize("column", ["ticket", "country"])
+@pytest.mark.parametrize("column", ["ticket", "country", "badge", "E %mail"])
 def test_recreated_column_is_dropped_by_undo_and_complete_after_redo(make_live, column):
     live = make_live(PEOPLE)
     catalog, rows = live.ask(CATALOG), live.ask(ROWS)

@@ -6,8 +6,10 @@ from collections.abc import Iterator
 
 import psycopg
 
+from jobs.restore.rows import catalog
 from jobs.restore.rows.errors import error_without_values
 from jobs.restore.rows.staging import Staged
+from jobs.restore.tables.foreign_keys import incoming_keys
 from jobs.restore.target.sessions import Session
 from jobs.util.text import quote_identifier
 
@@ -26,13 +28,17 @@ def complete_added(session: Session, staged: Staged) -> Iterator[str]:
 
 
 def allow_nulls(session: Session, staged: Staged) -> None:
-    """Let an Undo empty the columns that the repair added."""
-    added = {column.name for column in staged.changes.dropped}
-    for column in staged.live.columns:
-        if column.name in added and column.not_null:
-            session.execute(
-                f"ALTER TABLE {staged.live.quoted} ALTER {quote_identifier(column.name)} DROP NOT NULL"
-            )
+    """Let an Undo empty the columns that the repair added, by removing what it restored with them."""
+    table, dropped = staged.live.table, staged.changes.dropped
+    added = {column.name for column in dropped} - {column.name for column in staged.missing}
+    restored = "\n".join(statement for column in dropped for statement in column.statements)
+    for key in incoming_keys(session, [table]) if added else ():
+        if added.intersection(key.referenced_columns) and key.name in restored:
+            session.execute(f"ALTER TABLE {key.source} DROP CONSTRAINT {quote_identifier(key.name)}")
+    for name in map(quote_identifier, added):
+        for attribute in ("IDENTITY IF EXISTS", "NOT NULL"):
+            session.execute(f"ALTER TABLE {staged.live.quoted} ALTER {name} DROP {attribute}")
+    staged.live = catalog.describe(session, table)
 
 
 def drop_emptied(session: Session, staged: Staged) -> Iterator[str]:
@@ -44,7 +50,8 @@ def drop_emptied(session: Session, staged: Staged) -> Iterator[str]:
         if reason := "it has values that were written later" if has_values else _attempt(session, statement):
             yield (
                 f"The column {column.name} of {staged.live.name} was kept, because {reason}. It lacks the "
-                f"repaired values and now accepts NULL. To drop it, run: {statement}"
+                "repaired values, accepts NULL, and has lost any identity and foreign keys to it. To drop "
+                f"it, run: {statement}"
             )
 
 
