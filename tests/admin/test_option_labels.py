@@ -16,7 +16,7 @@ from jobs.admin.backups.forms import DumpForm
 from jobs.admin.common.option_labels import MODE_CHOICES, TRANSFER_METHODS, with_labels
 from jobs.admin.migrate.forms import MigrationTargetForm
 from jobs.admin.restores.forms import RestoreOptionsForm
-from jobs.management.commands import enqueue_migration, enqueue_recovery, enqueue_restore
+from jobs.management.commands import enqueue_migration, enqueue_recovery, enqueue_repair, enqueue_restore
 from jobs.migrate.dump_options import DUMP_OPTIONS, prefix_dump_flags
 from jobs.migrate.processor import migration_dump_flags
 from jobs.models import BackupJob, RestoreJob
@@ -120,16 +120,19 @@ def test_migration_errors_name_dump_options_with_the_dump_prefix() -> None:
     assert prefix_dump_flags("`pg_dump --table a`, `--staged`") == "`pg_dump --table a`, `--staged`"
 
 
-def test_restore_advice_names_only_flags_that_its_command_takes() -> None:
-    flags = {
-        f"--{option.name}"
-        for package in ("restore", "pgtools/restore", "pgtools/script")
-        for path in Path(settings.BASE_DIR, "jobs", package).rglob("*.py")
-        for text in messages_in(path)
-        for option in options_named(text)
-    }
-    assert len(flags) > 20
-    assert flags <= accepted_flags(enqueue_restore)
+def test_restore_and_repair_advice_names_only_flags_that_their_commands_take() -> None:
+    def files_in(*packages: str) -> set[Path]:
+        return {path for one in packages for path in Path(settings.BASE_DIR, "jobs", one).rglob("*.py")}
+
+    def flags_in(paths: set[Path]) -> set[str]:
+        texts = [text for path in paths for text in messages_in(path)]
+        return {f"--{option.name}" for text in texts for option in options_named(text)}
+
+    repair = files_in("restore/rows")
+    restore = files_in("restore", "pgtools/restore", "pgtools/script") - repair
+    assert len(flags_in(restore)) > 20
+    assert flags_in(restore) <= accepted_flags(enqueue_restore)
+    assert "--skip-conflicts" in flags_in(repair) <= accepted_flags(enqueue_repair)
 
 
 def test_recovery_advice_names_only_controls_of_the_recovery_form() -> None:
