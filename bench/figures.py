@@ -160,7 +160,7 @@ def indexing(result: Result) -> list[str]:
     rows = [[row["way"], f"{row['cpu'] + row['tools cpu']:.2f} s"] for row in _rows(result, "Streaming")]
     return [
         f"The receiver stored the {facts['wal']} of WAL of {facts['transactions']:,} pgbench transactions. "
-        f"Counting each transaction's rows multiplied its CPU time by {aim['reached']}. {_rounds(result)}",
+        f"Counting each transaction's rows, it took {aim['reached']} the CPU time. {_rounds(result)}",
         markdown(["Method", "CPU time"], rows),
     ]
 
