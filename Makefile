@@ -17,6 +17,7 @@
 #   make soak         Check for memory growth at one backup per second (SECONDS=1800)
 #   make drills       Run drills of 100 valid backups across versions, formats and options (10 minutes)
 #   make recoveries   Recover 100 servers with drawn settings, and compare the binary values (10 minutes)
+#   make repairs      Revert 500 random transactions, and compare them with a model (15 minutes)
 #   make matrix       Restore every format, codec and mode into the same and newer major versions
 
 PYTHON ?= python3
@@ -38,7 +39,7 @@ TEST_TIMEOUT_SECONDS ?= $(if $(filter all,$(TIER)),1500,600)
 # Otherwise every test process compiles the tests again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup setup-dev run demo docs test test-all test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries matrix chaos chaos-more soak fuzz bench bench-full bench-guard clean
+.PHONY: help setup setup-dev run demo docs test test-all test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries repairs matrix chaos chaos-more soak fuzz bench bench-full bench-guard clean
 .DEFAULT_GOAL := help
 
 help:
@@ -162,6 +163,9 @@ drills: setup-dev
 
 recoveries: setup-dev
 	RECOVERY_DRAWS=100 $(PY) -m pytest tests/pitr/test_drawn_recoveries.py -rx -n $(TEST_PROCESSES) --dist load $(PYTEST_ARGS)
+
+repairs: setup-dev
+	REPAIR_DRAWS=500 $(PY) -m pytest tests/repair/test_drawn_reverts.py -rP --show-capture=stdout -n 5 --dist load $(PYTEST_ARGS)
 
 matrix: setup-dev
 	@$(PY) -m tests.restore.matrix

@@ -1,0 +1,196 @@
+"""Random transactions are reverted, undone and redone exactly as an independent model predicts.
+
+REPAIR_DRAWS=500 runs the seeds 0 to 499 on PostgreSQL 14 to 18, as `make repairs` does. REPAIR_SEEDS="7 312"
+runs only those. A seed decides the major version and every statement.
+"""
+
+import os
+import re
+import traceback
+from collections import Counter
+from functools import partial
+from pathlib import Path
+from random import Random
+
+import pytest
+from django.contrib.auth.models import User
+
+from jobs.errors import Conflict
+from jobs.orders.repair import build_revert, read_repair_choices
+from jobs.repair.enqueue import enqueue_repair
+from jobs.repair.order import recorded_report
+from jobs.restore.undo import drop_previous, redo, undo
+from tests import servers
+from tests.exact_values import session_at
+from tests.pitr import base_backups
+from tests.pitr.indexing import Follower, flushed_lsn, tools_of
+from tests.pitr.recovering import run_queued, shared_source
+from tests.pitr.sources import SHOP
+from tests.repair.drawn import tables
+from tests.repair.drawn.judge import Answer, assert_rows, judge
+from tests.repair.drawn.statements import UNSAFE
+from tests.repair.drawn.writer import Writer
+from tests.repair.streamed import Streamed
+
+pytestmark = pytest.mark.slow
+
+DRAWS = int(os.environ.get("REPAIR_DRAWS", "0"))
+SEEDS = range(DRAWS) or [int(seed) for seed in os.environ.get("REPAIR_SEEDS", "4 9 14 19 29 5 10").split()]
+CASES_PER_BACKUP = 5
+SEGMENT_BYTES = 2**20
+LITTLE_MEMORY = {"shared_buffers": "4MB", "max_prepared_transactions": "2", "max_locks_per_transaction": "64"}
+# Under these settings, some values are written or read inexactly.
+SETTINGS = {
+    "extra_float_digits": "-5",
+    "DateStyle": "SQL, DMY",
+    "IntervalStyle": "sql_standard",
+    "TimeZone": "Asia/Kathmandu",
+    "array_nulls": "off",
+    "xmloption": "document",
+    "bytea_output": "escape",
+}
+
+
+def major_of(seed: int) -> int:
+    return servers.MAJORS[seed % 5]
+
+
+class Case:
+    """Of 20 seeds of a major version, one is unsafe to revert, and two have writers that may conflict."""
+
+    def __init__(self, shop: Streamed, writer: Writer, seed: int) -> None:
+        self.shop, self.writer, self.random, self.session = shop, writer, writer.random, writer.session
+        self.unsafe = UNSAFE[(seed + seed // 100) % len(UNSAFE)] if seed // 5 % 20 == 0 else ""
+        self.is_calm = seed // 5 % 10 != 1
+
+    def run(self) -> list[str]:
+        """Return the outcomes of the revert, and of its Undo and Redo."""
+        self.writer.fill()
+        self._maintain()
+        since = flushed_lsn(self.shop.source)
+        committed = self.writer.transaction(calm=self.is_calm, unsafe=self.unsafe)
+        self.transaction, changes = self.shop.id_of(committed.xid, since), committed.changes
+        self.writer.write_later(changes, calm=self.is_calm)
+        self._maintain()
+        self.shop.store()
+        if self.unsafe:
+            self._assert_refused_as_unsafe()
+            return ["revert refused as unsafe"]
+        outcomes = []
+        attempts = {
+            "revert": self._revert,
+            "undo": partial(self._switch, undo),
+            "redo": partial(self._switch, redo),
+        }
+        for name, attempt in attempts.items():
+            self.writer.log += [f"-- {name} of these changes", *(f"-- {change}" for change in changes)]
+            expected = judge(self.session, changes, attempt)
+            outcomes.append(f"{name} {'refused, then skipped conflicts' if expected.conflicts else 'exact'}")
+            if not (changes := expected.changes):
+                break
+            self.writer.write_later(changes, calm=self.random.random() < 0.5)
+        self.row.refresh_from_db()
+        if self.row.kept_name:  # Its tables would slow down the later cases.
+            drop_previous(self.row, by=self.shop.user)
+        return outcomes
+
+    def _maintain(self) -> None:
+        table = tables.quote(self.random.choice(list(tables.SCHEMA)))
+        choices = ["SELECT", "CHECKPOINT", "VACUUM FREEZE " + table, "VACUUM FULL " + table]
+        self.shop.admin(self.random.choice(choices))
+
+    def _run_job(self, skip_conflicts: bool) -> None:
+        shop, choices = self.shop, read_repair_choices(preview=False, skip_conflicts=skip_conflicts)
+        order = build_revert(shop.server, shop.database, choices, str(self.transaction), by=shop.user)
+        enqueue_repair(order, by=shop.user)
+        self.row = run_queued()
+
+    def _revert(self, skip_conflicts: bool) -> Answer:
+        self._run_job(skip_conflicts)
+        is_refused = self.row.repair["stopped_by_conflicts"]
+        assert self.row.status == ("failed" if is_refused else "completed"), self.row.error
+        return Answer(is_refused, recorded_report(self.row.repair))
+
+    def _switch(self, action, skip_conflicts: bool) -> Answer:
+        self.row.refresh_from_db()
+        try:
+            action(self.row, by=self.shop.user, unlimited=True, skip_conflicts=skip_conflicts)
+        except Conflict as error:
+            if "with conflicts" not in str(error):
+                raise
+            self.writer.log.append(f"-- {error}")
+            return Answer(is_refused=True)
+        self.row.refresh_from_db()
+        return Answer(False, recorded_report(self.row.repair, "undo"))
+
+    def _assert_refused_as_unsafe(self) -> None:
+        live = tables.snapshot(self.session)
+        self._run_job(skip_conflicts=True)
+        assert self.row.status == "failed"
+        assert re.search("definition|truncated|large object", self.row.error), self.row.error
+        assert_rows(self.session, live)
+
+
+class SmallSource(Streamed):
+    """Each revert unpacks the server, copies it and starts it several times, so it is as small as possible."""
+
+    def __init__(self, source: servers.TestServer, user: User, folder: Path) -> None:
+        source.stop("fast")
+        cluster = source.cluster
+        reset = tools_of(source).run(
+            "pg_resetwal", "--wal-segsize=1", str(cluster.data), account=cluster.account
+        )
+        assert reset.returncode == 0, reset.stderr
+        source.start()
+        super().__init__(source, user, folder)
+        self.server.segment_bytes = SEGMENT_BYTES
+        origins = "max_active_replication_origins" if source.major >= 18 else "max_replication_slots"
+        self.server.recovery_settings = LITTLE_MEMORY | {origins: "10"}
+        self.server.save()
+        self.admin("ALTER DATABASE template1 IS_TEMPLATE false")
+        source.drop_database("template1")
+
+    def follow(self) -> None:
+        self.follower = Follower(self.source, self.folder, size=SEGMENT_BYTES)
+        self.follower.lsn -= self.follower.lsn % SEGMENT_BYTES
+
+    def waldump(self, since_lsn: int, manager: str) -> str:
+        # Unless segments are named, pg_waldump may take their size from one that is still empty.
+        segments = (str(self.follower.segment(lsn)) for lsn in (since_lsn, flushed_lsn(self.source)))
+        return tools_of(self.source).run("pg_waldump", f"--rmgr={manager}", *segments, account=None).stdout
+
+    def back_up_again(self) -> None:
+        self.admin("VACUUM")
+        backup = base_backups.start(self.server).result()
+        assert backup.status == "completed", backup.error
+
+
+def run_case(shop: Streamed, writer: Writer, seed: int) -> list[str]:
+    """Return the outcomes of a case. Print a mismatch with its statements."""
+    try:
+        return Case(shop, writer, seed).run()
+    except Exception as error:  # noqa: BLE001  # One mismatch must not hide the others.
+        text = "\n".join([f"Seed {seed}:", *writer.log, *traceback.format_exception(error)])
+        print(re.sub(r"(\w{8})\w{500,}(\w)", r"\1...\2", text), flush=True)
+        return ["mismatch"]
+
+
+@pytest.mark.parametrize("major", sorted(set(map(major_of, SEEDS)), reverse=True))
+def test_random_transactions_are_reverted_undone_and_redone_as_the_model_predicts(
+    major, transactional_db, superuser, tmp_path
+):
+    seeds, outcomes = [seed for seed in SEEDS if major_of(seed) == major], Counter()
+    with shared_source(major) as source:
+        shop, url = SmallSource(source, superuser, tmp_path), source.url(SHOP)
+        with session_at(url) as session, session_at(url) as bystander:
+            tables.create_tables(session)
+            for name, value in SETTINGS.items():
+                session.execute(f"ALTER DATABASE {SHOP} SET {name} = '{value}'")
+            shop.back_up()
+            for number, seed in enumerate(seeds):
+                if number and number % CASES_PER_BACKUP == 0:
+                    shop.back_up_again()
+                outcomes.update(run_case(shop, Writer(session, bystander, Random(seed)), seed))  # noqa: S311
+    print(f"\nPostgreSQL {major}, {len(seeds)} cases: {dict(sorted(outcomes.items()))}")
+    assert not outcomes["mismatch"]
+    assert outcomes["revert exact"] >= 0.8 * len(seeds) or not DRAWS
