@@ -17,6 +17,7 @@ from jobs.util.threads import set_during
 
 MAX_VALUE_LENGTH = 200  # Characters kept of a field's old and new values.
 MAX_NAME_LENGTH = 300
+JOB_KIND_KEY = "job_kind"  # The key in `detail` that tells a repair from a restore, whose table it shares.
 # Stored `object_type` values that differ from the model's verbose name, by that name.
 STORED_TYPES = {"notification channel": "notification target"}
 
@@ -50,6 +51,8 @@ def record_action(by: User, action: str, subject: models.Model, **detail: Any) -
     """
     kind, name = object_type_of(subject), display_name(subject)
     owner_id = subject.pk if isinstance(subject, User) else getattr(subject, "user_id", None)
+    if isinstance(subject, RestoreJob) and subject.repair is not None:
+        detail[JOB_KIND_KEY] = subject.kind.label
     record_event(action, kind, name, by=by, object_id=str(subject.pk), owner_id=owner_id, **detail)
 
 

@@ -88,15 +88,7 @@ class PointInTimeForm(OptionalKeyForm):
 
     @cached_property
     def may_need_key(self) -> bool:
-        """Return whether some of the server's WAL is encrypted only to keys that pgbr does not store."""
-        if self.server is None:
-            return False
-        try:
-            stored = set(map(age.public_key, private_keys_for(self.server)))
-        except CannotDecrypt:
-            stored = set()
-        files = WalFile.objects.filter(server=self.server, delete_after=None).exclude(recipients=[])
-        return any(map(stored.isdisjoint, files.values_list("recipients", flat=True).distinct()))
+        return self.server is not None and has_wal_without_key(self.server)
 
     def clean_timezone(self) -> str:
         return clean_zone(self.cleaned_data["timezone"])
@@ -109,3 +101,13 @@ class PointInTimeForm(OptionalKeyForm):
             except ServiceError as error:
                 self.add_error("at", str(error))
         return values
+
+
+def has_wal_without_key(server: PitrServer) -> bool:
+    """Return whether some of the server's WAL is encrypted only to keys that pgbr does not store."""
+    try:
+        stored = set(map(age.public_key, private_keys_for(server)))
+    except CannotDecrypt:
+        stored = set()
+    files = WalFile.objects.filter(server=server, delete_after=None).exclude(recipients=[])
+    return any(map(stored.isdisjoint, files.values_list("recipients", flat=True).distinct()))

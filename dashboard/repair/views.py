@@ -9,6 +9,7 @@ from django.contrib import messages
 from django.http import Http404, HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 
+from dashboard.pitr.time_form import has_wal_without_key
 from dashboard.pitr.views import form_page
 from dashboard.repair.forms import ApplyForm, PreviewForm
 from dashboard.repair.start import read_start
@@ -16,6 +17,7 @@ from jobs.admin.common import secret_inputs
 from jobs.admin.common.base import current_user
 from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.views import USER_ERRORS, render_site_page
+from jobs.catalog.encryption import needs_private_key
 from jobs.errors import InvalidValue, NotFound
 from jobs.orders.approval import Blocked, Checked, NotConfirmed, check_order
 from jobs.orders.repair import build_apply, read_repair_choices
@@ -90,11 +92,17 @@ def apply_page(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
         warnings=([] if order.transaction else [CANNOT_TELL]) + warnings_of(row),
         check=checked and checked.result,
         concerns=[each for each in checked.result.findings if each.level != "ok"] if checked else [],
-        reads_again=stored.find_changes(row) is None,
+        asks_for_key=stored.find_changes(row) is None and _may_need_key(order),
         form=form,
         forms={"apply": form},
         wrong=wrong,
     )
+
+
+def _may_need_key(order: RepairOrder) -> bool:
+    if order.backup is not None:
+        return needs_private_key(order.backup)
+    return order.server is not None and has_wal_without_key(order.server)
 
 
 def _enqueue(request: HttpRequest, checked: Checked[RepairOrder]) -> HttpResponseBase:

@@ -111,6 +111,7 @@ def ids_of(house: OwnedObjects) -> dict[str, tuple[list[Any], Any]]:
         "backupjob": backup,
         "backup_id": ([ada.backup.pk], UNUSED_UUID),
         "restorejob": ([house.restore.pk], UNUSED_UUID),
+        "job_id": ([house.restore.pk], UNUSED_UUID),
         "migrationjob": ([house.migration.pk], UNUSED_UUID),
         "queuedjob": ([ada.waiting.pk], UNUSED_UUID),
         "upload": upload,

@@ -127,6 +127,7 @@ RESTORE, MIGRATION = "/admin/jobs/restorejob/{restore}", "/admin/jobs/migrationj
 UPLOAD, STORAGE = "/admin/jobs/upload/{upload}", "/admin/jobs/storage/{storage}"
 SCHEDULE = "/admin/schedules/schedule/{schedule}"
 TARGET = "/admin/jobs/notificationtarget/{target}"
+REPAIRS = ["/admin/jobs/repair/?backup={backup}", "/admin/jobs/repair/{restore}/apply/"]
 TYPED = {"word": "database"}
 NEW_DATABASE = {"name": "new", "url": "postgresql://a:b@127.0.0.1:1/c"}
 
@@ -138,7 +139,7 @@ _OPERATORS = [
     f"{MIGRATION}/cancel/", f"{MIGRATION}/rerun/", f"{MIGRATION}/again/",
     f"{MIGRATION}/undo/", "/admin/jobs/migrationjob/add/", f"{UPLOAD}/keep/", f"{UPLOAD}/restore/",
     f"{UPLOAD}/delete/", "/admin/jobs/upload/delete/?ids={upload}", f"{STORAGE}/test/", f"{SCHEDULE}/run/",
-    "/admin/jobs/queuedjob/{waiting}/cancel/", f"{TARGET}/test/",
+    "/admin/jobs/queuedjob/{waiting}/cancel/", f"{TARGET}/test/", *REPAIRS,
 ]  # fmt: skip
 _ADMINS = [
     f"{DATABASE}/change/", f"{DATABASE}/delete/", f"{DATABASE}/discover/", f"{DATABASE}/wipe/",
@@ -156,7 +157,7 @@ _OPERATORS_PAGES = [
     f"{DATABASE}/backup/", f"{DATABASE}/restore/", "/admin/jobs/database/backup/?ids={database}",
     f"{BACKUP}/restore/", f"{BACKUP}/contents/", "/admin/jobs/migrationjob/add/", "/admin/jobs/upload/add/",
     f"{UPLOAD}/restore/", f"{UPLOAD}/contents/", f"{RESTORE}/undo/", f"{RESTORE}/again/",
-    "/api/backups/{backup}/download",
+    "/api/backups/{backup}/download", *REPAIRS,
 ]  # fmt: skip
 _ADMINS_PAGES = [
     "/admin/jobs/database/add/", f"{DATABASE}/delete/", f"{DATABASE}/discover/", f"{DATABASE}/wipe/",

@@ -27,6 +27,10 @@ from jobs.models import (
     WorkerProcess,
 )
 from jobs.pitr.transactions.summary import DroppedColumn, TableCounts, Transaction, TransactionId
+from jobs.repair.backup.selection import Selection
+from jobs.repair.order import RepairOrder
+from jobs.repair.stored import put_samples
+from jobs.restore.rows.report import Conflict, Report, Sample, TableReport
 from jobs.services import enqueue_backup
 from jobs.storage.base import FOREVER
 from schedules.models import PingKind, Schedule, SchedulePing, SkippedSlot
@@ -70,7 +74,9 @@ def fill(tmp_path: Path) -> Belongings:
     add_schedules(root, database, storage, backup)
     add_trash_and_scan_findings(storage, backup)
     mark_encrypted(storage, backup)
-    watched(database, register(root, "reachable", database_url(), by=root))
+    reachable = register(root, "reachable", database_url(), by=root)
+    watched(database, reachable)
+    add_repairs(reachable, backup)
     add_failed_notification(root, backup)
     add_pitr_server(database, tmp_path)
     WorkerProcess.objects.create(name="host:1:" + "f" * 60, host="host", pid=1, role="backup", concurrency=5)
@@ -155,6 +161,25 @@ def add_pitr_server(database: Database, tmp_path: Path) -> None:
         Transaction(*found, tables, columns).to_row(server).save()
 
 
+def add_repairs(database: Database, backup: BackupJob) -> None:
+    """Add a preview with conflicts and sample rows, and a repair that can be undone."""
+    tables = [TableReport(f"{'s' * 63}.{letter * 63}", 10**9, 10**9, 10**9, 1, 1, [NAME]) for letter in "ab"]
+    report = Report(tables, [Conflict(tables[0].name, f"changed later in {NAME}", 1, [NAME])])
+    columns, old = ["id", NAME, "note"], [ERROR, ERROR, None]
+    samples = [
+        Sample(tables[0].name, "update", columns, old, [ERROR, "", "later"], ["id"], [NAME], ERROR),
+        Sample(tables[1].name, "insert", columns, old, None),
+        Sample(tables[1].name, "delete", columns, None, old),
+    ]
+    for mode in ("repair", "preview"):
+        row = RepairOrder(database, mode, NAME, NAME, backup, selection=Selection((NAME,))).history_row()
+        row.user, row.status, row.completed_at = database.user, "completed", backup.started_at
+        row.kept_name = "pgbr_undo_0123456789ab" if mode == "repair" else None
+        row.repair["result"] = report.as_dict()
+        row.save()
+        put_samples(row.pk, samples)
+
+
 def watched(database: Database, reachable: Database) -> None:
     """Add auto-discovery results with an entry in every category that the database page shows."""
     seen = {
@@ -175,6 +200,7 @@ def urls_of(full: Belongings) -> dict[str, str]:
     schedule = f"/admin/schedules/schedule/{Schedule.objects.get(name__startswith='nightly').pk}"
     restore = f"{jobs}/restorejob/{RestoreJob.objects.get(status='failed').pk}"
     migration = f"{jobs}/migrationjob/{MigrationJob.objects.get(status='running').pk}"
+    repair, preview = (RestoreJob.objects.get(mode=mode).pk for mode in ("repair", "preview"))
     pitr = f"/admin/pitr/{PitrServer.objects.get().pk}"
     return {
         "home": "/admin/",
@@ -202,6 +228,13 @@ def urls_of(full: Belongings) -> dict[str, str]:
         "restore": f"{restore}/change/",
         "restore-undo": f"{restore}/undo/",
         "restore-drop": f"{restore}/drop/",
+        "repair-new": f"{jobs}/repair/?backup={full.backup.pk}",
+        "repair-revert": f"{jobs}/repair/?server={PitrServer.objects.get().pk}&transaction=1-0-3",
+        "repair-apply": f"{jobs}/repair/{preview}/apply/",
+        # The parameters keep the crawl from taking these for a restore's pages.
+        "repair-preview": f"{jobs}/restorejob/{preview}/change/?preview",
+        "repair": f"{jobs}/restorejob/{repair}/change/?repair",
+        "repair-undo": f"{jobs}/restorejob/{repair}/undo/?repair",
         "migrations": f"{jobs}/migrationjob/",
         "migration": f"{migration}/change/",
         "migrate": f"{jobs}/migrationjob/add/?source={full.database.pk}",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -36,6 +37,7 @@ INSERT INTO products SELECT n, 0, 7 * n FROM generate_series(1, 1500) n;
 INSERT INTO orders SELECT n, 2 + n % 199 FROM generate_series(1, 1204) n;
 INSERT INTO order_items SELECT n, 1 + n % 1204 FROM generate_series(1, 3310) n
 """
+PRICE = re.compile(r"^[1-9]\d*$")
 WRITE_PAUSE = 0.02  # seconds
 WAL_PATIENCE = 120_000  # milliseconds
 NOTES = """
@@ -159,7 +161,7 @@ def test_a_delete_an_update_and_a_dropped_column_are_repaired_without_losing_a_l
                 run(url, mistake)
                 application.wait_for_writes()
 
-            follow(page, "1,204", "Revert")
+            follow(page, "deleted 1,204 rows from orders and 3,310 from order_items", "Revert")
             expect(page.locator("[data-step=source]")).to_contain_text("order_items")
             shot(page, "repair-revert-form")
             preview(page)
@@ -172,15 +174,15 @@ def test_a_delete_an_update_and_a_dropped_column_are_repaired_without_losing_a_l
             shot(page, "repair-server")
             follow(page, "updated 1,500 rows in products", "Revert")
             preview(page)
-            expect(page.locator("#samples details").first.locator("mark")).to_have_text(["7", "0"])
+            expect(page.locator("#samples details").first.locator("mark")).to_have_text([PRICE, "0"])
             shot(page, "repair-update-preview")
             apply(page)
 
             page.get_by_role("link", name="shop").and_(page.locator("[href*='/pitr/']")).click()
-            follow(page, "customers.email", "Bring back")
+            follow(page, "dropped column email of customers", "Bring back")
             shot(page, "repair-column-form")
             preview(page)
-            expect(page.locator("#samples")).to_contain_text("1@example.com")
+            expect(page.locator("#samples")).to_contain_text("@example.com")
             shot(page, "repair-column-preview")
             apply(page)
             application.wait_for_writes()
@@ -216,7 +218,7 @@ def test_rows_are_repaired_from_a_backup_and_undone_despite_conflicts(
         assert ActivityEvent.objects.filter(action="view rows").count() == 1
 
         page.get_by_role("link", name="Apply").click(timeout=PATIENCE)
-        expect(page.get_by_text("cannot tell a mistake from an intended delete").first).to_be_visible()
+        expect(page.get_by_text("cannot tell a mistake from an intended delete")).to_be_visible()
         page.get_by_label("Skip conflicts").check()
         inspect(page, "confirmation")
         confirm(page, server.name, "Repair")

@@ -11,8 +11,10 @@ from jobs.crypto import age
 from jobs.models import ActivityEvent, BackupJob, Database, RepairChunk, RestoreJob
 from jobs.pitr.recovery.times import format_time
 from jobs.roles import Role, set_role
+from tests.abuse.hostile import TEXT
+from tests.abuse.markup import injected_markup
 from tests.abuse.pages import Page
-from tests.admin.conftest import browser
+from tests.admin.conftest import browser, stored_backup
 from tests.pitr.recovering import run_queued
 from tests.repair.ordering import CONFLICT, IDS, MARKER
 from tests.repair.ordering import backed_up as backed_up
@@ -106,7 +108,7 @@ def test_repair_needs_the_typed_name_and_reads_as_a_repair_in_lists(backed_up):
         assert f"Repair of {name}" in listed
         assert f"Repair preview of {name}" in listed
         assert "changed rows kept for Undo" in listed
-    assert "viewed the sample rows of the repair preview shop" in listed
+    assert "viewed the sample rows of the repair preview of shop" in listed
     assert "repair preview" in text(client.get("/admin/"))
     assert "has already applied this preview" in text(client.get(link(page, "Apply")))
 
@@ -119,7 +121,21 @@ def test_repair_needs_the_typed_name_and_reads_as_a_repair_in_lists(backed_up):
     kept = RestoreJob.objects.get(mode="repair").kept_name
     done = client.post(link(done, "Drop saved copy"), {"word": kept}, follow=True)
     assert link(done, "Undo") is None
+    activity = text(client.get("/admin/jobs/activityevent/"))
+    assert re.search("dropped the saved rows of the repair of shop.*undid the repair of shop", activity)
     assert backed_up.run("SELECT nspname FROM pg_namespace WHERE nspname LIKE 'pgbr%'") == []
+
+
+def test_undo_that_meets_conflicts_lists_them_and_offers_to_skip_them(backed_up):
+    client = browser(backed_up.user)
+    form = client.get(link(apply(client, preview(client, backed_up), backed_up.name), "Undo"))
+    backed_up.run("UPDATE orders SET note = 'later' WHERE id = 3")
+    assert submit(client, form, word="other", skip_conflicts="on").status_code == 400
+    stopped = submit(client, form, word=backed_up.name)
+    assert re.search("Nothing was changed.*1 row of public.orders.*Skip conflicts", text(stopped))
+    assert backed_up.run(IDS) == [1, 2, 3, 4, 5, 6]
+    submit(client, stopped, word=backed_up.name, skip_conflicts="on")
+    assert backed_up.run(IDS) == [1, 3, 4, 5, 6]
 
 
 def test_repair_that_conflicts_stopped_lists_them_and_can_skip_them(backed_up):
@@ -227,6 +243,41 @@ def test_form_reads_a_time_in_the_chosen_zone_and_the_recovery_links_to_it(strea
     assert at.endswith(f"{moment:%S.%f}+09:00")
     page = finish(client, submit(client, form, at=at.removesuffix("+09:00")))
     assert "public.orders 1 0 0" in text(page)
+
+
+def test_form_with_two_sources_validates_only_the_selected_one(streamed):
+    (moment,) = streamed.run("SELECT clock_timestamp()")
+    streamed.mistake("DELETE FROM orders WHERE id = 2")
+    stored_backup(streamed.database, streamed.server.storage)
+    client = browser(streamed.user)
+    form = client.get(NEW, {"database": streamed.database.pk})
+    assert "Time: This field is required" in text(submit(client, form, backup="x"))
+    refused = submit(client, form, source="backup", backup="x", at="never", timezone="")
+    assert set(refused.context["form"].errors) == {"backup", "tables"}
+    assert fields(refused)["at"] == ["never"]
+    sent = submit(client, form, backup="x", at=format_time(moment), tables="orders")
+    assert "public.orders 1 0 0" in text(finish(client, sent))
+
+
+def test_invalid_values_in_the_query_or_a_form_cause_no_server_error_or_markup(streamed):
+    server, now = streamed.server.pk, format_time(streamed.run("SELECT clock_timestamp()")[0])
+    transaction = streamed.mistake("DELETE FROM orders WHERE id = 2")
+    backup, client = stored_backup(streamed.database, streamed.server.storage), browser(streamed.user)
+    queries = (
+        {"server": server, "transaction": transaction},
+        {"server": server, "at": now, "source_database": "shop", "table": "orders", "column": "note"},
+        {"backup": backup.pk, "database": streamed.database.pk, "like": "", "table": "orders"},
+    )
+    forms = [client.get(NEW, query) for query in queries]
+    forms.append(client.get(link(finish(client, submit(client, forms[0])), "Apply")))
+    for value in ("", "\0", "9" * 5000, "0001-01-01 00:00+23:00", "\u202e\r\n%s{}", TEXT):
+        answers = [client.get(NEW, query | {name: value}) for query in queries for name in query]
+        for form in forms:
+            names = (*fields(form), "keep_columns", "keep_tables", "private_key")
+            answers += [submit(client, form, **{"step": "preview", name: value}) for name in names]
+        for answer in answers:
+            assert answer.status_code < 500
+            assert injected_markup(answer.content.decode()) == []
 
 
 @pytest.mark.parametrize("query", ["transaction=1-0-3", "at=2026-01-01T00:00Z&source_database=shop"])

@@ -171,7 +171,9 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
     ) -> Any:
         event = self.get_or_404(request, object_id)
         user = current_user(request)
-        title = rows.describe_event(event.action, event.object_type, event.object_name, event.username)
+        title = rows.describe_event(
+            event.action, event.object_type, event.object_name, event.username, event.detail
+        )
         return render_page(
             self, request, "activityevent/change_form.html", title,
             event=event, object_label=rows.type_label(event.object_type),

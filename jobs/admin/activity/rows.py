@@ -15,6 +15,7 @@ from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
 from jobs.admin.restores.selection import job_title
+from jobs.audit import JOB_KIND_KEY
 from jobs.history.feed.filters import EntryKind
 from jobs.history.feed.query import FeedEntry
 from jobs.models.history import DRILL, PREVIEW, REPAIR
@@ -121,7 +122,7 @@ MODE_PHRASES = {
     "existing": "into an existing database",
 }
 # Keys of an event's `detail` that are not listed as plain name and value pairs.
-UNLISTED_KEYS = {"changed", "values"}
+UNLISTED_KEYS = {"changed", "values", JOB_KIND_KEY}
 
 
 @dataclass(frozen=True)
@@ -150,7 +151,7 @@ class FeedRow:
         entry, facts = self.entry, self.entry.facts
         if entry.kind is EntryKind.CHANGE:
             action, kind, by = (_text_fact(facts, name) for name in ("action", "type", "by"))
-            return describe_event(action, kind, entry.name, by)
+            return describe_event(action, kind, entry.name, by, facts.get("detail"))
         job_kind, target = entry.job_kind, _text_fact(facts, "target")
         if entry.kind is EntryKind.MIGRATION:
             subject = JobSubject(job_kind, target or "a URL", _text_fact(facts, "target_name"), entry.name)
@@ -261,14 +262,18 @@ def _datetime_fact(facts: dict[str, Any], name: str) -> datetime | None:
     return parse_datetime(text) if isinstance(text, str) else None
 
 
-def describe_event(action: str, kind: str, name: str, by: str) -> str:
+def describe_event(action: str, kind: str, name: str, by: str, detail: object = None) -> str:
     """Describe an audit event in one sentence, such as "ada changed the database shop"."""
     if action == LOCKED_OUT:
         return f"Login for {name} was blocked after too many failed attempts"
     if action == "lock out codes":
         return f"Authenticator codes for {name} were blocked after too many incorrect ones"
     verb = VERBS.get(action, f"({action})")
-    subject = name if action == "wipe" else _describe_object(type_label(kind), name)
+    if isinstance(detail, Mapping) and JOB_KIND_KEY in detail:
+        subject = f"the {detail[JOB_KIND_KEY]} of {name}"
+        verb = "dropped the saved rows of" if action == "drop kept" else verb
+    else:
+        subject = name if action == "wipe" else _describe_object(type_label(kind), name)
     phrase = verb.replace("{}", subject) if "{}" in verb else f"{verb} {subject}"
     actor = by or ("Single sign-on" if action in SSO_ACTIONS else "A pgbr command")
     return f"{actor} {phrase}".strip()
