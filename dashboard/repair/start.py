@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from django.http import HttpRequest
+from django.http import Http404, HttpRequest
 from django.utils import timezone
 
 from dashboard.pitr.recovery_form import name_on_server
@@ -19,7 +19,7 @@ from jobs.admin.restores.forms import only_database_id
 from jobs.admin.restores.source import MAX_ALTERNATIVES, SourceDisplay
 from jobs.catalog.backup_queries import good_backups
 from jobs.db.sql import sanitize_text
-from jobs.errors import NotFound, ServiceError
+from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database, PitrServer, RestoreJob
 from jobs.models.history import BASE_BACKUPS
 from jobs.pitr.recovery.times import parse_time
@@ -28,7 +28,6 @@ from jobs.pitr.transactions import Transaction, TransactionId, find_transaction
 from jobs.processors.request_limits import inspection_limit
 from jobs.repair.order import recorded_order
 from jobs.restore.enqueue import require_dump
-from jobs.util.text import uuid_or_none
 
 
 @dataclass(frozen=True)
@@ -42,7 +41,7 @@ class Start:
 
 
 def read_start(request: HttpRequest) -> Start:
-    """Read the query string, which never has row values. Raises `ServiceError`.
+    """Read the query string, which never has row values. Raises `ServiceError` or `Http404`.
 
     It has `like` (an earlier job), `backup`, `database`, or `server` with `transaction` or with `at` and
     `source_database`. Any `table` and `column` are filled in.
@@ -58,9 +57,9 @@ def read_start(request: HttpRequest) -> Start:
         database = requested_row(request, "database", Database) or (backup.database if backup else None)
         return _of_database(request, database, backup, initial)
     require_superuser(current_user(request))
-    server = PitrServer.objects.filter(pk=uuid_or_none(asked["server"])).first()
+    server = requested_row(request, "server", PitrServer)
     if server is None:
-        raise NotFound("The server was not found. Its recovery data may have been deleted.")
+        raise Http404("There is no such server.")
     if "transaction" in asked:
         return _of_transaction(request, server, asked["transaction"], {})
     name = asked.get("source_database", "")
@@ -100,8 +99,10 @@ def _of_database(
         owner_id, name = backup.user_id, backup.database_name
     elif database is not None:
         owner_id, name = database.user_id, database.name
+    elif request.GET:
+        raise Http404("There is no such database, backup or job.")
     else:
-        raise NotFound("Select the database or the backup whose rows you want to repair.")
+        raise ServiceError("Select the database or the backup whose rows you want to repair.")
     rows = good_backups(BackupJob.objects.filter(user_id=owner_id, database_name=name)).exclude(BASE_BACKUPS)
     newest = rows.defer("log").order_by("-completed_at")[:MAX_ALTERNATIVES]
     backups = [each for each in newest if SourceDisplay(each).format != "plain"]

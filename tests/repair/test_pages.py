@@ -89,7 +89,7 @@ def test_another_account_cannot_open_a_preview_or_its_source(backed_up, other_us
     assert eve.get(link(page, "Apply")).status_code == 404
     queries = (f"backup={backed_up.backup.pk}", f"database={backed_up.database.pk}")
     for address in (link(page, "Preview again"), *(f"{NEW}?{query}" for query in queries)):
-        assert eve.get(address).url == reverse("start-restore")
+        assert eve.get(address).status_code == 404
 
 
 def test_repair_needs_the_typed_name_and_reads_as_a_repair_in_lists(backed_up):
@@ -109,7 +109,7 @@ def test_repair_needs_the_typed_name_and_reads_as_a_repair_in_lists(backed_up):
         assert f"Repair preview of {name}" in listed
         assert "changed rows kept for Undo" in listed
     assert "viewed the sample rows of the repair preview of shop" in listed
-    assert "repair preview" in text(client.get("/admin/"))
+    assert f"Repair preview: {name}" in text(client.get("/admin/"))
     assert "has already applied this preview" in text(client.get(link(page, "Apply")))
 
     for step, word, ids in (
