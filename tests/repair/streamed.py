@@ -18,7 +18,7 @@ from pathlib import Path
 import psycopg
 
 from jobs.host import scratch
-from jobs.pgtools.wal.lsn import format_lsn, parse_lsn
+from jobs.pgtools.wal.lsn import parse_lsn
 from jobs.pitr.transactions.summary import TransactionId
 from jobs.processors.control import JobControl
 from jobs.repair.transaction.changes import transaction_changes
@@ -72,18 +72,9 @@ class Streamed(Protected):
     def id_of(self, xid: int, since_lsn: int) -> TransactionId:
         """Return the ID of a transaction that committed after `since_lsn`, on the followed timeline."""
         commit = rf"tx: +{xid}, lsn: (\S+), .*desc: COMMIT |lsn: (\S+), .*desc: COMMIT_PREPARED {xid}:"
-        found = re.search(commit, self.waldump(since_lsn, "Transaction"))
+        found = re.search(commit, waldump(self, since_lsn, "Transaction"))
         assert found
         return TransactionId(self.follower.timeline, parse_lsn(found[1] or found[2]), xid)
-
-    def waldump(self, since_lsn: int, manager: str) -> str:
-        """Return pg_waldump's lines for one resource manager, from shortly before `since_lsn` on."""
-        start = max(since_lsn - since_lsn % 8192 - 8192, since_lsn - since_lsn % self.follower.size)
-        return tools_of(self.source).run(
-            "pg_waldump", f"--path={self.source.cluster.data / 'pg_wal'}", f"--rmgr={manager}",
-            f"--timeline={self.follower.timeline}", f"--start={format_lsn(start)}",
-            f"--end={format_lsn(flushed_lsn(self.source))}", account=None,
-        ).stdout  # fmt: skip
 
     def snapshot(self, database: str = sources.SHOP) -> dict[int, Counter[bytes]]:
         """Return the rows of each logged table and partition tree as COPY's lines, by OID."""
@@ -117,6 +108,13 @@ class Streamed(Protected):
                 for side in SIDES
             )
         return Found(replace(changes, folder=Path()), old, new)
+
+
+def waldump(shop: Protected, since_lsn: int, manager: str) -> str:
+    """Return pg_waldump's lines for one resource manager, from the segment of `since_lsn` on."""
+    # Unless segments are named, pg_waldump may take their size from one that is still empty.
+    segments = (str(shop.follower.segment(lsn)) for lsn in (since_lsn, flushed_lsn(shop.source) - 1))
+    return tools_of(shop.source).run("pg_waldump", f"--rmgr={manager}", *segments, account=None).stdout
 
 
 def current_xid(conn: psycopg.Connection) -> int:

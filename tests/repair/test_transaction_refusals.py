@@ -64,7 +64,7 @@ def test_refusals_that_the_wal_shows_come_before_the_replay(shop, no_replay):
         f"{DELETE}; CREATE TABLE pgbr_undo_0123456789ab (state text)": "own repairs.*undo_restore",
         "INSERT INTO cache VALUES (1); SELECT pg_logical_emit_message(true, '', '')": "no changed rows",
         "SELECT FROM orders FOR UPDATE": "no changed rows",
-        "COMMENT ON TABLE orders IS 'x'": "no changed rows",
+        "ALTER TABLE drafts DROP id": "no changed rows.*columns back.*enqueue_repair --at",
     }
     transactions = {shop.commit(statements): message for statements, message in refusals.items()}
     real = shop.commit(DELETE)

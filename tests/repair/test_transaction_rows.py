@@ -13,7 +13,7 @@ from jobs.restore.rows.changes import ChangedColumn
 from tests.pitr import base_backups
 from tests.pitr.indexing import flushed_lsn
 from tests.pitr.recovering import shared_source
-from tests.repair.streamed import Streamed, assert_explains, current_xid
+from tests.repair.streamed import Streamed, assert_explains, current_xid, waldump
 from tests.servers import TestServer
 from tests.waiting import until
 
@@ -186,7 +186,7 @@ def test_prepared_transaction_from_before_the_base_backup_is_found_without_forge
         other.execute("INSERT INTO items VALUES (5, 'winner'); SELECT pg_advisory_unlock(1)")
         pending.result()
         # This imitates one of its own records, with a real header, but for another row.
-        (real, *_) = re.findall(rf"rmgr: Heap .*tx: +{xid},.*desc: DELETE.*", shop.waldump(since, "Heap"))
+        (real, *_) = re.findall(rf"rmgr: Heap .*tx: +{xid},.*desc: DELETE.*", waldump(shop, since, "Heap"))
         forged = "\n" + re.sub(r"(off:? )1\b", r"\g<1>2", " ".join(real.split())) + "\n"
         other.execute("SELECT pg_logical_emit_message(false, %s, 'x')", [forged])
         conn.execute("SELECT pg_logical_emit_message(true, %s, repeat('x', 20000))", [forged])
@@ -195,7 +195,7 @@ def test_prepared_transaction_from_before_the_base_backup_is_found_without_forge
         shop.admin("CHECKPOINT")
         other.execute(sql.SQL("COMMIT PREPARED {}").format(forged))
 
-    assert re.search("desc: DELETE .*flags:? 0x08", shop.waldump(since, "Heap"))
+    assert re.search("desc: DELETE .*flags:? 0x08", waldump(shop, since, "Heap"))
     found = shop.find(shop.id_of(xid, since))
 
     assert found.pairs("items") == Counter(

@@ -26,7 +26,7 @@ UPDATED = Counter([(b"1\tfirst", b"1\tsecond")])
 
 @pytest.fixture(scope="module")
 def source() -> Iterator[TestServer]:
-    with shared_source(18) as server:
+    with shared_source(14) as server:  # From 17 on, a setting disables event triggers.
         yield server
 
 

@@ -117,7 +117,7 @@ def _find_rows(
     if any(reader.definitions.values()):
         raise refusals.Irreversible(refusals.DEFINITIONS)
     if not reader.tables:
-        raise refusals.no_rows(commit)
+        raise refusals.Irreversible(refusals.NO_ROWS)
     return reader
 
 
@@ -169,7 +169,7 @@ def _read_side(
     reader: RowReader, recovered: Recovered, database_oid: int, side: Side, control: JobControl
 ) -> None:
     if (name := recovered.databases.get(database_oid)) is None:
-        raise refusals.Irreversible("changed no database of a user")
+        raise refusals.Irreversible("changed only a template or the catalogs of the whole server")
     try:
         with as_job_failure(control):
             with_extensions(recovered, name, partial(reader.read, recovered.server, name, side))

@@ -11,6 +11,7 @@ from pgbr.invocation import command
 
 DEFINITIONS = "changed definitions"
 LARGE_OBJECTS = "wrote large objects"
+NO_ROWS = "left no changed rows in any table that is not a catalog, temporary, unlogged or foreign"
 # Files keep these numbers until they are rewritten. After that, only the recovered server knows them.
 LARGE_OBJECT_FILES = {2613, 2995}
 FIRST_USER_FILE = 16384
@@ -35,14 +36,7 @@ def require_only_rows(server: PitrServer, commit: Commit, steps: Steps) -> None:
     if numbers & LARGE_OBJECT_FILES:
         raise Irreversible(LARGE_OBJECTS)
     if max(numbers, default=0) < FIRST_USER_FILE:
-        raise no_rows(commit)
-
-
-def no_rows(commit: Commit) -> JobFailed:
-    return JobFailed(
-        f"The transaction {commit.transaction} left no changed rows in any table, so there is nothing to "
-        "revert. Changes to definitions, and to unlogged, temporary or foreign tables, do not count."
-    )
+        raise Irreversible(NO_ROWS)
 
 
 def refusal(commit: Commit, reason: str) -> JobFailed:

@@ -64,7 +64,7 @@ COPY = """
 COPY (
     SELECT p.lsn - '0/0'%s FROM positions p,
         LATERAL (SELECT xmin, * FROM ONLY %s WHERE ctid = p.tid OFFSET 0) t
-    WHERE p.file = %L AND (t.xmin IN (TABLE xids)) IS %s
+    WHERE p.file = %L AND (NOT %s OR t.xmin IN (TABLE xids))
 ) TO %L (ENCODING %L)
 """
 COPY_STATEMENT = f"""
@@ -157,7 +157,7 @@ class RowReader:
             partitions.append(relation.oid)
 
     def _copy(self, session: Session, relation: Relation, side: Side, expected: int, spool: Path) -> None:
-        """Append a relation's rows to its root's file. Only the new rows may be the transaction's own."""
+        """Append a relation's rows to its root's file. New rows must have one of the transaction's IDs."""
         parameters = {
             "copy": COPY,
             "root": relation.root,
