@@ -139,6 +139,7 @@ class Transaction(BaseModel):
     database: str | None
     tables: list[TableChanges]
     exact: bool = Field(description="If false, it may have changed more rows and tables.")
+    by_pgbr: bool = Field(description="It was a repair, a table restore or an Undo.")
     dropped_columns: list[DroppedColumn] = Field([], description="Present only if it dropped columns.")
 
 

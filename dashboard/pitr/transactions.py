@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -22,7 +22,8 @@ from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
 from jobs.admin.common.views import USER_ERRORS
 from jobs.errors import InvalidValue, ServiceError
-from jobs.models import PitrServer, RecoveryPoint
+from jobs.models import PitrServer, RecoveryPoint, RestoreJob
+from jobs.models.history import REPAIR, Status
 from jobs.pitr.large_transactions import LARGE_ROWS, large_transactions
 from jobs.pitr.recovery.times import parse_time
 from jobs.pitr.transactions.search import Listing, Query, list_transactions
@@ -39,11 +40,13 @@ class TransactionRow:
     """A transaction and the URLs of its repairs, which it has only if a window contains it.
 
     One that changed definitions cannot be reverted, so `columns` then has a URL for each dropped column.
+    One of pgbr's own has its job's Undo instead. `reverted_url` leads to the repair that has reverted it.
     """
 
     transaction: Transaction
     revert_url: str
     columns: list[tuple[DroppedColumn, str]]
+    reverted_url: str = ""
 
     @property
     def url(self) -> str:
@@ -53,7 +56,9 @@ class TransactionRow:
     def event(self) -> Event:
         each = self.transaction
         only_inserts = not each.dropped_columns and all(table.rows == table.inserted for table in each.tables)
-        return Event(each.time, each.summary, self.url, "transaction", is_routine=only_inserts)
+        return Event(
+            each.time, each.summary, self.url, "transaction", is_routine=only_inserts or each.by_pgbr
+        )
 
 
 def notable_transactions(server: PitrServer) -> list[Transaction]:
@@ -67,13 +72,25 @@ def notable_transactions(server: PitrServer) -> list[Transaction]:
 
 
 def transaction_rows(
-    server: PitrServer, chains: list[Chain], transactions: Iterable[Transaction]
+    server: PitrServer, chains: list[Chain], transactions: Sequence[Transaction]
 ) -> list[TransactionRow]:
+    repairs = RestoreJob.objects.filter(
+        mode=REPAIR,
+        status=Status.COMPLETED,
+        undone_at=None,
+        recovery__server_id=str(server.pk),
+        repair__transaction__in=[str(each.id) for each in transactions],
+    )
+    reverted = dict(repairs.values_list("repair__transaction", "pk"))
+
     def url(**query: object) -> str:
         return f"{reverse('repair-new')}?{urlencode({'server': server.pk, **query})}"
 
     def row(each: Transaction) -> TransactionRow:
-        if not is_recoverable(chains, RecoveryPoint(timeline=each.id.timeline, stop_lsn=each.id.commit_lsn)):
+        if job_id := reverted.get(str(each.id)):
+            return TransactionRow(each, "", [], reverse("admin:jobs_restorejob_change", args=[job_id]))
+        position = RecoveryPoint(timeline=each.id.timeline, stop_lsn=each.id.commit_lsn)
+        if each.by_pgbr or not is_recoverable(chains, position):
             return TransactionRow(each, "", [])
         source = {"at": each.just_before.isoformat(), "source_database": each.database_name}
         columns = [

@@ -31,6 +31,12 @@ class Migration(migrations.Migration):
                     "is_exact",
                     models.BooleanField(default=True, help_text="Otherwise, the counts are lower bounds."),
                 ),
+                (
+                    "by_pgbr",
+                    models.BooleanField(
+                        default=False, help_text="It was a repair, a table restore or an Undo."
+                    ),
+                ),
                 ("rows", models.BigIntegerField(help_text="The rows that it inserted, updated or deleted.")),
                 ("lost_rows", models.BigIntegerField(help_text="The rows that it updated or deleted.")),
                 (

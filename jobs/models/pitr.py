@@ -280,6 +280,7 @@ class LargeTransaction(ServerRow):
     tables = models.JSONField(default=list)
     dropped_columns = models.JSONField(default=list)
     is_exact = models.BooleanField(default=True, help_text="Otherwise, the counts are lower bounds.")
+    by_pgbr = models.BooleanField(default=False, help_text="It was a repair, a table restore or an Undo.")
     rows = models.BigIntegerField(help_text="The rows that it inserted, updated or deleted.")
     lost_rows = models.BigIntegerField(help_text="The rows that it updated or deleted.")
     is_drastic = models.BooleanField(help_text="It dropped a column, or changed most of a table.")

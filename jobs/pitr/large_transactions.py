@@ -56,6 +56,7 @@ def manifest_entries(file: WalFile, new: Iterable[LargeTransaction]) -> list[dic
             "tables": row.tables,
             "dropped_columns": row.dropped_columns,
             "exact": row.is_exact,
+            "by_pgbr": row.by_pgbr,
         }
         if (size := size + len(json.dumps(entry))) > MAX_MANIFEST_CHARACTERS:
             break

@@ -175,6 +175,7 @@ def _transaction(content: Mapping[str, Any]) -> Transaction:
         tuple(tables),
         tuple(columns),
         content["exact"] is True,
+        content["by_pgbr"] is True,
     )
 
 

@@ -13,7 +13,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from jobs.errors import ServiceError
-from jobs.models import LargeTransaction, NotificationTarget, WalFile
+from jobs.models import LargeTransaction, NotificationTarget, RestoreJob, WalFile
 from jobs.models.notification import usual_kinds
 from jobs.pitr import large_transactions
 from jobs.pitr.retention import prune
@@ -156,6 +156,18 @@ def test_server_page_keeps_an_accident_and_a_dropped_column_in_view_among_later_
     assert len(links(everything, "Revert")) == 101
     refused = client.post(reverse("pitr-transactions", args=[server.pk]), {"table": "nothing"})
     assert (refused.status_code, b"knows no table" in refused.content) == (400, True)
+
+
+def test_server_page_offers_no_revert_for_a_repair_or_for_what_it_reverted(server, superuser):
+    save(server, transaction(22), transaction(23, BATCH, by_pgbr=True))
+    source = {"recovery": {"server_id": str(server.pk)}, "repair": {"transaction": str(transaction(22).id)}}
+    times = dict.fromkeys(("created_at", "started_at", "completed_at"), day(23))
+    job = RestoreJob.objects.create(user=superuser, mode="repair", status="completed", **source, **times)
+    client, path = browser(superuser), reverse("pitr-transactions", args=[server.pk])
+    page = client.get(path).content.decode()
+    assert (links(page, "Revert"), f'{job.pk}/change/">Reverted' in page) == ([], True)
+    RestoreJob.objects.update(undone_at=day(24))
+    assert len(links(client.get(path).content.decode(), "Revert")) == 1
 
 
 @pytest.mark.django_db(transaction=True)

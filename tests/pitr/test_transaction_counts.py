@@ -96,6 +96,7 @@ def test_cascading_delete_is_counted_by_table_and_small_transactions_are_not_sto
         "time": found.time.isoformat(),
         "database": "shop",
         "exact": True,
+        "by_pgbr": False,
         "tables": [
             {"name": f"{watched.schema}.orders", "inserted": 0, "updated": 0, "deleted": 121},
             {"name": f"{watched.schema}.order %items.ä", "inserted": 0, "updated": 0, "deleted": 1320},
@@ -258,6 +259,15 @@ def test_undo_tables_temporary_databases_and_metadata_tables_are_not_listed(watc
     monkeypatch.setattr(naming, "fetch_rows", watched.conn.execute)
     watched.take_over()
     assert not watched.found("DELETE FROM job_queue")
+
+
+def test_repair_is_labeled_as_pgbrs_and_not_marked_as_a_mass_change(watched):
+    journal = "CREATE TABLE pgbr_undo_0123456789ab AS SELECT 1"
+    (found,) = watched.found("ANALYZE orders", f"{journal}; UPDATE orders SET note = 'old'")
+    assert (found.summary, found.changed_most) == (
+        f"a pgbr job updated 1,000 rows in {watched.schema}.orders",
+        False,
+    )
 
 
 def test_database_that_cannot_be_read_is_listed_with_file_numbers(watched):

@@ -75,11 +75,12 @@ class Namer:
         is_most: Callable[[int, Counter[str]], bool] = lambda _oid, _rows: False,
     ) -> Transaction:
         """Return a transaction with its tables in the order of their first change, so cascades come last."""
+        by_pgbr = any(self._is_undo(self._tables[file]) for file in changes.files if file in self._tables)
         tables = []
         for oid, rows in self.counts(changes).items():
             schema, table = self.name_of(oid) if oid > 0 else ("", f"unknown table in file {-oid}")
             counts = rows["inserted"], rows["updated"], rows["deleted"]
-            tables.append(TableCounts(schema, table, *counts, is_most(oid, rows)))
+            tables.append(TableCounts(schema, table, *counts, not by_pgbr and is_most(oid, rows)))
         kept = set(sorted(tables, key=lambda each: (each.most, each.rows))[-MAX_LISTED:])
         columns = self.dropped_columns(changes)
         return Transaction(
@@ -90,6 +91,7 @@ class Namer:
             tuple(each for each in tables if each in kept),
             tuple(columns[:MAX_LISTED]),
             changes.is_exact and max(len(tables), len(columns)) <= MAX_LISTED,
+            by_pgbr,
         )
 
     def _is_loading(self, changes: RowChanges) -> bool:
@@ -100,9 +102,11 @@ class Namer:
         return is_restoring and all(rows.keys() == {"inserted"} for rows in changes.files.values())
 
     def _is_own(self, oid: int) -> bool:
+        return self._is_undo(oid) or self.known.tables[oid].name in self._metadata_tables
+
+    def _is_undo(self, oid: int) -> bool:
         schema, table = self.name_of(oid)
-        is_undo = re.fullmatch(NAME, schema) or re.fullmatch(TABLE_NAME, table, re.DOTALL)
-        return bool(is_undo) or table in self._metadata_tables
+        return bool(re.fullmatch(NAME, schema) or re.fullmatch(TABLE_NAME, table, re.DOTALL))
 
     @cached_property
     def _metadata_tables(self) -> set[str]:

@@ -81,7 +81,10 @@ class DroppedColumn:
 
 @dataclass(frozen=True)
 class Transaction:
-    """A committed transaction. Unless `is_exact`, it may have changed more than `tables` says."""
+    """A committed transaction. Unless `is_exact`, it may have changed more than `tables` says.
+
+    `by_pgbr` says that it was a repair, a table restore or an Undo, which all write to an undo table.
+    """
 
     id: TransactionId
     time: datetime
@@ -90,6 +93,7 @@ class Transaction:
     tables: tuple[TableCounts, ...] = ()
     dropped_columns: tuple[DroppedColumn, ...] = ()
     is_exact: bool = True
+    by_pgbr: bool = False
 
     @classmethod
     def from_row(cls, row: LargeTransaction) -> Transaction:
@@ -101,6 +105,7 @@ class Transaction:
             tuple(TableCounts(**each) for each in row.tables),
             tuple(DroppedColumn(**each) for each in row.dropped_columns),
             row.is_exact,
+            row.by_pgbr,
         )
 
     def to_row(self, server: PitrServer) -> LargeTransaction:
@@ -113,6 +118,7 @@ class Transaction:
             tables=[asdict(each) for each in self.tables],
             dropped_columns=[asdict(each) for each in self.dropped_columns],
             is_exact=self.is_exact,
+            by_pgbr=self.by_pgbr,
             rows=self.rows,
             lost_rows=sum(each.updated + each.deleted for each in self.tables),
             is_drastic=bool(self.dropped_columns) or self.changed_most,
@@ -136,7 +142,8 @@ class Transaction:
         """A phrase such as "deleted 1,204 rows from orders and 3,310 from order_items"."""
         dropped = [f"dropped {format_names(map(str, self.dropped_columns))}"] if self.dropped_columns else []
         phrases = dropped + [phrase for verb in VERBS if (phrase := self._phrase(verb))]
-        return "; ".join(phrases) or "changed no rows of a known table"
+        text = "; ".join(phrases) or "changed no rows of a known table"
+        return f"a pgbr job {text}" if self.by_pgbr else text
 
     def _phrase(self, verb: str) -> str:
         found = [(rows, _short_name(each)) for each in self.tables if (rows := getattr(each, verb))]
@@ -165,6 +172,7 @@ class Transaction:
             "database": self.database_name or None,
             "tables": tables,
             "exact": self.is_exact,
+            "by_pgbr": self.by_pgbr,
             **({"dropped_columns": columns} if columns else {}),
         }
 
