@@ -132,7 +132,7 @@ class Case:
 
 
 class SmallSource(Streamed):
-    """Each revert unpacks the server, copies it and starts it several times, so it is as small as possible."""
+    """Each revert unpacks, copies and starts the server several times, so it is as small as possible."""
 
     def __init__(self, source: servers.TestServer, user: User, folder: Path) -> None:
         source.stop("fast")
@@ -153,11 +153,6 @@ class SmallSource(Streamed):
     def follow(self) -> None:
         self.follower = Follower(self.source, self.folder, size=SEGMENT_BYTES)
         self.follower.lsn -= self.follower.lsn % SEGMENT_BYTES
-
-    def waldump(self, since_lsn: int, manager: str) -> str:
-        # Unless segments are named, pg_waldump may take their size from one that is still empty.
-        segments = (str(self.follower.segment(lsn)) for lsn in (since_lsn, flushed_lsn(self.source)))
-        return tools_of(self.source).run("pg_waldump", f"--rmgr={manager}", *segments, account=None).stdout
 
     def back_up_again(self) -> None:
         self.admin("VACUUM")

@@ -13,8 +13,8 @@ from tests.repair.drawn.model import COUNTS, Change, Prediction, Snapshot, predi
 from tests.repair.drawn.tables import SCHEMA, snapshot
 
 DEFINITIONS = """
-SELECT concat_ws(' ', relname, tgname, tgenabled) FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid
-WHERE relnamespace = 'public'::regnamespace
+SELECT concat_ws(' ', pg_get_triggerdef(t.oid), tgenabled) FROM pg_trigger t
+JOIN pg_class c ON c.oid = tgrelid WHERE relnamespace = 'public'::regnamespace
 UNION ALL
 SELECT concat_ws(' ', conname, oid, convalidated) FROM pg_constraint
 WHERE connamespace = 'public'::regnamespace

@@ -145,9 +145,6 @@ class Statements:
 
     def _set(self, table: str, values: Row, where: str) -> str:
         terms = [f"{quote(name)} = {_literal(value)}" for name, value in values.items()]
-        if table == "events" and "region" in values:
-            # PostgreSQL moves a row to another partition by deleting it and inserting a new one.
-            terms.append(f"uid = CASE region WHEN '{values['region']}' THEN uid ELSE nextval('uids') END")
         return f"UPDATE {quote(table)} SET {', '.join(terms)} WHERE {self._some_duplicates(table, where)}"
 
     def _where(self, table: str) -> str:
