@@ -165,6 +165,24 @@ def indexing(result: Result) -> list[str]:
     ]
 
 
+def repair(result: Result) -> list[str]:
+    lines, (ratio,) = _rows(result, "Deleted rows"), _rows(result, "Ratios")
+    rows = [
+        [f"{row['rows']:,}", row["way"], f"{row['seconds']:.1f} s", f"{row['blocked']:.2f} s", row["peak"]]
+        for row in lines
+    ]
+    return [
+        "A `DELETE` emptied a table with a primary key, a second index and a foreign key. pgbr reverted it, "
+        "and recovered the table to just before it from the same base backup. Meanwhile, a writer inserted "
+        "rows one by one and timed its longest wait. Memory is the peak of a new worker that also streams "
+        f"the WAL, without the temporary server. At the largest size, each method ran "
+        f"{result['facts']['rounds']} times on PostgreSQL {result['facts']['server']}.",
+        markdown(["Deleted rows", "Method", "Time", "Writer blocked", "Worker memory (MB)"], rows),
+        f"For {lines[-1]['rows']:,} rows, the ratio of the revert's time to the recovery's was "
+        f"{_ratio(ratio)}.",
+    ]
+
+
 def idle(result: Result) -> list[str]:
     rows = [[row["what"].capitalize(), row["MB"], row["cpu"]] for row in _rows(result, "Idle")]
     rows.append(["Total", round(sum(row[1] for row in rows), 1), round(sum(row[2] for row in rows), 2)])
@@ -291,6 +309,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "tables": ("Many tables", tables),
     "pitr": ("Point-in-time recovery", pitr),
     "indexing": ("Finding transactions", indexing),
+    "repair": ("Reverting a transaction", repair),
     "storages": ("Azure and SFTP", storages),
     "idle": ("Idle memory and CPU", idle),
     "memory": ("Memory during jobs", memory),

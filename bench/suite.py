@@ -55,6 +55,7 @@ SUITE = (
     Bench("api", "bench.api", "Waiting API clients", full=("--rounds", "15")),
     Bench("pitr", "bench.pitr", "Point-in-time recovery", full=(*FIVE_ROUNDS, "--seconds", "300")),
     Bench("indexing", "bench.indexing", "Counting rows", full=("--transactions", "500000")),
+    Bench("repair", "bench.repair", "Reverting a transaction", full=FIVE_ROUNDS),
     Bench("storages", "bench.storages", "Azure and SFTP", full=(*FIVE_ROUNDS, "--size", "1600")),
     Bench("idle", "bench.idle", "Idle", quick=("--seconds", "30"), full=("--seconds", "300")),
 )
