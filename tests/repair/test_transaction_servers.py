@@ -149,6 +149,28 @@ def test_long_update_chains_and_many_partitions_are_paired(shop):
     )
 
 
+def test_logical_and_compressed_wal_is_read(transactional_db, superuser, tmp_path):
+    with shared_source(18) as source:
+        sources.configure(source, wal_level="logical", wal_compression="pglz")
+        shop = Streamed(source, superuser, tmp_path)
+        shop.run(
+            "CREATE TABLE t AS SELECT generate_series(1, 300) AS id; ALTER TABLE t REPLICA IDENTITY FULL"
+        )
+        shop.back_up()
+        before = shop.snapshot()
+        with shop.connect() as conn:
+            conn.execute("SAVEPOINT kept")
+            with conn.cursor().copy("COPY t FROM STDIN") as copy:
+                copy.write("-1\n-2\n-3\n")
+            conn.execute("UPDATE t SET id = 0 WHERE id IN (1, -1); DELETE FROM t WHERE id IN (2, -2)")
+            transaction = shop.finish(conn)
+
+        found = shop.find(transaction)
+
+        assert_explains(found, before, shop.snapshot())
+        assert found.pairs("t") == Counter([(b"1", b"0"), (b"2", None), (None, b"0"), (None, b"-3")])
+
+
 def test_records_that_span_segments_are_read(shop):
     with shop.connect() as conn:
         conn.execute(UPDATE)

@@ -57,10 +57,8 @@ def transaction_changes(
     Progress is saved to the history of `job`, if any. The temporary server is gone on return. Raise
     `JobFailed`, `HandBack` or `Stopped`.
     """
-    route, progress = (
-        control.retry_on_outage(partial(_plan, server, transaction_id, keys)),
-        Progress("reading WAL"),
-    )
+    route = control.retry_on_outage(partial(_plan, server, transaction_id, keys))
+    progress = Progress("reading WAL")
     with ExitStack() as stack:
         stack.enter_context(replay.as_recovery_failure(control, progress))
         if job is not None:
@@ -73,9 +71,7 @@ def transaction_changes(
         except refusals.Irreversible as reason:
             raise refusals.refusal(commit, str(reason)) from None
         except StartNotStored:
-            raise refusals.refusal(
-                commit, "began before the oldest WAL that is stored without a gap"
-            ) from None
+            raise refusals.refusal(commit, refusals.TOO_OLD) from None
         return _save(reader)
 
 

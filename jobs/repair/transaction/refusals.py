@@ -11,6 +11,7 @@ from pgbr.invocation import command
 
 DEFINITIONS = "changed definitions"
 LARGE_OBJECTS = "wrote large objects"
+TOO_OLD = "began before the oldest WAL that is stored without a gap"
 NO_ROWS = "left no changed rows in any table that is not a catalog, temporary, unlogged or foreign"
 # Files keep these numbers until they are rewritten. After that, only the recovered server knows them.
 LARGE_OBJECT_FILES = {2613, 2995}
