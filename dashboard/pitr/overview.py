@@ -106,7 +106,7 @@ class ServerView:
         return [PointRow(point, self._form_url(point)) for point in points]
 
     def chart(
-        self, period: str, rows: Iterable[PointRow], transactions: Iterable[TransactionRow]
+        self, period: str, rows: Iterable[PointRow], transactions: Iterable[TransactionRow] = ()
     ) -> WindowChart | None:
         """Return the chart of one of `PERIODS`, or None if there is no window."""
         if self.latest is None:
