@@ -74,10 +74,11 @@ def test_summary_names_the_first_tables_and_adds_up_the_others():
 def test_bulk_loading_stores_a_limited_number_an_hour_and_keeps_the_accident(server, call, monkeypatch):
     for module in (large_transactions, search):
         monkeypatch.setattr(module, "MAX_PER_HOUR", 3)
-    save(server, transaction(25.001))
+    hour = day(25).replace(minute=0)
+    save(server, replace(transaction(25.001), time=hour))
     assert "busy hour" not in call("list_transactions", "main").err
     for number in range(2, 9):
-        save(server, transaction(25 + number / 1000, BATCH))
+        save(server, replace(transaction(25 + number / 1000, BATCH), time=hour.replace(minute=number)))
     said = call("list_transactions", "main")
     assert (LargeTransaction.objects.count(), "busy hour" in said.err) == (3, True)
     assert "deleted 1,204 rows from orders" in said.out
