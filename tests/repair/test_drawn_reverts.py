@@ -81,10 +81,16 @@ class Case:
             "revert": self._revert,
             "undo": partial(self._switch, undo),
             "redo": partial(self._switch, redo),
+            "second undo": partial(self._switch, undo),
         }
+        skipped = []  # by the first Undo
         for name, attempt in attempts.items():
+            if name == "second undo" and not skipped:
+                break
+            changes = changes + skipped if name == "second undo" else changes
             self.writer.log += [f"-- {name} of these changes", *(f"-- {change}" for change in changes)]
-            expected = judge(self.session, changes, attempt)
+            expected = judge(self.session, changes, attempt, reverses=name != "revert")
+            skipped += [step.change for step in expected.conflicts if name == "undo"]
             outcomes.append(f"{name} {'refused, then skipped conflicts' if expected.conflicts else 'exact'}")
             if not (changes := expected.changes):
                 break

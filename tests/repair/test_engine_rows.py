@@ -200,7 +200,7 @@ def test_a_conflict_changes_nothing_and_skipping_it_keeps_the_later_rows(shop, c
     current = shop.state()
 
     assert reasons(shop.preview(changes)) == expected
-    with pytest.raises(HasConflicts, match=r"Nothing was changed.*--skip-conflicts") as refused:
+    with pytest.raises(HasConflicts, match="Nothing was changed") as refused:
         shop.repair(changes)
     assert reasons(refused.value.report) == expected
     assert shop.state() == current
@@ -272,6 +272,51 @@ def test_undo_does_not_cascade_into_rows_written_after_the_repair(shop):
     shop.reverse(skip_conflicts=True)
     assert shop.ask("SELECT id FROM customers ORDER BY 1") == [1, 3]
     assert shop.ask("SELECT id FROM orders ORDER BY 1") == [2, 5, 9]
+
+
+@pytest.mark.parametrize(
+    ("mistake", "later", "withdrawn"),
+    [
+        (
+            "DELETE FROM notes",
+            "UPDATE notes SET uid = -uid WHERE id = 1",
+            "UPDATE notes SET uid = 1 WHERE id = 1",
+        ),
+        (
+            "UPDATE orders SET total = 0",
+            "UPDATE orders SET total = 7 WHERE id = 1",
+            "UPDATE orders SET total = 1.50 WHERE id = 1",
+        ),
+        (
+            "INSERT INTO notes (id) VALUES (8), (9)",
+            "INSERT INTO notes (id) VALUES (8)",
+            "DELETE FROM notes WHERE id = 8",
+        ),
+    ],
+    ids=["delete", "update", "insert"],
+)
+def test_rows_that_an_undo_skipped_belong_to_the_next_undo(shop, mistake, later, withdrawn):
+    shop.run(STORE)
+    before = shop.state()
+    changes = shop.mistake(mistake)
+    damaged = shop.state()
+    shop.repair(changes)
+    shop.run(later)
+    assert shop.reverse(skip_conflicts=True).conflicts
+    shop.reverse()
+    shop.run(withdrawn)
+    assert shop.state() == before
+    for expected in (damaged, before):
+        shop.reverse()
+        assert shop.state() == expected
+
+
+def test_undo_that_would_skip_every_row_is_refused(shop):
+    shop.run(STORE)
+    shop.repair(shop.mistake("DELETE FROM notes"))
+    shop.run("UPDATE notes SET uid = -uid")
+    with pytest.raises(HasConflicts, match="No other row needs a change"):
+        shop.reverse(skip_conflicts=True)
 
 
 def test_a_chain_of_conflicts_that_is_too_long_is_refused(shop):

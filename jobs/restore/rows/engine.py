@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, replace
+from functools import partial
 
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.patterns import NamePattern
@@ -17,7 +18,7 @@ from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.processors.base import JobFailed
 from jobs.restore.rows import catalog, columns, summary
 from jobs.restore.rows.catalog import Reference
-from jobs.restore.rows.changes import SIDES, TEXT_SETTINGS, Changes, Side, TableChanges
+from jobs.restore.rows.changes import TEXT_SETTINGS, Changes, TableChanges
 from jobs.restore.rows.conflicts import find_conflicts
 from jobs.restore.rows.errors import ROLE_ADVICE, without_values
 from jobs.restore.rows.locks import lock_out_writers
@@ -25,14 +26,14 @@ from jobs.restore.rows.matching import match_rows
 from jobs.restore.rows.policy import Policy
 from jobs.restore.rows.report import HasConflicts, Report
 from jobs.restore.rows.staging import Staged, file_loader, stage
-from jobs.restore.rows.writing import undo_table, write_rows
+from jobs.restore.rows.writing import drop_undo_rows, load_undo_rows, write_rows
 from jobs.restore.tables import journal as journals
 from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.restore.tables.transaction import Transaction
 from jobs.restore.target.sessions import Session
-from jobs.util.text import format_names, quote_identifier
+from jobs.util.text import format_names
 
 # Compiling the large generated expressions takes longer than it saves.
 SETTINGS = f"{TEXT_SETTINGS}; SET jit = off; SET work_mem = '32MB'; SET default_statistics_target = 10"
@@ -40,6 +41,8 @@ RESTRICTED = """
 SELECT oid::bigint FROM pg_class WHERE relforcerowsecurity AND row_security_active(oid)
 AND COALESCE(pg_partition_root(oid), oid) = ANY (%s::oid[])
 """
+KEEP_ADVICE = "To keep the later values of a column and revert the rest of those rows, use `--keep-column`."
+SKIP_ADVICE = "To change only the rows without a conflict, use `--skip-conflicts`."
 
 
 def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, policy: Policy) -> Report:
@@ -85,12 +88,7 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
     state = journal.repair or {}
     earlier = [TableChanges.from_dict(table) for table in state["tables"]]
     policy = replace(policy, keep_columns=(*policy.keep_columns, *state["keep_columns"]))
-
-    def load(index: int, side: Side, destination: str) -> None:
-        typed = "".join(f", {quote_identifier(one.name)}::{one.type}" for one in earlier[index].columns)
-        source = undo_table(journal, index, side)
-        session.execute(f"INSERT INTO {destination} SELECT pgbr_n{typed} FROM {source}")  # noqa: S608
-
+    load = partial(load_undo_rows, session, journal, earlier)
     with without_values():
         session.execute(SETTINGS)
         tables = [stage(session, index, table, load) for index, table in enumerate(earlier)]
@@ -100,12 +98,13 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
         for staged in tables if journal.is_restored else ():
             columns.allow_nulls(session, staged)
         with _planned(session, tables, policy) as (references, report):
+            if not report.has_changes:  # Skipping all rows must not count as an Undo.
+                policy = replace(policy, skip_conflicts=False)
             report = _refuse_conflicts(session, tables, report, policy)
             kept = _write(session, tables, references, report, following)
             for staged in tables if journal.is_restored else ():
                 report.warnings.extend(columns.drop_emptied(session, staged))
-        for index in range(len(earlier)):
-            session.execute(f"DROP TABLE {', '.join(undo_table(journal, index, side) for side in SIDES)}")
+        drop_undo_rows(session, journal, len(earlier))
         kept = [replace(one, dropped=before.dropped) for one, before in zip(kept, earlier, strict=True)]
         report = replace(report, blocked_seconds=round(time.monotonic() - started, 3))
         return _save(session, following, kept, report, policy)[0]
@@ -187,11 +186,9 @@ def _refuse_conflicts(session: Session, tables: Sequence[Staged], report: Report
     if policy.skip_conflicts:
         skipped = f"Skipped {report.conflict_text}. Totals that triggers derive from these rows may be wrong."
         return _with_samples(session, tables, replace(report, warnings=[*report.warnings, skipped]))
-    advice = "To change only the other rows, use `--skip-conflicts`."
+    advice = SKIP_ADVICE if report.has_changes else "No other row needs a change."
     if any(conflict.columns for conflict in report.conflicts):
-        advice += (
-            " To keep the later values of a column and revert the rest of those rows, use `--keep-column`."
-        )
+        advice = f"{KEEP_ADVICE} {advice}"
     message = f"Nothing was changed, because of {report.conflict_text}. {advice}"
     raise HasConflicts(message, _with_samples(session, tables, report))
 

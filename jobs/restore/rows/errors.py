@@ -16,7 +16,10 @@ from jobs.restore.tables.transaction import LockTimeout
 # In these SQLSTATE classes, the first line of a message names only objects. Details often have values.
 NAMING_CLASSES = ("08", "0A", "23", "25", "2B", "3F", "40", "42", "53", "54", "55", "57", "58")
 LOCK_ERRORS = (errors.LockNotAvailable, errors.DeadlockDetected)
-ROLE_ADVICE = "Use `--role`, or `--into` with a database that has the credentials of such a role."
+ROLE_ADVICE = (
+    "Add the database to pgbr again with such a role's credentials, and select that with `--into`. If the "
+    "present role is a member of one, `--role` is enough."
+)
 
 
 def error_without_values(error: psycopg.Error) -> str:

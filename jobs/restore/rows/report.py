@@ -6,7 +6,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from jobs.processors.base import FailedAtTarget
-from jobs.util.text import format_names, pluralize
+from jobs.util.text import MAX_NAMES_SHOWN, join_first, pluralize
 
 MAX_SAMPLES = 20  # of each table, for its conflicts and for its other rows
 MAX_VALUE_CHARS = 500  # A sample's longer values are cut, and end in "…".
@@ -84,7 +84,7 @@ class Report:
     def conflict_text(self) -> str:
         """The number of rows with conflicts, and their tables and reasons."""
         total = pluralize(sum(conflict.rows for conflict in self.conflicts), "row")
-        return f"{total} with conflicts ({format_names(map(str, self.conflicts))})"
+        return f"{total} with conflicts ({join_first(list(map(str, self.conflicts)), MAX_NAMES_SHOWN, '; ')})"
 
     def as_dict(self) -> dict[str, Any]:
         """Return the counts as JSON, without warnings and samples."""

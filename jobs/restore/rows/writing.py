@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import product
 
 from psycopg import sql
 
@@ -22,13 +24,16 @@ from jobs.util.text import quote_identifier
 SAME_ROW = "(t.tableoid, t.ctid) = (p.pgbr_leaf, p.pgbr_tid)"
 
 
-def undo_key(journal: Journal, index: int, side: Side) -> tuple[str, str]:
-    """Return the table that holds one side of the changes that the journal's generation made."""
-    return journal.schema, f"{journal.name}_{journal.generation}_{index + 1}_{side}"
+def undo_key(journal: Journal, index: int, side: Side, *, skipped: bool = False) -> tuple[str, str]:
+    """Return the table that holds one side of the changes that the journal's generation made.
+
+    The `skipped` ones were made earlier, and the last Undo or Redo in the other direction left them in place.
+    """
+    return journal.schema, f"{journal.name}_{journal.generation}_{index + 1}_{side}{'_skipped' * skipped}"
 
 
-def undo_table(journal: Journal, index: int, side: Side) -> str:
-    return ".".join(map(quote_identifier, undo_key(journal, index, side)))
+def quoted(key: tuple[str, str]) -> str:
+    return ".".join(map(quote_identifier, key))
 
 
 def write_rows(
@@ -65,11 +70,34 @@ def write_rows(
         planned = sum(table.updated + table.deleted for table in report.tables)
         if done != [rows for _, _, rows in steps] or _changed_rows(session, watched) - before > planned:
             raise JobFailed("The server would have changed other rows than the repair had planned.")
-    for index in range(len(writers)):
-        for side in SIDES:
-            session.execute(f"ALTER TABLE {undo_table(journal, index, side)} SET LOGGED")
-            make_private(session, undo_key(journal, index, side))
+    for key in (key for writer in writers for key in writer.undo_keys + writer.skipped_keys):
+        session.execute(f"ALTER TABLE {quoted(key)} SET LOGGED")
+        make_private(session, key)
     return [writer.description() for writer in writers]
+
+
+def load_undo_rows(
+    session: Session,
+    journal: Journal,
+    tables: Sequence[TableChanges],
+    index: int,
+    side: Side,
+    destination: str,
+) -> None:
+    """Load one side of the changes that an Undo or Redo takes back. This is a `staging.Loader`."""
+    typed = "".join(f", {quote_identifier(one.name)}::{one.type}" for one in tables[index].columns)
+    made = {each: quoted(undo_key(journal, index, each)) for each in SIDES}
+    session.execute(f"INSERT INTO {destination} SELECT pgbr_n{typed} FROM {made[side]}")
+    if queries.find_tables(session, [skipped := undo_key(journal, index, side, skipped=True)]):
+        last = ", ".join(f"(SELECT max(pgbr_n) FROM {table})" for table in made.values())
+        rows = f"SELECT pgbr_n + greatest(0, {last}){typed} FROM {quoted(skipped)}"
+        session.execute(f"INSERT INTO {destination} {rows}")
+
+
+def drop_undo_rows(session: Session, journal: Journal, count: int) -> None:
+    """Drop the tables of the journal's generation."""
+    for index, side, skipped in product(range(count), SIDES, (False, True)):
+        session.execute(f"DROP TABLE IF EXISTS {quoted(undo_key(journal, index, side, skipped=skipped))}")
 
 
 def _changed_rows(session: Session, oids: list[int]) -> int:
@@ -79,10 +107,17 @@ def _changed_rows(session: Session, oids: list[int]) -> int:
 class _Writer:
     def __init__(self, staged: Staged, counts: TableReport, journal: Journal, index: int) -> None:
         self.staged, self.counts = staged, counts
-        self.before, self.after = undo_table(journal, index, "old"), undo_table(journal, index, "new")
+        self.undo_keys = [undo_key(journal, index, side) for side in SIDES]
+        self.before, self.after = map(quoted, self.undo_keys)
+        self.skipped_keys: list[tuple[str, str]] = []
         wanted = {*staged.live.key, *staged.changed, *(column.name for column in staged.changes.dropped)}
         has_generated_key = any(one.generated and one.name in wanted for one in staged.columns)
         self.whole_rows = bool(counts.inserted or counts.deleted or not staged.live.key or has_generated_key)
+        if journal.generation > 1:  # The columns stay the same, so that skipped rows fit a later generation.
+            wanted, self.whole_rows = set(staged.names), staged.changes.whole_rows
+            if counts.conflicts:
+                later = replace(journal, generation=journal.generation + 1)
+                self.skipped_keys = [undo_key(later, index, side, skipped=True) for side in SIDES]
         self.kept = [column for column in staged.stored if self.whole_rows or column.name in wanted]
 
     def preparations(self, published: bool) -> Iterator[str]:
@@ -91,6 +126,13 @@ class _Writer:
         yield f"""{create} {self.before} AS SELECT p.pgbr_n, {self._saved("t")}
             FROM {self._planned("update", "delete")} JOIN {self.staged.live.source} t ON {SAME_ROW}"""
         yield f"{create} {self.after} AS SELECT p.pgbr_n, {self._saved('p')} FROM {self._planned('update')}"
+        if self.skipped_keys:
+            staged, (old, new) = self.staged, map(quoted, self.skipped_keys)
+            rows = f"""SELECT p.pgbr_n, {self._saved("p")} FROM"""
+            skipped = f"pgbr_n IN (SELECT pgbr_n FROM {staged.plan} WHERE pgbr_conflict IS NOT NULL)"
+            yield f"""{create} {old} AS {rows} {staged.old} p WHERE {skipped}
+                UNION ALL {rows} {staged.plan} p WHERE pgbr_conflict IS NOT NULL AND pgbr_action = 'insert'"""
+            yield f"{create} {new} AS {rows} {staged.new} p WHERE {skipped}"
 
     def steps(self) -> Iterator[tuple[str, str, int]]:
         """Yield the name, statement and row count of each step. Each waits for the one before it."""

@@ -30,9 +30,12 @@ class Answer:
 
 
 def judge(
-    session: psycopg.Connection, changes: list[Change], attempt: Callable[[bool], Answer]
+    session: psycopg.Connection, changes: list[Change], attempt: Callable[[bool], Answer], *, reverses=False
 ) -> Prediction:
-    """Let `attempt` take `changes` back. If it has to refuse, call it again to skip the conflicts."""
+    """Let `attempt` take `changes` back. If it has to refuse, call it again to skip the conflicts.
+
+    An Undo or Redo, which `reverses` a repair, refuses again if that would skip every change.
+    """
     live, definitions = snapshot(session), set(session.execute(DEFINITIONS))
     expected = predict(SCHEMA, changes, live)
     conflicts = "".join(f"\n{step.conflict}: {step.change}" for step in expected.conflicts)
@@ -42,7 +45,8 @@ def judge(
         assert_rows(session, live)
         _assert_counts(answer, expected)
         answer = attempt(True)
-    assert not answer.is_refused, f"It was refused: {answer.report and answer.report.conflict_text}"
+    skips_all = bool(reverses and expected.conflicts and not expected.changes)
+    assert answer.is_refused == skips_all, f"{answer} for these conflicts:{conflicts}"
     assert_rows(session, expected.rows, conflicts)
     _assert_counts(answer, expected)
     changed = definitions ^ set(session.execute(DEFINITIONS))
