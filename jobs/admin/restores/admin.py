@@ -16,6 +16,7 @@ from jobs.admin.restores.repair_undo import reverse_view
 from jobs.admin.restores.selection import job_title
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
 from jobs.models import RestoreJob
+from jobs.models.history import PREVIEW, REPAIR
 from jobs.processors.summaries import subject_of
 
 
@@ -28,7 +29,7 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
 
     @admin.display(description="target", ordering="database_name")
     def about(self, row: RestoreJob) -> str:
-        name = subject_of(row).name if row.kind.writes or row.repair else row.database_name
+        name = subject_of(row).name if row.kind.writes or row.mode == PREVIEW else row.database_name
         return name if row.kind.writes else job_title(row.kind, row.flags, name)
 
     @admin.display(description="source", ordering="source_name")
@@ -38,19 +39,23 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
     def detail_context(self, request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         about = self.about(row)
         title = job_title(row.kind, row.flags, about) if row.kind.writes else about
-        own = detail.restore_context(row) if row.repair is None else repair_context(request, row)
+        own = repair_context(request, row) if row.mode in (REPAIR, PREVIEW) else detail.restore_context(row)
         return super().detail_context(request, row) | own | {"title": title}
 
     def render_change_form(
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
     ) -> Any:
         response = super().render_change_form(request, context, *args, **kwargs)
-        if context["original"].repair is not None:
+        if context["original"].mode in (REPAIR, PREVIEW):
             response.template_name = "admin/jobs/repair/job.html"
         return response
 
     def undo_view(self, request: HttpRequest, row: RestoreJob) -> HttpResponseBase:
-        return reverse_view(self, request, row, "Undo") if row.repair else super().undo_view(request, row)
+        if row.mode == REPAIR:
+            return reverse_view(self, request, row, "Undo")
+        return super().undo_view(request, row)
 
     def redo_view(self, request: HttpRequest, row: RestoreJob) -> HttpResponseBase:
-        return reverse_view(self, request, row, "Redo") if row.repair else super().redo_view(request, row)
+        if row.mode == REPAIR:
+            return reverse_view(self, request, row, "Redo")
+        return super().redo_view(request, row)
