@@ -10,6 +10,8 @@ from dashboard.events.hub import Hub
 from dashboard.teams.context import ACCOUNT_HEADER
 from jobs import teams
 from jobs.models.team import Membership, Team
+from jobs.repair.order import RepairOrder
+from jobs.repair.stored import put_samples
 from tests.abuse.addresses import addresses
 from tests.abuse.responses import SHARED, comparable_response
 from tests.abuse.role_requests import OwnedObjects, owned_objects
@@ -78,12 +80,16 @@ def test_non_member_cannot_access_team_objects_through_any_api_operation(
     ops: Team, owned: OwnedObjects, other_user: User, removed: bool
 ) -> None:
     objects = owned.ada
+    preview = RepairOrder(objects.database, "preview", "shop", "shop", objects.backup).history_row()
+    preview.user = objects.user
+    preview.save()
+    put_samples(preview.id, [])
     names = {
         "database": objects.database.name, "second": objects.database.name, "storage": objects.storage.name,
         "schedule": owned.schedule.name, "channel": owned.target.name, "team": ops.name,
         "backup": str(objects.backup.pk), "trashed": str(objects.backup.pk),
         "queued": str(objects.waiting.pk), "restore": str(owned.restore.pk),
-        "migration": str(owned.migration.pk), "upload": str(owned.upload.pk),
+        "migration": str(owned.migration.pk), "upload": str(owned.upload.pk), "preview": str(preview.pk),
     }  # fmt: skip
     personal = client_for(other_user).client
     personal.defaults["HTTP_X_PGBR_ACCOUNT"] = str(ops.account_id)
