@@ -21,7 +21,7 @@ from jobs.catalog.backup_queries import good_backups
 from jobs.db.sql import sanitize_text
 from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database, PitrServer, RestoreJob
-from jobs.models.history import BASE_BACKUPS
+from jobs.models.history import BASE_BACKUPS, Status
 from jobs.pitr.recovery.times import parse_time
 from jobs.pitr.servers import databases_on, require_superuser, server_for
 from jobs.pitr.transactions import Transaction, TransactionId, find_transaction
@@ -129,10 +129,15 @@ def _of_transaction(request: HttpRequest, server: PitrServer, text: str, initial
 
 
 def _of_server(server: PitrServer, name: str, transaction: str, initial: dict[str, Any]) -> Start:
-    """Preselect the added database that is named `name` on the server, preferably the server's own."""
+    """Preselect the added database that is named `name` on the server.
+
+    The one that was last used successfully is preferred, because the server's own role may only read.
+    """
     on_server = databases_on(server)
     matching = [each for each in on_server if name_on_server(each) == name]
-    matching.sort(key=lambda each: (each.pk != server.database_id, each.user_id != server.user_id))
+    repairs = RestoreJob.objects.filter(database__in=matching, repair__isnull=False, status=Status.COMPLETED)
+    used = repairs.order_by("-created_at").values_list("database_id", flat=True).first()
+    matching.sort(key=lambda each: (each.pk != (used or server.database_id), each.user_id != server.user_id))
     # A transaction can be reverted only where it ran, but old rows can go anywhere.
     targets = (matching or on_server) if transaction else list(Database.objects.all())
     missing = f"The database {name} has not been added to pgbr. Add it with its owner's credentials first."

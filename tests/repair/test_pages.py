@@ -10,6 +10,7 @@ from django.urls import reverse
 from jobs.crypto import age
 from jobs.models import ActivityEvent, BackupJob, Database, RepairChunk, RestoreJob
 from jobs.pitr.recovery.times import format_time
+from jobs.pitr.servers import addresses_of
 from jobs.roles import Role, set_role
 from tests.abuse.hostile import TEXT
 from tests.abuse.markup import injected_markup
@@ -211,7 +212,12 @@ def test_one_checkbox_each_keeps_a_later_column_value_and_an_audit_table(streame
     client = browser(streamed.user)
     form = client.get(NEW, {"server": streamed.server.pk, "transaction": transaction})
     assert "updated 5 rows in orders" in text(form).lower()
-    confirmation = client.get(link(finish(client, submit(client, form)), "Apply"))
+    owner = Database.objects.create(user=streamed.user, name="owner", sealed_url=streamed.database.sealed_url)
+    (streamed.server.address,) = addresses_of(owner)
+    streamed.server.save(update_fields=["address"])
+    previewed = finish(client, submit(client, form, database=owner.pk))
+    assert fields(client.get(form.wsgi_request.get_full_path()))["database"] == [str(owner.pk)]
+    confirmation = client.get(link(previewed, "Apply"))
     assert "note (changed later in 1 row)" in text(confirmation)
     assert "cannot tell a mistake" not in text(confirmation)
 
