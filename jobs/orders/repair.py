@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -23,11 +24,12 @@ from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import require_superuser
 from jobs.repair import stored
 from jobs.repair.access import require_job_rights
-from jobs.repair.backup.selection import Selection, parse_where
+from jobs.repair.backup.selection import Selection, name_argument, parse_where
 from jobs.repair.order import RepairOrder, recorded_order, recorded_report
 from jobs.restore.enqueue import describe_backup
 from jobs.restore.rows.policy import Policy
 from jobs.restore.target.names import MAX_NAME_BYTES
+from jobs.util.text import join_names
 
 
 @dataclass(frozen=True)
@@ -102,10 +104,31 @@ def build_revert(
     _refuse_selection(choices, "A transaction is reverted as a whole. Leave out a table with `--keep-table`.")
     with as_invalid_value("transaction", ServiceError):
         found = transactions.find_transaction(server, transaction_id, choices.keys)
+    if advice := bring_back_options(found):
+        raise InvalidValue(
+            "transaction",
+            f"The transaction {found.id} cannot be reverted, because it {found.summary}. Bring the columns "
+            f"back with {join_names(advice)} instead.",
+        )
     source = found.database_name or conninfo_for(into).dbname
     name = f"{source}, transaction of {format_time(found.time.replace(microsecond=0))}"
-    order = _order(into, choices, name, server=server, source_database=source, at=found.time)
+    tables = [(each.schema, each.table) for each in found.tables]
+    order = _order(
+        into, choices, name, server=server, source_database=source, at=found.time, changed_tables=tables
+    )
     return replace(order, transaction=str(found.id), summary=found.summary, database_oid=found.database_oid)
+
+
+def bring_back_options(transaction: transactions.Transaction) -> list[str]:
+    """Return the options of a repair for each table that lost columns, in backticks, as typed in a shell."""
+    at = shlex.quote(format_time(transaction.just_before))
+    columns: dict[str, list[str]] = {}
+    for each in transaction.dropped_columns:
+        table = name_argument(*filter(None, (each.schema, each.table)))
+        columns.setdefault(table, []).append(name_argument(each.column) if each.column else "NAME")
+    return [
+        f"`--at {at} --table {table} --column {' --column '.join(names)}`" for table, names in columns.items()
+    ]
 
 
 def build_apply(row: RestoreJob, choices: RepairChoices, *, by: User) -> RepairOrder:

@@ -37,6 +37,7 @@ from jobs.repair import stored
 from jobs.repair.access import require_rights
 from jobs.repair.backup.check import check_selection
 from jobs.repair.order import RepairOrder, recorded_order
+from jobs.repair.ownership import check_ownership
 from jobs.repair.transaction.changes import require_recoverable
 from jobs.repair.transaction.target import require_streamed_target
 from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
@@ -89,7 +90,7 @@ def check_repair(order: RepairOrder, *, by: User) -> CheckResult:
     """
     row = _validate(order, by)
     conninfo = conninfo_for(order.database).with_connect_timeout(CONNECT_SECONDS)
-    with interactive_call(by, "The pre-flight check"), ExitStack() as stack:
+    with interactive_call(by, "The pre-flight check") as control, ExitStack() as stack:
         folder = stack.enter_context(work_directory("check"))
         session, inside = open_sessions(conninfo, order.target_name, folder, stack)
         try:
@@ -99,8 +100,13 @@ def check_repair(order: RepairOrder, *, by: User) -> CheckResult:
             raise QueryFailed(
                 f'Asking {conninfo.host_label} about "{order.target_name}" failed: {reason}'
             ) from None
-    if not (findings or order.transaction or stored.find_changes(row)):
-        check_selection(order.database, order.target_name, order.backup, order.keys, order.selection, by=by)
+        if inside is not None and not findings:
+            tables = order.changed_tables
+            if not (order.transaction or stored.find_changes(row)):
+                tables = check_selection(
+                    inside, order.backup, order.keys, order.selection, control.stopped, by=by
+                )
+            findings = check_ownership(inside, facts, order, tables)
     result = CheckResult(findings, FUTURE_DUMP, facts, order.mode, conninfo.host_label)
     return result if order.mode == PREVIEW else add_queue_warning(result, order.database, order.target_name)
 

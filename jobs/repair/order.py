@@ -14,6 +14,7 @@ from uuid import UUID
 from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database, PitrServer, RestoreJob
 from jobs.models.history import PREVIEW
+from jobs.pgtools.archive.relations import RelationKey
 from jobs.pgtools.restore.options import RESTORE_FIELDS
 from jobs.pitr.recovery.record import describe_request, recorded_target
 from jobs.repair.backup.selection import Selection
@@ -34,7 +35,7 @@ class RepairOrder:
     `mode` is "repair" or "preview". The old rows come from `backup`, or from `source_database` on `server` at
     the time `at`. With `transaction`, `at` is its commit time, `summary` says what it did and
     `database_oid` where. `preview_id` is the job whose stored rows are used, and `previewed` is its result.
-    `flags` are among `REPAIR_FIELDS`.
+    `flags` are among `REPAIR_FIELDS`. `changed_tables` are the transaction's, and are not recorded.
     """
 
     database: Database
@@ -48,6 +49,7 @@ class RepairOrder:
     transaction: str = ""
     summary: str = ""
     database_oid: int = 0
+    changed_tables: Sequence[RelationKey] = ()
     selection: Selection = field(default_factory=lambda: Selection(()))
     policy: Policy = field(default_factory=Policy)
     flags: Mapping[str, Any] = field(default_factory=dict)

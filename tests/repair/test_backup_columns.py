@@ -115,7 +115,7 @@ def test_dropped_column_of_a_partitioned_table_returns_in_old_and_new_partitions
 
 def test_later_rows_have_null_in_a_recreated_column_and_not_null_is_reported(make_live):
     live = make_live(
-        "CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL, m int); INSERT INTO t VALUES (1, 10, 1)"
+        "CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL DEFAULT 7, m int);INSERT INTO t VALUES (1, 10, 1)"
     )
     live.run("ALTER TABLE t DROP n, DROP m; INSERT INTO t VALUES (2)")
 
@@ -125,6 +125,11 @@ def test_later_rows_have_null_in_a_recreated_column_and_not_null_is_reported(mak
     assert "In 1 row of public.t that the source or the selection does not include" in warned(row)
     assert "SET NOT NULL" in warned(row)
     assert "dropped or renamed too, and are not restored: m" in warned(row)
+    live.run(warned(row).partition("After the repair, run: ")[2].splitlines()[0])
+    assert live.ask("SELECT * FROM t ORDER BY id") == [(1, 10), (2, 7)]
+    assert live.ask(
+        "SELECT attnotnull FROM pg_attribute WHERE attrelid = 't'::regclass AND attname = 'n'"
+    ) == [True]
 
 
 def test_columns_that_cannot_be_restored_are_refused(make_live):

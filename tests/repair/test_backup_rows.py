@@ -1,12 +1,16 @@
 """A repair from a backup inserts the rows that are missing, and keeps everything written since."""
 
+import re
+import shlex
+import uuid
+
 import pytest
 from django.db.models.functions import Now
 
 from jobs.catalog.copier.task import copy_due
 from jobs.models import BackupCopy, Storage
 from jobs.storage.object_names import key_with_prefix
-from tests.repair.backups import failure, recorded, refusal, repair, warned
+from tests.repair.backups import enqueue, failure, recorded, refusal, repair, warned
 from tests.restore.encrypted import KEY, path_of
 from tests.restore.encrypted import vault as vault
 from tests.restore.tables.conftest import backups as backups
@@ -210,14 +214,15 @@ def test_old_values_that_do_not_fit_fail_the_job_without_being_quoted(make_live)
         assert "secret" not in recorded(row)
 
 
-def test_role_that_row_security_restricts_is_refused(make_live):
+def test_role_that_row_security_restricts_after_the_check_is_refused(make_live):
     live = make_live()
+    job_id = uuid.UUID(enqueue(live, "--table=orders").objects[0]["id"])
     live.run(
         "ALTER TABLE orders OWNER TO postgres, ENABLE ROW LEVEL SECURITY; GRANT ALL ON orders TO app",
         SUPERUSER,
     )
 
-    assert "Row security hides rows of public.orders" in failure(live, "--table=orders").error
+    assert "Row security hides rows of public.orders" in live.restores.finish(job_id).error
 
 
 def test_encrypted_backup_needs_its_key(make_live, vault, tmp_path):
@@ -251,3 +256,21 @@ def test_corrupt_copy_is_detected_and_another_copy_is_used(make_live, backups):
 
     assert live.ask(NOTES)[-1] == (5, "order 5")
     assert "Another copy was used" in warned(row)
+
+
+def test_printed_table_name_gets_advice_that_works_and_unselected_cascades_are_named(make_live):
+    live = make_live("""
+        CREATE SCHEMA "Sales"; CREATE TABLE "Sales"."Contacts" (id int PRIMARY KEY);
+        CREATE TABLE calls (id int PRIMARY KEY REFERENCES "Sales"."Contacts" ON DELETE CASCADE);
+        CREATE TABLE memos (id int REFERENCES calls ON DELETE SET NULL);
+        CREATE TABLE bills (id int REFERENCES "Sales"."Contacts");
+        INSERT INTO "Sales"."Contacts" VALUES (1)""")
+    live.run('DELETE FROM "Sales"."Contacts"')
+    for typed in ("contacts", '"Sales.Contacts"', "Sales.Contacts"):
+        advice = shlex.split(re.search("Use `(--table .*)`", refusal(live, "--table", typed))[1])
+
+    warnings = warned(repair(live, *advice))
+
+    assert live.ask('SELECT id FROM "Sales"."Contacts"') == [1]
+    assert "CASCADE, but they are not selected: public.calls." in warnings
+    assert "SET DEFAULT, but they are not selected: public.memos." in warnings

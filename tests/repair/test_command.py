@@ -4,6 +4,7 @@ import io
 import re
 import shlex
 import sys
+from dataclasses import replace
 
 import pytest
 from django.contrib.auth.models import User
@@ -12,7 +13,10 @@ from django.core.management import call_command
 from jobs.health.problems import live_workers
 from jobs.management.commands import enqueue_repair
 from jobs.models import ActivityEvent, PitrServer, QueuedJob, RestoreJob
+from jobs.pitr.recovery.times import parse_time
 from jobs.pitr.servers import addresses_of, join_addresses
+from jobs.pitr.transactions import find_transaction
+from jobs.pitr.transactions.summary import DroppedColumn
 from jobs.repair.order import CANNOT_TELL
 from tests.management.conftest import call as call
 from tests.management.helpers import Terminal
@@ -21,6 +25,7 @@ from tests.repair.ordering import CONFLICT, IDS, MARKER, VISITS
 from tests.repair.ordering import backed_up as backed_up
 from tests.repair.ordering import source as source
 from tests.repair.ordering import streamed as streamed
+from tests.servers import APP
 from tests.waiting import until
 
 FROM_BACKUP = ("enqueue_repair", "shop", "--user", "ada", "--from", "latest", "--table", "orders")
@@ -124,6 +129,34 @@ def test_transaction_of_another_database_is_refused_with_advice_that_works(strea
     assert call("enqueue_repair", "other", "--into", "shop", "--transaction", mistake, "--yes").code == 0
 
 
+def test_role_that_cannot_write_and_a_dropped_column_are_refused_before_a_replay(streamed, call):
+    at = streamed.store().isoformat()
+    revert = ("--transaction", streamed.mistake("DELETE FROM visits; DELETE FROM orders WHERE id = 1"))
+    streamed.admin("CREATE ROLE boss; ALTER TABLE orders OWNER TO boss")
+
+    def refused(*arguments):
+        said = call("enqueue_repair", "shop", *arguments, "--preview")
+        assert said.code == 2, said
+        return said.err
+
+    for given in (revert, ("--at", at, "--table", "orders")):
+        assert re.search('orders belongs to "boss".* again with the owner.*`--into`', refused(*given))
+    assert re.search("cannot switch.*`--into`", refused(*revert, "--role", "boss"))
+    assert not RestoreJob.objects.exists()
+    assert call("enqueue_repair", "shop", *revert, "--keep-table", "orders", "--preview").code == 0
+    streamed.admin(f"GRANT boss TO {APP} WITH INHERIT FALSE; ALTER TABLE visits OWNER TO boss")
+    assert "Use `--role boss`" in refused(*revert)
+    assert call("enqueue_repair", "shop", *revert, "--role", "boss", "--preview").code == 0
+
+    column = {"schema": "Sales", "table": "it's", "column": "E mail"}
+    drop = replace(find_transaction(streamed.server, revert[1]), dropped_columns=(DroppedColumn(**column),))
+    drop.to_row(streamed.server).save()
+    options = re.search(r"bring back with `(.*)`", call("list_transactions", "shop").out)[1]
+    assert shlex.split(options)[2:] == ["--table", '"Sales"."it\'s"', "--column", '"E mail"']
+    assert parse_time(shlex.split(options)[1]) == drop.just_before
+    assert f"`{options}`" in refused(*revert)
+
+
 def test_confirmation_stops_waiting_for_its_preview_when_the_last_worker_is_gone(
     backed_up, call, monkeypatch
 ):
@@ -152,4 +185,6 @@ def test_invalid_requests_are_refused_before_a_job_is_queued(backed_up, call):
     ):
         said = call(*arguments)
         assert (said.code, words in said.err, MARKER in said.err) == (2, True, False), said
+    call("add_database", "again", "--user", "ada", "--url", "-", stdin=backed_up.url)
+    assert "`--from latest:NAME` takes" in call("enqueue_repair", "again", *FROM_BACKUP[2:]).err
     assert not RestoreJob.objects.exists()

@@ -15,6 +15,7 @@ from django.core.management.base import CommandParser
 from jobs import services
 from jobs.catalog.latest import LATEST_PREFIX
 from jobs.crypto.age import parse_private_keys
+from jobs.errors import NotFound
 from jobs.health.problems import live_workers
 from jobs.management.arguments import add_options, backup_to_restore, given_options, read_keys, read_moment
 from jobs.management.base import Refused, account_options, add_yes_option
@@ -118,9 +119,14 @@ class Command(RowsCommand):
                 raise Refused(f"Job {row.id} is for the database {row.database_name!r}, not {into.name!r}.")
             return repair.build_apply(row, choices, by=user)
         if (reference := options["from"]) is not None:
-            backup, note = backup_to_restore(
-                user, LATEST_PREFIX + name if is_latest(reference) else reference
-            )
+            try:
+                backup, note = backup_to_restore(
+                    user, LATEST_PREFIX + name if is_latest(reference) else reference
+                )
+            except NotFound as error:
+                if not is_latest(reference):
+                    raise
+                raise NotFound(f"{error} `--from latest:NAME` takes another database's backup.") from None
             if note:
                 self.print_notice(printable(note))
             return repair.build_backup_repair(backup, into, choices)

@@ -10,8 +10,8 @@ from jobs.crypto.age import parse_private_keys
 from jobs.management.arguments import read_keys, read_moment
 from jobs.management.base import UserCommand
 from jobs.management.text import format_table, format_time, printable
+from jobs.orders.repair import bring_back_options
 from jobs.pitr.large_transactions import LARGE_ROWS
-from jobs.pitr.recovery import times
 from jobs.pitr.servers import find_server
 from jobs.pitr.transactions.search import DEFAULT_LIMIT, Query, list_transactions
 from jobs.pitr.transactions.summary import Transaction
@@ -74,7 +74,7 @@ class Command(UserCommand):
 
 def _row(transaction: Transaction) -> tuple[str, ...]:
     changes = transaction.summary
-    if transaction.dropped_columns:
-        changes += f' (bring back with --at "{times.format_time(transaction.just_before)}")'
+    for options in bring_back_options(transaction):
+        changes += f" (bring back with {options})"
     database = printable(transaction.database_name or "-")
     return str(transaction.id), format_time(transaction.time), database, printable(changes)

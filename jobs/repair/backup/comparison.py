@@ -8,10 +8,12 @@ from pathlib import Path
 
 import psycopg
 
+from jobs.pgtools.inventory import qualified_name
 from jobs.processors.base import JobFailed
+from jobs.repair.backup.dropped_columns import not_null_advice
 from jobs.repair.backup.old_rows import OldRows
 from jobs.repair.backup.plan import ComparedTable, RepairPlan
-from jobs.restore.rows.catalog import qualified, same_text
+from jobs.restore.rows.catalog import ROOT, qualified, same_text
 from jobs.restore.rows.changes import TEXT_SETTINGS, Changes, Side, rows_file
 from jobs.restore.rows.errors import ROLE_ADVICE, without_values
 from jobs.restore.rows.report import MAX_SAMPLES, Sample
@@ -19,7 +21,7 @@ from jobs.restore.rows.summary import decode_values, sample_values
 from jobs.restore.tables.in_place_restore import ScriptSource
 from jobs.restore.tables.transaction import Transaction
 from jobs.restore.target.sessions import Session
-from jobs.util.text import pluralize, quote_identifier
+from jobs.util.text import format_names, pluralize, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no query contains a value
 
@@ -27,6 +29,18 @@ DIFFERENT = "pgbr_different"  # the temporary table with one table's rows to cha
 # The constraint of a default partition without siblings is NULL.
 PARTITIONS = """
 SELECT COALESCE(pg_get_partition_constraintdef(relid), 'true') FROM pg_partition_tree(%s::oid) WHERE isleaf
+"""
+# The other tables that a DELETE reaches, and whether it deletes their rows.
+CASCADES = f"""
+WITH RECURSIVE keys AS (
+    SELECT {ROOT.format("conrelid")} AS child, {ROOT.format("confrelid")} AS parent,
+        confdeltype = 'c' AS deletes
+    FROM pg_constraint WHERE contype = 'f' AND confdeltype IN ('c', 'n', 'd')
+), reached(id, deletes) AS (
+    SELECT %(oid)s::oid, true UNION SELECT child, keys.deletes FROM reached JOIN keys ON parent = id
+    WHERE reached.deletes AND child <> ALL (%(selected)s::oid[]))
+SELECT nspname::text, relname::text, deletes FROM reached JOIN pg_class c ON c.oid = id
+JOIN pg_namespace n ON n.oid = relnamespace WHERE id <> %(oid)s::oid ORDER BY 1, 2
 """
 
 
@@ -59,7 +73,7 @@ def compare(transaction: Transaction, plan: RepairPlan, scripts: ScriptSource, f
             if plan.restores_columns:
                 comparer.write_changed_values()
             else:
-                comparer.write_missing_rows()
+                comparer.write_missing_rows([one.live.table.oid for one in plan.tables])
     tables = [table.changes for table in plan.tables]
     return Comparison(Changes(folder, tables, _encoding(session), plan.dump.sequences(), warnings), samples)
 
@@ -101,7 +115,7 @@ class _Comparer:
                 "compared. A role with BYPASSRLS avoids that."
             )
 
-    def write_missing_rows(self) -> None:
+    def write_missing_rows(self, selected: list[int]) -> None:
         self._run(
             f"CREATE TEMPORARY TABLE {DIFFERENT} AS SELECT {', '.join(qualified('old', self.names))} "
             f"FROM {self.old} AS old "
@@ -110,6 +124,8 @@ class _Comparer:
         if self.live.table.kind == "p":
             self._skip_rows_without_partition()
         self._count_other_values()
+        if self._count(DIFFERENT):
+            self._name_cascades(selected)
         self._write("old", ["row_number() OVER ()", *map(quote_identifier, self.names)])
 
     def write_changed_values(self) -> None:
@@ -165,6 +181,18 @@ class _Comparer:
                 "repair skips. To bring back a dropped partition, restore it as a table."
             )
 
+    def _name_cascades(self, selected: list[int]) -> None:
+        rows = self.session.execute(CASCADES, {"oid": self.live.table.oid, "selected": selected}).fetchall()
+        for deletes, action, advice in (
+            (True, "CASCADE", "Add them to `--table` to bring back their rows too."),
+            (False, "SET NULL or SET DEFAULT", "Restore their references afterwards with `--column`."),
+        ):
+            if names := [qualified_name((schema, name)) for schema, name, kind in rows if kind == deletes]:
+                self.warnings.append(
+                    f"Deleting rows of {self.live.name} also changes these tables through ON DELETE "
+                    f"{action}, but they are not selected: {format_names(names)}. {advice}"
+                )
+
     def _count_other_values(self) -> None:
         try:
             with self.session.transaction():
@@ -186,9 +214,10 @@ class _Comparer:
                 "`--column` inserts missing rows."
             )
         if self.dropped and (others := self._count(self.live.source) - matched) > 0:
+            advice = (not_null_advice(self.live.quoted, column) for column in self.table.changes.dropped)
             self.warnings.append(
                 f"In {pluralize(others, 'row')} of {self.live.name} that the source or the selection does "
-                "not include, a recreated column is NULL."
+                f"not include, a recreated column is NULL. {' '.join(filter(None, advice))}".rstrip()
             )
 
     def _write(self, side: Side, columns: list[str]) -> None:

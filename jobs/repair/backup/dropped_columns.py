@@ -30,6 +30,7 @@ OPTIONS = re.compile(
 COLUMN_SETTING = re.compile(rf"^ALTER TABLE ONLY {NAME}\.{NAME} ALTER COLUMN ({NAME}) SET .*;$", re.MULTILINE)
 # pg_dump builds each partition's index separately. Without ONLY, newer partitions get theirs too.
 ONLY = re.compile(rf"\A(ALTER TABLE|CREATE (?:UNIQUE )?INDEX {NAME} ON) ONLY ")
+SETS_DEFAULT = re.compile(rf"ALTER TABLE (?:ONLY )?{NAME}\.{NAME} ALTER COLUMN {NAME} SET DEFAULT ")
 RESTORED_KINDS = INDEXES | {"CHECK CONSTRAINT", "FK CONSTRAINT", "STATISTICS"}
 REPORTED_KINDS = VIEWS | {"TRIGGER", "POLICY", "RULE"}
 DOT, OPEN = Token("sign", "."), Token("sign", "(")
@@ -176,6 +177,18 @@ class ColumnRecreation:
 
     def _last_used(self, names: Mapping[RelationKey | None, set[str]]) -> ColumnKey | None:
         return next((one for one in reversed(self._order) if one[1] in names.get(one[0], ())), None)
+
+
+def not_null_advice(table: str, column: DroppedColumn) -> str:
+    """Return how to restore NOT NULL if the column had it, or "". `table` is quoted."""
+    name = quote_identifier(column.name)
+    require = f"ALTER TABLE {table} ALTER COLUMN {name} SET NOT NULL"
+    if require not in column.statements:
+        return ""
+    fill = f"UPDATE {table} SET {name} = DEFAULT WHERE {name} IS NULL"  # noqa: S608
+    has_default = any(map(SETS_DEFAULT.match, column.statements))
+    steps = f"run: {fill}; {require};" if has_default else f"give those rows a value, and run: {require};"
+    return f"NOT NULL therefore cannot be restored on {name}. After the repair, {steps}"
 
 
 def _statements_of(entry: Entry) -> Iterator[str]:

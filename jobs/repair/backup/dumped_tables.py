@@ -13,10 +13,12 @@ from jobs.pgtools.dump.missing_rows import MissingRows
 from jobs.pgtools.inventory import qualified_name
 from jobs.pgtools.patterns import NamePattern
 from jobs.processors.base import JobFailed
+from jobs.repair.backup.selection import name_argument
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.tables.sequences import positions_in
 from jobs.util.text import format_names
 
+MAX_SUGGESTIONS = 3
 RESTORE_INSTEAD = "Restore it into a new database, and copy the rows that you need."
 
 
@@ -26,12 +28,17 @@ def match_tables(patterns: Sequence[str], keys: Collection[RelationKey], place: 
     for pattern in [NamePattern(text, 1) for text in patterns]:
         matching = {key for key in keys if pattern.matches(*key)}
         if not matching:
-            raise JobFailed(
-                f"No table in {place} matches {pattern.text!r}. Put names with uppercase letters in double "
-                "quotes."
-            )
+            raise JobFailed(f"No table in {place} matches {pattern.text!r}. {_advice(pattern.text, keys)}")
         found |= matching
     return found
+
+
+def _advice(text: str, keys: Collection[RelationKey]) -> str:
+    """Return how to select the tables that `text` names in the way in which pgbr prints them."""
+    typed = {text.casefold(), text.replace('"', "").casefold()}
+    meant = sorted(key for key in keys if typed & {qualified_name(key).casefold(), key[1].casefold()})
+    options = " or ".join(f"`--table {name_argument(*key)}`" for key in meant[:MAX_SUGGESTIONS])
+    return f"Use {options}." if meant else "Check the name. Uppercase letters need double quotes."
 
 
 def refuse_without_rows(tables: Collection[str]) -> None:

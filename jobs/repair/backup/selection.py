@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from jobs.errors import ServiceError
 from jobs.restore.tables.as_table import unquote
+from jobs.util.text import quote_identifier
 
 MAX_CONDITIONS = 1000
 MAX_CONDITION_CHARS = 10_000
 CONDITION = re.compile(r'((?:"[^"]*+"|[^"=])*+)=(.*)', re.DOTALL)
+PLAIN_NAME = re.compile(r"[a-z_][a-z0-9_]*")
 NOT_TEXT = re.compile(r"[\0\ud800-\udfff]")
 
 
@@ -42,6 +45,11 @@ def parse_where(text: str) -> tuple[str, str]:
     if match is None or not match[1].strip():
         raise ServiceError("`--where` must have the form COLUMN=VALUE, such as customer_id=42.")
     return match[1].strip(), match[2]
+
+
+def name_argument(*parts: str) -> str:
+    """Return what to type in a shell to select exactly this column, or this schema and table."""
+    return shlex.quote(".".join(one if PLAIN_NAME.fullmatch(one) else quote_identifier(one) for one in parts))
 
 
 def find_column(text: str, names: Collection[str]) -> str | None:
