@@ -53,11 +53,14 @@ def test_preview_is_viewed_applied_undone_and_redone_through_the_api(backed_up, 
     assert api.post(f"/jobs/{done['id']}/undo", confirm).json()["undone_at"]
     assert backed_up.run(IDS) == [1, 4, 5, 6, 9]
     assert api.post(f"/jobs/{done['id']}/redo", confirm).json()["undone_at"] is None
+
+    backed_up.run("DELETE FROM orders WHERE id IN (3, 9)")
+    done = run("/repairs", FROM_BACKUP | confirm)
     backed_up.run("UPDATE orders SET note = 'later' WHERE id = 3")
     assert refusal(api.post(f"/jobs/{done['id']}/undo", confirm))[0] == 409
     skipped = api.post(f"/jobs/{done['id']}/undo", confirm | {"skip_conflicts": True})
     assert skipped.status_code == 200, skipped.content
-    assert backed_up.run(IDS) == [1, 3, 4, 5, 6, 9]
+    assert backed_up.run(IDS) == [1, 3, 4, 5, 6]
 
 
 def test_invalid_requests_name_their_field(backed_up):
