@@ -5,10 +5,11 @@ from collections.abc import Callable
 import pytest
 from cryptography.fernet import Fernet
 from django.contrib.auth.models import User
+from django.utils import timezone
 from pytest_django.fixtures import Settings
 
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.models import Database, QueuedJob, Storage, Upload
+from jobs.models import Database, QueuedJob, RepairChunk, RestoreJob, Storage, Upload
 from jobs.secrets import ENCRYPTED_COLUMNS, decrypt, encrypt
 from tests.management.conftest import Call
 
@@ -22,16 +23,21 @@ Read = Callable[[], list[str]]
 @pytest.fixture
 def read(user: User) -> Read:
     """Store a secret in every encrypted column, and return a function that decrypts them all."""
+    rows = {}
     for model, columns in ENCRYPTED_COLUMNS:
         sealed = {column: encrypt(f"postgresql://a:{column}@h/d") for column in columns}
         needed: dict[str, object] = {"queue": "restore"} if model is QueuedJob else {}
         if model is Upload:
             needed["storage"] = Storage.objects.get(user=user)
-        model._default_manager.create(user=user, **needed, **sealed)
+        if model is RepairChunk:
+            needed |= {"job": RestoreJob.objects.create(user=user), "number": 0, "expires_at": timezone.now()}
+        else:
+            needed["user"] = user
+        rows[model] = model._default_manager.create(**needed, **sealed).pk
 
     def values() -> list[str]:
         return [
-            decrypt(getattr(model._default_manager.get(user=user), column), column)
+            decrypt(getattr(model._default_manager.get(pk=rows[model]), column), column)
             for model, column in COLUMNS
         ]
 

@@ -115,7 +115,9 @@ def repair_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
 def _describe_choices(row: RestoreJob) -> Iterator[tuple[str, object]]:
     """Yield the label and value of each option that was set, with only the columns of a filter."""
     repair = row.repair or {}
-    yield from ((REPAIR_LABELS[flag], ", ".join(repair[key])) for key, flag in LISTS.items() if repair[key])
-    if repair["skip_conflicts"]:
+    for key, flag in LISTS.items():
+        if repair.get(key):
+            yield REPAIR_LABELS[flag], ", ".join(repair[key])
+    if repair.get("skip_conflicts"):
         yield REPAIR_LABELS["skip-conflicts"], "yes"
     yield from ((field.label, row.flags[field.name]) for field in REPAIR_FIELDS if field.name in row.flags)

@@ -46,7 +46,7 @@ def judge(
         _assert_counts(answer, expected)
         answer = attempt(True)
     skips_all = bool(reverses and expected.conflicts and not expected.changes)
-    assert answer.is_refused == skips_all, f"{answer} for these conflicts:{conflicts}"
+    assert answer.is_refused == skips_all, f"It was {'' if answer.is_refused else 'not '}refused:{conflicts}"
     assert_rows(session, expected.rows, conflicts)
     _assert_counts(answer, expected)
     changed = definitions ^ set(session.execute(DEFINITIONS))
