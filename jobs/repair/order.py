@@ -64,7 +64,7 @@ class RepairOrder:
 
     @property
     def effect(self) -> str:
-        """What the repair does, with the counts that are known, as sentences without the last full stop."""
+        """A description of the repair with its known counts, as sentences without the last full stop."""
         tables = format_names(self.selection.tables)
         if self.transaction:
             sentences = [f"This reverts the transaction {self.transaction}, which {self.summary}."]

@@ -1,4 +1,4 @@
-"""What a repair does to rows, with and without later writes."""
+"""The effect of a repair on rows, with and without later writes."""
 
 import pytest
 

@@ -34,7 +34,7 @@ def match_tables(patterns: Sequence[str], keys: Collection[RelationKey], place: 
 
 
 def _advice(text: str, keys: Collection[RelationKey]) -> str:
-    """Return how to select the tables that `text` names in the way in which pgbr prints them."""
+    """Return advice on selecting the tables whose printed name is `text`."""
     typed = {text.casefold(), text.replace('"', "").casefold()}
     meant = sorted(key for key in keys if typed & {qualified_name(key).casefold(), key[1].casefold()})
     options = " or ".join(f"`--table {name_argument(*key)}`" for key in meant[:MAX_SUGGESTIONS])

@@ -41,7 +41,7 @@ FROM (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS next) n,
 
 @dataclass(frozen=True)
 class _Streamed:
-    """What is known of the streamed server's present state.
+    """The last known state of the streamed server.
 
     It has written WAL up to `lsn` on `timeline`, and `switches` has the end of each earlier timeline. Its
     slot is at `slot_lsn` or later, unless that is None. `is_retired` once a later history has taken its name.

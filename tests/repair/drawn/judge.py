@@ -23,7 +23,7 @@ WHERE connamespace = 'public'::regnamespace
 
 @dataclass(frozen=True)
 class Answer:
-    """What pgbr said. An Undo or Redo that refuses has no report."""
+    """The result that pgbr reported. An Undo or Redo that refuses has no report."""
 
     is_refused: bool
     report: Report | None = None

@@ -1,4 +1,4 @@
-"""What a revert must do, computed from snapshots of the tables. It shares no code with pgbr.
+"""The expected result of a revert, computed from snapshots of the tables. It shares no code with pgbr.
 
 A row maps its columns to their text. The column "uid" identifies it across snapshots, and is otherwise an
 ordinary column. Duplicates in a table without a key share a uid.
