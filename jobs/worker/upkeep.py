@@ -71,6 +71,7 @@ class TaskLoop:
         self._in_outage: set[str] = set()
         self._restore_checked = False
         self._last_iteration = time.time()
+        self._created = time.monotonic()
 
     def run(self, beat: Callable[[], None] = lambda: None) -> None:
         while not self._stop.is_set():
@@ -125,9 +126,17 @@ class TaskLoop:
             reap_pause.after_reconnect()
         self._last_iteration = now
 
+    def _next_due(self, task: UpkeepTask, now: float) -> float:
+        """Return the next multiple of the task's interval since the loop's creation.
+
+        Counted from their own starts, tasks would be due milliseconds apart and each open a connection.
+        """
+        late = (now - self._created) % task.interval if task.interval else 0.0
+        return now - late + task.interval
+
     def _run_task(self, task: UpkeepTask) -> None:
         started = time.monotonic()
-        task.due = started + task.interval
+        task.due = self._next_due(task, started)
         try:
             refresh_connection()
             connection.ensure_connection()

@@ -123,6 +123,23 @@ def test_stale_job_reaping_pauses_after_a_clock_gap_but_not_after_a_long_task(
     assert quiet, "nobody looked for 10 seconds"
 
 
+def test_tasks_keep_sharing_one_connection_after_a_slow_first_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    now, rounds = [1000.0], []
+    monkeypatch.setattr(upkeep, "time", Clock(now))
+
+    def run(name: str) -> None:
+        rounds[-1] += name
+        now[0] += 0.5 if len(rounds) == 1 else 0.001
+
+    intervals = {"a": 15.0, "b": 30.0, "c": 30.0}
+    loop = TaskLoop([UpkeepTask(name, partial(run, name), seconds) for name, seconds in intervals.items()])
+    for _ in range(5):  # A group that is not persistent connects once per round.
+        rounds.append("")
+        pause = loop.run_once()
+        now[0] += pause + 0.001
+    assert rounds == ["abc", "a", "abc", "a", "abc"]
+
+
 class Clock:
     def __init__(self, now: list[float]) -> None:
         self.time = self.monotonic = lambda: now[0]
