@@ -169,14 +169,14 @@ def database_rows(
         DatabaseRow(
             one,
             _parse(one.good),
-            _first(lambda run: run.status == Status.FAILED, one.run, one.data_run) or _parse(one.run),
+            _first(lambda run: run["status"] == Status.FAILED, one.run, one.data_run) or _parse(one.run),
             schedules.get(one.pk, ScheduleSummary()),
             "" if one.user_id == user.pk else owner_label(one.owner_name),
             one.version_num,
             one.has_url,
             one.is_target,
-            _first(lambda backup: bool(backup.error), one.completed, one.last_completed),
-            _first(lambda backup: backup.proof == Proof.FAILED, one.drilled, one.last_drilled),
+            _first(lambda backup: bool(backup["error"]), one.completed, one.last_completed),
+            _first(lambda backup: backup["proof"] == Proof.FAILED, one.drilled, one.last_drilled),
             one.pk in changed,
             one.pk in stalled,
         )
@@ -240,9 +240,9 @@ def _backup_json(error: str | Subquery = "error") -> JSONObject:
 
 
 def _first(
-    matches: Callable[[BackupSummary], bool], *candidates: dict[str, Any] | None
+    matches: Callable[[dict[str, Any]], bool], *candidates: dict[str, Any] | None
 ) -> BackupSummary | None:
-    return next((backup for backup in map(_parse, candidates) if backup and matches(backup)), None)
+    return _parse(next((backup for backup in candidates if backup and matches(backup)), None))
 
 
 def _parse(data: dict[str, Any] | None) -> BackupSummary | None:
