@@ -155,7 +155,7 @@ def test_every_change_to_the_globals_is_in_the_next_backup(backups: Backups, qui
         ("CREATE ROLE newcomer", "CREATE ROLE newcomer"),
         (f"ALTER ROLE newcomer PASSWORD 'md5{'a' * 32}'", "a" * 32),
         ("GRANT pg_monitor TO newcomer", "GRANT pg_monitor TO newcomer"),
-        ("ALTER ROLE newcomer SET work_mem = '7MB'", "7MB"),
+        ("ALTER ROLE newcomer SET work_mem = '7MB'", "work_mem TO '7MB'"),
         ("COMMENT ON ROLE newcomer IS 'just hired'", "just hired"),
         ("GRANT SET ON PARAMETER log_statement TO newcomer", "PARAMETER log_statement"),
     ):

@@ -82,11 +82,13 @@ def test_unchanged_storage_settings_create_no_duplicate_storage(no_rows: None, s
 def test_new_access_keys_and_prefix_in_settings_update_the_existing_storage(settings: Settings) -> None:
     settings.ENVIRONMENT_STORAGE = environment("one")
     first = default_storage()
-    settings.ENVIRONMENT_STORAGE = environment("one", secret_access_key="n3w", prefix="p", access_key_id="k")
+    settings.ENVIRONMENT_STORAGE = environment(
+        "one", secret_access_key="replaced-secret", prefix="p", access_key_id="k"
+    )
     row = default_storage()
     assert (row.id, row.prefix, row.access_key_id) == (first.id, "p", "k")
-    assert decrypt(row.sealed_secret, "it") == "n3w"
-    assert "n3w" not in str(Storage.objects.values())
+    assert decrypt(row.sealed_secret, "it") == "replaced-secret"
+    assert "replaced-secret" not in str(Storage.objects.values())
 
 
 def test_undecryptable_secret_of_the_default_storage_is_replaced_from_settings(settings: Settings) -> None:
