@@ -26,6 +26,7 @@ from bench.processes import MB, cpu, memory
 from bench.report import Section, add_json_option, at_most, conclude
 from bench.termination import exit_on_sigterm
 from pgbr.postgres.free_port import free_port
+from tests.processes import read_proc
 from tests.waiting import until
 from tests.workers import CHECKOUT, descendants
 
@@ -66,8 +67,7 @@ class Instance:
         """Return the process ids of each component."""
         parts: dict[str, list[int]] = {"web server": [], "worker": [], "supervisor": [self.process.pid]}
         for pid in descendants(self.process.pid):
-            command = Path(f"/proc/{pid}/cmdline").read_bytes()
-            parts["worker" if b"runworker" in command else "web server"].append(pid)
+            parts["worker" if "runworker" in read_proc(pid, "cmdline") else "web server"].append(pid)
         postmaster = self._postmaster()
         return parts | {"embedded server": [postmaster, *descendants(postmaster)]}
 

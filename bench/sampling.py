@@ -5,7 +5,6 @@ The values are read from /proc (Linux only), so the processes do not have to coo
 
 from __future__ import annotations
 
-import os
 import re
 import threading
 import time
@@ -15,6 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from bench.processes import megabytes
+from tests.processes import descriptors
 
 # Seconds per recorded value, and seconds between the samples of which that value is the minimum.
 RECORD_SECONDS, SAMPLE_SECONDS = 10.0, 1.0
@@ -101,13 +101,4 @@ def sockets_to(port: int) -> set[str]:
         fields = line.split()
         if fields[3] == ESTABLISHED and int(fields[2].partition(":")[2], 16) == port:
             found.add(f"socket:[{fields[9]}]")
-    return found
-
-
-def descriptors(pid: int) -> list[str]:
-    """Return the link target of each open file descriptor in /proc/PID/fd."""
-    found = []
-    for entry in os.listdir(f"/proc/{pid}/fd"):
-        with suppress(FileNotFoundError):
-            found.append(os.readlink(f"/proc/{pid}/fd/{entry}"))
     return found

@@ -16,6 +16,7 @@ from django.db import connection
 
 from pgbr.embedded import server
 from tests.environment import STATE
+from tests.processes import read_proc
 from tests.waiting import until
 
 CHECKOUT = Path(__file__).resolve().parent.parent
@@ -105,8 +106,7 @@ class RunningWorker:
 
         Killing only these leaves it to the kernel to terminate the tools.
         """
-        mark = b"manage.py"
-        return [pid for pid in self.pids() if mark in Path(f"/proc/{pid}/cmdline").read_bytes()]
+        return [pid for pid in self.pids() if "manage.py" in read_proc(pid, "cmdline")]
 
     def child(self, role: str) -> int:
         """Wait until a process with this role has started, and return the newest one's PID."""

@@ -3,9 +3,7 @@
 import os
 import random
 import shutil
-import signal
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from urllib.parse import urlsplit
 from uuid import uuid4
 
@@ -20,6 +18,7 @@ from tests import servers
 from tests.management.conftest import call  # noqa: F401
 from tests.pitr import sources
 from tests.pitr.ledger import Ledger, ids
+from tests.processes import kill, program
 from tests.proxy import Proxy
 from tests.waiting import until
 from tests.workers import descendants
@@ -135,19 +134,12 @@ def test_pitr_after_losing_the_source_and_the_catalog_loses_at_most_ten_seconds(
 
 def receiver_pids(scene):
     pids = (pid for worker in scene.workers for pid in descendants(worker.pid))
-    return [pid for pid in pids if _program(pid) == "pg_receivewal"]
-
-
-def _program(pid):
-    try:
-        return Path(f"/proc/{pid}/comm").read_text().strip()
-    except OSError:
-        return ""
+    return [pid for pid in pids if program(pid) == "pg_receivewal"]
 
 
 def kill_receiver(scene):
     for pid in until(lambda: receiver_pids(scene), "pg_receivewal runs"):
-        os.kill(pid, signal.SIGKILL)
+        kill(pid)
 
 
 def kill_streaming_worker(scene):

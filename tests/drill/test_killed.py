@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -15,6 +14,7 @@ from jobs.services import cancel_job
 from tests.backup.conftest import Backups, MakeSource, Source
 from tests.conftest import StartWorker
 from tests.drill.conftest import process_directories
+from tests.processes import program, read_proc
 from tests.waiting import until
 from tests.workers import descendants
 
@@ -52,11 +52,7 @@ def drill_leftovers() -> list[object]:
 
 def drill_is_loading() -> bool:
     """Return whether the temporary instance is in the middle of a COPY."""
-    for pid in scratch_servers():
-        with suppress(OSError):
-            if b"COPY" in Path(f"/proc/{pid}/cmdline").read_bytes():
-                return True
-    return False
+    return any("COPY" in read_proc(pid, "cmdline") for pid in scratch_servers())
 
 
 def test_maintenance_removes_the_temporary_instance_of_a_killed_drill(
@@ -91,7 +87,7 @@ def test_killed_pg_restore_worker_fails_the_drill_without_blaming_the_backup(
     job_id = enqueue_drill(backup, by=backup.user)
     worker = start_worker("--queue", "restore", PGBR_PG_BIN=",".join(tool_folders))
     until(drill_is_loading, "the drill restores")
-    tools = [pid for pid in worker.pids() if Path(f"/proc/{pid}/comm").read_text() == "pg_restore\n"]
+    tools = [pid for pid in worker.pids() if program(pid) == "pg_restore"]
     worker.signal(signal.SIGKILL, [child for pid in tools for child in descendants(pid)])
     until(lambda: RestoreJob.objects.get(id=job_id).status == "failed", "the job has ended")
     assert "a worker process died" in RestoreJob.objects.get(id=job_id).error

@@ -19,6 +19,7 @@ from pgbr.embedded import server
 from pgbr.embedded.home import Connection
 from pgbr.postgres import postmaster
 from pgbr.postgres.os_user import Account, find_account
+from tests.processes import alive, kill
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 # These tests cover behavior that only occurs when running as root.
@@ -108,25 +109,6 @@ def kill_all(pids: list[int]) -> None:
         kill(pid)
     for pid in pids:
         wait_until(lambda pid=pid: not alive(pid))  # type: ignore[misc]
-
-
-def kill(pid: int, number: int = signal.SIGKILL) -> None:
-    try:
-        os.kill(pid, number)
-    except ProcessLookupError:
-        return
-
-
-def alive(pid: int) -> bool:
-    return state(pid) not in ("", "Z", "X")
-
-
-def state(pid: int) -> str:
-    """Return the state letter from /proc/<pid>/stat, or "" if there is no such process."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except OSError:
-        return ""
 
 
 def server_pid(home: Path) -> int:

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import socket
 import stat
@@ -13,6 +14,8 @@ import pytest
 from pgbr.embedded import server
 from pgbr.embedded.home import Connection
 from tests.embedded.conftest import connect, copy_home, make_place, server_pid, working_in
+from tests.processes import read_proc
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -31,6 +34,17 @@ def home(stopped_home: Path) -> Iterator[Path]:
 @pytest.fixture
 def known(home: Path) -> Connection:
     return server.ensure(home)
+
+
+@pytest.fixture
+def pids(home: Path, known: Connection) -> list[int]:
+    """The server's processes. One has exited since the listing, as any session may at any moment."""
+    with connect(known) as session:
+        backend = session.info.backend_pid
+        found = working_in(home / "embedded" / "data")
+    assert backend in found
+    until(lambda: not Path(f"/proc/{backend}").exists(), "the session's process has exited")
+    return found
 
 
 @pytest.mark.parametrize("over", ["socket", "tcp"])
@@ -78,18 +92,19 @@ def test_embedded_servers_secrets_data_and_logs_are_readable_only_by_their_owner
 
 
 def test_embedded_server_passwords_appear_in_no_command_line_log_or_repr(
-    home: Path, known: Connection
+    home: Path, known: Connection, pids: list[int]
 ) -> None:
     secrets = [known.password, (home / "embedded" / "superuser").read_text().strip()]
     seen = repr(known) + server.status(home).describe() + repr(server.status(home))
     seen += "".join(log.read_text() for log in (home / "embedded" / "log").iterdir())
-    for pid in working_in(home / "embedded" / "data"):
-        seen += Path(f"/proc/{pid}/cmdline").read_text()
-    assert not [secret for secret in secrets if secret in seen]
+    commands = "".join(read_proc(pid, "cmdline") for pid in pids)
+    assert "postgres" in commands
+    assert not [secret for secret in secrets if secret in seen + commands]
 
 
-def test_embedded_server_never_runs_as_root(home: Path, known: Connection) -> None:
-    owners = {Path(f"/proc/{pid}").stat().st_uid for pid in working_in(home / "embedded" / "data")}
+def test_embedded_server_never_runs_as_root(home: Path, pids: list[int]) -> None:
+    statuses = "".join(read_proc(pid, "status") for pid in pids)
+    owners = {int(uid) for line in re.findall(r"^Uid:(.*)", statuses, re.MULTILINE) for uid in line.split()}
     assert len(owners) == 1
     assert 0 not in owners
     status = Path(f"/proc/{server_pid(home)}/status").read_text()

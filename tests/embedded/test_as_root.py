@@ -20,13 +20,13 @@ from tests.embedded.conftest import (
     as_user,
     end_server,
     has_row,
-    kill,
     leave_row,
     ordinary_user,
     output_of,
     python,
     server_pid,
 )
+from tests.processes import kill
 
 pytestmark = pytest.mark.slow
 

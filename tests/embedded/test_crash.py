@@ -17,19 +17,17 @@ from pgbr.postgres.os_user import server_account
 from pgbr.postgres.server_tools import ClusterError
 from tests.embedded.conftest import (
     ENSURE,
-    alive,
     connect,
     end_server,
     has_row,
-    kill,
     leave_row,
     output_of,
     python,
     server_pid,
-    state,
     wait_until,
     working_in,
 )
+from tests.processes import alive, kill, state
 
 pytestmark = pytest.mark.slow
 

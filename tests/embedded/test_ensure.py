@@ -12,13 +12,13 @@ from tests.embedded.conftest import (
     ENSURE,
     connect,
     has_row,
-    kill,
     leave_row,
     output_of,
     python,
     server_pid,
     wait_until,
 )
+from tests.processes import descriptors, kill
 
 pytestmark = pytest.mark.slow
 
@@ -119,8 +119,7 @@ def test_embedded_server_outlives_its_starter_and_inherits_no_pipes_or_locks(hom
     starter = python(ENSURE, home)
     output_of(starter)  # ends only when no process holds the pipes any more
     assert server.status(home).running
-    descriptors = Path(f"/proc/{server_pid(home)}/fd")
-    held = {str(entry.readlink()) for entry in descriptors.iterdir()}
+    held = descriptors(server_pid(home))
     assert not [target for target in held if target.endswith(("/lock", "connection.json"))]
 
 

@@ -10,7 +10,8 @@ import psycopg
 import pytest
 
 from tests import servers
-from tests.embedded.conftest import kill, output_of, python, wait_until, working_in
+from tests.embedded.conftest import output_of, python, wait_until, working_in
+from tests.processes import kill
 
 pytestmark = pytest.mark.slow
 

@@ -12,10 +12,12 @@ from pathlib import Path
 
 import pytest
 
+from bench.processes import children
 from jobs.management.launcher import listen_address
 from jobs.models import WorkerProcess
 from pgbr.postgres.free_port import free_port
 from tests.management.conftest import Call
+from tests.processes import read_proc
 from tests.waiting import until
 from tests.workers import CHECKOUT, descendants, process_environment
 
@@ -46,13 +48,10 @@ class Running:
         return descendants(self.process.pid)
 
     def children(self) -> dict[str, int]:
-        found = {}
-        for pid in descendants(self.process.pid):
-            parent = int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
-            command = Path(f"/proc/{pid}/cmdline").read_text()
-            if parent == self.process.pid:
-                found["worker" if "runworker" in command else "dashboard"] = pid
-        return found
+        return {
+            "worker" if "runworker" in read_proc(pid, "cmdline") else "dashboard": pid
+            for pid in children(self.process.pid)
+        }
 
 
 @pytest.fixture

@@ -35,6 +35,7 @@ from tests.pgtools.connection.certificates import Authority
 from tests.pitr import sources
 from tests.pitr.streamed import assert_continuous, commit
 from tests.pitr.streaming import protect, streaming
+from tests.processes import descriptors, kill
 from tests.restore.conftest import Restores, completed, number
 from tests.sshd import Sshd, running_sshd
 from tests.waiting import until
@@ -98,7 +99,7 @@ def is_client(pid: int, sshd: Sshd) -> bool:
 def kill_clients(sshd: Sshd) -> None:
     assert clients(sshd)
     for pid in clients(sshd):
-        os.kill(pid, signal.SIGKILL)
+        kill(pid)
 
 
 @contextmanager
@@ -254,7 +255,7 @@ def test_killed_worker_leaves_no_ssh_process_or_private_key_file(
         key_path = Path(argv[argv.index("-i") + 1])
         # The descriptor's number may have been reused since the login.
         assert key_path.parts[1] == "proc"
-        assert not [path for path in key_path.parent.iterdir() if "pgbr-ssh" in os.path.realpath(path)]
+        assert not [target for target in descriptors(int(key_path.parts[2])) if "pgbr-ssh" in target]
         worker.signal(signal.SIGKILL, worker.python_pids())
         until(lambda: not is_client(pid, sshd), "ssh has exited")
 

@@ -25,6 +25,7 @@ from jobs.storage.sftp.session import WINDOW_BYTES, Session
 from jobs.storage.sftp.store import SftpStore
 from jobs.util import metadata_guard
 from jobs.util.ssh.keys import generate_private_key
+from tests.processes import descriptors
 from tests.proxy import Proxy
 from tests.sshd import Sshd, running_sshd
 from tests.storage.sftp_server import KEY, LARGE, clients, failure, files, store_with_forced_command
@@ -151,7 +152,8 @@ def test_sftp_password_stays_out_of_argv_and_environ_and_its_file_is_gone_after_
             shown = b"".join(Path(f"/proc/{pid}/{name}").read_bytes() for name in ("cmdline", "environ"))
             assert b"ord `id`" not in shown
             path = Path(os.fsdecode(shown.partition(b"PGBR_PASSWORD_FILE=")[2].partition(b"\0")[0]))
-            until(lambda: "pgbr-ssh" not in os.path.realpath(path), "the password's file is gone")
+            owner = int(path.parts[2])
+            until(lambda: "pgbr-ssh" not in "".join(descriptors(owner)), "the password's file is gone")
             writer.commit()
         error = failure(
             sftp_store(server, secret="hunter2", retry_seconds=900).prepare, "rejected the password"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 from django.utils import timezone
@@ -13,6 +12,7 @@ from django.utils import timezone
 from jobs.models import BackupJob, Database, Storage, TimelineLine
 from tests import servers
 from tests.conftest import StartWorker
+from tests.processes import alive
 from tests.proxy import Proxy
 from tests.waiting import until
 from tests.worker.conftest import StartBackup
@@ -20,13 +20,6 @@ from tests.worker.faults import dumps, scratch
 from tests.workers import RunningWorker
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
-
-
-def alive(pid: int) -> bool:
-    try:
-        return (Path("/proc") / str(pid) / "stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except OSError:
-        return False
 
 
 def test_backup_of_a_killed_worker_is_finished_by_another_without_leftover_files(

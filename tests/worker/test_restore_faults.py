@@ -3,7 +3,6 @@ exactly the dump's content or the target as it was."""
 
 from __future__ import annotations
 
-import os
 import re
 import signal
 from collections.abc import Iterator
@@ -14,6 +13,7 @@ from django.utils import timezone
 
 from jobs import services
 from tests.conftest import StartWorker
+from tests.processes import kill
 from tests.proxy import Proxy
 from tests.restore.conftest import databases
 from tests.waiting import until
@@ -105,7 +105,7 @@ def test_cancelled_or_disconnected_restores_and_migrations_leave_the_target_unch
     shop.end_sessions(unlocked, "state <> 'active'")
     shop.server.drop_database(shop.jobs[dropped])
     for pid in dumps(dumpless):
-        os.kill(pid, signal.SIGKILL)
+        kill(pid)
     shop.wait_for("cancelled", *cancelled, seconds=20)
     shop.wait_for("failed", *cut, unlocked, dropped, dumpless, sourceless)
     for job in cancelled:

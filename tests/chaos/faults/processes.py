@@ -7,11 +7,11 @@ import signal
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from random import Random
 
 from tests.chaos.actors import Web, Worker
 from tests.chaos.faults.trouble import Fault, FaultCoordinator, FaultNotApplicable
+from tests.processes import program
 
 TOOLS = {"pg_dump", "pg_restore", "psql", "pg_dumpall"}
 Found = list[tuple[int, str]]  # (pid, description) of each process.
@@ -105,7 +105,7 @@ class Processes:
             (pid, f"{name} of {worker.name}")
             for worker in self._workers
             for pid in worker.pids()
-            if (name := _comm(pid)) in TOOLS
+            if (name := program(pid)) in TOOLS
         ]
 
     def _web_processes(self) -> list[Found]:
@@ -123,13 +123,6 @@ def _each(found: Found) -> list[Found]:
 
 def _named(worker: Worker) -> Found:
     return [(pid, worker.name) for pid in worker.pids()]
-
-
-def _comm(pid: int) -> str:
-    try:
-        return Path(f"/proc/{pid}/comm").read_text().strip()
-    except OSError:
-        return ""
 
 
 def _signal(some: Found, number: signal.Signals) -> Found:

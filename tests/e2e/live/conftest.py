@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import uuid
 from collections.abc import Callable, Iterator
@@ -21,6 +20,7 @@ from jobs.services import cancel_job, enqueue_backup
 from tests import sample, servers
 from tests.e2e import walking
 from tests.e2e.conftest import OpenPage, Site
+from tests.processes import kill
 from tests.waiting import until
 from tests.worker.faults import dumps
 
@@ -162,12 +162,12 @@ def paused(job: UUID) -> Iterator[None]:
     pids = dumps(job)
     assert pids, "the dump has already ended"
     for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
+        kill(pid, signal.SIGSTOP)
     try:
         yield
     finally:
         for pid in pids:
-            os.kill(pid, signal.SIGCONT)
+            kill(pid, signal.SIGCONT)
 
 
 def completed(job: UUID) -> bool:

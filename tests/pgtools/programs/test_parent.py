@@ -12,7 +12,7 @@ import pytest
 from jobs.health.doctor.host import check_parent_death_signal
 from jobs.pgtools.programs.parent import _pdeathsig_prefix, die_with_parent_prefix
 from jobs.restore.preflight.finding import Level
-from tests.pgtools.programs.processes import alive
+from tests.processes import alive
 from tests.waiting import until
 from tests.workers import CHECKOUT
 

@@ -12,7 +12,7 @@ import pytest
 from jobs.pgtools.errors import ToolFailed
 from jobs.pgtools.programs.process import ToolProcess, spawn
 from tests.pgtools.conftest import Place
-from tests.pgtools.programs.processes import alive
+from tests.processes import alive
 from tests.waiting import until
 
 ENV = {"PATH": os.defpath}
