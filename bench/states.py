@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from bench.processes import MB
-from bench.sampling import descriptors
 from tests.census import SIGNAL
+from tests.processes import descriptors
 from tests.waiting import until
 
 MAX_LISTED = 12  # The maximum number of items listed per category.
