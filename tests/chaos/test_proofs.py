@@ -172,6 +172,33 @@ def test_chaos_check_reports_corrupt_missing_orphaned_and_partial_backup_files(
     assert "no good copy" in next(stored.damaged(scene))
 
 
+@pytest.mark.parametrize(
+    ("state", "schedule", "hours_later", "other_state", "is_reported"),
+    [
+        ("deleting", ONE, 1, "good", False),
+        ("failed", ONE, 1, "good", True),
+        ("deleting", TWO, 1, "good", True),
+        ("deleting", ONE, -1, "good", True),
+        ("deleting", ONE, 1, "deleting", True),
+    ],
+    ids=["superseded", "corrupt", "other schedule", "only an older backup", "both deleted"],
+)
+def test_chaos_check_accepts_a_deletion_in_progress_only_if_the_schedule_keeps_a_newer_backup(
+    copy, state, schedule, hours_later, other_state, is_reported
+):
+    BackupJob.objects.update(schedule_id=ONE, started_at=NOW)
+    BackupCopy.objects.update(state=state)
+    other = BackupJob.objects.get()
+    other.pk, other.schedule_id, other.storage_key = uuid.uuid4(), schedule, "other"
+    other.started_at += timedelta(hours=hours_later)
+    other.save(force_insert=True)
+    facts = {"storage": copy.storage, "size": copy.size, "sha256": copy.sha256}
+    BackupCopy.objects.create(backup=other, storage_key="other", state=other_state, **facts)
+
+    message = f"the backup {copy.backup_id} is completed and has no good copy"
+    assert (message in list(stored.damaged(fake_scene()))) is is_reported
+
+
 def test_chaos_check_reports_failed_copies_and_open_multipart_uploads(
     copy: BackupCopy, s3_storage: Storage, user: User
 ) -> None:

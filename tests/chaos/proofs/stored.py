@@ -9,10 +9,11 @@ from datetime import timedelta
 from pathlib import Path
 
 from django.db import connections
-from django.db.models import QuerySet
+from django.db.models import Exists, OuterRef, QuerySet
 from django.db.models.functions import Now
 
 from jobs.catalog.copies import MAX_IN_FLIGHT_TIME
+from jobs.catalog.deletion import retention_time
 from jobs.catalog.storages import store_for
 from jobs.catalog.sweep import orphans
 from jobs.catalog.sweep.task import sweep_storage
@@ -55,9 +56,7 @@ def _to_be_settled() -> QuerySet[BackupCopy]:
 def damaged(scene: Scene) -> Iterator[str]:
     """Check that each completed backup has a good copy, and each good copy its size and checksum."""
     good = BackupCopy.objects.filter(state="good").select_related("backup", "storage")
-    with_copies = set(good.values_list("backup_id", flat=True))
-    completed = BackupJob.objects.filter(status="completed").exclude(id__in=scene.forgotten)
-    for backup in completed.exclude(id__in=with_copies):
+    for backup in _lost_backups().exclude(id__in=scene.forgotten):
         yield f"the backup {backup.pk} is completed and has no good copy"
     copies = list(good)
     with ThreadPoolExecutor(READERS) as pool:
@@ -67,6 +66,18 @@ def damaged(scene: Scene) -> Iterator[str]:
                 yield f"the copy {copy.storage_key} is recorded as {copy.size}, {copy.sha256}: {recorded}"
             if found != recorded and good.filter(id=copy.pk).exists():
                 yield f"{copy.storage_key} in {copy.storage} is {found}, recorded is {recorded}"
+
+
+def _lost_backups() -> QuerySet[BackupJob]:
+    """Return the completed backups without a good copy, in one statement because retention keeps running.
+
+    A backup that is being deleted is not lost if its schedule has a newer one with a good copy.
+    """
+    completed = BackupJob.objects.filter(status="completed").annotate(moment=retention_time())
+    copies = BackupCopy.objects.filter(backup=OuterRef("pk"))
+    is_stored, is_marked = (Exists(copies.filter(state=state)) for state in ("good", "deleting"))
+    newer = completed.filter(is_stored, schedule_id=OuterRef("schedule_id"), moment__gt=OuterRef("moment"))
+    return completed.exclude(is_stored).exclude(is_marked & Exists(newer))
 
 
 def false_alarms() -> Iterator[str]:

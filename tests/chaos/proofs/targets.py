@@ -12,6 +12,7 @@ from uuid import UUID
 
 import psycopg
 
+from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database, MigrationJob, QueuedJob, RestoreJob, TimelineLine
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.restore.reconcile import reconcile_interrupted_undos
@@ -47,7 +48,12 @@ def restorable(scene: Scene, dice: random.Random) -> Iterator[str]:
         server, name = scene.server(backup.database), f"proof_{number}"
         target = _registered_at(scene, server, backup)
         order = RestoreOrder(target, "new", name, {"analyze": False}, backup=backup)
-        job = scene.promise(enqueue_restore(order, by=target.user))
+        try:
+            job = scene.promise(enqueue_restore(order, by=target.user))
+        except ServiceError:
+            if backup.copies.filter(state="good").exists():
+                raise
+            continue  # Retention has deleted it since it was chosen. `stored` checks what retention keeps.
         wanted[job] = (backup, server, name)
     ended = QueuedJob.objects.filter(id__in=wanted, completed_at__isnull=False)
     until(lambda: ended.count() == len(wanted), "the sample is restored")
