@@ -155,7 +155,7 @@ class BaseBackupRun:
             source.inspect()
             with source.connected():
                 control.run_interruptibly(partial(_check_history, request, folder))
-                has_wal = not streamed_wal.is_streamed(request.server, control)
+                has_wal = not streamed_wal.is_streamed(request.server, source, control)
                 stream, archive, stored, position = self._copy_server(source, has_wal)
             self._is_copied = True
             control.retry_on_outage(partial(request_upload, request.server))

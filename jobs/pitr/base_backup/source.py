@@ -26,8 +26,7 @@ from jobs.pgtools.connection.session import Session, decode_name, name_bytes, te
 from jobs.pgtools.errors import LoginRefused
 from jobs.pgtools.wal import replication
 from jobs.pgtools.wal.incremental import Geometry
-from jobs.pitr import logins, standby
-from jobs.pitr.slot import is_permanent_name
+from jobs.pitr import logins, slot, standby
 from jobs.pitr.source_settings import read_source_settings
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
@@ -75,6 +74,7 @@ class SourceSession:
         self._logins = logins.Logins(server)
         self._lock = threading.Lock()
         self._slot_is_late = False
+        self._has_sql = False
         self._start_lsn = 0
         self.version = ""
         self.settings: dict[str, str] = dict(server.source_settings)
@@ -99,8 +99,9 @@ class SourceSession:
             self.tablespace_names = {oid: decode_name(name) for oid, name in conn.execute(TABLESPACES)}
             self.settings = read_source_settings(conn)
             slots = (decode_name(name) for (name,) in conn.execute(SLOTS))
-            self.slots = [name for name in slots if not is_permanent_name(name)]
+            self.slots = [name for name in slots if not slot.is_permanent_name(name)]
             self._slot_is_late = bool(conn.execute(IS_CHECKPOINT_FAR).fetchall()[0][0])
+            self._has_sql = True
 
     @contextmanager
     def connected(self) -> Iterator[None]:
@@ -160,8 +161,19 @@ class SourceSession:
             self._command(partial(replication.drop_slot, name=self._slot_name), DROP_SECONDS)
 
     def has_main_slot(self) -> bool:
-        """Return whether the server still keeps the WAL that follows the stored WAL."""
-        return bool(self._command(partial(replication.read_slot, name=self._server.slot_name, assumed_lsn=1)))
+        """Return whether the server still keeps the WAL that follows the stored WAL.
+
+        On PostgreSQL 14, a replication connection can only tell by occupying the slot, which the monitor may
+        need just then. So SQL is used there, and without it the slot is assumed to exist.
+        """
+        name = self._server.slot_name
+        if self._conn.info.server_version >= replication.READ_SLOT_SINCE:
+            return bool(self._command(partial(replication.read_slot, name=name, assumed_lsn=1)))
+        if self._has_sql:
+            with suppress(LoginRefused, logins.SessionEnded), self._sql_session() as conn:
+                state = slot.state(conn, name)
+                return state is not None and not state.is_lost
+        return True
 
     def geometry(self) -> Geometry:
         block, file = (

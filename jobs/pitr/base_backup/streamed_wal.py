@@ -10,6 +10,7 @@ from django.db.models.functions import Now
 from jobs.models.pitr import PitrServer
 from jobs.pgtools.wal.basebackup import WalRange
 from jobs.pgtools.wal.lsn import format_lsn, segment_start
+from jobs.pitr.base_backup.source import SourceSession
 from jobs.pitr.upload_interval import request_upload
 from jobs.pitr.wal_files import segment_bytes_of
 from jobs.pitr.windows import Chain, chains_of
@@ -20,11 +21,27 @@ from pgbr.invocation import command
 
 FIRST_POLL_SECONDS, MAX_POLL_SECONDS = 0.05, 5.0
 START_SECONDS = 5  # for the receiver of a server that was just enabled
+SLOT_SECONDS, SLOT_POLL_SECONDS = 10, 0.5  # for the monitor to replace a lost slot
 STALL_SECONDS = 3600
 
 
-def is_streamed(server: PitrServer, control: JobControl) -> bool:
-    """Return whether a receiver is storing the server's WAL."""
+def is_streamed(server: PitrServer, source: SourceSession, control: JobControl) -> bool:
+    """Return whether a receiver is storing the server's WAL, and the slot keeps it until then.
+
+    Without a slot, the backup's own checkpoint would remove the WAL that the receiver has yet to read.
+    """
+    if not _has_receiver(server, control):
+        return False
+    deadline = time.monotonic() + SLOT_SECONDS
+    while not source.has_main_slot():
+        if time.monotonic() >= deadline:
+            return False
+        control.wait(SLOT_POLL_SECONDS)
+        control.check()
+    return True
+
+
+def _has_receiver(server: PitrServer, control: JobControl) -> bool:
     has_slot = PitrServer.objects.filter(id=server.id, slot_exists=True, error="")
     deadline = time.monotonic() + (0 if server.caught_up_at else START_SECONDS)
     while not control.retry_on_outage(has_slot.filter(leased_until__gt=Now()).exists):
