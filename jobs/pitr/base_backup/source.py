@@ -239,8 +239,9 @@ class SourceSession:
         if retained > (limit := self._server.max_retained_bytes):
             return (
                 f"The base backup was stopped to protect the server's disk: it retained more than the limit "
-                f"of {format_bytes(limit)} of WAL, because no worker was streaming it. Start a worker and "
-                "try again, or raise the limit on retained WAL in the settings of point-in-time recovery."
+                f"of {format_bytes(limit)} of WAL, because no worker was streaming it or the replication "
+                "slot was lost. Start a worker if none is running and try again, or raise the limit on "
+                "retained WAL in the settings of point-in-time recovery."
             )
         return ""
 

@@ -42,10 +42,10 @@ def is_streamed(server: PitrServer, source: SourceSession, control: JobControl) 
 
 
 def _has_receiver(server: PitrServer, control: JobControl) -> bool:
-    has_slot = PitrServer.objects.filter(id=server.id, slot_exists=True, error="")
+    healthy = PitrServer.objects.filter(id=server.id, slot_exists=True, error="")
     deadline = time.monotonic() + (0 if server.caught_up_at else START_SECONDS)
-    while not control.retry_on_outage(has_slot.filter(leased_until__gt=Now()).exists):
-        if time.monotonic() >= deadline or not control.retry_on_outage(has_slot.exists):
+    while not control.retry_on_outage(healthy.filter(leased_until__gt=Now()).exists):
+        if time.monotonic() >= deadline or not control.retry_on_outage(healthy.exists):
             return False
         control.wait(FIRST_POLL_SECONDS)
         control.check()
