@@ -6,27 +6,22 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 
-import psycopg
-
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.options import PRESETS
-from jobs.pgtools.script.errors import error_line, statement_head
 from jobs.pgtools.script.items import Statement
 from jobs.processors.base import JobFailed
-from jobs.processors.errors import first_line
 from jobs.restore.analyze import analyze_database, cancellable_session
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.processor import PreparedRestore
 from jobs.restore.refresh import derived
 from jobs.restore.refresh.access import TargetAccess
+from jobs.restore.refresh.run_script import check_running, run_script
 from jobs.restore.target.create import owner_of
 from jobs.restore.target.sessions import Session
 from jobs.restore.target.settings_plan import SettingsPlan
 from jobs.util.text import format_names
 
 DEFAULT_SEARCH_PATH = "SELECT reset_val FROM pg_settings WHERE name = 'search_path'"
-# With row_security off, a policy that would hide rows from the SQL is an error instead.
-BEGIN_SCRIPT = "SELECT set_config('row_security', 'off', false), set_config('search_path', %s, false)"
 FORCED_TABLES = "SELECT oid FROM pg_class WHERE relforcerowsecurity AND row_security_active(oid)"
 TABLE_NAMES = "SELECT oid::regclass::text FROM pg_class WHERE oid = ANY(%s::oid[])"
 OTHER_LOGINS = """
@@ -86,7 +81,7 @@ class _Steps:
             if self.script:
                 self.autovacuum.pause(session)  # Some materialized views are created after the rows.
                 with _without_forced_row_security(session):
-                    self._run_script(name, search_path)
+                    run_script(loader, name, self.script, search_path)
                 access.apply(session)
                 derived.refresh_views(session)
                 derived.delete_statistics(session)
@@ -99,30 +94,8 @@ class _Steps:
                 self.autovacuum.resume(session)
         self.last_check()
 
-    def _run_script(self, name: str, search_path: str) -> None:
-        """Run the statements as psql would, in a session of their own, and stop at the first error."""
-        with self._session(name) as session:
-            session.execute(BEGIN_SCRIPT, [search_path])
-            for item in self.script:
-                self._check()
-                try:
-                    session.execute(item.text, prepare=False)
-                except psycopg.Error as error:
-                    self._check()
-                    # The error's detail is left out, because it quotes rows.
-                    raise JobFailed(
-                        f"The refresh SQL failed in line {error_line(error, item, 0)} "
-                        f"({statement_head(item.text)}): {first_line(error).rstrip('.')}."
-                    ) from None
-            if session.info.transaction_status != psycopg.pq.TransactionStatus.IDLE:
-                raise JobFailed("The refresh SQL left a transaction open. Add COMMIT.")
-
-    def _check(self) -> None:
-        self.loader.control.check()
-        self.loader.lock.check()
-
     def _session(self, name: str) -> AbstractContextManager[Session]:
-        self._check()
+        check_running(self.loader)
         return cancellable_session(self.loader.lock, name, self.loader.control)
 
 

@@ -1,0 +1,42 @@
+"""Run a refresh's SQL in the temporary database."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import psycopg
+
+from jobs.pgtools.script.errors import error_line, statement_head
+from jobs.pgtools.script.items import Statement
+from jobs.processors.base import JobFailed
+from jobs.processors.errors import first_line
+from jobs.restore.analyze import cancellable_session
+from jobs.restore.loader import ArchiveLoader
+
+# With row_security off, a policy that would hide rows from the SQL is an error instead.
+BEGIN_SCRIPT = "SELECT set_config('row_security', 'off', false), set_config('search_path', %s, false)"
+
+
+def run_script(loader: ArchiveLoader, name: str, script: Sequence[Statement], search_path: str) -> None:
+    """Run the statements in the database `name` as psql would, and stop at the first error."""
+    with cancellable_session(loader.lock, name, loader.control) as session:
+        session.execute(BEGIN_SCRIPT, [search_path])
+        for item in script:
+            check_running(loader)
+            try:
+                session.execute(item.text, prepare=False)
+            except psycopg.Error as error:
+                check_running(loader)
+                # The error's detail is left out, because it quotes rows.
+                raise JobFailed(
+                    f"The refresh SQL failed in line {error_line(error, item, 0)} "
+                    f"({statement_head(item.text)}): {first_line(error).rstrip('.')}."
+                ) from None
+        if session.info.transaction_status != psycopg.pq.TransactionStatus.IDLE:
+            raise JobFailed("The refresh SQL left a transaction open. Add COMMIT.")
+
+
+def check_running(loader: ArchiveLoader) -> None:
+    """Raise if the job was stopped or has lost the target's lock."""
+    loader.control.check()
+    loader.lock.check()
