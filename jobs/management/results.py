@@ -10,7 +10,9 @@ from jobs.history.listing import JobView
 from jobs.management.text import format_elapsed, format_seconds, format_size, format_time, printable
 from jobs.models.history import Proof, Status
 from jobs.pitr.recovery.times import format_time as format_exact_time
+from jobs.processors.summaries import ACCESS_PREFIX
 from pgbr.invocation import command
+from pgbr.logs import escape_controls
 
 MAX_WARNINGS = 20
 # No entry for a failed drill: its job fails.
@@ -50,10 +52,17 @@ def format_result(view: JobView, warnings: Sequence[str] | None = None) -> str:
         lines += [f"  anomaly: {printable(message)}" for message in view.alarm]
         lines += ["  If this is expected, click Acknowledge on the backup's page."]
     lines += [f"  note: {printable(note)}" for note in view.notes]
-    lines += [f"  warning: {printable(message)}" for message in warnings[:MAX_WARNINGS]]
+    lines += [f"  warning: {format_warning(message)}" for message in warnings[:MAX_WARNINGS]]
     if len(warnings) > MAX_WARNINGS:
         lines += [f"  … and {len(warnings) - MAX_WARNINGS} more warnings"]
     return "\n".join(lines)
+
+
+def format_warning(warning: str) -> str:
+    """Make a job's warning safe for a terminal. The access check's keep their lines, for pasting."""
+    if warning.startswith(ACCESS_PREFIX):
+        return "\n    ".join(map(escape_controls, warning.split("\n")))
+    return printable(warning)
 
 
 def _format_repair(view: JobView) -> list[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from jobs.backup import concurrency_limit
@@ -33,6 +33,7 @@ from jobs.processors.lock_watch import WatchedServer, watch_locks
 from jobs.processors.payload import missing_database_message, parse_uuid
 from jobs.processors.progress_writer import report_progress
 from jobs.queue.job import Job
+from jobs.restore.access.check import SourceAccess
 from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.prepare import RestoreSpec, prepare_target, run_locked_preflight
@@ -147,12 +148,14 @@ def _run_migration(
         loader.warnings = preflight.warnings  # One list, because the pipe adds to it later.
         pipe.attach(loader, preflight)
         _save_baseline(job, request, lock, observer)
-        with _transfer(job, request.row, Transfer(pipe, loader, preflight, request.restore.jobs)) as outcome:
+        transfer = Transfer(pipe, loader, preflight, request.restore.jobs)
+        access = SourceAccess(spec.globals_sql, spec.omits_privileges)
+        with _transfer(job, request.row, transfer, access) as outcome:
             yield outcome
 
 
 @contextmanager
-def _transfer(job: Job, row: MigrationJob, transfer: Transfer) -> Iterator[Outcome]:
+def _transfer(job: Job, row: MigrationJob, transfer: Transfer, access: SourceAccess) -> Iterator[Outcome]:
     """Dump the source, restore it into the target and yield the outcome, reporting progress meanwhile."""
     pipe, loader = transfer.pipe, transfer.loader
     facts, flags = pipe.source.facts, loader.flags
@@ -167,7 +170,7 @@ def _transfer(job: Job, row: MigrationJob, transfer: Transfer) -> Iterator[Outco
         with note_target_unchanged(row, loader.control):
             pipe.stage()
         try:
-            outcome = stack.enter_context(apply_restore(job, row, spec, loader, transfer.run))
+            outcome = stack.enter_context(apply_restore(job, row, spec, loader, transfer.run, access))
         except JobFailed as failure:
             failure.values["log"] = "\n".join(filter(None, (transfer.method, loader.log)))
             raise
@@ -186,7 +189,7 @@ def migration_spec(pipe: DumpPipe, contents: Contents, flags: RestoreFlags, mode
         mode,
         size,
         streamed=not pipe.staged,
-        globals_sql=pipe.globals_sql,
+        globals_sql=cache(pipe.globals_sql),
         scope=scope,
         database=pipe.source.facts.database_section(),
         table_dump=bool(pipe.flags.tables),

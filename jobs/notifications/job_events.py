@@ -32,6 +32,7 @@ from jobs.util.text import valid_uuids
 MAX_NAME_LENGTH = 250
 MAX_ERROR_LENGTH = 1000  # characters of an error or warning included in a message
 MAX_WARNINGS = 20
+CONTINUED = "\nThe job's page has the rest."
 COLUMNS = ("started_at", "error", "size", "warnings", "failed_statements", "proof", "rerun_at")
 # A job's completed_at is the start of the transaction that finished it, but the row only becomes visible at
 # commit. Each scan therefore overlaps the previous one.
@@ -145,10 +146,18 @@ def _message_fields(job: Any, row: HistoryRow | None, schedule: str | None) -> d
         "target_database": subject.target[:MAX_NAME_LENGTH] if subject.target else None,
         **(subject.scope.as_dict() if subject.scope else {}),
         "failed_statements": getattr(row, "failed_statements", None),
-        "warnings": [warning[:MAX_ERROR_LENGTH] for warning in warnings],
+        "warnings": [_shorten(warning) for warning in warnings],
         "proof": getattr(row, "proof", None) if job.queue == Queue.RESTORE else None,
         "rerun_at": rerun_at.isoformat() if rerun_at else None,
     }
+
+
+def _shorten(warning: str) -> str:
+    """Shorten a warning at the end of a line if it has several, so that no statement is cut in two."""
+    whole_lines = warning[: MAX_ERROR_LENGTH - len(CONTINUED)].rpartition("\n")[0]
+    if len(warning) > MAX_ERROR_LENGTH and whole_lines:
+        return whole_lines + CONTINUED
+    return warning[:MAX_ERROR_LENGTH]
 
 
 def _related_ids(job: Any) -> frozenset[UUID]:

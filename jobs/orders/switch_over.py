@@ -32,6 +32,7 @@ from jobs.pitr.connection_changes import collect_notes, save_database
 from jobs.pitr.servers import server_for
 from jobs.processors.control import JobControl
 from jobs.processors.request_limits import inspection_limit, work_directory
+from jobs.processors.summaries import ACCESS_PREFIX, warnings_of
 from jobs.restore.check import APPLICATION_NAME
 from jobs.restore.target.lock import find_database_oid
 from jobs.roles import Role, require_role, visible_to
@@ -234,6 +235,7 @@ def _effects(database: Database, target: Conninfo) -> Iterator[str]:
 def _warnings(row: MigrationJob, database: Database, target: Conninfo) -> Iterator[str]:
     if row.failed_statements:
         yield f"{pluralize(row.failed_statements, 'statement')} failed, so the target may be incomplete."
+    yield from (warning for warning in warnings_of(row) if warning.startswith(ACCESS_PREFIX))
     if omissions := [each for scope in _scopes(row) for each in scope.omissions]:
         yield f"The migration left out: {'; '.join(omissions)}."
     if database.managed_by:

@@ -14,6 +14,9 @@ from jobs.models.history import PREVIEW
 from jobs.pgtools.dump.scope import Scope, scope_of
 from jobs.util.text import pluralize
 
+# The start of the warnings about logins' access. They can have several lines, and end with an SQL script.
+ACCESS_PREFIX = "Access check: "
+
 
 @dataclass(frozen=True)
 class JobSubject:

@@ -7,7 +7,7 @@ from typing import Any
 from uuid import UUID
 
 from django.db import connection
-from django.db.models import OuterRef, QuerySet, Subquery
+from django.db.models import OuterRef, Q, QuerySet, Subquery
 from django.db.models.functions import Now
 
 from jobs.db.sql import execute, sanitize_text
@@ -43,7 +43,10 @@ def without_history(jobs: QuerySet[QueuedJob], *queues: str) -> QuerySet[QueuedJ
 def reset_to_pending(job: QueueRow) -> None:
     """Reset the job's history row to pending, if it has one."""
     rows = HISTORY[job.queue].objects.filter(id=job.id)
-    rows.update(status=Status.PENDING, error=None, progress=None, completed_at=None, log="", warnings=[])
+    rows.update(status=Status.PENDING, error=None, progress=None, completed_at=None, log="")
+    if job.queue != "backup":  # See `start_history_sql`.
+        rows = rows.filter(Q(landed_oid=None))
+    rows.update(warnings=[])
 
 
 def cancel(job: QueueRow, reason: str) -> None:

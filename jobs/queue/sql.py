@@ -21,16 +21,21 @@ def start_history_sql(queue: str, jobs: str) -> str:
 
     `jobs` is an SQL relation with the columns of job_queue. Payload values that are missing or have the wrong
     type are left empty, so that a job with an invalid payload still gets a row to report its failure. When a
-    job is claimed again, the previous attempt's error, progress, log and warnings are cleared.
+    job is claimed again, the previous attempt's error, progress, log and warnings are cleared. The warnings
+    stay if that attempt reached the swap, because they describe the database that it may have put in place.
     """
     values, joined = _COLUMNS_AND_JOINS[queue]
+    table = HISTORY_TABLES[queue]
+    warnings = "'[]'"
+    if queue != "backup":
+        warnings = f"CASE WHEN {table}.landed_oid IS NULL THEN '[]' ELSE {table}.warnings END"
     return f"""
-    INSERT INTO {HISTORY_TABLES[queue]} ({", ".join(values)})
+    INSERT INTO {table} ({", ".join(values)})
     SELECT {", ".join(values.values())}
     FROM {jobs} AS job {" ".join(joined)}
     ON CONFLICT (id) DO UPDATE
     SET status = 'running', started_at = statement_timestamp(), completed_at = NULL,
-        error = NULL, progress = NULL, log = '', warnings = '[]'
+        error = NULL, progress = NULL, log = '', warnings = {warnings}
     """  # noqa: S608  # built only from the constants below
 
 

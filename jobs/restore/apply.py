@@ -16,7 +16,9 @@ from jobs.pgtools.server_errors import ErrorFacts, exception_chain, facts_of
 from jobs.processors.base import FailedAtTarget, JobFailed, Outcome
 from jobs.processors.control import JobControl, Stop, Stopped
 from jobs.processors.errors import as_job_failure, first_line
+from jobs.processors.summaries import warnings_of
 from jobs.queue.job import Job
+from jobs.restore.access.check import AccessCheck, SourceAccess
 from jobs.restore.analyze import analyze_database
 from jobs.restore.extensions.timescaledb import start_workers
 from jobs.restore.loader import ArchiveLoader, LoadFailed
@@ -51,7 +53,12 @@ class RestoreIncomplete(JobFailed):
 
 @contextmanager
 def apply_restore(
-    job: Job, row: WritingRow, spec: DestinationSpec, loader: ArchiveLoader, load_into: LoadFunction
+    job: Job,
+    row: WritingRow,
+    spec: DestinationSpec,
+    loader: ArchiveLoader,
+    load_into: LoadFunction,
+    source: SourceAccess | None = None,
 ) -> Iterator[Outcome]:
     """Load a dump into its destination database, verify it, make it the target and yield the outcome.
 
@@ -61,6 +68,7 @@ def apply_restore(
     lock, control = loader.lock, loader.control
     losses = LossReport(lock)
     load_into = losses.with_snapshots(load_into, loader)
+    access = AccessCheck(loader, spec, source or SourceAccess())
     lock.session_group.begin_writing()
     drop_leftovers(lock, job.id)
     # A script may set the same defaults itself, and resetting ours would remove them.
@@ -73,7 +81,7 @@ def apply_restore(
             loader.plan.extensions.keep_workers_running(lock, loader.warnings),
             open_destination(lock, job, spec, control, defaults) as destination,
         ):
-            columns = _load_and_promote(job, destination, spec, loader, load_into)
+            columns = _load_and_promote(job, destination, spec, loader, load_into, access)
     except SwapOutcomeUnknown as failure:
         raise JobFailed(str(failure), **_result_columns(loader)) from failure
     except JobFailed as failure:
@@ -128,6 +136,7 @@ def resume_after_swap(lock: TargetLock, row: WritingRow, mode: str) -> Outcome |
     drop_leftovers(lock, row.pk)
     columns = {"temporary_name": None} | drop_empty_previous(lock, mode, row.kept_name, row.kept_oid)
     warnings = ["The worker stopped right after the swap. Another worker completed the job.", *stopped]
+    warnings += warnings_of(row)
     if row.failed_statements:
         warnings.insert(0, f"{pluralize(row.failed_statements, 'statement')} failed.")
     if was_target_replaced(lock, row):
@@ -151,7 +160,12 @@ def _with_advice(failure: JobFailed, attempt: Attempt) -> str:
 
 
 def _load_and_promote(
-    job: Job, destination: Destination, spec: DestinationSpec, loader: ArchiveLoader, load_into: LoadFunction
+    job: Job,
+    destination: Destination,
+    spec: DestinationSpec,
+    loader: ArchiveLoader,
+    load_into: LoadFunction,
+    access: AccessCheck,
 ) -> dict[str, Any]:
     """Load, verify and analyze the destination, then make it the target. Return history columns."""
     lock, control = loader.lock, loader.control
@@ -160,6 +174,7 @@ def _load_and_promote(
     if destination.via_swap:
         create_schemas(lock, destination.conninfo.dbname, loader.contents.toc, loader.flags, spec.mode)
     _ensure_formats(destination, loader)
+    access.before_load()
     load_into(destination)
     loader.committed = True
     if loader.errors:  # A worker that resumes the job after the swap can only read the count from the row.
@@ -171,6 +186,7 @@ def _load_and_promote(
         spec.scrub(destination.conninfo.dbname)
     if loader.flags.analyze:
         _analyze(lock, destination, loader, control)
+    access.after_load(destination.conninfo.dbname)
     if destination.tuned:
         session_defaults.reset_defaults(
             lock.maintenance_session, destination.conninfo.dbname, destination.tuned
@@ -187,8 +203,10 @@ def _load_and_promote(
             spec.inspect(destination)
             return {}
         loader.warnings += loader.plan.extensions.before_promotion(lock, destination.conninfo.dbname)
+        loader.warnings[:0] = access.warnings(destination.conninfo.dbname)
         if destination.via_swap:  # Otherwise the load is committed, and it is too late to stop.
             control.check()
+            save_history(job, control, warnings=loader.warnings)  # for `resume_after_swap`
         loader.phase = "changing names" if destination.via_swap else "done"
         return destination.promote()
     finally:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from uuid import UUID
@@ -26,6 +26,7 @@ from jobs.processors.errors import as_job_failure
 from jobs.processors.lock_watch import watch_locks
 from jobs.processors.progress_writer import report_progress
 from jobs.queue.job import Job
+from jobs.restore.access.check import AccessCheck, SourceAccess
 from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.preflight.finding import Finding
@@ -117,6 +118,7 @@ class PreparedRestore:
     loader: ArchiveLoader
     destination_spec: DestinationSpec
     tables: TablePlan | None = None
+    access: SourceAccess = field(default_factory=SourceAccess)
 
 
 def open_source(
@@ -161,7 +163,8 @@ def prepare_restore(
         properties.source_owner(stored.database, contents, preflight.flags),
         preflight.settings,
     )
-    return PreparedRestore(request.row, found, loader, destination_spec, preflight.tables)
+    access = SourceAccess(spec.globals_sql, spec.omits_privileges)
+    return PreparedRestore(request.row, found, loader, destination_spec, preflight.tables, access)
 
 
 @contextmanager
@@ -172,12 +175,25 @@ def run_restore(job: Job, prepared: PreparedRestore, folder: Path) -> Iterator[O
         if prepared.tables is not None:
             with note_target_unchanged(prepared.row, control):
                 archive = stage_intact_copy(list(prepared.found), loader, folder, control)
-            yield restore_tables(job, prepared.tables, archive, loader)
+            yield _restore_in_place(job, prepared, prepared.tables, archive)
             return
         with note_target_unchanged(prepared.row, control):
             load_into = _make_load_function(prepared.found, loader, folder, control)
-        with apply_restore(job, prepared.row, prepared.destination_spec, loader, load_into) as outcome:
+        spec = prepared.destination_spec
+        with apply_restore(job, prepared.row, spec, loader, load_into, prepared.access) as outcome:
             yield outcome
+
+
+def _restore_in_place(job: Job, prepared: PreparedRestore, tables: TablePlan, archive: Path) -> Outcome:
+    loader = prepared.loader
+    if not tables.recreated.entries:  # Tables that only get rows keep their owners and privileges.
+        return restore_tables(job, tables, archive, loader)
+    access = AccessCheck(loader, prepared.destination_spec, prepared.access)
+    access.before_load()
+    columns = dict(restore_tables(job, tables, archive, loader).columns)
+    access.after_load(loader.lock.name)
+    columns["warnings"] = [*access.warnings(loader.lock.name), *columns["warnings"]]
+    return Outcome(columns)
 
 
 def restore_spec(stored: BackupFile, contents: Contents, flags: RestoreFlags, mode: str) -> RestoreSpec:

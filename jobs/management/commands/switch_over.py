@@ -9,6 +9,7 @@ from django.core.management.base import CommandParser
 from jobs.errors import Conflict
 from jobs.management.base import UserCommand, add_yes_option
 from jobs.management.ids import JOB_ID_HELP, resolve_id
+from jobs.management.results import format_warning
 from jobs.management.text import printable
 from jobs.models import MigrationJob
 from jobs.orders.switch_over import SwitchOver, WritesNotAccepted, check_switch_over, switch_over
@@ -56,4 +57,4 @@ class Command(UserCommand):
             return
         self.print_lines([printable(line) for line in (plan.writes["message"], *plan.effects, result)])
         for warning in (*plan.warnings, *plan.notes):
-            self.print_notice(f"warning: {printable(warning)}")
+            self.print_notice(f"warning: {format_warning(warning)}")

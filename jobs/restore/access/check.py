@@ -1,0 +1,141 @@
+"""Run the access check as part of a restore, migration, recovery or refresh. It only ever warns."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+
+from jobs.pgtools.archive.toc import major_of
+from jobs.pgtools.database_settings import read_settings
+from jobs.pgtools.errors import PgToolsError
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.roles import SavedRoles, parse_roles
+from jobs.processors.base import JobFailed
+from jobs.processors.errors import first_line
+from jobs.processors.summaries import ACCESS_PREFIX
+from jobs.restore.access.compare import Comparison, resolve_roles
+from jobs.restore.access.live import read_access, read_roles
+from jobs.restore.access.model import DatabaseAccess
+from jobs.restore.access.recorded import PUBLIC_SCHEMA, RecordedAccess
+from jobs.restore.access.report import access_warnings
+from jobs.restore.analyze import cancellable_session
+from jobs.restore.loader import ArchiveLoader
+from jobs.restore.target.destination import DestinationSpec
+from jobs.storage.base import StoreError
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class SourceAccess:
+    """What is known about access in the source, besides the dump. See `RestoreSpec` for the fields."""
+
+    globals_sql: Callable[[], bytes] | None = None
+    omits_privileges: bool = False
+
+
+class AccessCheck:
+    """The check of one load. Call `before_load`, `after_load` and `warnings`, in this order."""
+
+    def __init__(self, loader: ArchiveLoader, spec: DestinationSpec, source: SourceAccess) -> None:
+        self._loader, self._spec, self._source = loader, spec, source
+        self._is_needed = spec.inspect is None and loader.flags.restores_definitions
+        self._is_refresh = spec.scrub is not None
+        self._recorded = RecordedAccess()
+        self._before, self._after = DatabaseAccess(), DatabaseAccess()
+        self._error = ""
+
+    def before_load(self) -> None:
+        if not self._is_needed:
+            return
+        if self._loader.contents.toc is None:
+            self._loader.rewrite = self._recorded.read_statement
+        if not self._spec.via_swap:
+            self._read_target()
+
+    def after_load(self, restored: str) -> None:
+        """Read the database `restored`, before it gets settings that may keep new sessions out."""
+        if not self._is_needed:
+            return
+        if self._spec.via_swap and self._spec.mode != "new":
+            self._read_target()
+        with self._recording_errors():
+            self._after = self._read(restored)
+
+    def warnings(self, restored: str) -> list[str]:
+        if not self._is_needed:
+            return []
+        if not self._error:
+            with self._recording_errors():
+                return self._compare(restored)
+        return [f"{ACCESS_PREFIX}it did not finish, so test the application's login. {self._error}"]
+
+    def _compare(self, restored: str) -> list[str]:
+        lock, flags = self._loader.lock, self._loader.flags
+        # A refreshed database gets the target's owner and grants only in the swap.
+        self._add_database(self._after, lock.name if self._is_refresh else restored)
+        roles = read_roles(lock.any_session)
+        ((login, user),) = lock.any_session.execute("SELECT session_user::text, current_user::text")
+        comparison = Comparison(
+            self._after,
+            self._before,
+            self._read_source(),
+            resolve_roles(roles),
+            resolve_roles(self._read_source_roles() or roles),
+            own_roles={login, user, flags.role},
+            expects_logins=not self._is_refresh,
+        )
+        comparison.run()
+        if self._is_refresh:  # Its options are not the user's choice.
+            flags = RestoreFlags()
+        elif self._source.omits_privileges:
+            flags = replace(flags, no_privileges=True)
+        return list(access_warnings(comparison, flags, lock.name, login))
+
+    def _read_target(self) -> None:
+        with self._recording_errors():
+            self._before = self._read(self._loader.lock.name)
+            self._add_database(self._before, self._loader.lock.name)
+
+    def _read(self, name: str) -> DatabaseAccess:
+        with cancellable_session(self._loader.lock, name, self._loader.control) as session:
+            return read_access(session)
+
+    def _add_database(self, access: DatabaseAccess, name: str) -> None:
+        if settings := read_settings(self._loader.lock.any_session, name):
+            access.add_database(settings)
+
+    def _read_source(self) -> DatabaseAccess:
+        contents, settings = self._loader.contents, self._spec.settings
+        if contents.toc is not None:
+            self._recorded.read_archive(contents.toc)
+        major = major_of(contents.client_version)
+        if major and settings.known:  # The schema's rules depend on the database's owner.
+            self._recorded.assume_public_schema(major)
+        source = self._recorded.of_objects_in(self._after)
+        if settings.known:
+            source.add_database(settings.source)
+        else:
+            source.objects.pop(PUBLIC_SCHEMA, None)
+        return source
+
+    def _read_source_roles(self) -> SavedRoles | None:
+        """Return the source's roles, or None if they were not saved or cannot be read."""
+        if self._source.globals_sql is None:
+            return None
+        try:
+            saved = parse_roles(self._source.globals_sql())
+        except (JobFailed, PgToolsError, StoreError):
+            return None
+        return saved if saved.roles else None
+
+    @contextmanager
+    def _recording_errors(self) -> Iterator[None]:
+        """Turn any error into a warning. If the job was stopped, its next step notices that."""
+        try:
+            yield
+        except Exception as error:
+            log.warning("the access check failed", exc_info=not isinstance(error, PgToolsError))
+            self._error = first_line(error) or type(error).__name__

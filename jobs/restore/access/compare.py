@@ -1,0 +1,200 @@
+"""Find the rights that logins lose or gain in a restored database."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Set
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import NamedTuple
+
+from jobs.pgtools.database_settings import PUBLIC
+from jobs.pgtools.restore.roles import SavedRoles, reachable
+from jobs.restore.access.counterparts import Counterparts, without_optional_rights
+from jobs.restore.access.model import (
+    ALL_ROWS,
+    BYPASS,
+    DATABASE,
+    OWNERSHIP,
+    PREDEFINED_PRIVILEGES,
+    SOME_ROWS,
+    DatabaseAccess,
+    Name,
+    Right,
+    Roles,
+    Rules,
+    roles_by_right,
+)
+
+
+class Change(NamedTuple):
+    """A right on the objects `names` that `logins` had, or now have, through `role`."""
+
+    names: list[Name]
+    right: Right
+    role: str
+    logins: Set[str]
+    expected: Rules
+    actual: Rules
+
+
+def resolve_roles(saved: SavedRoles) -> Roles:
+    """Work out each role's logins. A login that can become a superuser counts as one."""
+    superusers = {name for name, role in saved.roles.items() if "SUPERUSER" in role.attributes}
+    # pgbr never advises a membership in a superuser, so rights do not pass through one.
+    usable = [one for one in saved.memberships.values() if one.gives_rights]
+    steps = [(one.member, one.group) for one in usable if one.group not in superusers]
+    members: dict[str, set[str]] = {name: set() for name in (*saved.roles, PUBLIC, BYPASS)}
+    for name, role in saved.roles.items():
+        if not role.is_login:
+            continue
+        for group in reachable([name, PUBLIC], steps):
+            members.setdefault(group, set()).add(name)
+        if "BYPASSRLS" in role.attributes:
+            members[BYPASS].add(name)
+    frozen = {name: frozenset(logins) for name, logins in members.items()}
+    return Roles(frozen, frozenset(saved.with_members(superusers)))
+
+
+class Holders:
+    """The logins that hold each right under one object's rules."""
+
+    def __init__(self, rules: Rules, roles: Roles) -> None:
+        self.rules, self._roles = rules, roles
+        self.roles_by_right = roles_by_right(rules)
+
+    def of(self, right: Right) -> set[str]:
+        on_table = self.roles_by_right.get(Right(right.name), set())
+        logins = self._roles.logins_of(on_table | self.roles_by_right.get(right, set()))
+        if right in (SOME_ROWS, ALL_ROWS):
+            return logins & self._with_privileges
+        return logins
+
+    def through(self, right: Right, logins: set[str]) -> Iterator[tuple[str, Set[str]]]:
+        """Yield each role that gives the right to some of `logins`, with those logins."""
+        for role in sorted(self.roles_by_right[right]):
+            if members := logins & self._roles.logins_of([role]):
+                yield role, members
+
+    @cached_property
+    def _with_privileges(self) -> set[str]:
+        return self._roles.logins_of([*PREDEFINED_PRIVILEGES, *(role for role, _ in self.rules.grants)])
+
+
+@dataclass
+class Comparison:
+    """A comparison of a restored database with the one that it replaces, and with the source.
+
+    `before` has no objects if the database is new. `own_roles` are those that loaded the dump. Without
+    `expects_logins`, a login of the source does not count if the target's server lacks it.
+    """
+
+    after: DatabaseAccess
+    before: DatabaseAccess
+    source: DatabaseAccess
+    roles: Roles
+    source_roles: Roles
+    own_roles: Set[str]
+    expects_logins: bool = True
+    losses: list[Change] = field(default_factory=list)
+    gains: list[Change] = field(default_factory=list)
+
+    def run(self) -> None:
+        """Fill in `losses` and `gains`, evaluating each distinct combination of rules once."""
+        groups = defaultdict(list)
+        for name, actual in sorted(self.after.objects.items()):
+            earlier = self.before.objects.get(name)
+            if earlier and earlier.kind != actual.kind:
+                earlier = None
+            groups[actual, earlier, self.source.objects.get(name)].append(name)
+        for (actual, earlier, recorded), names in groups.items():
+            if actual != earlier or not self._has_tables:
+                self._compare(names, Holders(actual, self.roles), earlier, recorded)
+
+    def _compare(
+        self, names: list[Name], actual: Holders, earlier: Rules | None, recorded: Rules | None
+    ) -> None:
+        allowed = []
+        if earlier:
+            allowed.append(Holders(earlier, self.roles))
+            self._find_losses(names, allowed[0], actual, self._earlier_logins)
+        if recorded is None:
+            return
+        in_source = Holders(recorded, self.source_roles)
+        if earlier is None and self._counterparts:
+            translated = self._counterparts.translate(recorded)
+            allowed.append(Holders(translated, self.roles))
+            needed = Holders(without_optional_rights(translated), self.roles)
+            self._find_losses(names, needed, actual, self._earlier_logins)
+        elif earlier is None or not self._has_tables:
+            self._find_losses(names, in_source, actual, self._source_logins)
+        if recorded == actual.rules:  # A group's members on the target's server are that server's concern.
+            return
+        logins = self._present_logins
+        if earlier is None:  # The target's owner is expected to get what is added to it.
+            logins = logins - self.roles.logins_of([self.before.owner])
+        self._find_gains(names, [*allowed, in_source, Holders(recorded, self.roles)], actual, logins)
+
+    def _find_losses(self, names: list[Name], expected: Holders, actual: Holders, logins: Set[str]) -> None:
+        for right in expected.roles_by_right.keys() - {ALL_ROWS}:
+            kept = actual.of(right)
+            if right == SOME_ROWS:  # A lost privilege is reported as such.
+                if PUBLIC in actual.roles_by_right[right]:
+                    continue
+                kept = self.roles.logins_of(actual.roles_by_right[right])
+            lost = expected.of(right).intersection(logins) - kept
+            affected = names
+            if right.column:
+                affected = [name for name in names if right.column in self.after.columns[name]]
+            if lost and affected:
+                for role, members in expected.through(right, lost):
+                    self.losses.append(Change(affected, right, role, members, expected.rules, actual.rules))
+
+    def _find_gains(
+        self, names: list[Name], allowed: list[Holders], actual: Holders, logins: Set[str]
+    ) -> None:
+        expected = allowed[0].rules
+        for right in actual.roles_by_right:
+            if right in (SOME_ROWS, ALL_ROWS) and not expected.row_security:
+                continue  # A gained privilege is reported as such.
+            gained = actual.of(right).intersection(logins)
+            for side in allowed:
+                gained -= side.of(right) | side.of(OWNERSHIP)
+            for role, members in actual.through(right, gained):
+                self.gains.append(Change(names, right, role, members, expected, actual.rules))
+
+    @cached_property
+    def _has_tables(self) -> bool:
+        return bool(self.before.tables)
+
+    @cached_property
+    def _counterparts(self) -> Counterparts | None:
+        if self.before.tables.isdisjoint(self.source.tables):
+            return None
+        return Counterparts(self.source, self.before)
+
+    @cached_property
+    def _earlier_logins(self) -> Set[str]:
+        return _connecting(self.before, self.roles) - self.roles.superusers
+
+    @cached_property
+    def _present_logins(self) -> Set[str]:
+        return _connecting(self.after, self.roles) - self.roles.superusers - self.own_roles
+
+    @cached_property
+    def _source_logins(self) -> Set[str]:
+        """Return the source's logins, without those of other applications that the target's server lacks."""
+        logins = _connecting(self.source, self.source_roles) - self.roles.superusers
+        if not self.expects_logins:
+            return logins & _connecting(self.after, self.roles)
+        named: set[str] = set()
+        for rules in set(self.source.objects.values()):
+            named.update(role for role, _ in rules.grants)
+        users = self.source_roles.logins_of(named - {PUBLIC}) - self.source_roles.superusers
+        return logins & (users | self.roles.logins)
+
+
+def _connecting(access: DatabaseAccess, roles: Roles) -> Set[str]:
+    if DATABASE not in access.objects:
+        return roles.logins
+    return roles.logins_of(role for role, _ in access.objects[DATABASE].grants)

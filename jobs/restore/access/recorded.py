@@ -1,0 +1,141 @@
+"""Read the source's owners, privileges and policies from pg_dump's statements, without running them."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from dataclasses import dataclass, field
+from functools import cache
+
+from jobs.pgtools.archive.entry import TextDecoder
+from jobs.pgtools.archive.grants import parse_grantees
+from jobs.pgtools.archive.toc import RELATIONS, Toc
+from jobs.pgtools.database_settings import PUBLIC
+from jobs.restore.access.model import DATABASE_OWNER, PRIVILEGES, DatabaseAccess, Name, Right, Rules
+
+WORD = r'(?:(?:"[^"]*+")++|[\w$]++)'
+OBJECT = rf"({WORD}(?:\.{WORD})?)"
+PRIVILEGE = re.compile(rf"([A-Z]++)(?:\(({WORD})\))?")
+GRANT = re.compile(
+    rf"^(GRANT|REVOKE) ((?:[A-Z,]++|\({WORD}\))++) ON (?:TABLE|SEQUENCE|SCHEMA) {OBJECT} "
+    rf"(?:TO|FROM) ({WORD})",
+    re.MULTILINE,
+)
+OWNER = re.compile(rf"ALTER (?:SCHEMA|{'|'.join(sorted(RELATIONS))}) {OBJECT} OWNER TO ({WORD})")
+ROW_SECURITY = re.compile(rf"^ALTER TABLE (?:ONLY )?{OBJECT} (ENABLE|FORCE) ROW LEVEL SECURITY", re.MULTILINE)
+POLICY = re.compile(rf"CREATE POLICY ({WORD}) ON {OBJECT}( AS RESTRICTIVE)?")
+RELEVANT_STARTS = (b"ALTER ", b"GRANT ", b"REVOKE ", b"CREATE POLICY ")
+PUBLIC_SCHEMA = Name("public")
+# From this version on, pg_dump assumes that only the database's owner may create objects in that schema.
+CLOSED_PUBLIC_SCHEMA_SINCE = 15
+
+Step = tuple[str, str, str]  # GRANT or REVOKE, the privileges and the role, as the dump spells them
+
+
+@dataclass
+class _Object:
+    owner: str = ""
+    steps: list[Step] = field(default_factory=list)
+    row_security: set[str] = field(default_factory=set)
+    policies: set[tuple[str, str]] = field(default_factory=set)
+
+
+class RecordedAccess:
+    """A collector of what an archive or a script says about access to its objects."""
+
+    def __init__(self) -> None:
+        self._objects: dict[Name, _Object] = defaultdict(_Object)
+        self._decode = TextDecoder()
+        self._parse_name = cache(_parse_name)
+
+    def read_archive(self, toc: Toc) -> None:
+        for entry in toc.entries:
+            if entry.kind == "SCHEMA":
+                self._objects[Name(entry.name)].owner = entry.owner
+            elif entry.kind in RELATIONS:
+                self._objects[Name(entry.schema, entry.name)].owner = entry.owner
+            if entry.kind in ("ACL", "POLICY", "ROW SECURITY", "TABLE"):
+                self._read(entry.definition)
+
+    def read_statement(self, statement: bytes) -> bytes:
+        """Record one statement of a script as it is loaded, and return it unchanged."""
+        if statement.startswith(RELEVANT_STARTS):
+            self._read(self._decode(statement))
+        elif statement.startswith(b"SET client_encoding"):
+            self._decode.set_encoding(f"{self._decode(statement)};")
+        return statement
+
+    def assume_public_schema(self, dump_major: int) -> None:
+        """Add the state of the schema public that pg_dump takes for granted. Call this after reading."""
+        if not any(name.schema == "public" and one.owner for name, one in self._objects.items()):
+            return  # The dump may have left the schema out.
+        public = self._objects[PUBLIC_SCHEMA]
+        public.owner = public.owner or DATABASE_OWNER
+        privileges = "USAGE" if dump_major >= CLOSED_PUBLIC_SCHEMA_SINCE else "ALL"
+        public.steps.insert(0, ("GRANT", privileges, "PUBLIC"))
+
+    def of_objects_in(self, restored: DatabaseAccess) -> DatabaseAccess:
+        """Return the source's rules for the restored objects whose owner the dump records."""
+        access, replay = DatabaseAccess(), cache(_replay)
+        for name, one in self._objects.items():
+            if not one.owner or name not in restored.objects:
+                continue
+            kind = restored.objects[name].kind
+            access.objects[name] = Rules(
+                kind,
+                one.owner,
+                replay(kind, one.owner, tuple(one.steps)),
+                row_security="ENABLE" in one.row_security,
+                forced="FORCE" in one.row_security,
+                policies=frozenset(one.policies),
+            )
+        return access
+
+    def _read(self, text: str) -> None:
+        if owner := OWNER.match(text):
+            self._find(owner[1]).owner = _unquote(owner[2])
+        elif policy := POLICY.match(text):
+            name, table, restrictive = policy.groups()
+            if not restrictive:
+                roles = parse_grantees("POLICY", text) or {PUBLIC}
+                self._find(table).policies.update((_unquote(name), role) for role in roles)
+        elif "ROW LEVEL SECURITY" in text:
+            for table, action in ROW_SECURITY.findall(text):
+                self._find(table).row_security.add(action)
+        else:
+            for verb, privileges, name, role in GRANT.findall(text):
+                self._find(name).steps.append((verb, privileges, role))
+
+    def _find(self, qualified_name: str) -> _Object:
+        return self._objects[self._parse_name(qualified_name)]
+
+
+def _replay(kind: str, owner: str, steps: tuple[Step, ...]) -> frozenset[tuple[str, Right]]:
+    """Return the grants that a new object has after these statements."""
+    grants = {(owner, Right(privilege)) for privilege in PRIVILEGES[kind]}
+    for verb, privileges, spelled_role in steps:
+        role = PUBLIC if spelled_role == "PUBLIC" else _unquote(spelled_role)
+        named = {(role, right) for right in _parse_rights(kind, privileges)}
+        if verb == "GRANT":
+            grants |= named
+        else:
+            grants -= named
+    return frozenset(grants)
+
+
+def _parse_rights(kind: str, privileges: str) -> list[Right]:
+    rights = []
+    for privilege, column in PRIVILEGE.findall(privileges):
+        possible = ("SELECT", "INSERT", "UPDATE") if column else PRIVILEGES[kind]
+        rights += [Right(name, _unquote(column)) for name in possible if privilege in (name, "ALL")]
+    return rights
+
+
+def _parse_name(qualified_name: str) -> Name:
+    return Name(*map(_unquote, re.findall(WORD, qualified_name)))
+
+
+def _unquote(word: str) -> str:
+    if word.startswith('"'):
+        return word[1:-1].replace('""', '"')
+    return word.lower()

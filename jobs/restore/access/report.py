@@ -1,0 +1,118 @@
+"""Turn a comparison of access into a job's warnings."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.processors.summaries import ACCESS_PREFIX
+from jobs.restore.access.compare import Change, Comparison
+from jobs.restore.access.model import ALL_ROWS, OWNERSHIP, PRIVILEGES, SOME_ROWS, Name
+from jobs.restore.access.statements import Statements
+from jobs.util.text import format_names, join_names, pluralize
+from pgbr.logs import escape_controls
+
+MAX_OBJECTS_SHOWN = 5
+MAX_SCRIPT_CHARS = 1_000_000
+
+
+def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user: str) -> Iterator[str]:
+    """Yield at most three warnings: on losses, on the losses that `flags` ask for, and on gains."""
+    requested, losses = [], []
+    for loss in found.losses:
+        if _is_requested(loss, flags):
+            requested.append(loss)
+        else:
+            losses.append(loss)
+    if losses:
+        lines = [f'{ACCESS_PREFIX}{format_names(_logins(losses))} lost access in "{database}".']
+        missing = _logins(losses) - found.roles.logins
+        if missing:
+            names = join_names(sorted(missing), len(missing))
+            lines.append(f"- {names}: no such login on this server. The statements below set no password.")
+        lines += _describe(losses, missing, "no rows of {}, because no policy applies")
+        script = Statements(database, found.roles, user).give_back(losses)
+        yield "\n".join([*map(escape_controls, lines), *_advice("To give it back", script)])
+    if requested:
+        yield escape_controls(
+            f'{ACCESS_PREFIX}{format_names(_logins(requested))} lost access in "{database}", because '
+            "the job's options leave out owners, privileges or policies."
+        )
+    if found.gains:
+        lines = [f'{ACCESS_PREFIX}{format_names(_logins(found.gains))} gained access in "{database}".']
+        lines += _describe(found.gains, set(), "rows of {} that row security used to hide")
+        script = Statements(database, found.roles, user).take_away(found.gains)
+        yield "\n".join([*map(escape_controls, lines), *_advice("To take it away", script)])
+
+
+def _is_requested(loss: Change, flags: RestoreFlags) -> bool:
+    if loss.role == loss.expected.owner:
+        return not flags.restores_owners
+    if loss.right == SOME_ROWS:
+        return flags.no_policies
+    return not flags.restores_privileges
+
+
+def _logins(changes: list[Change]) -> set[str]:
+    return set().union(*(change.logins for change in changes))
+
+
+def _describe(changes: list[Change], skipped: set[str], about_rows: str) -> list[str]:
+    """Return one line for each set of logins with the same changes."""
+    by_login = defaultdict(list)
+    for change in changes:
+        for login in change.logins - skipped:
+            by_login[login].append(change)
+    by_text = defaultdict(list)
+    for login, own in sorted(by_login.items()):
+        by_text["; ".join(_phrases(own, about_rows))].append(login)
+    return [f"- {join_names(logins, len(logins))}: {text}." for text, logins in by_text.items()]
+
+
+def _phrases(changes: list[Change], about_rows: str) -> Iterator[str]:
+    """Yield phrases such as "INSERT and UPDATE on 2 tables (public.a and public.b)"."""
+    owned: dict[str, set[Name]] = defaultdict(set)
+    granted: dict[str, set[Name]] = defaultdict(set)
+    privileges: dict[str, set[str]] = defaultdict(set)
+    secured: set[Name] = set()
+    for change in changes:
+        if change.right == OWNERSHIP:
+            owned[change.actual.kind].update(change.names)
+        elif change.right in (SOME_ROWS, ALL_ROWS):
+            secured.update(change.names)
+        else:
+            granted[change.actual.kind].update(change.names)
+            privileges[change.actual.kind].add(change.right.name)
+    for kind, possible in PRIVILEGES.items():
+        rights = join_names([name for name in possible if name in privileges[kind]])
+        if owned[kind] and owned[kind] == granted[kind]:
+            yield f"ownership of {_objects(kind, owned[kind])}, with {rights}"
+            continue
+        if owned[kind]:
+            yield f"ownership of {_objects(kind, owned[kind])}"
+        if granted[kind]:
+            yield f"{rights} on {_objects(kind, granted[kind])}"
+    if secured:
+        yield about_rows.format(_objects("TABLE", secured))
+
+
+def _objects(kind: str, names: set[Name]) -> str:
+    if kind == "DATABASE":
+        return "the database"
+    labels = sorted(".".join(name).removesuffix(".") for name in names)
+    return f"{pluralize(len(names), kind.lower())} ({join_names(labels, MAX_OBJECTS_SHOWN)})"
+
+
+def _advice(purpose: str, script: list[str]) -> Iterator[str]:
+    if not script:
+        yield f"{purpose}, change the owners or the policies of these tables."
+        return
+    yield f"{purpose}, run this in that database as an administrator:"
+    size = 0
+    for number, statement in enumerate(script):
+        size += len(statement)
+        if size > MAX_SCRIPT_CHARS:
+            yield f"-- This script is too long, and lacks its last {pluralize(len(script) - number, 'line')}."
+            return
+        yield statement
