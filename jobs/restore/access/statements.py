@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator
 from functools import cache
 
 from jobs.pgtools.database_settings import PUBLIC
@@ -23,6 +23,8 @@ from jobs.restore.access.model import (
 )
 from jobs.util.text import quote_identifier
 
+Rights = dict[tuple[str, str, tuple[Name, ...]], set[Right]]  # by kind, role and objects
+
 
 class Statements:
     """A script for the database `database`, whose server has `roles`. The role `user` is to run it."""
@@ -34,8 +36,8 @@ class Statements:
         self._table_changes: set[str] = set()
         self._owners: dict[tuple[str, Name], str] = {}
         self._policies: dict[tuple[Name, str], set[str]] = {}
-        # The rights by kind and role, and by the objects that they are on.
-        self._rights: dict[tuple[str, str, tuple[Name, ...]], set[Right]] = defaultdict(set)
+        self._grants: Rights = defaultdict(set)
+        self._revokes: Rights = defaultdict(set)
         self._roles_by_right = cache(roles_by_right)
         self._quote = cache(self._quote_name)
 
@@ -51,8 +53,8 @@ class Statements:
             if loss.right == SOME_ROWS:
                 self._restore_row_security(loss)
             elif self._new_owner(loss) != loss.role:
-                self._rights[loss.actual.kind, loss.role, tuple(loss.names)].add(loss.right)
-        return self._script("GRANT", "TO")
+                self._grants[loss.actual.kind, loss.role, tuple(loss.names)].add(loss.right)
+        return self._script()
 
     def take_away(self, gains: list[Change]) -> list[str]:
         for gain in gains:
@@ -64,8 +66,18 @@ class Statements:
             if gain.right in (SOME_ROWS, ALL_ROWS):
                 self._restore_row_security(gain)
             else:
-                self._rights[gain.actual.kind, gain.role, tuple(gain.names)].add(gain.right)
-        return self._script("REVOKE", "FROM")
+                self._revokes[gain.actual.kind, gain.role, tuple(gain.names)].add(gain.right)
+                self._grant_again(gain, [gain.right.name], gain.role)
+        return self._script()
+
+    def _grant_again(self, change: Change, privileges: Collection[str], deprived: str) -> None:
+        """Restore the expected grants that disappear, or are missed, once `deprived` loses `privileges`."""
+        for role, right in change.expected.grants:
+            if right.name not in privileges or role == change.expected.owner:
+                continue
+            is_missing = role == deprived or (role, right) not in change.actual.grants
+            if is_missing and role in self._roles.members:
+                self._grants[change.actual.kind, role, tuple(change.names)].add(right)
 
     def _add_members(self, loss: Change) -> None:
         """Create the logins and the role through which they had a right, and make them its members."""
@@ -94,6 +106,7 @@ class Statements:
             self._role_changes.add(f"GRANT {_role(owner)} TO {_role(self._user)};")
         for name in change.names:
             self._owners[change.actual.kind, name] = owner
+        self._grant_again(change, PRIVILEGES[change.actual.kind], change.actual.owner)
 
     def _new_owner(self, change: Change) -> str | None:
         return self._owners.get((change.actual.kind, change.names[0]))
@@ -111,29 +124,30 @@ class Statements:
                 if policy in differing & existing and is_available:
                     self._policies.setdefault((name, policy), set()).add(role)
 
-    def _script(self, verb: str, preposition: str) -> list[str]:
+    def _script(self) -> list[str]:
         """Return the statements in order: a new owner needs its schema, and a sequence follows its table."""
         script = [*sorted(self._new_roles), *sorted(self._role_changes)]
         for kind in PRIVILEGES:
             for (owned_kind, name), owner in sorted(self._owners.items()):
                 if owned_kind == kind:
                     script.append(f"ALTER {kind} {self._quote(name)} OWNER TO {_role(owner)};")
-            for (rights, names), roles in self._merged_rights(kind).items():
-                objects = ", ".join(map(self._quote, names))
-                script.append(f"{verb} {rights} ON {kind} {objects} {preposition} {_roles(roles)};")
+            script += [f"REVOKE {what} FROM {who};" for what, who in self._merge(self._revokes, kind)]
+            script += [f"GRANT {what} TO {who};" for what, who in self._merge(self._grants, kind)]
         for (name, policy), roles in sorted(self._policies.items()):
             script.append(
                 f"ALTER POLICY {quote_identifier(policy)} ON {self._quote(name)} TO {_roles(roles)};"
             )
         return script + sorted(self._table_changes)
 
-    def _merged_rights(self, kind: str) -> dict[tuple[str, tuple[Name, ...]], set[str]]:
-        """Return the roles that get or lose the same rights on the same objects of one kind."""
+    def _merge(self, changes: Rights, kind: str) -> Iterator[tuple[str, str]]:
+        """Yield "rights ON objects" for the objects of one kind, with all the roles that it concerns."""
         merged = defaultdict(set)
-        for (granted_kind, role, names), rights in sorted(self._rights.items()):
+        for (granted_kind, role, names), rights in sorted(changes.items()):
             if granted_kind == kind:
-                merged[", ".join(map(format_right, sorted(rights))), names].add(role)
-        return merged
+                merged[", ".join(map(_privilege, sorted(rights))), names].add(role)
+        for (privileges, names), roles in merged.items():
+            objects = ", ".join(map(self._quote, names))
+            yield f"{privileges} ON {kind} {objects}", _roles(roles)
 
     def _quote_name(self, name: Name) -> str:
         if name == DATABASE:
@@ -141,7 +155,7 @@ class Statements:
         return ".".join(quote_identifier(part) for part in name if part)
 
 
-def format_right(right: Right) -> str:
+def _privilege(right: Right) -> str:
     if right.column:
         return f"{right.name} ({quote_identifier(right.column)})"
     return right.name
