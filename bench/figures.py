@@ -250,6 +250,16 @@ def repair(result: Result) -> list[str]:
     ]
 
 
+def access(result: Result) -> list[str]:
+    facts = result["facts"]
+    times = [f"{_seconds(row['seconds'])} {row['case']}" for row in _rows(result, "Median times")]
+    return [
+        f"For {facts['tables']:,} tables and {facts['roles']} logins, the check took {', '.join(times)}. "
+        f"`pg_dump --schema-only` took {_seconds(facts['dump_seconds'])}. Each table has grants to five "
+        f"logins, in {facts['acls']} combinations. These are medians of {facts['rounds']} rounds."
+    ]
+
+
 def startup(result: Result) -> list[str]:
     rows = _rows(result, "CPU seconds")
     ours, bare = (median(row[key] for row in rows) for key in ("pgbr", "django"))
@@ -390,6 +400,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "copydb": ("Migrations compared with pgcopydb", copydb),
     "fleet": ("Many databases", fleet),
     "tables": ("Many tables", tables),
+    "access": ("The access check", access),
     "pitr": ("Point-in-time recovery", pitr),
     "large": ("Large servers", large),
     "pgbackrest": ("Base backups compared with pgBackRest", pgbackrest),

@@ -59,6 +59,7 @@ SUITE = (
     Bench("indexing", "bench.indexing", "Counting rows", full=("--transactions", "500000")),
     Bench("repair", "bench.repair", "Reverting a transaction", full=NINE_ROUNDS),
     Bench("storages", "bench.storages", "Azure and SFTP", full=(*NINE_ROUNDS, "--size", "1600")),
+    Bench("access", "bench.access", "Access check"),
     Bench("startup", "bench.startup", "Command start-up"),
     Bench("idle", "bench.idle", "Idle", quick=("--seconds", "30"), full=("--seconds", "300")),
 )
