@@ -162,7 +162,7 @@ def _transfer(job: Job, row: MigrationJob, transfer: Transfer, access: SourceAcc
     properties = DatabaseProperties(
         facts.encoding, facts.locale_provider, facts.collate, facts.ctype, facts.locale
     )
-    owner = facts.owner if flags.restores_owners else flags.role
+    owner = facts.owner if flags.wants_owners else flags.role
     spec = DestinationSpec(
         loader.mode, loader.plan.via_swap, flags.keep_days, properties, owner, transfer.preflight.settings
     )

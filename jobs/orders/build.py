@@ -55,6 +55,8 @@ def read_choices(
     if name is not None and (problem := name_problem(name)):
         raise InvalidValue("target_name", problem)
     mode = mode or ("new" if name else "")
+    if options.get("no_owner") is False:  # This asks for all owners, also with `role`.
+        options = {"skip_unavailable_owners": False, **options}
     flags = RestoreFlags.from_dict({**PRESETS[preset], **options})
     if mode and (problems := mode_problems(flags, mode, plain=True)):
         raise InvalidFlags(problems)

@@ -33,6 +33,7 @@ from jobs.pgtools.server_errors import ErrorFacts, facts_of
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from jobs.processors.progress_writer import ByteMeter, LogTail
+from jobs.restore.owners import Owners
 from jobs.restore.plan import RestorePlan
 from jobs.restore.privileges import PrivilegeSteps
 from jobs.restore.target import session_defaults, sessions
@@ -91,6 +92,7 @@ class ArchiveLoader:
         self._last_sample: tuple[int, float] = (0, 0.0)
         self._kills: list[Callable[[], None]] = []
         self.log_tail = LogTail()
+        self._owners = Owners(self.flags, self.mode, self.control.check)
 
     def load_staged(self, conninfo: Conninfo, path: Path) -> None:
         """Restore a dump from a file or directory on local disk into the database.
@@ -141,14 +143,19 @@ class ArchiveLoader:
                 self._wait_for_exit(child)
 
     def finish_privileges(self, conninfo: Conninfo) -> None:
-        """Restore the privileges that pg_restore left to pgbr. A load through SQL has already done so."""
-        if self.plan.via_sql or not (privileges := self._privilege_steps()).has_work:
+        """Restore the privileges and owners that the load left to pgbr. SQL leaves only the owners."""
+        privileges = self._privilege_steps()
+        has_privileges = privileges.has_work and not self.plan.via_sql
+        if not (has_privileges or self.flags.skip_unavailable_owners):
             return
         session = self.lock.open_session(conninfo.dbname)
         with session, self._kill_on_abort(lambda: sessions.cancel_statement(session)):
             self.lock.confirm()
-            privileges.after_load(session)
-        self.warnings += privileges.warnings()
+            if has_privileges:
+                privileges.after_load(session)
+                self.warnings += privileges.warnings()
+            if self.flags.skip_unavailable_owners:
+                self.warnings += self._owners.assign(session, self.contents.toc, self.skipped)
 
     def _privilege_steps(self) -> PrivilegeSteps:
         return PrivilegeSteps(self.contents.toc, self.flags, self.mode, self.skipped, self.control.check)
@@ -336,6 +343,8 @@ class ArchiveLoader:
             rewrite, before_commit = self.plan.extensions.script_hooks(
                 session, self.lock.name, self.warnings, self._statement_hook(self.conninfo.dbname), finish
             )
+            if self.flags.skip_unavailable_owners and self.contents.toc is None:
+                rewrite = partial(self._owners.read_statement, session, rewrite or bytes)
             loader = ScriptLoader(
                 session,
                 target_name=self.conninfo.dbname,

@@ -62,14 +62,14 @@ def read_source_roles(
     globals_sql: Callable[[], bytes] | None, script: ScriptReader | None, flags: RestoreFlags
 ) -> SourceRoles:
     """Read the role definitions, unless the options say that the target has other roles."""
-    matter = flags.missing_roles == "create" or flags.restores_owners or flags.requires_grantees
+    matter = flags.missing_roles == "create" or flags.wants_owners or flags.requires_grantees
     if globals_sql is None or not matter:
-        return SourceRoles()
+        return SourceRoles(script=script if flags.skip_unavailable_owners else None, flags=flags)
     try:
         saved = parse_roles(globals_sql())
     except (JobFailed, PgToolsError, StoreError) as error:
         cancellation.check_cancelled()
-        return SourceRoles(error=str(error))
+        return SourceRoles(error=str(error), script=script, flags=flags)
     return SourceRoles(saved if saved.roles else None, script=script, flags=flags)
 
 

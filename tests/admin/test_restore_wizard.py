@@ -115,10 +115,10 @@ def test_restore_preset_sets_its_options_and_keeps_the_other_fields(shop: Shop) 
     pressed = first.sent("preset:managed", role="owner", tables="a\nb")
     managed = Form(page_of(shop.client, shop.restore, pressed))
     sent = managed.sent()
-    assert sent["no_owner"] == sent["no_extension_comments"] == ["on"]
+    assert sent["skip_unavailable_owners"] == sent["no_extension_comments"] == ["on"]
     assert (sent["role"], sent["tables"]) == (["owner"], ["a\nb"])
     same = Form(page_of(shop.client, shop.restore, managed.sent("preset:same"))).sent()
-    assert "no_owner" not in same
+    assert "skip_unavailable_owners" not in same
     assert same["role"] == ["owner"]
     assert shop.jobs() == []
 

@@ -49,6 +49,7 @@ class RestoreOptionsForm(OptionForm):
     either = {"": "Automatic", "yes": "Yes", "no": "No"}
     own = frozenset({"missing_roles", "analyze", "keep_days", "accept_errors", "no_extension_comments"}) | {
         "skip_superuser_objects",
+        "skip_unavailable_owners",
         *RESTORE_ONLY_OPTIONS,
     }
     words = MISSING_ROLES_CHOICES

@@ -18,7 +18,8 @@ ROLES_QUERY = """
             FROM pg_roles r),
         ARRAY(SELECT json_build_array(pg_get_userbyid(m.roleid), pg_get_userbyid(m.member),
             NOT to_jsonb(m) @> '{"inherit_option": false, "set_option": false}') FROM pg_auth_members m),
-        ARRAY(SELECT r.rolname::text FROM pg_roles r WHERE pg_has_role(r.oid, 'MEMBER WITH ADMIN OPTION'))
+        ARRAY(SELECT r.rolname::text FROM pg_roles r WHERE pg_has_role(r.oid, 'MEMBER WITH ADMIN OPTION')),
+        ARRAY(SELECT r.rolname::text FROM pg_roles r WHERE pg_has_role(r.oid, 'USAGE'))
 """
 # pg_settings does not list "role", which any role may set.
 CREATOR_QUERY = """
@@ -45,6 +46,7 @@ class TargetRoles:
     administered: frozenset[str] = frozenset()
     user_settings: frozenset[str] = frozenset()
     with_password: frozenset[str] = frozenset()
+    inherited: frozenset[str] = frozenset()  # the roles whose rights the connected role has without SET ROLE
 
     @property
     def superusers(self) -> set[str]:
@@ -58,7 +60,7 @@ def inspect_roles(session: Session, *, creating: bool) -> TargetRoles:
     """
     try:
         with read_only_transaction(session):
-            [(roles, members, administered)] = session.execute(ROLES_QUERY).fetchall()
+            [(roles, members, administered, inherited)] = session.execute(ROLES_QUERY).fetchall()
             [(settings, readable)] = session.execute(CREATOR_QUERY).fetchall() if creating else [((), False)]
             passwords = session.execute(PASSWORDS_QUERY).fetchall() if readable else []
         return TargetRoles(
@@ -68,6 +70,7 @@ def inspect_roles(session: Session, *, creating: bool) -> TargetRoles:
             frozenset(administered),
             frozenset(settings),
             frozenset(name for (name,) in passwords),
+            frozenset(inherited),
         )
     except (TypeError, ValueError, AttributeError):
         raise QueryFailed("The server's response is not valid for PostgreSQL. Check the address.") from None

@@ -62,10 +62,14 @@ class RestoreFlags(BaseFlags):
     skip_superuser_objects: bool = False
     skip_unavailable_grants: bool = False
     source_database: str = ""
+    skip_unavailable_owners: bool = False
 
     def __post_init__(self) -> None:
         if str(self.jobs) == AUTO:  # Workers of the previous version accept only a number.
             object.__setattr__(self, "jobs", 0)
+        if self.skip_unavailable_owners and (self.no_owner or self.role or self.missing_roles == "skip"):
+            object.__setattr__(self, "skip_unavailable_owners", False)
+            object.__setattr__(self, "no_owner", True)
 
     @property
     def stops_at_errors(self) -> bool:
@@ -74,7 +78,12 @@ class RestoreFlags(BaseFlags):
 
     @property
     def restores_owners(self) -> bool:
-        return not self.no_owner and self.missing_roles != "skip"
+        """Whether the load itself assigns all owners. With `skip_unavailable_owners`, a later step does."""
+        return not (self.no_owner or self.skip_unavailable_owners) and self.missing_roles != "skip"
+
+    @property
+    def wants_owners(self) -> bool:
+        return self.restores_owners or self.skip_unavailable_owners
 
     @property
     def restores_privileges(self) -> bool:
@@ -89,6 +98,8 @@ class RestoreFlags(BaseFlags):
     def omit_options(self) -> frozenset[str]:
         """Return the names of the enabled options that omit statements (the keys of `OMITTED_STATEMENTS`)."""
         implied = {"no_owner", "no_privileges"} if self.missing_roles == "skip" else set()
+        if self.skip_unavailable_owners:
+            implied.add("no_owner")
         return frozenset(name for name in OMITTED_STATEMENTS if getattr(self, name) or name in implied)
 
     @property

@@ -31,12 +31,14 @@ class NamedRoles:
     - `required`: the restore fails without them. `owners` are those to which it assigns objects.
     - `optional`: the restore succeeds without them, but omits their ownership, grants or settings.
     - `superuser_owned`: (owner, kind, name) for each object whose kind is in `SUPERUSER_OWNED`.
+    - `optional_owners`: the owners that `skip_unavailable_owners` keeps if it can.
     """
 
     required: set[str] = field(default_factory=set)
     owners: set[str] = field(default_factory=set)
     optional: set[str] = field(default_factory=set)
     superuser_owned: list[tuple[str, str, str]] = field(default_factory=list)
+    optional_owners: set[str] = field(default_factory=set)
 
     def needing_superuser(self, target_major: int) -> list[tuple[str, str, str]]:
         """Return the items of `superuser_owned` to which the rule applies on this version."""
@@ -50,6 +52,8 @@ def archive_roles(scope: Toc, flags: RestoreFlags) -> NamedRoles:
     named = NamedRoles(owners | grantees, owners)
     if flags.missing_roles == "create":
         named.optional = optional_roles(scope, flags)
+    if flags.skip_unavailable_owners:
+        named.optional_owners = scope.owners()
     if flags.restores_owners:
         owned = (entry for entry in scope.entries if entry.kind in SUPERUSER_OWNED and entry.owned)
         named.superuser_owned = [(entry.owner, entry.kind, entry.name) for entry in owned]
@@ -103,9 +107,12 @@ def _read_statement(text: str, flags: RestoreFlags, named: NamedRoles) -> None:
         named.required |= parse_grantees("USER MAPPING", text)
     elif role := _configured_role(tokens := list(leading_tokens(text))):
         with_privileges.add(role)
-    elif flags.restores_owners and [token.keyword for token in tokens[-3:-1]] == ["OWNER", "TO"]:
+    elif flags.wants_owners and [token.keyword for token in tokens[-3:-1]] == ["OWNER", "TO"]:
         kind = next((kind for kind in SUPERUSER_OWNED if text.startswith(f"ALTER {kind} ")), "")
         if tokens[-1].keyword in NON_ROLE_KEYWORDS or (kind == "SUBSCRIPTION" and flags.no_subscriptions):
+            return
+        if flags.skip_unavailable_owners:
+            named.optional_owners.add(tokens[-1].value)
             return
         named.required.add(tokens[-1].value)
         if kind:

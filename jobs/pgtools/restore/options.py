@@ -100,6 +100,8 @@ RESTORE_FIELDS = (
     switch("skip_unavailable_grants", "Skip unavailable grants",
            "Skip and list the grants to roles that the server lacks, and those that the role cannot make. "
            "All other privileges are restored.", "advanced"),
+    switch("skip_unavailable_owners", "Skip unavailable owners",
+           "Keep the owners that the role can assign. The role owns the objects of the others.", "advanced"),
     Field("source_database", "text", "source-database", "Source database",
           "The database to restore from a pg_dumpall file that contains several.", "what"),
 )  # fmt: skip
@@ -110,12 +112,13 @@ MIGRATION_FIELDS = tuple(field for field in RESTORE_FIELDS if field.name not in 
 # Options that pgbr handles itself and does not pass to pg_restore.
 PGBR_OPTIONS = frozenset(
     {"missing_roles", "analyze", "keep_days", "accept_errors", "create", "no_extension_comments"}
-    | {"skip_superuser_objects", "skip_unavailable_grants", *SELECTION_OPTIONS, *RESTORE_ONLY_OPTIONS}
+    | {"skip_superuser_objects", "skip_unavailable_grants", "skip_unavailable_owners"}
+    | {*SELECTION_OPTIONS, *RESTORE_ONLY_OPTIONS}
 )
 # Options that apply to a plain SQL script. The others require an archive.
 PLAIN_SQL_OPTIONS = frozenset(
     {"analyze", "keep_days", "accept_errors", "create", "single_transaction", "exit_on_error", "role"}
-    | {"missing_roles"}
+    | {"missing_roles", "skip_unavailable_owners"}
     | {"skip_superuser_objects", "skip_unavailable_grants", "source_database", *OMITTED_STATEMENTS}
 )
 
@@ -126,7 +129,7 @@ PRESETS: Mapping[str, Mapping[str, bool]] = MappingProxyType(
         "same": {},
         "other": {"no_owner": True, "no_privileges": True},
         "managed": {
-            "no_owner": True,
+            "skip_unavailable_owners": True,
             "skip_unavailable_grants": True,
             "no_tablespaces": True,
             "no_extension_comments": True,
@@ -140,7 +143,7 @@ PRESET_LABELS: Mapping[str, str] = MappingProxyType(
     {
         "same": "Same server: keep owners and privileges",
         "other": "Other server: without owners and privileges",
-        "managed": "Managed cloud, such as RDS or Cloud SQL: without owners, unavailable grants, "
+        "managed": "Managed cloud, such as RDS or Cloud SQL: without unavailable owners and grants, "
         "tablespaces, subscriptions, security labels, comments on extensions and superuser-only objects",
     }
 )

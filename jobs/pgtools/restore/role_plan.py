@@ -24,7 +24,7 @@ class RolePlan:
     - `roles`, `memberships`: what a restore can add. The roles have only the attributes that it may give.
     - `required`: the names of those roles without which the restore fails.
     - `self_grants`: the new roles that the connected role joins, so that it can assign objects to them.
-    - `blocked`: the missing memberships that the connected role may not grant.
+    - `blocked`: the missing memberships that the connected role may not grant. It joins no existing role.
     - `forbidden`: statements that pgbr never runs, because they can lead to a superuser's rights.
     - `refused`: statements that the connected role may not run.
     - `unsupported`: memberships that this server cannot have as they were.
@@ -85,7 +85,7 @@ def plan_roles(
             plan.forbidden.append(statement)
         elif not _is_supported(one, saved, created, facts, target):
             plan.unsupported += [one] if one.gives_rights else []
-        elif one.group in created or _may_grant(one.group, facts, target):
+        elif one.group in created or (one.member != facts.user and _may_grant(one.group, facts, target)):
             plan.memberships.append(one)
         else:
             plan.blocked.append(one)

@@ -15,7 +15,7 @@ from jobs.pgtools.introspect.target import TargetFacts
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.hints import Attempt
 from jobs.pgtools.restore.named_roles import NamedRoles, archive_roles, roles_with_settings
-from jobs.pgtools.restore.role_plan import RolePlan, plan_roles
+from jobs.pgtools.restore.role_plan import MEMBERSHIP_OPTIONS_SINCE, RolePlan, plan_roles
 from jobs.pgtools.restore.roles import ALL_DATA_ROLES, PRIVILEGED_ATTRIBUTES, Membership, SavedRoles
 from jobs.pgtools.restore.scope import restore_scope, unassignable_public_schema
 from jobs.restore.preflight.compatibility import failure_level
@@ -73,6 +73,7 @@ class RoleCheck:
             assumable = plan.names if facts.superuser else set(plan.self_grants)
             facts = replace(facts, roles=facts.roles | plan.names, assumable=facts.assumable | assumable)
         found += [*self._check_owners(named, facts), *self._check_superuser_owners(named)]
+        found += self._check_optional_owners(named, facts)
         return RoleReview(facts, found, plan if self._creates and (plan.roles or plan.memberships) else None)
 
     @cached_property
@@ -99,11 +100,13 @@ class RoleCheck:
             named = archive_roles(scope, self.flags)
         else:
             named = self._script_roles()
-        return replace(named, optional=named.optional | self._database_roles())
+        return replace(named, optional=named.optional | named.optional_owners | self._database_roles())
 
     def _script_roles(self) -> NamedRoles:
         """Scan the script, unless the target has every role that the script could name."""
         saved = self.source.saved
+        if self.flags.skip_unavailable_owners and not (saved and self._asked):
+            return NamedRoles(optional_owners=self.source.scan().optional_owners)
         if saved is None:
             return NamedRoles()
         # The recorded roles omit the superuser that initdb creates.
@@ -123,13 +126,13 @@ class RoleCheck:
     def _database_roles(self) -> set[str]:
         """Return the roles that have rights or settings in the database, but not through its objects."""
         flags, toc, database = self.flags, self.toc, self.database
-        if not self._restores_database or not (flags.restores_owners or flags.restores_privileges):
+        if not self._restores_database or not (flags.wants_owners or flags.restores_privileges):
             return set()
         found = _names(database.get("role_settings")) | (roles_with_settings(toc) if toc else set())
-        if flags.restores_owners:
+        if flags.wants_owners:
             found |= _names([database.get("owner")])
             found |= _names(database.get("roles")) if self.outline and flags.restores_everything else set()
-        if flags.restores_owners and toc is not None:
+        if flags.wants_owners and toc is not None:
             found |= {entry.owner for entry in toc.entries if entry.kind == "DATABASE"}
             found |= set(unassignable_public_schema(toc, flags, self.facts.assumable).values())
         if flags.restores_privileges:
@@ -242,6 +245,34 @@ class RoleCheck:
                 "These roles own objects in the dump, and only their members can assign objects to them.",
                 "Use `--no-owner`, or connect as a superuser or a member of these roles.",
             )
+
+    def _check_optional_owners(self, named: NamedRoles, facts: TargetFacts) -> Iterator[Finding]:
+        kept = []
+        for owner in sorted(named.optional_owners - {"pg_database_owner"}):
+            inherits = owner in self._target.inherited
+            if owner not in self.facts.roles:
+                inherits = facts.superuser or "NOINHERIT" not in self._target.attributes[facts.user]
+            if inherits and owner in facts.assumable:
+                kept.append(owner)
+            else:
+                yield self._lost_owner(owner, facts)
+        if kept:
+            yield Finding("ok", f"These owners are kept: {format_names(kept)}")
+
+    def _lost_owner(self, owner: str, facts: TargetFacts) -> Finding:
+        title = f'The owner "{owner}" is not kept, so "{facts.user}" owns its objects'
+        if owner in self._target.superusers:
+            return Finding("warn", title, "It is a superuser, and keeps its access.")
+        detail = "That role and its members lose the owner's access."
+        saved = self.source.saved or SavedRoles()
+        members = saved.with_members([owner]) - {facts.user}
+        if logins := [name for name, role in saved.roles.items() if role.is_login and name in members]:
+            detail = f"These logins lose the owner's access: {', '.join(sorted(logins))}."
+        grant = f"GRANT {quote_identifier(owner)} TO {quote_identifier(facts.user)}"
+        if facts.major >= MEMBERSHIP_OPTIONS_SINCE:
+            grant += " WITH INHERIT TRUE, SET TRUE"
+        first = "have its administrator" if owner in facts.roles else "create the role, and"
+        return Finding("warn", title, detail, f"To keep it, before restoring {first} run: {grant};")
 
     def _check_superuser_owners(self, named: NamedRoles) -> Iterator[Finding]:
         """Check the owners of event triggers and the like. Other roles cannot create these objects at all."""

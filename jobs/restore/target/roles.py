@@ -21,11 +21,12 @@ def create_roles(session: Session, plan: RolePlan) -> list[str]:
     that an interrupted attempt had left without its settings.
     """
     with_options = session.info.server_version // 10000 >= MEMBERSHIP_OPTIONS_SINCE
-    grants = [f"GRANT {quote_identifier(name)} TO CURRENT_USER" for name in plan.self_grants]
-    grants += [one.statement(with_options=with_options) for one in plan.memberships]
     problems: list[str] = []
     with session.transaction():
         created = [role for role in plan.roles if _create_role(session, role, plan, problems)]
+        joined = [role.name for role in created if role.name in plan.self_grants]
+        grants = [f"GRANT {quote_identifier(name)} TO CURRENT_USER" for name in joined]
+        grants += [one.statement(with_options=with_options) for one in plan.memberships]
         problems += [
             f"A membership could not be granted: {first_line(error)}. Have a superuser run: {grant};"
             for grant in grants
