@@ -44,6 +44,12 @@ SHOP = """
     CREATE FUNCTION own.who(n int DEFAULT 1) RETURNS name SECURITY DEFINER RETURN current_user;
     REVOKE ALL ON FUNCTION own.who FROM PUBLIC;
     ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO app;
+    CREATE AGGREGATE own.total(int) (SFUNC = int4pl, STYPE = int);
+    CREATE OPERATOR own.=== (FUNCTION = int4eq, LEFTARG = int, RIGHTARG = int);
+    CREATE PROCEDURE own.run(INOUT "A b" varchar) LANGUAGE plpgsql AS 'BEGIN END';
+    CREATE TEXT SEARCH CONFIGURATION own.words (COPY = simple);
+    CREATE STATISTICS own.pairs ON id, n FROM orders;
+    CREATE TABLE events (n int) PARTITION BY LIST (n); CREATE TABLE rest PARTITION OF events DEFAULT;
     SELECT lo_create(n) FROM generate_series(5000, 5002) n;
 """
 WORK = "INSERT INTO orders DEFAULT VALUES; ALTER TABLE orders ADD note text"
@@ -188,6 +194,14 @@ def test_a_restore_on_the_same_server_keeps_the_owner(cli, cloud, options):
         source.execute("DROP TABLE orders CASCADE")
     cli.succeeds(backup, target, MANAGED, *options.split())
     run_as("web", target, f"{WORK}; SELECT own.who()")
+
+
+def test_the_check_names_the_databases_owner_but_not_that_of_the_schema_public(cli):
+    source = cli.target("", servers.get(14))
+    source.execute("GRANT USAGE ON SCHEMA public TO app")
+    check = cli.check(cli.backup(source), cli.target(None), MANAGED)
+    assert "These owners are kept: app" in findings_text(check, "ok")
+    assert "is not kept" not in findings_text(check, "warn")
 
 
 def test_an_assignment_that_the_server_refuses_is_reported_with_its_statement(cli):

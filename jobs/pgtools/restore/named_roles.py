@@ -53,7 +53,9 @@ def archive_roles(scope: Toc, flags: RestoreFlags) -> NamedRoles:
     if flags.missing_roles == "create":
         named.optional = optional_roles(scope, flags)
     if flags.skip_unavailable_owners:
-        named.optional_owners = scope.owners()
+        named.optional |= scope.owners()
+        created = (entry for entry in scope.entries if (entry.kind, entry.name) != ("SCHEMA", "public"))
+        named.optional_owners = {entry.owner for entry in created if entry.owned}
     if flags.restores_owners:
         owned = (entry for entry in scope.entries if entry.kind in SUPERUSER_OWNED and entry.owned)
         named.superuser_owned = [(entry.owner, entry.kind, entry.name) for entry in owned]

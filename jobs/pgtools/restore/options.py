@@ -100,10 +100,10 @@ RESTORE_FIELDS = (
     switch("skip_unavailable_grants", "Skip unavailable grants",
            "Skip and list the grants to roles that the server lacks, and those that the role cannot make. "
            "All other privileges are restored.", "advanced"),
-    switch("skip_unavailable_owners", "Skip unavailable owners",
-           "Keep the owners that the role can assign. The role owns the objects of the others.", "advanced"),
     Field("source_database", "text", "source-database", "Source database",
           "The database to restore from a pg_dumpall file that contains several.", "what"),
+    switch("skip_unavailable_owners", "Skip unavailable owners",
+           "Keep the owners that the role can assign. The role owns the objects of the others.", "advanced"),
 )  # fmt: skip
 # Options of an in-place table restore.
 IN_PLACE_OPTIONS = frozenset({"as_table", "lock_timeout"})

@@ -100,6 +100,8 @@ class RoleCheck:
             named = archive_roles(scope, self.flags)
         else:
             named = self._script_roles()
+        if self.flags.skip_unavailable_owners and self.mode == "new":
+            named.optional_owners |= _names([self.database.get("owner")])
         return replace(named, optional=named.optional | named.optional_owners | self._database_roles())
 
     def _script_roles(self) -> NamedRoles:
