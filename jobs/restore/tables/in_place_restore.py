@@ -33,6 +33,7 @@ from jobs.processors.base import FailedAtTarget, JobFailed, Outcome
 from jobs.processors.errors import as_job_failure
 from jobs.queue.job import Job
 from jobs.restore.loader import ArchiveLoader
+from jobs.restore.owners import Owners
 from jobs.restore.preflight.losses import Losses, loss_warnings
 from jobs.restore.tables import journal, later_rows
 from jobs.restore.tables.findings import AS_TABLE_ADVICE
@@ -158,6 +159,9 @@ def restore_tables(job: Job, plan: TablePlan, archive: Path, loader: ArchiveLoad
             except psycopg.Error as error:
                 message = f"{COMMIT_UNKNOWN} ({format_server_error(error)})"
                 raise FailedAtTarget(message, log=loader.log) from error
+            if loader.flags.skip_unavailable_owners:  # The restore is committed, so it is too late to stop.
+                owners = Owners(loader.flags.without_selection, loader.mode, lambda: None)
+                loader.warnings += owners.assign(session, plan.recreated, frozenset())
             if loader.flags.analyze:
                 _analyze(session, switched.journal, loader)
     finally:

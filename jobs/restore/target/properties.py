@@ -31,7 +31,7 @@ def source_owner(manifest: Mapping[str, Any], contents: Contents, flags: Restore
     If owners are not restored, this is the role given by the "role" option, if any. That role must own the
     database to create objects in the schema public.
     """
-    if not flags.restores_owners:
+    if not flags.wants_owners:
         return flags.role
     listed = contents.toc.entries if contents.toc is not None else ()
     owner = next((entry.owner for entry in listed if entry.kind == "DATABASE"), "")
