@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -22,6 +23,7 @@ from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.databases.metadata_database import run_directly
 from jobs.errors import Conflict, NotFound, ServiceError
+from jobs.kinds import REFRESH
 from jobs.models import MigrationJob, QueuedJob, RestoreJob
 from jobs.models.history import REPAIR
 from jobs.models.queue import IN_QUEUE
@@ -36,7 +38,7 @@ from jobs.restore.extensions import pg_cron, timescaledb
 from jobs.restore.rows.policy import Policy
 from jobs.restore.rows.report import Report
 from jobs.restore.table_undo import drop_rows, switch_rows
-from jobs.restore.target import create, names
+from jobs.restore.target import create, names, private
 from jobs.restore.target.lock import TargetLock, find_database_oid, lock_target
 from jobs.restore.target.protection import protection_reason
 from jobs.restore.target.sessions import Session
@@ -302,8 +304,13 @@ def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction) -> None:
         Rename(row.target_name, new_kept_name, target_oid),
         Rename(row.kept_name or "", row.target_name, kept_oid),
     ]
+    first = None
+    if row.mode == REFRESH:
+        first = partial(
+            private.switch_connections, lock.maintenance_session, row.target_name, row.kept_name or ""
+        )
     try:
-        swap_databases(lock.maintenance_session, renames, lock.open_session)
+        swap_databases(lock.maintenance_session, renames, lock.open_session, first)
     except psycopg.Error as error:
         # The COMMIT may have succeeded even though its response was lost.
         with lock.open_session() as another:

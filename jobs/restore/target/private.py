@@ -1,4 +1,4 @@
-"""Keep other roles out of a temporary database until the transaction that swaps it in."""
+"""Keep other roles out of a refresh's temporary database until the swap, and out of the previous one."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ GRANT CONNECT ON DATABASE {0} TO SESSION_USER;
 ALTER DATABASE {0} ALLOW_CONNECTIONS true
 """)
 CHANGE_OWNER = sql.SQL("ALTER DATABASE {} OWNER TO {}")
+ALLOW_CONNECTIONS = sql.SQL("ALTER DATABASE {} ALLOW_CONNECTIONS {}")
 
 
 def admit_own_role(session: Session, name: str) -> None:
@@ -26,10 +27,20 @@ def admit_own_role(session: Session, name: str) -> None:
 
 
 def copy_access(session: Session, target: str, name: str) -> None:
-    """Give the database `name` the owner and grants of `target`. The owner becomes the grantor of all."""
+    """Give the database `name` the owner and grants of `target`, and close `target`.
+
+    The owner becomes the grantor of all. Call this in the transaction that swaps them.
+    """
     session.execute(CHANGE_OWNER.format(sql.Identifier(name), sql.Identifier(owner_of(session, target))))
     wanted, actual = read_settings(session, target), read_settings(session, name)
     if wanted is None or actual is None:
         raise JobFailed(f'The database "{target}" was dropped or renamed while the job was running.')
     for change in changes(actual, replace(actual, grants=wanted.grants), name):
         session.execute(change.sql.encode(), prepare=False)
+    switch_connections(session, target, name)
+
+
+def switch_connections(session: Session, outgoing: str, incoming: str) -> None:
+    """Close the database that a swap sets aside, which may have unscrubbed values, and open the other."""
+    session.execute(ALLOW_CONNECTIONS.format(sql.Identifier(outgoing), False))
+    session.execute(ALLOW_CONNECTIONS.format(sql.Identifier(incoming), True))

@@ -1,0 +1,48 @@
+"""The database that a refresh keeps for Undo accepts no connections."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import psycopg
+import pytest
+
+from jobs.restore import undo
+from jobs.restore.target import swap
+from tests import servers
+from tests.restore.conftest import completed
+from tests.schedules.refresh.conftest import Site
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+
+
+def assert_only_staging_is_open(site: Site, email: str) -> None:
+    assert site.sql("SELECT DISTINCT email FROM people", role=servers.APP) == [(email,)]
+    (kept,) = site.extra_databases()
+    with pytest.raises(psycopg.OperationalError, match="not currently accepting connections"):
+        site.sql("SELECT 1", kept, servers.APP)
+
+
+def test_only_the_target_is_open_after_any_failed_or_interrupted_swap(site: Site) -> None:
+    row = completed(site.refresh())
+    assert_only_staging_is_open(site, "nobody")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(swap, "find_database_oid", Mock(return_value=None))
+        assert site.refresh().status == "failed"
+        with pytest.raises(swap.SwapFailed):
+            undo.undo(row, by=row.user)
+    assert_only_staging_is_open(site, "nobody")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(undo, "record_swap", Mock(side_effect=SystemExit))
+        with pytest.raises(SystemExit):
+            undo.undo(row, by=row.user)
+    assert_only_staging_is_open(site, "tester")
+    undo.undo(row, by=row.user)
+    assert_only_staging_is_open(site, "tester")
+
+    undo.redo(row, by=row.user)
+    assert_only_staging_is_open(site, "nobody")
+    undo.drop_previous(row, by=row.user)
+    assert site.extra_databases() == set()
