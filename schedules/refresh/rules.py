@@ -15,7 +15,7 @@ from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.scope import DATA_ONLY, scope_of
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.pgtools.script.errors import ScriptError
-from jobs.restore.refresh.script import clean_script
+from jobs.restore.refresh.script import clean_script, script_warnings
 from jobs.restore.target.protection import protected_by_address
 from jobs.roles import Role, is_database_limited, require_all_databases, require_role, visible_to
 from jobs.services import find_database
@@ -110,7 +110,7 @@ def warnings(schedule: Schedule) -> list[str]:
         ]
     if not schedule.scope.is_full:
         found.append(f"The backups are partial, so {target.name!r} loses everything that they omit.")
-    return found
+    return found + script_warnings(schedule.refresh_sql)
 
 
 def confirmation(before: Schedule | None, saved: Schedule) -> Confirmation | None:

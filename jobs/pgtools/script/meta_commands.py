@@ -51,7 +51,7 @@ _BOOLEANS = {
     **dict.fromkeys((b"off", b"0", b"f", b"false", b"n", b"no", b"interactive"), False),
 }
 
-_USE_PSQL = "Remove it and any statement that it ends, or run the script with psql and back up the result."
+USE_PSQL = "Remove it and any statement that it ends, or run the script with psql and back up the result."
 _NO_FILES = "pgbr never lets a script run a program or use a file."
 _REASONS = {
     r"\\(?:i|ir|include|include_relative)": f"{_NO_FILES} Put the contents of that file in its place.",
@@ -96,7 +96,7 @@ def meta_command_error(text: bytes, line: int, *, in_statement: bool = False) ->
     name = _shown_name(text)
     if name == "\\.":
         return ScriptError(line, "the end marker \\. appears outside the data of a COPY.")
-    reason = next((reason for names, reason in _REASONS.items() if re.fullmatch(names, name)), _USE_PSQL)
+    reason = next((reason for names, reason in _REASONS.items() if re.fullmatch(names, name)), USE_PSQL)
     if in_statement and not name.startswith("\\g"):
         return ScriptError(
             line,
@@ -189,9 +189,7 @@ def _set_variable(name: str, value: bytes | None, line: int) -> StopOnError | No
     if name == "ON_ERROR_STOP" and enabled is not None:
         return StopOnError(enabled)
     if name == "ON_ERROR_STOP" or name in _FIXED_VARIABLES:
-        raise ScriptError(
-            line, f"the psql command \\set {name} is not supported with this value. {_USE_PSQL}"
-        )
+        raise ScriptError(line, f"the psql command \\set {name} is not supported with this value. {USE_PSQL}")
     raise meta_command_error(b"\\set", line)
 
 

@@ -12,15 +12,19 @@ from jobs.processors.base import JobFailed
 from jobs.processors.errors import first_line
 from jobs.restore.analyze import cancellable_session
 from jobs.restore.loader import ArchiveLoader
+from jobs.restore.refresh.script import TARGET_SETTING, TEMPORARY_NAME_ADVICE, script_warnings
 
 # With row_security off, a policy that would hide rows from the SQL is an error instead.
 BEGIN_SCRIPT = "SELECT set_config('row_security', 'off', false), set_config('search_path', %s, false)"
+SET_SETTING = "SELECT set_config(%s, %s, false)"
 
 
 def run_script(loader: ArchiveLoader, name: str, script: Sequence[Statement], search_path: str) -> None:
     """Run the statements in the database `name` as psql would, and stop at the first error."""
+    loader.warnings += script_warnings("\n".join(item.text.decode() for item in script))
     with cancellable_session(loader.lock, name, loader.control) as session:
         session.execute(BEGIN_SCRIPT, [search_path])
+        session.execute(SET_SETTING, [TARGET_SETTING, loader.lock.name])
         for item in script:
             check_running(loader)
             try:
@@ -28,10 +32,13 @@ def run_script(loader: ArchiveLoader, name: str, script: Sequence[Statement], se
             except psycopg.Error as error:
                 check_running(loader)
                 # The error's detail is left out, because it quotes rows.
-                raise JobFailed(
+                message = (
                     f"The refresh SQL failed in line {error_line(error, item, 0)} "
                     f"({statement_head(item.text)}): {first_line(error).rstrip('.')}."
-                ) from None
+                )
+                if name in message or script_warnings(item.text.decode()):
+                    message += f" {TEMPORARY_NAME_ADVICE}"
+                raise JobFailed(message) from None
         if session.info.transaction_status != psycopg.pq.TransactionStatus.IDLE:
             raise JobFailed("The refresh SQL left a transaction open. Add COMMIT.")
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from itertools import islice
 from pathlib import Path
 
 from jobs.pgtools.script.errors import ScriptError
 from jobs.pgtools.script.items import Connect, Statement
 from jobs.pgtools.script.lexer import statement_words
+from jobs.pgtools.script.meta_commands import USE_PSQL
 from jobs.pgtools.script.scanner import Scanner
 from pgbr.text_files import normalize_text, read_text
 
@@ -21,6 +23,16 @@ FIRST_WORDS = frozenset({
     "SELECT", "SET", "SHOW", "START", "TABLE", "TRUNCATE", "UNLISTEN", "UPDATE", "VACUUM", "VALUES", "WITH",
 })  # fmt: skip
 UNCOMMITTED = "this transaction is never committed, so its changes would be lost. Add COMMIT."
+USE_DO_BLOCK = (
+    "A refresh does not use psql. For conditions and generated statements, use a block such as: "
+    "DO $$ DECLARE command text; BEGIN FOR command IN SELECT … LOOP EXECUTE command; END LOOP; END $$;"
+)
+TARGET_SETTING = "pgbr.target"
+OWN_DATABASE_NAME = re.compile(r"\bcurrent_(database|catalog)\b", re.IGNORECASE)
+TEMPORARY_NAME_ADVICE = (
+    "The refresh SQL runs in a temporary database, so current_database() is not the target's name. To "
+    f"check that name, use current_setting('{TARGET_SETTING}')."
+)
 
 
 def read_script(path: Path | None) -> str:
@@ -39,8 +51,19 @@ def clean_script(text: str) -> str:
     if len(text.encode(errors="replace")) > MAX_SQL_BYTES:
         raise ScriptError(1, f"the SQL is larger than the limit of {MAX_SQL_BYTES // 1024} KiB.")
     text = normalize_text(text)
-    parse_script(text)
+    try:
+        parse_script(text)
+    except ScriptError as error:
+        error.args = (str(error).replace(USE_PSQL, USE_DO_BLOCK),)
+        raise
     return text.rstrip()
+
+
+def script_warnings(text: str) -> list[str]:
+    """Return a warning if a condition on the database's name may make the SQL skip its work."""
+    if OWN_DATABASE_NAME.search(text) and TARGET_SETTING not in text:
+        return [TEMPORARY_NAME_ADVICE]
+    return []
 
 
 def parse_script(text: str) -> list[Statement]:
@@ -54,6 +77,8 @@ def parse_script(text: str) -> list[Statement]:
         if not isinstance(item, Statement):
             continue
         match [word.key for word in islice(statement_words(item), 5)]:
+            case ["ROLLBACK", "TO", *_] | ["ROLLBACK", "WORK" | "TRANSACTION", "TO", *_]:
+                pass  # The transaction continues from a savepoint.
             case ["ROLLBACK" | "ABORT", *_] | ["PREPARE", "TRANSACTION", *_]:
                 raise ScriptError(item.line, "this statement would discard the SQL's changes. Use COMMIT.")
             case ["BEGIN" | "START", *_] | ["COMMIT" | "END", *_, "AND", "CHAIN"]:
