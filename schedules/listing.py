@@ -79,6 +79,7 @@ def as_dict(schedule: Schedule, health: ScheduleHealth) -> dict[str, Any]:
         "drill_days": schedule.drill_days,
         "refresh": schedule.refresh_target.name if schedule.refresh_target else "",
         "refresh_sql": schedule.refresh_sql,
+        "refresh_strict": schedule.refresh_strict,
         "storages": [
             {"name": each.storage.name, "keep": _retention_rules(each)}
             for each in schedule.schedulestorage_set.all()

@@ -88,6 +88,8 @@ class Schedule(Owned, Keeping, Configurable):
         Database, null=True, blank=True, on_delete=models.DO_NOTHING, related_name="refreshed_by"
     )
     refresh_sql = models.TextField(default="", db_default="", blank=True)
+    refresh_strict = models.BooleanField(default=False, db_default=False)  # New columns fail the refresh.
+    refresh_columns = models.JSONField(null=True, editable=False)  # See `schedules.refresh.new_columns`.
     # The target's "host:port/name" as it was confirmed. It outlives a deleted target, which is then reported.
     refresh_address = models.TextField(default="", db_default="", editable=False)
     refresh_after = models.DateTimeField(null=True, editable=False)  # Backups that end later are due.

@@ -47,6 +47,7 @@ class Plan:
     - `seal_to`: public age keys to encrypt to, one per line.
     - `rerun_failed`: how many times a backup is run again after transient failures.
     - `refresh_target`, `refresh_sql`: the database that each new backup replaces, and the SQL to run first.
+    - `refresh_strict`: whether tables and columns that are newer than that SQL fail the refresh.
     """
 
     name: str
@@ -69,6 +70,7 @@ class Plan:
     rerun_failed: int = 0
     refresh_target: Database | None = None
     refresh_sql: str = ""
+    refresh_strict: bool = False
 
 
 def plan_of(schedule: Schedule) -> Plan:
@@ -84,7 +86,7 @@ def plan_to_copy(schedule: Schedule) -> Plan:
     A monitor that two schedules ping would not notice when one of them stops. Two schedules would also
     overwrite each other's target.
     """
-    plan = replace(plan_of(schedule), refresh_target=None, refresh_sql="")
+    plan = replace(plan_of(schedule), refresh_target=None, refresh_sql="", refresh_strict=False)
     return replace(plan, ping_start_url="", ping_success_url="", ping_failure_url="")
 
 
@@ -116,7 +118,7 @@ def encryption_recipients(schedule: Schedule, storages: Iterable[Storage]) -> li
 def validate_plan(plan: Plan, database: Database) -> dict[str, Any]:
     """Validate a schedule's settings and return them as `Schedule` column values.
 
-    The refresh and scheduler state such as `next_run_at` are not included. Raises `InvalidValue`,
+    The refresh target, its SQL and state such as `next_run_at` are not included. Raises `InvalidValue`,
     `jobs.pgtools.errors.PgToolsError` (`InvalidFlags`, `InvalidAgeKey`) or `schedules.cron.CronError`.
     """
     name = plan.name.strip()
@@ -143,6 +145,7 @@ def validate_plan(plan: Plan, database: Database) -> dict[str, Any]:
         "drill_every": _validate_int("drill_every", plan.drill_every, minimum=1),
         "drill_days": _validate_int("drill_days", plan.drill_days, minimum=1),
         "keep_proven": plan.keep_proven,
+        "refresh_strict": plan.refresh_strict,
         "seal_to": "\n".join(parse_public_keys(plan.seal_to)),
         **validate_policy(plan.policy),
         **{column: validate_ping_url(getattr(plan, column), column) for column in PING_URL_FIELDS},

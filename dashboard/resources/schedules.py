@@ -133,6 +133,7 @@ class ScheduleSettings(Settings):
         "", max_length=MAX_NAME_CHARS, description="The database that each new backup replaces."
     )
     refresh_sql: str = Field("", description="SQL to run before the swap, such as to scrub personal data.")
+    refresh_strict: bool = Field(False, description="Fail if tables or columns are newer than that SQL.")
 
 
 class ScheduleStorageDetails(BaseModel):
@@ -167,6 +168,7 @@ class ScheduleDetails(BaseModel):
     health_checks: list[Literal["start", "success", "failure"]] = Field(description="The URLs that are set.")
     refresh: str
     refresh_sql: str
+    refresh_strict: bool
     state: str
     next_run_at: str | None
     last_slot: str | None
@@ -218,6 +220,7 @@ class Schedules(Resource[Schedule]):
             **{name: getattr(plan, column) for name, column in PING_COLUMNS.items()},
             "refresh": plan.refresh_target.name if plan.refresh_target else "",
             "refresh_sql": plan.refresh_sql,
+            "refresh_strict": plan.refresh_strict,
         }
 
     def describe(self, row: Schedule) -> dict[str, Any]:
@@ -334,6 +337,7 @@ def _plan(
         seal_to=recipients,
         refresh_target=refreshed,
         refresh_sql=given.refresh_sql,
+        refresh_strict=given.refresh_strict,
         **{column: getattr(given, name) for name, column in PING_COLUMNS.items()},
     )
 

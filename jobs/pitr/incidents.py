@@ -16,6 +16,7 @@ from jobs.pgtools.archive.relations import RelationKey
 from jobs.pgtools.patterns import NamePattern
 from jobs.pitr.large_transactions import LARGE_ROWS
 from jobs.pitr.own_points import user_points
+from jobs.pitr.scrubs import is_scrub
 from jobs.pitr.servers import server_covering
 from jobs.pitr.transactions.summary import Transaction
 from jobs.util.text import pluralize
@@ -83,7 +84,8 @@ def _drops(servers: Sequence[PitrServer], wanted: Q) -> list[Incident]:
 
 
 def _transactions(servers: Sequence[PitrServer], wanted: Q) -> Iterator[Incident]:
-    rows = LargeTransaction.objects.filter(wanted, server__in=servers, by_pgbr=False).order_by("-time")
+    rows = LargeTransaction.objects.filter(wanted, server__in=servers, by_pgbr=False)
+    rows = rows.filter(~is_scrub()).order_by("-time")
     kinds = (Q(is_drastic=True), Q(lost_rows__gte=LARGE_ROWS))
     latest = [Q(pk__in=rows.filter(kind).values("pk")[:MAX_ROWS]) for kind in kinds]
     for row in LargeTransaction.objects.filter(latest[0] | latest[1]):

@@ -9,6 +9,7 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 from jobs.models import MigrationJob, RestoreJob
 from jobs.models.pitr import PitrServer, RecoveryPoint
 from jobs.pgtools.undo_names import TABLE_NAME
+from jobs.pitr.scrubs import is_scrub
 from jobs.restore.target.names import OWN_NAME, TEMPORARY_NAME, is_own_name
 
 
@@ -33,5 +34,7 @@ def user_points(*servers: PitrServer) -> QuerySet[RecoveryPoint]:
         swapped = model.objects.filter(landed_oid=OuterRef("database_oid"), completed_at__lt=OuterRef("time"))
         in_temporary_database &= ~Q(Exists(swapped))
     own = Q(table_name__regex=f"^{TABLE_NAME}$") | Q(relation_oid=0, database_name__regex=OWN_NAME)
-    points = RecoveryPoint.objects.filter(server__in=servers).exclude(own | in_temporary_database)
+    points = RecoveryPoint.objects.filter(~is_scrub(), server__in=servers).exclude(
+        own | in_temporary_database
+    )
     return points.order_by("-time", "-stop_lsn", "pk")

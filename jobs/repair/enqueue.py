@@ -28,6 +28,7 @@ from jobs.pgtools.introspect.target import TargetFacts, inspect_target
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pitr.recovery.check import FUTURE_DUMP
 from jobs.pitr.recovery.enqueue import plan_when_stored, require_keys
+from jobs.pitr.scrubs import refreshes_of
 from jobs.pitr.transactions.summary import TransactionId
 from jobs.processors.errors import masked_reason
 from jobs.processors.request_limits import CONNECT_SECONDS, interactive_call, work_directory
@@ -47,6 +48,7 @@ from jobs.restore.preflight.target_state import check_server
 from jobs.restore.rows.repeats import refuse_repeat
 from jobs.restore.target.protection import protection_reason
 from jobs.secrets import encrypt
+from pgbr.invocation import command
 
 PAYLOAD_COLUMNS = ("database_name", "target_name", "mode", "flags", "source_name")
 
@@ -141,7 +143,9 @@ def _validate(order: RepairOrder, by: User) -> RestoreJob:
     """Return the order's unsaved history row, after the checks that need no connection to the target."""
     require_rights(order, by)
     row = replace(order, flags=RestoreFlags.from_dict(order.flags).to_dict()).history_row()
-    if not order.transaction:
+    if order.transaction:
+        _refuse_scrub(order)
+    else:
         order.selection.require_valid()
     if order.backup is not None:
         require_same_owner(order.backup, order.database)
@@ -155,3 +159,12 @@ def _validate(order: RepairOrder, by: User) -> RestoreJob:
         elif order.server is not None:
             require_keys(order.server, plan_when_stored(order.server, at=order.at), order.keys)
     return row
+
+
+def _refuse_scrub(order: RepairOrder) -> None:
+    refreshes = refreshes_of(order.database_oid, order.source_database)
+    if refresh := refreshes.filter(created_at__lte=order.at, private_until__gte=order.at).first():
+        raise ServiceError(
+            f"The transaction {order.transaction} belongs to the refresh {refresh.id}. Reverting it would "
+            f"expose unscrubbed values. Take the refresh back with `{command('undo_restore')}`."
+        )

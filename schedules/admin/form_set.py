@@ -196,6 +196,7 @@ class ScheduleForms:
             **self.pings.cleaned_data,
             refresh_target=self.refresh.cleaned_data["refresh"],
             refresh_sql=self.refresh.cleaned_data["refresh_sql"],
+            refresh_strict=self.refresh.cleaned_data["refresh_strict"],
         )
 
 
@@ -269,6 +270,7 @@ def initial_from_plan(plan: Plan) -> InitialValues:
         "refresh": {
             "refresh": plan.refresh_target and plan.refresh_target.pk,
             "refresh_sql": plan.refresh_sql,
+            "refresh_strict": plan.refresh_strict,
         },
         "encryption": {"seal_to": plan.seal_to},
         "pings": {name: getattr(plan, name) for name in PING_URL_FIELDS},

@@ -162,6 +162,11 @@ class RefreshForm(forms.Form):
         help_text="Runs before the swap, for example to scrub personal data. If it fails, the database stays "
         "as it was. pgbr's role can read the unscrubbed rows, so the application needs another role.",
     )
+    refresh_strict = forms.BooleanField(
+        label="Fail on new tables and columns",
+        required=False,
+        help_text="Otherwise, those that are newer than the SQL cause a warning. Changing it accepts them.",
+    )
     confirm_refresh = forms.CharField(
         label="Confirmation",
         required=False,

@@ -92,6 +92,11 @@ def add_schedule_options(parser: CommandParser, *, cron_required: bool) -> None:
         help="SQL to run before the target is replaced, such as to scrub personal data; the file (- for "
         "stdin) is read now and stored",
     )
+    parser.add_argument(
+        "--refresh-strict",
+        action="store_true",
+        help="fail a refresh, instead of warning, if tables or columns are newer than its SQL",
+    )
     for outcome in PING_KINDS:
         add_flag(
             parser,

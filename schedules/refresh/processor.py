@@ -22,23 +22,30 @@ from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.standby import Standby
 from jobs.pgtools.errors import ConnectionFailed, PgToolsError
 from jobs.pgtools.introspect.server import system_identifier
+from jobs.pgtools.restore.superuser import BLOCKED_ADVICE
 from jobs.pgtools.script.items import Statement
 from jobs.processors.base import JobFailed, Outcome
 from jobs.processors.control import JobControl
 from jobs.queue.job import Job
 from jobs.restore import undo
 from jobs.restore.apply import note_target_unchanged
-from jobs.restore.processor import RestoreSource, open_source, restore_job
+from jobs.restore.processor import PreparedRestore, RestoreSource, open_source, restore_job
 from jobs.restore.refresh.script import parse_script
 from jobs.restore.refresh.steps import FLAGS, as_refresh
 from jobs.restore.request import RestoreRequest, load_backup
 from jobs.restore.target.lock import TargetLock
 from jobs.restore.target.same_database import is_same_database
 from jobs.util.references import options_named
+from schedules.models import Schedule
 from schedules.refresh import rules
 from schedules.refresh.enqueue import schedule_of
+from schedules.refresh.recorded_scrub import scrub_and_record
 
 NO_OPTIONS = "A refresh has no restore options, so fix the cause on the target's server or in the schedule."
+NEEDS_EXTENSION = (
+    "A refresh creates a new database, so extensions in the target do not help. Use a superuser in the "
+    "target's URL, or exclude those tables from the schedule's backups."
+)
 CHANGED = "The schedule's target or refresh SQL has changed meanwhile. Run the schedule again."
 
 
@@ -48,6 +55,7 @@ class Refresh:
     source: Conninfo
     address: str
     script: list[Statement]
+    schedule: Schedule
 
 
 class RefreshProcessor:
@@ -71,12 +79,17 @@ class RefreshProcessor:
             if (now.address, now.script) != (refresh.address, refresh.script):
                 raise JobFailed(CHANGED)
 
-        adapt = partial(as_refresh, script=refresh.script, last_check=last_check)
+        def adapt(prepared: PreparedRestore) -> PreparedRestore:
+            prepared = as_refresh(prepared, refresh.script, last_check)
+            scrub = partial(scrub_and_record, prepared, job, refresh.schedule)
+            return replace(prepared, destination_spec=replace(prepared.destination_spec, scrub=scrub))
+
         try:
             # Dropping the older copies needs the target's lock, so the restore releases it first.
             with restore_job(job, request, control, get_source, adapt) as outcome:
                 columns = dict(outcome.columns)
         except JobFailed as failure:
+            failure.args = (str(failure).replace(BLOCKED_ADVICE, NEEDS_EXTENSION),)
             if options_named(str(failure)):
                 failure.args = (f"{failure} {NO_OPTIONS}",)
             raise
@@ -101,7 +114,7 @@ def _load(job: Job) -> Refresh:
     if needs_private_key(backup):
         raise JobFailed(rules.NO_KEY)
     request = RestoreRequest(conninfo, conninfo.dbname, "replace", FLAGS, backup, None, row)
-    return Refresh(request, source, schedule.refresh_address, script)
+    return Refresh(request, source, schedule.refresh_address, script, schedule)
 
 
 def _may_be_source(lock: TargetLock, source: Conninfo, stored: BackupFile) -> bool:

@@ -32,7 +32,7 @@ from schedules.models import Schedule
 # The setting for each `dest` of the options that `add_schedule` also has.
 SETTINGS = {
     **{name: name for name in ("cron", "timezone", "skip_missed", "skip_overlap", "refresh", "refresh_sql")},
-    **{name: name for name in ("rerun_failed", "keep_failed", "drill_every", "drill_days")},
+    **{name: name for name in ("rerun_failed", "keep_failed", "drill_every", "drill_days", "refresh_strict")},
     "storage": "storages",
     "seal_to": "encrypt_to",
     "keep_proven": "keep_tested",

@@ -16,6 +16,7 @@ from jobs.pitr.recovery.dump import dump_database
 from jobs.pitr.recovery.record import recorded_target
 from jobs.pitr.recovery.replay import Recovered, read_recovered
 from jobs.pitr.recovery.target import RecoveryTarget
+from jobs.pitr.scrubs import refuse_temporary_source
 from jobs.processors.base import JobFailed, Outcome
 from jobs.processors.control import JobControl
 from jobs.processors.payload import missing_database_message
@@ -85,10 +86,11 @@ def source_name(target: RecoveryTarget, recovered: Recovered) -> str:
     """Return the name that the database to dump had at the target. A point knows its database by OID."""
     point, name = target.point, target.database
     if point is not None and name in ("", point.database_name) and point.database_oid in recovered.databases:
-        return recovered.databases[point.database_oid]
+        name = recovered.databases[point.database_oid]
     if name not in recovered.databases.values():
         raise JobFailed(
             f'The server had no database "{name}" at that moment. Set `--source-database` to one of: '
             f"{format_names(recovered.databases.values())}."
         )
+    refuse_temporary_source(name)
     return name

@@ -18,6 +18,7 @@ from jobs.pgtools.wal.tables import ORDINARY, REWRITE_NAME, UNKNOWN, UNLOGGED
 from jobs.pgtools.wal.transactions import SchemaChange
 from jobs.pitr.names import DatabaseNames
 from jobs.pitr.points import restore_periods
+from jobs.pitr.scrubs import refreshes_of
 from jobs.pitr.transactions.summary import DroppedColumn, TableCounts, Transaction, TransactionId
 from jobs.restore.target.names import is_temporary_name
 
@@ -35,6 +36,7 @@ class Namer:
         names = DatabaseNames(server, database_oid)
         self.database_oid, self.database_name, self.known = database_oid, names.name, names.known
         self._restores = restore_periods(database_oid, names.name)
+        self._scrubs = list(refreshes_of(database_oid, names.name).values_list("created_at", "private_until"))
         self._tables = {file: oid for oid, table in self.known.tables.items() for file in table.files}
 
     def root_of(self, oid: int) -> int:
@@ -61,6 +63,8 @@ class Namer:
         return found
 
     def dropped_columns(self, changes: RowChanges) -> list[DroppedColumn]:
+        if self._is_scrub(changes):
+            return []
         return [
             DroppedColumn(*self.name_of(oid), column.name)
             for oid in sorted(changes.invalidated & self.known.columns.keys())
@@ -106,10 +110,13 @@ class Namer:
 
     def _is_loading(self, changes: RowChanges) -> bool:
         """Return whether a restore made these changes. It may have renamed its database since."""
-        if is_temporary_name(self.database_name):
+        if is_temporary_name(self.database_name) or self._is_scrub(changes):
             return True
         is_restoring = any(start <= changes.time <= end for start, end in self._restores)
         return is_restoring and all(rows.keys() == {"inserted"} for rows in changes.files.values())
+
+    def _is_scrub(self, changes: RowChanges) -> bool:
+        return any(start <= changes.time <= end for start, end in self._scrubs)
 
     def _is_own(self, oid: int) -> bool:
         return self._is_undo(oid) or self.known.tables[oid].name in self._metadata_tables

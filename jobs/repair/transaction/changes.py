@@ -24,6 +24,7 @@ from jobs.pitr.recovery.selection import Wanted
 from jobs.pitr.recovery.target import RecoveryTarget, Route, route_for
 from jobs.pitr.recovery.temporary_server import TemporaryServer, explain_failure
 from jobs.pitr.recovery.unpack import PIECE_BYTES, require_space
+from jobs.pitr.scrubs import refuse_temporary_source
 from jobs.pitr.transactions.summary import TransactionId
 from jobs.pitr.windows import RecoveryPlan, plan_commit
 from jobs.processors.base import JobFailed
@@ -197,6 +198,7 @@ def _read_side(
 ) -> None:
     if (name := recovered.databases.get(database_oid)) is None:
         raise refusals.Irreversible("changed only a template or the catalogs of the whole server")
+    refuse_temporary_source(name)
     try:
         with as_job_failure(control):
             with_extensions(recovered, name, partial(reader.read, recovered.server, name, side))

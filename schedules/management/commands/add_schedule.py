@@ -82,7 +82,7 @@ def _plan_from_options(database: Database, options: Mapping[str, Any], by: User)
         rerun_failed=options["rerun_failed"],
         policy=Policy(**{rule.name: options[rule.name] for rule in fields(Policy)}),
         keep_failed=options["keep_failed"],
-        **{name: options[name] for name in ("drill_every", "drill_days", "keep_proven")},
+        **{name: options[name] for name in ("drill_every", "drill_days", "keep_proven", "refresh_strict")},
         refresh_target=None if target is None else rules.find_target(database, target, by),
         refresh_sql=options["refresh_sql"] or "",
         seal_to=join_recipients(options["seal_to"]),

@@ -100,7 +100,8 @@ def test_the_form_asks_for_the_targets_name(client: Client, database: Database, 
     page = client.post(ADD, data | {"confirm_refresh": "staging"}, follow=True).text
     assert ("needs another role" in page, SQL in page, stored()) == (True, True, [("staging", SQL)])
     edit = step_of(Schedule.objects.get(), "edit")
-    assert client.get(edit).context["parts"].refresh.initial == {"refresh": staging.pk, "refresh_sql": SQL}
+    initial = {"refresh": staging.pk, "refresh_sql": SQL, "refresh_strict": False}
+    assert client.get(edit).context["parts"].refresh.initial == initial
     assert client.post(edit, data).status_code == 302
 
 

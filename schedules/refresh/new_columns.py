@@ -1,0 +1,95 @@
+"""Find the tables and columns that a source has gained since its refresh SQL was saved.
+
+Saving a schedule contacts no server, so each refresh records the columns of its backup for the next one.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+
+from jobs.restore.analyze import cancellable_session
+from jobs.restore.loader import ArchiveLoader
+from jobs.util.text import join_names
+
+# Column names by table, both quoted as in SQL.
+Columns = dict[str, list[str]]
+
+MAX_NAMED = 200
+# SQL on a parent table also reaches the columns that its partitions and children inherit.
+COLUMNS = """
+SELECT format('%I.%I', nspname, relname), array_agg(quote_ident(attname) ORDER BY attnum)
+FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid
+WHERE relkind IN ('r', 'p') AND attnum > 0 AND NOT attisdropped AND attinhcount = 0
+    AND nspname !~ '^(pg_|information_schema$|_timescaledb_)'
+GROUP BY nspname, relname
+"""
+
+
+@dataclass(frozen=True)
+class ColumnRecord:
+    """The columns that were `known` when `sql` was saved, and those that were `new` in the last refresh."""
+
+    sql: str
+    known: Columns
+    new: Columns = field(default_factory=dict)
+
+    def updated(self, sql: str, loaded: Columns) -> ColumnRecord:
+        """Return the record after a refresh. Changed SQL accepts what was reported, and what it now names."""
+        known = self.known
+        if sql != self.sql:
+            known = union(known, self.new)
+            known = union(known, self._named_by_change(sql, difference(loaded, known)))
+        return ColumnRecord(sql, known, difference(loaded, known))
+
+    @property
+    def message(self) -> str:
+        """The message that names the new tables and columns."""
+        names = []
+        for table, columns in sorted(self.new.items()):
+            if table in self.known:
+                names += [f"column {table}.{column}" for column in columns]
+            else:
+                names.append(f"table {table}")
+        return (
+            f"New in the source since the refresh SQL was saved: {join_names(names, MAX_NAMED)}. Their "
+            "values may not be scrubbed. Change the SQL to scrub them, or add a comment to it to accept them."
+        )
+
+    def _named_by_change(self, sql: str, new: Columns) -> Columns:
+        def is_added(name: str) -> bool:
+            return _count_mentions(sql, name) > _count_mentions(self.sql, name)
+
+        named = {}
+        for table, columns in new.items():
+            table_name = table.partition(".")[2]
+            if table not in self.known and is_added(table_name):
+                named[table] = columns
+            elif table in self.known and _count_mentions(sql, table_name):
+                named[table] = [column for column in columns if is_added(column)]
+        return named
+
+
+def read_columns(loader: ArchiveLoader, database: str) -> Columns:
+    with cancellable_session(loader.lock, database, loader.control) as session:
+        return dict(session.execute(COLUMNS).fetchall())
+
+
+def union(first: Columns, second: Columns) -> Columns:
+    result = dict(first)
+    for table, columns in difference(second, first).items():
+        result[table] = first.get(table, []) + columns
+    return result
+
+
+def difference(first: Columns, second: Columns) -> Columns:
+    result = {}
+    for table, columns in first.items():
+        others = [column for column in columns if column not in second.get(table, [])]
+        if others:
+            result[table] = others
+    return result
+
+
+def _count_mentions(sql: str, name: str) -> int:
+    return len(re.findall(rf"(?<!\w){re.escape(name)}(?!\w)", sql, re.IGNORECASE))

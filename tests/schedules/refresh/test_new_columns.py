@@ -1,0 +1,62 @@
+"""Tables and columns that the source gains after the refresh SQL was saved."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from schedules.models import Schedule
+from tests import servers
+from tests.restore.conftest import completed
+from tests.schedules.refresh.conftest import SCRUB, Site
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+
+PHONE = "ALTER TABLE people ADD phone text DEFAULT 'secret';"
+LEADS = """CREATE TABLE crm."New leads" AS SELECT 'secret' AS email;"""
+PARTITION = "CREATE TABLE visits_next PARTITION OF visits FOR VALUES FROM (1000) TO (2000);"
+HAS_PHONE = "SELECT 1 FROM pg_attribute WHERE attname = 'phone'"
+
+
+@pytest.fixture(autouse=True)
+def reset_source(site: Site) -> Iterator[None]:
+    yield
+    site.sql("ALTER TABLE people DROP IF EXISTS phone", "shop")
+    site.sql('DROP TABLE IF EXISTS crm."New leads", visits_next', "shop")
+
+
+def test_they_are_named_until_the_sql_is_changed(site: Site) -> None:
+    assert "SQL was saved" not in str(completed(site.refresh()).warnings)
+    site.sql(PHONE + LEADS + PARTITION, "shop")
+    named = 'saved: table crm."New leads" and column public.people.phone.'
+
+    assert str(completed(site.refresh()).warnings).count(named) == 1
+    site.edit(name="renamed")
+    assert named in str(completed(site.refresh()).warnings)
+
+    site.edit(refresh_sql=f"{SCRUB}-- Reviewed.")
+    assert "SQL was saved" not in str(completed(site.refresh()).warnings)
+
+
+def test_a_schedule_can_fail_instead_and_a_change_accepts_only_what_its_author_knew(site: Site) -> None:
+    site.edit(refresh_strict=True)
+    completed(site.refresh())
+    script = f'{SCRUB}TRUNCATE crm."New leads";'
+    site.edit(refresh_sql=script)
+    site.sql(PHONE + LEADS, "shop")
+
+    assert "saved: column public.people.phone." in str(site.refresh().error)
+    assert site.sql(HAS_PHONE) == []
+
+    site.edit(refresh_sql=f"{script}UPDATE people SET phone = NULL")
+    completed(site.refresh())
+    assert site.sql("SELECT DISTINCT phone FROM people", role=servers.APP) == [(None,)]
+
+
+def test_a_schedule_without_a_record_is_compared_with_its_last_refresh(site: Site) -> None:
+    site.edit(refresh_sql=f"{SCRUB}DROP TABLE visits; ALTER TABLE crm.notes DROP body")
+    completed(site.refresh())
+    Schedule.objects.update(refresh_columns=None)
+    site.sql(PHONE, "shop")
+    assert "saved: column public.people.phone." in str(completed(site.refresh()).warnings)
