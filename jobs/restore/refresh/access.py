@@ -1,34 +1,42 @@
 """Give the objects of a restored database the owners and privileges that they have in the target.
 
-An object that the target lacks belongs to the owner of the target database. It keeps the source's grants,
-and gets the target's default privileges.
+An object that the target lacks belongs to the counterpart of its owner in the source, or else to the owner
+of the target database. It keeps the source's grants, and gets the target's default privileges.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.script import default_privileges
+from jobs.restore.refresh.counterparts import ObjectKey, choose, object_key, source_owners
 from jobs.restore.target.sessions import Session
 from jobs.util.text import quote_identifier
+
+Notes = defaultdict[tuple[str, str], list[str]]  # (finding, advice): the objects that the warning lists
 
 # `kind` is the keyword in ALTER and GRANT. Extensions' members and the parts of other objects are left out,
 # except the sequences of columns: they follow their table's owner, but have privileges of their own.
 OBJECTS = """
-WITH objects (class, oid, kind, namespace, owner, acl, letter) AS (
-    SELECT tableoid, oid, 'SCHEMA', oid, nspowner, nspacl, 'n' FROM pg_namespace
-    UNION ALL SELECT tableoid, oid, 'TABLE', relnamespace, relowner, relacl, 'r' FROM pg_class
+WITH objects (class, oid, kind, namespace, owner, acl, letter, name) AS (
+    SELECT tableoid, oid, 'SCHEMA', oid, nspowner, nspacl, 'n', nspname::text FROM pg_namespace
+    UNION ALL SELECT tableoid, oid, 'TABLE', relnamespace, relowner, relacl, 'r', relname FROM pg_class
         WHERE relkind IN ('r', 'p', 'v', 'm', 'f')
-    UNION ALL SELECT tableoid, oid, 'SEQUENCE', relnamespace, relowner, relacl, 's' FROM pg_class
+    UNION ALL SELECT tableoid, oid, 'SEQUENCE', relnamespace, relowner, relacl, 's', relname FROM pg_class
         WHERE relkind = 'S'
-    UNION ALL SELECT tableoid, oid, 'ROUTINE', pronamespace, proowner, proacl, 'f' FROM pg_proc
-    UNION ALL SELECT tableoid, oid, 'TYPE', typnamespace, typowner, typacl, 'T' FROM pg_type
+    UNION ALL SELECT tableoid, oid, 'ROUTINE', pronamespace, proowner, proacl, 'f',
+        format('%s(%s)', proname, oidvectortypes(proargtypes)) FROM pg_proc
+    UNION ALL SELECT tableoid, oid, 'TYPE', typnamespace, typowner, typacl, 'T', typname FROM pg_type
         WHERE typisdefined
-    UNION ALL SELECT tableoid, oid, 'STATISTICS', stxnamespace, stxowner, NULL, NULL FROM pg_statistic_ext
-    UNION ALL SELECT tableoid, oid, 'COLLATION', collnamespace, collowner, NULL, NULL FROM pg_collation
-    UNION ALL SELECT 'pg_largeobject'::regclass::oid, oid, 'LARGE OBJECT', 0, lomowner, lomacl, 'L'
+    UNION ALL SELECT tableoid, oid, 'STATISTICS', stxnamespace, stxowner, NULL, NULL, stxname
+        FROM pg_statistic_ext
+    UNION ALL SELECT tableoid, oid, 'COLLATION', collnamespace, collowner, NULL, NULL, collname
+        FROM pg_collation
+    UNION ALL SELECT 'pg_largeobject'::regclass::oid, oid, 'LARGE OBJECT', 0, lomowner, lomacl, 'L', ''
         FROM pg_largeobject_metadata
 )
 SELECT o.kind, (pg_identify_object(o.class, o.oid, 0)).identity, o.oid, COALESCE(n.nspname::text, ''),
@@ -43,7 +51,8 @@ SELECT o.kind, (pg_identify_object(o.class, o.oid, 0)).identity, o.oid, COALESCE
             SELECT '', COALESCE(o.acl, acldefault(o.letter::"char", o.owner))
             UNION ALL SELECT attname::text, attacl FROM pg_attribute
             WHERE attrelid = o.oid AND o.kind = 'TABLE' AND NOT attisdropped
-        ) AS a (name, acl), aclexplode(NULLIF(a.acl, '{}')) e)
+        ) AS a (name, acl), aclexplode(NULLIF(a.acl, '{}')) e),
+    o.name, o.kind = 'ROUTINE' AND o.oid IN (SELECT oid FROM pg_proc WHERE prosecdef)
 FROM objects o LEFT JOIN pg_namespace n ON n.oid = o.namespace
 WHERE COALESCE(n.nspname, '') !~ '^(pg_|information_schema$)'
     AND NOT EXISTS (
@@ -51,6 +60,20 @@ WHERE COALESCE(n.nspname, '') !~ '^(pg_|information_schema$)'
         AND (d.deptype = 'e' OR d.deptype = 'i' AND o.kind <> 'SEQUENCE'))
     AND NOT EXISTS (SELECT FROM pg_depend d WHERE (d.classid, d.objid, d.deptype) = (n.tableoid, n.oid, 'e'))
 """
+ROLES = """
+SELECT rolname::text, pg_has_role(oid, 'USAGE'), rolsuper OR rolname = current_user, oid IN (
+    SELECT grantee FROM pg_database, aclexplode(COALESCE(datacl, acldefault('d', datdba)))
+    WHERE datname = current_database() AND privilege_type = 'CREATE')
+FROM pg_roles
+"""
+ALTER = "To choose another owner, use ALTER ... OWNER TO in the target. Later refreshes keep it."
+JOIN = "To avoid that, undo this refresh, and repeat it as a member of that role or as a superuser."
+
+
+class Role(NamedTuple):
+    is_ours: bool
+    is_admin: bool  # a superuser or pgbr's role
+    may_create: bool  # by a grant of its own on the target database
 
 
 class Grant(NamedTuple):
@@ -79,6 +102,8 @@ class OwnedObject:
     follows_table: bool
     columns: list[str]
     grants: frozenset[Grant]
+    key: ObjectKey
+    is_definer: bool
 
 
 class TargetAccess:
@@ -87,11 +112,36 @@ class TargetAccess:
     All sessions must have an empty search_path.
     """
 
-    def __init__(self, session: Session, owner: str) -> None:
-        self._owner = owner
+    def __init__(self, session: Session, owner: str, toc: Toc, notes: Notes) -> None:
+        self._owner, self._notes = owner, notes
         self._objects = _read_objects(session)
         self._defaults = default_privileges.read_default_privileges(session, any_creator=True)
         self._done: set[tuple[str, int]] = set()
+        self._source_owners = source_owners(toc)
+        self.roles = {name: Role(*facts) for name, *facts in session.execute(ROLES)}
+        self.counterparts = self.infer_counterparts()
+
+    def infer_counterparts(self) -> dict[str, str]:
+        """Map the source's owners to the target's ordinary roles, by the objects that both sides have."""
+        ordinary = {name for name, role in self.roles.items() if not role.is_admin}
+        candidates = defaultdict(set)
+        for one in self._objects.values():
+            source = self._source_owners.get(one.key)
+            if not source or one.key == ("SCHEMA", "public", "public"):
+                continue
+            if one.owner in ordinary or one.owner == source:
+                candidates[source].add(one.owner)
+            else:  # An administrator created it. TRIGGER is the mark of GRANT ALL.
+                candidates[source] |= ordinary & {g.role for g in one.grants if g.privilege == "TRIGGER"}
+        if not candidates:  # An empty target shows only who may fill it.
+            creators = {name for name in ordinary if self.roles[name].may_create}
+            owners = {owner for key, owner in self._source_owners.items() if key[0] == "TABLE"}
+            for owner in owners:
+                candidates[owner] = creators if len(owners) == 1 else creators & {owner}
+        return {source: role for source, role in choose(candidates).items() if role in ordinary}
+
+    def grantees(self) -> set[str]:
+        return {grant.role for one in self._objects.values() for grant in one.grants}
 
     def copy_defaults(self, session: Session) -> None:
         """Replace the restored default privileges with the target's."""
@@ -112,6 +162,8 @@ class TargetAccess:
         schemas = {one.schema: label for label, one in actual.items() if one.kind == "SCHEMA"}
         for schema, owner in {(one.schema, one.owner) for one in moved.values() if one.schema in schemas}:
             session.execute(f"GRANT {Grant(owner, 'CREATE').clause(schemas[schema], 'TO')}".encode())
+            if (label := schemas[schema]) not in self._objects:  # Foreign keys are checked as the owner.
+                wanted[label] = replace(wanted[label], grants=wanted[label].grants | {Grant(owner, "USAGE")})
         for label, one in moved.items():
             session.execute(f"ALTER {label} OWNER TO {quote_identifier(one.owner)}".encode())
         for label, one in (_read_objects(session) if moved else actual).items():
@@ -121,14 +173,36 @@ class TargetAccess:
     def _wanted(self, label: str, one: OwnedObject) -> OwnedObject:
         if (one.kind, one.oid) in self._done:
             return one
-        if (old := self._objects.get(label)) is None:
-            restored = {grant for grant in one.grants if grant.role != one.owner}
-            return replace(one, owner=self._owner, grants=frozenset({*restored, *self._default_grants(one)}))
+        old = self._objects.get(label)
+        source = self._source_owners.get(one.key, "")
+        intended = old.owner if old else self.counterparts.get(source, self._owner)
+        owner = intended if self.roles[intended].is_ours else self._owner
+        self._note_owner(label, source, intended, owner)
+        was_definer = old and old.is_definer and old.owner == owner
+        if one.is_definer and not was_definer and owner != source:
+            title = f'These SECURITY DEFINER functions now run as "{owner}", unlike in the source'
+            self._notes[title, ALTER].append(label)
+        if old is None:
+            restored = {g._replace(role=intended) if g.role == one.owner else g for g in one.grants}
+            return replace(one, owner=owner, grants=frozenset({*restored, *self._default_grants(one)}))
         grants = {grant for grant in old.grants if grant.column in ("", *one.columns)}
         if (one.kind, old.owner) == ("SCHEMA", "pg_database_owner") and Grant("", "USAGE") not in grants:
             # Foreign keys are checked as the tables' owner, who owns the database only from the swap on.
             grants.add(Grant(self._owner, "USAGE"))
-        return replace(one, owner=old.owner if old.is_ours else self._owner, grants=frozenset(grants))
+        return replace(one, owner=owner, grants=frozenset(grants))
+
+    def _note_owner(self, label: str, source: str, intended: str, owner: str) -> None:
+        if owner != intended:
+            title = f'pgbr\'s role cannot assign objects to "{intended}", so these belong to "{owner}"'
+            self._notes[title, JOIN].append(label)
+        elif label in self._objects or source in ("", owner):
+            return
+        elif source not in self.counterparts:
+            title = f'No role clearly corresponds to the source\'s "{source}", so these belong to "{owner}"'
+            self._notes[title, ALTER].append(label)
+        elif owner != self._owner:
+            title = f'The role "{owner}" corresponds to the source\'s "{source}", and owns these new objects'
+            self._notes[title, ALTER].append(label)
 
     def _default_grants(self, one: OwnedObject) -> Iterator[Grant]:
         objects = "FUNCTIONS" if one.kind == "ROUTINE" else f"{one.kind}S"
@@ -140,12 +214,13 @@ class TargetAccess:
 
 def _read_objects(session: Session) -> dict[str, OwnedObject]:
     """Return the objects by their label in SQL, such as "TABLE public.orders"."""
-    return {
-        f"{kind} {name}": OwnedObject(
-            kind, oid, schema, owner, ours, follows, columns, frozenset(map(Grant._make, grants))
-        )
-        for kind, name, oid, schema, owner, ours, follows, columns, grants in session.execute(OBJECTS)
-    }
+    found = {}
+    for row in session.execute(OBJECTS):
+        kind, name, oid, schema, owner, ours, follows, columns, acl, tag, definer = row
+        grants, key = frozenset(map(Grant._make, acl)), object_key(kind, schema, tag)
+        one = OwnedObject(kind, oid, schema, owner, ours, follows, columns, grants, key, definer)
+        found[f"{kind} {name}"] = one
+    return found
 
 
 def _changes(label: str, one: OwnedObject, wanted: frozenset[Grant]) -> Iterator[str]:

@@ -2,26 +2,34 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 
+from jobs.pgtools.archive.toc import Toc
+from jobs.pgtools.database_settings import Settings
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.options import PRESETS
+from jobs.pgtools.restore.scope import OMITTED_KINDS
 from jobs.pgtools.script.items import Statement
 from jobs.processors.base import JobFailed
 from jobs.restore.analyze import analyze_database, cancellable_session
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.processor import PreparedRestore
-from jobs.restore.refresh import derived
-from jobs.restore.refresh.access import TargetAccess
+from jobs.restore.refresh import derived, policies, publications, settings
+from jobs.restore.refresh.access import Notes, TargetAccess
 from jobs.restore.refresh.run_script import check_running, run_script
 from jobs.restore.target.create import owner_of
 from jobs.restore.target.sessions import Session
 from jobs.restore.target.settings_plan import SettingsPlan
+from jobs.restore.text_formats import set_for_session
 from jobs.util.text import format_names
 
-DEFAULT_SEARCH_PATH = "SELECT reset_val FROM pg_settings WHERE name = 'search_path'"
+POLICIES = "SELECT format('%I ON %I.%I', policyname, schemaname, tablename) FROM pg_policies"
+EXTENSIONS = "SELECT extname::text, pg_get_userbyid(extowner)::text FROM pg_extension WHERE oid >= 16384"
+POLICIES_GONE = "These policies of the target are gone", "To keep them, create them in the refresh SQL."
+EXTENSIONS_MOVED = "These extensions now belong to pgbr's role", "Use that role to update or drop them."
 FORCED_TABLES = "SELECT oid FROM pg_class WHERE relforcerowsecurity AND row_security_active(oid)"
 TABLE_NAMES = "SELECT oid::regclass::text FROM pg_class WHERE oid = ANY(%s::oid[])"
 OTHER_LOGINS = """
@@ -31,16 +39,17 @@ SELECT rolname::text FROM pg_roles WHERE rolcanlogin AND NOT rolsuper AND rolnam
 
 
 class RefreshFlags(RestoreFlags):
-    """Options that also leave out the source's credentials for other servers, and its statistics."""
+    """Options that also leave out the source's credentials, statistics, publications and policies."""
 
     omitted_kinds = frozenset(
         {"USER MAPPING", "SUBSCRIPTION", "SUBSCRIPTION TABLE", "STATISTICS DATA", "EXTENDED STATISTICS DATA"}
+        | {"POLICY", *OMITTED_KINDS["no_publications"]}
     )
 
 
 # The refresh runs ANALYZE itself, and the next refresh drops the previous database.
 FLAGS = RefreshFlags.from_dict(
-    {**PRESETS["managed"], "no_security_labels": False, "analyze": False, "keep_days": 0}
+    {**PRESETS["managed"], "no_owner": True, "no_security_labels": False, "analyze": False, "keep_days": 0}
 )
 
 
@@ -51,9 +60,10 @@ def as_refresh(
     loader = prepared.loader
     if loader.contents.toc is None:
         raise JobFailed("A backup in plain format cannot be used for a refresh. Use another format.")
-    steps = _Steps(loader, script, last_check, derived.Autovacuum())
+    source, plan = prepared.destination_spec.settings.source.settings, SettingsPlan()
+    steps = _Steps(loader, script, last_check, derived.Autovacuum(), loader.contents.toc, source, plan)
     loader.before_rows = steps.pause_autovacuum if script else None
-    spec = replace(prepared.destination_spec, settings=SettingsPlan(), scrub=steps.scrub)
+    spec = replace(prepared.destination_spec, settings=plan, scrub=steps.scrub)
     return replace(prepared, destination_spec=spec)
 
 
@@ -63,6 +73,9 @@ class _Steps:
     script: Sequence[Statement]
     last_check: Callable[[], None]
     autovacuum: derived.Autovacuum
+    toc: Toc
+    source_settings: Settings
+    settings_plan: SettingsPlan  # The restore applies it after `scrub` has filled it in.
 
     def pause_autovacuum(self, name: str) -> None:
         with self._session(name) as session:
@@ -72,9 +85,16 @@ class _Steps:
         """Make the loaded temporary database `name` fit for the target's users."""
         loader, target = self.loader, self.loader.lock.name
         loader.phase = "scrubbing"
+        notes: Notes = defaultdict(list)
         with self._session(target) as session:
-            access = TargetAccess(session, owner_of(session, target))
-            ((search_path,),) = session.execute(DEFAULT_SEARCH_PATH).fetchall()
+            access = TargetAccess(session, owner_of(session, target), self.toc, notes)
+            own_policies = policies.TargetPolicies(session, self.toc, access, notes)
+            roles = own_policies.counterparts
+            added, search_path = settings.fill_search_path(session, self.source_settings, roles, notes)
+            self.settings_plan.source.settings.update(added)
+        with self._session(name) as session:
+            set_for_session(session, loader.plan.formats.settings)
+            own_policies.create(session)
         with self._session(name) as session:
             access.copy_defaults(session)
             access.apply(session)  # This comes first, so that the SQL's GRANT and REVOKE have the last word.
@@ -92,6 +112,12 @@ class _Steps:
                 with _without_forced_row_security(session):
                     derived.refuse_stale_statistics(session)
                 self.autovacuum.resume(session)
+            with self._session(target) as old:
+                # A publication would have kept the SQL from updating tables without a key.
+                loader.warnings += publications.keep_publications(old, session)
+                _note_losses(old, session, notes)
+        for (title, advice), labels in notes.items():
+            loader.warnings.append(f"{title}: {format_names(labels)}. {advice}")
         self.last_check()
 
     def _session(self, name: str) -> AbstractContextManager[Session]:
@@ -111,6 +137,15 @@ def _without_forced_row_security(session: Session) -> Iterator[None]:
     alter("NO FORCE")
     yield
     alter("FORCE")
+
+
+def _note_losses(old: Session, new: Session, notes: Notes) -> None:
+    for (label,) in set(old.execute(POLICIES)) - set(new.execute(POLICIES)):
+        notes[POLICIES_GONE].append(label)
+    owners = dict(old.execute(EXTENSIONS).fetchall())
+    for name, owner in new.execute(EXTENSIONS):
+        if owners.get(name, owner) != owner:  # PostgreSQL has no ALTER EXTENSION ... OWNER TO.
+            notes[EXTENSIONS_MOVED].append(name)
 
 
 def _exposure_warnings(session: Session) -> Iterator[str]:

@@ -1,0 +1,44 @@
+"""Work out which of the target's roles corresponds to a role of the source."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from jobs.pgtools.archive.toc import Toc
+
+ObjectKey = tuple[str, str, str]  # kind, schema, name
+KINDS = {
+    **dict.fromkeys(("VIEW", "MATERIALIZED VIEW", "FOREIGN TABLE"), "TABLE"),
+    **dict.fromkeys(("FUNCTION", "PROCEDURE", "AGGREGATE"), "ROUTINE"),
+    **dict.fromkeys(("BLOB", "BLOB METADATA"), "LARGE OBJECT"),
+    "DOMAIN": "TYPE",
+}
+
+
+def object_key(kind: str, schema: str, name: str) -> ObjectKey:
+    """Return a key that is the same for an archive's entry and for the object in a database."""
+    kind = KINDS.get(kind, kind)
+    if kind == "LARGE OBJECT":  # An archive lists them in groups.
+        name = ""
+    elif kind == "ROUTINE":  # pg_dump may quote the types of the arguments.
+        name = name.replace('"', "").replace("(*)", "()")
+    return kind, schema or name, name
+
+
+def source_owners(toc: Toc) -> dict[ObjectKey, str]:
+    """Return the owners of an archive's objects. Large objects count only if one role owns them all."""
+    owners = defaultdict(set)
+    for entry in toc.entries:
+        owners[object_key(entry.kind, entry.schema, entry.name)].add(entry.owner)
+    return {key: roles.pop() for key, roles in owners.items() if len(roles) == 1}
+
+
+def choose(candidates: dict[str, set[str]]) -> dict[str, str]:
+    """Map each source role to the candidate of the same name, or else to its only candidate."""
+    chosen = {}
+    for source, roles in candidates.items():
+        if source in roles:
+            chosen[source] = source
+        elif len(roles) == 1:
+            (chosen[source],) = roles
+    return chosen
