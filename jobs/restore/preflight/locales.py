@@ -16,7 +16,7 @@ from jobs.pgtools.introspect.target import TargetFacts
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.scope import restore_scope
 from jobs.restore.preflight.finding import Finding, Forecast, LevelName
-from jobs.restore.target.create import BUILTIN_SINCE, PROVIDER_SINCE, DatabaseProperties
+from jobs.restore.target.create import BUILTIN_SINCE, PROVIDER_SINCE, DatabaseProperties, properties_of
 from jobs.restore.target.sessions import Session
 from jobs.util.text import format_names, pluralize
 
@@ -36,12 +36,6 @@ COLLATIONS = """
 SELECT collname::text, oid::bigint, CASE collprovider WHEN 'c' THEN collcollate::text ELSE '' END
 FROM pg_catalog.pg_collation
 WHERE collnamespace = 'pg_catalog'::pg_catalog.regnamespace AND collname::text = ANY(%s)
-"""
-# to_jsonb reads the columns that only newer versions have.
-DATABASE_LOCALE = """
-SELECT datcollate::text, datctype::text,
-    COALESCE(pg_catalog.to_jsonb(d) ->> 'datlocale', pg_catalog.to_jsonb(d) ->> 'daticulocale', '')
-FROM pg_catalog.pg_database d WHERE datname = %s
 """
 COLLATE = re.compile(r'COLLATE "?pg_catalog"?\."?([\w.@-]{1,63})')
 CREATE_COLLATION = re.compile(r"^CREATE COLLATION [^\n]{1,300}? \((provider = [^\n]{1,500})", re.MULTILINE)
@@ -104,14 +98,15 @@ def check_locales(
     flags: RestoreFlags,
     *,
     via_swap: bool,
+    mode: str = "new",
 ) -> Iterator[Finding]:
     """Check the locales that a restore needs against the target server.
 
-    `session` is in the target if the restore writes into it directly. `wanted` is the locale of the database
-    that a swap creates.
+    `session` is in the target if the restore writes into it directly. `wanted` is the source's locale, which
+    a swap gives to its database in every mode but "empty".
     """
     server = ServerLocales(session)
-    if via_swap:
+    if via_swap and mode != "empty":
         yield from _check_new_database(server, wanted, facts)
     elif facts.empty:
         yield from _compare_database(session, wanted, facts)
@@ -176,10 +171,10 @@ def _check_icu_language(server: ServerLocales, wanted: DatabaseProperties) -> It
 
 def _compare_database(session: Session, wanted: DatabaseProperties, facts: TargetFacts) -> Iterator[Finding]:
     """Warn if a database that was created beforehand has another locale than the source."""
-    row = session.execute(DATABASE_LOCALE, [facts.name]).fetchone() if wanted.collate else None
-    if row is None:
+    if not wanted.collate or not facts.exists:
         return
-    own = [row[2]] if row[2] else row[:2]
+    target = properties_of(session, facts.name)
+    own = [target.locale] if target.locale else [target.collate, target.ctype]
     source = [wanted.locale] if wanted.locale else [wanted.collate, wanted.ctype]
     if set(map(_normalize, own)) != set(map(_normalize, source)):
         yield Finding(

@@ -10,6 +10,7 @@ from typing import Any
 import psycopg
 from psycopg import sql
 
+from jobs.pgtools.introspect.server import PROVIDERS
 from jobs.processors.base import JobFailed
 from jobs.processors.errors import first_line
 from jobs.restore.target.sessions import Session
@@ -20,6 +21,11 @@ HALF_DROPPED = "SELECT datconnlimit = -2 FROM pg_catalog.pg_database WHERE datna
 HAS_OWNER_PRIVILEGES = (
     "SELECT pg_catalog.pg_has_role(datdba, 'USAGE') FROM pg_catalog.pg_database WHERE datname = %s"
 )
+# to_jsonb reads the columns that only newer versions have.
+PROPERTIES = """
+SELECT pg_catalog.pg_encoding_to_char(encoding)::text, pg_catalog.to_jsonb(d)
+FROM pg_catalog.pg_database d WHERE datname = %s
+"""
 TABLESPACE = """
 SELECT t.spcname FROM pg_catalog.pg_database d JOIN pg_catalog.pg_tablespace t ON t.oid = d.dattablespace
 WHERE d.datname = %s AND t.spcname <> 'pg_default' AND pg_catalog.has_tablespace_privilege(t.oid, 'CREATE')
@@ -83,10 +89,11 @@ def create_database(
     except psycopg.Error as error:
         reason = first_line(error)
         raise JobFailed(
-            "Could not create a database with the source's encoding "
+            "Could not create a database with the required encoding "
             f"({properties.encoding or 'server default'}) and locale "
             f"({properties.locale or properties.collate or 'server default'}) on {session.info.host}: "
-            f"{reason}. Create an empty database manually and restore into it."
+            f"{reason}. Create an empty database manually and restore into it with "
+            "`--mode empty --single-transaction`."
         ) from error
     refusal = _change_owner(session, name, owner) if owner else ""
     return [refusal] if refusal else []
@@ -124,6 +131,22 @@ def owner_of(session: Session, name: str) -> str:
     """Return the owner of a database, or "" if the database does not exist."""
     row = session.execute(OWNER, [name]).fetchone()
     return str(row[0]) if row else ""
+
+
+def properties_of(session: Session, name: str) -> DatabaseProperties:
+    """Return the encoding and locale of a database, or the server's defaults if it does not exist."""
+    row = session.execute(PROPERTIES, [name]).fetchone()
+    if row is None:
+        return DatabaseProperties()
+    encoding, columns = row
+    return DatabaseProperties(
+        encoding=encoding,
+        locale_provider=PROVIDERS.get(columns.get("datlocprovider"), "unknown"),
+        collate=columns["datcollate"],
+        ctype=columns["datctype"],
+        locale=columns.get("datlocale") or columns.get("daticulocale") or "",
+        icu_rules=columns.get("daticurules") or "",
+    )
 
 
 def tablespace_of(session: Session, name: str) -> str:

@@ -135,12 +135,15 @@ def open_destination(
         destination = Destination(lock.conninfo.replace_database(name), True, dict)
         owner = spec.owner if spec.mode == "new" else create.owner_of(lock.maintenance_session, lock.name)
         tablespace = "" if spec.mode == "new" else create.tablespace_of(lock.maintenance_session, lock.name)
+        properties = spec.properties
+        if spec.mode == "empty":  # The result must be the same as that of loading the target directly.
+            properties = create.properties_of(lock.maintenance_session, lock.name)
         closed = spec.scrub is not None  # An owner could let itself in, so that is set in the swap too.
         with _cancel_on_stop(lock.maintenance_session, control):
             destination.warnings += create.create_database(
                 lock.maintenance_session,
                 name,
-                spec.properties,
+                properties,
                 "" if closed else owner,
                 tablespace,
                 closed=closed,
