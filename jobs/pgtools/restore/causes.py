@@ -35,6 +35,7 @@ class Cause(Enum):
     DISCONNECTED = auto()
     SEARCH_PATH = auto()
     MISSING_OBJECT = auto()
+    UNLOGGED_PARTITIONED = auto()
 
 
 INSUFFICIENT_PRIVILEGE = "42501"
@@ -69,6 +70,7 @@ BY_TEXT = (
         Cause.CORRUPT,
     ),
     (r"is truncated", Cause.TRUNCATED),
+    (r"partitioned tables cannot be unlogged", Cause.UNLOGGED_PARTITIONED),
     (r'(?<!database) "[^"]*"[^"]* already exists|multiple primary keys', Cause.OBJECT_EXISTS),
     (r"other objects depend on it|DROP ?\.\.\. ?CASCADE", Cause.DEPENDENTS),
     (r"duplicate key value|violates unique constraint", Cause.DUPLICATE_KEY),
@@ -142,6 +144,8 @@ def _from_sqlstate(facts: ErrorFacts) -> Cause | None:
         return Cause.MISSING_ROLE
     if code in ("0A000", "58P01") and statement.startswith("CREATE EXTENSION"):
         return Cause.EXTENSION
+    if (code, source) == ("0A000", "tablecmds.c") and statement.startswith("CREATE UNLOGGED TABLE"):
+        return Cause.UNLOGGED_PARTITIONED
     if code == "23514" and facts.constraint:
         return Cause.CHECK
     if (code, source) == ("42P16", "index.c"):  # a second primary key

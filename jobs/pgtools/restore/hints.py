@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from jobs.pgtools.error_messages import MAX_SEARCHED_CHARS, find_hint
 from jobs.pgtools.restore.causes import Cause, find_cause
 from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.newer_versions import MAKE_LOGGED, name_conflict_advice
 from jobs.pgtools.server_errors import ErrorFacts, quoted_names
 from jobs.util.text import quote_identifier
 
@@ -250,6 +251,10 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
             lambda run, facts: facts.statement.upper().startswith("REFRESH") and not run.flags.accept_errors,
         ),
     ),
+    Cause.UNLOGGED_PARTITIONED: (
+        MAKE_LOGGED,
+        Fix("in an SQL file, you can remove the word UNLOGGED instead"),
+    ),
     Cause.MISSING_OBJECT: (
         "The dump needs an object that the target does not have.",
         Fix("select that object too", lambda run, _: run.flags.selects and run.flags.restores_definitions),
@@ -286,6 +291,8 @@ def with_restore_hint(
 
 def format_advice(cause: Cause, attempt: Attempt, facts: ErrorFacts) -> str:
     """Return the explanation of a cause, followed by the fixes that can help this attempt."""
+    if cause is Cause.OBJECT_EXISTS and (advice := name_conflict_advice(facts)):
+        return advice
     explanation, *fixes = ADVICE[cause]
     texts = [fix.text for fix in fixes if fix.helps(attempt, facts)]
     names = quoted_names(facts.message)

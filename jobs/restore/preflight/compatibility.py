@@ -18,6 +18,7 @@ from jobs.pgtools.restore.scope import (
 from jobs.pgtools.restore.superuser import candidate_scope
 from jobs.restore.preflight.finding import Finding, LevelName
 from jobs.restore.preflight.manual_steps import check_manual_steps
+from jobs.restore.preflight.newer_versions import check_rejected_definitions
 from jobs.restore.preflight.superuser import check_archive, installed_extensions, skippable_extensions
 from jobs.util.text import format_names, pluralize
 
@@ -107,6 +108,7 @@ def check_contents(toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: str)
     scope = candidate_scope(toc, flags, mode) if flags.skip_superuser_objects else selection.toc
     yield from check_archive(scope, facts, flags, mode)
     yield from check_manual_steps(selection.toc, flags, facts.major, mode)
+    yield from check_rejected_definitions(selection.toc, facts.major, failure_level(flags))
     yield from _check_tablespaces(selection.toc, facts, flags)
     yield from _check_encoding(toc, facts, mode)
     if flags.in_one_transaction(mode):

@@ -13,6 +13,7 @@ from tests.pgtools.restore.logs import parse_restore_errors
 
 # Error messages of PostgreSQL 14 to 18, each with a part of the expected hint.
 ERRORS_AND_HINTS = [
+    ("partitioned tables cannot be unlogged", "Migrate the source database instead"),
     ("could not read from input file: end of file", "corrupt or truncated"),
     ("could not uncompress data: invalid code", "corrupt or truncated"),
     ("Line 9: the file is truncated.", "another copy"),

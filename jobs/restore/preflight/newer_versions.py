@@ -1,0 +1,66 @@
+"""Pre-flight checks for definitions in an older server's archive that PostgreSQL 18 rejects."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from jobs.pgtools.archive.columns import column_options
+from jobs.pgtools.archive.entry import Entry
+from jobs.pgtools.archive.relations import CONSTRAINTS
+from jobs.pgtools.archive.sql_tokens import Token, leading_tokens
+from jobs.pgtools.archive.toc import Toc
+from jobs.pgtools.restore import newer_versions
+from jobs.pgtools.restore.newer_versions import NOT_NULL_SUFFIX
+from jobs.restore.preflight.finding import Finding, LevelName
+from jobs.util.text import format_names
+
+REJECTED_SINCE = 18
+NOT_NULL = re.compile(r"NOT NULL(?: COLLATE \S+)?$")
+WITHOUT_SOURCE = (
+    "If you have only the backup, restore it on its own major version, and use that as the source."
+)
+
+
+def check_rejected_definitions(toc: Toc, major: int, level: LevelName) -> Iterator[Finding]:
+    """Name the objects in `toc` that a target of this major version cannot create."""
+    if toc.server_major is None or not toc.server_major < REJECTED_SINCE <= major:
+        return
+    tables = [entry for entry in toc.entries if entry.kind == "TABLE"]
+    unlogged = [f"{table.schema}.{table.name}" for table in tables if _is_unlogged_partitioned(table)]
+    if unlogged:
+        title = f"PostgreSQL {major} does not allow unlogged partitioned tables: {format_names(unlogged)}"
+        yield Finding(level, title, remedy=f"{newer_versions.MAKE_LOGGED} {WITHOUT_SOURCE}")
+    names, statements = [], []
+    for entry in toc.entries:
+        if name := _taken_name(toc, entry, tables):
+            names.append(name)
+            statements.append(newer_versions.rename_statement(entry.definition, name))
+    if names:
+        yield Finding(
+            level,
+            f"Constraints have names that PostgreSQL {major} uses itself: {format_names(names)}",
+            "It gives these names to the NOT NULL constraints of the columns.",
+            f"In the source, run: {' '.join(statements)} {newer_versions.NEW_DUMP} {WITHOUT_SOURCE}",
+        )
+
+
+def _is_unlogged_partitioned(table: Entry) -> bool:
+    is_unlogged = table.definition.startswith("CREATE UNLOGGED ")
+    return is_unlogged and Token("word", "PARTITION") in leading_tokens(table.definition)
+
+
+def _taken_name(toc: Toc, entry: Entry, tables: list[Entry]) -> str:
+    """Return the name of a constraint if creating its table is certain to take that name, or else ""."""
+    if entry.kind not in CONSTRAINTS or not entry.name.endswith(NOT_NULL_SUFFIX):
+        return ""
+    for table in map(toc.by_id.get, entry.depends_on):
+        if table is None or not entry.name.startswith(f"{table.name} {table.name}_"):
+            continue
+        name = entry.name.removeprefix(f"{table.name} ")
+        column = name.removeprefix(f"{table.name}_").removesuffix(NOT_NULL_SUFFIX)
+        # The server chooses another name if a constraint in the same schema already has this one.
+        is_declared = any(other.schema == table.schema and name in other.definition for other in tables)
+        if NOT_NULL.search(column_options(table, column)) and not is_declared:
+            return name
+    return ""
