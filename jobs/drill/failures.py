@@ -64,7 +64,7 @@ SANDBOX_LIMITATION = ErrorKind(
     r"must be (?:a )?member of role|row-level security policy|cannot be granted back|"
     r"could not create locale|could not access file|could not open \S+ file|"
     r'unrecognized configuration parameter|(?:role|tablespace) "[^"]*" does not exist|'
-    r'collation "[^"]*" for encoding',
+    r'collation "[^"]*" for encoding|aggregate transition data type cannot be internal',
 )
 # The files of PostgreSQL's source that report an undefined role, tablespace, setting, collation or text
 # search object. An undefined type has the same SQLSTATE.
@@ -292,6 +292,9 @@ def is_about_partition_bounds(error: str) -> bool:
 def _is_unavailable(error: str) -> bool:
     """Return whether a statement needs a privilege, an object or a feature that the drill's server lacks."""
     facts = facts_of(error)
+    # Only a superuser may use this type for an aggregate's state, but the error is not about privileges.
+    if facts.source_file == "aggregatecmds.c" and "internal" in facts.message:
+        return True
     undefined = facts.sqlstate == UNDEFINED_OBJECT and facts.source_file in ENVIRONMENT_SOURCES
     # invalid_parameter_value: an unknown locale, time zone or compression method, unless it is about a row.
     unknown = facts.sqlstate == "22023" and not LOADS_ROWS.search(error)
