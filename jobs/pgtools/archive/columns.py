@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from jobs.pgtools.archive import cancellation
 from jobs.pgtools.archive.entry import Entry
@@ -45,8 +45,10 @@ def columns_of(toc: Toc, table: Entry) -> list[Column]:
     """Return the columns of a TABLE entry in order, including those of its parents or its row type."""
     found: dict[str, Column] = {}
     for entry in _lineage(toc, table, set()):
-        columns = filter(None, map(_column, _clauses(entry.definition)))
-        found |= {column.name: column for column in columns}
+        for column in filter(None, map(_column, _clauses(entry.definition))):
+            # pg_dump omits an inherited expression, even if the child declares the column too.
+            inherited = found.get(column.name, column)
+            found[column.name] = replace(column, generated=column.generated or inherited.generated)
     return list(found.values())
 
 

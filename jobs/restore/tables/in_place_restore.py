@@ -130,8 +130,11 @@ def script_source(loader: ArchiveLoader, archive: Path) -> ScriptSource:
 def _redirect_load(table: bytes, columns: bytes, statement: bytes) -> bytes:
     """Make a COPY or INSERT statement load `table` instead of the live table."""
     if match := LOAD_STATEMENT.match(statement):
+        rest = statement[match.end() :]
+        if not columns or rest.startswith(b"DEFAULT VALUES"):  # Neither allows a column list.
+            return b"%s %s %s" % (match[1], table, rest)
         column_list = b"" if match[2] else columns + b") "
-        return b"%s %s (%s%s" % (match[1], table, column_list, statement[match.end() :])
+        return b"%s %s (%s%s" % (match[1], table, column_list, rest)
     if SETTING.match(statement):
         return statement
     raise JobFailed("The table's data contains a statement that does not load rows.")

@@ -98,10 +98,11 @@ def insert(
     session: Session, live: LiveTable, undo: RelationKey, condition: sql.Composable | None = None
 ) -> None:
     columns = _column_list(live.stored_columns)
-    statement = SQL("INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE SELECT {} FROM {} AS new WHERE {}")
+    names = SQL("({})").format(columns) if live.stored_columns else SQL("")
+    statement = SQL("INSERT INTO {} {} OVERRIDING SYSTEM VALUE SELECT {} FROM {} AS new WHERE {}")
     session.execute(
         statement.format(
-            live.table.identifier, columns, columns, live.typed_subquery(undo), condition or SQL("true")
+            live.table.identifier, names, columns, live.typed_subquery(undo), condition or SQL("true")
         )
     )
 
