@@ -89,7 +89,7 @@ def compare_with_history(
 
 
 def _missing_tables(now: Listing, before: Sequence[Listing]) -> Iterator[str]:
-    """Report tables that were in every earlier backup and are now missing.
+    """Report tables that were in every earlier backup and are now missing, unless they were always empty.
 
     Tables whose names differ only in digits, such as monthly partitions, may replace each other.
     """
@@ -100,6 +100,8 @@ def _missing_tables(now: Listing, before: Sequence[Listing]) -> Iterator[str]:
     for name in last.named:
         steady = all(name in each.named for each in before)
         if name in now.named or not now.would_list(name) or not steady:
+            continue
+        if all(_row_count(each, name) == 0 for each in before):
             continue
         if series[_name_pattern(name)] < last_series[_name_pattern(name)]:
             yield f"Table {name} is missing. It had {_row_count(last, name) or 0:,} rows."

@@ -146,7 +146,7 @@ def check_backup(stored: BackupFile) -> Iterator[Finding]:
     if backup is not None and backup.alarm and backup.alarm_seen_at is None:
         yield Finding(
             "warn",
-            "This backup contains much less than the backups before it",
+            "This backup has an unacknowledged anomaly alert",
             " ".join(backup.alarm),
             "If it was taken after the data was lost, restore an earlier one"
             + (f", such as {backup.alarm_holds}." if backup.alarm_holds else "."),
