@@ -9,7 +9,7 @@ from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.relations import RelationKey, Relations
 from jobs.pgtools.inventory import qualified_name
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.finding import Finding, Forecast
 from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.missing_objects import VIEWS, Recreation, describe
 from jobs.restore.tables.queries import Table
@@ -186,6 +186,23 @@ def effects(
             f"{_describe_entries(left_out, relations)}. Existing tables keep their current definitions.",
             "To recreate these objects too, add `--clean`.",
         )
+
+
+def recreated_sequences(created: Iterable[Entry]) -> Iterator[Finding]:
+    """Warn about the sequences among the objects that a restore creates, whose later positions are lost."""
+    keys = [(entry.schema, entry.name) for entry in created if entry.kind == "SEQUENCE"]
+    if not keys:
+        return
+    names = [".".join(map(quote_identifier, key)) for key in keys]
+    statements = " ".join(f"ALTER SEQUENCE {name} RESTART WITH N;" for name in names)
+    # A job does not repeat this, because it may be a recovery from just before the drop, which loses no IDs.
+    yield Forecast(
+        "warn",
+        f"{pluralize(len(keys), 'sequence')} will go back to the backup's position: {_format_keys(keys)}",
+        "The IDs of any rows that were added after the backup will be given out again.",
+        "If other tables or systems still hold those IDs, choose an N beyond them, and run this after the "
+        f"restore, before the application writes: {statements}",
+    )
 
 
 def copy_created(source: RelationKey, key: RelationKey) -> Finding:

@@ -118,7 +118,9 @@ class _Planner:
             and (columns := column_differences(table.columns, list(live[table.key].columns)))
         }
         if self.flags.clean and (changed or not tables) and self._can_be_dropped():
-            return NotInPlace([findings.dropped_and_recreated(changed)])
+            return NotInPlace(
+                [findings.dropped_and_recreated(changed), *findings.recreated_sequences(self.selected)]
+            )
         recreation, left_out = self._recreation()
         parents = {self.relations.parent.get(table.key) for table in tables if table.created}
         anchors = [one.table for one in live.values()]
@@ -148,6 +150,7 @@ class _Planner:
             ),
             *findings.unknown_children({one.key for one in children} - self.relations.defined.keys()),
             *findings.effects(list(live), recreation, left_out, self.relations, self.flags),
+            *findings.recreated_sequences(recreation.entries),
             *findings.locks(affected.locked, journal.linked, self.flags),
             *self._side_effects(affected.family, journal, recreation),
         ]
