@@ -195,7 +195,7 @@ def _review_database(
         result.plan = replace(result.plan, formats=formats)
         result.findings += [
             *check_settings(session, result.settings, facts, flags, spec.mode, via_swap=via_swap),
-            *check_locales(loading, spec.contents, wanted, facts, flags, via_swap=via_swap),
+            *check_locales(loading, spec.contents, wanted, facts, flags, via_swap=via_swap, mode=spec.mode),
             *about_money,
         ]
 
