@@ -16,10 +16,11 @@ from jobs.processors.base import JobFailed
 from jobs.processors.control import Stop, Stopped
 from jobs.queue.cancel import cancel
 from jobs.queue.reap import reap_dead_worker
-from jobs.restore.target.sessions import SessionGroup
+from jobs.restore.loader import ArchiveLoader
 from tests import servers
 from tests.backup.conftest import Source
 from tests.catalog.copier.conftest import file_of
+from tests.migrate.moves import before
 from tests.proxy import Proxy
 from tests.restore.conftest import Restores, number
 
@@ -48,7 +49,7 @@ def test_restore_that_loses_its_connection_at_or_after_commit_reports_no_rollbac
     with Proxy(("127.0.0.1", server.port)) as proxy:
         url = server.url(name, servers.RESTORER).replace(f":{server.port}/", f":{proxy.port}/")
         job_id = restores.order(restores.backups.register(url), backup, "empty", name)
-        monkeypatch.setattr(SessionGroup, "begin_writing", lambda _: proxy.lose_answer(unanswered))
+        before(monkeypatch, ArchiveLoader, "begin", lambda *_: proxy.lose_answer(unanswered))
         row = restores.finish(job_id)
     assert number(server, name, "SELECT count(*) FROM orders") == 50, row.error
     assert row.status == "failed"

@@ -17,6 +17,7 @@ from tests.restore.cli import Cli, Target, findings_text
 from tests.restore.cli import call as call
 from tests.restore.cli import cli as cli
 from tests.restore.conftest import completed, number
+from tests.restore.test_access_check import follow, named
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.slow]
 
@@ -240,3 +241,14 @@ def test_a_job_queued_with_the_released_preset_drops_owners(cli):
     upload = cli.restores.upload(script, "shop.sql")
     completed(cli.restores.take(target.registration, upload, "new", target.name, RELEASED_PRESET))
     assert value(target, OWNER) == servers.RESTORER
+
+
+def test_access_check_reports_owners_that_the_restore_failed_to_assign(cli, cloud, monkeypatch):
+    monkeypatch.setattr("jobs.restore.owners.Owners.assign", lambda *_: [])
+    source, target = cloud.source(), cloud.target(cloud.start(17))
+    warnings = cli.succeeds(source, target, MANAGED, CREATE)
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        run_as("web", target, WORK)
+    assert "web" in named(warnings, "lost")
+    follow(target, warnings)
+    run_as("web", target, WORK)

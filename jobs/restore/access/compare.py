@@ -131,9 +131,16 @@ class Comparison:
         if recorded == actual.rules:  # A group's members on the target's server are that server's concern.
             return
         logins = self._present_logins
-        if earlier is None:  # The target's owner is expected to get what is added to it.
-            logins = logins - self.roles.logins_of([self.before.owner])
+        if earlier is None:
+            logins = logins - self.roles.logins_of(self._possible_owners(recorded))
         self._find_gains(names, [*allowed, in_source, Holders(recorded, self.roles)], actual, logins)
+
+    def _possible_owners(self, recorded: Rules) -> set[str]:
+        """Return the roles that may own a new object without that being a gain."""
+        owners = {self.before.owner}
+        if self._counterparts and not recorded.row_security:  # An owner would escape the policies.
+            owners |= self._counterparts.of(recorded.owner)
+        return owners
 
     def _find_losses(self, names: list[Name], expected: Holders, actual: Holders, logins: Set[str]) -> None:
         for right in expected.roles_by_right.keys() - {ALL_ROWS}:

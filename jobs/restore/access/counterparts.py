@@ -1,6 +1,7 @@
 """Work out who should have access to an object that is new to the target.
 
 The target may have role names of its own. The tables on both sides show which role stands for which.
+A refresh infers its new owners separately, so that this check can notice when it is wrong.
 """
 
 from __future__ import annotations
@@ -34,6 +35,9 @@ class Counterparts:
                 self._grantees[role] = {role}
             elif role in known:
                 others.add(role)
+
+    def of(self, role: str) -> set[str]:
+        return self._grantees.get(role, set())
 
     def translate(self, rules: Rules) -> Rules:
         """Return an object's rules in the source with the target's roles."""

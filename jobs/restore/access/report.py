@@ -48,7 +48,7 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
 
 def _is_requested(loss: Change, flags: RestoreFlags) -> bool:
     if loss.role == loss.expected.owner:
-        return not flags.restores_owners
+        return not flags.wants_owners
     if loss.right == SOME_ROWS:
         return flags.no_policies
     return not flags.restores_privileges
