@@ -78,7 +78,7 @@ def check(server: servers.TestServer, restored: str, toc: Toc, globals_sql: byte
 
 
 def dump(server: servers.TestServer, program: str, *options: str) -> bytes:
-    argv = [toolset(MAJOR).tool(program), "--dbname", server.superuser_url("source"), *options]
+    argv = [str(toolset(MAJOR).tool(program)), "--dbname", server.superuser_url("source"), *options]
     return subprocess.run(argv, check=True, capture_output=True).stdout
 
 

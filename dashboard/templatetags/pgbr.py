@@ -11,6 +11,7 @@ from jobs.admin.common.paging import format_thousands
 from jobs.admin.common.progress import job_progress
 from jobs.audit import display_name
 from jobs.pgtools.dump.privileges import privileges_advice
+from jobs.processors.summaries import BEFORE_SCRIPT
 from jobs.restore.preflight.finding import Finding, LaterRows
 from jobs.roles import owner_label, owner_phrase
 from pgbr import __version__
@@ -52,3 +53,10 @@ def loses_later_rows(finding: Finding) -> bool:
 def of_owner(owner: str) -> SafeString:
     """Return an "of <owner>" suffix for a name, or "" if `owner` is empty."""
     return format_html(' <span class="quiet-text">of {}</span>', owner) if owner else SafeString("")
+
+
+@register.filter
+def split_script(warning: object) -> dict[str, str]:
+    """Split a job's warning into its text and the SQL script that it may end with."""
+    text, introduction, script = str(warning).partition(f"{BEFORE_SCRIPT}\n")
+    return {"text": text + introduction, "script": script}

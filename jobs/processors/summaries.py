@@ -16,6 +16,7 @@ from jobs.util.text import pluralize
 
 # The start of the warnings about logins' access. They can have several lines, and end with an SQL script.
 ACCESS_PREFIX = "Access check: "
+BEFORE_SCRIPT = "run this in that database as an administrator:"
 
 
 @dataclass(frozen=True)

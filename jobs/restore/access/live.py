@@ -52,7 +52,7 @@ def read_access(session: Session) -> DatabaseAccess:
     with read_only_transaction(session):
         session.execute("SET LOCAL jit = off")
         rows = session.execute(RULES).fetchall()
-        oids = set()
+        oids: set[str] = set()
         for _, owner, _, _, policies, grants, _ in rows:
             oids.update([owner], (role for _, role in policies), (role for role, _, _ in grants))
         role_names = dict(session.execute(ROLE_NAMES, [list(oids)]).fetchall())

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.processors.summaries import ACCESS_PREFIX
+from jobs.processors.summaries import ACCESS_PREFIX, BEFORE_SCRIPT
 from jobs.restore.access.compare import Change, Comparison
 from jobs.restore.access.model import ALL_ROWS, OWNERSHIP, PRIVILEGES, SOME_ROWS, Name
 from jobs.restore.access.statements import Statements
@@ -32,6 +32,8 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
             names = join_names(sorted(missing), len(missing))
             lines.append(f"- {names}: no such login on this server. The statements below set no password.")
         lines += _describe(losses, missing, "no rows of {}, because no policy applies")
+        if any(loss.right == OWNERSHIP and loss.role != loss.actual.owner for loss in losses):
+            lines.append("Also check the owners of functions and types, which were not compared.")
         script = Statements(database, found.roles, user).give_back(losses)
         yield "\n".join([*map(escape_controls, lines), *_advice("To give it back", script)])
     if requested:
@@ -108,7 +110,7 @@ def _advice(purpose: str, script: list[str]) -> Iterator[str]:
     if not script:
         yield f"{purpose}, change the owners or the policies of these tables."
         return
-    yield f"{purpose}, run this in that database as an administrator:"
+    yield f"{purpose}, {BEFORE_SCRIPT}"
     size = 0
     for number, statement in enumerate(script):
         size += len(statement)

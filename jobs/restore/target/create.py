@@ -14,6 +14,7 @@ from jobs.pgtools.introspect.server import PROVIDERS
 from jobs.processors.base import JobFailed
 from jobs.processors.errors import first_line
 from jobs.restore.target.sessions import Session
+from jobs.util.text import quote_identifier
 
 BUILTIN_SINCE, ICU_RULES_SINCE, PROVIDER_SINCE = 17, 16, 15
 OWNER = "SELECT pg_catalog.pg_get_userbyid(datdba) FROM pg_catalog.pg_database WHERE datname = %s"
@@ -116,7 +117,10 @@ def _change_owner(session: Session, name: str, owner: str) -> str:
     except psycopg.errors.OperationalError:
         raise
     except psycopg.Error as error:
-        return f"{statement.as_string(session)}: {first_line(error)}"
+        return (
+            f'The database was not assigned to "{owner}": {first_line(error)}. As a member of that role, '
+            f"run: ALTER DATABASE ... OWNER TO {quote_identifier(owner)};"
+        )
     return (
         ""
         if owns
