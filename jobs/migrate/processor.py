@@ -149,7 +149,7 @@ def _run_migration(
         pipe.attach(loader, preflight)
         _save_baseline(job, request, lock, observer)
         transfer = Transfer(pipe, loader, preflight, request.restore.jobs)
-        access = SourceAccess(spec.globals_sql, spec.omits_privileges)
+        access = SourceAccess(spec.globals_sql, spec.omits_privileges, preflight.settings)
         with _transfer(job, request.row, transfer, access) as outcome:
             yield outcome
 

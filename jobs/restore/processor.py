@@ -163,7 +163,7 @@ def prepare_restore(
         properties.source_owner(stored.database, contents, preflight.flags),
         preflight.settings,
     )
-    access = SourceAccess(spec.globals_sql, spec.omits_privileges)
+    access = SourceAccess(spec.globals_sql, spec.omits_privileges, preflight.settings)
     return PreparedRestore(request.row, found, loader, destination_spec, preflight.tables, access)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from jobs.pgtools.archive.toc import major_of
 from jobs.pgtools.database_settings import read_settings
@@ -23,6 +23,7 @@ from jobs.restore.access.report import access_warnings
 from jobs.restore.analyze import cancellable_session
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.target.destination import DestinationSpec
+from jobs.restore.target.settings_plan import SettingsPlan
 from jobs.storage.base import StoreError
 
 log = logging.getLogger(__name__)
@@ -30,10 +31,11 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class SourceAccess:
-    """What is known about access in the source, besides the dump. See `RestoreSpec` for the fields."""
+    """What is known about access in the source, besides the dump."""
 
     globals_sql: Callable[[], bytes] | None = None
     omits_privileges: bool = False
+    settings: SettingsPlan = field(default_factory=SettingsPlan)
 
 
 class AccessCheck:
@@ -108,7 +110,7 @@ class AccessCheck:
             access.add_database(settings)
 
     def _read_source(self) -> DatabaseAccess:
-        contents, settings = self._loader.contents, self._spec.settings
+        contents, settings = self._loader.contents, self._source.settings
         if contents.toc is not None:
             self._recorded.read_archive(contents.toc)
         major = major_of(contents.client_version)

@@ -193,12 +193,20 @@ class Comparison:
         """Return the source's logins, without those of other applications that the target's server lacks."""
         logins = _connecting(self.source, self.source_roles) - self.roles.superusers
         if not self.expects_logins:
+            if self.before.owner not in {self.source.owner, *self.roles.superusers, *self.own_roles}:
+                # The target has roles of its own, so production's logins on this server are not its users.
+                logins &= _named_logins(self.before, self.roles)
             return logins & _connecting(self.after, self.roles)
-        named: set[str] = set()
-        for rules in set(self.source.objects.values()):
-            named.update(role for role, _ in rules.grants)
-        users = self.source_roles.logins_of(named - {PUBLIC}) - self.source_roles.superusers
+        users = _named_logins(self.source, self.source_roles) - self.source_roles.superusers
         return logins & (users | self.roles.logins)
+
+
+def _named_logins(access: DatabaseAccess, roles: Roles) -> set[str]:
+    """Return the logins that have any privilege other than through PUBLIC or a predefined role."""
+    named: set[str] = set()
+    for rules in set(access.objects.values()):
+        named.update(role for role, _ in rules.grants)
+    return roles.logins_of(named - {PUBLIC})
 
 
 def _connecting(access: DatabaseAccess, roles: Roles) -> Set[str]:

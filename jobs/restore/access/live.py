@@ -7,8 +7,8 @@ from jobs.pgtools.introspect.roles import inspect_roles
 from jobs.pgtools.restore.roles import Membership, SavedRole, SavedRoles
 from jobs.restore.access.model import PRIVILEGES, DatabaseAccess, Name, Right, Rules
 
-# One row for each distinct set of rules, with its objects. A dump does not record the owners of extensions'
-# members, and an identity column's sequence needs no privileges, so both are left out.
+# One row for each distinct set of rules, with its objects. An identity column's sequence needs no
+# privileges, so it is left out. OFFSET 0 keeps the index in use while the catalogs have no statistics.
 RULES = """
 WITH objects (class, oid, kind, namespace, name, owner, acl, secured, forced) AS (
     SELECT tableoid, oid, 'SCHEMA', oid, '', nspowner, COALESCE(nspacl, acldefault('n', nspowner)),
@@ -33,7 +33,7 @@ WITH objects (class, oid, kind, namespace, name, owner, acl, secured, forced) AS
     FROM objects o JOIN pg_namespace n ON n.oid = o.namespace
     WHERE n.nspname !~ '^(pg_|information_schema$)' AND NOT EXISTS (
         SELECT FROM pg_depend d
-        WHERE (d.classid, d.objid, d.objsubid) = (o.class, o.oid, 0) AND d.deptype IN ('e', 'i') OFFSET 0)
+        WHERE (d.classid, d.objid, d.objsubid) = (o.class, o.oid, 0) AND d.deptype = 'i' OFFSET 0)
 )
 SELECT kind, owner::text, secured, forced, policies,
     column_grants || ARRAY(

@@ -195,8 +195,12 @@ class TargetAccess:
         if owner != intended:
             title = f'pgbr\'s role cannot assign objects to "{intended}", so these belong to "{owner}"'
             self._notes[title, JOIN].append(label)
-        elif label in self._objects or source in ("", owner):
+        elif label in self._objects or source == owner:
             return
+        elif not source:
+            if label.startswith("LARGE OBJECT"):
+                title = f'The source\'s large objects have several owners, so these belong to "{owner}"'
+                self._notes[title, ALTER].append(label)
         elif source not in self.counterparts:
             title = f'No role clearly corresponds to the source\'s "{source}", so these belong to "{owner}"'
             self._notes[title, ALTER].append(label)
