@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable
 from enum import Enum
 
+from jobs.processors.summaries import ACCESS_PREFIX
 from tests.setups.judges import Place
 
 
@@ -13,6 +14,8 @@ class Advice(Enum):
     """A pattern for a warning. Its groups are the statements to run and the options to add."""
 
     PASSWORDS = r"Set each password after the restore: (?P<after>.*;)"
+    SERVER_RIGHTS = r"After the restore, have a superuser run: (?P<after>.*;)"
+    SETTINGS = r"A database setting .* connect as a superuser, and run: (?P<after>.*;)"
     OPEN_TO_ALL = r"Every role has .* To revoke it from the others, run: (?P<after>.*;)"
     # Only the job knows the ids of the scheduled jobs, so the statement is among its own warnings.
     INACTIVE_JOBS = r"will be restored inactive|To activate the jobs, run in \S+ (?P<after>.*;)"
@@ -27,6 +30,12 @@ class Advice(Enum):
     def part(self, group: str, warnings: Iterable[str]) -> str:
         """Return a group of the last warning that matches, or "" if it has none."""
         return self.find(warnings)[-1].groupdict().get(group) or ""
+
+
+def access_scripts(warnings: Iterable[str]) -> list[str]:
+    """Return the statements of each report of changed access, or "" for a report without any."""
+    reports = [text for text in warnings if text.startswith(ACCESS_PREFIX)]
+    return [text.partition("as an administrator:\n")[2] for text in reports]
 
 
 def run_statements(target: Place, statements: str) -> None:

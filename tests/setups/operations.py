@@ -3,19 +3,31 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
+import pytest
 from django.test import override_settings
 
 from jobs.models import BackupJob, MigrationJob, RestoreJob
+from schedules.models import Schedule
+from schedules.refresh.enqueue import enqueue_due_refreshes
 from tests.management.conftest import Call
 from tests.restore.conftest import Restores
+from tests.schedules.conftest import RARELY
 from tests.servers import SUPERUSER
-from tests.setups.advice import Advice, run_statements
+from tests.setups.advice import Advice, access_scripts, run_statements
 from tests.setups.judges import Judge, Place
-from tests.setups.row import Operation, Setup
+from tests.setups.row import BASIC, SQL, Operation, Setup
+from tests.setups.staging import (
+    add_omitted_objects,
+    copy_database_grants,
+    own_role_names,
+    refreshing_role,
+    rename_database,
+)
 
 JOBS: dict[str, type[BackupJob | RestoreJob | MigrationJob]] = {
     "backup": BackupJob,
@@ -53,8 +65,19 @@ class Commands:
 
     def job(self, *command: str) -> BackupJob | RestoreJob | MigrationJob:
         queued = self.output(*command)
-        self.restores.run(queued["queue"]).join(300)
-        row = JOBS[queued["queue"]].objects.get(id=queued["id"])
+        return self._finish(queued["queue"], queued["id"])
+
+    def refresh(self, source: str, target: str, scrub: Path) -> list[str]:
+        """Add a schedule that refreshes `target`, run it once, and return the refresh's warnings."""
+        options = ["--cron", RARELY, "--refresh", target, "--refresh-sql", str(scrub), "--yes"]
+        self.output("add_schedule", "nightly", "--database", source, *options)
+        self.job("run_schedule", "nightly")
+        enqueue_due_refreshes()
+        return list(self._finish("restore", str(Schedule.objects.get().refresh_id)).warnings)
+
+    def _finish(self, queue: str, job_id: str) -> BackupJob | RestoreJob | MigrationJob:
+        self.restores.run(queue).join(300)
+        row = JOBS[queue].objects.get(id=job_id)
         if row.status != "completed":
             raise Unfinished(f"{row.status}: {row.error}")
         return row
@@ -76,8 +99,10 @@ class Operations:
         self.backup = self._back_up(*(["--schema", setup.schema] if setup.schema else []))
         self.selection = [f"--table={table}" for table in setup.tables]
         self._advice: list[Advice] = []
+        self._operation = Operation.DRILL
 
     def run(self, operation: Operation) -> list[str]:
+        self._operation = operation
         self._advice = [advice for advice, where in self.setup.advice.items() if operation in where]
         method: Callable[[], list[str]] = getattr(self, operation.value)
         try:
@@ -102,19 +127,16 @@ class Operations:
         copy = Place(self.source.server, "live_copy")
         return self._restore(copy, self.restorer, "--as", copy.name)
 
-    def database_created_beforehand(self) -> list[str]:
-        empty = Place(self.source.server, "live_prepared")
-        with self.source.connect() as session:
-            statement = session.execute(CREATE_LIKE, [empty.name]).fetchall()[0][0]
-        self.source.execute(str(statement))
-        return self._restore(empty, self.commands.register(empty, self.setup.restorer))
+    def database_created_beforehand(self, *options: str) -> list[str]:
+        empty = self._create_database("live_prepared")
+        return self._restore(empty, self.commands.register(empty, self.setup.restorer), *options)
 
     def second_server(self) -> list[str]:
         return self._to_empty_server("enqueue_restore", self.backup, "--into")
 
-    def migration(self) -> list[str]:
+    def migration(self, *options: str) -> list[str]:
         schema = ["--dump-schema", self.setup.schema] if self.setup.schema else []
-        return self._to_empty_server("enqueue_migration", *schema, "--from", self.reader, "--to")
+        return self._to_empty_server("enqueue_migration", *schema, *options, "--from", self.reader, "--to")
 
     def emptied_table(self) -> list[str]:
         self._accident("TRUNCATE {}")
@@ -136,6 +158,83 @@ class Operations:
     def replace(self) -> list[str]:
         self._accident("DROP TABLE IF EXISTS {} CASCADE; CREATE TABLE public.newer ()")
         return self._restore(self.source, self.restorer)
+
+    def managed_restore(self) -> list[str]:
+        return self._to_managed_server("enqueue_restore", self.backup, "--into")
+
+    def managed_migration(self) -> list[str]:
+        return self._to_managed_server("enqueue_migration", "--from", self.reader, "--to")
+
+    def parallel_restore(self) -> list[str]:
+        return self.database_created_beforehand("--jobs", "4")
+
+    def parallel_migration(self) -> list[str]:
+        return self.migration("--jobs", "4")
+
+    def empty_staging(self) -> list[str]:
+        """Refresh a new database on production's server."""
+        staging = self._create_database("staging")
+        copy_database_grants(self.source, staging)
+        if self.setup.refresh_error:
+            return self._failing_refresh(staging)
+        said = self._refresh(staging)
+        add_omitted_objects(self.source, staging, said)
+        return self._faults(staging, said)
+
+    def working_staging(self) -> list[str]:
+        """Refresh an installation that has other rows, on a server without production's roles."""
+        return self._refresh_installation("TRUNCATE {}", beside_production=False)
+
+    def outdated_staging(self) -> list[str]:
+        """Refresh an installation that lacks some tables, on a server that also has production's roles."""
+        return self._refresh_installation("DROP TABLE {} CASCADE", beside_production=True)
+
+    def _refresh_installation(self, change: str, *, beside_production: bool) -> list[str]:
+        with self.setup.source() as installed:
+            staging = rename_database(installed, "staging")
+            staging.execute(change.format(", ".join(self.setup.tables)))
+            with own_role_names(staging, beside_production=beside_production):
+                if self.setup.refresh_error:
+                    return self._failing_refresh(staging)
+                said = self._refresh(staging)
+            return self._faults(staging, said)
+
+    def _refresh(self, staging: Place) -> list[str]:
+        role = SUPERUSER if self.setup.needs_superuser else refreshing_role(staging)
+        said = self.commands.refresh(self.reader, self.commands.register(staging, role), SQL / "scrub.sql")
+        staging.execute("DROP TABLE public.scrubbed")
+        self._follow_advice(staging, said)
+        return said
+
+    def _failing_refresh(self, staging: Place) -> list[str]:
+        before = Judge(staging, [])
+        with pytest.raises(Unfinished, match=self.setup.refresh_error):
+            self._refresh(staging)
+        return before.faults(staging)
+
+    def _create_database(self, name: str) -> Place:
+        with self.source.connect() as session:
+            statement = session.execute(CREATE_LIKE, [name]).fetchall()[0][0]
+        self.source.execute(str(statement))
+        return Place(self.source.server, name)
+
+    def _to_managed_server(self, *command: str) -> list[str]:
+        with self.setup.empty_server() as server:
+            entrance, target = Place(server, "postgres"), Place(server, self.source.name)
+            entrance.execute("CREATE ROLE customer LOGIN CREATEDB CREATEROLE PASSWORD 'customer'")
+            options = ["--missing-roles", "create", "--preset", "managed"]
+            if self.setup.preinstalled:
+                server.create_database(target.name, "customer")
+                target.execute(self.setup.preinstalled)
+                entrance = target
+            else:
+                options += ["--as", target.name]
+            command = (*command, self.commands.register(entrance, "customer"), *options)
+            if not self.setup.managed_error:
+                return self._load(target, *command)
+            with pytest.raises(Unfinished, match=self.setup.managed_error):
+                self._run(*command)
+            return []
 
     def _back_up(self, *options: str) -> str:
         return str(self.commands.job("enqueue_backup", self.reader, *options).id)
@@ -170,15 +269,31 @@ class Operations:
                 said += self._run(*command)
         except Unfinished as error:
             return [str(error), *notes]
+        self._follow_advice(target, said)
+        return self._faults(target, said)
+
+    def _follow_advice(self, target: Place, said: list[str]) -> None:
         for advice in self._advice:
             run_statements(target, advice.part("after", said))
+        for script in access_scripts(said):
+            target.execute(script)
+
+    def _faults(self, target: Place, said: list[str]) -> list[str]:
         faults = self.judge.faults(target)
-        return faults and faults + notes
+        for limit, where in self.setup.limits.items():
+            if self._operation in where:
+                faults = limit.other_faults(faults, said)
+        reports = access_scripts(said)
+        if bool(reports) != (self._operation in self.setup.mended):
+            faults.append(f"The job has {len(reports)} reports of changed access, which is unexpected.")
+        return faults and faults + [f"(pgbr said: {warning})" for warning in said]
 
     def _load_in_two_steps(self, target: Place, command: tuple[str, ...], said: list[str]) -> None:
-        self._run(*command, *Advice.TWO_STEPS.part("first", said).split())
+        said += self._run(*command, *Advice.TWO_STEPS.part("first", said).split())
         run_statements(target, Advice.TWO_STEPS.part("between", said))
-        self._run(*command, *Advice.TWO_STEPS.part("second", said).split())
+        if self._operation is Operation.PARALLEL_MIGRATION:
+            command += ("--staged",)  # Without it, the command is refused and asks for it.
+        said += self._run(*command, *Advice.TWO_STEPS.part("second", said).split())
 
     def _run(self, *command: str) -> list[str]:
         row = self.commands.job(*command, "--yes")
@@ -187,9 +302,9 @@ class Operations:
         return list(row.warnings)
 
 
-def run_operations(setup: Setup, commands: Commands) -> str:
-    """Run all operations of a set-up, and return a report of their faults, or "" if there are none."""
+def run_operations(setup: Setup, commands: Commands, among: Set[Operation] = BASIC) -> str:
+    """Run the operations of a set-up, and return a report of their faults, or "" if there are none."""
     with setup.source() as source, override_settings(PGBR_PG_BIN=[str(source.programs)]):
         operations = Operations(setup, source, commands)
-        chosen = [one for one in Operation if one in setup.operations]
+        chosen = [one for one in Operation if one in setup.operations & among]
         return "\n".join(f"{one.value}: {fault}" for one in chosen for fault in operations.run(one))

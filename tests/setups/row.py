@@ -13,6 +13,7 @@ from tests.add_ons import private_server
 from tests.servers import SUPERUSER, TestServer
 from tests.setups.advice import Advice
 from tests.setups.judges import Place, Query
+from tests.setups.limits import Limit
 
 SQL = Path(__file__).with_name("sql")
 
@@ -30,11 +31,30 @@ class Operation(Enum):
     DROPPED_TABLE = "dropped_table"
     CLEAN = "clean"
     REPLACE = "replace"
+    MANAGED_RESTORE = "managed_restore"
+    MANAGED_MIGRATION = "managed_migration"
+    PARALLEL_RESTORE = "parallel_restore"
+    PARALLEL_MIGRATION = "parallel_migration"
+    EMPTY_STAGING = "empty_staging"
+    WORKING_STAGING = "working_staging"
+    OUTDATED_STAGING = "outdated_staging"
 
 
-ELSEWHERE = frozenset({Operation.SECOND_SERVER, Operation.MIGRATION})
-WHOLE_DATABASE = ELSEWHERE | {Operation.NEW, Operation.PREPARED, Operation.REPLACE}
-EXTENDED = WHOLE_DATABASE | {Operation.DRILL, Operation.EMPTIED_TABLE, Operation.DROPPED_TABLE}
+MANAGED = frozenset({Operation.MANAGED_RESTORE, Operation.MANAGED_MIGRATION})
+REFRESHES = frozenset({Operation.EMPTY_STAGING, Operation.WORKING_STAGING, Operation.OUTDATED_STAGING})
+# Each of these is a test case of its own, so that CI can run a few. The others share one for each set-up.
+RECOMMENDED = MANAGED | REFRESHES | {Operation.PARALLEL_RESTORE, Operation.PARALLEL_MIGRATION}
+BASIC = frozenset(Operation) - RECOMMENDED
+
+CREATED_BEFOREHAND = frozenset({Operation.PREPARED, Operation.PARALLEL_RESTORE})
+ELSEWHERE = MANAGED | {Operation.SECOND_SERVER, Operation.MIGRATION, Operation.PARALLEL_MIGRATION}
+WHOLE_DATABASE = ELSEWHERE | {
+    Operation.NEW,
+    Operation.PREPARED,
+    Operation.REPLACE,
+    Operation.PARALLEL_RESTORE,
+}
+EXTENDED = WHOLE_DATABASE | REFRESHES | {Operation.DRILL, Operation.EMPTIED_TABLE, Operation.DROPPED_TABLE}
 # Each operation costs about a second, so a set-up gets the other two only if they treat it differently.
 USUAL = EXTENDED - {Operation.PREPARED, Operation.EMPTIED_TABLE}
 
@@ -46,11 +66,18 @@ class Setup:
     - `queries` are the application's logins, and `tables` are those that an accident empties or drops.
     - `reader` is the role that dumps, and `restorer` the one that restores. An empty server has only its
       superuser, unless `provider` names an SQL file that a managed service runs on each of its servers.
+    - `needs_superuser` means that a refresh needs one, for the application's objects, owners or settings.
+    - `preinstalled` has the statements with which a managed service provides extensions in an empty database.
+      `managed_error` is in the error of a move to such a service that cannot work.
     - `schema` limits the backup and the migration. See `Judge` for `server_state`.
     - `gaps` is a pattern that each gap of the drill must match. Without it, the drill must have none.
     - `drill_error` is in the error of a drill that must fail, because the backup needs manual steps.
+      `refresh_error` is the same for a refresh, which must then leave staging unchanged.
     - `advice` has the operations in which the check must give each piece of advice, which is then followed.
       Any other warning excuses nothing.
+    - `limits` has the operations after which definitions differ in a way that the manual states.
+    - `mended` has the operations in which the job must report changed access. Its statements are then run.
+      In any other operation, such a report is a fault.
     """
 
     name: str
@@ -61,12 +88,18 @@ class Setup:
     provider: str = ""
     reader: str = SUPERUSER
     restorer: str = SUPERUSER
+    needs_superuser: bool = False
+    preinstalled: str = ""
     schema: str = ""
     server_state: Sequence[str] = ()
     operations: Set[Operation] = USUAL
     gaps: str = ""
     drill_error: str = ""
+    refresh_error: str = ""
+    managed_error: str = ""
     advice: Mapping[Advice, Set[Operation]] = field(default_factory=dict)
+    limits: Mapping[Limit, Set[Operation]] = field(default_factory=dict)
+    mended: Set[Operation] = frozenset()
 
     def __str__(self) -> str:
         return self.name

@@ -10,7 +10,22 @@ from tests.add_ons import private_server
 from tests.extension_servers import pg_cron_server, timescaledb_imitation_server
 from tests.setups.advice import Advice
 from tests.setups.judges import Query
-from tests.setups.row import ELSEWHERE, EXTENDED, USUAL, WHOLE_DATABASE, Operation, Setup
+from tests.setups.limits import Limit
+from tests.setups.row import (
+    CREATED_BEFOREHAND,
+    ELSEWHERE,
+    EXTENDED,
+    MANAGED,
+    REFRESHES,
+    USUAL,
+    WHOLE_DATABASE,
+    Operation,
+    Setup,
+)
+
+EMPTY, WORKING, OUTDATED = Operation.EMPTY_STAGING, Operation.WORKING_STAGING, Operation.OUTDATED_STAGING
+# Without its only table, a staging database does not show which of its roles need a grant.
+WITH_ONE_TABLE = USUAL - {OUTDATED}
 
 ROLES = Setup(
     "roles",
@@ -27,11 +42,29 @@ ROLES = Setup(
     ],
     tables=["app.orders"],
     reader="reader",
-    operations=EXTENDED,
+    operations=EXTENDED - {OUTDATED},
+    needs_superuser=True,
+    advice={Advice.SETTINGS: MANAGED},
+    limits={Limit.DEFAULT_PRIVILEGES: {EMPTY}},
+    mended=MANAGED,
 )
 
 ACCESS = [
     ROLES,
+    Setup(
+        "helpdesk",
+        [
+            Query("helpdesk", "INSERT INTO replies (ticket) VALUES (1) RETURNING id", 3),
+            Query("helpdesk", "ALTER TABLE tickets ADD due date; ALTER TABLE replies ADD body text", None),
+            Query("helpdesk", "ALTER TYPE urgency ADD VALUE 'top'; CREATE TABLE tags ()", None),
+            Query("portal", "SELECT string_agg(subject, ', ') FROM tickets", "Printer"),
+            Query("portal", "SELECT activity()", "helpdesk 2"),
+            Query("portal", "SELECT id FROM replies", InsufficientPrivilege),
+        ],
+        tables=["replies"],
+        limits={Limit.SUPERUSER_OWNER: MANAGED},
+        mended={EMPTY},
+    ),
     Setup(
         "supabase",
         [
@@ -51,7 +84,11 @@ ACCESS = [
         reader="customer",
         restorer="customer",
         schema="public",
-        operations=USUAL - {Operation.NEW, Operation.REPLACE} | {Operation.CLEAN},
+        operations=USUAL
+        - MANAGED
+        - REFRESHES
+        - {Operation.NEW, Operation.REPLACE, Operation.PARALLEL_RESTORE, Operation.PARALLEL_MIGRATION}
+        | {Operation.CLEAN},
         gaps="extensions|auth|uuid-ossp|profiles.own|profiles_user_id_fkey",
     ),
     Setup(
@@ -75,8 +112,10 @@ ACCESS = [
         ],
         tables=["api.notes"],
         gaps="event trigger",
-        operations=USUAL | {Operation.PREPARED},
-        advice={Advice.OPEN_TO_ALL: {Operation.PREPARED}},
+        operations=WITH_ONE_TABLE | {Operation.PREPARED},
+        needs_superuser=True,
+        advice={Advice.OPEN_TO_ALL: CREATED_BEFOREHAND, Advice.SETTINGS: MANAGED},
+        limits={Limit.SUPERUSER_OWNER: MANAGED | {EMPTY}, Limit.EVENT_TRIGGER: MANAGED},
     ),
     Setup(
         "delegated_grants",
@@ -92,8 +131,9 @@ ACCESS = [
             ),
         ],
         tables=["invoices"],
-        operations=USUAL | {Operation.PREPARED},
-        advice={Advice.OPEN_TO_ALL: {Operation.PREPARED}},
+        operations=WITH_ONE_TABLE | {Operation.PREPARED},
+        advice={Advice.OPEN_TO_ALL: CREATED_BEFOREHAND},
+        limits={Limit.GRANTOR: MANAGED | REFRESHES},
     ),
     Setup(
         "tenants",
@@ -110,6 +150,8 @@ ACCESS = [
         tables=["tasks"],
         reader="reader",
         restorer="saas",
+        advice={Advice.SERVER_RIGHTS: MANAGED},
+        mended=MANAGED,
         operations=USUAL | {Operation.EMPTIED_TABLE},
     ),
     Setup(
@@ -126,7 +168,9 @@ ACCESS = [
             Query("scanner", "SELECT lo_get(70003)", b"scan"),
         ],
         tables=["attachments"],
-        operations=USUAL | {Operation.EMPTIED_TABLE},
+        needs_superuser=True,
+        limits={Limit.LARGE_OBJECT_OWNERS: {EMPTY}},
+        operations=WITH_ONE_TABLE | {Operation.EMPTIED_TABLE},
     ),
 ]
 
@@ -168,7 +212,9 @@ SCHEMAS = [
         tables=["runs"],
         reader="workflows",
         restorer="workflows",
-        advice={Advice.PASSWORDS: ELSEWHERE},
+        advice={Advice.PASSWORDS: ELSEWHERE, Advice.SERVER_RIGHTS: MANAGED},
+        limits={Limit.PRODUCTION_GRANTS: {OUTDATED}, Limit.OWN_PUBLICATION: {OUTDATED}},
+        mended={OUTDATED},
     ),
     Setup(
         "search_path",
@@ -178,6 +224,7 @@ SCHEMAS = [
         reader="directory",
         restorer="directory",
         drill_error="distinct_citations",
+        refresh_error="distinct_citations",
         advice={Advice.PASSWORDS: ELSEWHERE, Advice.TWO_STEPS: WHOLE_DATABASE},
     ),
     Setup(
@@ -192,6 +239,7 @@ SCHEMAS = [
         reader="naturalist",
         restorer="naturalist",
         drill_error="known_habitat",
+        refresh_error="known_habitat",
         advice={Advice.PASSWORDS: ELSEWHERE, Advice.TWO_STEPS: WHOLE_DATABASE},
     ),
 ]
@@ -218,6 +266,8 @@ EXTENSIONS = [
         ],
         tables=["docs"],
         server=partial(private_server, 17, "pgvector"),
+        preinstalled="CREATE EXTENSION vector",
+        needs_superuser=True,
     ),
     Setup(
         "pg_cron",
@@ -232,7 +282,14 @@ EXTENSIONS = [
         ],
         tables=["sessions"],
         server=partial(pg_cron_server, "live"),
-        operations=USUAL - {Operation.NEW},
+        needs_superuser=True,
+        # The managed preset skips this extension, and says so.
+        operations=USUAL - MANAGED - {Operation.NEW},
+        limits={
+            Limit.INACTIVE_JOBS: REFRESHES | {Operation.PARALLEL_RESTORE},
+            Limit.PRODUCTION_GRANTS: {OUTDATED},
+        },
+        mended={WORKING, OUTDATED},
         server_state=["cron.job"],
         gaps="cron",
         advice={Advice.INACTIVE_JOBS: ELSEWHERE},
@@ -245,11 +302,16 @@ EXTENSIONS = [
         ],
         tables=["metrics"],
         server=timescaledb_imitation_server,
+        needs_superuser=True,
         server_state=[
             "_timescaledb_catalog.imitated_workers",
             "_timescaledb_catalog.imitated_workers_id_seq",
         ],
-        operations=WHOLE_DATABASE | {Operation.DRILL},  # The check refuses to restore a single hypertable.
+        # The check refuses to restore a single hypertable.
+        operations=WITH_ONE_TABLE - {Operation.DROPPED_TABLE} | {Operation.PREPARED},
+        managed_error="cannot create .* extension timescaledb",
+        limits={Limit.DATABASE_OWNER: {EMPTY}},
+        mended={WORKING},
         gaps="timescaledb|trigger public.metrics.route",
     ),
     Setup(
@@ -258,6 +320,7 @@ EXTENSIONS = [
         tables=["partners"],
         reader="odoo",
         drill_error="IMMUTABLE",
+        refresh_error="IMMUTABLE",
         advice={Advice.PASSWORDS: ELSEWHERE, Advice.TWO_STEPS: WHOLE_DATABASE},
     ),
     Setup(
@@ -267,6 +330,10 @@ EXTENSIONS = [
             Query("reports", "SELECT sum(amount) FROM inventory", 30),
         ],
         tables=["items"],
+        # The managed preset skips this extension, and says so.
+        operations=USUAL - MANAGED,
+        refresh_error="user mapping not found",
+        needs_superuser=True,
         reader="reader",
         gaps="postgres_fdw|warehouse|stock|inventory",
         advice={Advice.TWO_STEPS: WHOLE_DATABASE},
