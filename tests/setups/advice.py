@@ -15,7 +15,7 @@ class Advice(Enum):
 
     PASSWORDS = r"Set each password after the restore: (?P<after>.*;)"
     SERVER_RIGHTS = r"After the restore, have a superuser run: (?P<after>.*;)"
-    SETTINGS = r"A database setting .* connect as a superuser, and run: (?P<after>.*;)"
+    SETTINGS = r"database's settings .* have one run this after the restore: (?P<after>.*;)"
     OPEN_TO_ALL = r"Every role has .* To revoke it from the others, run: (?P<after>.*;)"
     # Only the job knows the ids of the scheduled jobs, so the statement is among its own warnings.
     INACTIVE_JOBS = r"will be restored inactive|To activate the jobs, run in \S+ (?P<after>.*;)"

@@ -9,6 +9,16 @@ from enum import Enum
 COMMENT = re.compile(r"definition \w+: (--.*)?$")  # pg_dump's heading of a statement
 
 
+def without_reordered_grants(faults: Sequence[str]) -> list[str]:
+    """Leave out the grants that only changed their place in the dump."""
+    moved = set()
+    for fault in faults:
+        added = fault.replace("definition missing: GRANT ", "definition added: GRANT ")
+        if added != fault and added in faults:
+            moved |= {fault, added}
+    return [fault for fault in faults if fault not in moved]
+
+
 class Limit(Enum):
     """A pattern for the judge's faults, and one for the warning that must announce them, if any."""
 
@@ -22,6 +32,10 @@ class Limit(Enum):
     # The analyst's grants come from the owner, so the steward can no longer revoke them.
     GRANTOR = r"missing: (RE)?SET SESSION AUTHORIZATION|\w+: GRANT .* TO analyst;|steward: REVOKE", ""
     DEFAULT_PRIVILEGES = r"missing: ALTER DEFAULT PRIVILEGES", ""
+    # The access check's statement grants only what PUBLIC lacks.
+    PUBLIC_SCHEMA = r"missing: GRANT ALL ON SCHEMA public|added: GRANT CREATE ON SCHEMA public", "lost access"
+    PREPARED_OWNER = r"\w+: ALTER DATABASE live OWNER TO", ""
+    ROLE_SETTING = r"authenticator: SHOW pgrst.db_anon_role", "pgrst.db_anon_role .* could not be restored"
     PRODUCTION_GRANTS = r"added: GRANT .* TO prod_", ""
     OWN_PUBLICATION = r"missing: ALTER PUBLICATION .* ADD TABLE|capture: .*pg_publication_tables.* gave 2", ""
     INACTIVE_JOBS = r"janitor: .* WHERE active .* gave None", "deactivated 1 pg_cron job"

@@ -20,7 +20,8 @@ from tests.schedules.conftest import RARELY
 from tests.servers import SUPERUSER
 from tests.setups.advice import Advice, access_scripts, run_statements
 from tests.setups.judges import Judge, Place
-from tests.setups.row import BASIC, SQL, Operation, Setup
+from tests.setups.limits import without_reordered_grants
+from tests.setups.row import BASIC, REFRESHES, SQL, Operation, Setup
 from tests.setups.staging import (
     add_omitted_objects,
     copy_database_grants,
@@ -280,6 +281,8 @@ class Operations:
 
     def _faults(self, target: Place, said: list[str]) -> list[str]:
         faults = self.judge.faults(target)
+        if self._operation in REFRESHES:
+            faults = without_reordered_grants(faults)
         for limit, where in self.setup.limits.items():
             if self._operation in where:
                 faults = limit.other_faults(faults, said)

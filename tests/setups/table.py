@@ -62,7 +62,7 @@ ACCESS = [
             Query("portal", "SELECT id FROM replies", InsufficientPrivilege),
         ],
         tables=["replies"],
-        limits={Limit.SUPERUSER_OWNER: MANAGED},
+        limits={Limit.SUPERUSER_OWNER: MANAGED, Limit.PUBLIC_SCHEMA: {EMPTY}},
         mended={EMPTY},
     ),
     Setup(
@@ -115,7 +115,11 @@ ACCESS = [
         operations=WITH_ONE_TABLE | {Operation.PREPARED},
         needs_superuser=True,
         advice={Advice.OPEN_TO_ALL: CREATED_BEFOREHAND, Advice.SETTINGS: MANAGED},
-        limits={Limit.SUPERUSER_OWNER: MANAGED | {EMPTY}, Limit.EVENT_TRIGGER: MANAGED},
+        limits={
+            Limit.SUPERUSER_OWNER: MANAGED | {EMPTY},
+            Limit.EVENT_TRIGGER: MANAGED,
+            Limit.ROLE_SETTING: MANAGED,
+        },
     ),
     Setup(
         "delegated_grants",
@@ -267,6 +271,8 @@ EXTENSIONS = [
         tables=["docs"],
         server=partial(private_server, 17, "pgvector"),
         preinstalled="CREATE EXTENSION vector",
+        limits={Limit.PREPARED_OWNER: MANAGED, Limit.PUBLIC_SCHEMA: MANAGED},
+        mended=MANAGED,
         needs_superuser=True,
     ),
     Setup(
