@@ -287,7 +287,7 @@ class Operations:
             if self._operation in where:
                 faults = limit.other_faults(faults, said)
         reports = access_scripts(said)
-        if bool(reports) != (self._operation in self.setup.mended):
+        if bool(reports) != (self._operation in self.setup.access_warnings):
             faults.append(f"The job has {len(reports)} reports of changed access, which is unexpected.")
         return faults and faults + [f"(pgbr said: {warning})" for warning in said]
 

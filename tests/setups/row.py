@@ -42,7 +42,7 @@ class Operation(Enum):
 
 MANAGED = frozenset({Operation.MANAGED_RESTORE, Operation.MANAGED_MIGRATION})
 REFRESHES = frozenset({Operation.EMPTY_STAGING, Operation.WORKING_STAGING, Operation.OUTDATED_STAGING})
-# Each of these is a test case of its own, so that CI can run a few. The others share one for each set-up.
+# Each of these is a separate test case, so that CI can run a few. The others share one for each set-up.
 RECOMMENDED = MANAGED | REFRESHES | {Operation.PARALLEL_RESTORE, Operation.PARALLEL_MIGRATION}
 BASIC = frozenset(Operation) - RECOMMENDED
 
@@ -76,7 +76,7 @@ class Setup:
     - `advice` has the operations in which the check must give each piece of advice, which is then followed.
       Any other warning excuses nothing.
     - `limits` has the operations after which definitions differ in a way that the manual states.
-    - `mended` has the operations in which the job must report changed access. Its statements are then run.
+    - `access_warnings` has the operations that must report changed access. The statements are then run.
       In any other operation, such a report is a fault.
     """
 
@@ -99,7 +99,7 @@ class Setup:
     managed_error: str = ""
     advice: Mapping[Advice, Set[Operation]] = field(default_factory=dict)
     limits: Mapping[Limit, Set[Operation]] = field(default_factory=dict)
-    mended: Set[Operation] = frozenset()
+    access_warnings: Set[Operation] = frozenset()
 
     def __str__(self) -> str:
         return self.name

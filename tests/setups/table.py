@@ -46,7 +46,7 @@ ROLES = Setup(
     needs_superuser=True,
     advice={Advice.SETTINGS: MANAGED},
     limits={Limit.DEFAULT_PRIVILEGES: {EMPTY}},
-    mended=MANAGED,
+    access_warnings=MANAGED,
 )
 
 ACCESS = [
@@ -63,7 +63,7 @@ ACCESS = [
         ],
         tables=["replies"],
         limits={Limit.SUPERUSER_OWNER: MANAGED, Limit.PUBLIC_SCHEMA: {EMPTY}},
-        mended={EMPTY},
+        access_warnings={EMPTY},
     ),
     Setup(
         "supabase",
@@ -155,7 +155,7 @@ ACCESS = [
         reader="reader",
         restorer="saas",
         advice={Advice.SERVER_RIGHTS: MANAGED},
-        mended=MANAGED,
+        access_warnings=MANAGED,
         operations=USUAL | {Operation.EMPTIED_TABLE},
     ),
     Setup(
@@ -218,7 +218,7 @@ SCHEMAS = [
         restorer="workflows",
         advice={Advice.PASSWORDS: ELSEWHERE, Advice.SERVER_RIGHTS: MANAGED},
         limits={Limit.PRODUCTION_GRANTS: {OUTDATED}, Limit.OWN_PUBLICATION: {OUTDATED}},
-        mended={OUTDATED},
+        access_warnings={OUTDATED},
     ),
     Setup(
         "search_path",
@@ -272,7 +272,7 @@ EXTENSIONS = [
         server=partial(private_server, 17, "pgvector"),
         preinstalled="CREATE EXTENSION vector",
         limits={Limit.PREPARED_OWNER: MANAGED, Limit.PUBLIC_SCHEMA: MANAGED},
-        mended=MANAGED,
+        access_warnings=MANAGED,
         needs_superuser=True,
     ),
     Setup(
@@ -295,7 +295,7 @@ EXTENSIONS = [
             Limit.INACTIVE_JOBS: REFRESHES | {Operation.PARALLEL_RESTORE},
             Limit.PRODUCTION_GRANTS: {OUTDATED},
         },
-        mended={WORKING, OUTDATED},
+        access_warnings={WORKING, OUTDATED},
         server_state=["cron.job"],
         gaps="cron",
         advice={Advice.INACTIVE_JOBS: ELSEWHERE},
@@ -317,7 +317,7 @@ EXTENSIONS = [
         operations=WITH_ONE_TABLE - {Operation.DROPPED_TABLE} | {Operation.PREPARED},
         managed_error="cannot create .* extension timescaledb",
         limits={Limit.DATABASE_OWNER: {EMPTY}},
-        mended={WORKING},
+        access_warnings={WORKING},
         gaps="timescaledb|trigger public.metrics.route",
     ),
     Setup(

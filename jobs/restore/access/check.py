@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class SourceAccess:
-    """What is known about access in the source, besides the dump."""
+    """The source's saved roles and database settings, and whether it was dumped without privileges."""
 
     globals_sql: Callable[[], bytes] | None = None
     omits_privileges: bool = False

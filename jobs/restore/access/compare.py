@@ -194,7 +194,7 @@ class Comparison:
         logins = _connecting(self.source, self.source_roles) - self.roles.superusers
         if not self.expects_logins:
             if self.before.owner not in {self.source.owner, *self.roles.superusers, *self.own_roles}:
-                # The target has roles of its own, so production's logins on this server are not its users.
+                # The target has different roles, so production's logins on this server are not its users.
                 logins &= _named_logins(self.before, self.roles)
             return logins & _connecting(self.after, self.roles)
         users = _named_logins(self.source, self.source_roles) - self.source_roles.superusers

@@ -1,6 +1,6 @@
 """Work out who should have access to an object that is new to the target.
 
-The target may have role names of its own. The tables on both sides show which role stands for which.
+The target may have different role names. The tables on both sides show which role stands for which.
 A refresh infers its new owners separately, so that this check can notice when it is wrong.
 """
 

@@ -73,7 +73,7 @@ JOIN = "To avoid that, undo this refresh, and repeat it as a member of that role
 class Role(NamedTuple):
     is_ours: bool
     is_admin: bool  # a superuser or pgbr's role
-    may_create: bool  # by a grant of its own on the target database
+    may_create: bool  # by a direct grant on the target database
 
 
 class Grant(NamedTuple):

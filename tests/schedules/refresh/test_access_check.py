@@ -19,7 +19,7 @@ NEW_LEAD = "INSERT INTO crm.leads DEFAULT VALUES"
 with_each_staging = pytest.mark.parametrize("staging", [GRANTED_TABLE, OWN_TABLE], ids=["grantee", "owner"])
 
 
-def mend(site, job):
+def follow_advice(site, job):
     (report,) = reports(job.warnings)
     assert named([report], "lost") == {"Stg App"}
     site.sql(script_in(report))
@@ -38,7 +38,7 @@ def test_new_table_that_the_application_cannot_use_is_reported(site, monkeypatch
     job = completed(site.refresh())
     with pytest.raises(psycopg.errors.InsufficientPrivilege):
         as_application(site, NEW_LEAD)
-    mend(site, job)
+    follow_advice(site, job)
     as_application(site, NEW_LEAD)
 
 
@@ -48,5 +48,5 @@ def test_policy_that_names_the_sources_role_is_reported(site, monkeypatch):
     site.sql(GRANTED_TABLE + POLICY.format('"Stg App"'))
     job = completed(site.refresh())
     assert as_application(site, IDS) == [(None,)]
-    mend(site, job)
+    follow_advice(site, job)
     assert as_application(site, IDS) == [([1, 2],)]
