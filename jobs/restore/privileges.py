@@ -95,7 +95,7 @@ class PrivilegeSteps:
         return finish
 
     def warnings(self) -> Iterator[str]:
-        yield from self._grants.warnings()
+        yield from self._grants.warnings(about_roles=self._flags.names_missing_grantees)
         entries = self._toc.entries if self._toc and self._skipped and self._flags.restores_privileges else ()
         if any(
             one.kind == "ACL" and one.dump_id in self._skipped and is_large_object(one) for one in entries

@@ -36,6 +36,7 @@ SHOP = f"""
     SET ROLE owners;
     CREATE TABLE orders (id serial, note text); CREATE TABLE {ODD} (id int GENERATED ALWAYS AS IDENTITY);
     CREATE TABLE notes AS SELECT 1 AS id; CREATE VIEW recent AS TABLE orders;
+    CREATE FUNCTION total("a) TO b" text[], "user" "char", OUT n int) RETURN 1;
     GRANT USAGE ON SCHEMA "Sales; EU" TO writers; GRANT USAGE ON orders_id_seq TO writers;
     GRANT SELECT, INSERT, UPDATE ON orders, notes, {ODD} TO writers; GRANT SELECT (id) ON orders TO {AUDITOR};
     ALTER TABLE notes ENABLE ROW LEVEL SECURITY; CREATE POLICY "All" ON notes TO writers USING (true);
@@ -50,6 +51,7 @@ ABILITIES = """
             THEN has_column_privilege(r.oid, c.oid, 'id', 'SELECT') END
         UNION SELECT name || ' owner' FROM c
             WHERE relkind IN ('r', 'v') AND pg_has_role(r.oid, relowner, 'USAGE')
+        UNION SELECT 'function' WHERE has_function_privilege(r.oid, 'total(text[], "char")', 'EXECUTE')
         UNION SELECT 'sequence ' || p FROM unnest('{USAGE,SELECT,UPDATE}'::text[]) p
             WHERE has_sequence_privilege(r.oid, 'orders_id_seq', p)
         UNION SELECT s || ' ' || p FROM unnest(ARRAY['public', 'Sales; EU']) s,
@@ -59,6 +61,7 @@ ABILITIES = """
 GRANTABLE = [
     *product(["ALL", "SELECT", "INSERT, DELETE", "SELECT (id)"], ["orders", "recent", ODD]),
     *product(["ALL", "USAGE"], ["SEQUENCE orders_id_seq", 'SCHEMA "Sales; EU"', "SCHEMA public"]),
+    *product(["ALL", "EXECUTE"], ["FUNCTION total"]),
 ]
 
 

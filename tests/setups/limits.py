@@ -34,7 +34,8 @@ class Limit(Enum):
     DEFAULT_PRIVILEGES = r"missing: ALTER DEFAULT PRIVILEGES", ""
     # The access check's statement grants only what PUBLIC lacks.
     PUBLIC_SCHEMA = r"missing: GRANT ALL ON SCHEMA public|added: GRANT CREATE ON SCHEMA public", "lost access"
-    PREPARED_OWNER = r"\w+: ALTER DATABASE live OWNER TO", ""
+    # A database that was created beforehand keeps its owner, and the access check grants what that loses.
+    PREPARED_OWNER = r"\w+: ALTER DATABASE live OWNER TO|added: GRANT CREATE ON DATABASE", "lost access"
     ROLE_SETTING = r"authenticator: SHOW pgrst.db_anon_role", "pgrst.db_anon_role .* could not be restored"
     PRODUCTION_GRANTS = r"added: GRANT .* TO prod_", ""
     OWN_PUBLICATION = r"missing: ALTER PUBLICATION .* ADD TABLE|capture: .*pg_publication_tables.* gave 2", ""

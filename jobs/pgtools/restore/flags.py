@@ -27,6 +27,7 @@ class RestoreFlags(BaseFlags):
     _operation = "restore"
     _tool = "pg_restore"
     omitted_kinds: ClassVar[frozenset[str]] = frozenset()  # archive entries that a subclass never restores
+    names_missing_grantees: ClassVar[bool] = True
 
     missing_roles: str = "refuse"
     jobs: int = 0

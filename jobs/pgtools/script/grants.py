@@ -80,8 +80,8 @@ class OptionalGrants:
         if len(self._failed) < MAX_SHOWN:
             self._failed.append(f"{_shown(statement).rstrip(';')} ({reason[:MAX_SHOWN_CHARS]})")
 
-    def warnings(self) -> Iterator[str]:
-        if self._roles:
+    def warnings(self, *, about_roles: bool = True) -> Iterator[str]:
+        if self._roles and about_roles:
             yield (
                 f"The privileges of {pluralize(len(self._roles), 'role')} that the server lacks were not "
                 f"restored: {format_names(self._roles)}."

@@ -26,6 +26,10 @@ from jobs.restore.target.destination import DestinationSpec
 from jobs.restore.target.settings_plan import SettingsPlan
 from jobs.storage.base import StoreError
 
+ONLY_TARGET_LOGINS = (
+    f"{ACCESS_PREFIX}it covers only this server's logins, because the source's are unreadable."
+)
+
 log = logging.getLogger(__name__)
 
 
@@ -80,21 +84,25 @@ class AccessCheck:
         self._add_database(self._after, lock.name if self._is_refresh else restored)
         roles = read_roles(lock.any_session)
         ((login, user),) = lock.any_session.execute("SELECT session_user::text, current_user::text")
+        try:
+            source_roles, unread = self._read_source_roles(), []
+        except (JobFailed, PgToolsError, StoreError) as error:
+            source_roles, unread = None, [f"{ONLY_TARGET_LOGINS} {first_line(error)}"]
         comparison = Comparison(
             self._after,
             self._before,
             self._read_source(),
             resolve_roles(roles),
-            resolve_roles(self._read_source_roles() or roles),
+            resolve_roles(source_roles or roles),
             own_roles={login, user, flags.role},
-            expects_logins=not self._is_refresh,
+            is_refresh=self._is_refresh,
         )
         comparison.run()
         if self._is_refresh:  # Its options are not the user's choice.
             flags = RestoreFlags()
         elif self._source.omits_privileges:
             flags = replace(flags, no_privileges=True)
-        return list(access_warnings(comparison, flags, lock.name, login))
+        return [*access_warnings(comparison, flags, lock.name, login), *unread]
 
     def _read_target(self) -> None:
         with self._recording_errors():
@@ -124,13 +132,10 @@ class AccessCheck:
         return source
 
     def _read_source_roles(self) -> SavedRoles | None:
-        """Return the source's roles, or None if they were not saved or cannot be read."""
+        """Return the source's roles, or None if they were not saved."""
         if self._source.globals_sql is None:
             return None
-        try:
-            saved = parse_roles(self._source.globals_sql())
-        except (JobFailed, PgToolsError, StoreError):
-            return None
+        saved = parse_roles(self._source.globals_sql())
         return saved if saved.roles else None
 
     @contextmanager

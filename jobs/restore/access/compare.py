@@ -20,6 +20,7 @@ from jobs.restore.access.model import (
     SOME_ROWS,
     DatabaseAccess,
     Name,
+    Policy,
     Right,
     Roles,
     Rules,
@@ -85,8 +86,8 @@ class Holders:
 class Comparison:
     """A comparison of a restored database with the one that it replaces, and with the source.
 
-    `before` has no objects if the database is new. `own_roles` are those that loaded the dump. Without
-    `expects_logins`, a login of the source does not count if the target's server lacks it.
+    `before` has no objects if the database is new. `own_roles` are those that loaded the dump. In a refresh,
+    the target has its own roles and policies, and the source's logins are not expected there.
     """
 
     after: DatabaseAccess
@@ -95,7 +96,7 @@ class Comparison:
     roles: Roles
     source_roles: Roles
     own_roles: Set[str]
-    expects_logins: bool = True
+    is_refresh: bool = False
     losses: list[Change] = field(default_factory=list)
     gains: list[Change] = field(default_factory=list)
 
@@ -110,6 +111,35 @@ class Comparison:
         for (actual, earlier, recorded), names in groups.items():
             if actual != earlier or not self._has_tables:
                 self._compare(names, Holders(actual, self.roles), earlier, recorded)
+
+    def misowned_definers(self) -> list[Name]:
+        """Return the SECURITY DEFINER routines that run as a role which they ran as on neither side."""
+        names = []
+        for name in sorted(self.after.definers):
+            owner, recorded = self.after.objects[name].owner, self.source.objects.get(name)
+            if name in self.before.definers and owner == self.before.objects[name].owner:
+                continue
+            if recorded and not self._stands_for(owner, recorded.owner):
+                names.append(name)
+        return names
+
+    def replaced_policies(self) -> list[Policy]:
+        """Return the target's policies that a refresh has dropped, or given other conditions."""
+        replaced = []
+        for table in sorted(self.before.policies.keys() & self.after.objects.keys()):
+            for old in self.before.policies[table].values():
+                new = self.after.policies.get(table, {}).get(old.name)
+                # A policy without conditions only names the roles for the source's.
+                if new is None or (old.conditions and old != new._replace(roles=old.roles)):
+                    replaced.append(old)
+        return replaced
+
+    def _stands_for(self, role: str, source_role: str) -> bool:
+        if role == source_role:
+            return True
+        if not self._counterparts or role in self.own_roles or role in self.roles.superusers:
+            return False
+        return role in self._counterparts.of(source_role)
 
     def _compare(
         self, names: list[Name], actual: Holders, earlier: Rules | None, recorded: Rules | None
@@ -192,7 +222,7 @@ class Comparison:
     def _source_logins(self) -> Set[str]:
         """Return the source's logins, without those of other applications that the target's server lacks."""
         logins = _connecting(self.source, self.source_roles) - self.roles.superusers
-        if not self.expects_logins:
+        if self.is_refresh:
             if self.before.owner not in {self.source.owner, *self.roles.superusers, *self.own_roles}:
                 # The target has different roles, so production's logins on this server are not its users.
                 logins &= _named_logins(self.before, self.roles)
@@ -212,4 +242,4 @@ def _named_logins(access: DatabaseAccess, roles: Roles) -> set[str]:
 def _connecting(access: DatabaseAccess, roles: Roles) -> Set[str]:
     if DATABASE not in access.objects:
         return roles.logins
-    return roles.logins_of(role for role, _ in access.objects[DATABASE].grants)
+    return roles.logins_of(role for role, right in access.objects[DATABASE].grants if right.name == "CONNECT")

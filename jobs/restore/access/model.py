@@ -8,13 +8,16 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from jobs.pgtools.database_settings import PUBLIC, DatabaseSettings
+from jobs.util.text import quote_identifier
 
 # The privileges that an application needs. "TABLE" includes views, as it does in GRANT.
 PRIVILEGES = {
-    "DATABASE": ("CONNECT",),
+    "DATABASE": ("CONNECT", "CREATE", "TEMPORARY"),
     "SCHEMA": ("USAGE", "CREATE"),
     "TABLE": ("SELECT", "INSERT", "UPDATE", "DELETE", "TRUNCATE"),
     "SEQUENCE": ("USAGE", "SELECT", "UPDATE"),
+    "TYPE": (),
+    "ROUTINE": ("EXECUTE",),
 }
 PREDEFINED_PRIVILEGES = {
     "pg_read_all_data": {"SCHEMA": ["USAGE"], "TABLE": ["SELECT"], "SEQUENCE": ["SELECT"]},
@@ -30,10 +33,43 @@ BYPASS = "\0bypass"
 
 
 class Name(NamedTuple):
-    """The name of a relation, of a schema if `relation` is "", or of the database if both are."""
+    """The name of an object in a schema, of the schema if `item` is "", or of the database if both are."""
 
     schema: str = ""
-    relation: str = ""
+    item: str = ""
+    arguments: str = ""  # of a routine, as SQL in parentheses
+
+    def __str__(self) -> str:
+        return f"{self.schema}.{self.item}{self.arguments}" if self.item else self.schema
+
+    @property
+    def quoted(self) -> str:
+        schema = quote_identifier(self.schema)
+        return f"{schema}.{quote_identifier(self.item)}{self.arguments}" if self.item else schema
+
+
+class Policy(NamedTuple):
+    """A row security policy. `conditions` is the SQL after its roles, and may be empty."""
+
+    table: Name
+    name: str
+    is_permissive: bool
+    command: str
+    roles: frozenset[str]
+    conditions: str
+
+    def __str__(self) -> str:
+        return f"{self.name} ON {self.table}"
+
+    @property
+    def quoted(self) -> str:
+        return f"{quote_identifier(self.name)} ON {self.table.quoted}"
+
+    @property
+    def statement(self) -> str:
+        kind = "PERMISSIVE" if self.is_permissive else "RESTRICTIVE"
+        roles = quote_roles(self.roles)
+        return f"CREATE POLICY {self.quoted} AS {kind} FOR {self.command} TO {roles}{self.conditions};"
 
 
 class Right(NamedTuple):
@@ -84,10 +120,15 @@ class Roles:
 
 @dataclass
 class DatabaseAccess:
-    """The rules of a database's objects. `columns` has those of each table in a live database."""
+    """The rules of a database's objects, and its tables' policies by name.
+
+    Only a live database has its tables' `columns`, and its SECURITY DEFINER routines in `definers`.
+    """
 
     objects: dict[Name, Rules] = field(default_factory=dict)
+    policies: dict[Name, dict[str, Policy]] = field(default_factory=dict)
     columns: dict[Name, list[str]] = field(default_factory=dict)
+    definers: set[Name] = field(default_factory=set)
 
     @property
     def owner(self) -> str:
@@ -99,13 +140,30 @@ class DatabaseAccess:
     def tables(self) -> set[Name]:
         return {name for name, rules in self.objects.items() if rules.kind == "TABLE"}
 
+    def add_policy(self, policy: Policy) -> None:
+        if policy.table not in self.objects:
+            return
+        self.policies.setdefault(policy.table, {})[policy.name] = policy
+        if policy.is_permissive:
+            rules = self.objects[policy.table]
+            admitted = {(policy.name, role) for role in policy.roles}
+            self.objects[policy.table] = rules._replace(policies=rules.policies | admitted)
+
     def add_database(self, settings: DatabaseSettings) -> None:
         """Add the rules of the database itself, and put its owner in the place of pg_database_owner."""
-        connecting = {(role, Right(name)) for role, name in settings.grants if name == "CONNECT"}
-        self.objects[DATABASE] = Rules("DATABASE", settings.owner, frozenset(connecting))
+        grants = frozenset((role, Right(name)) for role, name in settings.grants)
+        self.objects[DATABASE] = Rules("DATABASE", settings.owner, grants)
         owner = {DATABASE_OWNER: {settings.owner}}
         renamed = {rules: rename_roles(rules, owner, owner) for rules in set(self.objects.values())}
         self.objects = {name: renamed[rules] for name, rules in self.objects.items()}
+
+
+def quote_role(name: str) -> str:
+    return "PUBLIC" if name == PUBLIC else quote_identifier(name)
+
+
+def quote_roles(names: Iterable[str]) -> str:
+    return ", ".join(map(quote_role, sorted(names)))
 
 
 def rename_roles(rules: Rules, grantees: Mapping[str, set[str]], owners: Mapping[str, set[str]]) -> Rules:
@@ -129,7 +187,7 @@ def roles_by_right(rules: Rules) -> dict[Right, set[str]]:
     for role, by_kind in PREDEFINED_PRIVILEGES.items():
         for privilege in by_kind.get(rules.kind, ()):
             roles[Right(privilege)].add(role)
-    if rules.kind in ("TABLE", "SEQUENCE"):
+    if rules.kind not in ("DATABASE", "SCHEMA"):
         roles[OWNERSHIP].add(rules.owner)
     if rules.kind == "TABLE":
         roles[ALL_ROWS] = _exempt_from_policies(rules)

@@ -8,22 +8,29 @@ from dataclasses import dataclass, field
 from functools import cache
 
 from jobs.pgtools.archive.entry import TextDecoder
-from jobs.pgtools.archive.grants import parse_grantees
 from jobs.pgtools.archive.toc import RELATIONS, Toc
 from jobs.pgtools.database_settings import PUBLIC
-from jobs.restore.access.model import DATABASE_OWNER, PRIVILEGES, DatabaseAccess, Name, Right, Rules
+from jobs.restore.access.model import DATABASE_OWNER, PRIVILEGES, DatabaseAccess, Name, Policy, Right, Rules
 
 WORD = r'(?:(?:"[^"]*+")++|[\w$]++)'
-OBJECT = rf"({WORD}(?:\.{WORD})?)"
+OBJECT = rf'({WORD}(?:\.{WORD})?(?:\((?:"[^"]*+"|[^()"]++)*+\))?)'
+NAME_PARTS = re.compile(rf"({WORD})(?:\.({WORD}))?(.*)", re.DOTALL)
+# How a routine's arguments are spelled depends on the version and on --quote-all-identifiers.
+OPTIONAL_SPELLING = re.compile(r'"|\bIN ')
+ROUTINES_AND_TYPES = ("FUNCTION", "PROCEDURE", "TYPE", "DOMAIN")
+KIND = f"(?:{'|'.join(['SCHEMA', *sorted(RELATIONS), *ROUTINES_AND_TYPES])})"
 PRIVILEGE = re.compile(rf"([A-Z]++)(?:\(({WORD})\))?")
 GRANT = re.compile(
-    rf"^(GRANT|REVOKE) ((?:[A-Z,]++|\({WORD}\))++) ON (?:TABLE|SEQUENCE|SCHEMA) {OBJECT} "
-    rf"(?:TO|FROM) ({WORD})",
-    re.MULTILINE,
+    rf"^(GRANT|REVOKE) ((?:[A-Z,]++|\({WORD}\))++) ON {KIND} {OBJECT} (?:TO|FROM) ({WORD})", re.MULTILINE
 )
-OWNER = re.compile(rf"ALTER (?:SCHEMA|{'|'.join(sorted(RELATIONS))}) {OBJECT} OWNER TO ({WORD})")
+OWNER = re.compile(rf"ALTER {KIND} {OBJECT} OWNER TO ({WORD})")
+DROP = re.compile(rf"DROP {KIND} {OBJECT}")
 ROW_SECURITY = re.compile(rf"^ALTER TABLE (?:ONLY )?{OBJECT} (ENABLE|FORCE) ROW LEVEL SECURITY", re.MULTILINE)
-POLICY = re.compile(rf"CREATE POLICY ({WORD}) ON {OBJECT}( AS RESTRICTIVE)?")
+POLICY = re.compile(
+    rf"CREATE POLICY\s++({WORD})\s++ON\s++{OBJECT}(?:\s++AS\s++(\w++))?(?:\s++FOR\s++(\w++))?"
+    rf"(?:\s++TO\s++({WORD}(?:\s*+,\s*+{WORD})*+))?(.*)",
+    re.DOTALL | re.IGNORECASE,
+)
 RELEVANT_STARTS = (b"ALTER ", b"GRANT ", b"REVOKE ", b"CREATE POLICY ")
 PUBLIC_SCHEMA = Name("public")
 # From this version on, pg_dump assumes that only the database's owner may create objects in that schema.
@@ -37,7 +44,6 @@ class _Object:
     owner: str = ""
     steps: list[Step] = field(default_factory=list)
     row_security: set[str] = field(default_factory=set)
-    policies: set[tuple[str, str]] = field(default_factory=set)
 
 
 class RecordedAccess:
@@ -45,6 +51,7 @@ class RecordedAccess:
 
     def __init__(self) -> None:
         self._objects: dict[Name, _Object] = defaultdict(_Object)
+        self._policies: list[Policy] = []
         self._decode = TextDecoder()
         self._parse_name = cache(_parse_name)
 
@@ -54,6 +61,8 @@ class RecordedAccess:
                 self._objects[Name(entry.name)].owner = entry.owner
             elif entry.kind in RELATIONS:
                 self._objects[Name(entry.schema, entry.name)].owner = entry.owner
+            elif entry.kind in ROUTINES_AND_TYPES and (dropped := DROP.match(entry.drop)):
+                self._find(dropped[1]).owner = entry.owner
             if entry.kind in ("ACL", "POLICY", "ROW SECURITY", "TABLE"):
                 self._read(entry.definition)
 
@@ -77,28 +86,26 @@ class RecordedAccess:
     def of_objects_in(self, restored: DatabaseAccess) -> DatabaseAccess:
         """Return the source's rules for the restored objects whose owner the dump records."""
         access, replay = DatabaseAccess(), cache(_replay)
-        for name, one in self._objects.items():
-            if not one.owner or name not in restored.objects:
+        for name, actual in restored.objects.items():
+            one = self._objects.get(_comparable(name))
+            if one is None or not one.owner:
                 continue
-            kind = restored.objects[name].kind
             access.objects[name] = Rules(
-                kind,
+                actual.kind,
                 one.owner,
-                replay(kind, one.owner, tuple(one.steps)),
+                replay(actual.kind, one.owner, tuple(one.steps)),
                 row_security="ENABLE" in one.row_security,
                 forced="FORCE" in one.row_security,
-                policies=frozenset(one.policies),
             )
+        for policy in self._policies:
+            access.add_policy(policy)
         return access
 
     def _read(self, text: str) -> None:
         if owner := OWNER.match(text):
             self._find(owner[1]).owner = _unquote(owner[2])
-        elif policy := POLICY.match(text):
-            name, table, restrictive = policy.groups()
-            if not restrictive:
-                roles = parse_grantees("POLICY", text) or {PUBLIC}
-                self._find(table).policies.update((_unquote(name), role) for role in roles)
+        elif policy := parse_policy(text):
+            self._policies.append(policy)
         elif "ROW LEVEL SECURITY" in text:
             for table, action in ROW_SECURITY.findall(text):
                 self._find(table).row_security.add(action)
@@ -110,11 +117,29 @@ class RecordedAccess:
         return self._objects[self._parse_name(qualified_name)]
 
 
+def parse_policy(statement: str) -> Policy | None:
+    """Return the policy that a statement creates, or None for any other statement."""
+    found = POLICY.match(statement)
+    if found is None:
+        return None
+    name, table, kind, command, role_list, conditions = found.groups()
+    return Policy(
+        _parse_name(table),
+        _unquote(name),
+        is_permissive=(kind or "").upper() != "RESTRICTIVE",
+        command=command or "ALL",
+        roles=frozenset(map(_parse_role, re.findall(WORD, role_list or "PUBLIC"))),
+        conditions=conditions.rstrip(";\n"),
+    )
+
+
 def _replay(kind: str, owner: str, steps: tuple[Step, ...]) -> frozenset[tuple[str, Right]]:
     """Return the grants that a new object has after these statements."""
     grants = {(owner, Right(privilege)) for privilege in PRIVILEGES[kind]}
+    if kind == "ROUTINE":
+        grants.add((PUBLIC, Right("EXECUTE")))
     for verb, privileges, spelled_role in steps:
-        role = PUBLIC if spelled_role == "PUBLIC" else _unquote(spelled_role)
+        role = _parse_role(spelled_role)
         named = {(role, right) for right in _parse_rights(kind, privileges)}
         if verb == "GRANT":
             grants |= named
@@ -132,7 +157,18 @@ def _parse_rights(kind: str, privileges: str) -> list[Right]:
 
 
 def _parse_name(qualified_name: str) -> Name:
-    return Name(*map(_unquote, re.findall(WORD, qualified_name)))
+    ((schema, item, arguments),) = NAME_PARTS.findall(qualified_name)
+    return _comparable(Name(_unquote(schema), _unquote(item), arguments))
+
+
+def _comparable(name: Name) -> Name:
+    if not name.arguments:
+        return name
+    return name._replace(arguments=OPTIONAL_SPELLING.sub("", name.arguments))
+
+
+def _parse_role(word: str) -> str:
+    return PUBLIC if word.upper() == "PUBLIC" else _unquote(word)
 
 
 def _unquote(word: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
+from functools import partial
 
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.processors.summaries import ACCESS_PREFIX, BEFORE_SCRIPT
@@ -15,10 +16,13 @@ from pgbr.logs import escape_controls
 
 MAX_OBJECTS_SHOWN = 5
 MAX_SCRIPT_CHARS = 1_000_000
+CHANGE_TABLES = "change the owners or the policies of these tables."
+CHANGE_ROUTINES = "use ALTER ROUTINE ... OWNER TO."
 
 
 def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user: str) -> Iterator[str]:
-    """Yield at most three warnings: on losses, on the losses that `flags` ask for, and on gains."""
+    """Yield at most one warning for each kind of difference. The losses that `flags` ask for are one kind."""
+    statements = partial(Statements, found, database, user)
     requested, losses = [], []
     for loss in found.losses:
         if _is_requested(loss, flags):
@@ -26,26 +30,34 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
         else:
             losses.append(loss)
     if losses:
-        lines = [f'{ACCESS_PREFIX}{format_names(_logins(losses))} lost access in "{database}".']
+        lines = [f'{format_names(_logins(losses))} lost access in "{database}".']
         missing = _logins(losses) - found.roles.logins
         if missing:
             names = join_names(sorted(missing), len(missing))
             lines.append(f"- {names}: no such login on this server. The statements below set no password.")
         lines += _describe(losses, missing, "no rows of {}, because no policy applies")
-        if any(loss.right == OWNERSHIP and loss.role != loss.actual.owner for loss in losses):
-            lines.append("Also check the owners of functions and types, which were not compared.")
-        script = Statements(database, found.roles, user).give_back(losses)
-        yield "\n".join([*map(escape_controls, lines), *_advice("To give it back", script)])
+        yield _warning(lines, "To give it back", statements().give_back(losses), CHANGE_TABLES)
     if requested:
         yield escape_controls(
             f'{ACCESS_PREFIX}{format_names(_logins(requested))} lost access in "{database}", because '
             "the job's options leave out owners, privileges or policies."
         )
     if found.gains:
-        lines = [f'{ACCESS_PREFIX}{format_names(_logins(found.gains))} gained access in "{database}".']
+        lines = [f'{format_names(_logins(found.gains))} gained access in "{database}".']
         lines += _describe(found.gains, set(), "rows of {} that row security used to hide")
-        script = Statements(database, found.roles, user).take_away(found.gains)
-        yield "\n".join([*map(escape_controls, lines), *_advice("To take it away", script)])
+        yield _warning(lines, "To take it away", statements().take_away(found.gains), CHANGE_TABLES)
+    if definers := found.misowned_definers():
+        others = set(definers).difference(*(loss.names for loss in losses if loss.right == OWNERSHIP))
+        script = statements().restore_definers(others)
+        otherwise = CHANGE_ROUTINES if others else "run the statements of the earlier warning."
+        yield _warning(_describe_definers(found, definers), "To change that", script, otherwise)
+    if found.is_refresh and (policies := found.replaced_policies()):
+        line = (
+            f'these policies of "{database}" are gone or now have the source\'s conditions, so their tables '
+            f"may show other rows: {format_names(map(str, policies))}."
+        )
+        purpose = "To keep them, add these statements to the refresh SQL. Until the next refresh"
+        yield _warning([line], purpose, statements().restore_policies(policies), "")
 
 
 def _is_requested(loss: Change, flags: RestoreFlags) -> bool:
@@ -70,6 +82,16 @@ def _describe(changes: list[Change], skipped: set[str], about_rows: str) -> list
     for login, own in sorted(by_login.items()):
         by_text["; ".join(_phrases(own, about_rows))].append(login)
     return [f"- {join_names(logins, len(logins))}: {text}." for text, logins in by_text.items()]
+
+
+def _describe_definers(found: Comparison, names: list[Name]) -> list[str]:
+    by_owners = defaultdict(set)
+    for name in names:
+        by_owners[found.after.objects[name].owner, found.source.objects[name].owner].add(name)
+    lines = ["these SECURITY DEFINER routines have another owner, and use that role's privileges."]
+    for (owner, source), own in sorted(by_owners.items()):
+        lines.append(f'- Now run as "{owner}" instead of "{source}": {_objects("ROUTINE", own)}.')
+    return lines
 
 
 def _phrases(changes: list[Change], about_rows: str) -> Iterator[str]:
@@ -102,15 +124,17 @@ def _phrases(changes: list[Change], about_rows: str) -> Iterator[str]:
 def _objects(kind: str, names: set[Name]) -> str:
     if kind == "DATABASE":
         return "the database"
-    labels = sorted(".".join(name).removesuffix(".") for name in names)
+    labels = sorted(map(str, names))
     return f"{pluralize(len(names), kind.lower())} ({join_names(labels, MAX_OBJECTS_SHOWN)})"
 
 
-def _advice(purpose: str, script: list[str]) -> Iterator[str]:
-    if not script:
-        yield f"{purpose}, change the owners or the policies of these tables."
-        return
-    yield f"{purpose}, {BEFORE_SCRIPT}"
+def _warning(lines: list[str], purpose: str, script: list[str], otherwise: str) -> str:
+    """Join a finding and its advice, which is `script` if that has any statements."""
+    advice = f"{purpose}, {BEFORE_SCRIPT if script else otherwise}"
+    return ACCESS_PREFIX + "\n".join([*map(escape_controls, lines), advice, *_within_limit(script)])
+
+
+def _within_limit(script: list[str]) -> Iterator[str]:
     size = 0
     for number, statement in enumerate(script):
         size += len(statement)

@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.script import default_privileges
-from jobs.restore.refresh.counterparts import ObjectKey, choose, object_key, source_owners
+from jobs.restore.refresh.counterparts import ObjectKey, choose, object_key, source_grantees, source_owners
 from jobs.restore.target.sessions import Session
-from jobs.util.text import quote_identifier
+from jobs.util.text import format_names, quote_identifier
 
 Notes = defaultdict[tuple[str, str], list[str]]  # (finding, advice): the objects that the warning lists
 
@@ -52,7 +52,7 @@ SELECT o.kind, (pg_identify_object(o.class, o.oid, 0)).identity, o.oid, COALESCE
             UNION ALL SELECT attname::text, attacl FROM pg_attribute
             WHERE attrelid = o.oid AND o.kind = 'TABLE' AND NOT attisdropped
         ) AS a (name, acl), aclexplode(NULLIF(a.acl, '{}')) e),
-    o.name, o.kind = 'ROUTINE' AND o.oid IN (SELECT oid FROM pg_proc WHERE prosecdef)
+    o.name
 FROM objects o LEFT JOIN pg_namespace n ON n.oid = o.namespace
 WHERE COALESCE(n.nspname, '') !~ '^(pg_|information_schema$)'
     AND NOT EXISTS (
@@ -67,6 +67,7 @@ SELECT rolname::text, pg_has_role(oid, 'USAGE'), rolsuper OR rolname = current_u
 FROM pg_roles
 """
 ALTER = "To choose another owner, use ALTER ... OWNER TO in the target. Later refreshes keep it."
+GRANT = "Grant what the application needs in the target. Later refreshes keep that."
 JOIN = "To avoid that, undo this refresh, and repeat it as a member of that role or as a superuser."
 
 
@@ -103,7 +104,6 @@ class OwnedObject:
     columns: list[str]
     grants: frozenset[Grant]
     key: ObjectKey
-    is_definer: bool
 
 
 class TargetAccess:
@@ -117,7 +117,7 @@ class TargetAccess:
         self._objects = _read_objects(session)
         self._defaults = default_privileges.read_default_privileges(session, any_creator=True)
         self._done: set[tuple[str, int]] = set()
-        self._source_owners = source_owners(toc)
+        self._source_owners, self._source_grantees = source_owners(toc), source_grantees(toc)
         self.roles = {name: Role(*facts) for name, *facts in session.execute(ROLES)}
         self.counterparts = self.infer_counterparts()
 
@@ -178,11 +178,12 @@ class TargetAccess:
         intended = old.owner if old else self.counterparts.get(source, self._owner)
         owner = intended if self.roles[intended].is_ours else self._owner
         self._note_owner(label, source, intended, owner)
-        was_definer = old and old.is_definer and old.owner == owner
-        if one.is_definer and not was_definer and owner != source:
-            title = f'These SECURITY DEFINER functions now run as "{owner}", unlike in the source'
-            self._notes[title, ALTER].append(label)
         if old is None:
+            if missing := self._source_grantees.get(one.key, set()) - self.roles.keys():
+                title = (
+                    f"These new objects lack their grants to {format_names(missing)}, which the server lacks"
+                )
+                self._notes[title, GRANT].append(label)
             restored = {g._replace(role=intended) if g.role == one.owner else g for g in one.grants}
             return replace(one, owner=owner, grants=frozenset({*restored, *self._default_grants(one)}))
         grants = {grant for grant in old.grants if grant.column in ("", *one.columns)}
@@ -220,9 +221,9 @@ def _read_objects(session: Session) -> dict[str, OwnedObject]:
     """Return the objects by their label in SQL, such as "TABLE public.orders"."""
     found = {}
     for row in session.execute(OBJECTS):
-        kind, name, oid, schema, owner, ours, follows, columns, acl, tag, definer = row
+        kind, name, oid, schema, owner, ours, follows, columns, acl, tag = row
         grants, key = frozenset(map(Grant._make, acl)), object_key(kind, schema, tag)
-        one = OwnedObject(kind, oid, schema, owner, ours, follows, columns, grants, key, definer)
+        one = OwnedObject(kind, oid, schema, owner, ours, follows, columns, grants, key)
         found[f"{kind} {name}"] = one
     return found
 

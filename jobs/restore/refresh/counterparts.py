@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
+from jobs.pgtools.archive.grants import parse_grantees
 from jobs.pgtools.archive.toc import Toc
 
 ObjectKey = tuple[str, str, str]  # kind, schema, name
@@ -31,6 +32,16 @@ def source_owners(toc: Toc) -> dict[ObjectKey, str]:
     for entry in toc.entries:
         owners[object_key(entry.kind, entry.schema, entry.name)].add(entry.owner)
     return {key: roles.pop() for key, roles in owners.items() if len(roles) == 1}
+
+
+def source_grantees(toc: Toc) -> dict[ObjectKey, set[str]]:
+    """Return the roles that have privileges on an archive's objects, other than their owners."""
+    grantees: dict[ObjectKey, set[str]] = defaultdict(set)
+    for entry in toc.entries:
+        if entry.kind == "ACL" and entry.depends_on and (subject := toc.by_id.get(entry.depends_on[0])):
+            key = object_key(subject.kind, subject.schema, subject.name)
+            grantees[key] |= parse_grantees(entry.kind, entry.definition) - {subject.owner}
+    return grantees
 
 
 def choose(candidates: dict[str, set[str]]) -> dict[str, str]:

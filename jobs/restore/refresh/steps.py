@@ -26,9 +26,7 @@ from jobs.restore.target.settings_plan import SettingsPlan
 from jobs.restore.text_formats import set_for_session
 from jobs.util.text import format_names
 
-POLICIES = "SELECT format('%I ON %I.%I', policyname, schemaname, tablename) FROM pg_policies"
 EXTENSIONS = "SELECT extname::text, pg_get_userbyid(extowner)::text FROM pg_extension WHERE oid >= 16384"
-POLICIES_GONE = "These policies of the target are gone", "To keep them, create them in the refresh SQL."
 EXTENSIONS_MOVED = "These extensions now belong to pgbr's role", "Use that role to update or drop them."
 FORCED_TABLES = "SELECT oid FROM pg_class WHERE relforcerowsecurity AND row_security_active(oid)"
 TABLE_NAMES = "SELECT oid::regclass::text FROM pg_class WHERE oid = ANY(%s::oid[])"
@@ -45,6 +43,7 @@ class RefreshFlags(RestoreFlags):
         {"USER MAPPING", "SUBSCRIPTION", "SUBSCRIPTION TABLE", "STATISTICS DATA", "EXTENDED STATISTICS DATA"}
         | {"POLICY", *OMITTED_KINDS["no_publications"]}
     )
+    names_missing_grantees = False  # Most objects get the target's grants. `TargetAccess` names the others.
 
 
 # The refresh runs ANALYZE itself, and the next refresh drops the previous database.
@@ -115,7 +114,7 @@ class _Steps:
             with self._session(target) as old:
                 # A publication would have kept the SQL from updating tables without a key.
                 loader.warnings += publications.keep_publications(old, session)
-                _note_losses(old, session, notes)
+                _note_moved_extensions(old, session, notes)
         for (title, advice), labels in notes.items():
             loader.warnings.append(f"{title}: {format_names(labels)}. {advice}")
         self.last_check()
@@ -139,9 +138,7 @@ def _without_forced_row_security(session: Session) -> Iterator[None]:
     alter("FORCE")
 
 
-def _note_losses(old: Session, new: Session, notes: Notes) -> None:
-    for (label,) in set(old.execute(POLICIES)) - set(new.execute(POLICIES)):
-        notes[POLICIES_GONE].append(label)
+def _note_moved_extensions(old: Session, new: Session, notes: Notes) -> None:
     owners = dict(old.execute(EXTENSIONS).fetchall())
     for name, owner in new.execute(EXTENSIONS):
         if owners.get(name, owner) != owner:  # PostgreSQL has no ALTER EXTENSION ... OWNER TO.

@@ -7,7 +7,13 @@ from jobs.restore.refresh.access import TargetAccess
 from jobs.restore.refresh.policies import TargetPolicies
 from tests.restore.conftest import completed
 from tests.restore.test_access_check import named, reports, script_in
-from tests.schedules.refresh.test_own_roles import IDS, OWN_TABLE, as_application
+from tests.schedules.refresh.test_own_roles import (
+    IDS,
+    OWN_TABLE,
+    as_application,
+    refresh_without_role,
+    warning,
+)
 from tests.schedules.refresh.test_own_roles import server as server
 from tests.schedules.refresh.test_own_roles import site as site
 
@@ -20,9 +26,8 @@ with_each_staging = pytest.mark.parametrize("staging", [GRANTED_TABLE, OWN_TABLE
 
 
 def follow_advice(site, job):
-    (report,) = reports(job.warnings)
-    assert named([report], "lost") == {"Stg App"}
-    site.sql(script_in(report))
+    assert named(job.warnings, "lost") == {"Stg App"}
+    site.sql(script_in(warning(job, "lost access")))
 
 
 @with_each_staging
@@ -43,10 +48,51 @@ def test_new_table_that_the_application_cannot_use_is_reported(site, monkeypatch
 
 
 def test_policy_that_names_the_sources_role_is_reported(site, monkeypatch):
-    monkeypatch.setattr(TargetPolicies, "choose_roles", lambda _self, _entry, _label, source: source)
+    monkeypatch.setattr(TargetPolicies, "choose_roles", lambda _self, policy: policy.roles)
     site.sql(POLICY.format("prod"), "shop")
     site.sql(GRANTED_TABLE + POLICY.format('"Stg App"'))
     job = completed(site.refresh())
     assert as_application(site, IDS) == [(None,)]
     follow_advice(site, job)
     assert as_application(site, IDS) == [([1, 2],)]
+
+
+@pytest.mark.parametrize("production", [POLICY.format("prod").replace("< 3", "< 5"), "SELECT 1"])
+def test_policy_that_a_refresh_widens_or_drops_is_reported_and_can_be_kept(site, production):
+    site.sql(production, "shop")
+    site.sql(GRANTED_TABLE + POLICY.format('"Stg App"'))
+    found = reports(completed(site.refresh()).warnings)
+    assert as_application(site, IDS) == [([1, 2, 3, 4],)]
+    (about_policy,) = (report for report in found if "mine ON public.notes" in report)
+    for report in found:
+        site.sql(script_in(report))
+        assert as_application(site, IDS) == [([1, 2],)]
+
+    site.edit(refresh_sql=script_in(about_policy))
+    assert reports(completed(site.refresh()).warnings) == []
+    assert as_application(site, IDS) == [([1, 2],)]
+
+
+def test_new_function_that_the_application_cannot_call_is_reported(site):
+    role = '"Prod, TO ""x"""'
+    site.sql(
+        f"""GRANT SELECT ON notes TO {role}; SET ROLE prod; CREATE FUNCTION total(n int) RETURNS int RETURN n;
+        REVOKE ALL ON FUNCTION total FROM PUBLIC; GRANT EXECUTE ON FUNCTION total TO {role}""",
+        "shop",
+    )
+    site.sql("CREATE TABLE notes (id int); ALTER TABLE notes OWNER TO app")
+    site.sql('GRANT SELECT ON notes TO "Stg App"')
+    job = completed(site.refresh())
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        as_application(site, "SELECT total(7)")
+    follow_advice(site, job)
+    assert as_application(site, "SELECT total(7)") == [(7,)]
+
+
+def test_role_that_the_server_lacks_is_named_only_for_new_objects(site):
+    site.sql('GRANT SELECT ON notes, crm.leads TO "Prod, TO ""x"""', "shop")
+    site.sql(OWN_TABLE)
+    text = warning(refresh_without_role(site), "Prod, TO")
+    assert "crm.leads" in text
+    assert "notes" not in text
+    assert refresh_without_role(site).warnings == []

@@ -100,7 +100,7 @@ def test_an_ambiguous_owner_is_not_guessed_and_its_function_is_named(site: Site)
     site.sql(f"{OWN_TABLE} CREATE TABLE other (); ALTER TABLE other OWNER TO app")
     job = site.refresh()
     assert "crm.leads" in warning(job, "No role")
-    assert "public.who(" in warning(job, 'SECURITY DEFINER functions now run as "postgres"')
+    assert "public.who(" in warning(job, 'run as "postgres" instead of "prod"')
     with pytest.raises(psycopg.errors.InsufficientPrivilege):
         as_application(site, "TABLE crm.leads")
 
@@ -115,7 +115,7 @@ def test_an_owner_that_cannot_be_assigned_keeps_its_privileges_and_is_named(site
     job = completed(site.refresh())
     as_application(site, "INSERT INTO crm.leads DEFAULT VALUES; DELETE FROM notes")
     assert "public.notes" in warning(job, 'cannot assign objects to "Stg App"')
-    assert "public.who(" in warning(job, 'now run as "app"')
+    assert "public.who(" in warning(job, 'run as "app"')
     assert site.sql("SELECT pg_has_role('restorer', 'Stg App', 'MEMBER')") == [(False,)]
 
     undo.undo(job, by=job.user)
@@ -181,7 +181,7 @@ def test_policies_for_an_unused_role_or_for_more_roles_than_in_the_source_are_na
     site.sql(POLICIES, "shop")
     site.sql(f'{READER} CREATE POLICY "read TO é" ON notes USING (false)')
     job = site.refresh()
-    assert "read TO é" in warning(job, "apply to public")
+    assert "read TO é" in warning(job, "apply to PUBLIC")
     assert "narrow" in warning(job, "had no privileges")
 
 
