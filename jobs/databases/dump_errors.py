@@ -8,13 +8,12 @@ from pathlib import Path
 from jobs.databases.source import source_session
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.flags import DumpFlags
-from jobs.pgtools.dump.privileges import missing_privileges, privileges_advice
+from jobs.pgtools.dump.privileges import describe_blockers
 from jobs.pgtools.error_messages import RECOVERY_CONFLICT_HINT, find_hint
 from jobs.pgtools.errors import PgToolsError, ToolFailed
 from jobs.pgtools.server_errors import ERROR_SEVERITY
 
 CONNECT_SECONDS, SESSION_SECONDS = 5, 15
-MAX_PRIVILEGES_SHOWN = 3
 
 
 def add_privilege_advice(
@@ -33,16 +32,13 @@ def add_privilege_advice(
         ) as session:
             if flags.role:
                 session.execute("SELECT pg_catalog.set_config('role', %s, false)", [flags.role])
-            # pg_dump only warns about subscriptions that it cannot read.
-            missing = [one for one in missing_privileges(session, flags) if not one.startswith("superuser")]
+            blockers = describe_blockers(session, flags)
             (in_recovery,) = session.execute("SELECT pg_catalog.pg_is_in_recovery()").fetchone() or (False,)
     except PgToolsError:
         return
-    if missing:
+    if blockers:
         text = str(error).removesuffix(find_hint(error.message)).rstrip(". ")
-        more = ", and more" if len(missing) > MAX_PRIVILEGES_SHOWN else ""
-        shown = "; ".join(missing[:MAX_PRIVILEGES_SHOWN])
-        error.message = f"{text}. The role lacks {shown}{more}. {privileges_advice(missing)}"
+        error.message = f"{text}. {blockers}"
         error.args = (error.message,)
     elif in_recovery and not find_hint(error.message):
         error.message = (

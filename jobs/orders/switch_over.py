@@ -25,6 +25,8 @@ from jobs.migrate.writes import SINCE_COPY, Baseline, Observer, Writes, address_
 from jobs.models import Database, MigrationJob, PitrServer
 from jobs.models.history import Status
 from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.privileges import describe_blockers
 from jobs.pgtools.dump.scope import Scope, scope_of
 from jobs.pgtools.introspect.server import system_identifier
 from jobs.pitr import moved
@@ -109,6 +111,7 @@ def check_switch_over(job_id: UUID, *, by: User) -> SwitchOver:
     with inspection_limit.acquire(by), work_directory("check") as folder:
         with interactive_session(target) as session:
             found = system_identifier(session), find_database_oid(session, row.target_name)
+            blockers = describe_blockers(session, DumpFlags())
         if found != (baseline["target_identifier"], row.landed_oid or baseline["target_oid"]):
             raise Conflict(f"{address_of(target)} was replaced after this migration. {EDIT_INSTEAD}")
         role = row.flags.get("dump", {}).get("role", "")
@@ -116,8 +119,10 @@ def check_switch_over(job_id: UUID, *, by: User) -> SwitchOver:
     writes = compare(baseline["state"], now, SINCE_COPY)
     if row.source_writes and row.source_changed and writes["state"] != "written":
         writes = row.source_writes
-    effects, warnings = _effects(database, target), _warnings(row, database, target)
-    return SwitchOver(database, target, writes, list(effects), list(warnings))
+    warnings = list(_warnings(row, database, target))
+    if blockers:
+        warnings.append(f'Backups of the whole database as "{target.user}" will fail. {blockers}')
+    return SwitchOver(database, target, writes, list(_effects(database, target)), warnings)
 
 
 def switch_over(job_id: UUID, *, by: User, ignore_writes: bool = False) -> SwitchOver:

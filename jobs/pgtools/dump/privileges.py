@@ -28,6 +28,7 @@ SUBSCRIPTIONS = """
     WHERE d.datname = pg_catalog.current_database()"""
 SUPERUSER = "SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user"
 MAX_NAMES_SHOWN = 20
+MAX_BLOCKERS_SHOWN = 3
 # How the phrases of `missing_privileges` begin, and the remedy for each. The phrases are stored as text.
 ADVICE = (
     (r"USAGE on schema |SELECT on (?:table|sequence) ", GRANT_HINT),
@@ -58,6 +59,16 @@ def missing_privileges(conn: Session, flags: DumpFlags) -> list[str]:
         if not flags.no_subscriptions and (count := _fetch_value(conn, SUBSCRIPTIONS)):
             found.append(f"superuser, for {count} subscriptions that would otherwise be omitted")
     return found
+
+
+def describe_blockers(conn: Session, flags: DumpFlags) -> str:
+    """Return sentences on the missing privileges that would make a dump fail, with the remedies, or ""."""
+    # pg_dump only warns about subscriptions that it cannot read.
+    missing = [one for one in missing_privileges(conn, flags) if not one.startswith("superuser")]
+    if not missing:
+        return ""
+    more = ", and more" if len(missing) > MAX_BLOCKERS_SHOWN else ""
+    return f"The role lacks {'; '.join(missing[:MAX_BLOCKERS_SHOWN])}{more}. {privileges_advice(missing)}"
 
 
 def privileges_advice(missing: Sequence[str]) -> str:
