@@ -63,6 +63,7 @@ from pgbr.invocation import command
 # Upkeep's time limits for one database and for all databases of one user. The server finishes a DROP DATABASE
 # even if the client stops waiting.
 PER_DATABASE_SECONDS, PER_USER_SECONDS = 120.0, 300
+MAY_BE_UNSCRUBBED = "The data from before the refresh may hold values that were not scrubbed"
 
 log = logging.getLogger(__name__)
 
@@ -176,7 +177,8 @@ def undo_message(row: TargetJob) -> str:
         return f"The table {table} was removed from {row.target_name}."
     if row.uses_undo_tables:
         return f"The selected tables in {row.target_name} are back in their state before the restore."
-    return f"{row.target_name} is back in its state before the restore.{_scheduler_note(row)}"
+    message = f"{row.target_name} is back in its state before the restore.{_scheduler_note(row)}"
+    return f"{message} {MAY_BE_UNSCRUBBED}." if row.mode == REFRESH else message
 
 
 def redo_message(row: TargetJob) -> str:

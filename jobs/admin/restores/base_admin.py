@@ -29,6 +29,7 @@ from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import registered_names
 from jobs.history.bulk_delete import Selection
+from jobs.kinds import REFRESH
 from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob, WritingRow
 from jobs.models.history import DRILL, REPAIR
 from jobs.pgtools.errors import InvalidConninfo
@@ -280,7 +281,10 @@ class PreviousDatabase:
 
 def undo_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
     blocked = [] if can_undo(row) else ["There is no previous database to switch back to."]
-    return _swap_confirmation(row, "Undo", returns_to="previous", keeps="restored", blocked=blocked)
+    plan = _swap_confirmation(row, "Undo", returns_to="previous", keeps="restored", blocked=blocked)
+    if row.mode == REFRESH:
+        plan.steps.append(f"{undo.MAY_BE_UNSCRUBBED}.")
+    return plan
 
 
 def redo_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:

@@ -9,6 +9,7 @@ from django.core.management.base import CommandParser
 
 from jobs import services
 from jobs.history import listing
+from jobs.kinds import REFRESH
 from jobs.management import text
 from jobs.management.base import UserCommand, add_yes_option
 from jobs.management.ids import JOB_ID_HELP, resolve_id
@@ -74,6 +75,8 @@ class Command(UserCommand):
             message = text.printable(undo.redo_message(row))
         else:
             consequence = f"{subject} will return to the state before the job, and the restored data is kept"
+            if row.mode == REFRESH:
+                consequence += f". {undo.MAY_BE_UNSCRUBBED}"
             self.confirm(options, consequence, row.target_name)
             undo.undo(row, by=user, unlimited=True, **choices)
             message = text.printable(undo.undo_message(row))

@@ -6,10 +6,12 @@ from unittest.mock import Mock
 
 import psycopg
 import pytest
+from django.urls import reverse
 
 from jobs.restore import undo
 from jobs.restore.target import swap
 from tests import servers
+from tests.management.conftest import call as call
 from tests.restore.conftest import completed
 from tests.schedules.refresh.conftest import Site
 
@@ -46,3 +48,12 @@ def test_only_the_target_is_open_after_any_failed_or_interrupted_swap(site: Site
     assert_only_staging_is_open(site, "nobody")
     undo.drop_previous(row, by=row.user)
     assert site.extra_databases() == set()
+
+
+def test_undo_says_beforehand_that_the_previous_copy_may_be_unscrubbed(site: Site, client, call) -> None:
+    row = completed(site.refresh())
+    client.force_login(row.user)
+    assert "not scrubbed" in client.get(reverse("admin:jobs_restorejob_undo", args=[row.pk])).text
+    command = ("undo_restore", str(row.pk), "--user", row.user.username)
+    assert "not scrubbed" in call(*command).err
+    assert "not scrubbed" in call(*command, "--yes").out
