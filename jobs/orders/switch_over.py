@@ -240,7 +240,9 @@ def _effects(database: Database, target: Conninfo) -> Iterator[str]:
 def _warnings(row: MigrationJob, database: Database, target: Conninfo) -> Iterator[str]:
     if row.failed_statements:
         yield f"{pluralize(row.failed_statements, 'statement')} failed, so the target may be incomplete."
-    yield from (warning for warning in warnings_of(row) if warning.startswith(ACCESS_PREFIX))
+    if reports := [warning for warning in warnings_of(row) if warning.startswith(ACCESS_PREFIX)]:
+        yield f"{ACCESS_PREFIX}it ran during the migration, and does not show what you have fixed since."
+        yield from reports
     if omissions := [each for scope in _scopes(row) for each in scope.omissions]:
         yield f"The migration left out: {'; '.join(omissions)}."
     if database.managed_by:

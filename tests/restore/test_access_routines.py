@@ -35,6 +35,7 @@ def test_statements_return_functions_types_and_the_database_to_an_existing_owner
     assert value(target, "SELECT own.who()") == "web"
     run_as("web", target, f"{WORK}; ALTER TYPE own.mood ADD VALUE 'bad'; CREATE SCHEMA more")
     run_as("web", target, "ALTER DOMAIN own.amount SET DEFAULT 1; DROP PROCEDURE own.run; TABLE closed.notes")
+    run_as("web", target, "ALTER SCHEMA own RENAME TO mine; COMMENT ON DATABASE shop IS 'ours'")
     with pytest.raises(psycopg.errors.InsufficientPrivilege):
         run_as("web", target, "CREATE TABLE closed.more ()")
 

@@ -117,6 +117,7 @@ ACCESS = [
         advice={Advice.OPEN_TO_ALL: CREATED_BEFOREHAND, Advice.SETTINGS: MANAGED},
         limits={
             Limit.SUPERUSER_OWNER: MANAGED | {EMPTY},
+            Limit.DEFAULT_PRIVILEGES: {EMPTY},
             Limit.EVENT_TRIGGER: MANAGED,
             Limit.ROLE_SETTING: MANAGED,
         },

@@ -10,6 +10,7 @@ from jobs.admin.common.base import OwnedAdmin, current_user
 from jobs.admin.common.views import USER_ERRORS, render_page, report_errors
 from jobs.models import MigrationJob
 from jobs.orders.switch_over import check_switch_over, switch_over
+from jobs.processors.summaries import ACCESS_PREFIX
 
 
 def switch_over_page(
@@ -20,8 +21,11 @@ def switch_over_page(
         with report_errors(request):
             done = switch_over(row.pk, by=by, ignore_writes="ignore_writes" in request.POST)
             messages.success(request, done.result)
-            for warning in [done.writes["message"]] * done.may_lose_writes + done.warnings:
-                messages.warning(request, warning)
+            if done.may_lose_writes:
+                messages.warning(request, done.writes["message"])
+            for warning in done.warnings:
+                if not warning.startswith(ACCESS_PREFIX):  # The job's page shows those.
+                    messages.warning(request, warning)
             return redirect(back)  # That page offers point-in-time recovery, in place of `done.notes`.
     try:
         plan, refusal = check_switch_over(row.pk, by=by), ""

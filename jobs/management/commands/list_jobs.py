@@ -56,7 +56,8 @@ class Command(UserCommand):
             if view.error:
                 self.print_line(f"    {text.printable(view.error)}")
             elif view.problems:
-                self.print_line(f"    {view.problems}: {text.printable(' '.join(view.warnings[:1]))}")
+                first_line = "".join(view.warnings[:1]).partition("\n")[0]
+                self.print_line(f"    {view.problems}: {text.printable(first_line)}")
 
 
 def _cells(view: JobView) -> list[str]:

@@ -44,6 +44,7 @@ def optional_entries(toc: Toc, flags: RestoreFlags, mode: str) -> list[Entry]:
         entry
         for entry in toc.entries
         if entry.kind in PRIVILEGES
+        and entry.kind not in flags.omitted_kinds
         and (flags.restores_privileges or "FROM PUBLIC" in entry.definition)
         and not (is_large_object(entry) or entry.name.startswith("DATABASE "))
         # An ACL entry belongs to no section.

@@ -17,8 +17,8 @@ from jobs.processors.errors import first_line
 from jobs.processors.summaries import ACCESS_PREFIX
 from jobs.restore.access.compare import Comparison, resolve_roles
 from jobs.restore.access.live import read_access, read_roles
-from jobs.restore.access.model import DatabaseAccess
-from jobs.restore.access.recorded import PUBLIC_SCHEMA, RecordedAccess
+from jobs.restore.access.model import PUBLIC_SCHEMA, DatabaseAccess
+from jobs.restore.access.recorded import RecordedAccess
 from jobs.restore.access.report import access_warnings
 from jobs.restore.analyze import cancellable_session
 from jobs.restore.loader import ArchiveLoader

@@ -17,6 +17,7 @@ from jobs.restore.access.model import (
     DATABASE,
     OWNERSHIP,
     PREDEFINED_PRIVILEGES,
+    PUBLIC_SCHEMA,
     SOME_ROWS,
     DatabaseAccess,
     Name,
@@ -111,6 +112,8 @@ class Comparison:
         for (actual, earlier, recorded), names in groups.items():
             if actual != earlier or not self._has_tables:
                 self._compare(names, Holders(actual, self.roles), earlier, recorded)
+        if self._counterparts:
+            self._compare_new_columns(self._counterparts)
 
     def misowned_definers(self) -> list[Name]:
         """Return the SECURITY DEFINER routines that run as a role which they ran as on neither side."""
@@ -165,6 +168,26 @@ class Comparison:
             logins = logins - self.roles.logins_of(self._possible_owners(recorded))
         self._find_gains(names, [*allowed, in_source, Holders(recorded, self.roles)], actual, logins)
 
+    def _compare_new_columns(self, counterparts: Counterparts) -> None:
+        """Find the source's grants on the new columns of existing tables that their counterparts lack."""
+        for name in sorted(self.source.tables & self.before.tables):
+            recorded, actual = self.source.objects[name], self.after.objects[name]
+            known = {"", *self.before.columns[name]}
+            if grants := frozenset(one for one in recorded.grants if one[1].column not in known):
+                needed = counterparts.translate(recorded._replace(grants=grants)).grants
+                expected = Holders(actual._replace(grants=actual.grants | needed), self.roles)
+                self._find_losses([name], expected, Holders(actual, self.roles), self._earlier_logins)
+
+    def _concerned(self, names: list[Name], right: Right) -> list[Name]:
+        """Return the objects among `names` on which a right is compared."""
+        if right.column:
+            return [name for name in names if right.column in self.after.columns[name]]
+        if right != OWNERSHIP:
+            return names
+        # The schema public follows the database's owner, and a database that existed keeps its own.
+        ignored = {PUBLIC_SCHEMA, DATABASE} if DATABASE in self.before.objects else {PUBLIC_SCHEMA}
+        return [name for name in names if name not in ignored]
+
     def _possible_owners(self, recorded: Rules) -> set[str]:
         """Return the roles that may own a new object without that being a gain."""
         owners = {self.before.owner}
@@ -180,10 +203,7 @@ class Comparison:
                     continue
                 kept = self.roles.logins_of(actual.roles_by_right[right])
             lost = expected.of(right).intersection(logins) - kept
-            affected = names
-            if right.column:
-                affected = [name for name in names if right.column in self.after.columns[name]]
-            if lost and affected:
+            if lost and (affected := self._concerned(names, right)):
                 for role, members in expected.through(right, lost):
                     self.losses.append(Change(affected, right, role, members, expected.rules, actual.rules))
 
@@ -197,8 +217,9 @@ class Comparison:
             gained = actual.of(right).intersection(logins)
             for side in allowed:
                 gained -= side.of(right) | side.of(OWNERSHIP)
-            for role, members in actual.through(right, gained):
-                self.gains.append(Change(names, right, role, members, expected, actual.rules))
+            if gained and (affected := self._concerned(names, right)):
+                for role, members in actual.through(right, gained):
+                    self.gains.append(Change(affected, right, role, members, expected, actual.rules))
 
     @cached_property
     def _has_tables(self) -> bool:

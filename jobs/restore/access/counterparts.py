@@ -22,14 +22,18 @@ class Counterparts:
         self._grantees: dict[str, set[str]] = {}
         self._owners: dict[str, set[str]] = {}
         known = {PUBLIC}
-        pairs = {(source.objects[name], target.objects[name]) for name in source.tables & target.tables}
+        pairs = set()
+        for name in source.tables & target.tables:
+            pairs.add((_on_columns(source.objects[name], target.columns[name]), target.objects[name]))
         for in_source, in_target in pairs:
             self._owners.setdefault(in_source.owner, set()).add(in_target.owner)
             held = _rights_by_role(in_target)
             known.update(held)
             for role, rights in _rights_by_role(in_source).items():
                 candidates = self._grantees.get(role, held.keys() - {PUBLIC})
-                self._grantees[role] = {other for other in candidates if rights <= held.get(other, set())}
+                self._grantees[role] = {
+                    other for other in candidates if _covers(held.get(other, set()), rights)
+                }
         for role, others in self._grantees.items():
             if role in others or role == PUBLIC:
                 self._grantees[role] = {role}
@@ -48,6 +52,16 @@ def without_optional_rights(rules: Rules) -> Rules:
     optional = OPTIONAL_RIGHTS.get(rules.kind, ())
     needed = {(role, right) for role, right in rules.grants if right.name not in optional}
     return rules._replace(grants=frozenset(needed))
+
+
+def _on_columns(rules: Rules, columns: list[str]) -> Rules:
+    """Return the rules without the grants on other columns."""
+    others = {(role, right) for role, right in rules.grants if right.column and right.column not in columns}
+    return rules._replace(grants=rules.grants - others) if others else rules
+
+
+def _covers(held: set[Right], rights: set[Right]) -> bool:
+    return all(right in held or Right(right.name) in held for right in rights)
 
 
 def _rights_by_role(rules: Rules) -> dict[str, set[Right]]:

@@ -83,6 +83,7 @@ OWNERSHIP = Right("ownership")
 SOME_ROWS = Right("some rows")  # A policy applies to the role, or it needs none.
 ALL_ROWS = Right("all rows")  # Row security does not apply to the role.
 DATABASE = Name()
+PUBLIC_SCHEMA = Name("public")
 
 
 class Rules(NamedTuple):
@@ -187,8 +188,7 @@ def roles_by_right(rules: Rules) -> dict[Right, set[str]]:
     for role, by_kind in PREDEFINED_PRIVILEGES.items():
         for privilege in by_kind.get(rules.kind, ()):
             roles[Right(privilege)].add(role)
-    if rules.kind not in ("DATABASE", "SCHEMA"):
-        roles[OWNERSHIP].add(rules.owner)
+    roles[OWNERSHIP].add(rules.owner)
     if rules.kind == "TABLE":
         roles[ALL_ROWS] = _exempt_from_policies(rules)
         roles[SOME_ROWS] = roles[ALL_ROWS] | {role for _, role in rules.policies}

@@ -10,7 +10,16 @@ from functools import cache
 from jobs.pgtools.archive.entry import TextDecoder
 from jobs.pgtools.archive.toc import RELATIONS, Toc
 from jobs.pgtools.database_settings import PUBLIC
-from jobs.restore.access.model import DATABASE_OWNER, PRIVILEGES, DatabaseAccess, Name, Policy, Right, Rules
+from jobs.restore.access.model import (
+    DATABASE_OWNER,
+    PRIVILEGES,
+    PUBLIC_SCHEMA,
+    DatabaseAccess,
+    Name,
+    Policy,
+    Right,
+    Rules,
+)
 
 WORD = r'(?:(?:"[^"]*+")++|[\w$]++)'
 OBJECT = rf'({WORD}(?:\.{WORD})?(?:\((?:"[^"]*+"|[^()"]++)*+\))?)'
@@ -32,7 +41,6 @@ POLICY = re.compile(
     re.DOTALL | re.IGNORECASE,
 )
 RELEVANT_STARTS = (b"ALTER ", b"GRANT ", b"REVOKE ", b"CREATE POLICY ")
-PUBLIC_SCHEMA = Name("public")
 # From this version on, pg_dump assumes that only the database's owner may create objects in that schema.
 CLOSED_PUBLIC_SCHEMA_SINCE = 15
 

@@ -36,7 +36,7 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
             names = join_names(sorted(missing), len(missing))
             lines.append(f"- {names}: no such login on this server. The statements below set no password.")
         lines += _describe(losses, missing, "no rows of {}, because no policy applies")
-        yield _warning(lines, "To give it back", statements().give_back(losses), CHANGE_TABLES)
+        yield _warning(lines, "To give it back,", statements().give_back(losses), CHANGE_TABLES)
     if requested:
         yield escape_controls(
             f'{ACCESS_PREFIX}{format_names(_logins(requested))} lost access in "{database}", because '
@@ -44,19 +44,21 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
         )
     if found.gains:
         lines = [f'{format_names(_logins(found.gains))} gained access in "{database}".']
-        lines += _describe(found.gains, set(), "rows of {} that row security used to hide")
-        yield _warning(lines, "To take it away", statements().take_away(found.gains), CHANGE_TABLES)
+        lines += _describe(found.gains, set(), "rows of {} that row security should hide")
+        yield _warning(lines, "To take it away,", statements().take_away(found.gains), CHANGE_TABLES)
     if definers := found.misowned_definers():
         others = set(definers).difference(*(loss.names for loss in losses if loss.right == OWNERSHIP))
         script = statements().restore_definers(others)
         otherwise = CHANGE_ROUTINES if others else "run the statements of the earlier warning."
-        yield _warning(_describe_definers(found, definers), "To change that", script, otherwise)
+        yield _warning(_describe_definers(found, definers), "To change that,", script, otherwise)
     if found.is_refresh and (policies := found.replaced_policies()):
         line = (
             f'these policies of "{database}" are gone or now have the source\'s conditions, so their tables '
             f"may show other rows: {format_names(map(str, policies))}."
         )
-        purpose = "To keep them, add these statements to the refresh SQL. Until the next refresh"
+        purpose = (
+            "Later refreshes do not repeat this. To keep them, end the refresh SQL with these lines, and"
+        )
         yield _warning([line], purpose, statements().restore_policies(policies), "")
 
 
@@ -130,7 +132,7 @@ def _objects(kind: str, names: set[Name]) -> str:
 
 def _warning(lines: list[str], purpose: str, script: list[str], otherwise: str) -> str:
     """Join a finding and its advice, which is `script` if that has any statements."""
-    advice = f"{purpose}, {BEFORE_SCRIPT if script else otherwise}"
+    advice = f"{purpose} {BEFORE_SCRIPT if script else otherwise}"
     return ACCESS_PREFIX + "\n".join([*map(escape_controls, lines), advice, *_within_limit(script)])
 
 

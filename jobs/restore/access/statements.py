@@ -143,8 +143,7 @@ class Statements:
         differing = {policy for policy, role in expected.policies ^ actual.policies if role == change.role}
         for name in change.names:
             self._create_missing_policies(name)
-            if not actual.row_security:
-                self._secure(name, expected)
+            self._secure(name, expected)
             for policy, role in expected.policies:
                 is_available = role == change.role or role in self._roles.members
                 if policy in differing & existing and is_available:
@@ -160,9 +159,10 @@ class Statements:
                     self._require_role(role)
 
     def _secure(self, table: Name, expected: Rules) -> None:
-        if expected.row_security:
+        actual = self._found.after.objects[table]
+        if expected.row_security and not actual.row_security:
             self._table_changes.add(f"ALTER TABLE {table.quoted} ENABLE ROW LEVEL SECURITY;")
-        if expected.forced:
+        if expected.forced and not actual.forced:
             self._table_changes.add(f"ALTER TABLE {table.quoted} FORCE ROW LEVEL SECURITY;")
 
     def _script(self) -> list[str]:
@@ -192,7 +192,8 @@ class Statements:
         if self._user in self._roles.superusers:
             return []
         found, lent = self._found, []
-        for schema, owner in sorted({(Name(name.schema), role) for (_, name), role in self._owners.items()}):
+        moved = {(Name(name.schema), role) for (_, name), role in self._owners.items() if name.item}
+        for schema, owner in sorted(moved):
             actual = found.after.objects.get(schema)
             if actual is None or not actual.grants.isdisjoint([(owner, CREATE), (PUBLIC, CREATE)]):
                 continue

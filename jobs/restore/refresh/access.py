@@ -144,8 +144,7 @@ class TargetAccess:
         return {grant.role for one in self._objects.values() for grant in one.grants}
 
     def copy_defaults(self, session: Session) -> None:
-        """Replace the restored default privileges with the target's."""
-        default_privileges.suspend(session, script=True)
+        """Set the target's default privileges. The source's are not restored."""
         default_privileges.resume(session, self._defaults)
 
     def apply(self, session: Session) -> None:

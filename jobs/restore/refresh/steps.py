@@ -37,11 +37,11 @@ SELECT rolname::text FROM pg_roles WHERE rolcanlogin AND NOT rolsuper AND rolnam
 
 
 class RefreshFlags(RestoreFlags):
-    """Options that also leave out the source's credentials, statistics, publications and policies."""
+    """Options that also leave out the source's credentials and statistics, and what the target decides."""
 
     omitted_kinds = frozenset(
         {"USER MAPPING", "SUBSCRIPTION", "SUBSCRIPTION TABLE", "STATISTICS DATA", "EXTENDED STATISTICS DATA"}
-        | {"POLICY", *OMITTED_KINDS["no_publications"]}
+        | {"DEFAULT ACL", "POLICY", *OMITTED_KINDS["no_publications"]}
     )
     names_missing_grantees = False  # Most objects get the target's grants. `TargetAccess` names the others.
 

@@ -96,3 +96,23 @@ def test_role_that_the_server_lacks_is_named_only_for_new_objects(site):
     assert "crm.leads" in text
     assert "notes" not in text
     assert refresh_without_role(site).warnings == []
+
+
+def test_grant_on_a_new_column_is_reported_and_does_not_hide_a_counterpart(site):
+    role = '"Prod, TO ""x"""'
+    site.sql(
+        f"""ALTER TABLE notes ADD phone text; GRANT SELECT (id, phone) ON notes TO {role};
+        CREATE TABLE cards (); ALTER TABLE cards OWNER TO prod; GRANT SELECT ON cards TO {role};
+        ALTER DEFAULT PRIVILEGES FOR ROLE prod GRANT SELECT ON TABLES TO {role}""",
+        "shop",
+    )
+    site.sql("""CREATE TABLE notes (id int); ALTER TABLE notes OWNER TO app;
+        GRANT SELECT (id) ON notes TO "Stg App";
+        ALTER DEFAULT PRIVILEGES FOR ROLE app IN SCHEMA public GRANT SELECT ON TABLES TO "Stg App\"""")
+    job = refresh_without_role(site)
+    assert named(job.warnings, "gained") == set()
+    assert "DEFAULT PRIVILEGES" not in str(job.warnings)
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        as_application(site, "SELECT phone FROM notes")
+    follow_advice(site, job)
+    as_application(site, "SELECT phone FROM notes; TABLE cards")
