@@ -20,7 +20,7 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib.auth.models import User
-from django.core.management.base import BaseCommand, CommandError, CommandParser, SystemCheckError
+from django.core.management.base import CommandError, CommandParser, SystemCheckError
 from django.db.utils import InternalError, OperationalError, ProgrammingError
 
 from jobs.checks import CONFIGURATION
@@ -29,6 +29,8 @@ from jobs.db.connections import NOT_MIGRATED
 from jobs.errors import ServiceError
 from jobs.history import listing
 from jobs.history.listing import JobView
+from jobs.management.repeated_options import EXIT_REFUSED as EXIT_REFUSED
+from jobs.management.repeated_options import RepeatCheckingCommand
 from jobs.management.text import format_json, printable
 from jobs.models import MigrationJob, RestoreJob
 from jobs.pgtools.errors import PgToolsError
@@ -36,7 +38,6 @@ from jobs.storage.base import StoreError
 from jobs.teams import acting_user as acting_user
 from pgbr.invocation import command
 
-EXIT_REFUSED = 2
 EXIT_TIMED_OUT = 124  # The same as timeout(1).
 EXIT_INTERRUPTED, EXIT_PIPE_CLOSED = 130, 141  # What a shell reports for SIGINT and SIGPIPE.
 
@@ -48,7 +49,7 @@ class Refused(CommandError):
         super().__init__(printable(message), returncode=EXIT_REFUSED)
 
 
-class PgbrCommand(BaseCommand):
+class PgbrCommand(RepeatCheckingCommand):
     """A command that reports a refused request with one line on stderr and exit code 2."""
 
     requires_system_checks: list[str] | tuple[str, ...] = (CONFIGURATION,)

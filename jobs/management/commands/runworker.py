@@ -6,9 +6,10 @@ import sys
 from typing import Any
 
 from django.conf import settings
-from django.core.management.base import BaseCommand, CommandParser, OutputWrapper
+from django.core.management.base import CommandParser, OutputWrapper
 
 from jobs.checks import CONFIGURATION
+from jobs.management.repeated_options import RepeatCheckingCommand
 from jobs.models.base import Queue
 from jobs.worker.supervisor import create_supervisor
 from pgbr import logs
@@ -21,7 +22,7 @@ class JsonErrors(OutputWrapper):
         logs.notice(msg)
 
 
-class Command(BaseCommand):
+class Command(RepeatCheckingCommand):
     help = "Run a worker that processes queued jobs until SIGTERM or SIGINT."
     requires_system_checks = (CONFIGURATION,)
 
