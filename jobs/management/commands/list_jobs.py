@@ -12,7 +12,7 @@ from jobs.history.listing import JobView
 from jobs.management import text
 from jobs.management.base import Refused, UserCommand
 from jobs.models.base import Queue
-from jobs.models.history import Status
+from jobs.models.history import PREVIEW, Status
 
 HEADERS = ("ID", "KIND", "STATUS", "DATABASE", "SIZE", "CREATED", "DURATION", "SCOPE")
 # The display name of the status "pending", which the JSON output keeps.
@@ -62,9 +62,10 @@ class Command(UserCommand):
 
 def _cells(view: JobView) -> list[str]:
     status = QUEUED if view.is_pending else view.status
+    kind = view.subject.kind
     return [
         str(view.id),
-        view.subject.kind.name,
+        PREVIEW if kind.mode == PREVIEW else kind.name,
         f"{status}, {EXPIRED}" if view.expired_at else status,
         text.printable(view.subject.name) or "-",
         text.format_size(view.size),
