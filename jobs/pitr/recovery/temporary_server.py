@@ -32,7 +32,7 @@ from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from pgbr.invocation import command
 from pgbr.postgres import locales
-from pgbr.postgres.cluster import Cluster, accepts_connections
+from pgbr.postgres.cluster import Cluster
 from pgbr.postgres.os_user import chown_tree, server_account
 from pgbr.postgres.server_tools import ServerTools, error_output
 
@@ -201,7 +201,7 @@ class TemporaryServer:
         """
         while child.returncode is None:
             self._control.check()
-            if self._reports_ready() and accepts_connections(self.run, PORT):
+            if self._reports_ready():
                 return True
             if not step():
                 self._control.wait(POLL_SECONDS)
@@ -260,7 +260,7 @@ class TemporaryServer:
         )
 
     def _reports_ready(self) -> bool:
-        """Read the state in postmaster.pid, which unlike a refused connection adds nothing to the log."""
+        """Read the state in postmaster.pid, which unlike a test connection adds no FATAL line to the log."""
         with suppress(OSError):
             return (self.data / "postmaster.pid").read_bytes().rstrip().endswith(b"\nready")
         return False
