@@ -88,6 +88,10 @@ class TransactionSearch(RequestBody):
         ge=1,
         description=f"Without `table`, {LARGE_ROWS} or more lists large transactions and reads no WAL.",
     )
+    only: list[Literal["deleted", "updated", "inserted"]] = Field(
+        [], max_length=3, description="Only transactions that made one of these kinds of change."
+    )
+    fold: bool = Field(False, description="Return each run of similar transactions as one item.")
     limit: int = Field(search.DEFAULT_LIMIT, ge=1, le=1000, description="The maximum number of items.")
     private_key: str | None = Field(None, max_length=MAX_KEY_CHARS, description="The key of encrypted WAL.")
 
@@ -231,10 +235,10 @@ def search_transactions(request: HttpRequest, name: str, body: TransactionSearch
     with value_of("private_key"):
         keys = parse_private_keys(body.private_key or "")
     since, until = read_time("since", body.since), read_time("until", body.until)
-    query = search.Query(since, until, body.table, body.min_rows, body.limit, keys)
+    query = search.Query(since, until, body.table, body.min_rows, body.limit, keys, body.only, body.fold)
     with interactive_call(caller(request), "The search") as control:
         found = search.list_transactions(server, query, control)
-    items = [each.as_dict() for each in found.transactions]
+    items = [each.as_dict() for each in found.runs]
     return JsonResponse({"items": items, "complete": not found.has_more, "notices": found.notices})
 
 

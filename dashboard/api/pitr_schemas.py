@@ -166,6 +166,11 @@ class DroppedColumn(BaseModel):
     at: Time = Field(description="The value for a repair's `at`: just before the drop.")
 
 
+class RewrittenTable(BaseModel):
+    table: str
+    at: Time = Field(description="The value for a repair's `at`: just before the rewrite.")
+
+
 class Transaction(BaseModel):
     """A committed transaction, as `list_transactions --json` prints it."""
 
@@ -176,10 +181,26 @@ class Transaction(BaseModel):
     exact: bool = Field(description="If false, it may have changed more rows and tables.")
     by_pgbr: bool = Field(description="It was a repair, a table restore or an Undo.")
     dropped_columns: list[DroppedColumn] = Field([], description="Present only if it dropped columns.")
+    rewritten_tables: list[RewrittenTable] = Field(
+        [], description="Present only if ALTER TABLE rewrote tables, as it does to change a column's type."
+    )
+    truncated_tables: list[str] = Field([], description="Only in a search, if it truncated tables.")
+
+
+class TransactionRun(BaseModel):
+    """Similar transactions, which a search returns only with `fold`."""
+
+    ids: list[str] = Field(description="Oldest first.")
+    first_time: Time
+    last_time: Time
+    database: str | None
+    tables: list[TableChanges] = Field(description="The totals.")
+    complete: bool = Field(description="If false, the run may have further transactions.")
+    burst: bool = Field(description="It ran among slower writes of the same shape, and may include some.")
 
 
 class FoundTransactions(BaseModel):
-    items: list[Transaction] = Field(description="The newest ones that match, newest first.")
+    items: list[Transaction | TransactionRun] = Field(description="The newest ones that match, newest first.")
     complete: bool = Field(description="If false, more than `limit` match.")
     notices: list[str] = Field(description="The period that was searched, and what may be missing.")
 

@@ -105,7 +105,7 @@ def transactions_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase
     """List the large transactions, or the result of a search, which is posted because it may have a key."""
     server = load_server(server_id)
     form = SearchForm(request, server, request.POST if request.method == "POST" else None)
-    listing = form.search() if form.is_bound else list_transactions(server, Query(), wait=False)
+    listing = form.search() if form.is_bound else list_transactions(server, Query(fold=True), wait=False)
     return render_site_page(
         request,
         "pitr/transactions.html",
@@ -117,7 +117,7 @@ def transactions_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase
         forms={"search": form},
         listing=listing,
         notices=listing and list(map(formats.localize_timestamps, listing.notices)),
-        transactions=listing and transaction_rows(server, chains_of(server), listing.transactions),
+        transactions=listing and transaction_rows(server, chains_of(server), listing.runs),
     )
 
 

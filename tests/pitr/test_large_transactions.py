@@ -154,7 +154,7 @@ def test_server_page_keeps_an_accident_and_a_dropped_column_in_view_among_later_
     assert re.search(r"window-transaction[^>]*><title>deleted 1,204 rows from orders", page)
     assert len(links(page, "Revert")) < 20
     everything = client.get(reverse("pitr-transactions", args=[server.pk])).content.decode()
-    assert len(links(everything, "Revert")) == 101
+    assert len(links(everything, "Revert")) == 102
     refused = client.post(reverse("pitr-transactions", args=[server.pk]), {"table": "nothing"})
     assert (refused.status_code, b"knows no table" in refused.content) == (400, True)
 

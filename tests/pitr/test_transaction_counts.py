@@ -194,10 +194,15 @@ def test_tables_keep_their_names_when_their_files_are_replaced_before_indexing(w
         "DELETE FROM orders WHERE id <= 100",
         "VACUUM FULL orders",
         "DELETE FROM orders WHERE id <= 201",
-        "ALTER TABLE orders ALTER id TYPE bigint",  # This copies every row, but changes none.
+        "ALTER TABLE orders ALTER id TYPE bigint",  # The copied rows do not count as inserts.
         "TRUNCATE orders; INSERT INTO orders SELECT generate_series(1, 102)",
         "DROP TABLE orders",
-    ) == ["deleted 100 rows from orders", "deleted 101 rows from orders", "inserted 102 rows into orders"]
+    ) == [
+        "deleted 100 rows from orders",
+        "deleted 101 rows from orders",
+        "rewrote orders with ALTER TABLE",
+        "inserted 102 rows into orders",
+    ]
 
 
 def test_transaction_that_began_before_the_wal_that_was_read_is_not_exact(watched):

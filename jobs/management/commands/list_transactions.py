@@ -2,21 +2,31 @@
 
 from __future__ import annotations
 
+import shlex
+from argparse import BooleanOptionalAction
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from datetime import UTC
 from typing import Any
 
 from django.core.management.base import CommandParser
 
 from jobs.crypto.age import parse_private_keys
 from jobs.management.arguments import read_keys, read_moment
-from jobs.management.base import UserCommand
+from jobs.management.base import Refused, UserCommand
 from jobs.management.text import format_table, format_time, printable
+from jobs.models import PitrServer
 from jobs.orders.repair import bring_back_options
 from jobs.pitr.large_transactions import LARGE_ROWS
+from jobs.pitr.recovery import times
 from jobs.pitr.servers import find_server
-from jobs.pitr.transactions.search import DEFAULT_LIMIT, Query, list_transactions
-from jobs.pitr.transactions.summary import Transaction
+from jobs.pitr.transactions.runs import TransactionRun
+from jobs.pitr.transactions.search import DEFAULT_LIMIT, MAX_LIMIT, Query, list_transactions
+from jobs.pitr.transactions.summary import DEFINITIONS_STAY, REWRITE_REMEDY, VERBS, Transaction, TransactionId
+from jobs.repair.backup.selection import name_argument
 
 HEADERS = ("ID", "TIME", "DATABASE", "CHANGES")
+IDS_PER_ARGUMENT = 1000  # Linux limits one argument to 128 KiB.
 
 
 class Command(UserCommand):
@@ -39,11 +49,26 @@ class Command(UserCommand):
             help=f"list only those that changed at least N rows; below {LARGE_ROWS}, this searches the WAL",
         )
         parser.add_argument(
+            "--only",
+            action="append",
+            choices=list(VERBS),
+            help="list only those that made this kind of change (repeatable)",
+        )
+        parser.add_argument(
+            "--fold",
+            action=BooleanOptionalAction,
+            help="show each run of similar transactions as one line (default: yes, except with --json)",
+        )
+        parser.add_argument("--run", metavar="ID", help="list the run that contains this transaction")
+        parser.add_argument(
+            "--ids", action="store_true", help="with --run, print only the options for enqueue_repair"
+        )
+        parser.add_argument(
             "--limit",
             type=int,
             default=DEFAULT_LIMIT,
             metavar="N",
-            help=f"list at most this many (default: {DEFAULT_LIMIT})",
+            help=f"list at most this many lines (default: {DEFAULT_LIMIT})",
         )
         parser.add_argument(
             "--key-file", metavar="PATH", help="the private key to search encrypted WAL (- for stdin)"
@@ -57,24 +82,79 @@ class Command(UserCommand):
             for name in ("since", "until")
         )
         keys = parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else []
-        query = Query(since, until, options["table"], options["min_rows"], options["limit"], keys)
-        listing = list_transactions(server, query)
-        if options["json"]:
-            for transaction in listing.transactions:
-                self.print_json(transaction.as_dict())
-        elif listing.transactions:
-            self.print_lines(format_table(HEADERS, list(map(_row, listing.transactions))))
-        else:
-            self.print_line("No transactions were found.")
+        if options["ids"] and (options["json"] or not options["run"]):
+            raise Refused("--ids needs --run, and cannot be combined with --json.")
+        query = Query(
+            since, until, options["table"], options["min_rows"], options["limit"], keys, options["only"] or ()
+        )
+        if options["run"]:
+            self._open_run(server, query, options)
+            return
+        fold = not options["json"] if options["fold"] is None else options["fold"]
+        listing = list_transactions(server, replace(query, fold=fold))
+        self._print_runs(listing.runs, options)
         for notice in listing.notices:
             self.print_notice(printable(notice))
         if not (query.needs_wal or options["json"]):
             self.print_notice("Only large transactions are listed. Find others with --table or --min-rows 1.")
 
+    def _open_run(self, server: PitrServer, query: Query, options: Mapping[str, Any]) -> None:
+        wanted = TransactionId.parse(options["run"])
+        listing = list_transactions(server, replace(query, fold=True, limit=MAX_LIMIT))
+        for run in listing.runs:
+            if any(each.id == wanted for each in run.transactions):
+                break
+        else:
+            raise Refused(
+                f"This search does not find {wanted}. Use the options of the search that listed it."
+            )
+        if options["ids"]:
+            ids = [str(each.id) for each in run.transactions]
+            for start in range(0, len(ids), IDS_PER_ARGUMENT):
+                self.print_line(f"--transaction={','.join(ids[start : start + IDS_PER_ARGUMENT])}")
+        else:
+            self._print_runs([TransactionRun([each]) for each in reversed(run.transactions)], options)
+        for notice in (*listing.notices, *run.warnings):
+            self.print_notice(printable(notice))
 
-def _row(transaction: Transaction) -> tuple[str, ...]:
-    changes = transaction.summary
-    for options in bring_back_options(transaction):
-        changes += f" (bring back with {options})"
-    database = printable(transaction.database_name or "-")
-    return str(transaction.id), format_time(transaction.time), database, printable(changes)
+    def _print_runs(self, runs: list[TransactionRun], options: Mapping[str, Any]) -> None:
+        if options["json"]:
+            for run in runs:
+                self.print_json(run.as_dict())
+            return
+        if not runs:
+            self.print_line("No transactions were found.")
+            return
+        head, *lines = format_table(HEADERS, list(map(_row, runs)))
+        self.print_line(head)
+        for line, run in zip(lines, runs, strict=True):
+            self.print_line(line)
+            for note in (*run.warnings, *_advice(run.first)):
+                self.print_line(f"    {printable(note)}")
+        if not all(run.is_single for run in runs):
+            self.print_notice(
+                "To list a run's transactions, repeat this command with `--run ID`. Add `--ids` to print "
+                "them as the options with which enqueue_repair reverts them."
+            )
+
+
+def _row(run: TransactionRun) -> tuple[str, ...]:
+    first = run.first
+    if run.is_single:
+        changes = first.summary
+        for options in bring_back_options(first):
+            changes += f" (bring back with {options})"
+    else:
+        start, end = (f"{each.time.astimezone(UTC):%H:%M:%S}" for each in (first, run.last))
+        changes = f"{len(run.transactions):,} transactions, {start} to {end}: {run.summary}"
+    database = printable(first.database_name or "-")
+    return str(run.last.id), format_time(run.last.time), database, printable(changes)
+
+
+def _advice(transaction: Transaction) -> Iterator[str]:
+    for table in transaction.rewritten:
+        at = shlex.quote(times.format_time(transaction.just_before))
+        name = name_argument(*filter(None, (table.schema, table.table)))
+        yield f"{REWRITE_REMEDY} with `--at {at} --table {name} --column NAME`."
+    if transaction.dropped_columns or (transaction.rewritten and transaction.rows):
+        yield DEFINITIONS_STAY

@@ -38,6 +38,7 @@ class RowChanges:
 
     `xids` has its own ID first, then those of the savepoints that it kept. `invalidated` has the OIDs of the
     relations whose definition changed. Unless `is_exact`, it may have begun before the WAL that was read.
+    `rewritten` has the OIDs of the tables whose rows ALTER TABLE copied, once the caller has found them.
     """
 
     xids: list[int]
@@ -47,6 +48,7 @@ class RowChanges:
     invalidated: set[int]
     database_oid: int = 0
     files: dict[int, Counter[str]] = field(default_factory=dict)
+    rewritten: set[int] = field(default_factory=set)
 
 
 @dataclass

@@ -117,7 +117,7 @@ class TransactionFinder:
 
 
 def _is_large(transaction: Transaction) -> bool:
-    return bool(transaction.dropped_columns) or transaction.changed_most or transaction.rows >= LARGE_ROWS
+    return bool(transaction.altered_tables) or transaction.changed_most or transaction.rows >= LARGE_ROWS
 
 
 def _lost(rows: Counter[str]) -> int:

@@ -14,7 +14,7 @@ from jobs.models.pitr import PitrServer
 from jobs.pgtools.undo_names import NAME, TABLE_NAME
 from jobs.pgtools.wal.indexer import RangeIndex
 from jobs.pgtools.wal.row_counts import RowChanges
-from jobs.pgtools.wal.tables import ORDINARY, REWRITE_NAME, UNKNOWN, UNLOGGED
+from jobs.pgtools.wal.tables import ORDINARY, PARTITIONED, REWRITE_NAME, UNKNOWN, UNLOGGED
 from jobs.pgtools.wal.transactions import SchemaChange
 from jobs.pitr.names import DatabaseNames
 from jobs.pitr.points import restore_periods
@@ -72,6 +72,13 @@ class Namer:
             if column.dropped_by and column.dropped_by in changes.xids and not self._is_own(oid)
         ]
 
+    def rewritten_tables(self, changes: RowChanges) -> list[TableCounts]:
+        if not changes.rewritten or self._is_loading(changes):
+            return []
+        roots = {self.root_of(oid) for oid in changes.rewritten & self.known.tables.keys()}
+        tables = [oid for oid in sorted(roots) if self.known.tables[oid].kind in (ORDINARY, PARTITIONED)]
+        return [TableCounts(*self.name_of(oid)) for oid in tables if not self._is_own(oid)]
+
     def describe(
         self,
         timeline: int,
@@ -96,6 +103,7 @@ class Namer:
             tuple(columns[:MAX_LISTED]),
             changes.is_exact and max(len(tables), len(columns)) <= MAX_LISTED,
             by_pgbr,
+            tuple(self.rewritten_tables(changes)[:MAX_LISTED]),
         )
 
     def _is_by_pgbr(self, changes: RowChanges) -> bool:
@@ -135,12 +143,16 @@ class Namer:
 
 
 def user_changes(index: RangeIndex) -> list[RowChanges]:
-    """Return a range's transactions, without the rows that ALTER TABLE copied into a new file."""
+    """Return a range's transactions, with the rows that ALTER TABLE copied as a rewrite and not as inserts.
+
+    VACUUM FULL and CLUSTER log whole pages instead of rows, so they do not count as rewrites.
+    """
     created = {each.lsn: each.new_relations for each in index.events if isinstance(each, SchemaChange)}
     for changes in index.transactions:
         for oid, relation in created.get(changes.lsn, {}).items():
-            if REWRITE_NAME.fullmatch(relation.name):
-                changes.files.get(oid, Counter()).pop("inserted", 0)
+            if copy := REWRITE_NAME.fullmatch(relation.name):
+                if changes.files.get(oid, Counter()).pop("inserted", 0):
+                    changes.rewritten.add(int(copy[1]))
                 if not changes.files.get(oid):
                     changes.files.pop(oid, None)
     return index.transactions

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
@@ -16,14 +16,23 @@ from django.utils import timezone
 
 from jobs.db.sql import sanitize_text
 from jobs.errors import InvalidValue, NotFound
-from jobs.models.pitr import CatalogNames, LargeTransaction, PitrServer, WalFile
+from jobs.models.pitr import CatalogNames, LargeTransaction, PitrServer, PointKind, WalFile
 from jobs.pgtools.wal.tables import MAX_FILES
 from jobs.pitr.large_transactions import LARGE_ROWS, MAX_PER_HOUR, large_transactions
+from jobs.pitr.own_points import user_points
 from jobs.pitr.recovery.latest import wait_until_stored
 from jobs.pitr.recovery.times import format_time
 from jobs.pitr.transactions.naming import Namer
+from jobs.pitr.transactions.runs import TransactionRun, fold
 from jobs.pitr.transactions.scan import read_commits, scan_starts
-from jobs.pitr.transactions.summary import Transaction, TransactionId, qualified_name
+from jobs.pitr.transactions.summary import (
+    VERBS,
+    DroppedColumn,
+    TableCounts,
+    Transaction,
+    TransactionId,
+    qualified_name,
+)
 from jobs.pitr.wal_files import live_files
 from jobs.pitr.windows import Chain, chains_of, describe_windows, merged_windows
 from jobs.processors.control import JobControl
@@ -38,7 +47,10 @@ MAX_NAME_LENGTH = 300
 
 @dataclass(frozen=True)
 class Query:
-    """The transactions to find. With `table`, which is "name" or "schema.name", only its rows count."""
+    """The transactions to find. With `table`, which is "name" or "schema.name", only its rows count.
+
+    With `only`, which has keys of `VERBS`, only those changes count. With `fold`, `limit` counts runs.
+    """
 
     since: datetime | None = None
     until: datetime | None = None
@@ -46,6 +58,8 @@ class Query:
     min_rows: int | None = None
     limit: int = DEFAULT_LIMIT
     keys: Sequence[str] = field(default=(), repr=False)
+    only: Sequence[str] = ()
+    fold: bool = False
 
     def __post_init__(self) -> None:
         if not 1 <= self.limit <= MAX_LIMIT:
@@ -61,24 +75,62 @@ class Query:
     def needs_wal(self) -> bool:
         return bool(self.table) or (self.min_rows is not None and self.min_rows < LARGE_ROWS)
 
+    @property
+    def max_transactions(self) -> int:
+        return MAX_LIMIT if self.fold else self.limit
+
     def names(self, schema: str, table: str) -> bool:
         """Return whether this is the wanted table. Its name may be typed as it is, or as in SQL."""
         typed = self.table.replace('"', "") if '"' in self.table else self.table.lower()
         return not self.table or not {self.table, typed}.isdisjoint((table, qualified_name(schema, table)))
 
     def matches(self, transaction: Transaction) -> bool:
-        rows = sum(each.rows for each in transaction.tables if self.names(each.schema, each.table))
-        is_dropped = any(self.names(each.schema, each.table) for each in transaction.dropped_columns)
-        return max(rows, is_dropped) >= (self.min_rows or 1)
+        """Return whether it changed enough rows. A change without row counts is worth one row."""
+        verbs = set(self.only or VERBS)
+        tables = [each for each in transaction.tables if self.names(each.schema, each.table)]
+        rows: int = sum(getattr(each, verb) for each in tables for verb in verbs)
+        uncounted: list[TableCounts | DroppedColumn] = []
+        if "updated" in verbs:
+            uncounted += [*transaction.dropped_columns, *transaction.rewritten]
+        if "deleted" in verbs:
+            uncounted += transaction.truncated
+        is_altered = any(self.names(each.schema, each.table) for each in uncounted)
+        return max(rows, is_altered) >= (self.min_rows or 1)
 
 
 @dataclass(frozen=True)
 class Listing:
-    """The newest transactions that match, newest first. `notices` say what was searched or may be missing."""
+    """The newest transactions that match, newest first. `notices` say what was searched or may be missing.
 
-    transactions: list[Transaction]
+    Unless the query folds, each run is a single transaction.
+    """
+
+    runs: list[TransactionRun]
     notices: list[str]
     has_more: bool
+
+    @property
+    def transactions(self) -> list[Transaction]:
+        return [each for run in self.runs for each in reversed(run.transactions)]
+
+
+class _Truncations:
+    """The tables that a server's transactions truncated in a period, according to its recovery points."""
+
+    def __init__(self, server: PitrServer, since: datetime | None, until: datetime | None) -> None:
+        points = user_points(server).filter(kind=PointKind.TRUNCATE).exclude(table_name="")
+        if since:
+            points = points.filter(time__gte=since)
+        if until:
+            points = points.filter(time__lte=until)
+        self._tables = defaultdict(list)
+        rows = points.values_list("timeline", "stop_lsn", "schema_name", "table_name")
+        for timeline, lsn, schema, table in rows:
+            self._tables[timeline, lsn].append(TableCounts(schema, table))
+
+    def add_to(self, transaction: Transaction) -> Transaction:
+        tables = self._tables.get((transaction.id.timeline, transaction.id.commit_lsn))
+        return replace(transaction, truncated=tuple(tables)) if tables else transaction
 
 
 def list_transactions(
@@ -100,13 +152,27 @@ def list_transactions(
         notices += crowded_hours(server, query)
     # A stored transaction has the names of its time, even if its tables were dropped since.
     rows = stored_in(server, query).order_by("-time", "-commit_lsn").iterator()
-    for each in islice(filter(query.matches, map(Transaction.from_row, rows)), query.limit + 1):
+    stored = map(_Truncations(server, query.since, query.until).add_to, map(Transaction.from_row, rows))
+    for each in islice(filter(query.matches, stored), query.max_transactions + 1):
         if each.is_exact or each.id not in found:
             found[each.id] = each
     newest = sorted(found.values(), key=lambda each: (each.time, each.id.commit_lsn), reverse=True)
-    if has_more := len(newest) > query.limit:
-        notices.append(f"Only the newest {query.limit:,} are listed. End the period earlier for older ones.")
-    return Listing(newest[: query.limit], notices, has_more)
+    return _listing(newest, query, notices)
+
+
+def _listing(newest: list[Transaction], query: Query, notices: list[str]) -> Listing:
+    """Fold the matches if the query asks for it, and apply its limit."""
+    kept = newest[: query.max_transactions]
+    has_more = len(newest) > len(kept)
+    if query.fold:
+        runs = fold(kept, kept[-1].time if has_more else query.since, query.until)
+    else:
+        runs = [TransactionRun([each]) for each in kept]
+    listed = runs[: query.limit]
+    if has_more := has_more or len(runs) > len(listed):
+        count = sum(len(run.transactions) for run in listed)
+        notices = [*notices, f"Only the newest {count:,} are listed. End the period earlier for older ones."]
+    return Listing(listed, notices, has_more)
 
 
 def stored_in(server: PitrServer, query: Query) -> QuerySet[LargeTransaction]:
@@ -133,7 +199,11 @@ def find_transaction(server: PitrServer, public_id: str, keys: Sequence[str] = (
 
     Raise `NotFound`, another `ServiceError`, or the errors of `read_commits` if it is not a large one.
     """
-    wanted = TransactionId.parse(public_id)
+    found = _read_transaction(server, TransactionId.parse(public_id), keys)
+    return _Truncations(server, found.time, found.time).add_to(found)
+
+
+def _read_transaction(server: PitrServer, wanted: TransactionId, keys: Sequence[str]) -> Transaction:
     lsn = wanted.commit_lsn
     if row := large_transactions(server).filter(**vars(wanted)).first():
         return Transaction.from_row(row)
@@ -166,6 +236,7 @@ class _Search:
         self._windows = merged_windows(self._chains)
         self._until = query.until or max([timezone.now(), *(each.end for each in self._windows)])
         self._since = query.since or self._default_start()
+        self._truncations = _Truncations(server, self._since, self._until)
         self._unnamed: set[str] = set()  # databases
         self.query = replace(query, since=self._since)
         self.notices = [f"Searched the WAL from {format_time(self._since)} to {format_time(self._until)}."]
@@ -238,7 +309,7 @@ class _Search:
 
     def _read(self, chain: Chain, start: int, end: int, *, is_last: bool) -> deque[Transaction] | None:
         """Return the newest matches, or None if a transaction began before `start` and can be read again."""
-        found: deque[Transaction] = deque(maxlen=self.query.limit + 1)
+        found: deque[Transaction] = deque(maxlen=self.query.max_transactions + 1)
         timeline, first, partly_read = chain.run.timeline, _own_start(chain), 0
         with closing(
             read_commits(self._server, timeline, start, end, self.query.keys, self._control)
@@ -252,7 +323,8 @@ class _Search:
                 namer = self._namer(changes.database_oid)
                 if changes.files and not namer.known.is_complete:
                     self._unnamed.add(namer.database_name or f"the database with OID {namer.database_oid}")
-                if self.query.matches(transaction := namer.describe(timeline, changes)):
+                transaction = self._truncations.add_to(namer.describe(timeline, changes))
+                if self.query.matches(transaction):
                     found.append(transaction)
         if partly_read:
             self.notices.append(

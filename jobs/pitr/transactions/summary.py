@@ -15,6 +15,8 @@ from pgbr.invocation import command
 PUBLIC_ID = re.compile(r"(\d{1,9})-([0-9A-F]{1,15})-(\d{1,10})", re.ASCII | re.IGNORECASE)
 VERBS = {"deleted": "from", "updated": "in", "inserted": "into"}
 NAMED_TABLES = 3  # for each verb of a summary
+REWRITE_REMEDY = "If a column's new type lost data, change the type back, then repair the column"
+DEFINITIONS_STAY = "A revert takes back only changes to rows. Definitions stay as they are."
 
 
 @dataclass(frozen=True)
@@ -84,6 +86,9 @@ class Transaction:
     """A committed transaction. Unless `is_exact`, it may have changed more than `tables` says.
 
     `by_pgbr` says that it was a repair, a table restore or an Undo, which all write to an undo table.
+    `rewritten` has the tables that ALTER TABLE copied, as it does to change a column's type. They have no
+    counts, which tells them from the others in a stored row's `tables`. `truncated` is not stored, because
+    the recovery points have it.
     """
 
     id: TransactionId
@@ -94,18 +99,22 @@ class Transaction:
     dropped_columns: tuple[DroppedColumn, ...] = ()
     is_exact: bool = True
     by_pgbr: bool = False
+    rewritten: tuple[TableCounts, ...] = ()
+    truncated: tuple[TableCounts, ...] = ()
 
     @classmethod
     def from_row(cls, row: LargeTransaction) -> Transaction:
+        tables = [TableCounts(**each) for each in row.tables]
         return cls(
             TransactionId(row.timeline, row.commit_lsn, row.xid),
             row.time,
             row.database_oid,
             row.database_name,
-            tuple(TableCounts(**each) for each in row.tables),
+            tuple(each for each in tables if each.rows),
             tuple(DroppedColumn(**each) for each in row.dropped_columns),
             row.is_exact,
             row.by_pgbr,
+            tuple(each for each in tables if not each.rows),
         )
 
     def to_row(self, server: PitrServer) -> LargeTransaction:
@@ -115,7 +124,7 @@ class Transaction:
             time=self.time,
             database_oid=self.database_oid,
             database_name=self.database_name,
-            tables=[asdict(each) for each in self.tables],
+            tables=[asdict(each) for each in (*self.tables, *self.rewritten)],
             dropped_columns=[asdict(each) for each in self.dropped_columns],
             is_exact=self.is_exact,
             by_pgbr=self.by_pgbr,
@@ -129,6 +138,11 @@ class Transaction:
         return sum(each.rows for each in self.tables)
 
     @property
+    def altered_tables(self) -> list[TableCounts | DroppedColumn]:
+        """The changes that have no row counts: dropped columns, and rewritten or truncated tables."""
+        return [*self.dropped_columns, *self.rewritten, *self.truncated]
+
+    @property
     def changed_most(self) -> bool:
         return any(each.most for each in self.tables)
 
@@ -140,8 +154,14 @@ class Transaction:
     @property
     def summary(self) -> str:
         """A phrase such as "deleted 1,204 rows from orders and 3,310 from order_items"."""
-        dropped = [f"dropped {format_names(map(str, self.dropped_columns))}"] if self.dropped_columns else []
-        phrases = dropped + [phrase for verb in VERBS if (phrase := self._phrase(verb))]
+        phrases = []
+        if self.dropped_columns:
+            phrases.append(f"dropped {format_names(map(str, self.dropped_columns))}")
+        if self.rewritten:
+            phrases.append(f"rewrote {format_names(map(_short_name, self.rewritten))} with ALTER TABLE")
+        if self.truncated:
+            phrases.append(f"truncated {format_names(map(_short_name, self.truncated))}")
+        phrases += [phrase for verb in VERBS if (phrase := self._phrase(verb))]
         text = "; ".join(phrases) or "changed no rows of a known table"
         return f"a pgbr job {text}" if self.by_pgbr else text
 
@@ -166,6 +186,13 @@ class Transaction:
             {"table": each.table_name, "column": each.column or None, "at": self.just_before.isoformat()}
             for each in self.dropped_columns
         ]
+        optional = {
+            "dropped_columns": columns,
+            "rewritten_tables": [
+                {"table": each.name, "at": self.just_before.isoformat()} for each in self.rewritten
+            ],
+            "truncated_tables": [each.name for each in self.truncated],
+        }
         return {
             "id": str(self.id),
             "time": self.time.isoformat(),
@@ -173,7 +200,7 @@ class Transaction:
             "tables": tables,
             "exact": self.is_exact,
             "by_pgbr": self.by_pgbr,
-            **({"dropped_columns": columns} if columns else {}),
+            **{key: value for key, value in optional.items() if value},
         }
 
 
