@@ -27,6 +27,7 @@ from jobs.errors import Forbidden
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, QueuedJob, TimelineLine
 from jobs.models.history import BASE_BACKUPS, MigrationJob, RestoreJob, Status
 from jobs.models.queue import IN_QUEUE
+from jobs.models.repair import DeletedRepair
 from jobs.models.scope_queries import is_full
 from jobs.models.storage import CopyState
 from jobs.roles import Role, person_of, require_role
@@ -291,6 +292,8 @@ def _delete_history(rows: QuerySet[Any], by: User) -> None:
     deletable = _exclude_blocked(rows, _restore_blockers(), DeletionPreview())
     owners = list(deletable.order_by().values_list("user_id").annotate(count=Count("id")))
     delete_in_batches(TimelineLine.objects.filter(job_id__in=deletable.order_by().values("pk")))
+    if rows.model is RestoreJob:
+        DeletedRepair.remember(deletable)
     delete_in_batches(deletable)
     for owner_id, count in owners:
         kind = str(rows.model._meta.verbose_name_plural)

@@ -37,7 +37,7 @@ from jobs.models.pitr import (
     WalTimeline,
 )
 from jobs.models.queue import QueuedJob
-from jobs.models.repair import RepairChunk
+from jobs.models.repair import DeletedRepair, RepairChunk
 from jobs.models.second_factor import SecondFactor
 from jobs.models.storage import BackupCopy, Storage, Upload, UsageSample
 from jobs.models.team import Membership, Team
@@ -51,6 +51,7 @@ __all__ = [
     "BaseBackup",
     "CatalogNames",
     "Database",
+    "DeletedRepair",
     "HistoryRow",
     "IdempotencyKey",
     "IncrementalBasis",

@@ -1,10 +1,14 @@
-"""The row values of repairs, which are encrypted and deleted within a day."""
+"""The row values of repairs, which are encrypted and deleted within a day, and deleted repairs."""
 
 from __future__ import annotations
 
 from django.db import models
+from django.db.models import QuerySet
 
-from jobs.models.history import RestoreJob
+from jobs.models.database import Database
+from jobs.models.history import REPAIR, RestoreJob, Status
+
+KEPT = ("id", "database_id", "target_name", "repair", "recovery", "completed_at", "undone_at")
 
 
 class RepairChunk(models.Model):
@@ -24,3 +28,32 @@ class RepairChunk(models.Model):
 
     def __str__(self) -> str:
         return f"{self.part} of job {self.job_id}"
+
+
+class DeletedRepair(models.Model):
+    """What a deleted job has repaired, so that it is not repeated. See `jobs.restore.rows.repeats`."""
+
+    id = models.UUIDField(primary_key=True)  # the job's
+    # PostgreSQL itself cascades the delete, so that it also applies to raw SQL.
+    database = models.ForeignKey(Database, on_delete=models.DO_NOTHING, related_name="+")
+    target_name = models.TextField()
+    repair = models.JSONField()
+    recovery = models.JSONField(null=True)
+    completed_at = models.DateTimeField(null=True)
+    undone_at = models.DateTimeField(null=True)
+
+    class Meta:
+        db_table = "deleted_repairs"
+
+    def __str__(self) -> str:
+        return f"deleted repair {self.id}"
+
+    @staticmethod
+    def remember(jobs: QuerySet[RestoreJob]) -> None:
+        """Record the repairs among `jobs`, which are about to be deleted."""
+        repairs = jobs.filter(mode=REPAIR, status=Status.COMPLETED).exclude(database=None)
+        records = [DeletedRepair(**each) for each in repairs.values(*KEPT)]
+        DeletedRepair.objects.bulk_create(records, ignore_conflicts=True)
+
+    def as_job(self) -> RestoreJob:
+        return RestoreJob(**{name: getattr(self, name) for name in KEPT})

@@ -24,7 +24,7 @@ from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.databases.metadata_database import run_directly
 from jobs.errors import Conflict, NotFound, ServiceError
 from jobs.kinds import REFRESH
-from jobs.models import MigrationJob, QueuedJob, RestoreJob
+from jobs.models import DeletedRepair, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.history import REPAIR
 from jobs.models.queue import IN_QUEUE
 from jobs.pgtools.connection.conninfo import Conninfo
@@ -246,6 +246,7 @@ def delete_job(row: TargetJob, *, by: User) -> None:
             "server is reachable. Delete the job after that."
         )
     record_action(by, "delete", row, target=row.target_name)
+    DeletedRepair.remember(RestoreJob.objects.filter(id=row.id))
     row.delete()
 
 

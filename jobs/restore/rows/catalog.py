@@ -21,11 +21,20 @@ SOURCE = "CASE {0}.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || {0}.oid::regclas
 SCOPE = "COALESCE(pg_get_partition_constraintdef({}), 'true')"
 ROOT = "COALESCE(pg_partition_root({0}), {0})::oid"
 ENFORCED = "to_jsonb(k) ->> 'conenforced' IS DISTINCT FROM 'false'"  # a column of PostgreSQL 18
+# The type of the column a, followed by the base type of each domain.
+TYPE_CHAIN = """
+WITH RECURSIVE chain (oid, typmod, depth) AS (
+    SELECT a.atttypid, a.atttypmod, 0
+    UNION ALL SELECT typbasetype, typtypmod, depth + 1 FROM chain JOIN pg_type USING (oid)
+    WHERE typtype = 'd')
+"""
 COLUMNS = f"""
 SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), a.attnum, {COLLATE.format("a.attcollation")},
     CASE a.attgenerated WHEN '' THEN '' ELSE pg_get_expr(d.adbin, d.adrelid) END, a.attidentity = 'a',
     t.typnamespace = 'pg_catalog'::regnamespace, a.attnotnull,
-    a.atthasdef OR a.attidentity <> '' OR t.typdefaultbin IS NOT NULL
+    a.atthasdef OR a.attidentity <> '' OR t.typdefaultbin IS NOT NULL,
+    ({TYPE_CHAIN} SELECT format_type(oid, typmod) FROM chain ORDER BY depth DESC LIMIT 1),
+    COALESCE(a.attmissingval::text, '')
 FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
 LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
 WHERE a.attrelid = %s AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum
@@ -63,6 +72,15 @@ AND (k.conrelid = %(oid)s OR pg_partition_root(k.conrelid) = %(oid)s::oid AND k.
 UNION ALL
 SELECT attname || ' NOT NULL', format('num_nulls(%%I) = 0', attname), 'true', ARRAY[attname::text]
 FROM pg_attribute WHERE attrelid = %(oid)s AND attnum > 0 AND attnotnull
+UNION ALL
+SELECT d.name, format('(SELECT %%s FROM (SELECT %%I AS value) AS domain)', d.expression, attname), 'true',
+    ARRAY[attname::text]
+FROM pg_attribute a, LATERAL ({TYPE_CHAIN}
+    SELECT conname::text, pg_get_expr(conbin, 0) FROM chain JOIN pg_constraint ON contypid = chain.oid
+    WHERE contype = 'c'
+    UNION ALL SELECT typname || ' NOT NULL', 'num_nulls(value) = 0' FROM chain JOIN pg_type USING (oid)
+    WHERE typnotnull) AS d (name, expression)
+WHERE attrelid = %(oid)s AND attnum > 0 AND NOT attisdropped
 """
 FOREIGN_KEYS = f"""
 SELECT k.conname::text, {foreign_keys.OPERATORS.format("conpfeqop")},
@@ -80,7 +98,11 @@ AND ARRAY[{ROOT.format("c.oid")}, {ROOT.format("p.oid")}] && %s::oid[] ORDER BY 
 
 @dataclass(frozen=True)
 class Column:
-    """`collate` is a COLLATE clause with a leading space, or "". `generated` is its expression, or ""."""
+    """`collate` is a COLLATE clause with a leading space, or "". `generated` is its expression, or "".
+
+    `base_type` is `type` without its domains. `first_value` is "", or the text of an array with the value
+    that the existing rows got when the column was added.
+    """
 
     name: str
     type: str
@@ -91,6 +113,8 @@ class Column:
     built_in: bool = False
     not_null: bool = False
     has_default: bool = False
+    base_type: str = ""
+    first_value: str = ""
 
 
 @dataclass(frozen=True)

@@ -4,6 +4,9 @@ Each table has two files in COPY's text format, written under `TEXT_SETTINGS`. A
 followed by the values of `TableChanges.columns`. The file "old" has the rows to bring back, and "new" has the
 rows that replaced them. A number in both files is an updated row, one only in "old" a deleted row, and one
 only in "new" an inserted row. A missing file has no rows.
+
+A third file, "mixed", can list the numbers of rows that were also changed on purpose between the two sides.
+These are conflicts, and may be in neither of the other files.
 """
 
 from __future__ import annotations
@@ -17,7 +20,9 @@ from jobs.pgtools.archive.relations import RelationKey
 from jobs.restore.tables.journal import SequencePosition
 
 Side = Literal["old", "new"]
+Part = Side | Literal["mixed"]
 SIDES: tuple[Side, ...] = ("old", "new")
+PARTS: tuple[Part, ...] = (*SIDES, "mixed")
 DESCRIPTION_FILE = "changes.json"
 TEXT_SETTINGS = """
 SET search_path = ''; SET row_security = off; SET extra_float_digits = 3; SET DateStyle = ISO;
@@ -52,9 +57,10 @@ class DroppedColumn:
 class TableChanges:
     """The description of one table's files. The rows of a partition belong to the root of its tree.
 
-    With `whole_rows`, the live table must have exactly `columns`. Otherwise they include its key, and other
-    columns keep their values or get their defaults. If `oid` is set, it identifies the table instead of
-    `key`, and the partitions with the OIDs `partitions` must still be attached. `columns` includes `dropped`.
+    With `whole_rows`, `columns` are all that the table had. Otherwise they include its key. Other columns of
+    the live table keep their values or get their defaults. If `oid` is set, it identifies the table instead
+    of `key`, and the partitions with the OIDs `partitions` must still be attached. `columns` includes
+    `dropped`.
     """
 
     key: RelationKey
@@ -100,6 +106,6 @@ class Changes:
         return cls(folder, tables, values["encoding"], sequences, values["warnings"])
 
 
-def rows_file(folder: Path, index: int, side: Side) -> Path:
+def rows_file(folder: Path, index: int, side: Part) -> Path:
     """Return the path of one file of the table at `index` in `Changes.tables`."""
     return folder / f"{index}.{side}"

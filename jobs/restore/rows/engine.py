@@ -6,26 +6,28 @@ and made, so no conflict can arise in between. A preview makes the same comparis
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, replace
 from functools import partial
 
-from jobs.pgtools.errors import InvalidFlags
-from jobs.pgtools.patterns import NamePattern
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.processors.base import JobFailed
-from jobs.restore.rows import catalog, columns, summary
+from jobs.restore.rows import catalog, columns, groups, summary
 from jobs.restore.rows.catalog import Reference
+from jobs.restore.rows.cautions import cautions
 from jobs.restore.rows.changes import TEXT_SETTINGS, Changes, TableChanges
+from jobs.restore.rows.choices import stage_chosen
+from jobs.restore.rows.column_names import name_pattern
 from jobs.restore.rows.conflicts import find_conflicts
 from jobs.restore.rows.errors import ROLE_ADVICE, without_values
 from jobs.restore.rows.locks import lock_out_writers
 from jobs.restore.rows.matching import match_rows
 from jobs.restore.rows.policy import Policy
 from jobs.restore.rows.report import HasConflicts, Report
-from jobs.restore.rows.staging import Staged, file_loader, stage
+from jobs.restore.rows.staging import Staged, stage
 from jobs.restore.rows.writing import drop_undo_rows, load_undo_rows, write_rows
 from jobs.restore.tables import journal as journals
 from jobs.restore.tables import queries, sequences
@@ -33,7 +35,6 @@ from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.restore.tables.transaction import Transaction
 from jobs.restore.target.sessions import Session
-from jobs.util.text import format_names
 
 # Compiling the large generated expressions takes longer than it saves.
 SETTINGS = f"{TEXT_SETTINGS}; SET jit = off; SET work_mem = '32MB'; SET default_statistics_target = 10"
@@ -42,17 +43,29 @@ SELECT oid::bigint FROM pg_class WHERE relforcerowsecurity AND row_security_acti
 AND COALESCE(pg_partition_root(oid), oid) = ANY (%s::oid[])
 """
 KEEP_ADVICE = "To keep the later values of a column and revert the rest of those rows, use `--keep-column`."
+ADJUST_ADVICE = (
+    "If a number is a total that later writes added to, take back only the mistake's difference with "
+    "`--adjust-column {}`. If it was corrected or set on purpose, keep it."
+)
+SKIPPED = (
+    "Skipped {}. Totals that triggers derive from these rows may be wrong, and rows that refer to them "
+    "without a foreign key, such as by a path, may now point to another row."
+)
 SKIP_ADVICE = "To change only the rows without a conflict, use `--skip-conflicts`."
 
 
 def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, policy: Policy) -> Report:
     """Return what `prepare_changes` would do now, with sample rows. Raise `JobFailed` if it would refuse."""
     with without_values():
-        Transaction(session, flags, bool, isolation="REPEATABLE READ")
-        tables = _stage_files(session, changes, policy)
+        _begin(session, flags, isolation="REPEATABLE READ")
+        tables, found = stage_chosen(session, changes, policy, with_groups=True)
         _undo_schema(session, tables, "")
         with _planned(session, tables, policy) as (_, report):
-            report = _with_samples(session, tables, replace(report, warnings=changes.warnings))
+            report = _with_samples(session, tables, _with_warnings(session, tables, report, changes))
+        for staged in tables:
+            report.groups.extend(groups.count_outcomes(session, staged, found))
+            report.common_values.extend(groups.common_values(session, staged, found))
+        report.groups.sort(key=lambda group: -group.rows)
         session.execute("ROLLBACK")
     return report
 
@@ -66,20 +79,21 @@ def prepare_changes(
     `JobFailed`.
     """
     with without_values():
-        Transaction(session, flags, bool)
-        tables = _stage_files(session, changes, policy)
+        _begin(session, flags, isolation="READ COMMITTED")
+        tables, _ = stage_chosen(session, changes, policy, with_groups=False)
         journal = Journal(
             _undo_schema(session, tables, name), name, [], sequences=changes.sequences, generation=1
         )
         started = _lock(session, tables, flags)
         with _planned(session, tables, policy) as (references, report):
-            report = _refuse_conflicts(session, tables, replace(report, warnings=[*changes.warnings]), policy)
+            report = _with_warnings(session, tables, report, changes)
+            report = _refuse_conflicts(session, tables, report, policy, may_adjust=True)
             if not report.has_changes:
                 return report, None
             journals.create_schema(session, journal)
             kept = _write(session, tables, references, report, journal)
         report = replace(report, blocked_seconds=round(time.monotonic() - started, 3))
-        _, oid = _save(session, journal, kept, report, policy)
+        _, oid = _save(session, journal, tables, kept, report, policy)
     return report, oid
 
 
@@ -92,6 +106,8 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
     with without_values():
         session.execute(SETTINGS)
         tables = [stage(session, index, table, load) for index, table in enumerate(earlier)]
+        for staged, adjusted in zip(tables, state.get("adjusted", ()), strict=False):
+            staged.adjusted = adjusted
         started = _lock(session, tables, flags)
         positions = sequences.furthest_positions(session, journal.sequences)
         following = replace(journal, sequences=positions, generation=journal.generation + 1)
@@ -100,14 +116,14 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
         with _planned(session, tables, policy) as (references, report):
             if not report.has_changes:  # Skipping all rows must not count as an Undo.
                 policy = replace(policy, skip_conflicts=False)
-            report = _refuse_conflicts(session, tables, report, policy)
+            report = _refuse_conflicts(session, tables, report, policy, may_adjust=False)
             kept = _write(session, tables, references, report, following)
             for staged in tables if journal.is_restored else ():
                 report.warnings.extend(columns.drop_emptied(session, staged))
         drop_undo_rows(session, journal, len(earlier))
         kept = [replace(one, dropped=before.dropped) for one, before in zip(kept, earlier, strict=True)]
         report = replace(report, blocked_seconds=round(time.monotonic() - started, 3))
-        return _save(session, following, kept, report, policy)[0]
+        return _save(session, following, tables, kept, report, policy)[0]
 
 
 def journal_report(journal: Journal) -> Report:
@@ -116,24 +132,9 @@ def journal_report(journal: Journal) -> Report:
     return replace(Report.from_dict(state["report"]), warnings=state["warnings"])
 
 
-def _stage_files(session: Session, changes: Changes, policy: Policy) -> list[Staged]:
+def _begin(session: Session, flags: RestoreFlags, *, isolation: str) -> None:
+    Transaction(session, flags, stop=lambda: False, isolation=isolation)
     session.execute(SETTINGS)
-    try:
-        patterns = [NamePattern(text, 1) for text in policy.keep_tables]
-    except InvalidFlags as error:
-        raise JobFailed(str(error)) from error
-    if unused := [
-        one.text for one in patterns if not any(one.matches(*table.key) for table in changes.tables)
-    ]:
-        raise JobFailed(f"`--keep-table` matches no table of this repair: {format_names(unused)}.")
-    if unknown := set(policy.keep_columns) - {one.name for table in changes.tables for one in table.columns}:
-        raise JobFailed(f"`--keep-column` names no column of this repair: {format_names(unknown)}.")
-    load = file_loader(session, changes)
-    return [
-        stage(session, index, table, load)
-        for index, table in enumerate(changes.tables)
-        if not any(pattern.matches(*table.key) for pattern in patterns)
-    ]
 
 
 def _undo_schema(session: Session, tables: Sequence[Staged], name: str) -> str:
@@ -170,25 +171,59 @@ def _planned(
     ]
     restricted = queries.tables_by_oid(session, [oid for (oid,) in session.execute(RESTRICTED, [oids])])
     with suspended(session, restricted, FORCED_ROW_SECURITY):
-        for staged in tables:
-            match_rows(session, staged, policy.keep_columns)
+        counters = [_counters(staged, references) for staged in tables]
+        for staged, own in zip(tables, counters, strict=True):
+            match_rows(session, staged, policy.keep_columns, own)
         find_conflicts(session, tables, references)
-        yield references, summary.count_rows(session, tables)
+        report = summary.count_rows(session, tables)
+        for staged, own in zip(tables, counters, strict=True):
+            report.counters.extend(_contested(staged, own, report))
+        yield references, report
+
+
+def _counters(staged: Staged, references: Sequence[Reference]) -> list[str]:
+    """Return the columns that could be totals: the numbers that identify no row."""
+    referring = set()
+    for key in references:
+        if key.child.root == staged.live.table.oid:
+            referring.update(key.child.columns)
+    return [name for name in staged.numbers if name not in referring]
+
+
+def _contested(staged: Staged, counters: list[str], report: Report) -> list[str]:
+    """Return the counters whose conflicts adjusting might resolve, as SCHEMA.TABLE.COLUMN."""
+    clashing = set()
+    for conflict in report.conflicts:
+        if conflict.table == staged.live.name:
+            clashing.update(conflict.columns)
+    clashing -= set(staged.adjusted)
+    return [name_pattern(*staged.live.table.key, name) for name in counters if name in clashing]
+
+
+def _with_warnings(session: Session, tables: Sequence[Staged], report: Report, changes: Changes) -> Report:
+    warnings = list(changes.warnings)
+    for staged, counts in zip(tables, report.tables, strict=True):
+        warnings += cautions(session, staged, counts)
+    return replace(report, warnings=warnings)
 
 
 def _with_samples(session: Session, tables: Sequence[Staged], report: Report) -> Report:
     return replace(report, samples=[one for staged in tables for one in summary.sample_rows(session, staged)])
 
 
-def _refuse_conflicts(session: Session, tables: Sequence[Staged], report: Report, policy: Policy) -> Report:
+def _refuse_conflicts(
+    session: Session, tables: Sequence[Staged], report: Report, policy: Policy, *, may_adjust: bool
+) -> Report:
     if not report.conflicts:
         return report
     if policy.skip_conflicts:
-        skipped = f"Skipped {report.conflict_text}. Totals that triggers derive from these rows may be wrong."
+        skipped = SKIPPED.format(report.conflict_text)
         return _with_samples(session, tables, replace(report, warnings=[*report.warnings, skipped]))
     advice = SKIP_ADVICE if report.has_changes else "No other row needs a change."
     if any(conflict.columns for conflict in report.conflicts):
         advice = f"{KEEP_ADVICE} {advice}"
+    if may_adjust and report.counters:
+        advice = f"{ADJUST_ADVICE.format(shlex.quote(report.counters[0]))} {advice}"
     message = f"Nothing was changed, because of {report.conflict_text}. {advice}"
     raise HasConflicts(message, _with_samples(session, tables, report))
 
@@ -209,11 +244,17 @@ def _write(
 
 
 def _save(
-    session: Session, journal: Journal, kept: list[TableChanges], report: Report, policy: Policy
+    session: Session,
+    journal: Journal,
+    tables: Sequence[Staged],
+    kept: list[TableChanges],
+    report: Report,
+    policy: Policy,
 ) -> tuple[Journal, int]:
     state = {
         "tables": [asdict(table) for table in kept],
         "keep_columns": sorted(set(policy.keep_columns)),
+        "adjusted": [staged.adjusted for staged in tables],
         "report": report.as_dict(),
         "warnings": report.warnings,
     }

@@ -7,6 +7,7 @@ from collections.abc import Collection
 from psycopg import sql
 
 from jobs.restore.rows.catalog import as_text, same_text
+from jobs.restore.rows.column_types import adjusted_value
 from jobs.restore.rows.staging import NO_CONFLICT, Staged, column_list
 from jobs.restore.target.sessions import Session
 from jobs.util.text import quote_identifier
@@ -14,10 +15,28 @@ from jobs.util.text import quote_identifier
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
 NOTHING_TO_DO = f"pgbr_action = 'none', pgbr_conflict = NULL, pgbr_round = {NO_CONFLICT}"
+MIXED = "also changed by another transaction between the selected ones"
+# What an update does with one of its columns, as SQL. The last four are conflicts.
+LEAVE, SET, ADJUST = "'-'", "'s'", "'a'"
+CHANGED_LATER, NUMBER_IS_BACK, CANNOT_ADJUST, IDENTITY = "'c'", "'b'", "'x'", "'i'"
 
 
-def match_rows(session: Session, staged: Staged, keep_columns: Collection[str]) -> None:
-    """Complete the plan, which so far has only the rows to insert."""
+def match_rows(
+    session: Session, staged: Staged, keep_columns: Collection[str], counters: Collection[str]
+) -> None:
+    """Complete the plan, which so far has only the rows to insert.
+
+    In `counters`, a later write may have added to the mistake's value and reached the old one by chance.
+    """
+    _match(session, staged, keep_columns, counters)
+    session.execute(f"""
+        UPDATE {staged.plan} SET pgbr_conflict = '{MIXED}', pgbr_round = 0, pgbr_columns = NULL
+        WHERE pgbr_n IN (TABLE {staged.mixed}) AND pgbr_action <> 'none'""")
+
+
+def _match(
+    session: Session, staged: Staged, keep_columns: Collection[str], counters: Collection[str]
+) -> None:
     live = staged.live
     if staged.has_inserts and live.key:
         session.execute(f"""
@@ -26,7 +45,7 @@ def match_rows(session: Session, staged: Staged, keep_columns: Collection[str]) 
             AND NOT EXISTS (SELECT FROM {staged.new} n WHERE {live.same_key("n", "p")})""")
     if not (staged.changed or staged.has_deletes):
         return
-    session.execute(_updates_and_deletes(staged, keep_columns))
+    session.execute(_updates_and_deletes(staged, keep_columns, counters))
     session.execute(f"ANALYZE {staged.plan}")
     if staged.updates_any(live.key):
         reverted = " AND ".join(
@@ -40,32 +59,17 @@ def match_rows(session: Session, staged: Staged, keep_columns: Collection[str]) 
             AND NOT EXISTS (SELECT FROM {staged.new} x WHERE {live.same_key("x", "o")})""")
 
 
-def _updates_and_deletes(staged: Staged, keep_columns: Collection[str]) -> str:
+def _updates_and_deletes(staged: Staged, keep_columns: Collection[str], counters: Collection[str]) -> str:
     """Return the statement that plans an action for each new row (n), from its old (o) and live (l) form.
 
-    Each changed column of an update gets a state: s to set it, c for a conflict, i for an identity column
-    that cannot be set, or - to leave it.
+    The array `s.states` has the state of each column in `staged.changed`.
     """
-    fixed = {column.name for column in staged.columns if column.always_identity}
     states = ", ".join(
-        f"""CASE WHEN o.pgbr_n IS NULL OR l.pgbr_tid IS NULL OR {same_text("o", "n", [name])} THEN '-'
-            WHEN {same_text("l", "n", [name])} THEN '{"i" if name in fixed else "s"}'
-            WHEN {same_text("l", "o", [name])} THEN '-' ELSE '{"-" if name in keep_columns else "c"}' END"""
+        _state(staged, name, is_kept=name in keep_columns, is_counter=name in counters)
         for name in staged.changed
     )
-    place = {name: number for number, name in enumerate(staged.changed, 1)}
-    clashes = ", ".join(f"CASE s.states[{place[name]}] WHEN 'c' THEN {sql.quote(name)} END" for name in place)
-    rewritten = ", ".join(
-        f"CASE WHEN NOT {same_text('l', 'n', [name])} THEN {sql.quote(name)} END" for name in staged.names
-    )
-    clashing = f"array_remove(ARRAY[{clashes}]::text[], NULL)"
-    has_key = bool(staged.live.key)
-
-    def final(name: str) -> str:
-        column = quote_identifier(name)
-        old = f"WHEN s.states[{place[name]}] = 's' THEN o.{column}" if name in place else ""
-        return f"CASE WHEN l.pgbr_tid IS NULL THEN n.{column} {old} ELSE l.{column} END"
-
+    clashing = _columns_in(staged, CHANGED_LATER, NUMBER_IS_BACK, CANNOT_ADJUST)
+    rewritten = _rewritten_columns(staged)
     names = [column.name for column in staged.stored]
     return f"""
         INSERT INTO {staged.plan} (pgbr_n, pgbr_leaf, pgbr_tid, pgbr_conflict, pgbr_round, pgbr_action,
@@ -73,21 +77,83 @@ def _updates_and_deletes(staged: Staged, keep_columns: Collection[str]) -> str:
         SELECT n.pgbr_n, l.pgbr_leaf, l.pgbr_tid, c.reason,
             CASE WHEN c.reason IS NULL THEN {NO_CONFLICT} ELSE 0 END,
             CASE WHEN c.reason IS NULL
-                AND (l.pgbr_tid IS NULL OR o.pgbr_n IS NOT NULL AND 's' <> ALL (s.states))
+                AND (l.pgbr_tid IS NULL OR o.pgbr_n IS NOT NULL AND {LEAVE} = ALL (s.states))
                 THEN 'none' WHEN o.pgbr_n IS NULL THEN 'delete' ELSE 'update' END,
             CASE WHEN c.reason IS NOT NULL THEN {clashing} END,
-            {", ".join(map(final, names))}
+            {", ".join(_final_value(staged, name) for name in names)}
         FROM {_with_live_rows(staged)} LEFT JOIN {staged.old} o ON o.pgbr_n = n.pgbr_n,
         LATERAL (SELECT ARRAY[{states}]::text[] AS states OFFSET 0) s,
         LATERAL (SELECT CASE
-            WHEN l.pgbr_tid IS NULL AND NOT {has_key} THEN 'changed or deleted later'
+            WHEN l.pgbr_tid IS NULL AND NOT {bool(staged.live.key)} THEN 'changed or deleted later'
             WHEN l.pgbr_tid IS NULL THEN CASE WHEN o.pgbr_n IS NOT NULL THEN 'deleted later' END
-            WHEN o.pgbr_n IS NULL THEN CASE WHEN NOT {same_text("l", "n", staged.names)}
-                THEN 'inserted, and changed later in ' || array_to_string(ARRAY[{rewritten}], ', ') END
-            WHEN 'c' = ANY (s.states)
+            WHEN o.pgbr_n IS NULL
+                THEN 'inserted, and changed later in ' || NULLIF(array_to_string({rewritten}, ', '), '')
+            WHEN {CHANGED_LATER} = ANY (s.states)
                 THEN 'changed later in ' || array_to_string({clashing}, ', ')
-            WHEN 'i' = ANY (s.states) THEN 'a GENERATED ALWAYS identity column cannot be updated'
+            WHEN {CANNOT_ADJUST} = ANY (s.states) THEN 'NULL or an overflow prevents adjusting '
+                || array_to_string({_columns_in(staged, CANNOT_ADJUST)}, ', ')
+            WHEN {NUMBER_IS_BACK} = ANY (s.states)
+                THEN 'changed later in ' || array_to_string({clashing}, ', ') || ', back to the old number'
+            WHEN {IDENTITY} = ANY (s.states) THEN 'a GENERATED ALWAYS identity column cannot be updated'
         END AS reason OFFSET 0) c"""
+
+
+def _state(staged: Staged, name: str, *, is_kept: bool, is_counter: bool) -> str:
+    """Return the expression for what an update does with one column."""
+    is_back = same_text("l", "o", [name])
+    if name in staged.adjusted:
+        after_later_write = (
+            f"CASE WHEN {_adjusted(staged, name)} IS NULL THEN {CANNOT_ADJUST} ELSE {ADJUST} END"
+        )
+    elif is_kept:
+        after_later_write = LEAVE
+    elif is_counter:
+        after_later_write = f"CASE WHEN {is_back} THEN {NUMBER_IS_BACK} ELSE {CHANGED_LATER} END"
+    else:
+        after_later_write = f"CASE WHEN {is_back} THEN {LEAVE} ELSE {CHANGED_LATER} END"
+    is_fixed = any(column.name == name and column.always_identity for column in staged.columns)
+    return f"""CASE WHEN o.pgbr_n IS NULL OR l.pgbr_tid IS NULL OR {same_text("o", "n", [name])} THEN {LEAVE}
+        WHEN {same_text("l", "n", [name])} THEN {IDENTITY if is_fixed else SET}
+        ELSE {after_later_write} END"""
+
+
+def _adjusted(staged: Staged, name: str) -> str:
+    base_type = next(column.base_type for column in staged.columns if column.name == name)
+    column = quote_identifier(name)
+    return adjusted_value(base_type, f"l.{column}", f"o.{column}", f"n.{column}")
+
+
+def _final_value(staged: Staged, name: str) -> str:
+    column = quote_identifier(name)
+    cases = [f"WHEN l.pgbr_tid IS NULL THEN n.{column}"]
+    if name in staged.changed:
+        state = f"s.states[{staged.changed.index(name) + 1}]"
+        cases.append(f"WHEN {state} = {SET} THEN o.{column}")
+        if name in staged.adjusted:
+            cases.append(f"WHEN {state} = {ADJUST} THEN {_adjusted(staged, name)}")
+    return f"CASE {' '.join(cases)} ELSE l.{column} END"
+
+
+def _columns_in(staged: Staged, *states: str) -> str:
+    """Return an array of the names of an update's columns that have one of these states."""
+    names = [
+        f"CASE WHEN s.states[{place}] IN ({', '.join(states)}) THEN {sql.quote(name)} END"
+        for place, name in enumerate(staged.changed, 1)
+    ]
+    return f"array_remove(ARRAY[{', '.join(names)}]::text[], NULL)"
+
+
+def _rewritten_columns(staged: Staged) -> str:
+    """Return an array with the name of each column that was written since the row's insert, or NULL."""
+    conditions = {name: f"NOT {same_text('l', 'n', [name])}" for name in staged.names}
+    for column in staged.later_columns:
+        value = f"l.{quote_identifier(column.name)}"
+        if column.first_value:
+            conditions[column.name] = f"ARRAY[{value}]::text <> {sql.quote(column.first_value)}"
+        elif not column.has_default:
+            conditions[column.name] = f"num_nulls({value}) = 0"
+    names = [f"CASE WHEN {condition} THEN {sql.quote(name)} END" for name, condition in conditions.items()]
+    return f"ARRAY[{', '.join(names)}]::text[]"
 
 
 def _with_live_rows(staged: Staged) -> str:

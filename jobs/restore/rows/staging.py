@@ -11,7 +11,8 @@ from jobs.pgtools.inventory import qualified_name
 from jobs.processors.base import JobFailed
 from jobs.restore.rows import catalog
 from jobs.restore.rows.catalog import Column, Description, same_text
-from jobs.restore.rows.changes import Changes, DroppedColumn, Side, TableChanges, rows_file
+from jobs.restore.rows.changes import Changes, DroppedColumn, Part, TableChanges, rows_file
+from jobs.restore.rows.column_types import holds, is_number
 from jobs.restore.rows.errors import ROLE_ADVICE, without_values
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import Table
@@ -20,13 +21,14 @@ from jobs.util.text import format_names, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
+TYPE_ADVICE = "Change the type back with ALTER TABLE, and then repeat this repair."
 COPY_BYTES = 1 << 18
 NO_CONFLICT = 2**31 - 1
 PLAN_COLUMNS = f"""pgbr_action text DEFAULT 'insert', pgbr_leaf oid, pgbr_tid tid, pgbr_conflict text,
     pgbr_columns text[], pgbr_round int DEFAULT {NO_CONFLICT}"""
 
-# Loads one side of the table at an index of `Changes.tables` into a table, given with its column list.
-Loader = Callable[[int, Side, str], None]
+# Loads one part of the table at an index of `Changes.tables` into a table, given with its column list.
+Loader = Callable[[int, Part, str], None]
 
 
 @dataclass
@@ -42,6 +44,8 @@ class Staged:
     - `pgbr_columns`: the columns of an update in which a later write conflicts.
 
     `missing` are the dropped columns to create, and `changed` the columns in which `old` and `new` differ.
+    `adjusted` are the counters. The table `mixed` has the numbers of the file of that name. The table
+    `groups` exists if there are `group_ids`, which has the ID for each of its numbers.
     """
 
     index: int
@@ -51,6 +55,8 @@ class Staged:
     changed: list[str] = field(default_factory=list)
     has_inserts: bool = False
     has_deletes: bool = False
+    adjusted: list[str] = field(default_factory=list)
+    group_ids: dict[int, str] = field(default_factory=dict)
 
     @property
     def old(self) -> str:
@@ -63,6 +69,14 @@ class Staged:
     @property
     def plan(self) -> str:
         return f"pg_temp.pgbr_plan_{self.index}"
+
+    @property
+    def mixed(self) -> str:
+        return f"pg_temp.pgbr_mixed_{self.index}"
+
+    @property
+    def groups(self) -> str:
+        return f"pg_temp.pgbr_groups_{self.index}"
 
     @property
     def names(self) -> list[str]:
@@ -80,6 +94,19 @@ class Staged:
     @property
     def stored(self) -> list[Column]:
         return [column for column in self.columns if not column.generated]
+
+    @property
+    def numbers(self) -> list[str]:
+        """The numeric columns of the changes, without the key."""
+        names = set(self.names) - set(self.live.key)
+        return [one.name for one in self.stored if one.name in names and is_number(one.base_type)]
+
+    @property
+    def later_columns(self) -> list[Column]:
+        """The columns that were added after the changes' whole rows were read."""
+        if not self.changes.whole_rows:
+            return []
+        return [column for column in self.stored if column.name not in self.names]
 
     @property
     def rows(self) -> str:
@@ -101,7 +128,7 @@ def column_list(names: Iterable[str]) -> str:
 
 
 def file_loader(session: Session, changes: Changes) -> Loader:
-    def load(index: int, side: Side, destination: str) -> None:
+    def load(index: int, side: Part, destination: str) -> None:
         if (path := rows_file(changes.folder, index, side)).exists():
             statement = f"COPY {destination} FROM STDIN (ENCODING {sql.quote(changes.encoding)})"
             with path.open("rb") as file, session.cursor().copy(statement) as copy:
@@ -123,16 +150,34 @@ def stage(session: Session, index: int, changes: TableChanges, load: Loader) -> 
     definitions = ", ".join(map(_definition, staged.columns))
     for name, more in ((staged.old, ""), (staged.new, ""), (staged.plan, f", {PLAN_COLUMNS}")):
         session.execute(f"CREATE TEMPORARY TABLE {name} (pgbr_n bigint{more}, {definitions}) ON COMMIT DROP")
+    session.execute(f"CREATE TEMPORARY TABLE {staged.mixed} (pgbr_n bigint) ON COMMIT DROP")
     columns = column_list(["pgbr_n", *staged.names])
     with without_values(f"Loading the earlier rows of {live.name}"):
         load(index, "old", f"{staged.plan} ({columns})")
         load(index, "new", f"{staged.new} ({columns})")
-    _analyze(session, staged)
+        load(index, "mixed", staged.mixed)
     if _exists(session, staged.new):
-        _separate_updates(session, staged, columns)
         _analyze(session, staged)
-    staged.has_inserts = _exists(session, staged.plan)
+        _separate_updates(session, staged, columns)
+    describe_changes(session, staged)
+    _require_defaults(staged)
     return staged
+
+
+def describe_changes(session: Session, staged: Staged) -> None:
+    """Set the fields of `staged` that depend on its rows, and drop the updates that change nothing."""
+    old, new = staged.old, staged.new
+    _analyze(session, staged)
+    pair = f"{old} o WHERE o.pgbr_n = n.pgbr_n"
+    differences = ", ".join(f"bool_or(NOT {same_text('o', 'n', [name])})" for name in staged.names)
+    differs = session.execute(f"SELECT {differences} FROM {new} n JOIN {old} o USING (pgbr_n)").fetchone()
+    staged.changed = [name for name, differ in zip(staged.names, differs or (), strict=True) if differ]
+    staged.has_inserts = _exists(session, staged.plan)
+    staged.has_deletes = _exists(session, f"{new} n WHERE NOT EXISTS (SELECT FROM {pair})")
+    if session.execute(
+        f"DELETE FROM {new} n USING {pair} AND {same_text('o', 'n', staged.changed)}"
+    ).rowcount:
+        _analyze(session, staged)
 
 
 def _find_table(session: Session, changes: TableChanges) -> Table:
@@ -168,25 +213,41 @@ def _find_table(session: Session, changes: TableChanges) -> Table:
 
 
 def _require_columns(staged: Staged) -> None:
-    live = {column.name: column for column in staged.stored}
-    known = {(one.name, one.type, number) for one in live.values() for number in (0, one.number)}
-    differing = {one.name for one in staged.changes.columns if (one.name, one.type, one.number) not in known}
-    if staged.changes.whole_rows:
-        differing |= live.keys() - set(staged.names)
-    if differing:
+    live, table = {column.name: column for column in staged.stored}, staged.live.name
+    gone = []
+    for column in staged.changes.columns:
+        now = live.get(column.name)
+        if now is None or column.number not in (0, now.number):
+            gone.append(column.name)
+        elif not holds(now.type, column.type):
+            raise JobFailed(
+                f'The column "{column.name}" of {table} has changed from {column.type} to {now.type}, so its '
+                f"earlier values no longer fit. {TYPE_ADVICE}"
+            )
+    if gone:
         raise JobFailed(
-            f"The columns of {staged.live.name} have changed since ({format_names(differing)}), so its "
-            "earlier rows no longer fit. A new repair from a backup or a time (`--from`, `--at`) accepts "
-            "added and dropped columns."
+            f"The columns of {table} have changed since ({format_names(gone)}), so its earlier rows no "
+            "longer fit. A repair of the period (`--at` with `--until`) compares the columns that remain."
         )
     key = staged.live.key
-    if not staged.changes.whole_rows and not (key and set(key) & live.keys() <= set(staged.names)):
-        raise JobFailed(f"{staged.live.name} no longer has the primary key by which its rows were compared.")
+    is_unknown = not set(key) & live.keys() <= set(staged.names)
+    if is_unknown or not (key or staged.changes.whole_rows):
+        raise JobFailed(f"{table} no longer has the primary key by which its rows were compared.")
+
+
+def _require_defaults(staged: Staged) -> None:
+    required = [column.name for column in staged.later_columns if column.not_null and not column.has_default]
+    if required and staged.has_inserts:
+        raise JobFailed(
+            f"{staged.live.name} has gained NOT NULL columns without a default: {format_names(required)}. "
+            "Give them a default, and repeat the repair."
+        )
 
 
 def _definition(column: Column) -> str:
+    """Return a column of a temporary table. A domain would refuse the NULL of a column without values."""
     generated = f" GENERATED ALWAYS AS ({column.generated}) STORED" if column.generated else ""
-    return f"{quote_identifier(column.name)} {column.type}{column.collate}{generated}"
+    return f"{quote_identifier(column.name)} {column.base_type or column.type}{column.collate}{generated}"
 
 
 def _separate_updates(session: Session, staged: Staged, columns: str) -> None:
@@ -198,17 +259,12 @@ def _separate_updates(session: Session, staged: Staged, columns: str) -> None:
         UPDATE {new} n SET pgbr_n = p.pgbr_n FROM {plan} p
         WHERE {staged.live.same_key("n", "p")} AND {same_text("n", "p", fixed)}
         AND NOT EXISTS (SELECT FROM {plan} x WHERE x.pgbr_n = n.pgbr_n)
-        AND NOT EXISTS (SELECT FROM {new} x WHERE x.pgbr_n = p.pgbr_n)""")
+        AND NOT EXISTS (SELECT FROM {new} x WHERE x.pgbr_n = p.pgbr_n)
+        AND NOT EXISTS (SELECT FROM {staged.mixed} x WHERE x.pgbr_n = n.pgbr_n)
+        AND NOT EXISTS (SELECT FROM {staged.mixed} x WHERE x.pgbr_n = p.pgbr_n)""")
     session.execute(f"""
         WITH moved AS (DELETE FROM {plan} WHERE pgbr_n IN (SELECT pgbr_n FROM {new}) RETURNING {columns})
         INSERT INTO {old} ({columns}) SELECT * FROM moved""")
-    session.execute(f"ANALYZE {old} (pgbr_n)")
-    differences = ", ".join(f"bool_or(NOT {same_text('o', 'n', [name])})" for name in staged.names)
-    pair = f"{old} o WHERE o.pgbr_n = n.pgbr_n"
-    (differs,) = session.execute(f"SELECT {differences} FROM {new} n JOIN {old} o USING (pgbr_n)")
-    staged.changed = [name for name, differ in zip(staged.names, differs, strict=True) if differ]
-    staged.has_deletes = _exists(session, f"{new} n WHERE NOT EXISTS (SELECT FROM {pair})")
-    session.execute(f"DELETE FROM {new} n USING {pair} AND {same_text('o', 'n', staged.changed)}")
 
 
 def _exists(session: Session, rows: str) -> bool:
@@ -216,4 +272,4 @@ def _exists(session: Session, rows: str) -> bool:
 
 
 def _analyze(session: Session, staged: Staged) -> None:
-    session.execute(f"ANALYZE {staged.old}, {staged.new}, {staged.plan}")
+    session.execute(f"ANALYZE {staged.old}, {staged.new}, {staged.plan}, {staged.mixed}")

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from jobs.pgtools.connection.session import decode_name, name_bytes
 from jobs.restore.rows.catalog import qualified, same_text
+from jobs.restore.rows.matching import MIXED
 from jobs.restore.rows.report import MAX_SAMPLES, MAX_VALUE_CHARS, Conflict, Report, Sample, TableReport
 from jobs.restore.rows.staging import Staged
 from jobs.restore.target.sessions import Session
@@ -22,10 +23,11 @@ def count_rows(session: Session, tables: Sequence[Staged]) -> Report:
     reports, conflicts = [], []
     for staged in tables:
         name, actions, found = staged.live.name, Counter[str](), []
-        groups = (
-            f"SELECT pgbr_action, pgbr_conflict, pgbr_columns, count(*) FROM {staged.plan} GROUP BY 1, 2, 3"
-        )
-        for action, reason, columns, count in session.execute(f"{groups} ORDER BY 4 DESC, 2"):
+        for action, reason, columns, count in session.execute(f"""
+            SELECT pgbr_action, CASE WHEN p.pgbr_n IS NULL THEN '{MIXED}' ELSE pgbr_conflict END,
+                pgbr_columns, count(*)
+            FROM {staged.plan} p FULL JOIN {staged.mixed} m ON m.pgbr_n = p.pgbr_n
+            GROUP BY 1, 2, 3 ORDER BY 4 DESC, 2"""):
             actions["conflict" if reason else action] += count
             if reason:
                 found.append(Conflict(name, reason, count, columns or []))
@@ -61,9 +63,12 @@ def decode_values(values: Sequence[bytes | None]) -> list[str | None]:
 
 
 def sample_rows(session: Session, staged: Staged) -> Iterator[Sample]:
-    """Yield the first rows with conflicts, and then the first rows that would be changed."""
+    """Yield the first rows with conflicts, and then the first rows that would be changed, of all groups."""
     names, live = staged.names, staged.live
     current = "(l.pgbr_leaf, l.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid)"
+    candidates, order = f"{staged.plan} c", "pgbr_n"
+    if staged.group_ids:
+        candidates, order = f"{candidates} JOIN {staged.groups} g USING (pgbr_n)", "g.place, pgbr_n"
     for condition in ("pgbr_conflict IS NOT NULL", "pgbr_conflict IS NULL AND pgbr_action <> 'none'"):
         # An insert has no live row of its own, but another may have taken its key.
         rows = session.execute(f"""
@@ -72,7 +77,7 @@ def sample_rows(session: Session, staged: Staged) -> Iterator[Sample]:
                 CASE WHEN n.pgbr_n IS NOT NULL THEN ARRAY[{_differing(staged)}]::bool[] END,
                 (SELECT {sample_values("l", names)} FROM {staged.rows} l
                     WHERE {live.same_key("l", "x") if live.key else current})
-            FROM (SELECT * FROM {staged.plan} WHERE {condition} ORDER BY pgbr_n LIMIT {MAX_SAMPLES}) p
+            FROM (SELECT c.* FROM {candidates} WHERE {condition} ORDER BY {order} LIMIT {MAX_SAMPLES}) p
             LEFT JOIN {staged.old} o ON o.pgbr_n = p.pgbr_n LEFT JOIN {staged.new} n ON n.pgbr_n = p.pgbr_n,
             LATERAL (SELECT {_current_key(staged)}) x ORDER BY p.pgbr_n""")
         for action, conflict, planned, old, differs, now in rows:

@@ -10,7 +10,7 @@ from psycopg import sql
 
 from jobs.processors.base import JobFailed
 from jobs.restore.rows.catalog import Reference, qualified
-from jobs.restore.rows.changes import SIDES, ChangedColumn, Side, TableChanges
+from jobs.restore.rows.changes import SIDES, ChangedColumn, Part, Side, TableChanges
 from jobs.restore.rows.report import Report, TableReport
 from jobs.restore.rows.staging import Staged, column_list
 from jobs.restore.tables import foreign_keys, queries
@@ -81,10 +81,12 @@ def load_undo_rows(
     journal: Journal,
     tables: Sequence[TableChanges],
     index: int,
-    side: Side,
+    side: Part,
     destination: str,
 ) -> None:
     """Load one side of the changes that an Undo or Redo takes back. This is a `staging.Loader`."""
+    if side == "mixed":
+        return
     typed = "".join(f", {quote_identifier(one.name)}::{one.type}" for one in tables[index].columns)
     made = {each: quoted(undo_key(journal, index, each)) for each in SIDES}
     session.execute(f"INSERT INTO {destination} SELECT pgbr_n{typed} FROM {made[side]}")

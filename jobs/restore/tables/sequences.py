@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from psycopg import sql
 
 from jobs.pgtools.archive.entry import Entry
+from jobs.pgtools.archive.relations import RelationKey
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.target.sessions import Session
 
@@ -33,6 +34,12 @@ def furthest_positions(session: Session, positions: Iterable[SequencePosition]) 
     return [_current_if_ahead(session, position) or position for position in positions]
 
 
+def current_positions(session: Session, positions: Iterable[SequencePosition]) -> list[SequencePosition]:
+    """Return the current positions of those of the sequences that exist and are readable."""
+    readable = [position.key for position in positions if session.execute(INCREMENT, position.key).fetchone()]
+    return [_read_position(session, key) for key in readable]
+
+
 def advance(session: Session, positions: Iterable[SequencePosition]) -> None:
     """Advance each sequence to its given position, unless it is already there or further ahead.
 
@@ -49,8 +56,13 @@ def _current_if_ahead(session: Session, position: SequencePosition) -> SequenceP
     found = session.execute(INCREMENT, position.key).fetchone()
     if found is None:
         return None
-    query = sql.SQL("SELECT last_value, is_called FROM {}").format(sql.Identifier(*position.key))
-    ((value, is_called),) = session.execute(query)
+    now = _read_position(session, position.key)
     direction = 1 if found[0] > 0 else -1
-    ahead = (value * direction, is_called) >= (position.value * direction, position.is_called)
-    return SequencePosition(position.key, value, is_called) if ahead else None
+    ahead = (now.value * direction, now.is_called) >= (position.value * direction, position.is_called)
+    return now if ahead else None
+
+
+def _read_position(session: Session, key: RelationKey) -> SequencePosition:
+    query = sql.SQL("SELECT last_value, is_called FROM {}").format(sql.Identifier(*key))
+    ((value, is_called),) = session.execute(query)
+    return SequencePosition(key, value, is_called)

@@ -1,0 +1,51 @@
+"""The warnings about changes that have no conflict, but may not be what the user wants."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from jobs.restore.rows.catalog import as_text
+from jobs.restore.rows.column_names import name_argument
+from jobs.restore.rows.column_types import FLOATS
+from jobs.restore.rows.report import TableReport
+from jobs.restore.rows.staging import Staged
+from jobs.restore.target.sessions import Session
+from jobs.util.text import format_names, pluralize
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+MIGRATION_TABLES = frozenset({
+    "__diesel_schema_migrations", "__drizzle_migrations", "__EFMigrationsHistory", "_prisma_migrations",
+    "_sqlx_migrations", "alembic_version", "databasechangelog", "django_migrations",
+    "doctrine_migration_versions", "flyway_schema_history", "goose_db_version", "knex_migrations",
+    "migrations", "schema_migrations", "SequelizeMeta",
+})  # fmt: skip
+
+
+def cautions(session: Session, staged: Staged, counts: TableReport) -> Iterator[str]:
+    """Yield the warnings about one table's finished plan."""
+    live = staged.live
+    if live.table.key[1] in MIGRATION_TABLES and (counts.deleted or counts.updated):
+        yield (
+            f"{live.name} records which migrations have run. If it is reverted, the next deploy runs them "
+            f"again. To leave it as it is, use `--keep-table {name_argument(*live.table.key)}`."
+        )
+    if counts.inserted and not live.key and (identical := _count_identical(session, staged)):
+        yield (
+            f"{live.name} has no key, and already has identical rows for {identical:,} of the "
+            f"{pluralize(counts.inserted, 'row')} to insert. Any that were added again are duplicated."
+        )
+    if counts.inserted and staged.later_columns:
+        names = format_names(column.name for column in staged.later_columns)
+        yield f"Inserted rows of {live.name} get the defaults of the columns that were added later: {names}."
+    for column in staged.stored:
+        if column.name in staged.adjusted and column.base_type in FLOATS:
+            yield f"{column.name} of {live.name} is a floating-point number, so adjusting it may round it."
+
+
+def _count_identical(session: Session, staged: Staged) -> int:
+    ((count,),) = session.execute(f"""
+        SELECT count(*) FROM {staged.plan} p WHERE pgbr_action = 'insert' AND pgbr_conflict IS NULL
+        AND EXISTS (
+            SELECT FROM {staged.rows} l WHERE {as_text("l", staged.names)} = {as_text("p", staged.names)})""")
+    return int(count)
