@@ -1,6 +1,6 @@
 """The operations that start repairs and their previews, and that return sample rows."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Literal
@@ -19,13 +19,14 @@ from jobs import services
 from jobs.catalog.latest import LATEST_PREFIX
 from jobs.crypto.age import parse_private_keys
 from jobs.errors import InvalidValue, ServiceError
+from jobs.models import BackupJob
 from jobs.orders import repair
 from jobs.orders.approval import check_order
 from jobs.orders.build import MAX_KEY_CHARS
 from jobs.pitr.recovery.latest import resolve_time
 from jobs.pitr.servers import find_server
 from jobs.repair.access import find_repair, view_rows
-from jobs.repair.order import REPAIR_FIELDS
+from jobs.repair.order import REPAIR_FIELDS, RepairOrder
 
 router = Router(tags=["Repairs"])
 
@@ -37,13 +38,25 @@ class ApplyOptions(ConnectionOptions):  # type: ignore[misc]
     keep_columns: list[str] = Field(
         [], description="Columns in which a later write is kept, and no conflict."
     )
+    adjust_columns: list[str] = Field(
+        [], description="Counters, as [TABLE.]COLUMN, from which the mistake's difference is taken back."
+    )
+    groups: list[str] = Field([], description="The IDs of the only groups of a preview to revert.")
 
 
 class RepairOptions(ApplyOptions):
     tables: list[str] = Field([], description="Patterns of the tables. `backup` and `at` require them.")
     columns: list[str] = Field([], description="Restore these columns' old values instead of missing rows.")
     where: list[str] = Field(
-        [], description="Only the rows that had these values, as COLUMN=VALUE.", json_schema_extra=WRITE_ONLY
+        [],
+        description="Only the rows that had these values, as COLUMN=VALUE, or with <, > or `is null`.",
+        json_schema_extra=WRITE_ONLY,
+    )
+    where_new: list[str] = Field(
+        [], description="Only the rows to which the mistake gave these values.", json_schema_extra=WRITE_ONLY
+    )
+    only: list[Literal["deleted", "updated", "inserted"]] = Field(
+        [], description="With `until`, the changes to revert. Default: deleted and updated."
     )
     source_database: str | None = Field(None, description="With `at`, the database to read on the server.")
 
@@ -71,8 +84,13 @@ class RepairRequest(ApplyRequest):
     database: str = Field(description="The name in pgbr of the database to repair.")
     into: str | None = Field(None, description="Another database to repair with the rows of `database`.")
     transaction: str | None = Field(None, description="The ID of the transaction to revert.")
+    transactions: list[str] | None = Field(None, description="Instead: the IDs of several transactions.")
     backup: str | None = Field(None, description=f"Instead: a backup's ID, or {LATEST_PREFIX}NAME.")
     at: str | None = Field(None, description="Instead: the time to take rows from, as for a recovery.")
+    before: str | None = Field(None, description="Instead: the ID of the recovery point to take rows before.")
+    until: str | None = Field(
+        None, description='Revert only what changed up to this time, this backup or "now".'
+    )
     options: RepairOptions = Field(default_factory=RepairOptions)
 
 
@@ -87,8 +105,17 @@ class SampleRow(BaseModel):
     conflict: str = Field(description="Why the action is not taken. It is empty if there is no conflict.")
 
 
+class GroupValue(BaseModel):
+    """The value that a group's updates wrote most often."""
+
+    group: str
+    column: str
+    value: str | None
+
+
 class Samples(BaseModel):
     samples: list[SampleRow]
+    common_values: list[GroupValue]
     samples_expire_at: Time
 
 
@@ -142,30 +169,48 @@ def _choices(body: ApplyRequest) -> repair.RepairChoices:
 
 
 def _check_repair(user: User, body: RepairRequest) -> Reviewed:
-    require_one(body, "transaction", "backup", "at")
-    if body.options.source_database is not None and body.at is None:
-        raise InvalidValue("source_database", "`--source-database` is only for `--at`.")
+    require_one(body, "transaction", "transactions", "backup", "at", "before")
+    if body.options.source_database is not None and body.at is None and body.before is None:
+        raise InvalidValue("source_database", "`--source-database` is only for `--at` and `--before`.")
+    notes: list[str] = []
+
+    def find_backup(reference: str) -> BackupJob:
+        backup, note = backup_in(user, reference)
+        notes.extend(filter(None, [note]))
+        return backup
+
+    order = _build(user, body, find_backup, notes.append)
+    if body.until is not None:
+        order = repair.read_until(
+            order, body.until, named=body.database, find_backup=find_backup, read_moment=resolve_time, by=user
+        )
+    return check_order(order, by=user), notes
+
+
+def _build(
+    user: User, body: RepairRequest, find_backup: Callable[[str], BackupJob], notify: Callable[[str], None]
+) -> RepairOrder:
     choices = _choices(body)
     with value_of("database" if body.into is None else "into"):
         into = services.find_database(user, body.database if body.into is None else body.into)
     if body.backup is not None:
-        backup, note = backup_in(user, body.backup)
-        return check_order(repair.build_backup_repair(backup, into, choices), by=user), [note] if note else []
+        return repair.build_backup_repair(find_backup(body.backup), into, choices)
     with value_of("database"):
         server = find_server(body.database, user)
-    if body.transaction is not None:
-        return check_order(repair.build_revert(server, into, choices, body.transaction, by=user), by=user), []
+    if body.at is None and body.before is None:
+        return repair.build_revert(
+            server, into, choices, body.transactions or body.transaction or "", by=user
+        )
     with value_of("at", ServiceError):
-        moment = resolve_time(server, body.at or "")
-    notes: list[str] = []
-    order = repair.build_time_repair(
+        moment = None if body.at is None else resolve_time(server, body.at)
+    return repair.build_time_repair(
         server,
         into,
         choices,
         named=body.database,
         source_database=body.options.source_database,
         moment=moment,
+        before=body.before,
         by=user,
-        notify=notes.append,
+        notify=notify,
     )
-    return check_order(order, by=user), notes

@@ -57,12 +57,34 @@ class RepairConflict(BaseModel):
     columns: list[str] = Field(description="The columns to keep in order to resolve it, if that would.")
 
 
+class RepairGroup(BaseModel):
+    """The rows of a table with one kind of change. `rows` includes `conflicts` and `unchanged`."""
+
+    id: str
+    table: str
+    kind: Literal["deleted", "updated", "inserted"]
+    columns: list[str] = Field(description="The updated columns, or none for a table's rarest combinations.")
+    rows: int
+    conflicts: int
+    unchanged: int
+
+
+class RepairUntil(BaseModel):
+    """The end of a period. Without a backup or a time, it is the live database."""
+
+    backup_id: Id | None
+    at: Time | None
+    name: str
+
+
 class RepairCounts(BaseModel):
     """The rows that are changed, without those that have conflicts."""
 
     tables: list[RepairedTable]
     conflicts: list[RepairConflict]
     blocked_seconds: float = Field(description="How long writers had to wait.")
+    groups: list[RepairGroup] = Field([], description="Only a preview has them.")
+    counters: list[str] = Field([], description="The numeric columns in conflict, which could be adjusted.")
 
 
 class UndoCounts(RepairCounts):
@@ -73,17 +95,26 @@ class JobRepair(BaseModel):
     """The request for a repair or its preview and, once it has ended, its counts. It has no row values."""
 
     preview: bool
-    transaction: str | None
+    transaction: str | None = Field(description="The transaction, if there is exactly one.")
+    transactions: list[str] = []
     summary: str | None = Field(description="What the transaction did.")
     database_oid: int | None = Field(description="The OID of the transaction's database.")
     backup_id: Id | None
     at: Time | None = Field(description="The time of the old rows, or that of the transaction's commit.")
+    until: RepairUntil | None = None
+    period: list[Time | None] = Field(
+        [], description="The times between which the changes may have been made."
+    )
     tables: list[str]
     columns: list[str]
+    only: list[str] = []
     where_columns: list[str]
+    where_new_columns: list[str] = []
     skip_conflicts: bool
     keep_tables: list[str]
     keep_columns: list[str]
+    adjust_columns: list[str] = []
+    groups: list[str] = []
     preview_id: Id | None = Field(description="The preview whose rows the job uses.")
     result: RepairCounts | None
     stopped_by_conflicts: bool = Field(description="The repair failed, and `result` was not applied.")

@@ -86,8 +86,8 @@ def _like(request: HttpRequest, earlier: RestoreJob) -> Start:
     initial["database"] = order.database.pk
     if order.server is None:
         start = _of_database(request, order.database, order.backup, initial)
-    elif order.transaction:
-        start = _of_transaction(request, order.server, order.transaction, initial)
+    elif order.transactions:
+        start = _of_transaction(request, order.server, order.transactions[0], initial)
     else:
         name = order.source_database
         start = _of_server(order.server, name, "", initial | _time_values(name, order.at))

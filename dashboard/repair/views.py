@@ -24,7 +24,7 @@ from jobs.orders.repair import build_apply, read_repair_choices
 from jobs.processors.summaries import warnings_of
 from jobs.repair import stored
 from jobs.repair.access import find_repair
-from jobs.repair.order import CANNOT_TELL, RepairOrder
+from jobs.repair.order import RepairOrder
 from jobs.restore.rows.report import Report
 
 
@@ -89,7 +89,7 @@ def apply_page(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
         row=row,
         order=order,
         report=order.previewed,
-        warnings=([] if order.transaction else [CANNOT_TELL]) + warnings_of(row),
+        warnings=[*filter(None, [order.caveat]), *warnings_of(row)],
         check=checked and checked.result,
         concerns=[each for each in checked.result.findings if each.level != "ok"] if checked else [],
         asks_for_key=stored.find_changes(row) is None and _may_need_key(order),

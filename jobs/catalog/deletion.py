@@ -48,7 +48,7 @@ from jobs.roles import Role, require_all_databases, require_role
 from jobs.storage.base import FOREVER, ObjectInfo, Store, StoreError
 from jobs.storage.object_names import globals_key, manifest_key
 from jobs.util.backoff import backoff_delay
-from jobs.util.text import uuid_or_none
+from jobs.util.text import valid_uuids
 
 BATCH_SIZE = 5000  # Ids per statement.
 LEASE = Lease("next_attempt_at", timedelta(minutes=10))  # The time allowed for one attempt.
@@ -106,8 +106,8 @@ def in_lock_order(rows: QuerySet[BackupJob], *, wait: bool = True) -> QuerySet[B
 def backups_in_use() -> set[UUID]:
     """Return the ids of all backups that a queued or running restore or drill needs."""
     unfinished = QueuedJob.objects.filter(queue=Queue.RESTORE, status__in=IN_QUEUE)
-    found = unfinished.values_list("payload__backup_id", flat=True)
-    return {each for each in map(uuid_or_none, found) if each is not None}
+    found = unfinished.values_list("payload__backup_id", "payload__later_backup_id")
+    return valid_uuids(each for pair in found for each in pair)
 
 
 def kept_for_recovery() -> Q:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
+from itertools import groupby
 from typing import Any
 
 from jobs.errors import ServiceError
@@ -11,7 +12,8 @@ from jobs.history.listing import JobView
 from jobs.management.base import JobCommand
 from jobs.management.text import format_table, printable
 from jobs.repair.access import RowValues, find_repair, view_rows
-from jobs.restore.rows.report import Sample
+from jobs.repair.order import recorded_report
+from jobs.restore.rows.report import CommonValue, Group, Sample
 from pgbr.logs import escape_controls
 
 
@@ -34,24 +36,51 @@ class RowsCommand(JobCommand):
         return super().job_as_dict(view) | (self._values.as_dict() if self._values else {})
 
     def format_result(self, view: JobView) -> str:
-        samples = self._values.samples if self._values else []
-        return "\n".join([super().format_result(view), *(line for one in samples for line in _format(one))])
+        lines = [super().format_result(view)]
+        report, values = recorded_report(view.repair), self._values
+        if report and report.groups:
+            lines += ["", *_format_groups(report.groups, values.common_values if values else [])]
+        for table, samples in groupby(values.samples if values else [], lambda sample: sample.table):
+            lines += [
+                "",
+                printable(f"Sample rows of {table} (old -> current):"),
+                *_format_samples(list(samples)),
+            ]
+        return "\n".join(lines)
 
 
-def _format(sample: Sample) -> Iterator[str]:
-    """Yield a heading, and a table with each column's old and current value. * marks those to be set."""
-    action = "no change" if sample.action == "none" else sample.action
-    yield ""
-    yield printable(f"{sample.table}: {action}{f' (conflict: {sample.conflict})' if sample.conflict else ''}")
-    rows = [
-        ["*" * (name in sample.changed), printable(name), _value(sample.old, at), _value(sample.current, at)]
-        for at, name in enumerate(sample.columns)
-    ]
-    yield from format_table([" ", "COLUMN", "OLD", "CURRENT"], rows)
+def _format_groups(groups: list[Group], common_values: list[CommonValue]) -> list[str]:
+    by_group = {value.group: value for value in common_values}
+    rows = []
+    for group in groups:
+        text = str(group)
+        if common := by_group.get(group.id):
+            column = f"{common.column} " if len(group.columns) > 1 else ""
+            text += f", {column}most often to {_value(common.value)}"
+        rows.append([group.id, f"{group.conflicts:,}", escape_controls(text)])
+    return format_table(["GROUP", "CONFLICTS", "CHANGE"], rows)
 
 
-def _value(row: list[str | None] | None, at: int) -> str:
-    if row is None:
-        return "(no row)"
-    value = row[at]
+def _format_samples(samples: list[Sample]) -> list[str]:
+    """Return a table with one line for each row. * marks the values to be set."""
+    names = list(dict.fromkeys(name for sample in samples for name in sample.columns))
+    rows = []
+    for sample in samples:
+        action = "no change" if sample.action == "none" else sample.action
+        if sample.conflict:
+            action += f" (conflict: {sample.conflict})"
+        rows.append([printable(action), *(_cell(sample, name) for name in names)])
+    return format_table(["ACTION", *map(printable, names)], rows)
+
+
+def _cell(sample: Sample, name: str) -> str:
+    if name not in sample.columns:
+        return ""
+    at = sample.columns.index(name)
+    values = [_value(row[at]) for row in (sample.old, sample.current) if row is not None]
+    mark = "*" if name in sample.changed else ""
+    return mark + " -> ".join(dict.fromkeys(values))
+
+
+def _value(value: str | None) -> str:
     return "(null)" if value is None else escape_controls(value)

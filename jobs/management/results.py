@@ -82,8 +82,13 @@ def _format_repair(view: JobView) -> list[str]:
         skip = " --skip-conflicts" if report.conflicts else ""
         apply = f"{command('enqueue_repair')} {shlex.quote(view.database)} --apply {view.id}{skip}"
         lines += [f"  Nothing was changed. To repair these rows, run `{printable(apply)}`."]
+        if len(report.groups) > 1:
+            lines += ["  To revert only some groups, add `--group ID` for each."]
     elif report.has_changes:
         lines += [f"  writers were blocked for {format_seconds(report.blocked_seconds)}"]
+    if is_preview and report.counters:
+        options = " ".join(f"--adjust-column {shlex.quote(name)}" for name in report.counters)
+        lines += [f"  If these are totals that later writes added to, add `{printable(options)}`."]
     return lines
 
 

@@ -17,9 +17,10 @@ from jobs.models import RestoreJob
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.pitr.servers import require_superuser
 from jobs.repair import stored
+from jobs.repair.backup.selection import Filter
 from jobs.repair.order import RepairOrder, recorded_order
 from jobs.restore.enqueue import refuse_protected, require_visible
-from jobs.restore.rows.report import Sample
+from jobs.restore.rows.report import CommonValue, Sample
 from jobs.restore.token_limits import require_own_target
 from jobs.roles import Role, require_role, visible_to
 from jobs.util.text import iso_time
@@ -27,14 +28,19 @@ from jobs.util.text import iso_time
 
 @dataclass(frozen=True)
 class RowValues:
-    """A job's samples and the pairs of its filter, which are deleted at `expires_at`."""
+    """A job's samples, its filter and its groups' common values, which are deleted at `expires_at`."""
 
     expires_at: datetime
     samples: list[Sample] = field(repr=False)
-    where: stored.Where = field(repr=False)
+    conditions: Filter = field(repr=False)
+    common_values: list[CommonValue] = field(repr=False)
 
     def as_dict(self) -> dict[str, Any]:
-        return {"samples": list(map(asdict, self.samples)), "samples_expire_at": iso_time(self.expires_at)}
+        return {
+            "samples": list(map(asdict, self.samples)),
+            "common_values": list(map(asdict, self.common_values)),
+            "samples_expire_at": iso_time(self.expires_at),
+        }
 
 
 def find_repair(user: User, job_id: UUID) -> RestoreJob:
@@ -49,10 +55,10 @@ def require_rights(order: RepairOrder, by: User) -> None:
     """Raise `ServiceError` unless the user may restore into the target, and may read the source."""
     require_role(by, Role.OPERATOR)
     require_visible(order.database, by)
-    if order.backup is None:
+    if order.server is not None:
         require_superuser(by)
-    else:
-        require_visible(order.backup, by)
+    for backup in order.backups:
+        require_visible(backup, by)
     conninfo = conninfo_for(order.database)
     require_own_target(by, conninfo, order.target_name)
     refuse_protected(conninfo, order.target_name)
@@ -80,7 +86,7 @@ def view_rows(row: RestoreJob, *, by: User) -> RowValues:
             "than a day."
         )
     record_action(by, "view rows", row, target=row.target_name)
-    return RowValues(until, samples, stored.load_filter(row))
+    return RowValues(until, samples, stored.load_filter(row), stored.load_common_values(row))
 
 
 def require_job_rights(row: RestoreJob, by: User) -> None:

@@ -16,7 +16,7 @@ from jobs.catalog.encryption import require_key
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.metadata_database import QueryRunner, is_own_database, run_directly
 from jobs.databases.needs import target_need
-from jobs.errors import ServiceError
+from jobs.errors import InvalidValue, ServiceError
 from jobs.kinds import PITR_KEY
 from jobs.models import RestoreJob
 from jobs.models.base import Queue
@@ -36,9 +36,9 @@ from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
 from jobs.repair import stored
 from jobs.repair.access import require_rights
-from jobs.repair.backup.check import check_selection
 from jobs.repair.order import RepairOrder, recorded_order
 from jobs.repair.ownership import check_ownership
+from jobs.repair.selection_check import check_selection, refuse_dropped_columns
 from jobs.repair.transaction.changes import require_recoverable
 from jobs.repair.transaction.target import require_streamed_target
 from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
@@ -65,7 +65,10 @@ def enqueue_repair(order: RepairOrder, *, by: User) -> UUID:
     need = target_need(database.user_id, conninfo_for(database), order.target_name)
     needs = need_columns([] if order.replays_unlocked else [need])
     with transaction.atomic():
-        payload |= backup_payload(order.backup, by) if order.backup else {}
+        if order.backup:
+            payload |= backup_payload(order.backup, by)
+        if order.until and order.until.backup:
+            payload["later_backup_id"] = backup_payload(order.until.backup, by)["backup_id"]
         payload |= {PITR_KEY: str(order.server.id)} if order.server else {}
         # The keys are erased when the job ends, whatever its final status (see `jobs.queue.sql`).
         job_id = enqueue(
@@ -73,7 +76,7 @@ def enqueue_repair(order: RepairOrder, *, by: User) -> UUID:
         )
         row.id = job_id
         row.save(force_insert=True)
-        stored.put_filter(job_id, order.selection.where)
+        stored.put_filter(job_id, order)
         action = "preview repair" if order.mode == PREVIEW else "repair"
         record_action(by, action, order.server or database, job=str(job_id), target=order.target_name)
     return job_id
@@ -104,10 +107,9 @@ def check_repair(order: RepairOrder, *, by: User) -> CheckResult:
             ) from None
         if inside is not None and not findings:
             tables = order.changed_tables
-            if not (order.transaction or stored.find_changes(row)):
-                tables = check_selection(
-                    inside, order.backup, order.keys, order.selection, control.stopped, by=by
-                )
+            if not (order.transactions or stored.find_changes(row)):
+                tables = check_selection(inside, order, control.stopped, by=by)
+            refuse_dropped_columns(inside, order)
             findings = check_ownership(inside, facts, order, tables)
     result = CheckResult(findings, FUTURE_DUMP, facts, order.mode, conninfo.host_label)
     return result if order.mode == PREVIEW else add_queue_warning(result, order.database, order.target_name)
@@ -129,42 +131,82 @@ def check_target(
         return facts, [Finding("stop", title, remedy="A repair needs the live database. Check its URL.")]
     protected = protection_reason(conninfo, name, facts.system_identifier, inside, folder, read) is not None
     findings = list(check_server(facts, "existing", protected=protected, own=is_own_database(inside, read)))
-    if order.server is not None and order.transaction and not findings:
-        source = order.server, TransactionId.parse(order.transaction), order.database_oid
+    if order.server is not None and order.transactions and not findings:
         try:
-            require_streamed_target(inside, *source, read)
+            for transaction_id in _first_and_last(order):
+                require_streamed_target(inside, order.server, transaction_id, order.database_oid, read)
         except ServiceError as error:
-            other = f'Its database is "{order.source_database}". Name it with `--into`, adding it if needed.'
-            findings.append(Finding("stop", str(error), remedy=other * (order.source_database != name)))
+            remedy = ""
+            if order.source_database != name:
+                remedy = (
+                    f'Its database is "{order.source_database}". Name it with `--into`, adding it if needed.'
+                )
+            findings.append(Finding("stop", str(error), remedy=remedy))
     return facts, findings
+
+
+def _first_and_last(order: RepairOrder) -> list[TransactionId]:
+    ids = order.transaction_ids
+    return list(dict.fromkeys([*ids[:1], *ids[-1:]]))
 
 
 def _validate(order: RepairOrder, by: User) -> RestoreJob:
     """Return the order's unsaved history row, after the checks that need no connection to the target."""
     require_rights(order, by)
     row = replace(order, flags=RestoreFlags.from_dict(order.flags).to_dict()).history_row()
-    if order.transaction:
+    if order.transactions:
         _refuse_scrub(order)
     else:
-        order.selection.require_valid()
-    if order.backup is not None:
-        require_same_owner(order.backup, order.database)
+        order.selection.require_valid(is_period=order.until is not None)
+    if order.policy.adjust_columns and not (order.transactions or order.until):
+        raise ServiceError("`--adjust-column` needs the mistake's difference, which only `--until` shows.")
+    for backup in order.backups:
+        require_same_owner(backup, order.database)
+    _require_forward(order)
     refuse_repeat(row)
     stored.require_reliable_preview(order.preview_id)
     if stored.find_changes(row) is None:
-        if order.backup is not None:
-            require_key(order.backup, order.keys)
-        elif order.server is not None and order.transaction:
-            require_recoverable(order.server, TransactionId.parse(order.transaction), order.keys)
-        elif order.server is not None:
-            require_keys(order.server, plan_when_stored(order.server, at=order.at), order.keys)
+        _require_readable(order)
     return row
+
+
+def _require_forward(order: RepairOrder) -> None:
+    """Refuse a period that ends before it starts. Only the user knows the order of two clones."""
+    if order.until is None:
+        return
+    if len(order.backups) == 2 and order.backups[0] == order.backups[1]:
+        raise InvalidValue("until", "The period starts and ends with the same backup. Select a later one.")
+    start, end = order.at, order.until.at
+    if order.backup:
+        start = order.backup.started_at
+    if order.until.backup:
+        end = order.until.backup.started_at
+    entries = {backup.database_id for backup in order.backups}
+    is_comparable = len(entries) == 1 if order.server is None else entries <= {order.database.id}
+    if is_comparable and start and end and end <= start:
+        raise InvalidValue("until", f"The period must end after it starts, but {order.until} is not later.")
+
+
+def _require_readable(order: RepairOrder) -> None:
+    """Raise `ServiceError` unless the order's sources are stored, and can be decrypted."""
+    for backup in order.backups:
+        require_key(backup, order.keys)
+    if order.server is None:
+        return
+    for transaction_id in _first_and_last(order):
+        require_recoverable(order.server, transaction_id, order.keys)
+    if order.point:
+        require_keys(order.server, plan_when_stored(order.server, point=order.point), order.keys)
+    elif order.at and not order.transactions:
+        require_keys(order.server, plan_when_stored(order.server, at=order.at), order.keys)
+    if order.until and order.until.at:
+        require_keys(order.server, plan_when_stored(order.server, at=order.until.at), order.keys)
 
 
 def _refuse_scrub(order: RepairOrder) -> None:
     refreshes = refreshes_of(order.database_oid, order.source_database)
     if refresh := refreshes.filter(created_at__lte=order.at, private_until__gte=order.at).first():
         raise ServiceError(
-            f"The transaction {order.transaction} belongs to the refresh {refresh.id}. Reverting it would "
-            f"expose unscrubbed values. Take the refresh back with `{command('undo_restore')}`."
+            f"The transaction {order.transactions[0]} belongs to the refresh {refresh.id}. Reverting it "
+            f"would expose unscrubbed values. Take the refresh back with `{command('undo_restore')}`."
         )

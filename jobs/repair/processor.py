@@ -6,6 +6,7 @@ import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -13,26 +14,27 @@ from typing import Any
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import ServiceError
-from jobs.models import QueuedJob, RestoreJob
+from jobs.models import QueuedJob, RecoveryPoint, RestoreJob
 from jobs.models.history import PREVIEW
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pitr.recovery.record import record_base_backup
 from jobs.pitr.recovery.target import RecoveryTarget
-from jobs.pitr.transactions.summary import TransactionId
 from jobs.processors.base import FailedAtTarget, JobFailed, Outcome, job_directory
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
 from jobs.processors.lock_watch import watch_locks
 from jobs.queue.job import Job
-from jobs.repair import stored
-from jobs.repair.backup.sources import changes_from_backup, changes_from_time
+from jobs.repair import stored, truncations
 from jobs.repair.enqueue import check_target
-from jobs.repair.order import CANNOT_TELL, RepairOrder, format_counts, recorded_order
+from jobs.repair.order import RepairOrder, format_counts, recorded_order
+from jobs.repair.sources import SourceReader
 from jobs.repair.transaction.changes import transaction_changes
+from jobs.repair.transaction.several import several_changes
 from jobs.restore.apply import note_target_unchanged
 from jobs.restore.rows.changes import Changes
-from jobs.restore.rows.repeats import refuse_repeat
+from jobs.restore.rows.policy import Policy
+from jobs.restore.rows.repeats import refuse_repeat, repaired_before
 from jobs.restore.rows.report import HasConflicts, Report, Sample
 from jobs.restore.rows.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
 from jobs.restore.target.lock import TargetLock, lock_target
@@ -97,6 +99,11 @@ class _Run:
     def flags(self) -> RestoreFlags:
         return RestoreFlags.from_dict(self.order.flags)
 
+    def policy(self) -> Policy:
+        """Return the order's policy with what the history says now. Call this under the target's lock."""
+        earlier = self.control.retry_on_outage(partial(repaired_before, self.row))
+        return replace(self.order.policy, repaired_before=earlier)
+
     @contextmanager
     def locked(self, conninfo: Conninfo) -> Iterator[TargetLock]:
         job, control = self.job, self.control
@@ -128,20 +135,19 @@ class _Run:
     def preview(self, lock: TargetLock) -> Outcome:
         self.check(lock)
         changes = self.changes or self._read_changes(lock)
-        report = preview_repair(lock, self.control, changes, self.flags, self.order.policy)
+        report = preview_repair(lock, self.control, changes, self.flags, self.policy())
         return Outcome(self._result(report, self._keep(changes, report)))
 
     def repair(self, lock: TargetLock) -> Outcome:
-        if committed := committed_repair(lock, self.row):
-            return Outcome(committed[0] | self._result(committed[1], [COMMITTED_BEFORE]))
+        if (committed := committed_repair(lock, self.row)) is not None:
+            columns, report = committed
+            return Outcome(columns | self._result(report, [COMMITTED_BEFORE]))
         with note_target_unchanged(self.row, self.control):
             self.check(lock)
             changes = self._read_changes(lock)
             lock.check()
         try:
-            columns, report = apply_repair(
-                self.job, lock, self.control, changes, self.flags, self.order.policy
-            )
+            columns, report = apply_repair(self.job, lock, self.control, changes, self.flags, self.policy())
         except HasConflicts as failure:
             values = failure.values | self._result(failure.report, self._keep(changes, failure.report))
             values["repair"]["stopped_by_conflicts"] = True
@@ -154,25 +160,33 @@ class _Run:
         order = self.order
         if changes := self._stored_changes():
             return changes
-        if order.transaction:
+        if order.transactions:
             return self._transaction_changes()
-        arguments = (order.selection, self.flags, lock, self.folder, self.control)
-        if order.backup is not None:
-            comparison = changes_from_backup(self.job, order.backup, order.keys, *arguments)
+        truncated = self.control.retry_on_outage(partial(truncations.truncated_tables, order))
+        reader = SourceReader(
+            self.job, order.selection, self.flags, order.keys, truncated, lock, self.folder, self.control
+        )
+        start = order.backup or self._recovered(order.at, order.point)
+        if order.until is None:
+            comparison = reader.since(start)
+        elif order.until.at is None:
+            comparison = reader.between(start, order.until.backup)
         else:
-            assert order.server is not None  # noqa: S101  # An order has a backup or a server.
-            target = RecoveryTarget(order.server, order.at, None, order.keys, order.source_database)
-            comparison = changes_from_time(self.job, target, *arguments)
+            comparison = reader.between(start, self._recovered(order.until.at, None))
         self.shown = comparison.samples
         return comparison.changes
 
-    def _transaction_changes(self) -> Changes:
+    def _recovered(self, at: datetime | None, point: RecoveryPoint | None) -> RecoveryTarget:
         order = self.order
+        assert order.server is not None  # noqa: S101  # A time is on a server.
+        return RecoveryTarget(order.server, None if point else at, point, order.keys, order.source_database)
+
+    def _transaction_changes(self) -> Changes:
+        order, ids = self.order, self.order.transaction_ids
         assert order.server is not None  # noqa: S101  # A transaction is on a server.
-        transaction_id = TransactionId.parse(order.transaction)
-        return transaction_changes(
-            self.job, order.server, transaction_id, order.keys, self.folder, self.control
-        )
+        if len(ids) > 1:
+            return several_changes(self.job, order.server, ids, order.keys, self.folder, self.control)
+        return transaction_changes(self.job, order.server, ids[0], order.keys, self.folder, self.control)
 
     def _stored_changes(self) -> Changes | None:
         holder = self.control.retry_on_outage(partial(stored.find_changes, self.row))
@@ -190,8 +204,9 @@ class _Run:
         """Store the changes and the samples, and return any warning about them."""
         if self.is_stored is None:
             self.is_stored = stored.save_changes(self.job, changes, self.control)
+        samples = [*report.samples, *self.shown]
         stored.as_worker(
-            self.job, self.control, stored.put_samples, self.job.id, [*report.samples, *self.shown]
+            self.job, self.control, stored.put_samples, self.job.id, samples, report.common_values
         )
         return [] if self.is_stored else [NOT_STORED]
 
@@ -199,6 +214,8 @@ class _Run:
         """Return the history columns with the job's counts and warnings."""
         warnings = [*report.warnings, *warnings]
         is_unseen = self.order.mode != PREVIEW and self.order.preview_id is None
-        if is_unseen and not self.order.transaction and report.has_changes:
-            warnings.append(f"{CANNOT_TELL} Check the counts: {format_counts(report)}.")
+        if is_unseen and self.order.caveat and report.has_changes:
+            warnings.append(f"{self.order.caveat} Check the counts: {format_counts(report)}.")
+        if not report.has_changes:
+            warnings += self.control.retry_on_outage(partial(truncations.too_late_warnings, self.order))
         return {"repair": (self.row.repair or {}) | {"result": report.as_dict()}, "warnings": warnings}

@@ -1,7 +1,7 @@
 """The row values that a repair or its preview keeps in the metadata database.
 
-A job has up to three parts, which expire together: the values of its filter, its samples, and the directory
-of its changes. Each is split into compressed and encrypted chunks.
+A job's parts expire together: the values of its filter, its samples, its groups' common values, and the
+directory of its changes. Each is split into compressed and encrypted chunks.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from datetime import datetime, timedelta
 from functools import partial
@@ -28,36 +28,59 @@ from jobs.pitr.suspect_jobs import assess
 from jobs.processors.control import JobControl
 from jobs.queue.finish import lock_claim
 from jobs.queue.job import Job
+from jobs.repair.backup.selection import Filter, parse_where
+from jobs.repair.order import RepairOrder
 from jobs.restore.rows.changes import Changes
 from jobs.restore.rows.repeats import same_repairs
-from jobs.restore.rows.report import Sample
+from jobs.restore.rows.report import CommonValue, Sample
 from jobs.secrets import decrypt, encrypt
 
 LIFETIME = timedelta(hours=23)  # Upkeep has an hour left to delete them within a day.
 CHUNK_BYTES = 256 << 10
 MAX_STORED_BYTES = 256 << 20  # of one job's encrypted changes
-FILTER, SAMPLES = "filter", "samples"
+FILTER, SAMPLES, COMMON_VALUES = "filter", "samples", "common values"
 FILES = "files"  # The number of chunks of each file of the changes. It is written last.
 FILE_PREFIX = "file "
 
-Where = tuple[tuple[str, str], ...]
+
+def put_filter(job_id: UUID, order: RepairOrder) -> None:
+    """Store the order's conditions as they were typed.
+
+    A worker of 1.1.0 cannot read this form. It therefore fails the jobs whose options it would ignore.
+    """
+    selection, policy = order.selection, order.policy
+    texts = {
+        "where": [condition.text for condition in selection.where],
+        "where_new": [condition.text for condition in selection.where_new],
+    }
+    is_newer = (
+        order.until or order.point or len(order.transactions) > 1 or policy.adjust_columns or policy.groups
+    )
+    if is_newer or any(texts.values()):
+        _put(job_id, FILTER, 0, _seal_json(texts))
 
 
-def put_filter(job_id: UUID, where: Where) -> None:
-    if where:
-        _put(job_id, FILTER, 0, _seal_json(where))
-
-
-def load_filter(row: RestoreJob) -> Where:
-    """Return the job's pairs of a column and a value. Raise `Conflict` if they have expired."""
-    where = _load_json(row.id, FILTER)
-    if where is None and row.repair and row.repair["where_columns"]:
+def load_filter(row: RestoreJob) -> Filter:
+    """Return the job's conditions. Raise `Conflict` if they have expired."""
+    texts, repair = _load_json(row.id, FILTER), row.repair or {}
+    if texts is None and (repair.get("where_columns") or repair.get("where_new_columns")):
         raise Conflict(f"The `--where` values of job {row.id} were deleted after a day. Start a new repair.")
-    return tuple((column, value) for column, value in where or ())
+    if texts is None:
+        return Filter()
+    if isinstance(texts, list):  # 1.1.0 stored pairs of a column and its value.
+        return Filter(tuple(parse_where(f"{column}={value}") for column, value in texts))
+    return Filter(tuple(map(parse_where, texts["where"])), tuple(map(parse_where, texts["where_new"])))
 
 
-def put_samples(job_id: UUID, samples: list[Sample]) -> None:
+def put_samples(job_id: UUID, samples: list[Sample], common_values: Sequence[CommonValue] = ()) -> None:
     _put(job_id, SAMPLES, 0, _seal_json([asdict(sample) for sample in samples]))
+    if common_values:
+        _put(job_id, COMMON_VALUES, 0, _seal_json([asdict(value) for value in common_values]))
+
+
+def load_common_values(row: RestoreJob) -> list[CommonValue]:
+    """Return the most common values of the job's groups. They are as confidential as its samples."""
+    return [CommonValue(**value) for value in _load_json(row.id, COMMON_VALUES) or ()]
 
 
 def load_samples(row: RestoreJob) -> list[Sample] | None:

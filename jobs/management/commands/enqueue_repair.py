@@ -6,6 +6,7 @@ import shlex
 import sys
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -22,7 +23,7 @@ from jobs.management.base import Refused, account_options, add_yes_option
 from jobs.management.ids import resolve_id
 from jobs.management.repair_rows import RowsCommand
 from jobs.management.text import printable
-from jobs.models import RestoreJob
+from jobs.models import BackupJob, RestoreJob
 from jobs.models.history import PREVIEW, REPAIR, Status
 from jobs.orders import repair
 from jobs.orders.approval import NotConfirmed, check_order
@@ -30,17 +31,24 @@ from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pitr.recovery.latest import is_latest
 from jobs.pitr.servers import find_server
 from jobs.repair.access import find_repair
-from jobs.repair.order import CANNOT_TELL, REPAIR_FIELDS, RepairOrder
+from jobs.repair.order import REPAIR_FIELDS, RepairOrder
+from jobs.restore.rows.report import KINDS
 from pgbr.invocation import command
 
 
 class Command(RowsCommand):
-    help = "Queue a repair that reverts a transaction or brings back rows, and keeps all later writes."
+    help = "Queue a repair that reverts a mistake or brings back rows, and keeps all later writes."
+    refuses_repeated_options = True
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("name", metavar="NAME", help="the database to repair")
         source = parser.add_mutually_exclusive_group(required=True)
-        source.add_argument("--transaction", metavar="ID", help="revert this (see list_transactions)")
+        source.add_argument(
+            "--transaction",
+            action="append",
+            metavar="ID",
+            help="revert this (see list_transactions); repeat it or use commas for several",
+        )
         source.add_argument(
             "--from",
             metavar="BACKUP",
@@ -51,15 +59,40 @@ class Command(RowsCommand):
             metavar="TIME",
             help='take rows from this time, such as "14:30" or "2 hours ago" (default time zone: UTC)',
         )
+        source.add_argument(
+            "--before", metavar="POINT", help="take rows from just before this (see list_recovery_points)"
+        )
         source.add_argument("--apply", metavar="PREVIEW_JOB", help="apply the rows that this preview stored")
         parser.add_argument(
-            "--table", action="extend", nargs="+", metavar="PATTERN", help="the tables, with --from or --at"
+            "--until",
+            metavar="TIME_OR_BACKUP",
+            help="revert only what changed up to this time, backup or now, and keep later writes",
+        )
+        parser.add_argument(
+            "--table",
+            action="extend",
+            nargs="+",
+            metavar="PATTERN",
+            help="the tables, unless with --transaction",
+        )
+        parser.add_argument(
+            "--only",
+            action="append",
+            choices=KINDS,
+            help="with --until, revert these changes (repeatable; default: deleted and updated)",
         )
         for flag, metavar, text in (
             ("--column", "COLUMN", "restore this column's old values instead of the missing rows"),
-            ("--where", "COLUMN=VALUE", "only the rows that had this value"),
+            ("--where", "COLUMN=VALUE", "only the rows that had this value; also <, > and 'COLUMN is null'"),
+            ("--where-new", "COLUMN=VALUE", "only the rows to which the mistake gave this value"),
+            ("--group", "ID", "revert only this group of a preview"),
             ("--keep-table", "PATTERN", "leave this table as it is, such as an audit log"),
-            ("--keep-column", "COLUMN", "keep later writes to this column instead of reporting a conflict"),
+            (
+                "--keep-column",
+                "COLUMN",
+                "keep only later writes to this column, and still revert it elsewhere",
+            ),
+            ("--adjust-column", "[TABLE.]COLUMN", "take the mistake's difference back from this counter"),
         ):
             parser.add_argument(flag, action="append", metavar=metavar, help=f"{text} (repeatable)")
         parser.add_argument("--preview", action="store_true", help="change nothing, and show counts and rows")
@@ -70,7 +103,7 @@ class Command(RowsCommand):
         parser.add_argument(
             "--source-database",
             metavar="DBNAME",
-            help="with --at, the database to read (default: that of NAME)",
+            help="with --at or --before, the database to read (default: that of NAME)",
         )
         parser.add_argument(
             "--key-file",
@@ -88,6 +121,10 @@ class Command(RowsCommand):
             tables=options["table"] or (),
             columns=options["column"] or (),
             where=options["where"] or (),
+            where_new=options["where_new"] or (),
+            only=options["only"] or (),
+            groups=options["group"] or (),
+            adjust_columns=options["adjust_column"] or (),
             skip_conflicts=options["skip_conflicts"],
             keep_tables=options["keep_table"] or (),
             keep_columns=options["keep_column"] or (),
@@ -95,9 +132,18 @@ class Command(RowsCommand):
             keys=parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else (),
         )
         order = self._build(choices, user, options)
-        if order.mode == REPAIR and not order.transaction:
+        if options["until"] is not None:
+            order = repair.read_until(
+                order,
+                options["until"],
+                named=options["name"],
+                find_backup=partial(self._find_backup, user),
+                read_moment=partial(read_moment, notify=self.print_notice),
+                by=user,
+            )
+        if order.mode == REPAIR and order.caveat:
             if options["yes"]:
-                self.print_notice(CANNOT_TELL)
+                self.print_notice(order.caveat)
             elif order.previewed is None:
                 order = self._preview_first(order, user, options)
         job_id = self._submit(order, user, options)
@@ -110,8 +156,8 @@ class Command(RowsCommand):
 
     def _build(self, choices: repair.RepairChoices, user: User, options: Mapping[str, Any]) -> RepairOrder:
         name = options["name"]
-        if options["source_database"] is not None and options["at"] is None:
-            raise Refused("`--source-database` is only for `--at`. The other sources name their database.")
+        if options["source_database"] is not None and options["at"] is None and options["before"] is None:
+            raise Refused("`--source-database` is only for `--at` and `--before`. Other sources name theirs.")
         into = services.find_database(user, name if options["into"] is None else options["into"])
         if options["apply"] is not None:
             row = find_repair(user, resolve_id(user, options["apply"], queues=[RestoreJob.queue]))
@@ -120,29 +166,33 @@ class Command(RowsCommand):
             return repair.build_apply(row, choices, by=user)
         if (reference := options["from"]) is not None:
             try:
-                backup, note = backup_to_restore(
-                    user, LATEST_PREFIX + name if is_latest(reference) else reference
-                )
+                backup = self._find_backup(user, LATEST_PREFIX + name if is_latest(reference) else reference)
             except NotFound as error:
                 if not is_latest(reference):
                     raise
                 raise NotFound(f"{error} `--from latest:NAME` takes another database's backup.") from None
-            if note:
-                self.print_notice(printable(note))
             return repair.build_backup_repair(backup, into, choices)
         server = find_server(name, user)
         if options["transaction"] is not None:
             return repair.build_revert(server, into, choices, options["transaction"], by=user)
+        moment = None if options["at"] is None else read_moment(server, options["at"], self.print_notice)
         return repair.build_time_repair(
             server,
             into,
             choices,
             named=name,
             source_database=options["source_database"],
-            moment=read_moment(server, options["at"], self.print_notice),
+            moment=moment,
+            before=options["before"],
             by=user,
             notify=self.print_notice,
         )
+
+    def _find_backup(self, user: User, reference: str) -> BackupJob:
+        backup, note = backup_to_restore(user, reference)
+        if note:
+            self.print_notice(printable(note))
+        return backup
 
     def _preview_first(self, order: RepairOrder, user: User, options: Mapping[str, Any]) -> RepairOrder:
         """Run a preview for the confirmation's counts, and return the order that applies it.

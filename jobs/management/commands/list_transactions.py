@@ -23,7 +23,7 @@ from jobs.pitr.servers import find_server
 from jobs.pitr.transactions.runs import TransactionRun
 from jobs.pitr.transactions.search import DEFAULT_LIMIT, MAX_LIMIT, Query, list_transactions
 from jobs.pitr.transactions.summary import DEFINITIONS_STAY, REWRITE_REMEDY, VERBS, Transaction, TransactionId
-from jobs.repair.backup.selection import name_argument
+from jobs.restore.rows.column_names import name_argument
 
 HEADERS = ("ID", "TIME", "DATABASE", "CHANGES")
 IDS_PER_ARGUMENT = 1000  # Linux limits one argument to 128 KiB.

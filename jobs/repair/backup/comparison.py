@@ -2,46 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import psycopg
 
-from jobs.pgtools.inventory import qualified_name
-from jobs.processors.base import JobFailed
+from jobs.pgtools.archive.relations import RelationKey
+from jobs.repair.backup import live_table
 from jobs.repair.backup.dropped_columns import not_null_advice
-from jobs.repair.backup.old_rows import OldRows
 from jobs.repair.backup.plan import ComparedTable, RepairPlan
-from jobs.restore.rows.catalog import ROOT, qualified, same_text
-from jobs.restore.rows.changes import TEXT_SETTINGS, Changes, Side, rows_file
-from jobs.restore.rows.errors import ROLE_ADVICE, without_values
+from jobs.repair.backup.reused_keys import ReusedKeys, lost_most_rows, reuse_warning
+from jobs.repair.backup.row_filter import RowFilter
+from jobs.repair.backup.staged_rows import StagedRows
+from jobs.restore.rows.catalog import qualified, same_text
+from jobs.restore.rows.changes import Changes, Side, rows_file
+from jobs.restore.rows.errors import without_values
 from jobs.restore.rows.report import MAX_SAMPLES, Sample
 from jobs.restore.rows.summary import decode_values, sample_values
+from jobs.restore.tables import sequences
 from jobs.restore.tables.in_place_restore import ScriptSource
 from jobs.restore.tables.transaction import Transaction
 from jobs.restore.target.sessions import Session
-from jobs.util.text import format_names, pluralize, quote_identifier
+from jobs.util.text import pluralize, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no query contains a value
 
 DIFFERENT = "pgbr_different"  # the temporary table with one table's rows to change
-# The constraint of a default partition without siblings is NULL.
-PARTITIONS = """
-SELECT COALESCE(pg_get_partition_constraintdef(relid), 'true') FROM pg_partition_tree(%s::oid) WHERE isleaf
-"""
-# The other tables that a DELETE reaches, and whether it deletes their rows.
-CASCADES = f"""
-WITH RECURSIVE keys AS (
-    SELECT {ROOT.format("conrelid")} AS child, {ROOT.format("confrelid")} AS parent,
-        confdeltype = 'c' AS deletes
-    FROM pg_constraint WHERE contype = 'f' AND confdeltype IN ('c', 'n', 'd')
-), reached(id, deletes) AS (
-    SELECT %(oid)s::oid, true UNION SELECT child, keys.deletes FROM reached JOIN keys ON parent = id
-    WHERE reached.deletes AND child <> ALL (%(selected)s::oid[]))
-SELECT nspname::text, relname::text, deletes FROM reached JOIN pg_class c ON c.oid = id
-JOIN pg_namespace n ON n.oid = relnamespace WHERE id <> %(oid)s::oid ORDER BY 1, 2
-"""
 
 
 @dataclass(frozen=True)
@@ -52,34 +39,48 @@ class Comparison:
     samples: list[Sample] = field(default_factory=list, repr=False)
 
 
-def compare(transaction: Transaction, plan: RepairPlan, scripts: ScriptSource, folder: Path) -> Comparison:
+def compare(
+    transaction: Transaction,
+    plan: RepairPlan,
+    scripts: ScriptSource,
+    folder: Path,
+    truncated: Collection[RelationKey],
+) -> Comparison:
     """Write the files of rows into the new directory `folder`. The caller saves the changes, and rolls back.
 
-    The transaction must read money as the dump wrote it.
+    The transaction must read money as the dump wrote it. `truncated` are the tables that are known to have
+    been emptied since.
     """
     session = transaction.session
     session.execute("SET LOCAL jit = off")
-    old = OldRows(transaction, plan, scripts)
+    # An invalid condition is reported before the slow part.
+    where = RowFilter(session, plan.tables, plan.narrowings, "--where")
+    where_new = RowFilter(session, plan.tables, plan.new_narrowings, "--where-new")
+    everything = StagedRows(session, plan.tables)
+    for table in plan.tables:
+        everything.load(transaction, plan.dump.toc, table, table.data, scripts)
+    old = where.apply(everything)
+    old.require_unique()
+    positions = plan.dump.sequences()
+    reuse = ReusedKeys(session, truncated, positions, sequences.current_positions(session, positions))
     folder.mkdir()
     warnings, samples = list(plan.warnings), []
     for index, table in enumerate(plan.tables):
         comparer = _Comparer(session, table, old.typed(table), folder, index, warnings)
         with without_values(f"Comparing {table.live.name}"), session.transaction(force_rollback=True):
-            comparer.lift_row_security()
+            warnings += live_table.lift_row_security(session, table.live)
             if plan.narrowings:
                 samples += comparer.unchanged_samples(restores_columns=plan.restores_columns)
                 if old.is_empty(table):
                     warnings.append(f"No row of {table.live.name} in the source matches `--where`.")
+            was_reset = reuse.was_reset(table, everything.typed(table))
             if plan.restores_columns:
-                comparer.write_changed_values()
+                comparer.write_changed_values(where_new.condition(table, "live"), was_reset=was_reset)
             else:
-                comparer.write_missing_rows([one.live.table.oid for one in plan.tables])
+                selected = [one.live.table.oid for one in plan.tables]
+                comparer.write_missing_rows(selected, was_reset=was_reset, is_narrowed=bool(plan.narrowings))
     tables = [table.changes for table in plan.tables]
-    return Comparison(Changes(folder, tables, _encoding(session), plan.dump.sequences(), warnings), samples)
-
-
-def _encoding(session: Session) -> str:
-    return session.info.parameter_status("server_encoding") or "UTF8"
+    return Comparison(Changes(folder, tables, live_table.encoding(session), positions, warnings), samples)
 
 
 @dataclass
@@ -100,36 +101,32 @@ class _Comparer:
         self.same_key = self.live.same_key("old", "live")
         self.pairs = f"{self.old} AS old JOIN {self.live.source} AS live ON {self.same_key}"
 
-    def lift_row_security(self) -> None:
-        """Let the owner read all rows of a table that forces row security. A hidden row is not missing."""
-        ((active,),) = self.session.execute("SELECT row_security_active(%s::oid)", [self.live.table.oid])
-        if active and not self.live.table.owned:
-            raise JobFailed(
-                f"Row security hides rows of {self.live.name}. The repair needs the table's owner. "
-                f"{ROLE_ADVICE}"
-            )
-        if active:
-            self._run(f"ALTER TABLE ONLY {self.live.quoted} NO FORCE ROW LEVEL SECURITY")
-            self.warnings.append(
-                f"{self.live.name} forces row security, so its readers and writers had to wait while it was "
-                "compared. A role with BYPASSRLS avoids that."
-            )
-
-    def write_missing_rows(self, selected: list[int]) -> None:
-        self._run(
-            f"CREATE TEMPORARY TABLE {DIFFERENT} AS SELECT {', '.join(qualified('old', self.names))} "
-            f"FROM {self.old} AS old "
+    def write_missing_rows(self, selected: list[int], *, was_reset: bool, is_narrowed: bool) -> None:
+        """Write the old rows whose key is missing, and those whose key another row may have taken."""
+        select = f"SELECT {', '.join(qualified('old', self.names))} FROM"
+        missing = self._run(
+            f"CREATE TEMPORARY TABLE {DIFFERENT} AS {select} {self.old} AS old "
             f"WHERE NOT EXISTS (SELECT FROM {self.live.source} AS live WHERE {self.same_key})"
         )
-        if self.live.table.kind == "p":
-            self._skip_rows_without_partition()
-        self._count_other_values()
+        same, different = self._count_pairs()
+        # A filter selects too few rows to show what happened to the table.
+        is_replaced = not is_narrowed and lost_most_rows(missing, same, different)
+        if different and (was_reset or is_replaced):
+            self._run(f"INSERT INTO {DIFFERENT} {select} {self.pairs} WHERE NOT ({self._has_old_values()})")
+            self.warnings.append(reuse_warning(self.live.name, different))
+        elif different:
+            self.warnings.append(
+                f"{self.live.name} has {pluralize(different, 'row')} with other values than in the source, "
+                "which the repair leaves alone. If new rows have taken their keys, missing children attach "
+                "to those. If they were changed by mistake, `--column` restores the old values of a column."
+            )
+        self.warnings += live_table.skip_rows_without_partition(self.session, self.live, DIFFERENT)
         if self._count(DIFFERENT):
-            self._name_cascades(selected)
+            self.warnings += live_table.cascade_warnings(self.session, self.live, selected)
         self._write("old", ["row_number() OVER ()", *map(quote_identifier, self.names)])
 
-    def write_changed_values(self) -> None:
-        """Write the key and the selected columns of the rows in which one of those columns differs."""
+    def write_changed_values(self, condition: str, *, was_reset: bool) -> None:
+        """Write the key and the selected columns of the live rows that differ in one and meet `condition`."""
         # The live key is kept, because an equal one may be spelled differently.
         old = [
             f"{'live' if name in self.live.key else 'old'}.{quote_identifier(name)}" for name in self.names
@@ -138,10 +135,15 @@ class _Comparer:
         columns = [
             f"{one} AS {side}{at}" for side, row in (("o", old), ("n", new)) for at, one in enumerate(row)
         ]
-        self._run(
+        different = self._run(
             f"CREATE TEMPORARY TABLE {DIFFERENT} AS SELECT row_number() OVER () AS number, "
-            f"{', '.join(columns)} FROM {self.pairs} WHERE NOT ({self._has_old_values()})"
+            f"{', '.join(columns)} FROM {self.pairs} WHERE NOT ({self._has_old_values()}) AND {condition}"
         )
+        if different and was_reset:
+            self.warnings.append(
+                f"{self.live.name} was emptied or its sequence went back, so new rows may have taken old "
+                "keys. `--column` overwrites such rows with the old rows' values."
+            )
         self._count_unmatched()
         self._write("old", ["number", *(f"o{at}" for at in range(len(old)))])
         self._write("new", ["number", *(f"n{at}" for at in range(len(new)))])
@@ -171,40 +173,16 @@ class _Comparer:
         unset = [f"num_nulls({column}) = 1" for column in qualified("old", self.dropped)]
         return " AND ".join([same_text("old", "live", kept), *unset])
 
-    def _skip_rows_without_partition(self) -> None:
-        bounds = [f"({text})" for (text,) in self.session.execute(PARTITIONS, [self.live.table.oid])]
-        if skipped := self._run(
-            f"DELETE FROM {DIFFERENT} WHERE ({' OR '.join(bounds) or 'false'}) IS NOT TRUE"
-        ):
-            self.warnings.append(
-                f"{self.live.name} has no partition for {pluralize(skipped, 'missing row')}, which the "
-                "repair skips. To bring back a dropped partition, restore it as a table."
-            )
-
-    def _name_cascades(self, selected: list[int]) -> None:
-        rows = self.session.execute(CASCADES, {"oid": self.live.table.oid, "selected": selected}).fetchall()
-        for deletes, action, advice in (
-            (True, "CASCADE", "Add them to `--table` to bring back their rows too."),
-            (False, "SET NULL or SET DEFAULT", "Restore their references afterwards with `--column`."),
-        ):
-            if names := [qualified_name((schema, name)) for schema, name, kind in rows if kind == deletes]:
-                self.warnings.append(
-                    f"Deleting rows of {self.live.name} also changes these tables through ON DELETE "
-                    f"{action}, but they are not selected: {format_names(names)}. {advice}"
-                )
-
-    def _count_other_values(self) -> None:
+    def _count_pairs(self) -> tuple[int, int]:
+        """Return how many old rows with a live key have the live row's values, and how many do not."""
+        query = f"SELECT count(*), count(*) FILTER (WHERE NOT ({self._has_old_values()})) FROM {self.pairs}"
         try:
             with self.session.transaction():
-                different = self._count(f"{self.pairs} WHERE NOT ({self._has_old_values()})")
+                ((matched, different),) = self.session.execute(query.encode())
         except (psycopg.DataError, psycopg.IntegrityError):  # For example, an enum's label was renamed.
             self.warnings.append(f"Existing rows of {self.live.name} are left alone, and were not compared.")
-            return
-        if different:
-            self.warnings.append(
-                f"{self.live.name} has {pluralize(different, 'row')} with other values than in the source, "
-                "which the repair leaves alone. `--column` restores the old values of a column."
-            )
+            return 0, 0
+        return matched - different, different
 
     def _count_unmatched(self) -> None:
         matched = self._count(self.pairs)
@@ -221,15 +199,8 @@ class _Comparer:
             )
 
     def _write(self, side: Side, columns: list[str]) -> None:
-        self.session.execute(TEXT_SETTINGS)  # Old money values can no longer be read after this.
-        query = f"SELECT {', '.join(columns)} FROM {DIFFERENT}"
-        statement = f"COPY ({query}) TO STDOUT (ENCODING '{_encoding(self.session)}')"
-        with (
-            rows_file(self.folder, self.index, side).open("xb") as file,
-            self.session.cursor() as cursor,
-            cursor.copy(statement.encode()) as copy,
-        ):
-            file.writelines(copy)
+        path = rows_file(self.folder, self.index, side)
+        live_table.write_changes(self.session, f"SELECT {', '.join(columns)} FROM {DIFFERENT}", path)
 
     def _count(self, source: str) -> int:
         ((found,),) = self.session.execute(f"SELECT count(*) FROM {source}".encode())

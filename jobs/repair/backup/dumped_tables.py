@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import pairwise
+from typing import Any
 
+from jobs.catalog.artifact import BackupFile
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.relations import RelationKey, Relations
@@ -13,7 +15,7 @@ from jobs.pgtools.dump.missing_rows import MissingRows
 from jobs.pgtools.inventory import qualified_name
 from jobs.pgtools.patterns import NamePattern
 from jobs.processors.base import JobFailed
-from jobs.repair.backup.selection import name_argument
+from jobs.restore.rows.column_names import name_argument
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.tables.sequences import positions_in
 from jobs.util.text import format_names
@@ -56,7 +58,7 @@ class DumpedTables:
     `selected` lists them in the dump's order. Raises `JobFailed` or `InvalidFlags`.
     """
 
-    def __init__(self, contents: Contents, missing: MissingRows, patterns: Sequence[str]) -> None:
+    def __init__(self, contents: Contents, stored: BackupFile, patterns: Sequence[str]) -> None:
         if contents.toc is None:
             raise JobFailed(f"A repair cannot read a backup in plain format. {RESTORE_INSTEAD}")
         if contents.toc.data_only:
@@ -70,11 +72,14 @@ class DumpedTables:
         children = self.relations.children
         attached = {child: key for key in self._partitioned for child in children.get(key, ())}
         self._parent = self.relations.parent | attached
-        self._require_rows(missing)
+        self.missing = MissingRows.from_manifest(stored.manifest)
+        self.dumped_with: Mapping[str, Any] = stored.copy.backup.flags if stored.copy is not None else {}
+        self._require_rows(self.missing)
 
     @property
-    def has_partitions(self) -> bool:
-        return bool(self._partitioned)
+    def may_lack_partitions(self) -> bool:
+        is_cut = any(self.dumped_with.get(name) for name in ("exclude_tables", "exclude_schemas"))
+        return bool(self._partitioned) and (is_cut or bool(self.missing.children))
 
     def lineage(self, key: RelationKey) -> list[RelationKey]:
         """Return a table, followed by the tables that it is a partition of."""

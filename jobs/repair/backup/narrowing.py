@@ -1,47 +1,44 @@
-"""Decide how the conditions of `--where` narrow each selected table."""
+"""Decide how the conditions of `--where` or `--where-new` narrow each selected table."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from dataclasses import dataclass
 
+from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.inventory import qualified_name
-from jobs.pgtools.patterns import NamePattern
 from jobs.processors.base import JobFailed
-from jobs.repair.backup.selection import find_column
+from jobs.repair.backup.selection import Condition
 from jobs.restore.rows.catalog import Reference
+from jobs.restore.rows.column_names import Columns, find_qualified, tables_with
 from jobs.restore.tables.queries import Table
-
-QUALIFIED = re.compile(r'(.+)\.((?:"[^"]*+")++|[^".]++)', re.DOTALL)
-
-Columns = Mapping[Table, Collection[str]]
 
 
 @dataclass(frozen=True)
 class Narrowing:
     """The rows of a table that are kept.
 
-    Each column in `values` must have one of its values. For each list in `references`, the row must refer to
-    a row that was kept through one of those foreign keys.
+    Each column must meet its `conditions`. For each list in `references`, the row must refer to a row that
+    was kept through one of those foreign keys.
     """
 
     table: Table
-    values: dict[str, list[str]] = field(repr=False)
+    conditions: dict[str, list[Condition]]
     references: list[list[Reference]]
 
 
 def plan_narrowing(
-    where: Sequence[tuple[str, str]], columns: Columns, references: Sequence[Reference]
+    given: Sequence[Condition], columns: Columns, references: Sequence[Reference], flag: str
 ) -> list[Narrowing]:
-    """Return how to narrow each table, parents first, or [] without conditions.
+    """Return how the conditions of the option `flag` narrow each table, parents first, or [] without any.
 
     `columns` are those with values in the source. Raises `JobFailed` or `InvalidFlags`.
     """
-    if not where:
+    if not given:
         return []
-    owners = {text: _owners(text, columns) for text in dict(where)}
-    general = {text for text in owners if _having(text, columns)}
+    where = [_meant(condition, columns) for condition in given]
+    owners = {text: _owners(text, columns, flag) for text in dict.fromkeys(one.column for one in where)}
+    general = {text for text in owners if tables_with(text, columns)}
     own = {table.oid: {text for text in owners if table in owners[text]} for table in columns}
     links = _usable_links(columns, references)
     covered: dict[int, set[str]] = {}  # the conditions that narrow each table that is done
@@ -61,35 +58,37 @@ def plan_narrowing(
         texts = reached(table)
         # A condition that names a table says how the user wants that table and its children narrowed.
         if not texts or texts < general:
-            raise JobFailed(_not_narrowed(table, min((general or owners.keys()) - texts)))
-        values: dict[str, list[str]] = {}
-        for text, value in where:
-            if text in own[table.oid]:
-                values.setdefault(owners[text][table], []).append(value)
-        groups = [
-            [link for link in links[table.oid] if text in covered.get(link.parent.root, ())]
-            for text in sorted(texts - own[table.oid])
-        ]
-        found.append(
-            Narrowing(table, values, [one for at, one in enumerate(groups) if one not in groups[:at]])
-        )
+            raise JobFailed(_not_narrowed(table, min((general or owners.keys()) - texts), flag))
+        narrowing = Narrowing(table, {}, [])
+        for condition in where:
+            if condition.column in own[table.oid]:
+                narrowing.conditions.setdefault(owners[condition.column][table], []).append(condition)
+        for text in sorted(texts - own[table.oid]):
+            through = [link for link in links[table.oid] if text in covered.get(link.parent.root, ())]
+            if through not in narrowing.references:
+                narrowing.references.append(through)
+        found.append(narrowing)
         covered[table.oid] = texts
     return found
 
 
-def _having(text: str, columns: Columns) -> dict[Table, str]:
-    return {table: name for table, names in columns.items() if (name := find_column(text, names))}
+def _meant(condition: Condition, columns: Columns) -> Condition:
+    """Read a text such as "a<b=1" as an equality if there is a column called "a<b"."""
+    equality = condition.as_equality()
+    if equality is None or equality == condition:
+        return condition
+    try:
+        return equality if find_qualified(equality.column, columns) else condition
+    except InvalidFlags:  # A part of the value was taken for a pattern.
+        return condition
 
 
-def _owners(text: str, columns: Columns) -> dict[Table, str]:
+def _owners(text: str, columns: Columns, flag: str) -> dict[Table, str]:
     """Return the tables to which a condition on COLUMN or TABLE.COLUMN applies, with the column's name."""
-    found = _having(text, columns)
-    if not found and (match := QUALIFIED.fullmatch(text)):
-        pattern = NamePattern(match[1], 1)
-        found = _having(match[2], {one: names for one, names in columns.items() if pattern.matches(*one.key)})
+    found = find_qualified(text, columns)
     if not found:
         raise JobFailed(
-            f"`--where` names {text!r}, but the source has no such column in a selected table. Generated "
+            f"`{flag}` names {text!r}, but the source has no such column in a selected table. Generated "
             "columns cannot be used."
         )
     return found
@@ -107,9 +106,9 @@ def _usable_links(columns: Columns, references: Sequence[Reference]) -> dict[int
     return links
 
 
-def _not_narrowed(table: Table, text: str) -> str:
+def _not_narrowed(table: Table, text: str, flag: str) -> str:
     return (
-        f"`--where` cannot narrow {qualified_name(table.key)}, which has no column {text!r} and no foreign "
+        f"`{flag}` cannot narrow {qualified_name(table.key)}, which has no column {text!r} and no foreign "
         "key to a selected table with it. Add a condition of the form TABLE.COLUMN=VALUE for this table, or "
         "leave the table out."
     )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 
@@ -15,22 +14,24 @@ from jobs.processors.base import JobFailed
 from jobs.repair.backup.dropped_columns import ColumnRecreation
 from jobs.repair.backup.dumped_tables import DumpedTables
 from jobs.repair.backup.narrowing import Narrowing, plan_narrowing
-from jobs.repair.backup.selection import Selection, find_column
+from jobs.repair.backup.selection import Selection
 from jobs.restore.rows import catalog
 from jobs.restore.rows.catalog import Description
 from jobs.restore.rows.changes import ChangedColumn, TableChanges
+from jobs.restore.rows.column_names import find_column
+from jobs.restore.rows.column_types import holds
+from jobs.restore.rows.staging import TYPE_ADVICE
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import ExistingObjects, Table
 from jobs.restore.target.sessions import Session
 from jobs.util.text import format_names
 
 AS_TABLE_ADVICE = "Restore the table under another name (`--as-table NAME`), and copy the rows that you need."
+AS_TABLE_INSTEAD = "To keep the new type, restore the table under another name (`--as-table NAME`)."
 INHERITS = """
 SELECT FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid
 WHERE %s::oid IN (inhrelid, inhparent) AND NOT c.relispartition
 """
-INTEGERS = ["smallint", "integer", "bigint"]
-STRING = re.compile(r"text|character varying(?: \( ([0-9]+) \))?")
 
 
 @dataclass(frozen=True)
@@ -50,12 +51,17 @@ class ComparedTable:
 
 @dataclass(frozen=True)
 class RepairPlan:
-    """`restores_columns` is false if the repair inserts missing rows. Parents are narrowed first."""
+    """`restores_columns` is false if the repair inserts missing rows.
+
+    `narrowings` are for the old rows, and `new_narrowings` for those that the mistake wrote. In both, parents
+    come first.
+    """
 
     dump: DumpedTables
     tables: list[ComparedTable]
     restores_columns: bool
     narrowings: list[Narrowing]
+    new_narrowings: list[Narrowing]
     warnings: list[str]
 
 
@@ -66,10 +72,8 @@ def plan_repair(session: Session, dump: DumpedTables, selection: Selection, mone
     """
     with read_only_transaction(session):
         planner = _Planner(session, dump, selection)
-        tables = [planner.compared(table, keys) for table, keys in _by_live_root(session, dump).items()]
-        for text in selection.columns:
-            if not any(find_column(text, [column.name for column in table.old]) for table in tables):
-                raise JobFailed(f"No selected table had the column {text!r} in the source.")
+        tables = [planner.compared(table, keys) for table, keys in by_live_root(session, dump).items()]
+        require_known_columns(selection, tables)
         if planner.dropped:
             recreation = ColumnRecreation(dump, ExistingObjects(session), planner.dropped, monetary)
             planner.warnings += recreation.warnings
@@ -79,8 +83,16 @@ def plan_repair(session: Session, dump: DumpedTables, selection: Selection, mone
             ]
         references = catalog.references(session, [table.live.table for table in tables])
     columns = {table.live.table: list(table.types) for table in tables}
-    narrowings = plan_narrowing(selection.where, columns, references)
-    return RepairPlan(dump, tables, bool(selection.columns), narrowings, planner.warnings)
+    narrowings = plan_narrowing(selection.where, columns, references, "--where")
+    present = {one.live.table: [name for name in one.types if one.types[name].number] for one in tables}
+    new_narrowings = plan_narrowing(selection.where_new, present, [], "--where-new")
+    return RepairPlan(dump, tables, bool(selection.columns), narrowings, new_narrowings, planner.warnings)
+
+
+def require_known_columns(selection: Selection, tables: list[ComparedTable]) -> None:
+    for text in selection.columns:
+        if not any(find_column(text, [column.name for column in table.old]) for table in tables):
+            raise JobFailed(f"No selected table had the column {text!r} in the source.")
 
 
 def partition_root(session: Session, table: Table) -> Table:
@@ -95,17 +107,45 @@ def describe_with_key(session: Session, table: Table, columns: Collection[str]) 
     if not live.key:
         raise JobFailed(
             f"{live.name} has no primary key and no unique index on NOT NULL columns, so its rows cannot be "
-            f"matched with the source's. {AS_TABLE_ADVICE}"
+            f"matched with the source's. A period (`--until`) needs no key. {AS_TABLE_ADVICE}"
         )
+    refuse_key_columns(live, columns)
+    return live
+
+
+def refuse_key_columns(live: Description, columns: Collection[str]) -> None:
     for name in filter(None, (find_column(text, live.key) for text in columns)):
         raise JobFailed(
             f'The column "{name}" identifies the rows of {live.name}, so its old values cannot be restored. '
             "Omit `--column` to insert the rows whose keys are missing."
         )
-    return live
 
 
-def _by_live_root(session: Session, dump: DumpedTables) -> dict[Table, list[RelationKey]]:
+def require_key_among(live: Description, names: Collection[str]) -> None:
+    if absent := [name for name in live.key if name not in names]:
+        raise JobFailed(
+            f'The key of {live.name} has the column "{absent[0]}", which is generated or was added later, so '
+            f"its rows cannot be matched with the source's. {AS_TABLE_ADVICE}"
+        )
+
+
+def column_type(session: Session, live: Description, old: Column, *, needed: bool) -> ChangedColumn:
+    """Return how a column of the dump is read. One that is not `needed` falls back to text."""
+    now = next((column for column in live.columns if column.name == old.name), None)
+    if now is None:
+        if session.execute("SELECT to_regtype(%s) IS NOT NULL", [old.type]).fetchone() == (True,):
+            return ChangedColumn(old.name, old.type)
+        problem = f"had the type {old.type}, which no longer exists. Create that type first."
+    elif holds(now.type, old.type):
+        return ChangedColumn(now.name, now.type, now.number)
+    else:
+        problem = f"has changed from {old.type} to {now.type}. {TYPE_ADVICE} {AS_TABLE_INSTEAD}"
+    if needed:
+        raise JobFailed(f'The column "{old.name}" of {live.name} {problem}')
+    return ChangedColumn(old.name, "text")
+
+
+def by_live_root(session: Session, dump: DumpedTables) -> dict[Table, list[RelationKey]]:
     """Group the selected tables by the live table to which their rows belong."""
     lineages = {key: dump.lineage(key) for key in dump.selected}
     named = queries.find_tables(session, {key for lineage in lineages.values() for key in lineage})
@@ -138,34 +178,18 @@ class _Planner:
         now = {column.name: column for column in live.columns}
         stored = {column.name: column for column in old if not column.generated}
         writable = [name for name in stored if name in now and not now[name].generated]
-        if absent := [name for name in live.key if name not in writable]:
-            raise JobFailed(
-                f'The key of {live.name} has the column "{absent[0]}", which is generated or was added '
-                f"later, so its rows cannot be matched with the source's. {AS_TABLE_ADVICE}"
-            )
+        require_key_among(live, writable)
         if self.selection.columns:
             names = [*live.key, *self._selected_columns(live, old, writable)]
         else:
             names = writable
-            self.warnings += _check_whole_rows(live, stored)
-        types = {name: self._type(live, column, needed=name in names) for name, column in stored.items()}
+            self.warnings += check_whole_rows(live, stored)
+        types = {
+            name: column_type(self.session, live, column, needed=name in names)
+            for name, column in stored.items()
+        }
         changes = TableChanges(table.key, [types[name] for name in names], whole_rows=False)
         return ComparedTable(live, self.dump.data(keys), old, types, changes)
-
-    def _type(self, live: Description, old: Column, *, needed: bool) -> ChangedColumn:
-        """Return how a column of the dump is read. One that is not `needed` falls back to text."""
-        now = next((column for column in live.columns if column.name == old.name), None)
-        if now is None:
-            if self.session.execute("SELECT to_regtype(%s) IS NOT NULL", [old.type]).fetchone() == (True,):
-                return ChangedColumn(old.name, old.type)
-            problem = f"had the type {old.type}, which no longer exists. Create that type first."
-        elif _holds(now.type, old):
-            return ChangedColumn(now.name, now.type, now.number)
-        else:
-            problem = f"has changed from {old.type} to {now.type}. {AS_TABLE_ADVICE}"
-        if needed:
-            raise JobFailed(f'The column "{old.name}" of {live.name} {problem}')
-        return ChangedColumn(old.name, "text")
 
     def _selected_columns(self, live: Description, old: list[Column], writable: list[str]) -> list[str]:
         names = {find_column(text, [column.name for column in old]) for text in self.selection.columns}
@@ -209,7 +233,7 @@ class _Planner:
             )
 
 
-def _check_whole_rows(live: Description, stored: Collection[str]) -> Iterator[str]:
+def check_whole_rows(live: Description, stored: Collection[str]) -> Iterator[str]:
     """Yield warnings about the columns in which inserted rows differ from the source's."""
     added = [column for column in live.columns if column.name not in stored and not column.generated]
     if required := [column.name for column in added if column.not_null and not column.has_default]:
@@ -227,13 +251,3 @@ def _check_whole_rows(live: Description, stored: Collection[str]) -> Iterator[st
             f"Inserted rows of {live.name} lack the columns that were dropped or renamed: "
             f"{format_names(dropped)}. To bring one back, repair it afterwards with `--column`."
         )
-
-
-def _holds(new_type: str, old: Column) -> bool:
-    """Return whether a type is a column's old type, or a wider one that has all of its values."""
-    before, now = (" ".join(column.signature[0]) for column in (old, Column("", new_type)))
-    if before in INTEGERS and now in INTEGERS:
-        return INTEGERS.index(before) <= INTEGERS.index(now)
-    if (narrow := STRING.fullmatch(before)) and (wide := STRING.fullmatch(now)):
-        return not wide[1] or (bool(narrow[1]) and int(narrow[1]) <= int(wide[1]))
-    return before == now

@@ -3,55 +3,95 @@
 from __future__ import annotations
 
 import re
-import shlex
-from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from jobs.errors import ServiceError
-from jobs.restore.tables.as_table import unquote
-from jobs.util.text import quote_identifier
 
 MAX_CONDITIONS = 1000
 MAX_CONDITION_CHARS = 10_000
-CONDITION = re.compile(r'((?:"[^"]*+"|[^"=])*+)=(.*)', re.DOTALL)
-PLAIN_NAME = re.compile(r"[a-z_][a-z0-9_]*")
+EQUALITY = re.compile(r'((?:"[^"]*+"|[^"=])*+)=(.*)', re.DOTALL)
+COMPARISON = re.compile(r'((?:"[^"]*+"|[^"=<>!]|!(?!=))*+)(<=|>=|<>|!=|<|>|=)(.*)', re.DOTALL)
+NULL_TEST = re.compile(r"(.*\S)\s+(is\s+(?:not\s+)?null)\s*", re.DOTALL | re.IGNORECASE)
 NOT_TEXT = re.compile(r"[\0\ud800-\udfff]")
+IS_NULL, IS_NOT_NULL = "is null", "is not null"
+DEFAULT_KINDS = ("deleted", "updated")
+
+
+@dataclass(frozen=True)
+class Condition:
+    """A condition on COLUMN or TABLE.COLUMN. `text` is what the user typed. It and `value` are row data."""
+
+    column: str
+    operator: str
+    value: str = field(repr=False)
+    text: str = field(repr=False)
+
+    def as_equality(self) -> Condition | None:
+        """Return the text split at its first equals sign, which is meant if a column has that odd name."""
+        match = EQUALITY.fullmatch(self.text)
+        return Condition(match[1].strip(), "=", match[2], self.text) if match else None
+
+
+@dataclass(frozen=True)
+class Filter:
+    """The parts of a `Selection` that are row data."""
+
+    where: tuple[Condition, ...] = ()
+    where_new: tuple[Condition, ...] = ()
 
 
 @dataclass(frozen=True)
 class Selection:
-    """`tables` are patterns. With `columns`, old values are restored instead of missing rows.
+    """`tables` are patterns. Without a period, `columns` restores old values instead of missing rows.
 
-    `where` has pairs of a column, or TABLE.COLUMN, and its old value as text. These values are row data.
+    `where` selects rows by their old values, and `where_new` by those that the mistake wrote. `only` has the
+    kinds of change to revert in a period, or is empty for the default.
     """
 
     tables: tuple[str, ...]
     columns: tuple[str, ...] = ()
-    where: tuple[tuple[str, str], ...] = field(default=(), repr=False)
+    where: tuple[Condition, ...] = ()
+    where_new: tuple[Condition, ...] = ()
+    only: tuple[str, ...] = ()
 
-    def require_valid(self) -> None:
-        """Raise `ServiceError` if the selection is incomplete or too large."""
+    @property
+    def kinds(self) -> tuple[str, ...]:
+        """The kinds of change that a period reverts. A deleted row has no single columns or new values."""
+        if self.only:
+            return self.only
+        return ("updated",) if self.columns or self.where_new else DEFAULT_KINDS
+
+    def require_valid(self, *, is_period: bool = False) -> None:
+        """Raise `ServiceError` if the selection is incomplete, contradicts itself or is too large."""
         if not self.tables:
             raise ServiceError("Select the tables to repair with `--table`.")
-        if len(self.where) > MAX_CONDITIONS:
-            raise ServiceError(f"`--where` can be given at most {MAX_CONDITIONS:,} times.")
+        for flag, conditions in (("--where", self.where), ("--where-new", self.where_new)):
+            if len(conditions) > MAX_CONDITIONS:
+                raise ServiceError(f"`{flag}` can be given at most {MAX_CONDITIONS:,} times.")
+        if self.only and not is_period:
+            raise ServiceError("`--only` needs the end of a period. Add `--until`.")
+        if self.where_new and not (is_period or self.columns):
+            raise ServiceError("`--where-new` selects changed values. Add `--column` or `--until`.")
+        if self.where_new and "deleted" in self.only:
+            raise ServiceError("Deleted rows have no new values, so `--where-new` cannot select them.")
+        if self.columns and "updated" not in self.kinds:
+            raise ServiceError("`--column` narrows updates. Add `--only updated`, or omit it.")
 
 
-def parse_where(text: str) -> tuple[str, str]:
-    """Split COLUMN=VALUE at its first equals sign outside double quotes. Raises `ServiceError`."""
+def parse_where(text: str, flag: str = "--where") -> Condition:
+    """Split a condition at its first operator outside double quotes. Raises `ServiceError`."""
     if len(text) > MAX_CONDITION_CHARS or NOT_TEXT.search(text):
-        raise ServiceError(f"`--where` must be valid text of at most {MAX_CONDITION_CHARS:,} characters.")
-    match = CONDITION.fullmatch(text)
-    if match is None or not match[1].strip():
-        raise ServiceError("`--where` must have the form COLUMN=VALUE, such as customer_id=42.")
-    return match[1].strip(), match[2]
-
-
-def name_argument(*parts: str) -> str:
-    """Return what to type in a shell to select exactly this column, or this schema and table."""
-    return shlex.quote(".".join(one if PLAIN_NAME.fullmatch(one) else quote_identifier(one) for one in parts))
-
-
-def find_column(text: str, names: Collection[str]) -> str | None:
-    """Return the name that a user means: `text` itself, or else what it stands for in SQL."""
-    return next((name for name in (text, unquote(text)) if name in names), None)
+        raise ServiceError(f"`{flag}` must be valid text of at most {MAX_CONDITION_CHARS:,} characters.")
+    if comparison := COMPARISON.fullmatch(text):
+        column, operator, value = comparison.groups()
+        condition = Condition(column.strip(), operator, value if operator == "=" else value.strip(), text)
+        if condition.column:
+            return condition
+        if (equality := condition.as_equality()) and equality.column:
+            return equality
+    elif null_test := NULL_TEST.fullmatch(text):
+        return Condition(null_test[1].strip(), " ".join(null_test[2].lower().split()), "", text)
+    raise ServiceError(
+        f"`{flag}` must have the form COLUMN=VALUE, such as customer_id=42. It also accepts <, > and "
+        "'COLUMN is null'."
+    )

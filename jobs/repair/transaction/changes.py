@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -36,8 +36,7 @@ from jobs.repair.transaction import refusals
 from jobs.repair.transaction.rows import RowReader
 from jobs.repair.transaction.steps import Steps
 from jobs.repair.transaction.wal import Commit, StartNotStored, TransactionWal
-from jobs.restore.rows.changes import SIDES, Changes, Side, rows_file
-from jobs.util.text import format_names
+from jobs.restore.rows.changes import PARTS, SIDES, Changes, Side, rows_file
 from pgbr.postgres.postmaster import terminate_server
 
 
@@ -45,9 +44,9 @@ def require_recoverable(
     server: PitrServer, transaction_id: TransactionId, keys: Sequence[str]
 ) -> RecoveryPlan:
     """Raise `ServiceError` if a transaction is in no recovery window, or a key is missing. No WAL is read."""
-    plan = plan_commit(server, transaction_id.timeline, transaction_id.commit_lsn)
-    require_keys(server, plan, keys)
-    return plan
+    found = plan_commit(server, transaction_id.timeline, transaction_id.commit_lsn)
+    require_keys(server, found, keys)
+    return found
 
 
 def transaction_changes(
@@ -63,15 +62,16 @@ def transaction_changes(
     Progress is saved to the history of `job`, if any. The temporary server is gone on return. Raise
     `JobFailed`, `HandBack` or `Stopped`.
     """
-    route = control.retry_on_outage(partial(_plan, server, transaction_id, keys))
+    route = control.retry_on_outage(partial(plan, server, transaction_id, keys))
     progress = Progress("reading WAL")
 
-    def attempt(part: Part | None) -> RowReader:
+    def attempt(part: Part | None) -> Changes:
         with replay.empty_server(route, folder, control, progress, part) as temporary:
             wal = TransactionWal(route, temporary.tools, temporary.folder / "transaction", control)
             commit = wal.read_commit(transaction_id)
             try:
-                return _find_rows(temporary, route, wal, commit, folder / "changes", progress, control)
+                reader = _find_rows(temporary, route, wal, commit, folder / "changes", progress, control)
+                return save(reader, route.warnings, control)
             except refusals.Irreversible as reason:
                 raise refusals.refusal(commit, str(reason)) from None
             except StartNotStored:
@@ -82,16 +82,16 @@ def transaction_changes(
         if job is not None:
             record_base_backup(job, control, route.plan.base.backup_id)
             stack.enter_context(report_progress(job, control, progress))
-        return _save(from_part(Wanted(), attempt, control, progress.log_tail.add), route.warnings)
+        return from_part(Wanted(), attempt, control, progress.log_tail.add)
 
 
-def _plan(server: PitrServer, transaction: TransactionId, keys: Sequence[str]) -> Route:
+def plan(server: PitrServer, transaction: TransactionId, keys: Sequence[str]) -> Route:
     require_reachable(server.storages)
     try:
-        plan = plan_commit(server, transaction.timeline, transaction.commit_lsn, with_earlier=True)
+        found = plan_commit(server, transaction.timeline, transaction.commit_lsn, with_earlier=True)
     except ServiceError as error:
         raise JobFailed(str(error)) from error
-    return route_for(RecoveryTarget(server, keys=keys), plan)
+    return route_for(RecoveryTarget(server, keys=keys), found)
 
 
 def _find_rows(
@@ -109,26 +109,32 @@ def _find_rows(
         wal.read(commit, steps.add)
     wal.remove()
     server.hand_over(path)
-    control.retry_on_outage(partial(refusals.require_only_rows, server.source, commit, steps))
+    refusals.require_rows(commit, steps)
 
     shutil.rmtree(folder, ignore_errors=True)  # It is left from an attempt with a part of the base backup.
     folder.mkdir(mode=0o700)
-    reader = RowReader(path, steps.files, commit.xids, folder)
-    database_oid = max(int(file.partition("/")[0]) for file in steps.files)  # Shared catalogs have 0.
-    if server.part:
-        filenodes = {int(file.partition("/")[2]) for file in steps.files}
-        server.part.wanted = Wanted((), [database_oid], lambda table: bool(table.filenodes & filenodes))
-    sides = [side for side, is_needed in zip(SIDES, (steps.has_old, steps.has_new), strict=True) if is_needed]
+    touches_files = refusals.touches_files(commit, steps)
+    reader = RowReader(steps.files, commit.xids, folder, touches_files=touches_files)
+    database_oid = want_files(server, steps.files, whole_database=touches_files)
+    needed = {"old": steps.has_old or touches_files, "new": steps.has_new or touches_files}
+    sides = [side for side in SIDES if needed[side]]
     for side in _promotions(server, route, commit.stop, sides, progress, control):
         with replay.opened(server, route, commit.stop) as recovered:
             if side == sides[-1]:  # Phases only move forward.
                 progress.begin("dumping")
-            _read_side(reader, recovered, database_oid, side, control)
-    if any(reader.definitions.values()):
-        raise refusals.Irreversible(refusals.DEFINITIONS)
-    if not reader.tables:
-        raise refusals.Irreversible(refusals.NO_ROWS)
+            read_side(reader, recovered, database_oid, side, control)
     return reader
+
+
+def want_files(server: TemporaryServer, files: Collection[str], *, whole_database: bool = False) -> int:
+    """Let the server unpack only the tables with these files, and return the OID of their database."""
+    database_oid = max(int(file.partition("/")[0]) for file in files)  # Shared catalogs have 0.
+    filenodes = {int(file.partition("/")[2]) for file in files}
+    if server.part and whole_database:
+        server.part.wanted = Wanted((), [database_oid])
+    elif server.part:
+        server.part.wanted = Wanted((), [database_oid], lambda table: bool(table.filenodes & filenodes))
+    return database_oid
 
 
 def _promotions(
@@ -193,7 +199,7 @@ def _copy_sparse(path: str, destination: str) -> None:
         copy.truncate(size)
 
 
-def _read_side(
+def read_side(
     reader: RowReader, recovered: Recovered, database_oid: int, side: Side, control: JobControl
 ) -> None:
     if (name := recovered.databases.get(database_oid)) is None:
@@ -206,17 +212,19 @@ def _read_side(
         raise JobFailed(explain_failure(recovered.server, str(failure))) from failure
 
 
-def _save(reader: RowReader, warnings: list[str]) -> Changes:
-    tables = sorted(reader.tables.values(), key=lambda table: table.key)
-    for index, table in enumerate(tables):
-        for side in SIDES:
+def save(reader: RowReader, warnings: list[str], control: JobControl) -> Changes:
+    """Turn what was read on both sides into `Changes`. Raises `Irreversible` if there are none."""
+    reader.finish(control)
+    if not reader.tables:
+        raise refusals.Irreversible(refusals.NO_ROWS)
+    tables = []
+    for index, (oid, table) in enumerate(sorted(reader.tables.items(), key=lambda item: item[1].key)):
+        tables.append(table)
+        for part in PARTS:
             with suppress(FileNotFoundError):
-                reader.path(table.oid, side).rename(rows_file(reader.folder, index, side))
-    if reader.unlogged:
-        warnings.append(
-            "The WAL does not contain the rows of unlogged tables, so any changes that the transaction made "
-            f"to {format_names(reader.unlogged)} are not reverted."
-        )
-    changes = Changes(reader.folder, tables, reader.encoding, warnings=warnings)
+                reader.path(oid, part).rename(rows_file(reader.folder, index, part))
+    changes = Changes(
+        reader.folder, tables, reader.encoding, reader.sequences, [*warnings, *reader.warnings()]
+    )
     changes.save()
     return changes

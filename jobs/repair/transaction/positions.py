@@ -16,8 +16,8 @@ from jobs.restore.rows.changes import Side
 
 LOAD = """
 CREATE UNLOGGED TABLE steps (
-    lsn pg_lsn, file text COLLATE "C", old tid, new tid, moves bool, new_file text COLLATE "C");
-COPY steps (lsn, file, old, new, moves) FROM {path} (FREEZE, NULL '') WHERE file = ANY ({files});
+    lsn pg_lsn, file text COLLATE "C", old tid, new tid, moves bool, xid bigint, new_file text COLLATE "C");
+COPY steps (lsn, file, old, new, moves, xid) FROM {path} (FREEZE, NULL '') WHERE file = ANY ({files});
 SET default_statistics_target = 10;
 ANALYZE steps
 """
@@ -27,7 +27,7 @@ WITH ordered AS (
     SELECT lsn, file, moves, lead(lsn) OVER w AS next_lsn, lead(file) OVER w AS next_file,
         lead(old) OVER w AS next_old, lead(new) OVER w AS next_new
     FROM steps JOIN files USING (file) WHERE root <> relation AND EXISTS (SELECT FROM steps WHERE moves)
-    WINDOW w AS (PARTITION BY root ORDER BY lsn)
+    WINDOW w AS (PARTITION BY root, xid ORDER BY lsn)
 ), pairs AS (
     SELECT * FROM ordered WHERE moves AND next_old IS NULL AND next_file <> file
 ), inserts AS (
@@ -67,11 +67,19 @@ def find_positions(session: Session, steps: Path, files: Collection[str], side: 
 
     The table "files" must have each file's `relation`, and the `root` of its partition tree.
     """
-    session.execute(sql.SQL(LOAD).format(path=str(steps), files=list(files)))
+    load_steps(session, steps, files)
     if side == "new":
         session.execute(JOIN_MOVES)
     session.execute(LATER)
     session.execute(POSITIONS[side])
+    return count_positions(session, files)
+
+
+def load_steps(session: Session, steps: Path, files: Collection[str]) -> None:
+    session.execute(sql.SQL(LOAD).format(path=str(steps), files=list(files)))
+
+
+def count_positions(session: Session, files: Collection[str]) -> dict[str, int]:
     if len(files) > MAX_FILES_WITHOUT_INDEX:
         session.execute("CREATE INDEX ON positions (file)")
     session.execute("ANALYZE positions (file, tid)")

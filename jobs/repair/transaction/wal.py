@@ -9,9 +9,9 @@ from __future__ import annotations
 import re
 import shutil
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
 
@@ -24,6 +24,7 @@ from jobs.pgtools.wal.waldump import (
     ANY_RECORD,
     FIELDS,
     WITH_USER_TEXT,
+    Record,
     Scan,
     UnreadableWal,
     commit_time,
@@ -38,9 +39,9 @@ from pgbr.postgres.server_tools import ServerTools
 # Both records are written while no transaction ID can be assigned.
 NEXT_XID = re.compile(r"RUNNING_XACTS nextXid (\d+)|CHECKPOINT_SHUTDOWN .*?; xid \d+:(\d+)")
 DESCRIPTIONS = "|".join((*WITH_USER_TEXT, "RUNNING_XACTS", "CHECKPOINT_SHUTDOWN"))
-WANTED = re.compile(
-    rf"\nrmgr: (LogicalMessage|Transaction|XLOG|Standby)(?=[^d]*desc: (?:{DESCRIPTIONS})){FIELDS}", re.ASCII
-)
+MANAGERS = r"\nrmgr: (LogicalMessage|Transaction|XLOG|Standby)"
+WANTED = re.compile(rf"{MANAGERS}(?=[^d]*desc: (?:{DESCRIPTIONS})){FIELDS}", re.ASCII)
+WITH_COMMITS = re.compile(rf"{MANAGERS}(?=[^d]*desc: (?:{DESCRIPTIONS}|COMMIT)){FIELDS}", re.ASCII)
 REMAINING_BYTES = struct.Struct("=16xI")  # in a page's header, of the record that continues on it
 
 
@@ -78,23 +79,29 @@ class TransactionWal:
         scan = Scan(self._tools, self.segments, lsn, self._route.plan.records_end_lsn)
         with closing(scan.records(ANY_RECORD)) as records:
             record = next(records, None)
-        xids = ended_xids(record) if record and record.lsn == lsn else []
-        if record and xids[:1] == [transaction.xid] and (time := commit_time(record)):
-            stop = Stop(lsn, self.segments.record_end(lsn, record.length), time)
-            return Commit(
-                transaction, stop, time, frozenset(xids), bool(REMOVED_FILES.search(record.description))
-            )
+        commit = self._as_commit(record) if record else None
+        if commit and (commit.stop.lsn, commit.transaction.xid) == (lsn, transaction.xid):
+            return replace(commit, transaction=transaction)
         raise JobFailed(
             f"The WAL of {self._route.target.server.name!r} has no commit of the transaction {transaction}. "
             f"`{command('list_transactions')}` lists the IDs."
         )
 
-    def read(self, commit: Commit, on_lines: Callable[[str], None]) -> None:
+    def read(
+        self,
+        commit: Commit,
+        on_lines: Callable[[str], None],
+        earlier: Collection[TransactionId] = (),
+        on_commit: Callable[[Commit], None] | None = None,
+    ) -> None:
         """Pass pg_waldump's lines for all WAL from the transaction's start to its commit to `on_lines`.
 
+        The WAL also covers the start of the `earlier` transactions, and `on_commit` gets its other commits.
         The pieces are in no particular order, and their records are in `segments` during the call. Raise
         `StartNotStored`, `PgToolsError` or the errors of `Route.fetch`.
         """
+        xids = [one.xid for one in (commit.transaction, *earlier)]
+        oldest = min(xids, key=lambda xid: (xid - commit.transaction.xid + XIDS // 2) % XIDS)
         end_lsn, has_start = commit.stop.lsn, False
         for start, files in reversed(self._route.segments(0, end_lsn).items()):
             self._control.check()
@@ -103,9 +110,11 @@ class TransactionWal:
             if not self._has_record(first_lsn, end_lsn):
                 continue
             scan = Scan(self._tools, self.segments, first_lsn, end_lsn)
-            for record in scan.records(WANTED, on_lines):
+            for record in scan.records(WITH_COMMITS if on_commit else WANTED, on_lines):
                 if found := NEXT_XID.match(record.description):
-                    has_start |= (commit.transaction.xid - int(found[1] or found[2])) % XIDS < XIDS // 2
+                    has_start |= (oldest - int(found[1] or found[2])) % XIDS < XIDS // 2
+                elif on_commit and (other := self._as_commit(record)):
+                    on_commit(other)
             if self.segments.record_end(scan.next_lsn, 1) <= end_lsn:
                 raise UnreadableWal(
                     f"The stored WAL cannot be read after {format_lsn(scan.next_lsn)}, so the transaction's "
@@ -121,6 +130,16 @@ class TransactionWal:
 
     def remove(self) -> None:
         shutil.rmtree(self.segments.folder.parent)
+
+    def _as_commit(self, record: Record) -> Commit | None:
+        time, xids = commit_time(record), ended_xids(record)
+        if time is None or not xids:
+            return None
+        stop = Stop(record.lsn, self.segments.record_end(record.lsn, record.length), time)
+        transaction = TransactionId(self._route.plan.timeline, record.lsn, xids[0])
+        return Commit(
+            transaction, stop, time, frozenset(xids), bool(REMOVED_FILES.search(record.description))
+        )
 
     def _fetch(self, start: int, files: list[WalFile]) -> None:
         if start in self._fetched:

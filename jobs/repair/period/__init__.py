@@ -1,0 +1,1 @@
+"""Repairs that revert the difference between two states of some tables."""

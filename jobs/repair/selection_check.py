@@ -1,0 +1,99 @@
+"""The checks of a repair's selection that run before its job is enqueued."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Iterable
+from datetime import datetime, timedelta
+
+from django.contrib.auth.models import User
+
+from jobs.errors import InvalidValue, ServiceError
+from jobs.models import BackupJob
+from jobs.pgtools.archive.relations import RelationKey
+from jobs.pgtools.connection.session import read_only_transaction
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.missing_rows import find_missing_rows
+from jobs.pgtools.introspect.live_tables import list_tables
+from jobs.pgtools.inventory import qualified_name
+from jobs.pitr.recovery.times import format_time
+from jobs.pitr.transactions.summary import DroppedColumn
+from jobs.processors.base import JobFailed
+from jobs.repair.backup.dumped_tables import DumpedTables, match_tables, refuse_without_rows
+from jobs.repair.backup.plan import describe_with_key, partition_root, plan_repair
+from jobs.repair.backup.selection import Selection
+from jobs.repair.order import RepairOrder
+from jobs.repair.period.plan import plan_period
+from jobs.restore.check import open_for_check
+from jobs.restore.rows import catalog
+from jobs.restore.rows.column_names import name_argument
+from jobs.restore.tables import queries
+from jobs.restore.target.sessions import Session
+from jobs.util.text import join_names
+
+
+def check_selection(
+    session: Session, order: RepairOrder, stopped: Callable[[], bool], *, by: User
+) -> list[RelationKey]:
+    """Check an order's selection against the target and its backups, without reading rows.
+
+    Return the live tables. Of a time, only the worker knows the old columns. Raises `ServiceError`,
+    `PgToolsError` or `StoreError`.
+    """
+    selection, until = order.selection, order.until
+
+    def open_dump(backup: BackupJob) -> DumpedTables:
+        copies, contents = open_for_check(backup, by, stopped, order.keys)
+        return DumpedTables(contents, copies[0], selection.tables)
+
+    try:
+        if order.backup is None or (until and until.at):
+            return _check_live_tables(session, selection, needs_key=until is None)
+        if until is None:
+            plan = plan_repair(session, open_dump(order.backup), selection)
+        else:
+            later = open_dump(until.backup) if until.backup else None
+            plan = plan_period(session, open_dump(order.backup), later, selection).repair
+        return [table.changes.key for table in plan.tables]
+    except JobFailed as error:
+        raise ServiceError(str(error)) from error
+
+
+def _check_live_tables(session: Session, selection: Selection, *, needs_key: bool) -> list[RelationKey]:
+    keys = match_tables(selection.tables, list_tables(session), "the target")
+    unlogged = find_missing_rows(session, DumpFlags(), in_recovery=True).unlogged
+    refuse_without_rows(set(map(qualified_name, keys)).intersection(unlogged))
+    with read_only_transaction(session):
+        roots = dict.fromkeys(partition_root(session, one) for one in queries.find_tables(session, keys))
+        if needs_key:
+            for table in roots:
+                describe_with_key(session, table, selection.columns)
+    return [table.key for table in roots]
+
+
+def refuse_dropped_columns(session: Session, order: RepairOrder) -> None:
+    """Refuse a transaction that dropped a column, unless the table has one of that name again."""
+    for dropped in order.dropped_columns:
+        with read_only_transaction(session):
+            tables = queries.find_tables(session, [(dropped.schema, dropped.table)])
+            names = [column.name for table in tables for column in catalog.describe(session, table).columns]
+        if dropped.column and dropped.column not in names and order.at:
+            options = bring_back_options(order.dropped_columns, order.at - timedelta(microseconds=1))
+            raise InvalidValue(
+                "transaction",
+                f"The transaction {order.transactions[0]} cannot be reverted, because it {order.summary}. "
+                f"Bring the columns back with {join_names(options)} instead. To revert only its other "
+                f"changes, use `--until {shlex.quote(format_time(order.at))}` in place of `--column`.",
+            )
+
+
+def bring_back_options(dropped: Iterable[DroppedColumn], just_before: datetime) -> list[str]:
+    """Return the options of a repair for each table that lost columns, in backticks, as typed in a shell."""
+    at = shlex.quote(format_time(just_before))
+    columns: dict[str, list[str]] = {}
+    for each in dropped:
+        table = name_argument(*filter(None, (each.schema, each.table)))
+        columns.setdefault(table, []).append(name_argument(each.column) if each.column else "NAME")
+    return [
+        f"`--at {at} --table {table} --column {' --column '.join(names)}`" for table, names in columns.items()
+    ]

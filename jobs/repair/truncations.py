@@ -1,0 +1,50 @@
+"""What the recovery points say about the tables of a repair from a backup or a time."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from django.db.models import QuerySet
+
+from jobs.models import RecoveryPoint
+from jobs.pgtools.archive.relations import RelationKey
+from jobs.pgtools.patterns import NamePattern
+from jobs.pitr.own_points import user_points
+from jobs.pitr.recovery.times import format_time
+from jobs.pitr.servers import server_covering
+from jobs.repair.order import RepairOrder
+
+RECENT = timedelta(days=1)
+MAX_POINTS_READ = 1000
+
+
+def truncated_tables(order: RepairOrder) -> set[RelationKey]:
+    """Return the tables that were truncated, or dropped and created again, in the order's period."""
+    start, end = order.period
+    if order.backup is not None:  # A clone's period starts much earlier, but that would be a guess.
+        start = order.backup.started_at or start
+    points = _points(order).filter(time__gte=start) if order.point else _points(order).filter(time__gt=start)
+    if end is not None:
+        points = points.filter(time__lte=end)
+    return set(points.order_by().values_list("schema_name", "table_name").distinct())
+
+
+def too_late_warnings(order: RepairOrder) -> list[str]:
+    """For a repair that found nothing, say if one of its tables was emptied at or shortly before its time."""
+    if order.at is None or order.point or order.transactions:
+        return []
+    patterns = [NamePattern(text, 1) for text in order.selection.tables]
+    for point in _points(order).filter(time__range=(order.at - RECENT, order.at))[:MAX_POINTS_READ]:
+        if any(pattern.matches(point.schema_name, point.table_name) for pattern in patterns):
+            return [
+                f"{point.object_name} lost its rows at {format_time(point.time)}, which the source already "
+                f"includes. To take them from just before that, use `--before {point.public_id}`."
+            ]
+    return []
+
+
+def _points(order: RepairOrder) -> QuerySet[RecoveryPoint]:
+    server = order.server or server_covering(order.database)
+    if server is None:
+        return RecoveryPoint.objects.none()
+    return user_points(server).filter(database_name=order.source_database or order.target_name)
