@@ -38,14 +38,18 @@ def where(*conditions):
 @pytest.mark.parametrize(
     ("text", "parsed"),
     [
-        ("id=42", ("id", "42")),
-        (" note =a=b ", ("note", "a=b ")),
-        ('"a=b"=', ('"a=b"', "")),
-        ("t.c=1", ("t.c", "1")),
+        ("id=42", ("id", "=", "42")),
+        (" note =a=b ", ("note", "=", "a=b ")),
+        ('"a=b"=', ('"a=b"', "=", "")),
+        ("t.c=1", ("t.c", "=", "1")),
+        ("note=a<b is null", ("note", "=", "a<b is null")),
+        ("price >= 5", ("price", ">=", "5")),
+        ("note  IS  null", ("note", "is null", "")),
     ],
 )
-def test_condition_is_split_at_the_first_unquoted_equals_sign(text, parsed):
-    assert parse_where(text) == parsed
+def test_condition_is_split_at_the_first_unquoted_operator(text, parsed):
+    condition = parse_where(text)
+    assert (condition.column, condition.operator, condition.value) == parsed
 
 
 @pytest.mark.parametrize(
@@ -58,7 +62,7 @@ def test_invalid_condition_is_refused_without_being_quoted(text):
 
 
 def test_selection_hides_its_values_and_limits_their_number():
-    selection = Selection(("orders",), where=(("id", "secret"),) * 1001)
+    selection = Selection(("orders",), where=(parse_where("id=secret"),) * 1001)
     assert "secret" not in repr(selection)
     with pytest.raises(ServiceError, match="at most 1,000 times"):
         selection.require_valid()
@@ -148,3 +152,29 @@ def test_unusable_value_fails_the_job_without_being_quoted(make_live):
         row = failure(live, "--table=customers", *where(condition))
         assert words in row.error
         assert "secret" not in recorded(row)
+
+
+@pytest.mark.parametrize(
+    ("conditions", "expected"),
+    [
+        (["n>1", "n<4", "n>=3"], [3]),
+        (["n=1", "n=4", "n is null"], [1, 4, 5]),
+        (["n=1", "n=4", "n > 2"], [4]),
+        (["n<>2", "n!=3"], [1, 4]),
+        (["n>2", "a<b=1"], [3]),
+    ],
+)
+def test_bounds_must_all_hold_and_equalities_are_alternatives(make_live, conditions, expected):
+    live = make_live("""CREATE TABLE t (id int PRIMARY KEY, n int, "a<b" int, a text);
+        INSERT INTO t SELECT n, NULLIF(n, 5), n % 2, 'z' FROM generate_series(1, 5) n""")
+    live.run("DELETE FROM t")
+    repair(live, "--table=t", *where(*conditions))
+    assert live.ask("SELECT id FROM t ORDER BY id") == expected
+
+
+def test_column_is_restored_only_where_it_has_the_bad_value(make_live):
+    live = make_live(SHOP)
+    live.run("UPDATE orders SET total = 0 WHERE id < 4; UPDATE orders SET total = 99 WHERE id IN (3, 4)")
+    row = repair(live, "--table=orders", "--column=total", "--where-new=total<0.123")
+    assert live.ask("SELECT total::float FROM orders ORDER BY id") == [1.5, 2, 99, 99, 1.01]
+    assert "0.123" not in recorded(row)

@@ -241,7 +241,8 @@ def test_rows_that_already_have_their_old_state_are_no_conflict(shop):
     report = shop.repair(changes)
     assert [(table.unchanged, table.updated) for table in report.tables] == [(1, 0), (2, 0), (0, 6)]
     assert shop.state() == before
-    assert not shop.repair(changes).has_changes
+    assert "(2 rows already back)" in str(report.tables[1])
+    assert not shop.repair(changes, keep_columns=("total",)).has_changes
 
 
 def test_keep_column_reverts_the_rest_of_a_row_with_a_later_timestamp(shop):

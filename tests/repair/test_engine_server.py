@@ -73,8 +73,7 @@ def test_forced_row_security_hides_no_row_and_stays_on(shop):
 
 
 REFUSALS = {
-    "ALTER TABLE parents ADD extra int": r"columns of public.parents have changed since \(extra\)",
-    "ALTER TABLE parents ALTER name TYPE varchar(2)": r"have changed since \(name\)",
+    "ALTER TABLE parents ALTER name TYPE varchar(2)": r"from text to character varying.*type back",
     "ALTER TABLE parents DROP name; ALTER TABLE parents ADD name text": r"have changed since \(name\)",
     "DROP TABLE parents CASCADE; CREATE TABLE parents (uid int, name text)": "was dropped or replaced",
     "ALTER TABLE parents OWNER TO postgres": 'belongs to "postgres".*--role',

@@ -26,7 +26,7 @@ from tests.repair.ordering import backed_up as backed_up
 
 
 def forbid_reading(monkeypatch):
-    monkeypatch.setattr(processor, "changes_from_backup", lambda *_: pytest.fail("the backup was read"))
+    monkeypatch.setattr(processor, "SourceReader", lambda *_: pytest.fail("the backup was read"))
 
 
 def test_preview_is_applied_from_its_chunks_after_a_key_rotation(backed_up, monkeypatch, settings):

@@ -56,15 +56,10 @@ def no_replay(monkeypatch):
 
 def test_refusals_that_the_wal_shows_come_before_the_replay(shop, no_replay):
     refusals = {
-        f"{DELETE}; TRUNCATE drafts": "it truncated public.drafts.*repair --at.*enqueue_recovery",
-        f"{DELETE}; DROP TABLE notes": "because it dropped public.notes",
-        f"{DELETE}; CREATE TABLE copied AS TABLE orders": "changed definitions",
-        f"{DELETE}; REFRESH MATERIALIZED VIEW totals": "refreshed a materialized view",
         f"{DELETE}; SELECT lo_from_bytea(0, 'x')": "wrote large objects",
         f"{DELETE}; CREATE TABLE pgbr_undo_0123456789ab (state text)": "own repairs.*undo_restore",
         "INSERT INTO cache VALUES (1); SELECT pg_logical_emit_message(true, '', '')": "no changed rows",
         "SELECT FROM orders FOR UPDATE": "no changed rows",
-        "ALTER TABLE drafts DROP id": "no changed rows.*columns back.*enqueue_repair --at",
     }
     transactions = {shop.commit(statements): message for statements, message in refusals.items()}
     real = shop.commit(DELETE)
@@ -84,14 +79,16 @@ def test_refusals_that_the_wal_shows_come_before_the_replay(shop, no_replay):
 @pytest.mark.parametrize(
     ("statements", "message"),
     [
-        (f"{DELETE}; ALTER TABLE orders ADD added int", "because it changed definitions"),
-        (f"{DELETE}; DROP TRIGGER protect ON orders", "because it changed definitions"),
-        (f"{DELETE}; ALTER ROLE app SET work_mem = '5MB'", "because it changed definitions"),
-        (f"{DELETE}; REFRESH MATERIALIZED VIEW CONCURRENTLY totals", "the materialized view public.totals"),
+        (f"{DELETE}; ALTER TABLE orders DROP note", "dropped the column note of public.orders.*--until"),
+        (f"{DELETE}; DROP TABLE notes", "dropped the table public.notes.*enqueue_recovery"),
+        (
+            "ALTER TABLE orders ADD added int; UPDATE drafts SET id = 1; DROP TRIGGER protect ON orders",
+            "no changed rows",
+        ),
         (f"{DELETE}; SELECT lo_from_bytea(0, 'x')", "wrote large objects"),
         ("INSERT INTO drafts VALUES (1); DELETE FROM drafts", "no changed rows"),
     ],
-    ids=["column", "trigger", "role", "view", "large_object", "nothing"],
+    ids=["column", "table", "definitions", "large_object", "nothing"],
 )
 def test_refusals_that_only_the_recovered_catalogs_show(shop, statements, message):
     shop.admin("VACUUM FULL pg_largeobject, pg_largeobject_metadata")

@@ -19,6 +19,7 @@ NO_ROWS = "left no changed rows in any table that is not a catalog, temporary, u
 REWRITTEN = "changed a table that was created, truncated, rewritten or altered while they ran"
 # Files keep these numbers until they are rewritten. After that, only the recovered server knows them.
 LARGE_OBJECT_FILES = {2613, 2995}
+COLUMNS_FILE = "/1249"
 FIRST_USER_FILE = 16384
 
 
@@ -29,7 +30,8 @@ class Irreversible(Exception):
 def require_rows(commit: Commit, steps: Steps) -> None:
     """Raise `Irreversible` or `JobFailed` for what the WAL shows without a replay."""
     _refuse_own(commit, steps)
-    _require_user_files(steps.files, may_lack_steps=touches_files(commit, steps))
+    alters_columns = steps.has_old and any(file.endswith(COLUMNS_FILE) for file in steps.files)
+    _require_user_files(steps.files, may_lack_steps=alters_columns or touches_files(commit, steps))
 
 
 def require_plain(commits: Sequence[Commit], steps: Steps, files: Collection[str]) -> None:

@@ -34,7 +34,9 @@ SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), a.attnum, {COLLATE
     t.typnamespace = 'pg_catalog'::regnamespace, a.attnotnull,
     a.atthasdef OR a.attidentity <> '' OR t.typdefaultbin IS NOT NULL,
     ({TYPE_CHAIN} SELECT format_type(oid, typmod) FROM chain ORDER BY depth DESC LIMIT 1),
-    COALESCE(a.attmissingval::text, '')
+    CASE WHEN a.atthasmissing THEN quote_literal(a.attmissingval::text)
+        WHEN d.adbin::text ^@ '{{CONST' THEN 'ARRAY[' || pg_get_expr(d.adbin, d.adrelid) || ']::text'
+        ELSE '' END
 FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
 LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
 WHERE a.attrelid = %s AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum
@@ -100,8 +102,8 @@ AND ARRAY[{ROOT.format("c.oid")}, {ROOT.format("p.oid")}] && %s::oid[] ORDER BY 
 class Column:
     """`collate` is a COLLATE clause with a leading space, or "". `generated` is its expression, or "".
 
-    `base_type` is `type` without its domains. `first_value` is "", or the text of an array with the value
-    that the existing rows got when the column was added.
+    `base_type` is `type` without its domains. `first_value` is "", or SQL for the text of an array with
+    the value that the existing rows got when the column was added.
     """
 
     name: str

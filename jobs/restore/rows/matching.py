@@ -149,7 +149,7 @@ def _rewritten_columns(staged: Staged) -> str:
     for column in staged.later_columns:
         value = f"l.{quote_identifier(column.name)}"
         if column.first_value:
-            conditions[column.name] = f"ARRAY[{value}]::text <> {sql.quote(column.first_value)}"
+            conditions[column.name] = f"ARRAY[{value}]::text <> {column.first_value}"
         elif not column.has_default:
             conditions[column.name] = f"num_nulls({value}) = 0"
     names = [f"CASE WHEN {condition} THEN {sql.quote(name)} END" for name, condition in conditions.items()]
