@@ -80,6 +80,29 @@ def test_partitioned_table_is_listed_first_and_its_recovery_is_pgbrs_own_transac
     assert list(later.values_list("rows", "by_pgbr")) == [(500, True)]
 
 
+@pytest.mark.slow
+def test_table_restore_under_a_publication_is_pgbrs_own_transaction(
+    transactional_db, shop, source, superuser
+):
+    with psycopg.connect(source.url(sources.SHOP), autocommit=True) as conn:
+        conn.execute("CREATE TABLE log (n int PRIMARY KEY); INSERT INTO log SELECT generate_series(1, 500)")
+        with psycopg.connect(source.superuser_url(sources.SHOP), autocommit=True) as admin:
+            admin.execute("CREATE PUBLICATION everything FOR ALL TABLES")
+        server = protect(shop, superuser)
+        with streaming(server) as streamer:
+            at = streamer.catch_up()
+            conn.execute("UPDATE log SET n = -n")
+            streamer.catch_up()
+            order = RecoveryOrder(
+                server, sources.SHOP, at, None, shop, "existing", "shop", {"tables": ["log"]}
+            )
+            enqueue_recovery(order, by=superuser)
+            complete_queued()
+            streamer.catch_up()
+    later = LargeTransaction.objects.filter(time__gt=at).order_by("time")
+    assert list(later.values_list("rows", "by_pgbr")) == [(500, False), (1000, True)]
+
+
 def test_recovery_points_for_pgbrs_own_temporary_and_undo_objects_are_not_listed(superuser, client):
     server, now = recorded_server(superuser), timezone.now()
     own = [

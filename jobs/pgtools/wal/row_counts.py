@@ -38,7 +38,8 @@ class RowChanges:
 
     `xids` has its own ID first, then those of the savepoints that it kept. `invalidated` has the OIDs of the
     relations whose definition changed. Unless `is_exact`, it may have begun before the WAL that was read.
-    `rewritten` has the OIDs of the tables whose rows ALTER TABLE copied, once the caller has found them.
+    `jobs.pitr.transactions.naming.user_changes` later sets `creates_undo_table`, and `rewritten`, which has
+    the OIDs of the tables whose rows ALTER TABLE copied.
     """
 
     xids: list[int]
@@ -49,6 +50,7 @@ class RowChanges:
     database_oid: int = 0
     files: dict[int, Counter[str]] = field(default_factory=dict)
     rewritten: set[int] = field(default_factory=set)
+    creates_undo_table: bool = False
 
 
 @dataclass

@@ -107,10 +107,13 @@ class Namer:
         )
 
     def _is_by_pgbr(self, changes: RowChanges) -> bool:
-        """Return whether a transaction wrote to an undo table, or altered one and only inserted rows.
+        """Return whether a transaction created or wrote to an undo table, or altered one and only inserted.
 
         The restore of a dropped table has no rows to keep for Undo, but it rewrites its journal.
+        Under a publication, undo tables are unlogged, so the WAL has only their creation.
         """
+        if changes.creates_undo_table:
+            return True
         tables = {self._tables[file] for file in changes.files if file in self._tables}
         if not any(rows["updated"] or rows["deleted"] for rows in self.counts(changes).values()):
             tables |= changes.invalidated & self.known.tables.keys()
@@ -145,11 +148,14 @@ class Namer:
 def user_changes(index: RangeIndex) -> list[RowChanges]:
     """Return a range's transactions, with the rows that ALTER TABLE copied as a rewrite and not as inserts.
 
-    VACUUM FULL and CLUSTER log whole pages instead of rows, so they do not count as rewrites.
+    VACUUM FULL and CLUSTER log whole pages instead of rows, so they do not count as rewrites. Transactions
+    that created an undo table are marked.
     """
     created = {each.lsn: each.new_relations for each in index.events if isinstance(each, SchemaChange)}
     for changes in index.transactions:
         for oid, relation in created.get(changes.lsn, {}).items():
+            if re.fullmatch(TABLE_NAME, relation.name, re.DOTALL):
+                changes.creates_undo_table = True
             if copy := REWRITE_NAME.fullmatch(relation.name):
                 if changes.files.get(oid, Counter()).pop("inserted", 0):
                     changes.rewritten.add(int(copy[1]))
