@@ -16,6 +16,7 @@ from jobs.restore.rows.policy import Policy
 from jobs.restore.rows.repeats import refuse_repeat
 from jobs.restore.rows.report import HasConflicts
 from jobs.restore.rows.running import refuse_unrecorded
+from jobs.restore.tables import crash_copy
 from jobs.restore.tables import journal as tables_journal
 from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.row_exchange import switch
@@ -34,6 +35,12 @@ def switch_rows(
     If an earlier attempt was committed but not recorded, only record it.
     """
     with _open_journal(lock, row, control) as (transaction, journal):
+        if journal is not None and crash_copy.is_needed(transaction.session, journal.key):
+            raise ServiceError(
+                f"The rows that job {row.pk} kept for Undo cannot be decrypted with any of the keys in "
+                "ENCRYPTION_KEY. Add the key that the job used to the end of the list, and try again. "
+                "Nothing was changed."
+            )
         if journal is None or not (journal.tables or journal.repair):
             raise ServiceError(
                 f'The rows that job {row.pk} kept for Undo are no longer in "{row.target_name}". They were '

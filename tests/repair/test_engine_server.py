@@ -208,6 +208,4 @@ def test_a_publication_of_all_tables_accepts_repair_and_undo(shop):
     shop.repair(changes)
     shop.reverse()
     assert shop.ask("SELECT DISTINCT name FROM parents") == [""]
-    assert shop.ask("SELECT DISTINCT relpersistence::text FROM pg_class WHERE relname ~ '^pgbr_undo'") == [
-        "p"
-    ]
+    assert shop.ask("SELECT tablename::text FROM pg_publication_tables ORDER BY 1") == ["children", "parents"]

@@ -49,6 +49,7 @@ def write_rows(
     therefore does not matter, and cycles work.
     """
     # Rows that are written while a table is unlogged are not replicated, even by a publication of all tables.
+    # Saving the journal then makes the undo tables survive a crash.
     published = bool(session.execute("SELECT FROM pg_publication LIMIT 1").rowcount)
     writers = [
         _Writer(one, counts, journal, index)
@@ -71,7 +72,6 @@ def write_rows(
         if done != [rows for _, _, rows in steps] or _changed_rows(session, watched) - before > planned:
             raise JobFailed("The server would have changed other rows than the repair had planned.")
     for key in (key for writer in writers for key in writer.undo_keys + writer.skipped_keys):
-        session.execute(f"ALTER TABLE {quoted(key)} SET LOGGED")
         make_private(session, key)
     return [writer.description() for writer in writers]
 

@@ -234,10 +234,7 @@ def side_effects(
             details.append("Subscribers receive the restore as deleted and inserted rows.")
         if journal.created:
             details.append("Subscribers need any table that is created, and must copy its rows again.")
-        details.append(
-            "The rows kept for Undo are not replicated. Drop them before you refresh a subscription to all "
-            "tables."
-        )
+        details.append("The rows kept for Undo are not published.")
         yield Finding(
             "warn", f"The restore affects publications: {', '.join(sorted(publications))}", " ".join(details)
         )

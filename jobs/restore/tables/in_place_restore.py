@@ -191,7 +191,8 @@ def find_committed(lock: TargetLock, row: WritingRow) -> tuple[Journal, int] | N
     """
     if row.temporary_name != undo_names.undo_schema_name(row.pk) or not lock.has_database(lock.name):
         return None
-    with lock.open_session(lock.name) as session:
+    # Closing rolls back what `find` refilled after a crash. A commit could wait for a synchronous standby.
+    with closing(lock.open_session(lock.name)) as session:
         Transaction(session, RestoreFlags.from_dict(row.flags), lambda: False)
         return journal.find(session, row.temporary_name, None)
 

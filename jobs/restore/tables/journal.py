@@ -7,13 +7,16 @@ was committed, whatever happened to the process that ran it.
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from psycopg import sql
 
+from jobs.crypto.fernet import CannotDecrypt
 from jobs.pgtools.archive.columns import Column
 from jobs.pgtools.archive.relations import RelationKey
+from jobs.restore.tables import crash_copy, queries
 from jobs.restore.target import names
 from jobs.restore.target.sessions import Session
 
@@ -98,6 +101,10 @@ class Journal:
         return self.generation % 2 == 1
 
     @property
+    def key(self) -> RelationKey:
+        return self.schema, self.name
+
+    @property
     def identifier(self) -> sql.Identifier:
         return sql.Identifier(self.schema, self.name)
 
@@ -120,27 +127,35 @@ def save(session: Session, journal: Journal) -> int:
     """Write a table restore's journal into the target database, and return the oid of its table.
 
     The table is rewritten instead of updated, so that a publication of all tables does not replicate it.
+    Call this after the undo tables are complete, because it also makes them survive a crash.
     """
     table = journal.identifier
-    session.execute(sql.SQL("CREATE TABLE IF NOT EXISTS {} (state text)").format(table))
+    session.execute(sql.SQL("CREATE UNLOGGED TABLE IF NOT EXISTS {} (state text)").format(table))
     session.execute(sql.SQL("ALTER TABLE {} SET UNLOGGED").format(table))
     session.execute(sql.SQL("DELETE FROM {}").format(table))
     values = {name: value for name, value in asdict(journal).items() if value is not None}
     version = VERSION if journal.repair is None else REPAIR_VERSION
     state = json.dumps({"version": version, "journal": values}, default=bytes.hex)
     session.execute(sql.SQL("INSERT INTO {} VALUES (%s)").format(table), [state])
-    session.execute(sql.SQL("ALTER TABLE {} SET LOGGED").format(table))
-    make_private(session, (journal.schema, journal.name))
+    make_private(session, journal.key)
+    _make_durable(session, journal)
     ((oid,),) = session.execute("SELECT %s::regclass::oid::bigint", [table.as_string(session)])
     return int(oid)
 
 
 def find(session: Session, name: str, oid: int | None) -> tuple[Journal, int] | None:
-    """Read a table restore's journal by name, and return it with its table's oid, or None if absent."""
+    """Read a table restore's journal by name, and return it with its table's oid, or None if absent.
+
+    If a crash has emptied the journal and its undo tables, fill them again first.
+    """
     found = session.execute(FIND, {"name": name, "oid": oid}).fetchone()
     if found is None:
         return None
-    row = session.execute(sql.SQL("SELECT state FROM {}").format(sql.Identifier(found[1], name))).fetchone()
+    key = (found[1], name)
+    if crash_copy.is_needed(session, key):
+        with suppress(CannotDecrypt):  # The journal stays empty, and still proves the commit.
+            crash_copy.refill(session, key, _list_tables(session, key))
+    row = session.execute(sql.SQL("SELECT state FROM {}").format(sql.Identifier(*key))).fetchone()
     try:
         journal = _parse_journal(json.loads(row[0] if row else "")["journal"])
     except (ValueError, TypeError, LookupError):
@@ -150,8 +165,9 @@ def find(session: Session, name: str, oid: int | None) -> tuple[Journal, int] | 
 
 def drop(session: Session, journal: Journal) -> None:
     """Drop the journal and the undo tables."""
-    for (name,) in session.execute(TABLES, [journal.schema, journal.name]).fetchall():
-        session.execute(sql.SQL("DROP TABLE {}").format(sql.Identifier(journal.schema, name)))
+    crash_copy.drop(session, journal.key)
+    for table in _list_tables(session, journal.key):
+        session.execute(sql.SQL("DROP TABLE {}").format(sql.Identifier(*table)))
     if journal.schema == journal.name:
         session.execute(sql.SQL("DROP SCHEMA {}").format(sql.Identifier(journal.schema)))
 
@@ -188,6 +204,24 @@ def make_private(session: Session, table: RelationKey) -> None:
     """Hide a table's rows from other roles. Row security also covers a later GRANT ... ON ALL TABLES."""
     revoke_default_privileges(session, table)
     session.execute(sql.SQL("ALTER TABLE {} ENABLE ROW LEVEL SECURITY").format(sql.Identifier(*table)))
+
+
+def _make_durable(session: Session, journal: Journal) -> None:
+    """Make the journal and the undo tables survive a crash, without adding them to a publication."""
+    crash_copy.drop(session, journal.key)
+    tables = _list_tables(session, journal.key)
+    if queries.list_publications(session, [], [journal.schema]):
+        for table in tables:
+            session.execute(sql.SQL("ALTER TABLE {} SET UNLOGGED").format(sql.Identifier(*table)))
+        crash_copy.create(session, journal.key, tables)
+    else:
+        for table in tables:
+            session.execute(sql.SQL("ALTER TABLE {} SET LOGGED").format(sql.Identifier(*table)))
+
+
+def _list_tables(session: Session, journal: RelationKey) -> list[RelationKey]:
+    """Return a journal's own table and its undo tables."""
+    return [(journal[0], name) for (name,) in session.execute(TABLES, journal)]
 
 
 def _parse_journal(state: dict[str, Any]) -> Journal:

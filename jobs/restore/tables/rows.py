@@ -60,6 +60,7 @@ def save_undo_rows(session: Session, live: LiveTable, undo: RelationKey, *, publ
 
     Columns of user-defined types are stored as text, so that the copy does not prevent DROP TYPE. Rows that
     are written while a table is unlogged are not replicated, even by a publication of all tables.
+    `journal.save` then makes the table survive a crash.
     """
     name = sql.Identifier(*undo)
     columns = SQL(", ").join(
@@ -72,7 +73,6 @@ def save_undo_rows(session: Session, live: LiveTable, undo: RelationKey, *, publ
     had_rows = [
         one for one in live.leaves if session.execute(copy.format(name, columns, one.identifier)).rowcount
     ]
-    session.execute(SQL("ALTER TABLE {} SET LOGGED").format(name))
     journal.make_private(session, undo)
     return had_rows
 
