@@ -36,8 +36,9 @@ def test_number_that_a_later_write_brought_back_is_a_conflict_and_can_be_adjuste
 def test_null_overflow_and_constraints_are_conflicts_of_a_counter(shop):
     shop.run(ACCOUNTS)
     changes = shop.mistake("UPDATE accounts SET balance = 500, visits = -5, rate = 0.25")
-    shop.run("""UPDATE accounts SET balance = NULL WHERE uid = 1; UPDATE accounts SET balance = 1 WHERE uid = 2;
-        UPDATE accounts SET visits = 32767 WHERE uid = 3; UPDATE accounts SET rate = 1, visits = 1 WHERE uid = 4""")
+    shop.run("""UPDATE accounts SET balance = NULL WHERE uid = 1;
+        UPDATE accounts SET balance = 1 WHERE uid = 2; UPDATE accounts SET visits = 32767 WHERE uid = 3;
+        UPDATE accounts SET rate = 1, visits = 1 WHERE uid = 4""")
     report = shop.repair(changes, adjust_columns=("balance", "visits", "rate"), skip_conflicts=True)
     assert reasons(report) == {
         ("accounts", "NULL or an overflow prevents adjusting balance"): 1,
@@ -59,7 +60,8 @@ def test_only_a_number_outside_the_key_can_be_adjusted(shop, column):
 def test_revert_and_undo_work_after_a_deploy_added_and_widened_columns(shop):
     shop.run(
         ACCOUNTS
-        + "CREATE TABLE prices (uid int PRIMARY KEY, price numeric(8, 2)); INSERT INTO prices VALUES (1, 2.5), (2, 3)"
+        + "CREATE TABLE prices (uid int PRIMARY KEY, price numeric(8, 2));"
+        + "INSERT INTO prices VALUES (1, 2.5), (2, 3)"
     )
     changes = shop.mistake("""UPDATE prices SET price = 0 WHERE uid = 1; DELETE FROM prices WHERE uid = 2;
         INSERT INTO prices VALUES (3, 1), (4, 1), (5, 1)""")
@@ -83,7 +85,8 @@ def test_revert_and_undo_work_after_a_deploy_added_and_widened_columns(shop):
 
 def test_groups_are_listed_with_their_common_value_and_reverted_separately(shop):
     shop.run(ACCOUNTS)
-    changes = shop.mistake("""UPDATE accounts SET balance = 0 WHERE uid < 3; DELETE FROM accounts WHERE uid = 3;
+    changes = shop.mistake("""UPDATE accounts SET balance = 0 WHERE uid < 3;
+        DELETE FROM accounts WHERE uid = 3;
         UPDATE accounts SET name = 'b' WHERE uid = 4; INSERT INTO accounts (name) VALUES ('new')""")
     preview = shop.preview(changes)
     largest = preview.groups[0]
@@ -114,7 +117,8 @@ def test_rare_combinations_of_columns_form_one_group(shop):
 
 def test_preview_warns_of_a_migration_table_and_of_identical_rows_without_a_key(shop):
     shop.run(
-        "CREATE TABLE django_migrations (uid int PRIMARY KEY); CREATE TABLE log AS SELECT generate_series(1, 3) n"
+        "CREATE TABLE django_migrations (uid int PRIMARY KEY);"
+        "CREATE TABLE log AS SELECT generate_series(1, 3) n"
     )
     changes = shop.mistake("INSERT INTO django_migrations VALUES (1); DELETE FROM log")
     shop.run("INSERT INTO log VALUES (2)")

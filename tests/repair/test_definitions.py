@@ -19,12 +19,14 @@ SHOP = """
 CREATE TABLE users (id serial PRIMARY KEY, name text, price numeric(8, 2), note text);
 INSERT INTO users (name, price) SELECT 'user ' || n, n + 0.25 FROM generate_series(1, 2000) n;
 CREATE TABLE orders (id int, user_id int REFERENCES users) PARTITION BY RANGE (id);
-CREATE TABLE early PARTITION OF orders FOR VALUES FROM (0) TO (3); CREATE TABLE late PARTITION OF orders DEFAULT;
+CREATE TABLE early PARTITION OF orders FOR VALUES FROM (0) TO (3);
+CREATE TABLE late PARTITION OF orders DEFAULT;
 INSERT INTO orders VALUES (1, 1), (2, 2), (3, 2), (3, 2);
 CREATE MATERIALIZED VIEW totals AS SELECT count(*) FROM orders
 """
 ROWS = """
-SELECT (id, name, price::numeric(8, 2))::text FROM users UNION ALL SELECT (id, user_id)::text FROM orders ORDER BY 1
+SELECT (id, name, price::numeric(8, 2))::text FROM users
+UNION ALL SELECT (id, user_id)::text FROM orders ORDER BY 1
 """
 
 
@@ -47,7 +49,8 @@ def source(request):
         ),
         ("TRUNCATE orders; REFRESH MATERIALIZED VIEW totals", "show the mistake: public.totals"),
         (
-            "CREATE TABLE o2 AS SELECT * FROM orders WHERE id = 1; DROP TABLE orders; ALTER TABLE o2 RENAME TO orders",
+            "CREATE TABLE o2 AS SELECT * FROM orders WHERE id = 1;"
+            "DROP TABLE orders; ALTER TABLE o2 RENAME TO orders",
             "table public.orders",
         ),
     ],

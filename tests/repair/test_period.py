@@ -30,7 +30,8 @@ CREATE TABLE events (id int, region text, at timestamptz, cost money, PRIMARY KE
 CREATE TABLE eu PARTITION OF events FOR VALUES IN ('eu');
 CREATE TABLE us (cost money, at timestamptz, region text NOT NULL, id int NOT NULL);
 ALTER TABLE events ATTACH PARTITION us FOR VALUES IN ('us');
-INSERT INTO events SELECT n, r, '2026-01-01 12:00Z', n FROM generate_series(1, 20) n, unnest('{eu,us}'::text[]) r
+INSERT INTO events SELECT n, r, '2026-01-01 12:00Z', n
+FROM generate_series(1, 20) n, unnest('{eu,us}'::text[]) r
 """
 PRODUCTS = "SELECT id, price, stock FROM products ORDER BY id"
 
@@ -89,7 +90,8 @@ def test_period_keeps_later_writes_and_its_inserts_and_sends_only_differences(ma
 )
 def test_kinds_columns_and_conditions_narrow_a_period(make_live, options, expected):
     live = make_live(SHOP + "; DELETE FROM products WHERE id > 4")
-    live.run("""UPDATE products SET price = 0, stock = 13 - 4 * id WHERE id < 3; UPDATE products SET price = 33
+    live.run("""UPDATE products SET price = 0, stock = 13 - 4 * id WHERE id < 3;
+        UPDATE products SET price = 33
         WHERE id = 3; DELETE FROM products WHERE id = 4; INSERT INTO products VALUES (7, 0, 5)""")
     repair(live, "--until=now", "--table=products", *options)
     assert live.ask(PRODUCTS) == expected
@@ -135,7 +137,8 @@ def test_partial_states_are_refused_on_either_side(make_live):
         assert message in refusal(live, "--until=now", "--table=events", "--only=inserted")
     live.backup = whole
     live.run(
-        "CREATE TABLE asia (LIKE events); INSERT INTO asia VALUES (1, 'asia'); ALTER TABLE events ATTACH PARTITION asia DEFAULT"
+        "CREATE TABLE asia (LIKE events); INSERT INTO asia VALUES (1, 'asia');"
+        "ALTER TABLE events ATTACH PARTITION asia DEFAULT"
     )
     assert "would look inserted" in refusal(live, "--until=now", "--table=events", "--only=inserted")
 

@@ -92,9 +92,8 @@ def prepare_changes(
                 return report, None
             journals.create_schema(session, journal)
             kept = _write(session, tables, references, report, journal)
-        report = replace(report, blocked_seconds=round(time.monotonic() - started, 3))
-        _, oid = _save(session, journal, tables, kept, report, policy)
-    return report, oid
+        _, oid = _save(session, journal, tables, kept, _timed(report, started), policy)
+    return _timed(report, started), oid
 
 
 def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, policy: Policy) -> Journal:
@@ -122,8 +121,7 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
                 report.warnings.extend(columns.drop_emptied(session, staged))
         drop_undo_rows(session, journal, len(earlier))
         kept = [replace(one, dropped=before.dropped) for one, before in zip(kept, earlier, strict=True)]
-        report = replace(report, blocked_seconds=round(time.monotonic() - started, 3))
-        return _save(session, following, tables, kept, report, policy)[0]
+        return _save(session, following, tables, kept, _timed(report, started), policy)[0]
 
 
 def journal_report(journal: Journal) -> Report:
@@ -158,6 +156,10 @@ def _lock(session: Session, tables: Sequence[Staged], flags: RestoreFlags) -> fl
         session, [one.oid for one in live], catalog.references(session, live), flags.lock_timeout
     )
     return started
+
+
+def _timed(report: Report, locked_at: float) -> Report:
+    return replace(report, blocked_seconds=round(time.monotonic() - locked_at, 3))
 
 
 @contextmanager
