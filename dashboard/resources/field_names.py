@@ -11,7 +11,10 @@ from jobs.util.references import Option, Reference
 REQUEST_FIELDS = {"as": "target_name", "key-file": "private_key"} | {
     "reset-recovery-setting": "recovery_settings",
     "from": "backup",
-    **{flag: flag.replace("-", "_") for flag in ("transaction", "preview", "skip-conflicts")},
+    **{
+        flag: flag.replace("-", "_")
+        for flag in ("transaction", "before", "until", "preview", "skip-conflicts")
+    },
     **{
         flag: flag.replace("-", "_")
         for flag in ("mode", "preset", "staged", "into", "at", "slot-dropped", "allow-unlimited-wal")
@@ -19,6 +22,7 @@ REQUEST_FIELDS = {"as": "target_name", "key-file": "private_key"} | {
 }
 FIELDS = REQUEST_FIELDS | {field.option: field.name for field in (*RESTORE_FIELDS, *DUMP_FIELDS)}
 FIELDS |= {"column": "columns", "where": "where", "keep-table": "keep_tables", "keep-column": "keep_columns"}
+FIELDS |= {"only": "only", "where-new": "where_new", "adjust-column": "adjust_columns", "group": "groups"}
 FIELDS |= {PREFIXED[f.option]: f"dump_options.{f.name}" for f in DUMP_FIELDS if f.option in PREFIXED}
 
 
