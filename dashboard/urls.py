@@ -6,6 +6,7 @@ from dashboard.accounts import login_link, login_pages, second_factor_page, toke
 from dashboard.accounts.sso import views as sso
 from dashboard.repair import views as repair
 from dashboard.restore import views as restore
+from dashboard.restore.clones import clones_page
 from dashboard.teams import views as teams
 from dashboard.teams.move_page import move_database
 from dashboard.views import downloads, events, health, home, job_list, job_summary, settings, uploads
@@ -41,6 +42,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("admin/jobs/report/", guarded(report_page), name="report"),
     path("admin/jobs/restore/", guarded(job_list.start_restore), name="start-restore"),
     path("admin/jobs/restore/<uuid:database_id>/", guarded(restore.guide_page), name="restore-guide"),
+    path("admin/jobs/restore/<uuid:database_id>/clones/", guarded(clones_page), name="restore-clones"),
     path("admin/jobs/repair/", guarded(repair.preview_page), name="repair-new"),
     path("admin/jobs/repair/<uuid:job_id>/apply/", guarded(repair.apply_page), name="repair-apply"),
     path("admin/pitr/", include("dashboard.pitr.urls")),

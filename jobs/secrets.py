@@ -10,6 +10,7 @@ from django.db import models, transaction
 
 from jobs.crypto.fernet import Keyring
 from jobs.models import (
+    CloneRepair,
     Database,
     MigrationJob,
     NotificationTarget,
@@ -29,6 +30,7 @@ ENCRYPTED_COLUMNS: tuple[tuple[type[models.Model], tuple[str, ...]], ...] = (
     (MigrationJob, ("source_sealed_url", "target_sealed_url")),
     (SecondFactor, ("sealed_secret", "sealed_recovery_codes")),
     (RepairChunk, ("sealed_data",)),
+    (CloneRepair, ("sealed_key",)),
 )
 
 

@@ -33,6 +33,7 @@ GROUPS = {
         "enqueue_migration": "Copy a database to another server or major version",
         "switch_over": "Point a migrated database at its new server",
         "enqueue_repair": "Revert a transaction, or bring back rows or a column",
+        "enqueue_clone_repair": "Preview a repair from a provider's clone",
         "undo_restore": "Undo a restore, a migration or a repair",
         "drill": "Test a backup by restoring it into a temporary instance",
         "verify": "Check stored backups against their checksums",

@@ -265,6 +265,8 @@ UPKEEP_DUTIES = [
     ("jobs.pitr.retention.prune_due", "slow", 60.0),
     ("schedules.drills.enqueue_due_drills", "planning", 60.0),
     ("schedules.refresh.enqueue.enqueue_due_refreshes", "planning", 15.0),
+    ("schedules.clones.steps.start_due_previews", "planning", 15.0),
+    ("schedules.clones.steps.remove_expired", "slow", 300.0),
     ("schedules.pitr.fire_due", "fast", 60.0),
     ("jobs.pitr.connection_changes.reconnect_orphans", "slow", 300.0),
     ("jobs.worker.registry.report_host_facts", "disks", 30.0),

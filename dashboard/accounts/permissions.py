@@ -91,6 +91,7 @@ URL_RULES: dict[str, AccessRule] = {
     # The Jobs and Settings pages
     **dict.fromkeys(("job-list", "report", "settings"), VIEW),
     **dict.fromkeys(("start-restore", "restore-guide"), OPERATE),
+    "restore-clones": ADMINISTER,
     "dismiss-checklist": ANYBODY,
     # Databases
     **_model_rules("jobs_database", VIEW, *READ_VIEWS, "overview", "backups", "schedules"),
@@ -166,6 +167,8 @@ URL_RULES: dict[str, AccessRule] = {
     **_api_rules("POST", Role.OPERATOR, "check-migration", "start-migration"),
     **_api_rules("POST", Role.OPERATOR, "start-repair", "apply-repair"),
     **_api_rules("GET", Role.OPERATOR, "get-repair-samples"),
+    **_api_rules("POST", Role.ADMIN, "start-clone-repair"),
+    **_api_rules("GET", Role.OPERATOR, "get-clone-repair"),
     **_api_rules("POST", Role.OPERATOR, "cancel-job", "rerun-job", "undo-job", "redo-job"),
     **_api_rules("POST", Role.ADMIN, "undelete-backup", "drop-previous", "switch-over"),
     **_api_rules("GET", "watch", "list-databases"),

@@ -24,6 +24,7 @@ ROUTERS = [
     "dashboard.api.restores.router",
     "dashboard.api.pitr.router",
     "dashboard.api.repairs.router",
+    "dashboard.api.clone_repairs.router",
     "dashboard.api.resources.router",
     "dashboard.api.lost.router",
     "dashboard.api.teams.router",

@@ -16,11 +16,13 @@ including those of `schedules.models`, are:
 - `teams`, `team_memberships`: teams, whose objects belong to an account that cannot log in; their members.
 - `second_factors`: users' encrypted TOTP secrets and recovery codes.
 - `repair_chunks`: the encrypted row values of repairs and their previews, for less than a day.
+- `clone_repairs`: requests to repair from a provider's clones, until the clones' entries are removed.
 - `pitr_*`: servers with point-in-time recovery, their base backups, WAL, recovery points and transactions.
 """
 
 from jobs.models.activity import ActivityEvent, TimelineLine
 from jobs.models.api import ApiToken, IdempotencyKey
+from jobs.models.clone_repair import CloneRepair
 from jobs.models.database import Database
 from jobs.models.history import BackupJob, HistoryRow, MigrationJob, RestoreJob, WritingRow
 from jobs.models.instance import Instance, Origin
@@ -50,6 +52,7 @@ __all__ = [
     "BackupJob",
     "BaseBackup",
     "CatalogNames",
+    "CloneRepair",
     "Database",
     "DeletedRepair",
     "HistoryRow",

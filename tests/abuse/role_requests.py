@@ -144,6 +144,7 @@ _OPERATORS = [
     "/admin/jobs/queuedjob/{waiting}/cancel/", f"{TARGET}/test/", *REPAIRS, GUIDE,
 ]  # fmt: skip
 _ADMINS = [
+    f"{GUIDE}clones/",
     f"{DATABASE}/change/", f"{DATABASE}/delete/", f"{DATABASE}/discover/", f"{DATABASE}/wipe/",
     f"{BACKUP}/delete/", f"{BACKUP}/delete-for-good/", f"{BACKUP}/take-back/",
     "/admin/jobs/backupjob/delete/?ids={backup}", "/admin/jobs/backupjob/delete-for-good/?ids={backup}",

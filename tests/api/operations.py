@@ -52,6 +52,13 @@ RESTORE = {"backup": "<backup>", "into": "<database>"}
 REPAIR = {"database": "<database>", "backup": "<backup>", "options": {"tables": ["orders"]}}
 
 
+CLONE_REPAIR = {
+    "database": "<database>",
+    "tables": ["orders"],
+    "before_url": "postgresql://a:b@127.0.0.1:1/c",
+}
+
+
 MIGRATION = {"source": "<database>", "target": "<second>"}
 
 
@@ -91,6 +98,8 @@ CASES: dict[str, list[Case]] = {
     "start_repair": [Case(OPERATORS, UNREACHABLE, body=REPAIR)],
     "apply_repair": [Case(OPERATORS, 409, "<preview>")],
     "get_repair_samples": [Case(OPERATORS, 200, "<preview>")],
+    "start_clone_repair": [Case(ADMINS, UNREACHABLE, body=CLONE_REPAIR, limited=403)],
+    "get_clone_repair": [Case(OPERATORS, 200, "<clones>")],
     "check_migration": [Case(OPERATORS, UNREACHABLE, body=MIGRATION)],
     "start_migration": [Case(OPERATORS, UNREACHABLE, body=MIGRATION)],
     **{name: [Case(NOBODY, 403)] for name in ("list_pitr_servers", "check_recovery", "start_recovery")},

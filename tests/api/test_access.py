@@ -22,7 +22,7 @@ from django.test import Client
 from django.utils import timezone
 
 from dashboard.api.urls import urlpatterns
-from jobs.models import ApiToken, BackupJob, Database
+from jobs.models import ApiToken, BackupJob, CloneRepair, Database
 from jobs.models.team import Team
 from jobs.repair.order import RepairOrder
 from jobs.repair.stored import put_samples
@@ -87,6 +87,7 @@ def world(user: User, other_user: User, belongings_of: MakeBelongings, tmp_path:
         rows = {
             "backup": owned.backup, "queued": owned.waiting, "restore": made.restore, "upload": made.upload,
             "migration": made.migration, "preview": preview,
+            "clones": CloneRepair.objects.create(database_id=owned.database.pk),
             "trashed": stored_backup(owned.database, owned.storage, trashed_at=timezone.now()),
         }  # fmt: skip
         BackupJob.objects.filter(pk=owned.backup.pk).update(database_name="recorded")

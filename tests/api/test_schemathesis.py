@@ -35,7 +35,7 @@ from dashboard.api import jobs as job_operations
 from dashboard.api.root import openapi_schema
 from dashboard.api.waiting import wait_for_job
 from jobs import teams
-from jobs.models import RestoreJob
+from jobs.models import CloneRepair, RestoreJob
 from jobs.repair.order import RepairOrder
 from jobs.repair.stored import put_samples
 from tests.abuse.role_requests import OwnedObjects, owned_objects
@@ -128,6 +128,7 @@ def real_targets(objects: OwnedObjects) -> dict[str, list[Any]]:
         "backups": [ada.backup.pk],
         "pitr": ["pg-main"],
         "repairs/samples": [RestoreJob.objects.get(mode="preview").pk],
+        "clone-repairs": [CloneRepair.objects.create(database_id=ada.database.pk).pk],
         "teams": [ada.user.get_username()],
         "jobs/cancel": [ada.waiting.pk],
         **{

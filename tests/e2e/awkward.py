@@ -213,6 +213,7 @@ def urls_of(full: Belongings) -> dict[str, str]:
         "database": f"{database}/change/",
         **{f"database-{tab}": f"{database}/{tab}/" for tab in ("overview", "backups", "schedules")},
         "restore-guide": guide,
+        "restore-clones": f"{guide}clones/",
         # The last parameter keeps the crawl from taking these for one kind of page.
         **{f"restore-guide-{what}": f"{guide}?what={what}&{what}" for what in Situation.values},
         "discover": f"{jobs}/database/{Database.objects.get(name='reachable').pk}/discover/",
