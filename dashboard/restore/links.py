@@ -20,7 +20,9 @@ def form_url(
         query["missing_roles"] = "create"
     if proposal.backup is not None:
         if proposal.job == "repair":
-            return repair_url(proposal.tables, backup=proposal.backup.pk, database=target.pk)
+            return repair_url(
+                proposal.tables, backup=proposal.backup.pk, database=target.pk, until=proposal.period_end
+            )
         pages = SourceDisplay(proposal.backup)
         encoded = urlencode(query | {"tables": proposal.tables, "check": 1}, doseq=True)
         if proposal.mode == "existing" and (not proposal.tables or len(encoded) > MAX_QUERY_CHARS):
@@ -31,7 +33,7 @@ def form_url(
         return f"{reverse('admin:jobs_migrationjob_add')}?{urlencode(query)}"
     name = name_on_server(source)
     if proposal.job == "repair":
-        moment = {"transaction": proposal.transaction, "at": proposal.time}
+        moment = {"transaction": proposal.transaction, "at": proposal.time, "until": proposal.period_end}
         url = repair_url(proposal.tables, server=server.pk, source_database=name, **moment)
         return "&".join([url, *(urlencode({"column": each}) for each in proposal.columns)])
     query |= {"before": proposal.point.public_id} if proposal.point else {"time": proposal.time}

@@ -88,6 +88,8 @@ def _render_proposals(
         notes=advice.notes,
         server=advice.server,
         major=advice.major,
+        tables=advice.tables,
+        backups=advice.backups,
         search_form=advice.server and SearchForm(request, advice.server),
         **context,
     )

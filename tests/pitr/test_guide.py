@@ -156,8 +156,26 @@ def test_revert_of_one_batch_says_that_the_others_remain(shop, server):
 
 def test_proposal_says_so_if_the_backup_may_contain_the_mistake(shop):
     dump(shop, 100, orders=50)
-    for what in ("rows", "table", "database"):
+    for what in ("table", "database"):
         assert "already contain" in best(shop, what).warnings[0]
+
+
+def test_database_without_recovery_is_asked_for_its_tables_and_offered_its_archives(shop):
+    older, newer = dump(shop, 200, orders=50), dump(shop, 100, orders=50)
+    plain = dump(shop, 50, {"format": "plain"}, orders=50)
+    page = browser(shop.user).get(guide(shop, "rows"))
+    form = Page(page.text).forms[-1]
+    assert (form.action, form.fields["until"]) == (reverse("repair-new"), ["now"])
+    assert (form.fields["backup"], form.fields["database"]) == ([str(newer.pk)], [str(shop.pk)])
+    assert 'name="table" value="public.orders"' in page.text
+    assert (str(older.pk) in page.text, str(plain.pk) in page.text) == (True, False)
+
+
+def test_period_of_a_loss_ends_with_the_first_state_that_shows_it(shop):
+    dump(shop, 200, orders=900)
+    assert best(shop, "rows").period_end == "now"
+    later = dump(shop, 100, orders=40)
+    assert f"until={later.pk}" in browser(shop.user).get(guide(shop, "rows")).text
 
 
 def test_old_loss_and_failed_drill_do_not_decide_the_backup_for_a_broken_database(shop):

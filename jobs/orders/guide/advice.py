@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from django.contrib.auth.models import User
 
 from jobs.databases.conninfo import server_facts
-from jobs.models import Database, PitrServer
+from jobs.models import BackupJob, Database, PitrServer
 from jobs.orders.guide.evidence import Evidence
 from jobs.orders.guide.proposal import Proposal, Situation
 from jobs.orders.guide.tables import for_tables
@@ -21,7 +21,8 @@ from jobs.roles import Role, require_role
 class Advice:
     """`proposals` has the best first. `target` is the database itself, or that on a standby's primary.
 
-    `major` is the database's major version of PostgreSQL, or 0 if that is unknown.
+    `major` is the database's major version of PostgreSQL, or 0 if that is unknown. If the user is to be
+    asked which tables were changed, `tables` has their patterns, and `backups` the sources, newest first.
     """
 
     proposals: list[Proposal]
@@ -29,6 +30,8 @@ class Advice:
     server: PitrServer | None
     target: Database
     major: int
+    tables: list[str]
+    backups: list[BackupJob]
 
 
 def advise(database: Database, situation: Situation, *, by: User, incident: str = "") -> Advice:
@@ -40,7 +43,7 @@ def advise(database: Database, situation: Situation, *, by: User, incident: str 
     require_visible(database, by)
     evidence, target = Evidence(database, by), _writable(database)
     if situation not in (Situation.SERVER, Situation.COPY):
-        evidence.inspect()
+        evidence.inspect(list_tables=situation == Situation.ROWS and not evidence.is_streamed)
         if target.protected:
             evidence.notes.append(
                 f"{target.name} is protected. An admin must first turn that off in its settings."
@@ -48,8 +51,15 @@ def advise(database: Database, situation: Situation, *, by: User, incident: str 
     if situation != Situation.SERVER and server_facts(target).get("in_recovery"):
         evidence.notes.append(f"{target.name} is on a standby. Add its primary, and select that in the form.")
     plan = for_tables if situation in (Situation.ROWS, Situation.TABLE) else for_database
+    proposals = list(plan(evidence, situation, incident))
     return Advice(
-        list(plan(evidence, situation, incident)), evidence.notes, evidence.server, target, _major(evidence)
+        proposals,
+        evidence.notes,
+        evidence.server,
+        target,
+        _major(evidence),
+        evidence.tables,
+        evidence.archives,
     )
 
 

@@ -20,6 +20,7 @@ from jobs.pgtools.fingerprint.batch import run_queries
 from jobs.pgtools.fingerprint.reader import fingerprint_transaction
 from jobs.pgtools.fingerprint.rows import table_queries
 from jobs.pgtools.introspect.live_tables import list_tables
+from jobs.pitr.points import table_pattern
 from jobs.util.text import pluralize
 
 COUNT_SECONDS = 5
@@ -79,6 +80,13 @@ def read_live_counts(database: Database, *, count: bool) -> LiveCounts:
                 else:
                     counts[name] += int(row[0])
     return {name: None if name in unread else counts.get(name) for name in names}
+
+
+def read_live_tables(database: Database) -> list[str]:
+    """Return a pattern for each table that is not a partition. Raise `PgToolsError` or `CannotDecrypt`."""
+    with interactive_session(conninfo_for(database)) as session:
+        tables = list_tables(session)
+    return [table_pattern(*key) for key in sorted(tables) if not tables[key].ancestors]
 
 
 def find_losses(backups: Sequence[BackupJob], live: LiveCounts | None) -> list[Loss]:

@@ -15,7 +15,14 @@ from jobs.databases.conninfo import server_facts
 from jobs.models import BackupJob, Database, PitrServer
 from jobs.models.history import Proof
 from jobs.models.scope_queries import has_data, is_full
-from jobs.orders.guide.counts import LiveCounts, Loss, find_losses, read_live_counts, taken_at
+from jobs.orders.guide.counts import (
+    LiveCounts,
+    Loss,
+    find_losses,
+    read_live_counts,
+    read_live_tables,
+    taken_at,
+)
 from jobs.pgtools.dump.missing_rows import MissingRows
 from jobs.pgtools.errors import PgToolsError
 from jobs.pitr.incidents import Incident, find_incidents
@@ -33,12 +40,14 @@ RECENT = timedelta(days=1)
 class Evidence:
     """The sources of a database. `server` is None unless the user can recover from it.
 
-    `notes` say what could not be found out, or who could do better.
+    `notes` say what could not be found out, or who could do better. `tables` has the live tables' patterns,
+    if `inspect` was asked to list them.
     """
 
     def __init__(self, database: Database, by: User) -> None:
         self.database, self.by, self.name = database, by, name_on_server(database)
         self.live: LiveCounts | None = None
+        self.tables: list[str] = []
         self.notes: list[str] = []
         current = server_covering(database)
         server, is_enabled = current or server_left_by(database), current is not None and current.enabled
@@ -52,7 +61,7 @@ class Evidence:
                 "recovery. Ask one to open this page before you restore from a backup."
             )
 
-    def inspect(self) -> None:
+    def inspect(self, *, list_tables: bool) -> None:
         """Read the live tables, and wait briefly until the latest commits are stored."""
         try:
             with inspection_limit.acquire(self.by):
@@ -64,6 +73,8 @@ class Evidence:
                     )
                 if self.server or self.backups:
                     self.live = read_live_counts(self.database, count=bool(self.backups))
+                if list_tables:
+                    self.tables = read_live_tables(self.database)
         except (PgToolsError, CannotDecrypt, TooManyRequests) as error:
             self.notes.append(f"pgbr could not read the live tables. {error}")
 
@@ -78,6 +89,11 @@ class Evidence:
             good_backups(visible_to(self.by, own)).filter(has_data()).defer("log").order_by("-completed_at")
         )
         return sorted({*rows[:MAX_BACKUPS], *rows.filter(is_full())[:1]}, key=taken_at, reverse=True)
+
+    @cached_property
+    def archives(self) -> list[BackupJob]:
+        """The backups that a repair can read, which excludes plain SQL."""
+        return [each for each in self.backups if not is_plain(each)]
 
     @cached_property
     def losses(self) -> list[Loss]:
@@ -106,6 +122,10 @@ class Evidence:
         if server_facts(self.database).get("in_recovery"):
             found.append("A backup of a standby also lacks what the standby had not replayed yet.")
         return found
+
+
+def is_plain(backup: BackupJob) -> bool:
+    return isinstance(backup.flags, dict) and backup.flags.get("format") == "plain"
 
 
 def recent_incidents(by: User, database: Database | None = None) -> list[tuple[Database, Incident]]:

@@ -29,6 +29,7 @@ class Proposal:
     Its source is `backup`, or the WAL at `point`, at `transaction` or at `time`, which is as a user would
     type it. `until` is the time up to which the source has every commit, if that is known. An empty `mode` is
     left to the pre-flight check. A "search" is no job, but finds the transaction to revert.
+    `period_end` makes a repair that of a period, and is "now" or a backup's ID.
     """
 
     job: Literal["repair", "recovery", "restore", "migration", "search"]
@@ -44,6 +45,7 @@ class Proposal:
     mode: str = ""
     tables: Sequence[str] = ()
     columns: Sequence[str] = ()
+    period_end: str = ""
 
 
 def situation_of(incident: Incident) -> Situation:

@@ -9,17 +9,19 @@ from itertools import groupby, islice
 from jobs.models import BackupJob
 from jobs.models.pitr import PointKind
 from jobs.orders.guide.counts import Loss, taken_at
-from jobs.orders.guide.evidence import Evidence
+from jobs.orders.guide.evidence import Evidence, is_plain
 from jobs.orders.guide.proposal import Proposal, Situation, clock, situation_of
 from jobs.pitr.incidents import ONE_ACCIDENT, Incident
 from jobs.pitr.large_transactions import LARGE_ROWS
 from jobs.pitr.points import table_pattern, tables_at
 from jobs.pitr.transactions.summary import Transaction
+from jobs.repair.order import NOW, PERIOD_CANNOT_TELL
 from jobs.util.text import join_first, pluralize
 
 MAX_EACH = 4  # incidents, and backups
 INSERTS = "Insert the missing rows into the live tables, which need a key. Later writes are kept."
-REUSED_KEYS = "old rows whose key a new row has taken"
+REUSED_KEYS = "An old row whose key a new row has taken is a conflict, which the preview shows."
+COMPARES = "The preview shows the changes in groups, and you select those to revert."
 BY_HAND = "as a new database, from which you copy the data yourself."
 SEARCH = Proposal(
     "search",
@@ -55,8 +57,10 @@ def _fits(incident: Incident, situation: Situation) -> bool:
 def _at_any_time(situation: Situation) -> Proposal:
     title = "Enter a time before the mistake"
     if situation == Situation.ROWS:
-        method = "Insert the missing rows, or set columns back to their old values."
-        return Proposal("repair", title, method, "What was written to those rows or columns after that time.")
+        method = f"Compare the tables at that time and at one after the mistake. {COMPARES}"
+        return Proposal(
+            "repair", title, method, f"{PERIOD_CANNOT_TELL} Edits after its end are kept.", period_end=NOW
+        )
     loss = "What was written to those tables after that time."
     return Proposal("recovery", title, "Recover the tables that you name.", loss, mode="existing")
 
@@ -79,7 +83,7 @@ def _from_wal(evidence: Evidence, incident: Incident) -> Iterator[Proposal]:
         "repair",
         str(incident),
         INSERTS,
-        f"Nothing, except {REUSED_KEYS}.",
+        f"Nothing. {REUSED_KEYS}",
         incident.just_before,
         warnings,
         time=incident.just_before.isoformat(),
@@ -116,15 +120,17 @@ def _for_transaction(transaction: Transaction, repair: Proposal) -> Iterator[Pro
                 columns=names,
             )
         return
-    method = "Revert this transaction in the live database. Later writes are kept."
+    method = "Revert this transaction's rows in the live database. Later writes and definitions are kept."
     yield replace(
         repair, method=method, loss=SEARCH.loss, transaction=str(transaction.id), time="", tables=()
     )
     yield replace(
         repair,
         title="If that transaction cannot be reverted",
-        method="Insert the rows that are missing since then, or set back the columns that you name.",
-        loss=f"Later changes to those columns, and {REUSED_KEYS}. Rows deleted later come back too.",
+        method=f"Compare the tables just before its commit with a later state. {COMPARES}",
+        loss=f"{PERIOD_CANNOT_TELL} To keep later edits, end the period a second after "
+        f"{clock(transaction.time)}. A column or table that is gone does not come back this way.",
+        period_end=NOW,
     )
 
 
@@ -138,13 +144,38 @@ def _from_backups(evidence: Evidence, situation: Situation) -> Iterator[Proposal
         if missing := [each for each in found if each.left is None]:
             yield _from_backup(evidence, backup, missing, repairs=False)
         if shrunk := [each for each in found if each.left is not None]:
-            yield _from_backup(evidence, backup, shrunk, repairs=True)
-            if not is_rows:
+            repair = _from_backup(evidence, backup, shrunk, repairs=True)
+            if is_rows:
+                yield _as_period(repair, _next_backup(evidence, shrunk))
+            else:
+                yield repair
                 yield _from_backup(evidence, backup, shrunk, repairs=False)
+    if evidence.tables and evidence.archives:
+        return  # The page asks for the tables and the backup.
     newest = next((each for each in evidence.backups if each.scope.is_full), None)
     for backup in [newest] if newest else evidence.backups[:1]:
         if all(each.backup != backup for each in losses):
-            yield _from_backup(evidence, backup, [], repairs=is_rows)
+            yield _as_period(_from_backup(evidence, backup, [], repairs=is_rows), None)
+
+
+def _next_backup(evidence: Evidence, losses: list[Loss]) -> BackupJob | None:
+    """Return the complete backup in which all these losses were first seen, if there is one."""
+    for backup in evidence.archives:
+        if backup.scope.is_complete and all(each.seen_at == taken_at(backup) for each in losses):
+            return backup
+    return None
+
+
+def _as_period(proposal: Proposal, later: BackupJob | None) -> Proposal:
+    """Return a repair from a backup as a period that ends with `later`, or with the live database."""
+    if proposal.job != "repair" or proposal.until is None:
+        return proposal
+    loss = f"Deleted rows that were added after {clock(proposal.until)}. {PERIOD_CANNOT_TELL}"
+    if later is None:
+        method = f"Compare this backup with the live tables. {COMPARES}"
+        return replace(proposal, method=method, loss=loss, period_end=NOW)
+    method = f"Compare this backup with the next one, and keep the edits made after that. {COMPARES}"
+    return replace(proposal, method=method, loss=loss, period_end=str(later.pk))
 
 
 def _from_backup(evidence: Evidence, backup: BackupJob, losses: list[Loss], *, repairs: bool) -> Proposal:
@@ -170,14 +201,14 @@ def _from_backup(evidence: Evidence, backup: BackupJob, losses: list[Loss], *, r
         mode="existing",
         tables=[table_pattern(*each.table.partition(".")[::2]) for each in losses],
     )
-    if isinstance(backup.flags, dict) and backup.flags.get("format") == "plain":
+    if is_plain(backup):
         method = f"Tables cannot be selected from plain SQL. Restore the backup {BY_HAND}"
         return replace(restore, method=method, mode="new", tables=())
     if not repairs:
         return restore
     loss = (
-        f"Deleted rows that were added after {clock(until)}, later changes to the rows or columns that come "
-        f"back, and {REUSED_KEYS}. Rows that were deleted on purpose come back too."
+        f"Deleted rows that were added after {clock(until)}, and later changes to the rows or columns that "
+        f"come back. Rows that were deleted on purpose come back too. {REUSED_KEYS}"
     )
     return replace(
         restore, job="repair", method=f"{INSERTS} For changed values, name their columns.", loss=loss
