@@ -41,7 +41,11 @@ def _model_list(label: str, model: str, description: str = "") -> Page:
 # Each section's own page, and the pages in its sub-navigation.
 SECTIONS: dict[Page, tuple[Page, ...]] = {
     Page("Overview", "admin:index", related=("days", "day")): (),
-    Page("Databases", "admin:jobs_database_changelist", related=("move-database", "restore-guide")): (),
+    Page(
+        "Databases",
+        "admin:jobs_database_changelist",
+        related=("move-database", "restore-guide", "restore-clones"),
+    ): (),
     _model_list("Backups", "jobs_backupjob"): (
         _model_list("Uploads", "jobs_upload"),
         Page("Point-in-time recovery", "pitr-list", related=PITR_VIEWS),

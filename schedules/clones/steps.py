@@ -124,13 +124,14 @@ def _waiting() -> QuerySet[CloneRepair]:
 
 
 def _enqueue_preview(request: CloneRepair) -> UUID:
-    live = Database.objects.filter(id=request.database_id).first()
-    if live is None:
+    live = request.database_id and Database.objects.filter(id=request.database_id).first()
+    if not live:
         raise ServiceError("The live database has been removed from pgbr.")
     earlier, *later = map(_completed_dump, request.dump_ids)
     keys = decrypt(request.sealed_key, "The private key").split()
     choices = read_repair_choices(preview=True, tables=request.tables, keys=keys)
-    order = replace(build_backup_repair(earlier, live, choices), until=Until(*later[:1]))
+    until = Until(later[0]) if later else Until()
+    order = replace(build_backup_repair(earlier, live, choices), until=until)
     return enqueue_repair(order, by=_requester(request, live.user))
 
 
@@ -143,7 +144,7 @@ def _completed_dump(dump_id: UUID) -> BackupJob:
 
 def _requester(request: CloneRepair, owner: User) -> User:
     """Return the user who asked, with the rights that they have now."""
-    person = User.objects.filter(pk=request.requester_id).first()
-    if person is None:
+    person = request.requester_id and User.objects.filter(pk=request.requester_id).first()
+    if not person:
         raise ServiceError("The user who asked for this repair has been deleted.")
     return acting_in(person, owner.team) if is_team_account(owner) else person

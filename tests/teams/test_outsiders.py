@@ -9,6 +9,7 @@ from django.test import Client
 from dashboard.events.hub import Hub
 from dashboard.teams.context import ACCOUNT_HEADER
 from jobs import teams
+from jobs.models import CloneRepair
 from jobs.models.team import Membership, Team
 from jobs.repair.order import RepairOrder
 from jobs.repair.stored import put_samples
@@ -90,6 +91,7 @@ def test_non_member_cannot_access_team_objects_through_any_api_operation(
         "backup": str(objects.backup.pk), "trashed": str(objects.backup.pk),
         "queued": str(objects.waiting.pk), "restore": str(owned.restore.pk),
         "migration": str(owned.migration.pk), "upload": str(owned.upload.pk), "preview": str(preview.pk),
+        "clones": str(CloneRepair.objects.create(database_id=objects.database.pk).pk),
     }  # fmt: skip
     personal = client_for(other_user).client
     personal.defaults["HTTP_X_PGBR_ACCOUNT"] = str(ops.account_id)
