@@ -50,7 +50,7 @@ def source(request):
         ("TRUNCATE orders; REFRESH MATERIALIZED VIEW totals", "show the mistake: public.totals"),
         (
             "CREATE TABLE o2 AS SELECT * FROM orders WHERE id = 1;"
-            "DROP TABLE orders; ALTER TABLE o2 RENAME TO orders",
+            "DROP TABLE orders CASCADE; ALTER TABLE o2 RENAME TO orders",
             "table public.orders",
         ),
     ],

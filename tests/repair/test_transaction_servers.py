@@ -11,7 +11,7 @@ from jobs.host import scratch
 from jobs.pitr.recovery import replay
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl, Stop, Stopped
-from jobs.repair.transaction import changes, rows, steps
+from jobs.repair.transaction import changes, positions, steps
 from pgbr.postgres import postmaster, server_tools
 from tests import add_ons, servers
 from tests.pitr import sources
@@ -82,7 +82,7 @@ def test_other_tables_are_neither_unpacked_nor_copied(
 def test_cancelling_while_rows_are_read_ends_the_server_and_removes_its_copy(shop, monkeypatch, side):
     transaction, control, pids = shop.commit(UPDATE), JobControl(), []
     shop.store()
-    find_positions = rows.find_positions
+    find_positions = positions.find_positions
 
     def cancel(session, path, files, at):
         if at == side:
@@ -91,7 +91,7 @@ def test_cancelling_while_rows_are_read_ends_the_server_and_removes_its_copy(sho
             session.execute("SELECT pg_sleep(60)")
         return find_positions(session, path, files, at)
 
-    monkeypatch.setattr(rows, "find_positions", cancel)
+    monkeypatch.setattr(positions, "find_positions", cancel)
     with scratch.make_temporary_directory("repair") as folder:
         with pytest.raises(Stopped):
             changes.transaction_changes(None, shop.server, transaction, (), folder, control)
