@@ -126,15 +126,14 @@ class Report:
         return any(table.has_changes for table in self.tables)
 
     def of_groups(self, ids: Collection[str]) -> Report:
-        """Return the counts of only these groups. A table's conflicts stay if one of its groups has any."""
+        """Return the counts of only these groups. A conflict stays if it may be in one of them."""
         groups = [group for group in self.groups if group.id in ids]
         tables = []
         for table in self.tables:
             own = [group for group in groups if group.table == table.name]
             if own:
                 tables.append(_count_groups(table, own))
-        contested = {table.name for table in tables if table.conflicts}
-        conflicts = [conflict for conflict in self.conflicts if conflict.table in contested]
+        conflicts = [one for one in self.conflicts if any(_may_have(group, one) for group in groups)]
         return replace(self, tables=tables, conflicts=conflicts, groups=groups)
 
     @property
@@ -164,6 +163,14 @@ class Report:
             groups=[Group(**group) for group in values.get("groups", [])],
             counters=values.get("counters", []),
         )
+
+
+def _may_have(group: Group, conflict: Conflict) -> bool:
+    if group.table != conflict.table or not group.conflicts:
+        return False
+    if group.columns and conflict.columns:
+        return not set(group.columns).isdisjoint(conflict.columns)
+    return True
 
 
 def _count_groups(table: TableReport, groups: list[Group]) -> TableReport:
