@@ -39,6 +39,7 @@ from jobs.pitr.transactions.summary import (
 )
 from jobs.pitr.windows import Chain, is_recoverable
 from jobs.processors.request_limits import interactive_call
+from jobs.restore.rows.repeats import transactions_of
 from jobs.util.text import pluralize
 
 SHOWN_OF_EACH_KIND = 5
@@ -134,8 +135,8 @@ def _reverting_jobs(server: PitrServer) -> dict[str, UUID]:
         mode=REPAIR, status=Status.COMPLETED, undone_at=None, recovery__server_id=str(server.pk)
     )
     found: dict[str, UUID] = {}
-    for ids, job_id in repairs.values_list("repair__transaction", "pk"):
-        found |= dict.fromkeys(str(ids).split(","), job_id)
+    for repair, job_id in repairs.values_list("repair", "pk"):
+        found |= dict.fromkeys(transactions_of(repair or {}), job_id)
     return found
 
 

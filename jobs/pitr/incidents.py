@@ -19,6 +19,7 @@ from jobs.pitr.own_points import user_points
 from jobs.pitr.scrubs import is_scrub
 from jobs.pitr.servers import server_covering
 from jobs.pitr.transactions.summary import Transaction
+from jobs.restore.rows.repeats import period_of, transactions_of
 from jobs.util.text import pluralize
 
 MAX_ROWS = 200  # of each kind, so that frequent truncations or batches hide no drop
@@ -120,16 +121,27 @@ def _mark_restored(incidents: list[Incident], servers: Sequence[PitrServer]) -> 
 def _covers(job: RestoreJob, incident: Incident) -> bool:
     """Return whether a job wrote the data that an incident destroyed, given that its source is older."""
     repair, changes = job.repair or {}, incident.transaction
-    if repair.get("transaction"):
-        return bool(repair["transaction"] == incident.id)
-    # A repair brings back either missing rows or the values of columns.
+    if reverted := transactions_of(repair):
+        return incident.id in reverted
     lost_values = changes is not None and not any(each.deleted for each in changes.tables)
+    if repair.get("until"):
+        return _period_covers(job, incident, "updated" if lost_values else "inserted")
+    # Any other repair brings back either missing rows or the values of columns.
     if job.flags.get("as_table") or (repair and bool(repair.get("columns")) != lost_values):
         return False
     patterns = [NamePattern(text, 1) for text in repair.get("tables") or job.flags.get("tables", ())]
     if not patterns:
         return not job.uses_undo_tables
     return any(pattern.matches(*table) for pattern in patterns for table in incident.tables[:1])
+
+
+def _period_covers(job: RestoreJob, incident: Incident, verb: str) -> bool:
+    """Return whether a period includes the incident, and its job "inserted" or "updated" rows there."""
+    if incident.time > period_of(job)[1]:
+        return False
+    names = [".".join(table) for table in incident.tables[:1]]
+    result = (job.repair or {}).get("result") or {}
+    return any(table["name"] in names and table[verb] for table in result.get("tables", ()))
 
 
 def _mark_routine(incidents: list[Incident]) -> None:
