@@ -11,7 +11,8 @@ from django.shortcuts import redirect
 
 from dashboard.pitr.time_form import has_wal_without_key
 from dashboard.pitr.views import form_page
-from dashboard.repair.forms import ApplyForm, PreviewForm
+from dashboard.repair.apply_form import SELECT, ApplyForm, selected_groups
+from dashboard.repair.forms import PreviewForm
 from dashboard.repair.start import read_start
 from jobs.admin.common import secret_inputs
 from jobs.admin.common.base import current_user
@@ -25,7 +26,7 @@ from jobs.processors.summaries import warnings_of
 from jobs.repair import stored
 from jobs.repair.access import find_repair
 from jobs.repair.order import RepairOrder
-from jobs.restore.rows.report import Report
+from jobs.util.text import uuid_or_none
 
 
 @form_page
@@ -34,8 +35,11 @@ def preview_page(request: HttpRequest) -> HttpResponseBase:
         start = read_start(request)
     except USER_ERRORS as error:
         messages.error(request, with_labels(str(error), "repair"))
+        server_id = uuid_or_none(request.POST.get("server", ""))
+        if server_id and current_user(request).is_superuser:
+            return redirect("pitr-transactions", server_id)
         return redirect("start-restore")
-    data = request.POST if request.method == "POST" else None
+    data = request.POST if request.method == "POST" and request.POST.get("step") != SELECT else None
     form = PreviewForm(request, start.sources, data, initial=start.initial)
     if all([form.is_valid(), form.options.is_valid()]):
         try:
@@ -46,7 +50,7 @@ def preview_page(request: HttpRequest) -> HttpResponseBase:
     return render_site_page(
         request,
         "admin/jobs/repair/preview.html",
-        "Revert a transaction" if start.sources.transaction else "Repair rows",
+        _title(len(start.sources.transactions)),
         invalid=form.is_bound,
         start=start,
         form=form,
@@ -63,11 +67,13 @@ def apply_page(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
     except NotFound as error:
         raise Http404(str(error)) from error
     try:
-        order = build_apply(row, read_repair_choices(preview=False), by=by)
+        groups = selected_groups(request, row)
+        order = build_apply(row, read_repair_choices(preview=False, groups=groups), by=by)
     except USER_ERRORS as error:
         messages.error(request, with_labels(str(error), "repair"))
         return redirect(row.kind.url(row.pk))
-    form = ApplyForm(request, order.previewed or Report([]), request.POST if step else None)
+    data = request.POST if step and step != SELECT else None
+    form = ApplyForm(request, order, data)
     checked, wrong = None, False
     try:
         chosen = (
@@ -88,6 +94,7 @@ def apply_page(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
         invalid=form.is_bound,
         row=row,
         order=order,
+        groups=groups,
         report=order.previewed,
         warnings=[*filter(None, [order.caveat]), *warnings_of(row)],
         check=checked and checked.result,
@@ -99,9 +106,15 @@ def apply_page(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
     )
 
 
+def _title(transactions: int) -> str:
+    if transactions > 1:
+        return f"Revert {transactions:,} transactions"
+    return "Revert a transaction" if transactions else "Repair rows"
+
+
 def _may_need_key(order: RepairOrder) -> bool:
-    if order.backup is not None:
-        return needs_private_key(order.backup)
+    if any(map(needs_private_key, order.backups)):
+        return True
     return order.server is not None and has_wal_without_key(order.server)
 
 

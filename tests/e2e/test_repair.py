@@ -124,7 +124,7 @@ def confirm(page: Page, name, button):
 
 
 def apply(page: Page):
-    page.get_by_role("link", name="Apply").click(timeout=PATIENCE)
+    page.locator("#content .button").filter(has_text="Apply").click(timeout=PATIENCE)
     confirm(page, "shop", "Repair")
     see_completed(page)
     expect(page.locator("h1")).to_contain_text("Repair of shop")
@@ -174,7 +174,7 @@ def test_a_delete_an_update_and_a_dropped_column_are_repaired_without_losing_a_l
             shot(page, "repair-server")
             follow(page, "updated 1,500 rows in products", "Revert")
             preview(page)
-            expect(page.locator("#samples details").first.locator("mark")).to_have_text([PRICE, "0"])
+            expect(page.locator("#samples .marked").first.locator(".value")).to_have_text([PRICE, "0"])
             shot(page, "repair-update-preview")
             apply(page)
 
@@ -208,11 +208,12 @@ def test_rows_are_repaired_from_a_backup_and_undone_despite_conflicts(
         preview(page)
 
         expect(counts(page, "public.notes")).to_have_text(["2", "0", "0", "1"])
-        rows = page.locator("#samples details")
-        expect(rows.filter(has_text="id = 1")).to_contain_text("<img src=x onerror=alert(1)>")
-        expect(rows.filter(has_text="id = 1").locator(".absent")).to_have_text(["NULL"])
-        expect(rows.filter(has_text="id = 2").locator(".absent")).to_have_text(["empty text"] * 2)
-        rows.filter(has_text="id = 3").locator("summary").press("Enter")
+        rows = page.locator("#samples tbody tr")
+        expect(rows.filter(has_text="long")).to_contain_text("<img src=x onerror=alert(1)>")
+        expect(rows.filter(has_text="long").locator(".absent")).to_have_text(["NULL"])
+        expect(rows.filter(has_text="taken").locator(".absent")).to_have_text(["empty text"] * 2)
+        rows.locator("summary").press("Enter")
+        expect(rows.locator("details[open]")).to_contain_text("long" * 100)
         expect(rows.get_by_text("edited")).to_be_visible()
         inspect(page, "preview")
         assert ActivityEvent.objects.filter(action="view rows").count() == 1
@@ -224,7 +225,7 @@ def test_rows_are_repaired_from_a_backup_and_undone_despite_conflicts(
         confirm(page, server.name, "Repair")
         see_completed(page)
         expect(page.get_by_role("heading", name="Skipped rows")).to_be_visible()
-        expect(rows.locator("summary")).to_contain_text(["id = 2"])
+        expect(rows).to_contain_text(["taken"])
         shot(page, "repair-completed")
         assert run(server.url, "SELECT id FROM notes ORDER BY id") == [(1,), (3,), (4,), (5,)]
 

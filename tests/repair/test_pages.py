@@ -56,8 +56,16 @@ def preview(client, shop, **changes):
     return finish(client, submit(client, form, **{"tables": "orders"} | changes))
 
 
+def open_apply(client, page, **changes):
+    """Go on from a preview, with its Apply link or with the form that selects its groups."""
+    if address := link(page, "Apply"):
+        return client.get(address)
+    (form,) = (each for each in Page(page.text).forms if each.action.endswith("/apply/"))
+    return client.post(form.action, form.fields | changes)
+
+
 def apply(client, page, word, status="completed", **changes):
-    form = client.get(link(page, "Apply"))
+    form = open_apply(client, page)
     return finish(client, submit(client, form, **{"step": "go", "word": word} | changes), status)
 
 
@@ -70,7 +78,7 @@ def test_preview_shows_values_only_to_operators_and_audits_each_view_but_no_refr
     page = preview(client, backed_up, where=f"email={MARKER}-2")
     path = page.wsgi_request.path
     assert f"Filter: email={MARKER}-2" in text(page)
-    assert f"Insert id = 2 Column Old Current (no row) id 2 email {MARKER}-2" in text(page)
+    assert f"Action id email note Insert 2 {MARKER}-2 old" in text(page)
     assert "no-store" in page["Cache-Control"]
     assert MARKER not in text(client.get(path, headers={"X-Pgbr-Live": "1"}))
     assert views() == 1
@@ -219,7 +227,7 @@ def test_one_checkbox_each_keeps_a_later_column_value_and_an_audit_table(streame
     streamed.server.save(update_fields=["address"])
     previewed = finish(client, submit(client, form, database=owner.pk))
     assert fields(client.get(form.wsgi_request.get_full_path()))["database"] == [str(owner.pk)]
-    confirmation = client.get(link(previewed, "Apply"))
+    confirmation = open_apply(client, previewed)
     assert "note (changed later in 1 row)" in text(confirmation)
     assert "cannot tell a mistake" not in text(confirmation)
 
@@ -274,24 +282,36 @@ def test_invalid_values_in_the_query_or_a_form_cause_no_server_error_or_markup(s
     queries = (
         {"server": server, "transaction": transaction},
         {"server": server, "at": now, "source_database": "shop", "table": "orders", "column": "note"},
-        {"backup": backup.pk, "database": streamed.database.pk, "like": "", "table": "orders"},
+        {
+            "backup": backup.pk,
+            "database": streamed.database.pk,
+            "like": "",
+            "table": "orders",
+            "until": "now",
+        },
+        {"server": server, "before": "1-0-3"},
     )
-    forms = [client.get(NEW, query) for query in queries]
+    forms = [client.get(NEW, query) for query in queries[:-1]]
     forms.append(client.get(link(finish(client, submit(client, forms[0])), "Apply")))
+    forms.append(client.post(NEW, {"step": "select", "server": server, "transaction": transaction}))
     for value in ("", "\0", "9" * 5000, "0001-01-01 00:00+23:00", "\u202e\r\n%s{}", TEXT):
         answers = [client.get(NEW, query | {name: value}) for query in queries for name in query]
         for form in forms:
-            names = (*fields(form), "keep_columns", "keep_tables", "private_key")
+            names = (*fields(form), "keep_columns", "keep_tables", "adjust_columns", "group", "private_key")
             answers += [submit(client, form, **{"step": "preview", name: value}) for name in names]
         for answer in answers:
             assert answer.status_code < 500
             assert injected_markup(answer.content.decode()) == []
 
 
-@pytest.mark.parametrize("query", ["transaction=1-0-3", "at=2026-01-01T00:00Z&source_database=shop"])
+@pytest.mark.parametrize(
+    "query", ["transaction=1-0-3", "before=1-0-3", "at=2026-01-01T00:00Z&source_database=shop"]
+)
 def test_only_superusers_can_repair_from_a_servers_wal(streamed, user, query):
     Database.objects.update(user=user)
     client = browser(user)
     for method in (client.get, client.post):
         assert method(f"{NEW}?server={streamed.server.pk}&{query}").url == reverse("start-restore")
+    posted = client.post(NEW, {"step": "select", "server": streamed.server.pk, "transaction": "1-0-3"})
+    assert posted.url == reverse("start-restore")
     assert client.get(NEW, {"database": streamed.database.pk}).url == reverse("start-restore")

@@ -54,6 +54,8 @@ RECOVERY_MODES = {
 }
 REPAIR_LABELS = {
     "from": "Backup",
+    "before": "Just before",
+    "until": "End of the period",
     "table": "Tables",
     "column": "Columns",
     "where": "Filter",

@@ -20,6 +20,11 @@ from jobs.restore import undo
 from jobs.restore.rows.report import HasConflicts, Report
 from jobs.util.text import pluralize
 
+KEEP_COLUMNS_HELP = (
+    "Only later writes to these columns are kept, and they are no conflict. In rows without a later write, "
+    "the column is still changed back."
+)
+
 
 class NamesField(forms.MultipleChoiceField):
     """Checkboxes for names. The service checks the names, because the choices can change between requests."""
@@ -34,7 +39,7 @@ class ConflictsForm(forms.Form):
     keep_columns = NamesField(
         label=REPAIR_LABELS["keep-column"],
         required=False,
-        help_text="The later value stays and is no conflict. The row's other columns are still changed.",
+        help_text=KEEP_COLUMNS_HELP,
     )
     skip_conflicts = forms.BooleanField(
         label=REPAIR_LABELS["skip-conflicts"],
