@@ -8,7 +8,7 @@ from typing import Any
 
 import psycopg
 import pytest
-from playwright.sync_api import Browser, expect
+from playwright.sync_api import Browser
 
 from jobs.models import RestoreJob
 from tests.e2e.conftest import OpenPage, Site
@@ -49,22 +49,23 @@ def pages(told: Story) -> dict[str, str]:
 
 
 def test_repair_preview_is_generated(open_page: OpenPage, site: Site) -> None:
-    """Delete some orders after a real backup, and preview their repair."""
+    """Run a wrong UPDATE among other writes after a real backup, and preview the period since then."""
     with shop_database(ORDERS) as url:
         backup = back_up_shop(url, site)
         with psycopg.connect(url) as session:
-            session.execute("DELETE FROM orders WHERE id > 3796")
+            session.execute("UPDATE orders SET total = 0 WHERE id <= 1204")
+            session.execute("UPDATE orders SET customer = 'new' || id || '@example.com' WHERE id > 4997")
         backup.user.set_password(PASSWORD)
         backup.user.save()
         page = open_page(1280, "light", reduced_motion="reduce")
         log_in(page, "mara", PASSWORD)
-        page.goto(f"/admin/jobs/repair/?backup={backup.pk}")
-        page.get_by_label("Tables", exact=True).fill("orders\norder_items")
+        page.goto(f"/admin/jobs/repair/?backup={backup.pk}&table=orders&until=now")
         page.get_by_role("button", name="Preview", exact=True).click(timeout=PATIENCE)
         page.goto("about:blank")  # An open page would show a toast.
         site.manage("runworker", "--drain", "--queue", "restore")
         page.goto(f"/admin/jobs/restorejob/{RestoreJob.objects.get().pk}/change/")
-        expect(page.locator("#result")).to_contain_text("1,204")
+        page.get_by_label("1,204 rows of public.orders: total changed, most often to 0.00").check()
+        page.set_viewport_size({"width": 1280, "height": 960})
         page.screenshot(path=IMAGES / "repair.png", animations="disabled")
 
 
