@@ -84,7 +84,7 @@ def _table_label(table: str) -> str:
 
 def _contested_counters(report: Report) -> list[str]:
     """Return the counters that have a conflict in the report's groups. Only counters' names are quoted."""
-    contested = set()
+    contested: set[str] = set()
     for conflict in report.conflicts:
         contested.update(f"{conflict.table}.{name}".replace('"', "") for name in conflict.columns)
     return [counter for counter in report.counters if counter.replace('"', "") in contested]

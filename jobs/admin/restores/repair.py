@@ -9,7 +9,7 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.http import HttpRequest
 
-from jobs.admin.common.base import current_user
+from jobs.admin.common.base import current_user, visible_row
 from jobs.admin.common.option_labels import REPAIR_LABELS
 from jobs.admin.restores.detail import describe_recovery
 from jobs.admin.restores.repair_samples import sample_tables
@@ -21,7 +21,6 @@ from jobs.repair.access import may_see_values, view_rows
 from jobs.repair.order import CANNOT_TELL, PERIOD_CANNOT_TELL, REPAIR_FIELDS, recorded_report
 from jobs.restore.rows.repeats import same_repairs, transactions_of
 from jobs.roles import visible_to
-from jobs.util.text import uuid_or_none
 
 LIVE_HEADER = "X-Pgbr-Live"  # It marks a background refresh.
 LISTS = {
@@ -46,7 +45,6 @@ def repair_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
     is_pending = report is not None and (row.mode == PREVIEW or repair["stopped_by_conflicts"])
     may_see = may_see_values(row, user)
     applied_by = _applying_job(row, user) if is_pending else None
-    preview_id = uuid_or_none(repair.get("preview_id"))
     groups = report.groups if report else []
     can_apply = is_pending and may_see and until is not None and applied_by is None
     context = {
@@ -59,7 +57,7 @@ def repair_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         "may_see_values": may_see,
         "can_apply": can_apply,
         "applied_by": applied_by,
-        "preview": visible_to(user, RestoreJob.objects.filter(id=preview_id)).first(),
+        "preview": visible_row(request, RestoreJob.objects.defer("log"), repair.get("preview_id") or ""),
         "transaction_count": len(transactions_of(repair)),
         "caveat": PERIOD_CANNOT_TELL if repair.get("until") else CANNOT_TELL,
         "choices": list(_describe_choices(row)),

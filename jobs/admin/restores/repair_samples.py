@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import groupby
@@ -44,12 +45,12 @@ def sample_tables(samples: Sequence[Sample]) -> list[SampleTable]:
 
 
 def _table(samples: list[Sample]) -> SampleTable:
-    """Put the key first and the marked columns next, so that a wide row starts with its changes."""
+    """Put the key first and the most marked columns next, so that a wide row starts with its changes."""
     first, cells = samples[0], [_cells(sample) for sample in samples]
-    marked = set()
+    marks = Counter[str]()
     for row in cells:
-        marked.update(name for name, cell in row.items() if cell.is_marked)
-    columns = sorted(first.columns, key=lambda name: (name not in first.key, name not in marked))
+        marks.update(name for name, cell in row.items() if cell.is_marked)
+    columns = sorted(first.columns, key=lambda name: (name not in first.key, -marks[name]))
     rows = [
         SampleRow(ACTIONS[sample.action], sample.conflict, [row[name] for name in columns])
         for sample, row in zip(samples, cells, strict=True)
