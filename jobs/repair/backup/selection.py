@@ -10,7 +10,7 @@ from jobs.errors import ServiceError
 MAX_CONDITIONS = 1000
 MAX_CONDITION_CHARS = 10_000
 EQUALITY = re.compile(r'((?:"[^"]*+"|[^"=])*+)=(.*)', re.DOTALL)
-COMPARISON = re.compile(r'((?:"[^"]*+"|[^"=<>!]|!(?!=))*+)(<=|>=|<>|!=|<|>|=)(.*)', re.DOTALL)
+COMPARISON = re.compile(r'((?:"[^"]*"|[^"=<>])*?)(<=|>=|<>|!=|<|>|=)(.*)', re.DOTALL)
 NULL_TEST = re.compile(r"(.*\S)\s+(is\s+(?:not\s+)?null)\s*", re.DOTALL | re.IGNORECASE)
 NOT_TEXT = re.compile(r"[\0\ud800-\udfff]")
 IS_NULL, IS_NOT_NULL = "is null", "is not null"
