@@ -96,8 +96,8 @@ def _filtering_parents(plan: PeriodPlan) -> set[int]:
 def _limits_warning(tables: list[ComparedTable]) -> str:
     names = format_names(table.live.name for table in tables)
     return (
-        f"Two states do not show what happened between them. In {names}, a row that was added or edited in "
-        "the period, and then deleted or changed, does not get that form back."
+        f"Rows of {names} return to their state at the start of the period. If the mistake hit a row that "
+        "was added or edited after that, the addition or edit is not recovered."
     )
 
 
