@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Sequence
 
-from jobs.restore.rows.catalog import as_text
+from jobs.restore.rows.catalog import Reference, as_text
 from jobs.restore.rows.column_names import name_argument
 from jobs.restore.rows.column_types import FLOATS
 from jobs.restore.rows.report import TableReport
@@ -20,6 +20,8 @@ MIGRATION_TABLES = frozenset({
     "doctrine_migration_versions", "flyway_schema_history", "goose_db_version", "knex_migrations",
     "migrations", "schema_migrations", "SequelizeMeta",
 })  # fmt: skip
+NAMESAKES = """SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND attname = ANY (%s)
+AND NOT attisdropped"""
 
 
 def cautions(session: Session, staged: Staged, counts: TableReport) -> Iterator[str]:
@@ -41,6 +43,34 @@ def cautions(session: Session, staged: Staged, counts: TableReport) -> Iterator[
     for column in staged.stored:
         if column.name in staged.adjusted and column.base_type in FLOATS:
             yield f"{column.name} of {live.name} is a floating-point number, so adjusting it may round it."
+
+
+def number_cautions(
+    session: Session,
+    staged: Staged,
+    numbers: list[str],
+    references: Sequence[Reference],
+    with_conflicts: Collection[int],
+) -> Iterator[str]:
+    """Yield warnings about reverted `numbers` that the rows of another table may add up to, or have copied.
+
+    `with_conflicts` has the OIDs of the tables in which some rows have conflicts.
+    """
+    name, oid = staged.live.name, staged.live.table.oid
+    children = {key.child.root: key.child.name for key in references if key.parent.root == oid}
+    children.pop(oid, None)
+    for child_oid, child in children.items():
+        if child_oid in with_conflicts:
+            yield (
+                f"Some rows of {child} have conflicts, so any total of them in {name} may stay wrong. "
+                f"Recount it after the repair. The reverted numbers are: {format_names(numbers)}."
+            )
+        namesakes = [column for (column,) in session.execute(NAMESAKES, [child_oid, numbers])]
+        if namesakes:
+            yield (
+                f"{child} refers to {name}, and also has {format_names(namesakes)}. Wrong values that were "
+                "copied there after the mistake are not repaired."
+            )
 
 
 def _count_identical(session: Session, staged: Staged) -> int:

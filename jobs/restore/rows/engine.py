@@ -17,7 +17,7 @@ from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.processors.base import JobFailed
 from jobs.restore.rows import catalog, columns, groups, summary
 from jobs.restore.rows.catalog import Reference
-from jobs.restore.rows.cautions import cautions
+from jobs.restore.rows.cautions import cautions, number_cautions
 from jobs.restore.rows.changes import TEXT_SETTINGS, Changes, TableChanges
 from jobs.restore.rows.choices import stage_chosen
 from jobs.restore.rows.column_names import name_pattern
@@ -204,8 +204,15 @@ def _contested(staged: Staged, counters: list[str], report: Report) -> list[str]
 
 def _with_warnings(session: Session, tables: Sequence[Staged], report: Report, changes: Changes) -> Report:
     warnings = list(changes.warnings)
+    references = catalog.references(session, [staged.live.table for staged in tables])
+    skipped = {
+        one.live.table.oid for one, counts in zip(tables, report.tables, strict=True) if counts.conflicts
+    }
     for staged, counts in zip(tables, report.tables, strict=True):
         warnings += cautions(session, staged, counts)
+        numbers = [name for name in _counters(staged, references) if name in staged.changed]
+        if numbers:
+            warnings += number_cautions(session, staged, numbers, references, skipped)
     return replace(report, warnings=warnings)
 
 
