@@ -18,6 +18,7 @@
 #   make drills       Run drills of 100 valid backups across versions, formats and options (10 minutes)
 #   make recoveries   Recover 100 servers with drawn settings, and compare the binary values (10 minutes)
 #   make repairs      Revert 500 random transactions, and compare them with a model (up to 30 minutes)
+#   make accidents    Repair realistic accidents under writes, and compare with a twin database (5 minutes)
 #   make matrix       Restore every format, codec and mode into the same and newer major versions
 
 PYTHON ?= python3
@@ -39,7 +40,7 @@ TEST_TIMEOUT_SECONDS ?= $(if $(filter all,$(TIER)),1500,600)
 # Otherwise every test process compiles the tests again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup setup-dev run demo docs test test-all test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries repairs matrix chaos chaos-more soak fuzz bench bench-full bench-guard clean
+.PHONY: help setup setup-dev run demo docs test test-all test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries repairs accidents matrix chaos chaos-more soak fuzz bench bench-full bench-guard clean
 .DEFAULT_GOAL := help
 
 help:
@@ -166,6 +167,9 @@ recoveries: setup-dev
 
 repairs: setup-dev
 	REPAIR_DRAWS=500 $(PY) -m pytest tests/repair/test_drawn_reverts.py -rP --show-capture=stdout -n 5 --dist load $(PYTEST_ARGS)
+
+accidents: setup-dev
+	$(PY) -m pytest tests/repair/accidents -q -rP --show-capture=stdout $(PYTEST_ARGS)
 
 matrix: setup-dev
 	@$(PY) -m tests.restore.matrix
