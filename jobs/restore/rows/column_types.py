@@ -7,7 +7,8 @@ import re
 from jobs.pgtools.archive.columns import Column
 
 INTEGER_BITS = {"smallint": 16, "integer": 32, "bigint": 64}
-FLOATS = ("real", "double precision")
+# The smallest and the largest magnitude, apart from 0.
+FLOATS = {"real": ("1e-45", "3.4028235e38"), "double precision": ("5e-324", "1.7976931348623157e308")}
 STRING = re.compile(r"text|character varying(?: \( ([0-9]+) \))?")
 NUMERIC = re.compile(r"numeric(?: ?\( ?([0-9]+) ?, ?(-?[0-9]+) ?\))?")
 
@@ -33,10 +34,16 @@ def is_number(base_type: str) -> bool:
 
 def adjusted_value(base_type: str, current: str, old: str, new: str) -> str:
     """Return SQL for `current` + (`old` - `new`), which is NULL unless the type can hold that."""
-    wide = "float8" if base_type in FLOATS else "numeric"
-    value = f"({current}::{wide} + ({old}::{wide} - {new}::{wide}))"
+    # Arithmetic on floats raises an error when it overflows, and their direct cast to numeric drops digits.
+    cast = "::text::numeric" if base_type in FLOATS else "::numeric"
+    value = f"({current}{cast} + ({old}{cast} - {new}{cast}))"
     fits = f"{value} <> 'NaN'"
-    if base_type in INTEGER_BITS:
+    if base_type in FLOATS:
+        smallest, largest = FLOATS[base_type]
+        fits = f"{value} = 0 OR abs({value}) BETWEEN {smallest} AND {largest}"
+    elif base_type == "money":  # It counts the currency's smallest unit in 64 bits.
+        fits = f"abs({value}) * 10::numeric ^ scale(0::money::numeric) < {2**63}"
+    elif base_type in INTEGER_BITS:
         limit = 2 ** (INTEGER_BITS[base_type] - 1)
         fits = f"{value} BETWEEN {-limit} AND {limit - 1}"
     elif (numeric := NUMERIC.fullmatch(base_type)) and numeric[1]:
