@@ -250,6 +250,29 @@ def repair(result: Result) -> list[str]:
     ]
 
 
+def period(result: Result) -> list[str]:
+    facts = result["facts"]
+    rows = [
+        [
+            f"{row['rows']:,}",
+            row["until"],
+            f"{row['sent']:,} kB",
+            row["peak"],
+            f"{row['blocked']:.2f} s",
+            f"{row['of backup']:.1f}",
+        ]
+        for row in _rows(result, "Periods")
+    ]
+    heads = ["Rows", "Until", "Sent to the server", "Memory (MB)", "Writer blocked", "Time / backup's time"]
+    return [
+        f"After a backup, {facts['changed_rows']:,} rows of a table were updated or deleted. pgbr reverted "
+        "the period until a second backup, and until now. A proxy counted the bytes that the live server "
+        "received, and a writer timed its longest wait. Memory is the peak of a new worker with all its "
+        f"child processes. Each repair ran {facts['rounds']} times on PostgreSQL {facts['server']}.",
+        markdown(heads, rows),
+    ]
+
+
 def access(result: Result) -> list[str]:
     facts = result["facts"]
     times = [f"{_seconds(row['seconds'])} {row['case']}" for row in _rows(result, "Median times")]
@@ -406,6 +429,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "pgbackrest": ("Base backups compared with pgBackRest", pgbackrest),
     "indexing": ("Finding transactions", indexing),
     "repair": ("Reverting a transaction", repair),
+    "period": ("Reverting a period", period),
     "storages": ("Azure and SFTP", storages),
     "startup": ("Starting a command", startup),
     "idle": ("Idle memory and CPU", idle),

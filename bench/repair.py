@@ -96,7 +96,7 @@ class Accident:
         place, choices = self.place, read_repair_choices(preview=False)
         order = build_revert(self.server, place.database, choices, str(self.transaction.id), by=place.user)
         row, writes = self._measure(REVERT, lambda: enqueue_repair(order, by=place.user))
-        if _query(place, "SELECT count(*) FROM orders WHERE id < 0") != (writes,):
+        if query(place, "SELECT count(*) FROM orders WHERE id < 0") != (writes,):
             raise SystemExit("The revert lost concurrent writes.")
         undo(row, by=place.user, unlimited=True)  # Otherwise pgbr refuses to revert the transaction again.
         return self._reset(REVERT, row)
@@ -113,13 +113,13 @@ class Accident:
             wait_until_stored(self.place)
             pids = own_processes(worker.pid)
             idle, before = stable_memory(pids), cpu(pids)
-            with watched(pids) as watch, _writing(self.place) as waits:
+            with watched(pids) as watch, writing(self.place) as waits:
                 ended = RestoreJob.objects.filter(id=enqueue(), completed_at__isnull=False)
                 until(ended.exists, "the job ends", seconds=LONGEST_JOB)
             row, spent = ended.get(), cpu(pids).since(before)
         if row.status != "completed" or row.started_at is None or row.completed_at is None:
             raise SystemExit(f"The {way} ended with status {row.status}: {row.error}")
-        if _query(self.place, CHECKSUM) != self.checksum:
+        if query(self.place, CHECKSUM) != self.checksum:
             raise SystemExit(f"The rows after the {way} differ from the deleted ones.")
         seconds, waited = ((row.completed_at - at).total_seconds() for at in (row.started_at, row.created_at))
         run = Run(seconds, waited, spent.own, spent.tools, 0.0, 0)
@@ -129,25 +129,25 @@ class Accident:
     def _reset(self, way: str, row: RestoreJob) -> Run:
         row.refresh_from_db()
         drop_previous(row, by=self.place.user)
-        _query(self.place, "DELETE FROM orders", "VACUUM orders", "CHECKPOINT")
+        query(self.place, "DELETE FROM orders", "VACUUM orders", "CHECKPOINT")
         return self.found[way][-1].run
 
 
 def cause_accident(place: Installation, server: PitrServer, rows: int) -> Accident:
-    checksum = _query(place, CREATE.format(rows=rows), "VACUUM (FREEZE, ANALYZE)", CHECKSUM)
+    checksum = query(place, CREATE.format(rows=rows), "VACUUM (FREEZE, ANALYZE)", CHECKSUM)
     recorded = LargeTransaction.objects.filter(lost_rows=rows)
     with place.worker():
         until(lambda: not unfinished_base_backup(server), "the first base backup ends", seconds=LONGEST_JOB)
         place.completed(enqueue_base_backup(server, by=place.user))
         before = recorded.count()
-        _query(place, DELETE, "VACUUM orders", "CHECKPOINT")
+        query(place, DELETE, "VACUUM orders", "CHECKPOINT")
         wait_until_stored(place)
         until(lambda: recorded.count() > before, "the DELETE is listed")
     return Accident(place, server, Transaction.from_row(recorded.latest("time")), checksum)
 
 
 @contextmanager
-def _writing(place: Installation) -> Iterator[list[float]]:
+def writing(place: Installation) -> Iterator[list[float]]:
     """Insert orders one by one while the block runs, and yield the list of their durations."""
     done, waits = Event(), []
 
@@ -169,7 +169,7 @@ def _writing(place: Installation) -> Iterator[list[float]]:
         writer.result()
 
 
-def _query(place: Installation, *statements: str) -> Any:
+def query(place: Installation, *statements: str) -> Any:
     """Commit each statement, and return the last one's first row."""
     with psycopg.connect(place.server.url("source"), autocommit=True) as conn:
         for statement in statements:
@@ -198,7 +198,7 @@ def main() -> None:
     given = parser.parse_args()
     sizes, lines = sorted(given.rows), []
     with house(given.major, durable=True) as place:
-        _query(place, "ALTER SYSTEM SET max_slot_wal_keep_size = '8GB'", "SELECT pg_reload_conf()")
+        query(place, "ALTER SYSTEM SET max_slot_wal_keep_size = '8GB'", "SELECT pg_reload_conf()")
         enable_pitr(place.database, PitrSettings(drill_cron=""), by=place.user)
         for rows in sizes:
             print(f"{rows:,} rows", flush=True)

@@ -58,6 +58,9 @@ SUITE = (
     Bench("pgbackrest", "bench.pgbackrest", "pgBackRest", full=(*NINE_ROUNDS, "--size", "5000")),
     Bench("indexing", "bench.indexing", "Counting rows", full=("--transactions", "500000")),
     Bench("repair", "bench.repair", "Reverting a transaction", full=NINE_ROUNDS),
+    Bench(
+        "period", "bench.period", "Reverting a period", quick=("--rows", "500000", "1000000", "--rounds", "1")
+    ),
     Bench("storages", "bench.storages", "Azure and SFTP", full=(*NINE_ROUNDS, "--size", "1600")),
     Bench("access", "bench.access", "Access check"),
     Bench("startup", "bench.startup", "Command start-up"),
