@@ -1,14 +1,17 @@
-"""Random transactions are reverted, undone and redone exactly as an independent model predicts.
+"""Random mistakes are reverted, undone and redone exactly as an independent model predicts.
+
+A mistake is a transaction, a set of transactions or a period. Some repairs adjust counters.
 
 REPAIR_DRAWS=500 runs the seeds 0 to 499 on PostgreSQL 14 to 18, as `make repairs` does. REPAIR_SEEDS="7 312"
-runs only those. A seed decides the major version and every statement.
+runs only those. A seed decides the major version, the kind of mistake and every statement.
 """
 
 import os
 import re
 import traceback
 from collections import Counter
-from functools import partial
+from dataclasses import replace
+from functools import cached_property, partial
 from pathlib import Path
 from random import Random
 
@@ -16,19 +19,20 @@ import pytest
 from django.contrib.auth.models import User
 
 from jobs.errors import Conflict
-from jobs.orders.repair import build_revert, read_repair_choices
+from jobs.orders.repair import read_repair_choices
 from jobs.repair.enqueue import enqueue_repair
-from jobs.repair.order import recorded_report
+from jobs.repair.order import RepairOrder, recorded_report
 from jobs.restore.undo import drop_previous, redo, undo
 from tests import servers
 from tests.exact_values import session_at
 from tests.pitr import base_backups
-from tests.pitr.indexing import Follower, flushed_lsn, tools_of
+from tests.pitr.indexing import Follower, tools_of
 from tests.pitr.recovering import run_queued, shared_source
 from tests.pitr.sources import SHOP
-from tests.repair.drawn import tables
+from tests.repair.drawn import mistakes, tables
 from tests.repair.drawn.judge import Answer, assert_rows, judge
-from tests.repair.drawn.statements import UNSAFE
+from tests.repair.drawn.model import Change, Prediction
+from tests.repair.drawn.statements import ENDINGS, UNSAFE
 from tests.repair.drawn.writer import Writer
 from tests.repair.streamed import Streamed
 
@@ -36,6 +40,10 @@ pytestmark = pytest.mark.slow
 
 DRAWS = int(os.environ.get("REPAIR_DRAWS", "0"))
 SEEDS = range(DRAWS) or [int(seed) for seed in os.environ.get("REPAIR_SEEDS", "4 9 14 19 29 5 10").split()]
+TRANSACTION, SET, TIMES = "transaction", "set", "period between times"
+DUMPS, UNTIL_NOW = WITHOUT_WAL = "period between dumps", "period until now"
+COMMON_KINDS = [TRANSACTION, TRANSACTION, TRANSACTION, SET, SET, SET, DUMPS, DUMPS, DUMPS]
+KINDS = [*COMMON_KINDS, TIMES, *COMMON_KINDS, UNTIL_NOW]
 CASES_PER_BACKUP = 5
 SEGMENT_BYTES = 2**20
 LITTLE_MEMORY = {"shared_buffers": "4MB", "max_prepared_transactions": "2", "max_locks_per_transaction": "64"}
@@ -55,25 +63,33 @@ def major_of(seed: int) -> int:
     return servers.MAJORS[seed % 5]
 
 
+def kind_of(seed: int) -> str:
+    return KINDS[seed // 5 % len(KINDS)]
+
+
 class Case:
-    """Of 20 seeds of a major version, one is unsafe to revert, and two have writers that may conflict."""
+    """Of the single transactions, a sixth do more than change rows, and a third may conflict."""
 
     def __init__(self, shop: Streamed, writer: Writer, seed: int) -> None:
         self.shop, self.writer, self.random, self.session = shop, writer, writer.random, writer.session
-        self.unsafe = UNSAFE[(seed + seed // 100) % len(UNSAFE)] if seed // 5 % 20 == 0 else ""
-        self.is_calm = seed // 5 % 10 != 1
+        self.kind = kind_of(seed)
+        self.ending = ENDINGS[(seed + seed // 100) % len(ENDINGS)] if seed // 5 % 20 == 0 else ""
+        self.is_calm = seed // 5 % 10 != 1 if self.kind == TRANSACTION else self.random.random() < 0.5
 
     def run(self) -> list[str]:
         """Return the outcomes of the revert, and of its Undo and Redo."""
         self.writer.fill()
         self._maintain()
-        since = flushed_lsn(self.shop.source)
-        committed = self.writer.transaction(calm=self.is_calm, unsafe=self.unsafe)
-        self.transaction, changes = self.shop.id_of(committed.xid, since), committed.changes
-        self.writer.write_later(changes, calm=self.is_calm)
+        self.mistake = self._make_mistake()
+        changes = self.mistake.changes
+        self.counters = self._draw_counters(changes)
+        schema = tables.with_counters(self.counters)
+        if self.kind != UNTIL_NOW:
+            self.writer.write_later(schema, changes, calm=self.is_calm)
         self._maintain()
-        self.shop.store()
-        if self.unsafe:
+        if self.kind not in WITHOUT_WAL:
+            self.shop.store()
+        if self.ending == UNSAFE:
             self._assert_refused_as_unsafe()
             return ["revert refused as unsafe"]
         outcomes = []
@@ -89,26 +105,60 @@ class Case:
                 break
             changes = changes + skipped if name == "second undo" else changes
             self.writer.log += [f"-- {name} of these changes", *(f"-- {change}" for change in changes)]
-            expected = judge(self.session, changes, attempt, reverses=name != "revert")
+            expected = judge(self.session, changes, attempt, reverses=name != "revert", schema=schema)
             skipped += [step.change for step in expected.conflicts if name == "undo"]
-            outcomes.append(f"{name} {'refused, then skipped conflicts' if expected.conflicts else 'exact'}")
+            outcomes += self._describe(name, expected)
             if not (changes := expected.changes):
                 break
-            self.writer.write_later(changes, calm=self.random.random() < 0.5)
+            self.writer.write_later(schema, changes, calm=self.random.random() < 0.5)
         self.row.refresh_from_db()
         if self.row.kept_name:  # Its tables would slow down the later cases.
             drop_previous(self.row, by=self.shop.user)
         return outcomes
+
+    def _make_mistake(self) -> mistakes.Mistake:
+        shop, writer = self.shop, self.writer
+        if self.kind == TRANSACTION:
+            return mistakes.one_transaction(shop, writer, calm=self.is_calm, ending=self.ending)
+        if self.kind == SET:
+            return mistakes.several_transactions(shop, writer)
+        if self.kind == TIMES:
+            return mistakes.period_between_times(shop, writer)
+        return mistakes.period_after_dump(shop, writer, until_now=self.kind == UNTIL_NOW)
+
+    def _draw_counters(self, changes: list[Change]) -> list[tuple[str, str]]:
+        if not self.writer.counting:
+            return []
+        changed = {change.table for change in changes}
+        possible = [(table, column) for table, column in tables.COUNTERS if table in changed]
+        counters = [counter for counter in possible if self.random.random() < 0.8]
+        self.writer.log.append(f"-- adjusting {counters}")
+        return counters
+
+    def _describe(self, name: str, expected: Prediction) -> list[str]:
+        """Return an attempt's outcome, and the rules that it exercised."""
+        subject = self.kind if name == "revert" else name
+        outcomes = {f"{subject} {'refused, then skipped conflicts' if expected.conflicts else 'exact'}"}
+        outcomes.update(f"conflict: {step.conflict}" for step in expected.conflicts)
+        if expected.adjusts:
+            outcomes.add(f"{name} adjusted a counter")
+        return list(outcomes)
 
     def _maintain(self) -> None:
         table = tables.quote(self.random.choice(list(tables.SCHEMA)))
         choices = ["SELECT", "CHECKPOINT", "VACUUM FREEZE " + table, "VACUUM FULL " + table]
         self.shop.admin(self.random.choice(choices))
 
+    @cached_property
+    def _order(self) -> RepairOrder:
+        """Both attempts use one order, because finding a small transaction reads the stored WAL."""
+        counters = [f"{tables.quote(table)}.{column}" for table, column in self.counters]
+        choices = read_repair_choices(preview=False, adjust_columns=counters, **self.mistake.selection)
+        return self.mistake.order(choices)
+
     def _run_job(self, skip_conflicts: bool) -> None:
-        shop, choices = self.shop, read_repair_choices(preview=False, skip_conflicts=skip_conflicts)
-        order = build_revert(shop.server, shop.database, choices, str(self.transaction), by=shop.user)
-        enqueue_repair(order, by=shop.user)
+        policy = replace(self._order.policy, skip_conflicts=skip_conflicts)
+        enqueue_repair(replace(self._order, policy=policy), by=self.shop.user)
         self.row = run_queued()
 
     def _revert(self, skip_conflicts: bool) -> Answer:
@@ -133,7 +183,7 @@ class Case:
         live = tables.snapshot(self.session)
         self._run_job(skip_conflicts=True)
         assert self.row.status == "failed"
-        assert re.search("definition|truncated|large object", self.row.error), self.row.error
+        assert "large object" in self.row.error, self.row.error
         assert_rows(self.session, live)
 
 
@@ -177,10 +227,12 @@ def run_case(shop: Streamed, writer: Writer, seed: int) -> list[str]:
 
 
 @pytest.mark.parametrize("major", sorted(set(map(major_of, SEEDS)), reverse=True))
-def test_random_transactions_are_reverted_undone_and_redone_as_the_model_predicts(
+def test_random_mistakes_are_reverted_undone_and_redone_as_the_model_predicts(
     major, transactional_db, superuser, tmp_path
 ):
     seeds, outcomes = [seed for seed in SEEDS if major_of(seed) == major], Counter()
+    # These come last, so that their WAL is never stored or replayed.
+    seeds.sort(key=lambda seed: kind_of(seed) in WITHOUT_WAL)
     with shared_source(major) as source:
         shop, url = SmallSource(source, superuser, tmp_path), source.url(SHOP)
         with session_at(url) as session, session_at(url) as bystander:
@@ -189,9 +241,12 @@ def test_random_transactions_are_reverted_undone_and_redone_as_the_model_predict
                 session.execute(f"ALTER DATABASE {SHOP} SET {name} = '{value}'")
             shop.back_up()
             for number, seed in enumerate(seeds):
-                if number and number % CASES_PER_BACKUP == 0:
+                if number and number % CASES_PER_BACKUP == 0 and kind_of(seed) not in WITHOUT_WAL:
                     shop.back_up_again()
-                outcomes.update(run_case(shop, Writer(session, bystander, Random(seed)), seed))  # noqa: S311
+                random = Random(seed)  # noqa: S311
+                writer = Writer(session, bystander, random, counting=random.random() < 0.5)
+                outcomes.update(run_case(shop, writer, seed))
     print(f"\nPostgreSQL {major}, {len(seeds)} cases: {dict(sorted(outcomes.items()))}")
     assert not outcomes["mismatch"]
-    assert outcomes["revert exact"] >= 0.8 * len(seeds) or not DRAWS
+    transactions = [seed for seed in seeds if kind_of(seed) == TRANSACTION]
+    assert outcomes[f"{TRANSACTION} exact"] >= 0.5 * len(transactions) or not DRAWS

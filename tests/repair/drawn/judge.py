@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import psycopg
 
 from jobs.restore.rows.report import Report
-from tests.repair.drawn.model import COUNTS, Change, Prediction, Snapshot, predict, without
+from tests.repair.drawn.model import COUNTS, Change, Prediction, Schema, Snapshot, predict, without
 from tests.repair.drawn.tables import SCHEMA, snapshot
 
 DEFINITIONS = """
@@ -30,14 +30,19 @@ class Answer:
 
 
 def judge(
-    session: psycopg.Connection, changes: list[Change], attempt: Callable[[bool], Answer], *, reverses=False
+    session: psycopg.Connection,
+    changes: list[Change],
+    attempt: Callable[[bool], Answer],
+    *,
+    reverses=False,
+    schema: Schema = SCHEMA,
 ) -> Prediction:
     """Let `attempt` take `changes` back. If it has to refuse, call it again to skip the conflicts.
 
     An Undo or Redo, which `reverses` a repair, refuses again if that would skip every change.
     """
     live, definitions = snapshot(session), set(session.execute(DEFINITIONS))
-    expected = predict(SCHEMA, changes, live)
+    expected = predict(schema, changes, live)
     conflicts = "".join(f"\n{step.conflict}: {step.change}" for step in expected.conflicts)
     answer = attempt(False)
     if expected.conflicts:

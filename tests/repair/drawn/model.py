@@ -7,12 +7,14 @@ ordinary column. Duplicates in a table without a key share a uid.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass, field, replace
+from decimal import Decimal
 from itertools import zip_longest
 
 Row = dict[str, str | None]
 Snapshot = dict[str, list[Row]]
+RowId = tuple[str, str]  # the table and the uid
 COUNTS = ("inserted", "updated", "deleted", "unchanged", "conflicts")
 
 
@@ -32,8 +34,34 @@ class ForeignKey:
 
 
 @dataclass(frozen=True)
+class Number:
+    """A numeric type, with its range and its output function."""
+
+    lowest: Decimal
+    highest: Decimal
+    write: Callable[[Decimal], str] = str
+
+    def adjust(self, current: str | None, old: str | None, new: str | None) -> str | None:
+        """Return current + (old - new), or None if that is not a number in the type's range."""
+        if None in (current, old, new):
+            return None
+        value = _number(current) + (_number(old) - _number(new))
+        if value.is_nan() or not self.lowest <= value <= self.highest:
+            return None
+        return self.write(value)
+
+
+def _number(text: str) -> Decimal:
+    return Decimal(text.replace("$", "").replace(",", ""))
+
+
+@dataclass(frozen=True)
 class Table:
-    """`folded` columns ignore case, and `identity` is a GENERATED ALWAYS identity column."""
+    """`folded` columns ignore case, and `identity` is a GENERATED ALWAYS identity column.
+
+    `numbers` are the numeric columns that are neither in the key nor in a foreign key. `adjusted` are those
+    that the repair treats as counters.
+    """
 
     key: tuple[str, ...] = ()
     exclusions: tuple[Exclusion, ...] = ()
@@ -41,6 +69,8 @@ class Table:
     check: Callable[[Row], bool] = lambda _: True
     folded: tuple[str, ...] = ()
     identity: str = ""
+    numbers: tuple[str, ...] = ("uid",)
+    adjusted: dict[str, Number] = field(default_factory=dict)
 
     def value(self, row: Row | None, columns: tuple[str, ...]) -> tuple[str, ...] | None:
         """Return the columns as an index compares them, or None for a NULL or a missing row."""
@@ -57,9 +87,18 @@ Schema = dict[str, Table]
 
 @dataclass(frozen=True)
 class Change:
+    """`is_mixed` means that a transaction which is not reverted has a share in the change."""
+
     table: str
     old: Row | None
     new: Row | None
+    is_mixed: bool = False
+
+    @property
+    def kind(self) -> str:
+        if self.old and self.new:
+            return "updated"
+        return "deleted" if self.old else "inserted"
 
 
 @dataclass(eq=False)
@@ -70,6 +109,7 @@ class Step:
     live: Row | None = None
     final: Row | None = None
     conflict: str = ""
+    adjusts: bool = False
 
     @property
     def outcome(self) -> str:
@@ -88,6 +128,7 @@ class Prediction:
     changes: list[Change]
     conflicts: list[Step]
     counts: Counter[tuple[str, str]]
+    adjusts: bool
 
     @property
     def is_ambiguous(self) -> bool:
@@ -111,6 +152,44 @@ def difference(before: Snapshot, after: Snapshot) -> list[Change]:
     return changes
 
 
+def set_changes(before: Snapshot, after: Snapshot, writers: dict[RowId, list[bool]]) -> list[Change]:
+    """Return the changes of a set of transactions, from the states before its first and after its last.
+
+    `writers` has, for each commit that wrote a row between those states, whether it is in the set.
+    """
+    changes, differing = [], set()
+    for change in difference(before, after):
+        row_id = change.table, (change.old or change.new)["uid"]
+        differing.add(row_id)
+        if any(writers[row_id]):
+            changes.append(replace(change, is_mixed=not all(writers[row_id])))
+    # Equal states can hide a mistake: a deposit has cancelled a fee, or the set has deleted another's insert.
+    for (table, uid), in_set in writers.items():
+        if (table, uid) in differing or all(in_set) or not any(in_set):
+            continue
+        row = next((row for row in before[table] if row["uid"] == uid), None)
+        if row or not in_set[0]:
+            changes.append(Change(table, row, row, is_mixed=True))
+    return changes
+
+
+def period_changes(schema: Schema, before: Snapshot, after: Snapshot, reset: Collection[str]) -> list[Change]:
+    """Return the rows that differ, paired by their key. The sequences of the `reset` tables went back."""
+    changes = []
+    for name, table in schema.items():
+        old, new = without(before[name], after[name]), without(after[name], before[name])
+        by_key = {table.key_of(row): row for row in new if table.key}
+        pairs = [(row, by_key[table.key_of(row)]) for row in old if table.key_of(row) in by_key]
+        equal, missing = len(before[name]) - len(old), len(old) - len(pairs)
+        lost_most_rows = missing > len(before[name]) / 2 and len(pairs) > equal
+        if lost_most_rows or name in reset:  # New rows may have taken the keys of old ones.
+            pairs = []
+        changes += [Change(name, *pair) for pair in pairs]
+        changes += [Change(name, row, None) for row in without(old, [pair[0] for pair in pairs])]
+        changes += [Change(name, None, row) for row in without(new, [pair[1] for pair in pairs])]
+    return changes
+
+
 def without(rows: list[Row], others: list[Row]) -> list[Row]:
     """Return `rows` less one equal row for each of `others`."""
     rest = list(rows)
@@ -126,7 +205,9 @@ def predict(schema: Schema, changes: list[Change], live: Snapshot) -> Prediction
         own = [change for change in changes if change.table == name]
         steps += _steps_by_key(table, own, live[name]) if table.key else _steps_by_row(own, live[name])
     for step in steps:
-        if step.final and not schema[step.change.table].check(step.final):
+        if step.change.is_mixed and step.outcome != "unchanged":
+            step.conflict = "mixed"
+        elif step.final and not schema[step.change.table].check(step.final):
             step.conflict = "check"
     while True:
         plan = _Plan(schema, steps, live)
@@ -140,6 +221,7 @@ def predict(schema: Schema, changes: list[Change], live: Snapshot) -> Prediction
         [Change(step.change.table, step.live, step.final) for step in plan.steps],
         [step for step in steps if step.conflict],
         Counter((step.change.table, step.outcome) for step in steps),
+        any(step.adjusts for step in plan.steps),
     )
 
 
@@ -161,7 +243,9 @@ def _steps_by_key(table: Table, changes: list[Change], live: list[Row]) -> Itera
         old, new = change.old, change.new
         row = by_key.get(table.key_of(new))
         earlier = None if table.key_of(old) in new_keys else by_key.get(table.key_of(old))
-        if new is None:
+        if change.is_mixed and old == new:
+            yield Step(change, conflict="mixed")
+        elif new is None:
             yield Step(change, final=None if earlier == old else old)
         elif old is None:
             yield Step(change, row) if row in (new, None) else Step(change, conflict="changed")
@@ -177,8 +261,9 @@ def _steps_by_key(table: Table, changes: list[Change], live: list[Row]) -> Itera
 def _join_replaced_rows(table: Table, changes: list[Change]) -> list[Change]:
     """Turn a deleted and an inserted row with the same key and identity into an updated row."""
     columns = (*table.key, table.identity) if table.identity else table.key
+    joined = [change for change in changes if change.is_mixed]
+    changes = [change for change in changes if not change.is_mixed]
     deleted = {table.value(change.old, columns): change for change in changes if change.new is None}
-    joined = []
     for change in changes:
         if change.old is None and (other := deleted.pop(table.value(change.new, columns), None)):
             joined.append(Change(change.table, other.old, change.new))
@@ -188,12 +273,23 @@ def _join_replaced_rows(table: Table, changes: list[Change]) -> list[Change]:
 
 
 def _update(table: Table, change: Change, changed: list[str], row: Row) -> Step:
-    pending = {name: change.old[name] for name in changed if row[name] != change.old[name]}
-    if _differ(row, change.new, pending):
-        return Step(change, conflict="changed")
+    pending, adjusts = {}, False
+    for name in changed:
+        current, old, new = row[name], change.old[name], change.new[name]
+        if current == new:
+            pending[name] = old
+        elif name in table.adjusted:
+            adjusts = True
+            pending[name] = table.adjusted[name].adjust(current, old, new)
+            if pending[name] is None:
+                return Step(change, conflict="cannot adjust")
+        elif current != old:
+            return Step(change, conflict="changed")
+        elif name in table.numbers:
+            return Step(change, conflict="number is back")
     if table.identity in pending:
         return Step(change, conflict="identity")
-    return Step(change, row, row | pending) if pending else Step(change)
+    return Step(change, row, row | pending, adjusts=adjusts) if pending else Step(change)
 
 
 def _differ(one: Row | None, other: Row | None, columns) -> bool:

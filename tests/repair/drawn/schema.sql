@@ -85,6 +85,17 @@ CREATE TABLE visits (
 CREATE TABLE things (uid uid, gone int, id int PRIMARY KEY);
 ALTER TABLE things DROP COLUMN gone;
 
+CREATE TABLE totals (
+    uid uid,
+    id int PRIMARY KEY,
+    hits int2 CHECK (hits <> 13),
+    balance numeric(5, 2),
+    credit price,
+    cash money,
+    share float4,
+    note text
+);
+
 CREATE TABLE audit (uid int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, action text);
 CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql
     AS 'BEGIN INSERT INTO public.audit (action) VALUES (TG_TABLE_NAME || TG_OP); RETURN NULL; END';

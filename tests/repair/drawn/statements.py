@@ -9,13 +9,14 @@ from random import Random
 import psycopg
 
 from tests.repair.drawn.model import Change, Row, Snapshot
-from tests.repair.drawn.tables import SCHEMA, VALUES, quote
+from tests.repair.drawn.tables import COUNTERS, SCHEMA, VALUES, quote
 
-# A revert must refuse a transaction with one of these. Each can run repeatedly.
-UNSAFE = [
+UNSAFE = "SELECT lo_from_bytea(0, 'x')"  # A revert must refuse a transaction with this.
+# Last statements of a transaction that do more than change rows. Each can run repeatedly.
+ENDINGS = [
     "ALTER TABLE nodes ADD extra int; ALTER TABLE nodes DROP extra",
     "TRUNCATE audit",
-    "SELECT lo_from_bytea(0, 'x')",
+    UNSAFE,
     "CREATE INDEX ON orders (low)",
     "CREATE TABLE made AS SELECT 1 AS one; DROP TABLE made",
 ]
@@ -38,13 +39,20 @@ class Statement:
 
 
 class Statements:
-    """Draws statements for the tables `live`. They mostly aim at the rows of `near`, if there are any."""
+    """Draws statements for the tables `live`. They mostly aim at the rows of `near`, if there are any.
 
-    def __init__(self, random: Random, live: Snapshot, near: Sequence[Change] = ()) -> None:
-        self.random, self.live = random, live
-        self.near = [change for change in near if change.table in VALUES]
+    If they are `counting`, many of them change totals.
+    """
+
+    def __init__(
+        self, random: Random, live: Snapshot, near: Sequence[Change] = (), *, counting: bool = False
+    ) -> None:
+        self.random, self.live, self.counting = random, live, counting
+        self.near = [change for change in near if change.table in VALUES and (change.old or change.new)]
 
     def draw(self) -> Statement:
+        if self.counting and self.live["totals"] and self.random.random() < 0.5:
+            return self._count()
         if self.near and self.random.random() < 0.8:
             return self._follow(self.random.choice(self.near))
         table = self.random.choice([*VALUES, "accounts", "orders", "nodes", "events", "things"])
@@ -54,6 +62,25 @@ class Statements:
             if SCHEMA[table].key:
                 kinds |= {self._upsert: 1, self._replace: 1, self._swap: 1, self._reuse_key: 1}
         return self.random.choices(list(kinds), list(kinds.values()))[0](table)
+
+    def _count(self) -> Statement:
+        """Return an update of the numbers in some totals, if possible of one that `near` has changed."""
+        numbers = [column for table, column in COUNTERS if table == "totals"]
+        contested = [
+            (change.new["uid"], column)
+            for change in self.near
+            if change.table == "totals" and change.kind == "updated"
+            for column in numbers
+            if change.old[column] != change.new[column]
+        ]
+        columns, where = self.random.sample(numbers, 2), self._where("totals")
+        if contested:
+            uid, column = self.random.choice(contested)
+            columns, where = [column], f"uid = {uid}"
+        return Statement(self._set("totals", _pick(self._row("totals"), columns), where))
+
+    def empty(self, table: str) -> Statement:
+        return Statement(f"DELETE FROM {quote(table)}")
 
     def insert(self, table: str) -> Statement:
         row = self._row(table)

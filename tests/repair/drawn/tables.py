@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from decimal import Decimal
 from pathlib import Path
 
 import psycopg
 
 from tests import exact_values
-from tests.repair.drawn.model import Exclusion, ForeignKey, Row, Snapshot, Table
+from tests.repair.drawn.model import Exclusion, ForeignKey, Number, Row, Schema, Snapshot, Table
 
 LINES = "Order lines"
 GENERATED = "width"
@@ -32,6 +34,29 @@ def _overlap(one: Row, other: Row) -> bool:
     return bool(first & second)
 
 
+def _is_valid_total(row: Row) -> bool:
+    return row["hits"] != "13" and not (row["credit"] or "").startswith("-")
+
+
+def _write_money(value: Decimal) -> str:
+    return f"{'-' if value < 0 else ''}${abs(value):,.2f}"
+
+
+INTEGER = Number(Decimal(-(2**31)), Decimal(2**31 - 1))
+# The columns that a case may adjust.
+COUNTERS = {
+    ("totals", "hits"): Number(Decimal(-32768), Decimal(32767)),
+    ("totals", "balance"): Number(Decimal("-999.99"), Decimal("999.99")),
+    ("totals", "credit"): Number(Decimal("-Infinity"), Decimal("Infinity")),
+    ("totals", "cash"): Number(Decimal(-(2**63)) / 100, Decimal(2**63 - 1) / 100, _write_money),
+    ("totals", "share"): Number(Decimal("-3.4e38"), Decimal("3.4e38"), lambda value: f"{float(value):g}"),
+    ("orders", "low"): INTEGER,
+    ("orders", "high"): INTEGER,
+    (LINES, "place"): INTEGER,
+    ("nodes", "rank"): INTEGER,
+    ("bookings", "version"): INTEGER,
+}
+NUMERIC_TYPES = ("int2", "int4", "int8", "numeric", "float4", "float8", "money", "price")
 TO_ACCOUNT = ForeignKey(("account",), "accounts", ("name",))
 TO_ORDER = ForeignKey(("order",), "orders", ("id",))
 SCHEMA = {
@@ -47,23 +72,34 @@ SCHEMA = {
         check=lambda row: int(row["low"]) <= int(row["high"]),
         folded=("account",),
         identity="number",
+        numbers=("uid", "low", "high", "number"),
     ),
-    LINES: Table(("line", "order"), (Exclusion(_same("place"), deferrable=True),), (TO_ORDER,)),
+    LINES: Table(
+        ("line", "order"),
+        (Exclusion(_same("place"), deferrable=True),),
+        (TO_ORDER,),
+        numbers=("uid", "place"),
+    ),
     "nodes": Table(
         ("id",),
         (Exclusion(_same("code")), Exclusion(_same_active_rank)),
         (ForeignKey(("parent",), "nodes", ("id",)),),
+        numbers=("uid", "rank"),
     ),
     "bookings": Table(
         ("id",),
         (Exclusion(_overlap),),
         (ForeignKey(("code",), "nodes", ("code",)), ForeignKey(("node",), "nodes", ("id",))),
+        numbers=("uid", "version"),
     ),
     "events": Table(("region", "id"), foreign_keys=(TO_ORDER,)),
     "tickets": Table(("id",), foreign_keys=(ForeignKey(("region", "event"), "events", ("region", "id")),)),
     "visits": Table(foreign_keys=(TO_ACCOUNT,), folded=("account",)),
-    "things": Table(("id",)),
-    "audit": Table(("uid",), identity="uid"),
+    "things": Table(("id",), numbers=("uid", *(f"a {name}" for name in NUMERIC_TYPES))),
+    "totals": Table(
+        ("id",), check=_is_valid_total, numbers=("uid", "hits", "balance", "credit", "cash", "share")
+    ),
+    "audit": Table(("uid",), identity="uid", numbers=()),
 }
 
 # Many of these are equal as values and differ as text.
@@ -113,7 +149,25 @@ VALUES = {
     "tickets": {"id": IDS, "event": [], "region": []},
     "visits": {"account": [], "document": [None, *TYPES["json"]], "note": NOTES},
     "things": {"id": IDS, "note": NOTES} | {f"a {name}": [None, *values] for name, values in TYPES.items()},
+    "totals": {
+        "id": IDS,
+        "hits": [None, "-32768", "32767", *IDS[8:12], "14"],
+        "balance": [None, "NaN", "999.99", "-990.00", "0.00", "90.00", "100.00", "110.50"],
+        "credit": [None, "0", "2.5", "2.50", "7.125", "10"],
+        "cash": [None, "92233720368547758.07", "-1000", "0", "19.99", "20"],
+        "share": [None, "NaN", "3e38", "0.5", "-1.25", "2"],
+        "note": NOTES,
+    },
 }
+
+
+def with_counters(counters: Iterable[tuple[str, str]]) -> Schema:
+    """Return the schema for a repair that adjusts these tables' columns."""
+    schema = dict(SCHEMA)
+    for table, column in counters:
+        adjusted = schema[table].adjusted | {column: COUNTERS[table, column]}
+        schema[table] = replace(schema[table], adjusted=adjusted)
+    return schema
 
 
 def create_tables(session: psycopg.Connection) -> None:
@@ -143,6 +197,12 @@ def snapshot(session: psycopg.Connection) -> Snapshot:
         ]
         cursor.nextset()
     return tables
+
+
+def versions(session: psycopg.Connection) -> set[tuple[str, str, int, str]]:
+    """Return each row's table, uid and position. Even an update that changes no value moves its row."""
+    queries = [f"SELECT '{name}', uid::text, tableoid, ctid::text FROM {quote(name)}" for name in SCHEMA]
+    return set(session.execute(" UNION ALL ".join(queries)))
 
 
 def quote(name: str) -> str:
