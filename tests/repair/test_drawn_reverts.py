@@ -39,7 +39,7 @@ from tests.repair.streamed import Streamed
 pytestmark = pytest.mark.slow
 
 DRAWS = int(os.environ.get("REPAIR_DRAWS", "0"))
-SEEDS = range(DRAWS) or [int(seed) for seed in os.environ.get("REPAIR_SEEDS", "4 9 14 19 29 5 10").split()]
+SEEDS = range(DRAWS) or [int(seed) for seed in os.environ.get("REPAIR_SEEDS", "4 19 34 49 5 20 95").split()]
 TRANSACTION, SET, TIMES = "transaction", "set", "period between times"
 DUMPS, UNTIL_NOW = WITHOUT_WAL = "period between dumps", "period until now"
 COMMON_KINDS = [TRANSACTION, TRANSACTION, TRANSACTION, SET, SET, SET, DUMPS, DUMPS, DUMPS]
