@@ -52,6 +52,12 @@ def test_script_alone_stays_whole_despite_a_stall_and_a_long_gap_starts_another_
     assert [(run.transactions, run.warnings) for run in fold(first + second)] == [(second, []), (first, [])]
 
 
+def test_batches_of_about_a_hundred_rows_are_one_run():
+    sizes = [96, 104, 99, 100, 112, 91]
+    batches = [commits([second], deleted=rows)[0] for second, rows in enumerate(sizes)]
+    assert [run.transactions for run in fold(batches)] == [batches]
+
+
 def test_last_smaller_batch_belongs_to_its_run_but_a_larger_change_does_not():
     batches = commits(paced(0, 6, 1), deleted=500) + commits([6], deleted=37)
     accident = commits([6.5], deleted=9000)

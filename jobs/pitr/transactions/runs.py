@@ -16,6 +16,7 @@ from jobs.pitr.transactions.summary import VERBS, TableCounts, Transaction
 
 MIN_RUN, MAX_RUN = 5, 10_000  # transactions
 MAX_GAP = timedelta(minutes=1)  # A longer one ends a run.
+MAX_SIZE_STEP = 2  # A transaction with over this many times the rows of the next smaller one differs.
 MIN_BURST = 20  # transactions
 BURST_SPEEDUP = 6  # A burst's gaps are this many times shorter than those of the traffic around it.
 MAX_STALL = timedelta(seconds=2)  # A burst continues after a pause of this length.
@@ -123,22 +124,32 @@ def _shape(transaction: Transaction) -> object:
     return transaction.id.timeline, transaction.database_oid, frozenset(changes)
 
 
-def _size_class(transaction: Transaction) -> int:
-    """Return 0 for one row, and otherwise the count's digits. Cascades vary, so only one table counts."""
-    rows = transaction.tables[0].rows if transaction.tables else 0
-    return 0 if rows == 1 else len(str(rows))
+def _size(transaction: Transaction) -> int:
+    """Return the rows of the largest table. The others do not count, because cascades vary."""
+    return transaction.tables[0].rows if transaction.tables else 0
+
+
+def _by_size(alike: list[Transaction]) -> list[list[Transaction]]:
+    """Divide transactions where their sizes jump. Those of one row stay apart from all others."""
+    classes: dict[int, int] = {}  # Each class is named after its smallest size.
+    smaller = 0
+    for size in sorted(set(map(_size, alike))):
+        is_similar = smaller > 1 and size <= MAX_SIZE_STEP * smaller
+        classes[size] = classes[smaller] if is_similar else size
+        smaller = size
+    by_class = defaultdict(list)
+    for each in alike:
+        by_class[classes[_size(each)]].append(each)
+    return list(by_class.values())
 
 
 def _groups(alike: list[Transaction]) -> list[list[Transaction]]:
     """Divide the transactions of one shape by their size, and at long gaps."""
-    by_size = defaultdict(list)
-    for each in alike:
-        by_size[_size_class(each)].append(each)
-    groups = [group for sized in by_size.values() for group in _split(sized, MAX_GAP)]
+    groups = [group for sized in _by_size(alike) for group in _split(sized, MAX_GAP)]
     # The last batch of a job is smaller than the others.
     alone = [group for group in groups if len(group) == 1]
     for batches in groups:
-        if len(batches) < MIN_RUN or _size_class(batches[0]) == 0:
+        if len(batches) < MIN_RUN or _size(batches[0]) == 1:
             continue
         last, pace = batches[-1], _longest_gap(batches)
         for group in alone:

@@ -49,12 +49,11 @@ class User:
         assert backup.status == "completed", backup.error
 
     def _revert_largest(self, search: list[str]) -> Period:
-        """Revert the line that stands out, and others like it, because a job's batches can fill several."""
+        """Revert the lines that altered a column, or else the one with the most rows."""
         lines = self._run(*search, "--fold", "--json").objects
         altering = [line for line in lines if "dropped_columns" in line or "rewritten_tables" in line]
-        size = _rows_each(max(lines, key=_rows))
         arguments, times = [], []
-        for line in altering or [line for line in lines if size / 2 <= _rows_each(line) <= size * 2]:
+        for line in altering or [max(lines, key=_rows)]:
             if "id" in line:
                 arguments += ["--transaction", line["id"]]
                 times.append(line["time"])
@@ -107,12 +106,6 @@ class User:
 
 def _rows(line: dict[str, Any]) -> int:
     return sum(table["inserted"] + table["updated"] + table["deleted"] for table in line["tables"])
-
-
-def _rows_each(line: dict[str, Any]) -> float:
-    if "ids" in line:
-        return _rows(line) / len(line["ids"])
-    return _rows(line)
 
 
 def _bare(table: str) -> str:
