@@ -33,6 +33,27 @@ def test_number_that_a_later_write_brought_back_is_a_conflict_and_can_be_adjuste
     assert shop.ask(BALANCES) == [111, 101, 100, 100]
 
 
+def test_ban_is_reverted_with_its_totals_after_one_more_comment(shop):
+    shop.run("""
+        CREATE TABLE posts (uid int PRIMARY KEY, comments int); INSERT INTO posts VALUES (1, 0), (2, 0);
+        CREATE TABLE comments (uid serial PRIMARY KEY, post int REFERENCES posts, author int, hidden bool);
+        CREATE FUNCTION total() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            UPDATE public.posts SET comments = comments + CASE WHEN NEW.hidden THEN -1 ELSE 1 END
+            WHERE uid = NEW.post;
+            RETURN NULL;
+        END $$;
+        CREATE TRIGGER total AFTER INSERT OR UPDATE ON comments FOR EACH ROW EXECUTE FUNCTION total();
+        INSERT INTO comments (post, author, hidden)
+        SELECT n % 2 + 1, n % 3, false FROM generate_series(1, 30) n""")
+    changes = shop.mistake("UPDATE comments SET hidden = true WHERE author = 0")
+    shop.run("INSERT INTO comments (post, author, hidden) VALUES (1, 1, false)")
+    with pytest.raises(HasConflicts, match=r"--adjust-column public\.posts\.comments"):
+        shop.repair(changes)
+    shop.repair(changes, adjust_columns=("public.posts.comments",))
+    assert shop.ask("SELECT comments FROM posts ORDER BY uid") == [16, 15]
+    assert shop.ask("SELECT count(*) FROM comments WHERE NOT hidden GROUP BY post ORDER BY post") == [16, 15]
+
+
 def test_null_overflow_and_constraints_are_conflicts_of_a_counter(shop):
     shop.run(ACCOUNTS)
     changes = shop.mistake("UPDATE accounts SET balance = 500, visits = -5, rate = 0.25")

@@ -45,6 +45,15 @@ def test_new_user_does_not_get_a_strangers_orders(make_live, mistake, owners, pe
     live.run("INSERT INTO users (name) VALUES ('next')")
 
 
+def test_period_that_also_reverts_inserts_names_the_tables_whose_rows_change_their_owner(make_live):
+    live = make_live(SITE)
+    live.run("TRUNCATE users RESTART IDENTITY CASCADE; INSERT INTO users (name) VALUES ('fixture')")
+    row = repair(live, *TABLES, "--until=now", "--only=deleted", "--only=inserted")
+    assert live.ask(OWNERS) == [("ann", 2), ("bob", 1), ("cy", 1)]
+    assert "belongs to the old ones, so check public.orders" in warned(row)
+    assert "are conflicts" not in warned(row)
+
+
 def test_edited_row_is_no_conflict_if_its_table_was_not_reset(make_live):
     live = make_live(SITE)
     live.run(

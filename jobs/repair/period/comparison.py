@@ -16,7 +16,7 @@ from jobs.repair.backup.row_filter import RowFilter
 from jobs.repair.backup.staged_rows import StagedRows, temporary_name
 from jobs.repair.period.plan import PeriodPlan
 from jobs.repair.period.states import DumpedState, StateLoader
-from jobs.restore.rows.catalog import as_text, qualified, same_text
+from jobs.restore.rows.catalog import as_text, qualified, references, same_text
 from jobs.restore.rows.changes import Changes, rows_file
 from jobs.restore.rows.errors import without_values
 from jobs.restore.tables import sequences
@@ -62,9 +62,9 @@ def compare_period(
         with without_values(f"Comparing {table.live.name}"):
             equal = loader.load(table, plan.later_parts[oid], whole=oid in parents)
             difference.pair(loader.old.name(table), loader.new.name(table))
-            warnings += difference.separate_reused_keys(
-                equal, was_reset=reuse.was_reset(table, old.typed(table))
-            )
+            was_reset = reuse.was_reset(table, old.typed(table))
+            if reused := difference.separate_reused_keys(equal, was_reset=was_reset):
+                warnings.append(_reuse_warning(session, table, reused, plan.kinds))
     old.require_unique()
     new.require_unique()
 
@@ -91,6 +91,21 @@ def _filtering_parents(plan: PeriodPlan) -> set[int]:
         for links in narrowing.references:
             parents.update(link.parent.root for link in links)
     return parents
+
+
+def _reuse_warning(session: Session, table: ComparedTable, rows: int, kinds: Collection[str]) -> str:
+    """Say what happens to the rows whose keys may have been reused, which depends on the selected kinds."""
+    live = table.live
+    if not {"deleted", "inserted"}.issubset(kinds):
+        advice = "If the mistake also wrote those new rows, add `--only inserted` to the other kinds."
+        return f"{reuse_warning(live.name, rows)} {advice}"
+    keys = references(session, [live.table])
+    children = {key.child.name for key in keys if key.parent.root == live.table.oid}
+    return (
+        f"New rows of {live.name} may have taken the keys of {pluralize(rows, 'old row')}, which now replace "
+        f"them. Whatever was written for the new rows and stays then belongs to the old ones, so check "
+        f"{format_names(children) or 'anything that refers to them'}."
+    )
 
 
 def _limits_warning(tables: list[ComparedTable]) -> str:
@@ -138,19 +153,18 @@ class _Difference:
             ANALYZE {self.kinds};
             DROP TABLE {earlier}, {later}""")
 
-    def separate_reused_keys(self, equal: int, *, was_reset: bool) -> list[str]:
-        """Turn each update into a delete and an insert if keys may have been reused. Return warnings."""
+    def separate_reused_keys(self, equal: int, *, was_reset: bool) -> int:
+        """Turn each update into a delete and an insert if keys may have been reused. Return how many."""
         counts = self._count()
         is_replaced = lost_most_rows(counts["deleted"], equal + counts["same"], counts["updated"])
         if not (counts["updated"] and (was_reset or is_replaced)):
-            return []
+            return 0
         updated = f"SELECT pgbr_n FROM {self.kinds} WHERE kind = 'updated'"
         self._run(f"""
             UPDATE {self.new} SET pgbr_n = pgbr_n + {2 * UNPAIRED} WHERE pgbr_n IN ({updated});
             INSERT INTO {self.kinds} SELECT pgbr_n + {2 * UNPAIRED}, 'inserted' FROM ({updated}) AS updated;
             UPDATE {self.kinds} SET kind = 'deleted' WHERE kind = 'updated'""")
-        advice = "If the mistake also wrote those new rows, add `--only inserted` to the other kinds."
-        return [f"{reuse_warning(self.live.name, counts['updated'])} {advice}"]
+        return counts["updated"]
 
     def narrow(self, by_old: str, inserted: str, reverted: list[str]) -> None:
         """Keep the changes that `--where` selects, and of updates those that changed one of `reverted`.
