@@ -125,7 +125,7 @@ def _shape(transaction: Transaction) -> object:
 
 
 def _size(transaction: Transaction) -> int:
-    """Return the rows of the largest table. The others do not count, because cascades vary."""
+    """Return the rows of the first table. The others do not count, because cascades vary."""
     return transaction.tables[0].rows if transaction.tables else 0
 
 
