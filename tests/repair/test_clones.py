@@ -105,7 +105,8 @@ def test_command_waits_for_the_dump_and_the_preview(live, start_worker):
     said = command(live, "--timeout=120", urls=[before])
     assert said.code == 0, said.err
     assert "2 rows" in said.out
-    assert f"--apply {RestoreJob.objects.get().id}" in said.err
+    assert f"--apply {RestoreJob.objects.get().id}" in said.out
+    assert "2 rows of public.Prices: deleted" in said.out
 
 
 def test_guide_leads_from_the_table_to_the_preview_of_a_clone(live):

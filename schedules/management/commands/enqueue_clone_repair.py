@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 from getpass import getpass
 from typing import Any
@@ -13,7 +12,8 @@ from django.core.management.base import CommandError, CommandParser
 from jobs import services
 from jobs.crypto.age import parse_private_keys
 from jobs.management.arguments import read_keys, read_url, to_url
-from jobs.management.base import JobCommand, Refused, account_options
+from jobs.management.base import Refused
+from jobs.management.repair_rows import RowsCommand
 from jobs.management.text import printable
 from jobs.models import CloneRepair
 from pgbr.invocation import command
@@ -21,7 +21,7 @@ from schedules.clones.check import BILLING, check_clones
 from schedules.clones.steps import find_clone_repair, start_dumps, start_preview
 
 
-class Command(JobCommand):
+class Command(RowsCommand):
     help = "Dump tables from a provider's clone of a database, and preview their repair."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -84,5 +84,3 @@ class Command(JobCommand):
         if request.preview_id is None:
             raise CommandError(printable(request.error))
         self.announce(request.preview_id, user, options, f"Preview queued: {request.preview_id}")
-        apply = f"{command('enqueue_repair')} {shlex.quote(options['name'])} --apply {request.preview_id}"
-        self.print_notice(f"To repair these rows, run `{apply}{account_options(options)}`.")
