@@ -30,7 +30,9 @@ REPAIR_FIELDS = tuple(each for each in RESTORE_FIELDS if each.name in ("role", "
 CANNOT_TELL = (
     "A repair from a backup or a time cannot tell a mistake from an intended delete or a later edit."
 )
-PERIOD_CANNOT_TELL = "Intended changes of the same kind inside the period are reverted too."
+PERIOD_CANNOT_TELL = (
+    "Intended changes of the same kind inside the period are reverted too, even in an adjusted counter."
+)
 NOW = "now"
 # How far back a backup of another entry, which may be a provider's clone, can show the database.
 MAX_CLONE_AGE = timedelta(days=35)

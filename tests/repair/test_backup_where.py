@@ -61,6 +61,13 @@ def test_invalid_condition_is_refused_without_being_quoted(text):
     assert "secret" not in str(refused.value)
 
 
+def test_value_in_the_quotes_of_sql_is_refused_or_causes_a_warning():
+    with pytest.raises(ServiceError, match="without quotes"):
+        parse_where("kind <> 'secret'")
+    (warning,) = Selection(("orders",), where_new=(parse_where("kind='secret'"), parse_where("a=b"))).warnings
+    assert ("condition on kind" in warning, "secret" in warning) == (True, False)
+
+
 def test_selection_hides_its_values_and_limits_their_number():
     selection = Selection(("orders",), where=(parse_where("id=secret"),) * 1001)
     assert "secret" not in repr(selection)

@@ -97,6 +97,15 @@ def test_kinds_columns_and_conditions_narrow_a_period(make_live, options, expect
     assert live.ask(PRODUCTS) == expected
 
 
+def test_preview_names_triggers_and_columns_that_changed_together(make_live):
+    trigger = "CREATE TRIGGER quiet BEFORE UPDATE ON products FOR EACH ROW"
+    live = make_live(f"{SHOP}; {trigger} EXECUTE FUNCTION suppress_redundant_updates_trigger()")
+    live.run("UPDATE products SET price = 0; UPDATE products SET stock = 4 WHERE id = 1")
+    said = warned(repair(live, "--until=now", "--table=products", "--preview"))
+    assert "do not fire for repaired rows: quiet" in said
+    assert "price changed together with other columns" in said
+
+
 def test_filter_reaches_children_through_a_parent_that_did_not_change(make_live):
     live = make_live(SHOP)
     live.run("DELETE FROM parts")

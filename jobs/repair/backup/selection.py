@@ -12,6 +12,7 @@ MAX_CONDITION_CHARS = 10_000
 EQUALITY = re.compile(r'((?:"[^"]*+"|[^"=])*+)=(.*)', re.DOTALL)
 COMPARISON = re.compile(r'((?:"[^"]*"|[^"=<>])*?)(<=|>=|<>|!=|<|>|=)(.*)', re.DOTALL)
 NULL_TEST = re.compile(r"(.*\S)\s+(is\s+(?:not\s+)?null)\s*", re.DOTALL | re.IGNORECASE)
+SQL_STRING = re.compile(r"\s*'.*'\s*", re.DOTALL)
 NOT_TEXT = re.compile(r"[\0\ud800-\udfff]")
 IS_NULL, IS_NOT_NULL = "is null", "is not null"
 DEFAULT_KINDS = ("deleted", "updated")
@@ -25,6 +26,11 @@ class Condition:
     operator: str
     value: str = field(repr=False)
     text: str = field(repr=False)
+
+    @property
+    def is_quoted(self) -> bool:
+        """Whether the value is written as a string of SQL."""
+        return bool(SQL_STRING.fullmatch(self.value))
 
     def as_equality(self) -> Condition | None:
         """Return the text split at its first equals sign, which is meant if a column has that odd name."""
@@ -61,6 +67,16 @@ class Selection:
             return self.only
         return ("updated",) if self.columns or self.where_new else DEFAULT_KINDS
 
+    @property
+    def warnings(self) -> list[str]:
+        """What the user should know about the conditions, without their values."""
+        quoted = {one.column for one in (*self.where, *self.where_new) if one.is_quoted}
+        return [
+            f"The quotes in the condition on {column} count as part of the value. Leave them out, unless the "
+            "stored text has them."
+            for column in sorted(quoted)
+        ]
+
     def require_valid(self, *, is_period: bool = False) -> None:
         """Raise `ServiceError` if the selection is incomplete, contradicts itself or is too large."""
         if not self.tables:
@@ -85,6 +101,8 @@ def parse_where(text: str, flag: str = "--where") -> Condition:
     if comparison := COMPARISON.fullmatch(text):
         column, operator, value = comparison.groups()
         condition = Condition(column.strip(), operator, value if operator == "=" else value.strip(), text)
+        if condition.is_quoted and operator != "=":
+            raise ServiceError(f"`{flag}` is not SQL. Write the value without quotes, as in status<>paid.")
         if condition.column:
             return condition
         if (equality := condition.as_equality()) and equality.column:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from itertools import permutations
 
 from jobs.restore.rows.catalog import Reference, as_text
 from jobs.restore.rows.column_names import name_argument
 from jobs.restore.rows.column_types import FLOATS
-from jobs.restore.rows.report import TableReport
+from jobs.restore.rows.matching import MIXED
+from jobs.restore.rows.report import Conflict, Group, TableReport
 from jobs.restore.rows.staging import Staged
 from jobs.restore.target.sessions import Session
 from jobs.util.text import format_names, pluralize
@@ -43,6 +45,26 @@ def cautions(session: Session, staged: Staged, counts: TableReport) -> Iterator[
     for column in staged.stored:
         if column.name in staged.adjusted and column.base_type in FLOATS:
             yield f"{column.name} of {live.name} is a floating-point number, so adjusting it may round it."
+
+
+def mixed_cautions(conflicts: Sequence[Conflict]) -> Iterator[str]:
+    if tables := {conflict.table for conflict in conflicts if conflict.reason == MIXED}:
+        yield (
+            f"Other transactions changed some of the same rows of {format_names(tables)} in between. If you "
+            "skip those rows, their transactions are reverted only in part. To avoid such conflicts, revert "
+            "fewer transactions at a time, the newest first."
+        )
+
+
+def overlap_cautions(groups: Sequence[Group]) -> Iterator[str]:
+    """Yield a warning if a group may combine the mistake with an intended change of another column."""
+    for group, other in permutations(groups, 2):
+        if group.table == other.table and group.columns and set(group.columns) < set(other.columns):
+            yield (
+                f"In some rows of {group.table}, {format_names(group.columns)} changed together with other "
+                "columns. If only part of that was the mistake, preview a period with `--column`."
+            )
+            return
 
 
 def number_cautions(

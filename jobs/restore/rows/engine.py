@@ -17,7 +17,7 @@ from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.processors.base import JobFailed
 from jobs.restore.rows import catalog, columns, groups, summary
 from jobs.restore.rows.catalog import Reference
-from jobs.restore.rows.cautions import cautions, number_cautions
+from jobs.restore.rows.cautions import cautions, mixed_cautions, number_cautions, overlap_cautions
 from jobs.restore.rows.changes import TEXT_SETTINGS, Changes, TableChanges
 from jobs.restore.rows.choices import stage_chosen
 from jobs.restore.rows.column_names import name_pattern
@@ -66,6 +66,7 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
             report.groups.extend(groups.count_outcomes(session, staged, found))
             report.common_values.extend(groups.common_values(session, staged, found))
         report.groups.sort(key=lambda group: -group.rows)
+        report.warnings.extend(overlap_cautions(report.groups))
         session.execute("ROLLBACK")
     return report
 
@@ -203,7 +204,7 @@ def _contested(staged: Staged, counters: list[str], report: Report) -> list[str]
 
 
 def _with_warnings(session: Session, tables: Sequence[Staged], report: Report, changes: Changes) -> Report:
-    warnings = list(changes.warnings)
+    warnings = [*changes.warnings, *mixed_cautions(report.conflicts)]
     references = catalog.references(session, [staged.live.table for staged in tables])
     skipped = {
         one.live.table.oid for one, counts in zip(tables, report.tables, strict=True) if counts.conflicts
@@ -233,6 +234,7 @@ def _refuse_conflicts(
         advice = f"{KEEP_ADVICE} {advice}"
     if may_adjust and report.counters:
         advice = f"{ADJUST_ADVICE.format(shlex.quote(report.counters[0]))} {advice}"
+    advice = " ".join([advice, *mixed_cautions(report.conflicts)])
     message = f"Nothing was changed, because of {report.conflict_text}. {advice}"
     raise HasConflicts(message, _with_samples(session, tables, report))
 
