@@ -9,7 +9,7 @@ from django.utils import timezone
 from pytest_django.fixtures import Settings
 
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.models import Database, QueuedJob, RepairChunk, RestoreJob, Storage, Upload
+from jobs.models import CloneRepair, Database, QueuedJob, RepairChunk, RestoreJob, Storage, Upload
 from jobs.secrets import ENCRYPTED_COLUMNS, decrypt, encrypt
 from tests.management.conftest import Call
 
@@ -31,7 +31,7 @@ def read(user: User) -> Read:
             needed["storage"] = Storage.objects.get(user=user)
         if model is RepairChunk:
             needed |= {"job": RestoreJob.objects.create(user=user), "number": 0, "expires_at": timezone.now()}
-        else:
+        elif model is not CloneRepair:
             needed["user"] = user
         rows[model] = model._default_manager.create(**needed, **sealed).pk
 
