@@ -9,7 +9,7 @@ from django.db import models
 
 from jobs.crypto.fernet import CannotDecrypt, InvalidMasterKey
 from jobs.health.doctor.finding import failed, ok
-from jobs.models import Database, QueuedJob, SecondFactor, Storage, Upload
+from jobs.models import Database, MigrationJob, NotificationTarget, QueuedJob, SecondFactor, Storage, Upload
 from jobs.restore.preflight.finding import Finding
 from jobs.secrets import ENCRYPTED_COLUMNS, decrypt, keyring, rows_with_secrets
 
@@ -69,4 +69,8 @@ def _describe_secret(row: models.Model, column: str) -> str:
         return f"the {label} of user {row.user.username!r}"
     if isinstance(row, QueuedJob):
         return f"the key given for restore {row.pk}"
-    return f"a URL of migration {row.pk}"
+    if isinstance(row, MigrationJob):
+        return f"a URL of migration {row.pk}"
+    if isinstance(row, NotificationTarget):
+        return "the URL or secret of a notification channel"
+    return "the temporary key or rows of a repair"

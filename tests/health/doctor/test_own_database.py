@@ -16,7 +16,7 @@ from pytest_django.fixtures import Settings
 
 from jobs.catalog.storages import default_storage
 from jobs.health.doctor import connectivity, host, instance, keys, run
-from jobs.models import Database
+from jobs.models import CloneRepair, Database
 from jobs.restore.preflight.finding import Finding, Level
 from jobs.secrets import encrypt
 from tests import servers as test_servers
@@ -111,6 +111,11 @@ def test_doctor_counts_and_names_stored_secrets_that_cannot_be_decrypted(
     assert found.message.startswith("6 of 7 stored secrets cannot be decrypted: the URL of database 'db0'")
     assert "and 1 more" in found.message
     assert f"{settings.PGBR_HOME}/keys/encryption" in found.remedy
+
+
+def test_doctor_does_not_take_the_key_of_a_repair_for_a_migration(db) -> None:
+    CloneRepair.objects.create(sealed_key="gAAAA")
+    assert "key or rows of a repair" in of("keys", keys.check_keys()).message
 
 
 def test_doctor_warns_of_low_open_file_and_process_limits(monkeypatch: pytest.MonkeyPatch) -> None:
