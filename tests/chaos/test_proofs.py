@@ -47,6 +47,7 @@ def job(status: str = "completed", **columns: Any) -> jobs.Job:
 
 def fake_scene(**values: Any) -> Any:
     nothing: dict[str, Any] = {"promised": set(), "forgotten": set(), "slots": set(), "sources": {}}
+    nothing["deleted_writes"] = []
     stage = SimpleNamespace(workers=[SimpleNamespace(concurrency=2)], servers=[], databases=[], targets=[])
     return SimpleNamespace(**({"stage": stage} | nothing | values))
 
@@ -248,6 +249,8 @@ def test_chaos_check_reports_restore_records_that_disagree_with_the_target_serve
     assert not list(targets.inconsistent_targets(scene))
     BackupJob.objects.update(completed_at=began - timedelta(hours=1))
     assert "is newer than the backup's end" in next(targets.inconsistent_targets(scene))
+    scene.deleted_writes.append(RestoreJob(target_name="copy", mode="existing", completed_at=began))
+    assert not list(targets.inconsistent_targets(scene))
     RestoreJob.objects.update(landed_oid=1, kept_name="copy_before", kept_oid=2)
     assert f"job {row.pk} keeps copy_before, which is not there" in next(targets.inconsistent_targets(scene))
     RestoreJob.objects.update(

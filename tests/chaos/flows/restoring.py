@@ -80,6 +80,7 @@ def post_restore_actions(scene: Scene) -> dict[str, tuple[float, Act]]:
     def forget_it(dice: Random) -> str:
         row = _row(dice, kept_name=None, completed_at__isnull=False)
         scene.forget(row)
+        scene.deleted_writes.append(row)
         told = f"done: {row.pk}"
         delete_job(row, by=row.user)
         return told

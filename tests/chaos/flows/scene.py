@@ -18,6 +18,7 @@ from django.db.models import Model, QuerySet
 from psycopg import sql
 
 from jobs.models import BackupJob, Database
+from jobs.restore.undo_state import TargetJob
 from jobs.secrets import encrypt
 from tests import servers
 from tests.chaos.ledger import Source
@@ -38,6 +39,7 @@ class Scene:
 
     `promised` has the job ids that a service has returned to a caller. `slots` has the (schedule id, time)
     pairs that were made due and not withdrawn. `broken` describes incorrect responses from the web server.
+    `deleted_writes` has the restores and migrations whose records a user has deleted.
     """
 
     stage: Stage
@@ -46,6 +48,7 @@ class Scene:
     promised: set[UUID] = field(default_factory=set)
     slots: set[tuple[UUID, datetime]] = field(default_factory=set)
     broken: list[str] = field(default_factory=list)
+    deleted_writes: list[TargetJob] = field(default_factory=list)
     lock: threading.RLock = field(default_factory=threading.RLock)
     _deleted: set[UUID] = field(default_factory=set)
     # Trashing is counted, and kept apart from deletion, because actions overlap: restoring a backup from the

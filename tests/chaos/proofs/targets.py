@@ -118,7 +118,7 @@ def _landed(scene: Scene, row: TargetJob, places: Places, contents: Contents) ->
         return
     if row.kept_name is not None and places.get((server.major, row.kept_oid or 0)) != (server, row.kept_name):
         yield f"job {row.pk} keeps {row.kept_name}, which is not there"
-    if row.status != "completed" or _written_again(row):
+    if row.status != "completed" or _written_again(scene, row):
         return
     restored = row.kept_oid if row.undone_at else row.landed_oid
     place = (server.major, restored or 0)
@@ -183,13 +183,14 @@ def _look(server: Server, name: str) -> Snapshot | str | None:
         return str(error)
 
 
-def _written_again(row: TargetJob) -> bool:
-    """Return whether a later job wrote into the same target in place."""
+def _written_again(scene: Scene, row: TargetJob) -> bool:
+    """Return whether a later job wrote into the same target in place, even if its record was deleted."""
+    jobs = list(scene.deleted_writes)
+    for model in (RestoreJob, MigrationJob):
+        jobs += model._default_manager.filter(target_name=row.target_name, completed_at__isnull=False)
     return any(
-        model._default_manager.filter(
-            target_name=row.target_name, mode__in=IN_PLACE, completed_at__gte=row.started_at
-        ).exists()
-        for model in (RestoreJob, MigrationJob)
+        job.target_name == row.target_name and job.mode in IN_PLACE and job.completed_at >= row.started_at
+        for job in jobs
     )
 
 
