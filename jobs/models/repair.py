@@ -31,7 +31,7 @@ class RepairChunk(models.Model):
 
 
 class DeletedRepair(models.Model):
-    """What a deleted job has repaired, so that it is not repeated. See `jobs.restore.rows.repeats`."""
+    """The record of a deleted repair, which prevents a repeat. See `jobs.restore.rows.repeats`."""
 
     id = models.UUIDField(primary_key=True)  # the job's
     # PostgreSQL itself cascades the delete, so that it also applies to raw SQL.

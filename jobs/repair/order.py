@@ -40,7 +40,7 @@ MAX_CLONE_AGE = timedelta(days=35)
 
 @dataclass(frozen=True)
 class Until:
-    """The end of a period: a backup, a time on the order's server, or else the live database."""
+    """The end of a period: a backup or a time on the order's server. Without either, it is now."""
 
     backup: BackupJob | None = None
     at: datetime | None = None
@@ -107,7 +107,7 @@ class RepairOrder:
 
     @property
     def caveat(self) -> str:
-        """What the repair cannot tell apart, or "" if it is exact."""
+        """The warning that intended changes may be reverted too, or "" if the repair is exact."""
         if self.transactions:
             return ""
         return PERIOD_CANNOT_TELL if self.until else CANNOT_TELL

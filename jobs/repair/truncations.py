@@ -1,4 +1,4 @@
-"""What the recovery points say about the tables of a repair from a backup or a time."""
+"""Find truncations and drops of a repair's tables among the recovery points."""
 
 from __future__ import annotations
 

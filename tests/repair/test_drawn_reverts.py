@@ -68,7 +68,7 @@ def kind_of(seed: int) -> str:
 
 
 class Case:
-    """Of the single transactions, a sixth do more than change rows, and a third may conflict."""
+    """A sixth of the single transactions do more than change rows, and a third may conflict."""
 
     def __init__(self, shop: Streamed, writer: Writer, seed: int) -> None:
         self.shop, self.writer, self.random, self.session = shop, writer, writer.random, writer.session

@@ -1,6 +1,6 @@
 """Folding similar transactions into runs, such as those of a script that commits row by row.
 
-WAL does not show who wrote, so a script is told from an application only by its shape, size and pace.
+WAL does not show who wrote, so only shape, size and pace distinguish a script from an application.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What every comparison needs of a live table. The functions that yield return warnings."""
+"""Queries on a live table that all comparisons share. Most of the generators yield warnings."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ WHERE relkind = 'S' AND c.oid IN (
 
 
 class ReusedKeys:
-    """What happened between two states: the `truncated` tables and the sequences' positions."""
+    """Evidence of reuse between two states: the `truncated` tables and the sequences' positions."""
 
     def __init__(
         self,

@@ -69,7 +69,7 @@ class Selection:
 
     @property
     def warnings(self) -> list[str]:
-        """What the user should know about the conditions, without their values."""
+        """Warnings about quoted values. They name only the columns."""
         quoted = {one.column for one in (*self.where, *self.where_new) if one.is_quoted}
         return [
             f"The quotes in the condition on {column} count as part of the value. Leave them out, unless the "

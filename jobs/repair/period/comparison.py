@@ -178,7 +178,7 @@ class _Difference:
             WHERE o.pgbr_n = k.pgbr_n AND {same_text("o", "n", reverted)}""")
 
     def keep_rows_in(self, rows: str, among: str = "true") -> None:
-        """Of the changes that meet the condition `among`, keep those with a row in the table `rows`."""
+        """Drop the changes that meet the condition `among` and have no row in the table `rows`."""
         is_listed = f"EXISTS (SELECT FROM {rows} r WHERE r.pgbr_n = k.pgbr_n)"
         self._run(f"DELETE FROM {self.kinds} k WHERE {among} AND NOT {is_listed}")
 

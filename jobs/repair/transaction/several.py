@@ -60,7 +60,7 @@ def several_changes(
 
 
 class _Search:
-    """Each side has a recovery of its own, from the base backup that is nearest to it."""
+    """Reads the old and the new rows in separate recoveries, each from its nearest base backup."""
 
     reader: RowReader
 

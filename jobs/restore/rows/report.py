@@ -1,4 +1,4 @@
-"""What a repair, its preview or its Undo found. Only `Sample` and `CommonValue` contain row values."""
+"""The result of a repair, a preview or an Undo. Only `Sample` and `CommonValue` contain row values."""
 
 from __future__ import annotations
 

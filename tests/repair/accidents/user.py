@@ -49,7 +49,7 @@ class User:
         assert backup.status == "completed", backup.error
 
     def _revert_largest(self, search: list[str]) -> Period:
-        """Revert the lines that altered a column, or else the one with the most rows."""
+        """Revert the lines that altered a column. If there are none, revert the largest line."""
         lines = self._run(*search, "--fold", "--json").objects
         altering = [line for line in lines if "dropped_columns" in line or "rewritten_tables" in line]
         arguments, times = [], []
