@@ -11,6 +11,7 @@ from datetime import datetime
 from functools import cache
 from uuid import UUID
 
+from django.db.models import Exists, OuterRef, QuerySet
 from django.utils import timezone
 
 from jobs.catalog.usable_copies import storage_counts, surviving_copies
@@ -18,7 +19,7 @@ from jobs.health.detectors import storage_problem
 from jobs.health.problem_kinds import LOCKS_NOT_EXTENDED
 from jobs.health.problems import Problem, Scope
 from jobs.health.protection import server_of
-from jobs.models import BackupJob, BaseBackup, Database, PitrServer, Storage, StoredVersion
+from jobs.models import BackupCopy, BackupJob, BaseBackup, Database, PitrServer, Storage, StoredVersion
 from jobs.models.history import Proof, Status
 from jobs.models.pitr import SecondCopy
 from jobs.models.scope_queries import is_full
@@ -89,21 +90,40 @@ def _may_lock(storage: Storage) -> bool:
 
 
 def _dump_locks(ids: list[UUID]) -> dict[UUID, list[Lock]]:
+    """Return the locks of the copies that decide each database's state. It can have thousands of others."""
     backups = BackupJob.objects.filter(is_full(), database__in=ids, status=Status.COMPLETED, trashed_at=None)
     copies = surviving_copies().filter(backup__in=backups.exclude(proof=Proof.FAILED))
     copies = copies.filter(storage__kind__in=(StorageKind.S3, StorageKind.AZURE))
+    copies = copies.exclude(storage__has_object_lock=False)
+    found: dict[UUID, list[Lock]] = {pk: [] for pk in ids}
+    _add_locks(found, _newest_in_each_storage(copies))
+    if without_lock := [pk for pk, locks in found.items() if locks and not _best(locks).until]:
+        copies = copies.filter(backup__database__in=without_lock)
+        version = StoredVersion.objects.filter(storage=OuterRef("storage"), key=OuterRef("storage_key"))
+        _add_locks(found, copies.filter(Exists(version.filter(locked_until__gt=timezone.now()))))
+        if without_doubt := [pk for pk in without_lock if _best(found[pk]).state == UNLOCKED]:
+            unread = copies.filter(~Exists(version.exclude(checked_at=None)))
+            _add_locks(found, _newest_in_each_storage(unread.filter(backup__database__in=without_doubt)))
+    return found
+
+
+def _newest_in_each_storage(copies: QuerySet[BackupCopy]) -> QuerySet[BackupCopy]:
+    place = ("backup__database_id", "storage_id")
+    return copies.order_by(*place, "-backup__completed_at").distinct(*place)
+
+
+def _add_locks(found: Mapping[UUID, list[Lock]], copies: QuerySet[BackupCopy]) -> None:
+    """Append the lock of each copy to its database's list."""
     columns = ("backup__database_id", "backup__completed_at", "storage_id", "storage_key", "has_globals")
-    rows = list(copies.exclude(storage__has_object_lock=False).values_list(*columns))
+    rows = list(copies.values_list(*columns))
     storages = Storage.objects.in_bulk({storage_id for _, _, storage_id, _, _ in rows})
     keys: list[str] = []
     for _, _, _, key, has_globals in rows:
         keys += _dump_keys(key, has_globals=has_globals)
     versions = _versions(keys)
-    found: dict[UUID, list[Lock]] = {pk: [] for pk in ids}
     for database_id, at, storage_id, key, has_globals in rows:
         needed = _dump_keys(key, has_globals=has_globals)
         found[database_id].append(_lock_of(storages[storage_id], needed, versions, at))
-    return found
 
 
 def _dump_keys(key: str, *, has_globals: bool) -> list[str]:

@@ -29,7 +29,7 @@ def test_overview_runs_few_queries_and_no_sequential_scan_of_job_history(
 ) -> None:
     visit = Visit(getattr(crowd, account), address)
     assert visit.answer.status_code == 200
-    assert 5 < len(visit.queries) < 40, "as with one database (tests/dashboard/pages/overview/test_page.py)"
+    assert 5 < len(visit.queries) < 44, "as with one database (tests/dashboard/pages/overview/test_page.py)"
     # A chart that shows every daily usage sample has to read them all.
     assert [scan for scan in visit.read_whole if not scan.startswith("usage_samples:")] == []
 

@@ -63,7 +63,7 @@ OTHERS = [
 ]  # fmt: skip
 STATUS_FOR_NON_SUPERUSERS = {"/admin/auth/user/": 403, "/metrics": 401}  # superuser-only pages
 MOST_QUERIES = 20
-MOST_METRICS_QUERIES = 30  # The metrics also run every problem detector.
+MOST_METRICS_QUERIES = 36  # The metrics also run every problem detector.
 # Copies the data set's restores 20 times and its migrations 30 times.
 ADD_HISTORY = """
 INSERT INTO restore_jobs (id, user_id, created_at, status, flags, log, warnings, error, started_at,
@@ -112,6 +112,7 @@ def test_admin_lists_run_few_queries_and_no_sequential_scan_of_history_tables(pe
     assert visit.answer.status_code == expected
     assert len(visit.queries) <= (MOST_METRICS_QUERIES if url == "/metrics" else MOST_QUERIES)
     assert visit.read_whole == []
+    assert max(map(len, visit.queries)) < 200_000, "a statement lists something for every backup"
 
 
 @pytest.mark.parametrize(

@@ -136,6 +136,18 @@ def test_without_the_setting_locks_are_only_read_and_only_once(bucket, database,
     assert requests == ["read the Object Lock configuration"]
 
 
+def test_an_older_backup_decides_the_state_if_the_newest_is_not_locked(bucket, database):
+    older, newest = back_up(database, bucket.storage), back_up(database, bucket.storage)
+    check(bucket.storage)
+    StoredVersion.objects.filter(key__in=newest).update(mode="", locked_until=None)
+    found = locks(database).dump
+    assert (found.state, found.until) == ("compliance", min(map(bucket.until, older)))
+    StoredVersion.objects.filter(key__in=older).update(mode="", locked_until=None)
+    assert locks(database).dump.state == "unlocked"
+    StoredVersion.objects.filter(key__in=older).update(checked_at=None)
+    assert locks(database).dump.state == "unknown"
+
+
 def test_a_bucket_without_object_lock_is_asked_once_a_day(s3_storage, database, requests):
     store_for(s3_storage).prepare()
     back_up(database, s3_storage)
