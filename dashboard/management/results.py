@@ -99,6 +99,7 @@ def _format_repair(view: JobView) -> list[str]:
         apply = f"{command('repair')} {shlex.quote(view.database)} --apply {view.id}"
         if report.conflicts:
             apply += " --skip-conflicts"
+        lines += [f"  {report.locking_text}"]
         lines += [f"  Nothing was changed. To repair these rows, run `{printable(apply)}`."]
         if len(report.groups) > 1:
             lines += ["  To revert only some groups, add `--group ID` for each."]

@@ -146,6 +146,13 @@ class RepairReport:
         total = pluralize(sum(conflict.rows for conflict in self.conflicts), "row")
         return f"{total} with conflicts ({join_first(list(map(str, self.conflicts)), MAX_NAMES_SHOWN, '; ')})"
 
+    @property
+    def locking_text(self) -> str:
+        """What applying these changes means for the application's writers."""
+        if any(one.updated or one.deleted or one.added_columns or one.conflicts for one in self.tables):
+            return "The repair is expected to block writes to these tables and to those that they refer to."
+        return "The repair normally blocks no writer, unless a table has an INSERT trigger or no key."
+
     def as_dict(self) -> dict[str, Any]:
         """Return the counts as JSON, without warnings and samples."""
         return {

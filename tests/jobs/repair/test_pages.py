@@ -106,6 +106,7 @@ def test_repair_needs_the_typed_name_and_reads_as_a_repair_in_lists(backed_up):
     page = preview(client, backed_up)
     form = client.get(link(page, "Apply"))
     assert "required autofocus>" in form.text
+    assert "normally blocks no writer" in text(form)
     refused = submit(client, form, step="go", word="other")
     assert (refused.status_code, "The name does not match" in text(refused)) == (400, True)
     assert RestoreJob.objects.count() == 1
@@ -113,6 +114,7 @@ def test_repair_needs_the_typed_name_and_reads_as_a_repair_in_lists(backed_up):
     done = apply(client, page, backed_up.name)
     assert backed_up.run(IDS) == [1, 2, 3, 4, 5, 6]
     assert "Repaired rows" in text(done)
+    assert "<dt>Writers blocked</dt><dd>No</dd>" in done.text
     name = f"{backed_up.name} (via shop)"
     for path in ("/admin/jobs/all/", "/admin/jobs/activityevent/"):
         listed = text(client.get(path))
@@ -129,6 +131,7 @@ def test_repair_needs_the_typed_name_and_reads_as_a_repair_in_lists(backed_up):
     ):
         done = client.post(link(done, step), {"word": word}, follow=True)
         assert (backed_up.run(IDS), f"Last {step}" in text(done)) == (ids, True)
+        assert "Writers were blocked for" in text(done)
     kept = RestoreJob.objects.get(mode="repair").kept_name
     done = client.post(link(done, "Drop saved copy"), {"word": kept}, follow=True)
     assert link(done, "Undo") is None
@@ -159,6 +162,7 @@ def test_repair_that_conflicts_stopped_lists_them_and_can_skip_them(backed_up):
     assert backed_up.run(IDS) == [1, 4, 5, 6, 9]
     apply(client, failed, backed_up.name, skip_conflicts="on")
     assert backed_up.run(IDS) == [1, 3, 4, 5, 6, 9]
+    assert "Fix the problem" not in text(client.get(failed.request["PATH_INFO"]))
 
 
 def test_expired_preview_says_so_and_can_be_previewed_again_only_with_its_filter(backed_up):
