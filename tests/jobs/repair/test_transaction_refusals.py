@@ -80,7 +80,7 @@ def test_refusals_that_the_wal_shows_come_before_the_replay(shop, no_replay):
     ("statements", "message"),
     [
         (f"{DELETE}; ALTER TABLE orders DROP note", "dropped the column note of public.orders.*--until"),
-        (f"{DELETE}; DROP TABLE notes", "dropped the table public.notes.*enqueue_recovery"),
+        (f"{DELETE}; DROP TABLE notes", "dropped the table public.notes.* recover`"),
         (
             "ALTER TABLE orders ADD added int; UPDATE drafts SET id = 1; DROP TRIGGER protect ON orders",
             "no changed rows",

@@ -232,7 +232,8 @@ def test_non_superuser_with_createrole_restores_a_database_and_its_missing_roles
 
     assert (row.status, row.failed_statements) == ("completed", 0)
     printed = statements_in(" ".join(row.warnings))
-    assert printed == ('GRANT "pg_read_all_data" TO "bi" WITH INHERIT TRUE;' if empty.major >= 16 else "")
+    grant = 'GRANT "pg_read_all_data" TO "bi"'  # The access check names the missing membership too.
+    assert printed == (f"{grant}; {grant} WITH INHERIT TRUE;" if empty.major >= 16 else "")
     run(empty, printed)
     assert_application_works(target)
 
