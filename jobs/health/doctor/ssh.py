@@ -69,8 +69,8 @@ def _choose(fixes: dict[str, str], otherwise: str) -> Advice:
 
 def _edit_command(name: str, row: Storage | Database) -> str:
     """Return the command that edits this object. Another owner can have one with the same name."""
-    words = [name, row.name]
+    words = [row.name]
     if row.user is not None:
         team = team_of(row.user)
         words += ["--team", team.name] if team else ["--user", row.user.get_username()]
-    return command(shlex.join(words))
+    return command(f"{name} {shlex.join(words)}")
