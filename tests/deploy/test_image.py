@@ -170,9 +170,9 @@ def test_container_stopped_while_migrating_shuts_the_database_down(image: Image,
 
 def test_health_check_covers_exactly_the_containers_own_role(image: Image, volume: Path) -> None:
     def signal_web(container: Container, name: str) -> None:
-        container.exec(
-            "sh", "-c", f"kill -{name} $(grep -lsxz web /proc/[0-9]*/cmdline | cut -d/ -f3) || true"
-        )
+        # A web server that `pgbr run` has forked keeps that command line, so only its name identifies it.
+        files = "grep -lsxz web /proc/[0-9]*/cmdline; grep -lsx 'pgbr web' /proc/[0-9]*/comm"
+        container.exec("sh", "-c", f"kill -{name} $( ({files}) | cut -d/ -f3) || true")
 
     key = Fernet.generate_key().decode()
     external = {"DATABASE_URL": f"{SOURCE}/absent", "SECRET_KEY": key, "ENCRYPTION_KEY": key}

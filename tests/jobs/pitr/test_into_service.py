@@ -155,7 +155,7 @@ def test_recovered_servers_get_unique_timelines_across_an_import_and_standbys_fo
             )
         call("add_database", "NAME", "--url", "-", stdin=result.url())
         words = shlex.split(result.pitr)
-        enabled = call(*words[words.index("enable_pitr") :], "--allow-unlimited-wal")
+        enabled = call("enable_pitr", *words[words.index("enable") + 1 :], "--allow-unlimited-wal")
         assert enabled.code == 0, enabled.out + enabled.err
 
 
