@@ -11,7 +11,7 @@ from datetime import datetime
 from functools import cache
 from uuid import UUID
 
-from django.db.models import Exists, OuterRef, QuerySet
+from django.db.models import Exists, OuterRef, QuerySet, Subquery
 from django.utils import timezone
 
 from jobs.catalog.usable_copies import storage_counts, surviving_copies
@@ -91,25 +91,29 @@ def _may_lock(storage: Storage) -> bool:
 
 def _dump_locks(ids: list[UUID]) -> dict[UUID, list[Lock]]:
     """Return the locks of the copies that decide each database's state. It can have thousands of others."""
-    backups = BackupJob.objects.filter(is_full(), database__in=ids, status=Status.COMPLETED, trashed_at=None)
-    copies = surviving_copies().filter(backup__in=backups.exclude(proof=Proof.FAILED))
-    copies = copies.filter(storage__kind__in=(StorageKind.S3, StorageKind.AZURE))
+    backups = BackupJob.objects.filter(is_full(), status=Status.COMPLETED, trashed_at=None)
+    backups = backups.exclude(proof=Proof.FAILED)
+    copies = surviving_copies().filter(storage__kind__in=(StorageKind.S3, StorageKind.AZURE))
     copies = copies.exclude(storage__has_object_lock=False)
+    version = StoredVersion.objects.filter(storage=OuterRef("storage"), key=OuterRef("storage_key"))
     found: dict[UUID, list[Lock]] = {pk: [] for pk in ids}
-    _add_locks(found, _newest_in_each_storage(copies))
+    _add_locks(found, _of_newest_backups(ids, backups, copies))
     if without_lock := [pk for pk, locks in found.items() if locks and not _best(locks).until]:
-        copies = copies.filter(backup__database__in=without_lock)
-        version = StoredVersion.objects.filter(storage=OuterRef("storage"), key=OuterRef("storage_key"))
-        _add_locks(found, copies.filter(Exists(version.filter(locked_until__gt=timezone.now()))))
-        if without_doubt := [pk for pk in without_lock if _best(found[pk]).state == UNLOCKED]:
-            unread = copies.filter(~Exists(version.exclude(checked_at=None)))
-            _add_locks(found, _newest_in_each_storage(unread.filter(backup__database__in=without_doubt)))
+        locked = copies.filter(Exists(version.filter(locked_until__gt=timezone.now())))
+        _add_locks(found, locked.filter(backup__in=backups.filter(database__in=without_lock)))
+    if without_doubt := [pk for pk in without_lock if _best(found[pk]).state == UNLOCKED]:
+        unread = copies.filter(~Exists(version.exclude(checked_at=None)))
+        _add_locks(found, _of_newest_backups(without_doubt, backups, unread))
     return found
 
 
-def _newest_in_each_storage(copies: QuerySet[BackupCopy]) -> QuerySet[BackupCopy]:
-    place = ("backup__database_id", "storage_id")
-    return copies.order_by(*place, "-backup__completed_at").distinct(*place)
+def _of_newest_backups(
+    ids: list[UUID], backups: QuerySet[BackupJob], copies: QuerySet[BackupCopy]
+) -> QuerySet[BackupCopy]:
+    """Limit `copies` to those of each database's newest backup that has one of them."""
+    own = backups.filter(Exists(copies.filter(backup=OuterRef("pk"))), database=OuterRef("pk"))
+    newest = Subquery(own.order_by("-completed_at").values("pk")[:1])
+    return copies.filter(backup__in=list(Database.objects.filter(pk__in=ids).values_list(newest, flat=True)))
 
 
 def _add_locks(found: Mapping[UUID, list[Lock]], copies: QuerySet[BackupCopy]) -> None:
