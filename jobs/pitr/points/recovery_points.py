@@ -213,8 +213,7 @@ def find_point(server: PitrServer, public_id: str) -> RecoveryPoint:
             return point
     raise NotFound(
         f"{server.name!r} has no recovery point with this ID. It may have expired. "
-        f"`{command('pitr points')}` lists the IDs. "
-        f"If this is the ID of a transaction, revert it with `{command('repair')} --transaction`."
+        f"`{command('pitr points')}` lists the IDs."
     )
 
 
