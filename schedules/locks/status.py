@@ -98,13 +98,20 @@ def _dump_locks(ids: list[UUID]) -> dict[UUID, list[Lock]]:
     version = StoredVersion.objects.filter(storage=OuterRef("storage"), key=OuterRef("storage_key"))
     found: dict[UUID, list[Lock]] = {pk: [] for pk in ids}
     _add_locks(found, _of_newest_backups(ids, backups, copies))
-    if without_lock := [pk for pk, locks in found.items() if locks and not _best(locks).until]:
+    without_lock = _databases_in_state(found, UNLOCKED, UNKNOWN)
+    if without_lock:
         locked = copies.filter(Exists(version.filter(locked_until__gt=timezone.now())))
         _add_locks(found, locked.filter(backup__in=backups.filter(database__in=without_lock)))
-    if without_doubt := [pk for pk in without_lock if _best(found[pk]).state == UNLOCKED]:
+    without_doubt = _databases_in_state(found, UNLOCKED)
+    if without_doubt:
         unread = copies.filter(~Exists(version.exclude(checked_at=None)))
         _add_locks(found, _of_newest_backups(without_doubt, backups, unread))
     return found
+
+
+def _databases_in_state(found: Mapping[UUID, list[Lock]], *states: str) -> list[UUID]:
+    """Return the databases that have a copy, and whose best lock has one of these states."""
+    return [pk for pk, locks in found.items() if locks and _best(locks).state in states]
 
 
 def _of_newest_backups(
