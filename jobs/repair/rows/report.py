@@ -148,7 +148,7 @@ class RepairReport:
 
     @property
     def locking_text(self) -> str:
-        """What applying these changes means for the application's writers."""
+        """A sentence that says whether the repair is expected to block writers."""
         if any(one.updated or one.deleted or one.added_columns or one.conflicts for one in self.tables):
             return "The repair is expected to block writes to these tables and to those that they refer to."
         return "The repair normally blocks no writer, unless a table has an INSERT trigger or no key."
