@@ -22,7 +22,7 @@ import bench.installation  # noqa: F401  # Sets up Django for the imports below.
 
 from django.contrib.auth.models import User
 from django.core.management import call_command
-from django.db import connection, transaction
+from django.db import connection
 from django.db.models.functions import Now
 from django.test import Client
 from django.urls import reverse
@@ -40,7 +40,7 @@ MAX_RATIO = 1.5
 SIZE = crowd.Size(databases=500, history=10_000, days=20, acts=20)  # About what retention keeps.
 PRUNED, KEEP_LAST = 50, 17
 LOADS = 5  # Per page and round.
-COPY = "with_expired_runs"
+COPY, PRUNED_COPY = "with_expired_runs", "pruned"
 
 
 @dataclass(frozen=True)
@@ -70,9 +70,21 @@ def _page(user: User, address: str) -> float:
     return median(times[1:])
 
 
-@transaction.atomic
+def _copy_database(name: str) -> None:
+    """Copy the database that is in use, and switch to the copy."""
+    original = connection.ops.quote_name(connection.settings_dict["NAME"])
+    with connection.cursor() as cursor:
+        cursor.execute(f"CREATE DATABASE {name} TEMPLATE {original} STRATEGY FILE_COPY")
+    _use(name)
+
+
 def _retention() -> float:
-    """Time a pass in which some schedules lose their oldest backups, and roll it back."""
+    """Time a pass in which some schedules lose their oldest backups.
+
+    It runs in a copy of the database. A transaction that is rolled back would hide commits and connections.
+    """
+    original = connection.settings_dict["NAME"]
+    _copy_database(PRUNED_COPY)
     Schedule.objects.update(pruned_at=Now() + timedelta(days=1))
     due = Schedule.objects.order_by("name").values("pk")[:PRUNED]
     Schedule.objects.filter(pk__in=due).update(pruned_at=None, keep_last=KEEP_LAST, keep_failed=0)
@@ -80,7 +92,9 @@ def _retention() -> float:
     deleted = prune_due()
     seconds = time.perf_counter() - started
     assert deleted >= PRUNED, deleted
-    transaction.set_rollback(True)
+    _use(original)
+    with connection.cursor() as cursor:
+        cursor.execute(f"DROP DATABASE {PRUNED_COPY}")
     return seconds
 
 
@@ -115,9 +129,7 @@ def main() -> None:
     BackupCopy.objects.exclude(storage=default_storage()).delete()  # The other storage does not exist.
     crowd.vacuum_analyze()
     original, before = connection.settings_dict["NAME"], _sizes()
-    with connection.cursor() as cursor:
-        cursor.execute(f"CREATE DATABASE {COPY} TEMPLATE {connection.ops.quote_name(original)}")
-    _use(COPY)
+    _copy_database(COPY)
     crowd.add_expired_runs(given.expired // SIZE.databases)
     crowd.vacuum_analyze()
     expired = expired_runs.records().count()
