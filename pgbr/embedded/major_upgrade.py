@@ -118,7 +118,7 @@ def _upgrade(
 def _require_disk_space(config: Config) -> None:
     size = 0
     for directory, _, names in os.walk(config.data):
-        if "pg_wal" in directory:
+        if Path(directory).is_relative_to(config.data / "pg_wal"):
             continue
         for name in names:
             with suppress(FileNotFoundError):  # The server may still be running.

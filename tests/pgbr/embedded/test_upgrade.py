@@ -14,7 +14,7 @@ import pytest
 
 from pgbr.embedded import major_upgrade as embedded_upgrade
 from pgbr.embedded import server as embedded
-from pgbr.embedded.home import Connection
+from pgbr.embedded.home import Config, Connection
 from pgbr.embedded.major_upgrade import UpgradeResult, upgrade
 from pgbr.postgres.client.programs import binaries
 from pgbr.postgres.servers.cluster import Cluster
@@ -155,6 +155,17 @@ def test_embedded_upgrade_without_enough_disk_space_changes_nothing(
     with pytest.raises(ClusterError, match=r"needs \d+ MB .* has 9 MB free. Nothing was changed"):
         upgrade(old_home, programs, nothing)
     assert_intact(old_home, OLD)
+
+
+@pytest.mark.parametrize("name", ["home", "pg_wal_disk", "pg_wal"])
+def test_the_space_for_an_upgrade_counts_the_data_but_not_the_wal(tmp_path, monkeypatch, name):
+    config = Config(tmp_path / name)
+    for directory in ("base", "pg_wal", "pg_wal/summaries"):
+        (config.data / directory).mkdir(parents=True)
+        (config.data / directory / "file").write_bytes(bytes(2**20))
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=0))
+    with pytest.raises(ClusterError, match=f"needs {2 + (embedded_upgrade.MARGIN_BYTES >> 20)} MB"):
+        embedded_upgrade._require_disk_space(config)
 
 
 def test_embedded_upgrade_is_abandoned_if_row_counts_differ(
