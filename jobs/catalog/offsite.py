@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import socket
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 from uuid import UUID
 
-from django.db.models import QuerySet
-
 from jobs.access.secrets import decrypt
 from jobs.catalog.usable_copies import uncounted_storages
 from jobs.databases import metadata_database
 from jobs.databases.conninfo import without_marker
-from jobs.models import BackupCopy, BackupJob, Database, Storage
+from jobs.models import BackupCopy, Database, Storage
 from jobs.models.storage import CopyState
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
@@ -38,27 +37,25 @@ class BackupStorages:
     pending: list[Storage]
 
 
-def backups_without_offsite_copy(
-    backups: QuerySet[BackupJob], subject: str = "this backup"
-) -> dict[UUID, str]:
+def backups_without_offsite_copy(backup_ids: Sequence[UUID], subject: str = "this backup") -> dict[UUID, str]:
     """Return a warning message, by backup id, for each backup that has no off-site copy.
 
     `subject` is what the message calls the backup.
     """
     return {
         pk: f"No off-site copy: {subject} is stored {place} {advice}"
-        for pk, (place, advice) in offsite_gaps(backups).items()
+        for pk, (place, advice) in offsite_gaps(backup_ids).items()
     }
 
 
-def offsite_gaps(backups: QuerySet[BackupJob]) -> dict[UUID, tuple[str, str]]:
+def offsite_gaps(backup_ids: Sequence[UUID]) -> dict[UUID, tuple[str, str]]:
     """Return where each backup without an off-site copy is stored ("only on ..."), and what to do about it.
 
     A copy is not off-site if it is in a local directory, or in an object store on the host of pgbr or of the
     backed-up database. A mounted directory counts as local, because nothing shows which host serves it. This
     takes three queries, regardless of the number of backups.
     """
-    by_backup = _storages_by_backup(backups)
+    by_backup = _storages_by_backup(backup_ids)
     remote = (entry for entry in by_backup.values() if _needs_database_host(entry.good + entry.pending))
     database_ids = {entry.database_id for entry in remote if entry.database_id is not None}
     databases = Database.objects.filter(id__in=database_ids).values_list("id", "sealed_url", "ssh")
@@ -72,9 +69,9 @@ def offsite_gaps(backups: QuerySet[BackupJob]) -> dict[UUID, tuple[str, str]]:
     return notices
 
 
-def _storages_by_backup(backups: QuerySet[BackupJob]) -> dict[UUID, BackupStorages]:
+def _storages_by_backup(backup_ids: Sequence[UUID]) -> dict[UUID, BackupStorages]:
     states = (CopyState.GOOD, CopyState.WRITING, CopyState.FAILED)
-    copies = BackupCopy.objects.filter(backup__in=backups.values("id"), state__in=states, cleared_at=None)
+    copies = BackupCopy.objects.filter(backup__in=backup_ids, state__in=states, cleared_at=None)
     copies = copies.exclude(storage__in=uncounted_storages())
     columns = ("backup_id", "backup__database_id", "backup__schedule_id", "storage_id", "state")
     rows = list(copies.order_by("created_at").values_list(*columns))

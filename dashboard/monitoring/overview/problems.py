@@ -28,7 +28,7 @@ from jobs.health.problems import (
     admin_path,
     find_problems,
 )
-from jobs.models import BackupJob, Database, NotificationTarget
+from jobs.models import Database, NotificationTarget
 from jobs.notifications.channel_settings import with_last_error
 from jobs.requests.guide.replacement import Move, moves_into
 from jobs.services import visible_to
@@ -234,8 +234,7 @@ def _json_strings(value: Any) -> list[str]:
 def offsite_problems(rows: Iterable[DatabaseRow]) -> Iterator[Problem]:
     """Yield a problem for each database whose newest good backup has no off-site copy."""
     newest = {row.good.id: row for row in rows if row.good is not None and not row.is_target}
-    backups = BackupJob.objects.filter(pk__in=list(newest))
-    found = offsite_gaps(backups) if newest else {}
+    found = offsite_gaps(list(newest))
     for pk, row in newest.items():
         if pk in found:
             url = admin_path("jobs/backupjob", pk)

@@ -44,7 +44,7 @@ def backup_context(backup: BackupJob) -> dict[str, Any]:
     words, command = describe_backup_options(backup)
     shown = describe_copies(backup)
     manifest = backup.manifest if isinstance(backup.manifest, dict) else {}
-    warnings = backups_without_offsite_copy(BackupJob.objects.filter(pk=backup.pk))
+    warnings = backups_without_offsite_copy([backup.pk])
     drills = RestoreJob.objects.filter(backup=backup, mode=DRILL).exclude(proof=None).defer("log")
     return {
         "backup": backup,

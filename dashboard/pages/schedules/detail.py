@@ -129,8 +129,8 @@ def _offsite_notice(health: ScheduleHealth | None) -> str:
     """Return a notice if the newest good backup has no off-site copy, otherwise ""."""
     if health is None or health.last_success_id is None:
         return ""
-    newest = BackupJob.objects.filter(pk=health.last_success_id)
-    return "".join(backups_without_offsite_copy(newest, "this schedule's last successful backup").values())
+    found = backups_without_offsite_copy([health.last_success_id], "this schedule's last successful backup")
+    return "".join(found.values())
 
 
 def _describe_flags(schedule: Schedule) -> str:

@@ -44,7 +44,7 @@ def kept(user: User) -> Kept:
 
 
 def notice(backup: BackupJob) -> str | None:
-    return backups_without_offsite_copy(BackupJob.objects.filter(id=backup.id)).get(backup.id)
+    return backups_without_offsite_copy([backup.id]).get(backup.id)
 
 
 @pytest.mark.parametrize(
@@ -104,4 +104,4 @@ def test_off_site_check_takes_two_queries_for_any_number_of_backups(
 ) -> None:
     rows = [kept(FOLDER) for _ in range(5)]
     with django_assert_num_queries(2):
-        assert set(backups_without_offsite_copy(BackupJob.objects.all())) == {row.id for row in rows}
+        assert set(backups_without_offsite_copy([row.id for row in rows])) == {row.id for row in rows}
