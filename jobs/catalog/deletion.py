@@ -35,7 +35,6 @@ from jobs.catalog.expired_runs import expire
 from jobs.catalog.offsite import is_offsite
 from jobs.catalog.storages import store_for, unreachable_storage_ids
 from jobs.errors import Forbidden, ServiceError
-from jobs.metadata.connections import close_unless_in_transaction, release_connection
 from jobs.metadata.lease import Lease, take_until_round_ends
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage, Upload
 from jobs.models.base import Queue
@@ -310,15 +309,15 @@ def _delete_copy(copy: BackupCopy) -> bool:
 
     Return False if it is under an object lock or the lease was lost. On `StoreError` or `CannotDecrypt`,
     schedule the next attempt and re-raise.
+
+    The database connection stays open meanwhile, because a new one costs more than most deletions.
     """
-    close_unless_in_transaction()
     try:
         store = store_for(copy.storage, retry_seconds=RETRY_SECONDS)
         until = store.including_hidden().locked_until(copy.storage_key)
         if until is None:
-            with release_connection():
-                if not _fence(copy).exists():
-                    return False
+            if not _fence(copy).exists():
+                return False
             _delete_objects(store, copy)
     except (StoreError, CannotDecrypt) as error:
         log.warning("could not delete %s: %s", copy.storage_key, error, extra={"job": copy.backup_id})
