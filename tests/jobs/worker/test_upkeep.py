@@ -11,7 +11,7 @@ import pytest
 from django.db import connection
 from pytest_django.fixtures import Settings
 
-from jobs.metadata.connections import close_spare_connection, shared_connection
+from jobs.metadata.connections import close_shared_connection, close_spare_connection, shared_connection
 from jobs.queue.reap import ReapPause
 from jobs.worker import upkeep
 from jobs.worker.registry import ProcessIdentity
@@ -20,15 +20,20 @@ from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
-OTHERS = (
-    "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
-)
+CLIENTS = """SELECT pid FROM pg_stat_activity
+WHERE datname = current_database() AND backend_type = 'client backend'"""
 
 
-def count_other_connections() -> int:
+@pytest.fixture(autouse=True)
+def _no_connections_of_earlier_tests(transactional_db) -> None:
+    close_shared_connection()
+    close_spare_connection()
+
+
+def client_pids() -> set[int]:
     with connection.cursor() as cursor:
-        cursor.execute(OTHERS)
-        return int(cursor.fetchone()[0])
+        cursor.execute(CLIENTS)
+        return {pid for (pid,) in cursor.fetchall()}
 
 
 @contextmanager
@@ -36,11 +41,13 @@ def running(loops: list[TaskLoop]) -> Iterator[None]:
     threads = [threading.Thread(target=loop.run) for loop in loops]
     for thread in threads:
         thread.start()
-    yield
-    for loop in loops:
-        loop.stop()
-    for thread in threads:
-        thread.join(60)
+    try:
+        yield
+    finally:
+        for loop in loops:
+            loop.stop()
+        for thread in threads:
+            thread.join(60)
     assert not any(thread.is_alive() for thread in threads)
 
 
@@ -62,18 +69,18 @@ def test_slow_maintenance_tasks_share_limited_connections_without_blocking_quick
     paces = [f"pace {number}" for number in range(upkeep.CONNECTION_SLOTS + 2)]
     settings.UPKEEP_DUTIES = [(f"{__name__}.work", pace, 1.5) for pace in paces]
     settings.UPKEEP_DUTIES += [(f"{__name__}.look", pace, 0.01) for pace in upkeep.PERSISTENT_GROUPS]
-    before = count_other_connections()
+    before = client_pids()
     with running(UpkeepProcess(ProcessIdentity("upkeep", "upkeep", 0, ())).loops):
         until(lambda: len(slow_task_threads) == upkeep.CONNECTION_SLOTS, "all seats are taken")
         seen = len(looked)
         until(lambda: len(looked) > seen + 20, "the quick ones go on")
         assert len(slow_task_threads) == upkeep.CONNECTION_SLOTS
-        assert count_other_connections() - before == upkeep.CONNECTION_SLOTS + len(upkeep.PERSISTENT_GROUPS)
+        assert len(client_pids() - before) == upkeep.CONNECTION_SLOTS + len(upkeep.PERSISTENT_GROUPS)
         go.set()
         until(lambda: len(set(slow_task_threads)) == len(paces), "the others have their turn")
 
         def has_one_spare() -> bool:
-            return count_other_connections() - before == len(upkeep.PERSISTENT_GROUPS) + 1
+            return len(client_pids() - before) == len(upkeep.PERSISTENT_GROUPS) + 1
 
         until(has_one_spare, "the slow groups keep one connection between their turns")
 
@@ -92,21 +99,21 @@ def test_maintenance_loop_waiting_for_a_connection_slot_stops_without_running_ta
 
 
 def test_shared_connection_opened_by_a_maintenance_task_is_closed_after_the_task() -> None:
-    before, seen = count_other_connections(), []
+    before, seen = client_pids(), []
 
     def borrow() -> None:
         with shared_connection(), connection.cursor() as cursor:
             cursor.execute("SELECT 1")
-        seen.append(count_other_connections())
+        seen.append(len(client_pids() - before))
 
     thread = threading.Thread(
         target=TaskLoop([UpkeepTask("borrows", borrow, 3600.0)], threading.Semaphore(1)).run_once
     )
     thread.start()
     thread.join(60)
-    assert seen == [before + 2], "the shared connection and the test's own"
+    assert seen == [2], "the shared connection and the test's own"
     close_spare_connection()
-    until(lambda: count_other_connections() == before, "it is closed")
+    until(lambda: client_pids() <= before, "it is closed")
 
 
 def test_stale_job_reaping_pauses_after_a_clock_gap_but_not_after_a_long_task(
