@@ -70,7 +70,9 @@ def _growth(result: Result, what: str) -> list[str]:
 
 
 def _rounds(result: Result) -> str:
-    return f"Each method ran {result['facts']['rounds']} times on PostgreSQL {result['facts']['server']}."
+    facts = result["facts"]
+    times = "once" if facts["rounds"] == 1 else f"{facts['rounds']} times"
+    return f"Each method ran {times} on PostgreSQL {facts['server']}."
 
 
 def speed(result: Result) -> list[str]:
@@ -275,7 +277,7 @@ def period(result: Result) -> list[str]:
         f"After a backup, {facts['changed_rows']:,} rows of a table were updated or deleted. pgbr reverted "
         "the period until a second backup, and until now. A proxy counted the bytes that the live server "
         "received, and a writer timed its longest wait. Memory is the peak of a new worker with all its "
-        f"child processes. Each repair ran {facts['rounds']} times on PostgreSQL {facts['server']}.",
+        f"child processes. {_rounds(result)}",
         markdown(heads, rows),
     ]
 
