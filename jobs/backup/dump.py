@@ -184,7 +184,7 @@ class Dump:
     def _spawn(self, directory: Path | None) -> Iterator[ToolProcess]:
         child = spawn(
             self._argv(directory),
-            self.environment,
+            self.environment | self.source.standby_guard(self.flags),
             cwd=self.folder,
             stdout=directory is None,
             on_line=self._on_log_line,

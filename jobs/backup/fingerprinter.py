@@ -3,6 +3,9 @@
 A fingerprint holds row counts and checksums. It is read on the connection that inspected the source, which
 exports its snapshot to pg_dump, so both see the same data. A fingerprinting error never fails the backup,
 which gets a warning and no fingerprint instead.
+
+On a standby that a shared snapshot can corrupt, nothing is exported. The fingerprint is then from just before
+pg_dump's snapshot, which is enough for anomaly alerts.
 """
 
 from __future__ import annotations
@@ -34,6 +37,7 @@ from pgbr.postgres.client.mask import mask_secrets
 from pgbr.postgres.client.server_errors import SEVERITY
 from pgbr.postgres.dump.children import find_children
 from pgbr.postgres.dump.flags import DumpFlags
+from pgbr.postgres.dump.standby import can_share_snapshot
 from pgbr.postgres.dump.table_files import TableState, read_table_files, rewritten_tables
 from pgbr.postgres.fingerprint import Fingerprint
 from pgbr.postgres.fingerprint.model import UNREAD
@@ -73,7 +77,7 @@ def fingerprint_level(source: SourceDatabase, *, sealed: bool, flags: DumpFlags 
 
 @dataclass
 class Fingerprinter:
-    """A background reader that fingerprints the database in the same snapshot as pg_dump.
+    """A background reader that fingerprints the database in the same snapshot as pg_dump, if that is safe.
 
     `snapshot` is the id of the exported snapshot, or "" if there is none.
     """
@@ -94,6 +98,7 @@ class Fingerprinter:
         self._locked = threading.Event()  # pg_dump holds its locks, or has ended
         self._dumped = threading.Event()
         self._closed = False
+        self._is_reading = False
         self._started = time.monotonic()
         self._deadline = math.inf
         self._thread = threading.Thread(target=self._work, name="pgbr-fingerprint", daemon=True)
@@ -112,7 +117,7 @@ class Fingerprinter:
             self.close()
 
     def begin(self) -> None:
-        """Start the fingerprinting thread, and wait until it has exported a snapshot for pg_dump."""
+        """Start the fingerprinting thread, and wait until it has taken its snapshot."""
         if self.level == "off":
             self.connection.release()
             return
@@ -121,6 +126,7 @@ class Fingerprinter:
             self.snapshot = self.control.run_interruptibly(
                 lambda: self._exported.result(SNAPSHOT_TIMEOUT_SECONDS)
             )
+            self._is_reading = True
         except Stopped:
             raise
         except Exception as error:  # noqa: BLE001  # no error may fail the backup
@@ -139,7 +145,7 @@ class Fingerprinter:
             except ToolFailed as error:
                 if sink.meter.bytes or not CONFLICT_ERRORS.search(error.log):
                     raise
-                if self.snapshot:
+                if self._is_reading:
                     self._abandon(error)
                 dump.snapshot_id = ""
                 dump.guard.may_connect = self.flags.jobs == 1
@@ -150,7 +156,7 @@ class Fingerprinter:
 
     def fingerprint(self) -> Fingerprint | None:
         """Return the dump's fingerprint, or None if it could not be read. Wait briefly if unfinished."""
-        if not self.snapshot:
+        if not self._is_reading:
             return None
         now = time.monotonic()
         self._deadline = now + max((now - self._started) * OVERTIME_RATIO, MIN_OVERTIME_SECONDS)
@@ -199,7 +205,7 @@ class Fingerprinter:
 
     def _abandon(self, error: Exception) -> None:
         self.close()
-        self.snapshot = ""
+        self.snapshot, self._is_reading = "", False
         reason = mask_secrets(_describe_error(error), self.source.conninfo.secrets)
         expected = isinstance(error, PgToolsError | psycopg.Error | OSError)
         name = self.connection.application_name
@@ -235,7 +241,9 @@ class Fingerprinter:
                 yield session
 
     def _read_fingerprint(self, session: Session) -> Fingerprint:
-        (snapshot,) = session.execute("SELECT pg_catalog.pg_export_snapshot()").fetchone() or ("",)
+        snapshot = ""
+        if can_share_snapshot(session):
+            (snapshot,) = session.execute("SELECT pg_catalog.pg_export_snapshot()").fetchone() or ("",)
         sequences = fingerprint.list_sequences(session, self.flags)
         before = fingerprint.read_sequences(session, sequences)
         self._exported.set_result(str(snapshot))
@@ -255,7 +263,7 @@ class Fingerprinter:
             after = fingerprint.read_sequences(session, sequences)
         except (QueryFailed, psycopg.Error):
             after = {}
-        return found.with_sequence_ranges(before, after)
+        return replace(found.with_sequence_ranges(before, after), own_snapshot=not snapshot)
 
     def _is_past_deadline(self) -> bool:
         return time.monotonic() > self._deadline

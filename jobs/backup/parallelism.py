@@ -49,6 +49,8 @@ def useful_jobs(sizes: Collection[int]) -> int:
 def would_benefit(manifest: object) -> bool:
     """Return whether the backup with this manifest is large, not parallel, and would be faster if it were."""
     match manifest:
+        case {"fingerprint": {"own_snapshot": True}}:  # This standby is always dumped serially.
+            return False
         case {"flags": dict(flags), "database": {"table_bytes": dict(tables)}} if "format" not in flags:
             sizes = [size for size in tables.values() if isinstance(size, int)]
             return sum(sizes) >= MIN_SUGGESTED_BYTES and useful_jobs(sizes) > 1
@@ -58,7 +60,9 @@ def would_benefit(manifest: object) -> bool:
 def with_chosen_jobs(
     flags: DumpFlags, source: SourceDatabase, connection: SourceConnection, control: JobControl
 ) -> DumpFlags:
-    """Return the dump options with `--jobs auto` replaced by a number. Raise `Stopped` on a stop request."""
+    """Return the dump options with the number of jobs that will run. Raise `Stopped` on a stop request."""
+    if not source.can_share_snapshot:
+        return replace(flags, jobs=1)
     if flags.jobs != AUTO_JOBS:
         return flags
     jobs = min(useful_jobs(source.weights.values()), worker_cores())

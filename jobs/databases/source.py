@@ -32,7 +32,7 @@ from pgbr.postgres.dump.standby import Standby, inspect_standby
 from pgbr.postgres.dump.table_files import TableFiles, read_table_files
 from pgbr.postgres.introspect import server
 from pgbr.postgres.introspect.server import ServerFacts
-from pgbr.postgres.known_bugs import standby_warnings
+from pgbr.postgres.known_bugs import has_standby_snapshot_bug, standby_warnings
 
 SESSION_TIMEOUT_SECONDS = 900.0  # total for all queries before a dump
 
@@ -41,6 +41,7 @@ SESSION_TIMEOUT_SECONDS = 900.0  # total for all queries before a dump
 class SourceDatabase:
     """The inspected source database of a dump.
 
+    `conninfo` leads only to the inspected host, even if the URL has several.
     `weights` maps each table whose rows will be dumped to its size in bytes. It is empty if `counted` is
     false, which means that the sizes could not be read. `warnings` are saved in the job's history. `files` is
     the state that `RewriteGuard` compares with. `children` belongs in the flags of the dump. `cautions` are
@@ -63,6 +64,25 @@ class SourceDatabase:
     def bytes(self) -> int:
         """The size on the server of the rows to be dumped, or of the whole database if unknown."""
         return sum(self.weights.values()) if self.counted else self.facts.size_bytes or 0
+
+    @property
+    def can_share_snapshot(self) -> bool:
+        """False for a standby that a shared snapshot can corrupt. Every parallel dump shares one."""
+        return not (self.facts.in_recovery and self._has_snapshot_bug)
+
+    @property
+    def _has_snapshot_bug(self) -> bool:
+        return has_standby_snapshot_bug(divmod(self.facts.version_num, 10_000))
+
+    def standby_guard(self, flags: DumpFlags) -> dict[str, str]:
+        """Return variables that keep a parallel pg_dump away from a standby that it could corrupt.
+
+        pg_dump exports a snapshot by itself, and a load balancer or a failover can lead it to a standby at
+        the address of the inspected primary.
+        """
+        if flags.jobs == 1 or not self._has_snapshot_bug:
+            return {}
+        return {"PGTARGETSESSIONATTRS": "primary" if self.toolset.major >= 14 else "read-write"}
 
     def environment(self, folder: Path, application_name: str) -> dict[str, str]:
         """Return pg_dump's environment.
@@ -222,7 +242,10 @@ def inspect_source(
             control.kill_on_stop(partial(disconnect_session, connection)),
         ):
             terminate_sessions(connection, application_name, control.confirm_claim, spare=spare)
-            return _describe(connection, conninfo, flags, run_query)
+            reached = conninfo.pinned_to(connection.info, folder)
+            if keep_in is not None:
+                keep_in.conninfo = reached
+            return replace(_describe(connection, conninfo, flags, run_query), conninfo=reached)
 
     return control.run_interruptibly(inspect)
 

@@ -125,6 +125,8 @@ def evaluate_drill(
     untested += _describe_refused(excused, unlisted, is_outside)
     untested += _shorten(explained, "difference", "followed")
     untested += compared.skipped if compared else [NOT_COMPARED]
+    if compared and compared.own_snapshot and compared.differences:
+        untested.append(_describe_inexact(compared.differences))
     if data:
         untested += _describe_unread(data.unread)
     if untested:
@@ -136,11 +138,19 @@ def _merge_differences(
     compared: FingerprintComparison | None, data: DataComparison | None
 ) -> list[Difference]:
     """Return the differences from the fingerprint, then those from the backup file in other objects."""
-    differences = list(compared.differences) if compared else []
+    differences = list(compared.differences) if compared and not compared.own_snapshot else []
     if data:
         reported = {(one.kind, one.name) for one in differences}
         differences += [one for one in data.differences if (one.kind, one.name) not in reported]
     return differences
+
+
+def _describe_inexact(differences: Sequence[Difference]) -> str:
+    listed = "; ".join(first_of([str(one) for one in differences], MAX_REASONS_SHOWN))
+    return (
+        "The standby's rows were counted just before the dump's snapshot, so writes in between can explain "
+        f"these differences: {listed}"
+    )
 
 
 def _describe_missing_extensions(names: Collection[str], advice: Mapping[str, str]) -> list[str]:
@@ -231,6 +241,7 @@ class FingerprintComparison:
 
     `skipped` holds sentences about what could not be compared. `rows` has the row counts of the tables that
     match, `level` says how they were compared, and `kinds` are the kinds of objects that were compared.
+    With `own_snapshot`, the source may have changed between the fingerprint and the dump.
     """
 
     differences: list[Difference]
@@ -238,6 +249,7 @@ class FingerprintComparison:
     rows: Mapping[str, int] = field(default_factory=dict)
     level: str = "counts"
     kinds: frozenset[str] = frozenset()
+    own_snapshot: bool = False
 
     def describe(self) -> str:
         """Return a phrase that lists what was compared, or "" if nothing was."""
@@ -298,4 +310,4 @@ def _compare(expected: Fingerprint, found: Fingerprint, *, with_access: bool) ->
     matching = found.rows.keys() - {one.name for one in differences if one.kind == "table"}
     rows = {table: count for table, count in expected.rows.items() if table in matching}
     level = expected.level if expected.encoding == found.encoding else "counts"
-    return FingerprintComparison(differences, skipped, rows, level, frozenset(kinds))
+    return FingerprintComparison(differences, skipped, rows, level, frozenset(kinds), expected.own_snapshot)

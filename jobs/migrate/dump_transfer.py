@@ -80,7 +80,7 @@ class DumpPipe:
 
     @property
     def _jobs(self) -> int:
-        return max(self.flags.jobs, DEFAULT_JOBS) if self.staged else 1
+        return max(self.flags.jobs, DEFAULT_JOBS) if self.staged and self.source.can_share_snapshot else 1
 
     def try_money_as_c(self) -> None:
         """Set `money_as_c` if the source has another format and accepts the option.
@@ -250,15 +250,18 @@ class DumpPipe:
         with dump_side_errors():
             argv = flags.argv(tools, directory)
         argv = [*argv, *DUMP_EXCLUSIONS, *([f"--snapshot={snapshot}"] if snapshot else [])]
-        with self.run_tool(argv, stdout=directory is None) as child:
+        guard = self.source.standby_guard(flags)
+        with self.run_tool(argv, stdout=directory is None, variables=guard) as child:
             yield child
 
     @contextmanager
-    def run_tool(self, argv: list[str], *, stdout: bool = True) -> Iterator[ToolProcess]:
-        """Run a client tool against the source during the block."""
+    def run_tool(
+        self, argv: list[str], *, stdout: bool = True, variables: dict[str, str] | None = None
+    ) -> Iterator[ToolProcess]:
+        """Run a client tool against the source during the block, with additional environment `variables`."""
         child = spawn(
             argv,
-            self._environment(),
+            self._environment() | (variables or {}),
             cwd=self.folder,
             stdout=stdout,
             on_line=self._on_log_line,

@@ -31,6 +31,7 @@ from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.dump.children import find_children
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.selected_objects import FROM, dumped_relations, relations_with_rows
+from pgbr.postgres.dump.standby import can_share_snapshot
 
 LOCK_ATTEMPTS = 3
 # A table was dropped or renamed after it was listed, or the server chose this session to end a deadlock.
@@ -140,6 +141,8 @@ def _export(pipe: DumpPipe, session: Session, jobs: int) -> SharedSnapshot:
     if backend_pid(session) != session.info.backend_pid:
         raise UseSinglePipe("the source is behind a pooler, which may have too few connections")
     pin_settings(session)
+    if not can_share_snapshot(session):
+        raise UseSinglePipe("a shared snapshot can corrupt a standby on this PostgreSQL release")
     free, lock_slots = session.execute(CAPACITY).fetchone() or (0, 0)
     streams = min(jobs, free // 2)  # The other half is left to the application.
     if streams < 2:

@@ -46,6 +46,7 @@ from pgbr.util.text import pluralize
 Result = TypeVar("Result")
 METHOD = "pgbr: method: "  # starts the log of a job that has completed or failed
 PARALLEL = "parallel"
+STAGED = "staged on the worker's disk"
 CHECK_SECONDS = 0.5
 ROWS_SHARE = 1 - SECTION_SHARES["post-data"]
 SPARE_CONNECTIONS = 2  # on the target, for the lock check and the diagnosis of an error
@@ -131,7 +132,7 @@ class Transfer:
         self._share = 0.0
         self._jobs = 1
         if self.pipe.staged:
-            self._announce("staged on the worker's disk")
+            self._announce(STAGED if self.pipe.source.can_share_snapshot else f"{STAGED} by a serial dump")
             return
         try:
             self._jobs = self._choose_jobs()

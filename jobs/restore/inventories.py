@@ -55,7 +55,7 @@ def backup_file_inventory(stored: BackupFile, contents: Contents, stop: StopChec
 
 def _apply_fingerprint(inventory: Inventory, stored: BackupFile) -> None:
     recorded = fingerprint.parse_fingerprint(stored.manifest.get("fingerprint"))
-    counts = recorded.rows if recorded else {}
+    counts = recorded.rows if recorded and not recorded.own_snapshot else {}
     counts |= dict.fromkeys(MissingRows.from_manifest(stored.manifest).unlogged, 0)
     keys = inventory.rows if inventory.complete else inventory.tables
     for key in keys:

@@ -48,14 +48,17 @@ INCREMENTALS = KnownBug(
     fixed_in={17: 12, 18: 7},
     components=(Component.PITR_SOURCE,),
 )
-# pgbr avoids incrementals from affected servers. It only warns of these bugs.
+# An exported snapshot omits a standby's open transactions if one of them has many subtransactions. A session
+# that imports it takes them for aborted, and records that in the hint bits of the rows that it reads.
+STANDBY_SNAPSHOTS = KnownBug(
+    "a parallel dump of a standby can copy the wrong rows and corrupt the standby's own data",
+    fixed_in={14: 25, 15: 20, 16: 16, 17: 12, 18: 7},
+    components=(Component.DUMPED_STANDBY,),
+    workaround="Until then, pgbr dumps it serially. Take your own parallel dumps from the primary.",
+)
+# The bugs that doctor lists. Skipped incrementals are reported as a problem instead.
 WARNING_BUGS = (
-    KnownBug(
-        "a backup or migration from a standby can copy the wrong rows and corrupt the standby's own data",
-        fixed_in={14: 25, 15: 20, 16: 16, 17: 12, 18: 7},
-        components=(Component.DUMPED_STANDBY,),
-        workaround="Until then, back up and migrate from the primary.",
-    ),
+    STANDBY_SNAPSHOTS,
     KnownBug(
         "a dumped view or rule with certain rare expressions can change its meaning or fail to restore",
         fixed_in={14: 25, 15: 20, 16: 16, 17: 12, 18: 7},
@@ -104,13 +107,23 @@ def bugs_to_warn_of(component: Component, version: Version) -> list[KnownBug]:
     return [bug for bug in WARNING_BUGS if component in bug.components and bug.affects(version)]
 
 
-def standby_warnings(version: Version) -> list[str]:
-    """Return the warnings for a job that dumps a standby. Unlike the others, these bugs harm the source."""
+def has_standby_snapshot_bug(version: Version) -> bool:
+    """Return whether sharing a snapshot can corrupt a standby of this version."""
     major, _ = version
+    was_never_fixed = major < min(STANDBY_SNAPSHOTS.fixed_in)
+    return was_never_fixed or STANDBY_SNAPSHOTS.affects(version)
+
+
+def standby_warnings(version: Version) -> list[str]:
+    """Return the warning that a standby of this version is dumped serially, if it is."""
+    if not has_standby_snapshot_bug(version):
+        return []
+    major, _ = version
+    fixed = STANDBY_SNAPSHOTS.fixed_version(max(major, min(STANDBY_SNAPSHOTS.fixed_in)))
     return [
-        f"On PostgreSQL {format_version(version)}, {bug.effect}. Install {bug.fixed_version(major)} or later "
-        f"on the standby. {bug.workaround}"
-        for bug in bugs_to_warn_of(Component.DUMPED_STANDBY, version)
+        f"The source is dumped serially, because a shared snapshot can corrupt a standby on PostgreSQL "
+        f"{format_version(version)}. Install {fixed} or later on the standby for parallel dumps and exact "
+        "row counts."
     ]
 
 

@@ -19,6 +19,7 @@ from jobs.health.doctor import (
     leftovers,
     mail,
     pitr_servers,
+    standby_dumps,
     workers,
 )
 from jobs.health.doctor.finding import failed, finding_of, ok
@@ -57,6 +58,7 @@ def run_checks() -> Iterator[Finding]:
     yield from _run_check("databases", lambda: connectivity.check_servers(tools))
     yield from _run_check("point-in-time recovery", pitr_servers.check_pitr)
     yield from _run_check(bugs.SUBJECT, bugs.check_pitr_sources)
+    yield from _run_check(standby_dumps.SUBJECT, standby_dumps.check_history)
     for path in settings.DOCTOR_CHECKS:
         yield from _run_check(path, import_string(path))
 

@@ -1,4 +1,7 @@
-"""How current a standby is, because a dump of one that has fallen behind succeeds without the latest rows."""
+"""What a dump must know about a standby: how current it is, and whether a snapshot can be shared on it.
+
+A dump of a standby that has fallen behind succeeds without the latest rows.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,7 @@ from typing import Any, NamedTuple
 
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.errors import QueryFailed
+from pgbr.postgres.known_bugs import has_standby_snapshot_bug
 from pgbr.util.text import format_utc, iso_time
 
 MANIFEST_KEY = "standby"
@@ -89,6 +93,13 @@ class _State(NamedTuple):
     @property
     def is_old(self) -> bool:
         return self.replayed_at is None or self.now - self.replayed_at > MAX_LAG_SECONDS
+
+
+def can_share_snapshot(conn: Session) -> bool:
+    """Return whether this session can export a snapshot without the risk of corrupting its server."""
+    if not has_standby_snapshot_bug(divmod(conn.info.server_version, 10_000)):
+        return True
+    return conn.execute("SELECT pg_catalog.pg_is_in_recovery()").fetchone() == (False,)
 
 
 def inspect_standby(conn: Session) -> Standby | None:

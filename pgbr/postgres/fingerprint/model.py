@@ -80,6 +80,8 @@ class Fingerprint:
 
     `bootstrap_role` is the superuser that initdb created, and `public_owner` the owner of the schema public.
     A dump takes both for granted. They are "" if unknown.
+
+    `own_snapshot` is true if it was not read in the dump's snapshot, so a correct dump can differ from it.
     """
 
     level: str
@@ -89,6 +91,7 @@ class Fingerprint:
     unread: tuple[str, ...] = ()
     bootstrap_role: str = ""
     public_owner: str = ""
+    own_snapshot: bool = False
 
     @property
     def rows(self) -> dict[str, int]:
@@ -124,6 +127,7 @@ class Fingerprint:
             "unread": list(self.unread),
             "bootstrap_role": self.bootstrap_role,
             "public_owner": self.public_owner,
+            **({"own_snapshot": True} if self.own_snapshot else {}),
         }
 
 
@@ -146,6 +150,7 @@ def _build_fingerprint(value: Mapping[str, Any]) -> Fingerprint:
         unread=tuple(str(sentence) for sentence in value["unread"]),
         bootstrap_role=str(value.get("bootstrap_role", "")),
         public_owner=str(value.get("public_owner", "")),
+        own_snapshot=value.get("own_snapshot") is True,
     )
     facts = {kind: found.kinds[kind].named.values() for kind in VALUE_FORMATS if kind in found.kinds}
     if found.level not in LEVELS or not all(

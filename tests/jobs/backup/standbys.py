@@ -80,4 +80,4 @@ def replicated(statements: str, major: int = 17) -> Iterator[Pair]:
 
 def other_warnings(row) -> list[str]:
     """Return a job's warnings, except the one that depends on the standby's minor release."""
-    return [warning for warning in row.warnings if "corrupt the standby's own data" not in warning]
+    return [warning for warning in row.warnings if "is dumped serially" not in warning]

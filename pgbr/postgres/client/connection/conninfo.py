@@ -193,6 +193,20 @@ class Conninfo:
                 return _format_address(host, port)
         return _format_address(session.host, str(session.port))
 
+    def pinned_to(self, session: psycopg.ConnectionInfo, folder: Path) -> Conninfo:
+        """Return a copy that connects only to the host, and the address of it, that a session reached."""
+        options = dict(self.options)
+        if self.ssh:
+            index = tunnel_for(folder, self.ssh, self.forwards).ports.index(session.port)
+            host, port = self._addresses()[index]
+            address, _ = self.forwards[index]
+        else:
+            host, port, address = session.host, str(session.port), session.hostaddr
+        options.pop("hostaddr", None)
+        if address and address != host:
+            options["hostaddr"] = address
+        return replace(self, host=host, port=port, options=options)
+
     def with_connect_timeout(self, seconds: int) -> Conninfo:
         """Return a copy that spends at most about `seconds` trying all hosts.
 
