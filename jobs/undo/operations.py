@@ -68,6 +68,10 @@ MAY_BE_UNSCRUBBED = "The data from before the refresh may hold values that were 
 log = logging.getLogger(__name__)
 
 
+class TargetBusy(ServiceError):
+    """A job, an Undo, a Redo or a drop is working on the target."""
+
+
 def list_previous_databases(user: User) -> list[TargetJob]:
     """Return the restores and migrations that still keep what they replaced, newest first.
 
@@ -378,16 +382,18 @@ def _refuse_protected(lock: TargetLock, name: str, inside: Session | None) -> No
 
 @contextmanager
 def lock_job_target(row: TargetJob, control: JobControl) -> Iterator[TargetLock]:
-    """Lock the job's target as a worker does. Raises `ServiceError` if a job is writing to it."""
+    """Lock the job's target as a worker does. Raises `TargetBusy` or another `ServiceError`."""
     conninfo = _target_conninfo(row)
     try:
         with (
             work_directory("undo") as folder,
-            lock_target(conninfo, row.target_name, folder, row.pk, row.created_at, control) as lock,
+            lock_target(
+                conninfo, row.target_name, folder, row.pk, row.created_at, control, job_finished=True
+            ) as lock,
         ):
             yield lock
     except HandBack as busy:
-        raise ServiceError(f"The target is busy, so try again later. {busy}") from busy
+        raise TargetBusy(f"The target is busy, so try again later. {busy}") from busy
     except JobFailed as error:
         raise ServiceError(str(error)) from error
     except psycopg.Error as error:

@@ -20,7 +20,7 @@ from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.undo_state import TargetJob, reconcile_swap
 from jobs.runtime.request_limits import time_limit
 from jobs.undo.kept_rows import reconcile_rows
-from jobs.undo.operations import PER_DATABASE_SECONDS, iterate_fairly, lock_job_target
+from jobs.undo.operations import PER_DATABASE_SECONDS, TargetBusy, iterate_fairly, lock_job_target
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.errors import PgToolsError
 
@@ -72,6 +72,8 @@ def reconcile_interrupted_undos() -> int:
             result = "had been applied" if done else "had not been applied"
             log.info("an interrupted undo, redo or drop on %s %s", row.target_name, result)
             count += 1
+        except TargetBusy as busy:  # Usually the change is still running, and will record its own outcome.
+            log.info("did not check the undo state of %s: %s", row.target_name, busy)
         except (ServiceError, PgToolsError, CannotDecrypt) as error:
             log.warning("could not check the undo state of %s: %s", row.target_name, error)
     return count

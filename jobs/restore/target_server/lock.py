@@ -6,6 +6,9 @@ may use different maintenance databases, so a job also looks for that key in all
 held inside the target, for roles that cannot connect to any other database.
 
 A maintenance database can itself be a target. Jobs hold a shared lock in it, so that no swap evicts them.
+
+Undo, Redo, drops and maintenance tasks act for a finished job, and their sessions have its name. They have no
+claim in the queue, so a third lock, keyed by the job, decides which of them may terminate those sessions.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ from jobs.runtime.errors import masked_reason
 from jobs.runtime.interface import HandBack, JobFailed
 from jobs.runtime.lock_watch import WatchedServer
 from pgbr.postgres.client.connection.conninfo import Conninfo
-from pgbr.postgres.client.connection.session import backend_pid
+from pgbr.postgres.client.connection.session import as_login_role, backend_pid
 from pgbr.postgres.client.errors import ConnectionFailed, QueryFailed
 from pgbr.postgres.introspect.server import system_identifier
 from pgbr.util.backoff import blocked_job_delay, retry_during_handover
@@ -46,11 +49,20 @@ WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1
 AND (l.classid::bigint << 32 | l.objid::bigint) = %s AND l.pid <> pg_catalog.pg_backend_pid()
 AND (%s OR a.datname = pg_catalog.current_database())
 """
+TERMINATE_SILENT_HOLDER = """
+SELECT pg_catalog.pg_terminate_backend(a.pid)
+FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_stat_activity a ON a.pid = l.pid
+WHERE l.locktype = 'advisory' AND l.objsubid = 1 AND (l.classid::bigint << 32 | l.objid::bigint) = %s
+AND a.usename = session_user AND a.state LIKE 'idle%%'
+AND a.state_change < pg_catalog.clock_timestamp() - pg_catalog.make_interval(secs => %s)
+"""
 DATABASE_OID = "SELECT oid::bigint FROM pg_catalog.pg_database WHERE datname = %s"
 PROBE_SECONDS = 5.0
 # A live lock holder sends a query every PROBE_SECONDS, so one that is idle for this long is terminated. If
 # its host has vanished, the server's operating system would take hours to close the connection.
 MAX_IDLE_SECONDS = 120.0
+# The limit for an Undo is lower, because the application may be waiting for the tables that it has locked.
+MAX_UNDO_IDLE_SECONDS = 30.0
 
 
 class TargetLock:
@@ -65,6 +77,7 @@ class TargetLock:
         self.conninfo = conninfo
         self.name = name
         self.since = datetime.now(UTC)  # when the job was enqueued
+        self.job_finished = False
         self.folder = folder
         self.application_name = f"pgbr/{job_id}"
         self.session: Session | None = None
@@ -226,17 +239,26 @@ class TargetLock:
 
 @contextmanager
 def lock_target(
-    conninfo: Conninfo, name: str, folder: Path, job_id: UUID, since: datetime, control: JobControl
+    conninfo: Conninfo,
+    name: str,
+    folder: Path,
+    job_id: UUID,
+    since: datetime,
+    control: JobControl,
+    *,
+    job_finished: bool = False,
 ) -> Iterator[TargetLock]:
     """Lock the database `name` on the server, whether or not that database exists.
 
     Sessions that an earlier attempt of this job, or a finished job, left writing there are terminated.
-    `since` is the time at which the job was enqueued.
+    `since` is the time at which the job was enqueued. With `job_finished`, the caller has no claim on the
+    job, and gives way to any other live process that acts for it.
 
     Raises `HandBack` if another job holds the lock, and `PgToolsError`, `Stopped` or `ClaimLost`.
     """
     lock = TargetLock(conninfo, name, folder, job_id)
     lock.since = since
+    lock.job_finished = job_finished
     with ExitStack() as stack:
         stack.callback(lock.close)
         stack.enter_context(control.kill_on_stop(lock.session_group.stop))
@@ -287,15 +309,25 @@ def _lock_both(lock: TargetLock, control: JobControl) -> None:
             blocked_job_delay(lock.since),
         )
     if lock.session is not None:
-        sessions.terminate_own_sessions(lock.session, lock.application_name, control.confirm_claim)
+        _take_over_job(lock, lock.session, control)
         _lock_or_requeue(lock, lock.session, lock_key(lock.name), anywhere=True)
         if lock.database_oid(lock.name) is None:
             return
     lock.inside = _connect_to_target(lock)
     if lock.inside is not None:
         if lock.session is None:
-            sessions.terminate_own_sessions(lock.inside, lock.application_name, control.confirm_claim)
+            _take_over_job(lock, lock.inside, control)
         _lock_or_requeue(lock, lock.inside, TARGET_LOCK_KEY)
+
+
+def _take_over_job(lock: TargetLock, session: Session, control: JobControl) -> None:
+    """Terminate the job's other sessions. Raise `HandBack` if they are those of a live Undo, Redo or drop."""
+    if lock.job_finished:
+        key = lock_key(f"\0{lock.application_name}")  # No database has such a name.
+        with as_login_role(session):
+            session.execute(TERMINATE_SILENT_HOLDER, [key, MAX_UNDO_IDLE_SECONDS])
+        _lock_or_requeue(lock, session, key, "is being undone, redone or cleaned up in", anywhere=True)
+    sessions.terminate_own_sessions(session, lock.application_name, control.confirm_claim)
 
 
 def _evict_orphans(lock: TargetLock, control: JobControl) -> None:
