@@ -19,6 +19,9 @@ class Commands(ManagementUtility):
     """Django's dispatcher, for an argv whose second item is a result of `split_name`."""
 
     def fetch_command(self, subcommand: str) -> BaseCommand:
+        # Django carries on after an error in the settings, but then knows only its own commands.
+        if self.settings_exception is not None:
+            raise self.settings_exception
         return load_command(subcommand) if entry_of(subcommand) else super().fetch_command(subcommand)
 
 

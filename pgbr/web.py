@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import runpy
 from argparse import ArgumentParser, Namespace
 
 from gunicorn.app.wsgiapp import WSGIApplication
@@ -20,6 +21,13 @@ class Application(WSGIApplication):  # type: ignore[misc]
         self.load_config_from_file(f"python:{gunicorn_config.__name__}")
         # Without any --config, Gunicorn would run a gunicorn.conf.py in the current directory.
         opts.config = opts.config or f"python:{gunicorn_config.__name__}"
+
+    def run(self) -> None:
+        """Check the settings first, because a worker that fails on them prints a traceback."""
+        os.environ.update(self.cfg.env)
+        # They are not imported, because they must be read again once the embedded database has started.
+        runpy.run_module("pgbr.settings")
+        super().run()
 
     def chdir(self) -> None:
         """Change to Gunicorn's configured working directory without adding it to `sys.path`.

@@ -95,6 +95,32 @@ def test_usage_text_shows_the_command_as_it_was_invoked(manage):
     assert "Usage: wrapper COMMAND" in manage(PGBR_COMMAND="wrapper").stdout
 
 
+@pytest.mark.parametrize(
+    ("program", "words", "setting"),
+    [
+        ("manage.py", "doctor", "WORKER_CONCURRENCY"),
+        ("-mpgbr", "run", "TRASH_DAYS"),
+        ("-mpgbr", "runworker", "LOG_LEVEL"),
+        ("-mpgbr", "status", "BASE_URL"),
+        ("-mpgbr", "job list --help", "EMAIL_URL"),
+        ("manage.py", "list_jobs", "DATABASE_URL"),
+        ("manage.py", "adopt_storage", "DEBUG"),
+        ("manage.py", "shell -c pass", "STALE_SECONDS"),
+        ("-mpgbr", "web", "WORKER_CONCURRENCY"),
+        ("-mpgbr", "web", "LOG_LEVEL"),
+    ],
+)
+def test_an_invalid_setting_is_one_line_that_names_it(tmp_path, program, words, setting):
+    environment = {"PGBR_HOME": str(tmp_path), "DATABASE_URL": help_text.UNUSED_DATABASE_URL, setting: "x"}
+    environment["GUNICORN_CMD_ARGS"] = "--bind=127.0.0.1:0"
+    argv = [sys.executable, program, *words.split()]
+
+    done = subprocess.run(argv, cwd=CHECKOUT, env=environment, capture_output=True, text=True, check=False)
+
+    assert re.fullmatch(f"{setting}.*\n", done.stderr), done.stderr
+    assert done.returncode == 2
+
+
 def test_a_missing_settings_file_is_an_error(manage):
     done = manage("list_jobs", PGBR_ENV_FILE="/nowhere/pgbr.env")
 
