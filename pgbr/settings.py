@@ -298,6 +298,7 @@ UPKEEP_DUTIES = [
 NOTIFIED_TROUBLES = ["jobs.health.problems.current_alerts"]
 # Dotted paths of the functions that detect problems, likely root causes first. See `jobs.health.problems`.
 PROBLEM_DETECTORS = [
+    "jobs.health.blocking_jobs.blocking_problems",
     "jobs.health.detectors.worker_problems",
     "schedules.problems.destination_problems",
     "jobs.health.detectors.storage_problems",
@@ -315,6 +316,8 @@ PROBLEM_DETECTORS = [
 SCHEDULE_CHOICES = "schedules.auto_discovery.template_choices"
 # The dotted path of the function that decides what follows a scheduled backup's transient failure.
 AFTER_TRANSIENT_FAILURE = "schedules.reruns.after_transient_failure"
+# The dotted path of the function that decides whether a job may fail to let waiting sessions continue.
+MAY_GIVE_WAY = "schedules.reruns.may_give_way"
 # The dotted path of the function with which `migrate` applies PGBR_CONFIG.
 APPLY_CONFIG = "dashboard.config.startup.apply_at_startup"
 # Dotted paths of additional `doctor` checks from outside the jobs app. Each returns findings.

@@ -72,6 +72,7 @@ def as_dict(schedule: Schedule, health: ScheduleHealth) -> dict[str, Any]:
         "skip_missed": schedule.skip_missed,
         "overlap": schedule.overlap,
         "rerun_failed": schedule.rerun_failed,
+        "give_way": schedule.give_way,
         "seal_to": schedule.seal_to.splitlines(),
         "keep": _retention_rules(schedule),
         "keep_failed": schedule.keep_failed,

@@ -57,6 +57,9 @@ class Schedule(Owned, Keeping, Configurable):
         blank=True,
         help_text="How often to re-run a backup after a transient failure.",
     )
+    give_way = models.BooleanField(
+        default=False, db_default=False, help_text="Fail and re-run a backup that blocks other sessions."
+    )
     broken = models.TextField(null=True, editable=False, help_text="Why the schedule cannot run.")
 
     keep_failed = models.PositiveIntegerField(

@@ -20,6 +20,7 @@ CRON = "30 3 * * *"
 # Without `keep_days`, a manual run would expire the same day's earlier backup.
 POLICY = Policy(keep_days=1, keep_daily=7, keep_weekly=4, keep_monthly=6)
 DRILL_DAYS = 7
+RERUNS = 3
 
 
 @transaction.atomic
@@ -45,5 +46,7 @@ def ensure_schedule(database: Database, zone: str, *, by: User) -> tuple[Schedul
         timezone=zone if zone in zone_names() else "UTC",
         policy=POLICY,
         drill_days=DRILL_DAYS if can_decrypt else None,
+        rerun_failed=RERUNS,
+        give_way=True,
     )
     return services.create(locked, plan, by=by), True

@@ -16,6 +16,7 @@ from django.db.models import Q
 from jobs.metadata.sql import fetch_rows
 from jobs.models import BackupJob, QueuedJob
 from jobs.models.activity import TimelineEvent
+from jobs.models.history import Status
 from jobs.models.queue import QueueStatus
 from jobs.queue.cancel import cancel_reruns
 from jobs.queue.finish import Sequel, retry_delay
@@ -26,7 +27,14 @@ from pgbr.invocation import command
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.util.text import format_utc
 from schedules import spec, tick
-from schedules.models import Schedule
+from schedules.models import Schedule, SkippedSlot
+
+# A backup that gives way deletes its partial file before its failure is recorded and its re-run is planned.
+CLEANUP_TIME = timedelta(minutes=1)
+
+
+class _NoRerun(Exception):
+    """A failed backup is not re-run. The message says why."""
 
 
 def after_transient_failure(job: Job) -> Sequel:
@@ -41,24 +49,71 @@ def after_transient_failure(job: Job) -> Sequel:
         return Sequel()
     if not schedule.rerun_failed:
         return Sequel(_suggestion(schedule))
-    number = _number(job.payload) + 1
-    if number > schedule.rerun_failed:
-        return Sequel("No other run follows before the next scheduled one: this was the last re-run.")
-    (clock,) = fetch_rows(tick.CLOCK, {})
-    run_at = clock["now"] + timedelta(seconds=retry_delay(number))
-    if _is_past_next_run(schedule, job, run_at):
-        return Sequel("The backup is not re-run, because that would be after the schedule's next run.")
     try:
-        rerun = _plan(schedule)
-    except (InvalidFlags, ServiceError):  # The scheduler tick reports the schedule as broken.
-        return Sequel("The backup is not re-run, because its schedule cannot run.")
-    count = f"{number} of {schedule.rerun_failed}"
-    rerun.payload[RERUN_KEY] = number
-    rerun.run_at = rerun.slot = run_at
+        rerun = _plan_rerun(schedule, job)
+    except _NoRerun as reason:
+        return Sequel(str(reason))
+    count, run_at = f"{_number(rerun.payload)} of {schedule.rerun_failed}", rerun.run_at
     rerun.last_error = f"Re-run {count}, after job {job.id} failed."
     rerun.save(force_insert=True)
     record_event(rerun.id, TimelineEvent.ENQUEUED, detail=rerun.last_error)
     return Sequel(f"Another run follows at {format_utc(run_at, seconds=True)} (re-run {count}).", run_at)
+
+
+def may_give_way(job: Job) -> bool:
+    """Return whether a running backup may fail now, so that the sessions that wait for it can continue.
+
+    It may only if a re-run follows and the schedule's previous occurrence produced a backup. Frequent schema
+    changes could otherwise prevent every backup.
+    """
+    willing = Schedule.objects.filter(enabled=True, give_way=True)
+    schedule = willing.filter(id=job.schedule_id).first() if job.schedule_id else None
+    if schedule is None:
+        return False
+    try:
+        _plan_rerun(schedule, job, fails_in=CLEANUP_TIME)
+    except _NoRerun:
+        return False
+    return not _previous_occurrence_failed(schedule, job)
+
+
+def warnings(schedule: Schedule) -> list[str]:
+    """Return a warning if the schedule asks to give way, but cannot."""
+    if schedule.give_way and not schedule.rerun_failed:
+        return ["The schedule's backups will not give way, because it has no re-runs. Allow at least one."]
+    return []
+
+
+def _previous_occurrence_failed(schedule: Schedule, job: Job) -> bool:
+    """Return whether the scheduled time before that of `job` has no backup, even after its re-runs."""
+    runs = BackupJob.with_expired.filter(schedule_id=schedule.id).only("slot", "status", "created_at")
+    first_attempt = runs.get(id=job.id)
+    for _ in range(_number(job.payload)):
+        first_attempt = runs.filter(rerun_at=first_attempt.slot).first() or first_attempt
+    began = first_attempt.slot or first_attempt.created_at  # A manual run has no scheduled time.
+    previous = runs.filter(slot__lt=began).order_by("-slot").first()
+    skipped = SkippedSlot.objects.filter(schedule_id=schedule.id, slot__lt=began)
+    if previous is None:
+        return skipped.exists()
+    return previous.status != Status.COMPLETED or skipped.filter(slot__gt=previous.slot).exists()
+
+
+def _plan_rerun(schedule: Schedule, job: Job, fails_in: timedelta = timedelta(0)) -> QueuedJob:
+    """Return the unsaved re-run that follows the failure of `job`, or raise `_NoRerun`."""
+    number = _number(job.payload) + 1
+    if number > schedule.rerun_failed:
+        raise _NoRerun("No other run follows before the next scheduled one: this was the last re-run.")
+    (clock,) = fetch_rows(tick.CLOCK, {})
+    run_at = clock["now"] + fails_in + timedelta(seconds=retry_delay(number))
+    if _is_past_next_run(schedule, job, run_at):
+        raise _NoRerun("The backup is not re-run, because that would be after the schedule's next run.")
+    try:
+        rerun = _plan(schedule)
+    except (InvalidFlags, ServiceError) as error:  # The scheduler tick reports the schedule as broken.
+        raise _NoRerun("The backup is not re-run, because its schedule cannot run.") from error
+    rerun.payload[RERUN_KEY] = number
+    rerun.run_at = rerun.slot = run_at
+    return rerun
 
 
 def apply_settings(schedule: Schedule) -> None:

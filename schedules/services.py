@@ -45,7 +45,8 @@ TIMING_FIELDS = ("cron_expression", "timezone", "enabled")
 # The fields whose old and new values go into the activity log. Ping URLs are secrets and are left out.
 LOGGED_FIELDS = (
     "name", "flags", "skip_missed", "overlap", "keep_failed", "seal_to", "drill_every", "drill_days",
-    "keep_proven", "rerun_failed", "refresh_address", "refresh_strict", *TIMING_FIELDS, *vars(Policy()),
+    "keep_proven", "rerun_failed", "give_way", "refresh_address", "refresh_strict", *TIMING_FIELDS,
+    *vars(Policy()),
 )  # fmt: skip
 
 

@@ -46,6 +46,7 @@ class Plan:
     - `keep_proven`: retention keeps the newest backup that passed a drill.
     - `seal_to`: public age keys to encrypt to, one per line.
     - `rerun_failed`: how many times a backup is run again after transient failures.
+    - `give_way`: whether a backup that blocks other sessions fails, so that a re-run can repeat it.
     - `refresh_target`, `refresh_sql`: the database that each new backup replaces, and the SQL to run first.
     - `refresh_strict`: whether tables and columns that are newer than that SQL fail the refresh.
     """
@@ -71,6 +72,7 @@ class Plan:
     refresh_target: Database | None = None
     refresh_sql: str = ""
     refresh_strict: bool = False
+    give_way: bool = False
 
 
 def plan_of(schedule: Schedule) -> Plan:
@@ -141,6 +143,7 @@ def validate_plan(plan: Plan, database: Database) -> dict[str, Any]:
         "skip_missed": plan.skip_missed,
         "overlap": plan.overlap,
         "rerun_failed": _validate_int("rerun_failed", plan.rerun_failed, minimum=0, maximum=MAX_RERUNS),
+        "give_way": plan.give_way,
         "keep_failed": _validate_int("keep_failed", plan.keep_failed, minimum=0),
         "drill_every": _validate_int("drill_every", plan.drill_every, minimum=1),
         "drill_days": _validate_int("drill_days", plan.drill_days, minimum=1),

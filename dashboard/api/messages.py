@@ -21,6 +21,7 @@ MESSAGE_KEYS = frozenset({"error", "message", "warnings", "title", "detail", "re
 REQUESTS = {
     "add_database": "POST databases",
     "add_schedule": "POST schedules",
+    "cancel_job": "POST jobs/{}/cancel",
     "declare_lost --host": "POST storages/{}/declare-lost host",
     "declare_lost --undo": "POST storages/{}/undo-lost",
     "disable_pitr": "POST pitr/servers/{}/disable",

@@ -19,7 +19,7 @@ from dashboard.management.text import format_seconds, format_size, printable
 from jobs.health.problems import live_workers
 from jobs.history import listing
 from jobs.history.listing import JobView
-from jobs.runtime.progress_state import blocked_message
+from jobs.runtime.progress_state import blocked_message, blocking_message, cancel_advice
 
 POLL_SECONDS = 0.3
 LINE_SECONDS = 10.0
@@ -52,6 +52,7 @@ def follow_job(
     """
     display = _SilentDisplay() if quiet else _BarDisplay(stream) if stream.isatty() else _LineDisplay(stream)
     had_worker, blocker, last_seen = True, None, None
+    was_blocking = False
     deadline = time.monotonic() + (math.inf if timeout is None else timeout)
     try:
         while True:
@@ -66,6 +67,7 @@ def follow_job(
                     display.notice(no_worker_message(view.queue))
                 had_worker = has_worker
                 blocker = _report_lock_wait(display, view, blocker)
+                was_blocking = _report_blocking(display, view, was_reported=was_blocking)
                 display.progress(view)
             last_seen = view or last_seen
             if time.monotonic() >= deadline:
@@ -110,6 +112,14 @@ def _report_lock_wait(
     if running and blocker != reported:
         display.notice(printable(message) or "The job is no longer blocked.")
     return blocker
+
+
+def _report_blocking(display: _SilentDisplay, view: JobView, *, was_reported: bool) -> bool:
+    """Print a notice when other sessions start to wait for the job, and return whether any do."""
+    message = blocking_message(view.progress) if view.status == "running" else ""
+    if message and not was_reported:
+        display.notice(f"{printable(message)} {cancel_advice(view.id)}")
+    return bool(message)
 
 
 def _poll(user: User, job_id: UUID) -> tuple[JobView | None, bool]:

@@ -77,6 +77,12 @@ def add_schedule_options(parser: CommandParser, *, cron_required: bool) -> None:
         help=f"run a backup again up to N times (at most {MAX_RERUNS}) after a lost connection, a recovery "
         "conflict or a storage outage (default: 0)",
     )
+    parser.add_argument(
+        "--give-way",
+        action="store_true",
+        help="stop and re-run a backup once other sessions have queued behind its locks for 30 seconds "
+        "(needs --rerun-failed)",
+    )
     _add_retention_options(parser)
     parser.add_argument(
         "--drill-every",

@@ -25,7 +25,7 @@ from pgbr.postgres.dump import options
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.util.references import options_named
 from pgbr.util.text import SIZE_UNITS, parse_bytes
-from schedules import cron, encryption, listing, services, spec
+from schedules import cron, encryption, listing, reruns, services, spec
 from schedules.cron.user_input import read_timing, read_zone
 from schedules.health import ScheduleHealth
 from schedules.models import PingKind, Schedule
@@ -110,6 +110,9 @@ class ScheduleSettings(Settings):
     rerun_failed: int = Field(
         0, ge=0, le=MAX_RERUNS, description=f"Re-runs after a transient failure, at most {MAX_RERUNS}."
     )
+    give_way: bool = Field(
+        False, description="Stop and re-run a backup that blocks other sessions. Needs `rerun_failed`."
+    )
     options: dict[str, Any] = Field({}, description='Dump options, such as {"exclude_tables": ["logs"]}.')
     keep: Retention = Retention()
     keep_tested: bool = Field(False, description="Always keep the newest backup that passed a drill.")
@@ -154,6 +157,7 @@ class ScheduleDetails(BaseModel):
     skip_missed: bool
     skip_overlap: bool
     rerun_failed: int
+    give_way: bool
     options: dict[str, Any]
     scope: str
     selection: list[str]
@@ -209,6 +213,7 @@ class Schedules(Resource[Schedule]):
             "skip_missed": plan.skip_missed,
             "skip_overlap": plan.overlap == "skip",
             "rerun_failed": plan.rerun_failed,
+            "give_way": plan.give_way,
             "options": _stored_options(row),
             "keep": _rules(plan.policy),
             "keep_tested": plan.keep_proven,
@@ -283,7 +288,7 @@ class Schedules(Resource[Schedule]):
     def warnings(self, row: Schedule) -> list[str]:
         """Return what is valid but probably unintended in a saved schedule."""
         found = [*cron.warnings(row.cron_expression, row.timezone), encryption.drill_warning(row)]
-        return [*filter(None, found), *rules.warnings(row)]
+        return [*filter(None, found), *rules.warnings(row), *reruns.warnings(row)]
 
     refresh_confirmation = staticmethod(rules.confirmation)
 
@@ -320,6 +325,7 @@ def _plan(
         skip_missed=given.skip_missed,
         overlap="skip" if given.skip_overlap else "allow",
         rerun_failed=given.rerun_failed,
+        give_way=given.give_way,
         policy=given.keep.policy(),
         keep_failed=given.keep_failed,
         keep_proven=given.keep_tested,

@@ -150,6 +150,8 @@ class Fingerprinter:
                 dump.snapshot_id = ""
                 dump.guard.may_connect = self.flags.jobs == 1
             else:
+                # Let the session release its locks, because storing the dump's end can take long.
+                self._dumped.set()
                 return
             self.control.wait(pause)
         dump.run(sink)

@@ -13,6 +13,7 @@ from django.db.models.functions import Now
 
 from jobs.backup import concurrency_limit
 from jobs.backup.anomalies import detect_anomalies, pin_previous_backup
+from jobs.backup.blocking_watch import watch_blocking
 from jobs.backup.children import children_entry, newly_omitted_warnings
 from jobs.backup.cleanup import discard_copy, new_copy
 from jobs.backup.dump import Dump
@@ -116,7 +117,10 @@ def _back_up(job: Job, request: BackupRequest, control: JobControl) -> Iterator[
         ) as warnings:
             failovers = request.choice.warnings(request.storage)
             source = replace(source, warnings=[*failovers, *source.warnings, *warnings])
-            with _store_with_cleanup(job, request, source, connection, control) as outcome:
+            with (
+                watch_blocking(job, control, f"pgbr/{job.id}", WatchedServer(source.conninfo, directory)),
+                _store_with_cleanup(job, request, source, connection, control) as outcome,
+            ):
                 yield outcome
 
 

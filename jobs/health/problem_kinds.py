@@ -81,6 +81,11 @@ NO_UPKEEP = ProblemKind(
     notice=Notice("worker", EventKind.NO_WORKER, "Schedules are running again",
                   "No worker is running schedules"),
 )  # fmt: skip
+DUMP_BLOCKING = ProblemKind(
+    "dump_blocking", Severity.BAD, "is blocking other sessions", "jobs are blocking other sessions",
+    "To release the table before the dump ends, cancel the job.", check="waiting sessions",
+    fails_doctor=False, button="Cancel the job",
+)  # fmt: skip
 NO_STORAGE = ProblemKind(
     "no_storage", Severity.BAD, "needs a storage", "databases and schedules need a storage",
     "Select a storage that is not read-only for each.", check="storage for {name}",

@@ -10,6 +10,7 @@ from typing import Any
 
 from jobs.access.secrets import decrypt
 from jobs.backup import concurrency_limit
+from jobs.backup.blocking_watch import watch_blocking
 from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.databases.source import inspect_source
 from jobs.migrate.dump_options import dump_side_errors, prefix_dump_flags
@@ -131,7 +132,10 @@ def _run_migration(
         )
     require_distinct_target(source, lock)
     limit = request.database.max_parallel if request.database else None
-    with concurrency_limit.hold_dump_slot(request.source, limit, job, directory, control) as warnings:
+    with (
+        concurrency_limit.hold_dump_slot(request.source, limit, job, directory, control) as warnings,
+        watch_blocking(job, control, lock.application_name, WatchedServer(source.conninfo, directory)),
+    ):
         source = replace(source, toolset=choose_toolset(source, lock.any_session))
         pipe = DumpPipe(source, request.dump, request.staged, directory, lock.application_name, control)
         pipe.try_money_as_c()

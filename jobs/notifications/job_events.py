@@ -1,4 +1,4 @@
-"""Notification events for finished jobs.
+"""Notification events for finished jobs, and for running ones that block other sessions.
 
 They are read from the queue, which keeps finished jobs for a week even if their history is deleted.
 """
@@ -13,6 +13,7 @@ from uuid import UUID, uuid5
 from django.conf import settings
 from django.contrib.auth.models import User
 from django.db.models import OuterRef, Q, QuerySet, Subquery
+from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from jobs.access.audit import payload_name
@@ -22,10 +23,11 @@ from jobs.models.base import Queue
 from jobs.models.history import HISTORY, PREVIEW, REPAIR, Proof, Status
 from jobs.models.notification import EventKind
 from jobs.models.queue import QueueStatus
-from jobs.notifications.event_routing import Event, enqueue_events
+from jobs.notifications.event_routing import Event, active_targets, enqueue_events
 from jobs.notifications.message import Message
 from jobs.notifications.transaction_events import transaction_events
 from jobs.notifications.watermark import Watermark
+from jobs.runtime.progress_state import cancel_advice
 from jobs.runtime.summaries import format_problems, shorten_error, subject_of, warnings_of
 from pgbr.util.text import valid_uuids
 
@@ -47,6 +49,22 @@ def enqueue_job_events(watermark: Watermark, targets: Sequence[NotificationTarge
     events += transaction_events(since, targets)
     watermark.advance()
     return enqueue_events(events, targets)
+
+
+def enqueue_blocking_event(job_id: UUID, detail: str) -> None:
+    """Enqueue the notification that a running job keeps other sessions waiting, at most once per job."""
+    job = QueuedJob.objects.get(id=job_id)
+    fields = _message_fields(job, None, None)
+    # The field `job` stays empty, so that a webhook's receiver does not take the job for failed.
+    message = Message(
+        title=f"{_describe_job(job)} is blocking other sessions",
+        detail=f"{detail}\n{cancel_advice(job_id)}",
+        path=fields["path"],
+        database=fields["database"],
+    )
+    key = uuid5(job_id, "blocking")
+    event = Event(key, key, EventKind.FAILED, timezone.now(), job.user_id, message, _related_ids(job))
+    enqueue_events([event], active_targets())
 
 
 def _finished_jobs(since: datetime, targets: Sequence[NotificationTarget]) -> QuerySet[Any]:

@@ -25,6 +25,7 @@ class Stop(Enum):
     CANCEL = "cancelled"
     SHUTDOWN = "the worker is shutting down"
     LOST = "the claim was lost"
+    GAVE_WAY = "it gave way to the sessions that waited for its locks"
 
 
 class Stopped(Exception):

@@ -50,13 +50,13 @@ class WatchedServer:
     conninfo: Conninfo
     folder: Path
 
+    def open(self, dbname: str) -> Session:
+        conninfo = self.conninfo.replace_database(dbname).with_connect_timeout(CONNECT_SECONDS)
+        return conninfo.connect(self.folder, APPLICATION_NAME)
+
     @contextmanager
     def connect(self, dbname: str) -> Iterator[Session]:
-        conninfo = self.conninfo.replace_database(dbname).with_connect_timeout(CONNECT_SECONDS)
-        with (
-            conninfo.connect(self.folder, APPLICATION_NAME) as session,
-            SessionDeadline(QUERY_SECONDS) as deadline,
-        ):
+        with self.open(dbname) as session, SessionDeadline(QUERY_SECONDS) as deadline:
             deadline.watch(session)
             yield session
 

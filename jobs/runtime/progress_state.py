@@ -4,16 +4,37 @@ from __future__ import annotations
 
 import threading
 import time
+from dataclasses import asdict, dataclass
 from typing import Any
+from uuid import UUID
 
+from pgbr.invocation import command
 from pgbr.postgres.introspect.blocking_sessions import LockWait
+from pgbr.util.text import format_duration, pluralize
 
 # The figures that change only when work gets done, unlike the rate and the ETA.
 MOVEMENT_KEYS = ("phase", "bytes", "table", "tables_done")
 
 
+@dataclass(frozen=True)
+class Blocking:
+    """A dump's lock on `table` that other sessions have been waiting for. It never holds query text."""
+
+    database: str
+    table: str
+    sessions: int
+    seconds: int
+
+    @property
+    def message(self) -> str:
+        return (
+            f'The dump has blocked {self.table} in database "{self.database}" for '
+            f"{format_duration(self.seconds)}, with {pluralize(self.sessions, 'session')} waiting."
+        )
+
+
 class ProgressState:
-    """A job's latest progress figures, when they last advanced, and the lock that blocks it, if any.
+    """A job's latest progress figures, when they last advanced, who blocks it, and whom it blocks.
 
     `moved_at` is a `time.monotonic` value. Hold `saving` from `as_json` until the result is written, so that
     an older state cannot overwrite a newer one.
@@ -22,6 +43,7 @@ class ProgressState:
     def __init__(self) -> None:
         self.moved_at = time.monotonic()
         self.lock_wait: LockWait | None = None
+        self.blocking: Blocking | None = None
         self.saving = threading.Lock()
         self._figures: dict[str, Any] = {}
         self._lock = threading.Lock()
@@ -44,11 +66,30 @@ class ProgressState:
     def as_json(self) -> dict[str, Any]:
         """Return the value of the history row's `progress` column."""
         with self._lock:
-            return self._figures | ({"blocked": self.lock_wait.as_json()} if self.lock_wait else {})
+            progress = dict(self._figures)
+            if self.lock_wait:
+                progress["blocked"] = self.lock_wait.as_json()
+            if blocking := self.blocking:
+                progress["blocking"] = asdict(blocking) | {"message": blocking.message}
+            return progress
 
 
 def blocked_message(progress: object) -> str:
     """Return the description of the lock wait in a `progress` column, or "". Any JSON is tolerated."""
-    blocked = progress.get("blocked") if isinstance(progress, dict) else None
-    message = blocked.get("message") if isinstance(blocked, dict) else None
+    return _message(progress, "blocked")
+
+
+def blocking_message(progress: object) -> str:
+    """Return the description of the sessions that wait for the job in a `progress` column, or ""."""
+    return _message(progress, "blocking")
+
+
+def cancel_advice(job_id: UUID) -> str:
+    """Return what to do about the sessions that wait for a job, for readers outside the dashboard."""
+    return f"To release the table before the dump ends, cancel the job: `{command(f'job cancel {job_id}')}`."
+
+
+def _message(progress: object, key: str) -> str:
+    entry = progress.get(key) if isinstance(progress, dict) else None
+    message = entry.get("message") if isinstance(entry, dict) else None
     return message if isinstance(message, str) else ""

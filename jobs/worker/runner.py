@@ -17,6 +17,7 @@ from jobs.queue.job import AlreadyEnded, ClaimLost, Job
 from jobs.runtime.control import JobControl, Stop, Stopped
 from jobs.runtime.errors import is_transient
 from jobs.runtime.interface import FailedAtTarget, HandBack, JobFailed, VerdictUnknown, processor_for
+from jobs.runtime.progress_state import blocking_message
 
 # How many times a worker that is shutting down tries to write a result during a database outage.
 SHUTDOWN_WRITE_ATTEMPTS = 5
@@ -96,10 +97,15 @@ class JobRun:
         return fields if self._size is None else fields | {"size": self._size}
 
     def _handle_stop(self, reason: Stop) -> Callable[[], None]:
-        """Return a function that marks a stopped job as cancelled, or requeues it after a shutdown.
+        """Return a function that marks a stopped job as cancelled or failed, or requeues it after a shutdown.
 
         Raise `ClaimLost` if the job was stopped because this worker no longer owns it.
         """
+        if reason is Stop.GAVE_WAY:
+            cause = blocking_message(self.control.progress.as_json())
+            error = f"{cause} The backup gave way, and released its locks."
+            log.warning("failed: %s", error, extra=self._end_fields("failed", error))
+            return partial(finish.fail, self.job, error, transient=True)
         log.info("stopped: %s", reason.value, extra=self._end_fields("stopped"))
         if reason is Stop.CANCEL:
             return partial(finish.mark_cancelled, self.job, "Cancelled.")

@@ -13,11 +13,12 @@ from dashboard.management.arguments import given_options
 from dashboard.management.base import Refused, UserCommand, add_yes_option
 from dashboard.management.schedule_options import PING_KINDS, add_schedule_options
 from dashboard.management.text import format_time, printable
+from dashboard.resources.schedules import SCHEDULES
 from jobs.access.roles import Role, require_role
 from jobs.models import Database
 from jobs.services import find_database, find_storage
 from pgbr.postgres.dump.options import FIELDS
-from schedules import cron, encryption, listing, services
+from schedules import cron, listing, services
 from schedules.cron.user_input import read_timing
 from schedules.models import Schedule
 from schedules.refresh import rules
@@ -51,11 +52,7 @@ class Command(UserCommand):
             schedule = services.create(database, plan, by=user)
         except cron.CronError as error:
             raise Refused(str(error)) from error
-        for warning in cron.warnings(schedule.cron_expression, schedule.timezone):
-            self.print_notice(f"warning: {warning}")
-        if warning := encryption.drill_warning(schedule):
-            self.print_notice(f"warning: {warning}")
-        for warning in rules.warnings(schedule):
+        for warning in SCHEDULES.warnings(schedule):
             self.print_notice(printable(f"warning: {warning}"))
         ((row, health),) = listing.load_with_health(Schedule.objects.filter(id=schedule.id))
         if options["json"]:
@@ -89,6 +86,7 @@ def _plan_from_options(database: Database, options: Mapping[str, Any], by: User)
         skip_missed=options["skip_missed"],
         overlap="skip" if options["skip_overlap"] else "allow",
         rerun_failed=options["rerun_failed"],
+        give_way=options["give_way"],
         policy=Policy(**retention),
         keep_failed=options["keep_failed"],
         drill_every=options["drill_every"],

@@ -29,6 +29,7 @@ from schedules.models import Schedule
 SETTINGS = {
     **{name: name for name in ("cron", "timezone", "skip_missed", "skip_overlap", "refresh", "refresh_sql")},
     **{name: name for name in ("rerun_failed", "keep_failed", "drill_every", "drill_days", "refresh_strict")},
+    "give_way": "give_way",
     "storage": "storages",
     "seal_to": "encrypt_to",
     "keep_proven": "keep_tested",

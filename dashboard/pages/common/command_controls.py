@@ -12,6 +12,7 @@ CONTROLS = {
     "add_database": ("Add database", ""),
     "add_schedule": ("Add a schedule", ""),
     "add_self_backup": ("Schedule metadata backups", ""),
+    "cancel_job": ("Cancel", "job"),
     "declare_lost": ("Declare lost", "storage"),
     "declare_lost --host": ("Declare host {} lost", "storage"),
     "declare_lost --undo": ("Use storage again", "storage"),

@@ -9,7 +9,7 @@ from typing import Any
 from dashboard.pages.common import formats
 from jobs.models import BackupJob, HistoryRow, MigrationJob, WritingRow
 from jobs.models.history import REPAIR
-from jobs.runtime.progress_state import blocked_message
+from jobs.runtime.progress_state import blocked_message, blocking_message
 from pgbr.postgres.dump.flags import DumpFlags
 
 PHASE_LABELS = {
@@ -48,6 +48,7 @@ class JobProgress:
     `share` is the completed fraction, or None if it is unknown. `figures` holds the formatted statistics that
     are shown next to the progress bar. `blocked` describes the lock that the job is waiting for, if any.
     `lock_timeout` is a backup's lock wait timeout in seconds, or 0 if it has none or the job is not a backup.
+    `blocking` describes the sessions that are waiting for the job, if any.
     """
 
     share: float | None
@@ -57,6 +58,7 @@ class JobProgress:
     phases: list[Phase]
     blocked: str
     lock_timeout: float
+    blocking: str = ""
 
     @property
     def percent(self) -> str:
@@ -85,6 +87,7 @@ def job_progress(row: HistoryRow) -> JobProgress:
         phases=_phase_states(row, phase),
         blocked=blocked_message(progress),
         lock_timeout=_lock_timeout(row),
+        blocking=blocking_message(progress),
     )
 
 

@@ -115,7 +115,8 @@ def _report_new_schedule(request: HttpRequest, schedule: Schedule) -> None:
     summary = (
         f"{schedule.database.name} will be backed up every night at 03:30 ({schedule.timezone}), keeping "
         f"{schedule.keep_daily} daily, {schedule.keep_weekly} weekly and {schedule.keep_monthly} monthly "
-        f"backups in {describe_destination(schedule.database)}."
+        f"backups in {describe_destination(schedule.database)}. A backup that blocks the application gives "
+        "way and is re-run, which transfers everything again."
     )
     if schedule.drill_days:
         messages.success(request, f"{summary} A drill tests one backup every week.")

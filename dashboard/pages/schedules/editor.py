@@ -34,6 +34,7 @@ from schedules import services
 from schedules.cron import CronError
 from schedules.cron.zones import zone_names
 from schedules.models import Schedule
+from schedules.nightly import RERUNS
 from schedules.prune.preview import CopyOutcome, preview_pruning
 from schedules.refresh import rules
 from schedules.retention import Policy
@@ -188,6 +189,7 @@ class ScheduleEditor:
         viewer_zone = timezone.get_current_timezone_name()
         defaults: InitialValues = {
             "rows": [{}],
+            "run_options": {"rerun_failed": RERUNS, "give_way": True},
             "retention": retention.initial_from_preset(retention.DEFAULT_PRESET),
             "timing": {"timezone": viewer_zone if viewer_zone in zone_names() else "UTC"},
         }

@@ -35,7 +35,7 @@ from jobs.models import Database, Storage
 from jobs.services import visible_to
 from pgbr.postgres.dump.options import FIELDS
 from schedules.models import Schedule
-from schedules.nightly import DRILL_DAYS
+from schedules.nightly import DRILL_DAYS, RERUNS
 from schedules.spec import MAX_STORAGES, PING_URL_FIELDS, Plan, Target
 
 PREFIX = "storages"
@@ -164,21 +164,31 @@ class ScheduleForms:
         return str(self.drills["drill_days"].value()) == str(DRILL_DAYS)
 
     @property
+    def has_recommended_reruns(self) -> bool:
+        reruns = str(self.run_options["rerun_failed"].value())
+        return reruns == str(RERUNS) and bool(self.run_options["give_way"].value())
+
+    @property
     def uses_advanced(self) -> bool:
         """Return whether the Advanced section contains an error or a non-default value.
 
-        The recommended weekly drill does not count, because the section's summary shows it.
+        The recommended weekly drill and re-runs do not count, because the section's summary shows them.
         """
         advanced = (self.run_options, self.options, self.drills, self.refresh, self.encryption, self.pings)
         fields = [self.retention["keep_failed"], *(bound for form in advanced for bound in form)]
-        if self.has_weekly_drill:
-            fields = [bound for bound in fields if bound.name != "drill_days"]
+        fields = [bound for bound in fields if bound.name not in self._summarized_fields()]
         return (
             any(form.errors for form in advanced)
             or any(bound.errors or _is_changed(bound) for bound in fields)
             or len(self.rows.forms) > 1
             or any(row.has_rules for row in self.rows.forms)
         )
+
+    def _summarized_fields(self) -> list[str]:
+        names = ["drill_days"] if self.has_weekly_drill else []
+        if self.has_recommended_reruns:
+            names += ["rerun_failed", "give_way"]
+        return names
 
     def plan(self, *, enabled: bool) -> Plan:
         """Return the schedule settings from the valid forms as a `Plan`.
@@ -195,6 +205,7 @@ class ScheduleForms:
             skip_missed=run_options["skip_missed"],
             overlap="skip" if run_options["skip_overlap"] else "allow",
             rerun_failed=run_options["rerun_failed"] or 0,
+            give_way=run_options["give_way"],
             policy=self.retention.policy(),
             keep_failed=self.retention.cleaned_data["keep_failed"],
             storages=self.rows.targets(),
@@ -269,6 +280,7 @@ def initial_from_plan(plan: Plan) -> InitialValues:
             "skip_missed": plan.skip_missed,
             "skip_overlap": plan.overlap == "skip",
             "rerun_failed": plan.rerun_failed or None,
+            "give_way": plan.give_way,
         },
         "options": option_form.initial_values(FIELDS, plan.flags if isinstance(plan.flags, Mapping) else {}),
         "rows": rows or [{}],

@@ -108,7 +108,15 @@ class RunOptionsForm(forms.Form):
         min_value=0,
         max_value=MAX_RERUNS,
         help_text=f"Run a backup again up to this many times (at most {MAX_RERUNS}) after a lost connection, "
-        "a recovery conflict or a storage outage. Leave blank for none.",
+        "a recovery conflict, a storage outage or giving way. Each re-run transfers everything again. Leave "
+        "blank for none.",
+    )
+    give_way = forms.BooleanField(
+        label="Give way to the application",
+        required=False,
+        help_text="A statement such as ALTER TABLE waits for a running backup, and other sessions queue "
+        "behind it. After 30 seconds of that, stop the backup and re-run it. This needs re-runs, and the "
+        "last one never gives way.",
     )
 
     def __init__(self, *args: Any, new: bool, **kwargs: Any) -> None:
