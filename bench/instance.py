@@ -28,6 +28,7 @@ class Instance:
     home: Path
     worker: int = 0
     variables: dict[str, str] = field(default_factory=dict)
+    checkout: Path = CHECKOUT
 
     def run(self, *arguments: str) -> str:
         with self.start(*arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
@@ -42,9 +43,9 @@ class Instance:
 
     def start(self, *arguments: str, **streams: Any) -> subprocess.Popen[str]:
         environment = {name: os.environ[name] for name in INHERITED if name in os.environ}
-        environment |= {"PGBR_HOME": str(self.home), "PYTHONPATH": str(CHECKOUT), **self.variables}
+        environment |= {"PGBR_HOME": str(self.home), "PYTHONPATH": str(self.checkout), **self.variables}
         argv = [sys.executable, "manage.py", *arguments]
-        return subprocess.Popen(argv, cwd=CHECKOUT, env=environment, text=True, **streams)
+        return subprocess.Popen(argv, cwd=self.checkout, env=environment, text=True, **streams)
 
     def protect(self, url: str, *options: str) -> dict[str, Any]:
         """Enable point-in-time recovery for the database "source", and return its first base backup."""
@@ -76,12 +77,12 @@ class Instance:
 
 
 @contextmanager
-def running_instance(**variables: str) -> Iterator[Instance]:
-    """Yield a new instance with these environment variables."""
+def running_instance(checkout: Path = CHECKOUT, /, **variables: str) -> Iterator[Instance]:
+    """Yield a new instance of a checkout's code, with these environment variables."""
     with tempfile.TemporaryDirectory(prefix="pgbr-b-") as name, Path(name, "worker.log").open("w") as log:
         folder = Path(name)
         folder.chmod(0o755)
-        instance = Instance(folder / "home", variables=variables)
+        instance = Instance(folder / "home", variables=variables, checkout=checkout)
         try:
             instance.run("migrate")
             instance.run("login_link")  # This creates the first user.
