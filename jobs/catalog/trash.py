@@ -18,6 +18,7 @@ from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
+from django.utils.module_loading import import_string
 
 from jobs.access.audit import diff_fields, record_action, record_event
 from jobs.access.roles import Role, person_of, require_role, visible_to
@@ -31,6 +32,7 @@ from jobs.models.storage import CopyState
 from pgbr.util.text import format_utc
 
 REQUEST_SECONDS = 5.0  # Time spent deleting during a request. Upkeep does the rest.
+AFTER_UNPIN = "schedules.prune.task.postpone_unpinned"  # Retention policies are in a higher layer.
 
 
 def move_to_trash(backup: BackupJob, *, by: User, reason: str = "") -> None:
@@ -117,8 +119,10 @@ def delete_permanently(backup: BackupJob, *, by: User, seconds: float = REQUEST_
 def set_pinned(backup: BackupJob, pinned: bool, *, by: User) -> None:
     """Pin or unpin a backup.
 
-    Retention keeps pinned backups, including copies that a tightened policy had already expired. Raise
-    `NotFound`, or `Conflict` when pinning a backup that is in the trash or being deleted.
+    Retention keeps pinned backups, including copies that a tightened policy had already expired. Unpinning
+    moves the copies that retention does not keep to the trash.
+
+    Raise `NotFound`, or `Conflict` when pinning a backup that is in the trash or being deleted.
     """
     require_role(by, Role.OPERATOR)
     with transaction.atomic():
@@ -130,6 +134,8 @@ def set_pinned(backup: BackupJob, pinned: bool, *, by: User) -> None:
             _require_recoverable(row)
             deletion.cancel_deletion(row.copies.all())
         BackupJob.objects.filter(id=row.id).update(pinned=pinned)
+        if row.pinned and not pinned:
+            import_string(AFTER_UNPIN)(row)
         _audit(by, "pin" if pinned else "unpin", row)
 
 

@@ -27,11 +27,13 @@ from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import CopyState
 from pgbr.util import shutdown
+from schedules.cron import CronError
 from schedules.models import Schedule
 from schedules.prune.policies import StoragePolicies
 from schedules.prune.preview import (
     candidate_copies,
     decide_for_storage,
+    expired_copies,
     good_schedule_copies,
     needed_as_source,
     schedule_copies,
@@ -184,6 +186,23 @@ def apply_policy_change(schedule: Schedule, old: StoragePolicies, new: StoragePo
             good = here.filter(id__in=chosen.values("id"), state=CopyState.GOOD)
             waiting += good.update(delete_after=until)
     return waiting
+
+
+def postpone_unpinned(backup: BackupJob) -> None:
+    """Postpone by TRASH_DAYS the deletion of the copies that only a backup's pin has kept.
+
+    Call this in the transaction that unpins it.
+    """
+    schedule = Schedule.objects.filter(id=backup.schedule_id).first() if backup.schedule_id else None
+    if schedule is None or not settings.TRASH_DAYS:
+        return
+    try:
+        expired = expired_copies(schedule)
+    except CronError:  # Retention does not run with an unknown time zone.
+        return
+    storage_ids = [storage_id for backup_id, storage_id in expired if backup_id == backup.id]
+    copies = candidate_copies(schedule.id).filter(backup_id=backup.id, storage_id__in=storage_ids)
+    copies.update(delete_after=Now() + timedelta(days=settings.TRASH_DAYS))
 
 
 def _expire_failed_runs(schedule: Schedule) -> int:
