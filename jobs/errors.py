@@ -28,6 +28,17 @@ class Conflict(ServiceError):
     """The request is valid, but the object's current state does not allow it."""
 
 
+class ConfirmationRequired(ServiceError):
+    """The change destroys data, so the user must first repeat `name`. Each interface asks in its own way.
+
+    `what` describes the consequence, without a final full stop.
+    """
+
+    def __init__(self, what: str, name: str, advice: str = "") -> None:
+        super().__init__(f"{what}. {advice or f'Type {name} to confirm.'}")
+        self.what, self.name = what, name
+
+
 class InvalidValue(ServiceError):
     """One setting is invalid. `field` is its public name, with dots for nested ones, such as `keep.daily`."""
 

@@ -12,6 +12,7 @@ from django.db import transaction
 from django.db.models import Q, QuerySet
 from django.db.models.functions import Now
 
+from jobs.access.destructive import one_message
 from jobs.catalog.encryption import missing_key_warning
 from jobs.errors import InvalidValue
 from jobs.models import Database
@@ -19,8 +20,8 @@ from jobs.models.pitr import PitrServer
 from jobs.pitr.base_backup.enqueue import request_base_backup
 from jobs.pitr.base_backup.lineage import why_skipped
 from jobs.pitr.recovery.drill import request_drill_if_changed, request_pitr_drill
-from jobs.pitr.servers import require_superuser
-from jobs.pitr.setup import enable
+from jobs.pitr.servers import require_superuser, server_for
+from jobs.pitr.setup import enable, grace
 from jobs.pitr.setup.options import PitrSettings
 from jobs.pitr.windows import usable_bases
 from schedules import cron
@@ -32,14 +33,30 @@ log = logging.getLogger(__name__)
 
 
 def enable_pitr(
-    database: Database, settings: PitrSettings, *, by: User, connect: bool = True, name: str = ""
+    database: Database,
+    settings: PitrSettings,
+    *,
+    by: User,
+    connect: bool = True,
+    name: str = "",
+    delete_now: bool = False,
+    confirm: str | None = None,
 ) -> PitrServer:
     """Enable point-in-time recovery for a database's whole server, or change its settings if it is enabled.
 
-    See `jobs.pitr.setup.enable.enable` for the arguments and exceptions.
+    Data that the settings no longer keep stays for TRASH_DAYS. `delete_now` ends that grace period, and
+    raises `ConfirmationRequired` if there is such data and `confirm` is not the server's name.
+
+    See `jobs.pitr.setup.enable.enable` for the other arguments and exceptions.
     """
     require_superuser(by)
-    server = enable.enable(database, normalize(settings), by=by, connect=connect, name=name)
+    settings, known = normalize(settings), server_for(database)
+    if delete_now and known:
+        grace.require_confirmation(known, settings, confirm)
+    with one_message():
+        server = enable.enable(database, settings, by=by, connect=connect, name=name)
+        if delete_now and server == known:
+            grace.end(server, by=by)
     unset = {
         column: _next_run(server, expression)
         for column, expression in _timings(server).items()

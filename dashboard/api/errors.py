@@ -15,6 +15,7 @@ from dashboard.api_errors import ApiError, error_response
 from dashboard.resources.field_names import field_path
 from jobs.errors import (
     AmbiguousName,
+    ConfirmationRequired,
     Conflict,
     Forbidden,
     InvalidValue,
@@ -22,7 +23,6 @@ from jobs.errors import (
     ServiceError,
     as_invalid_value,
 )
-from jobs.history.rerun import Unconfirmed
 from jobs.runtime.request_limits import TooManyRequests
 from pgbr.crypto.age import InvalidAgeKey
 from pgbr.crypto.fernet import CannotDecrypt
@@ -52,7 +52,7 @@ REFUSALS: dict[type[Exception], tuple[int, str]] = {
     InvalidValue: (422, "invalid_value"),
     InvalidFlags: (422, "invalid_value"),
     InvalidConninfo: (422, "invalid_value"),
-    Unconfirmed: (422, "confirmation_required"),
+    ConfirmationRequired: (422, "confirmation_required"),
     TooManyRequests: (429, "too_many_requests"),
     ServiceError: (422, "refused"),
     PgToolsError: (422, "refused"),
@@ -119,7 +119,7 @@ def _without_entries(message: str) -> str:
 
 def _refusal(_request: HttpRequest, error: Any) -> HttpResponse:
     status, code = next(REFUSALS[kind] for kind in type(error).__mro__ if kind in REFUSALS)
-    if isinstance(error, Unconfirmed):
+    if isinstance(error, ConfirmationRequired):
         message = f"{error.what}. To proceed, set `confirm` to {error.name!r}."
         return error_response(status, code, message, "confirm")
     field = error.field if isinstance(error, InvalidValue) else None

@@ -41,7 +41,7 @@ from jobs.pitr.points.recovery_points import point_as_dict
 from jobs.pitr.recovery.drill import enqueue_pitr_drill
 from jobs.pitr.recovery.latest import resolve_time, store_held_wal
 from jobs.pitr.servers import find_server, require_superuser, server_for
-from jobs.pitr.setup import enable, preflight
+from jobs.pitr.setup import enable, grace, preflight
 from jobs.pitr.setup.options import PitrSettings, find_allowed_storage, save_recovery_settings
 from jobs.pitr.transactions import Transaction, search
 from jobs.pitr.wal.large_transactions import LARGE_ROWS, large_transactions
@@ -164,10 +164,15 @@ def update_pitr_server(request: HttpRequest, name: str, body: schemas.PitrUpdate
     if not server.enabled or server.database is None:
         raise Conflict(f"Point-in-time recovery is disabled for {server.name!r}. Enable it first.")
     settings = _with_changes(PitrSettings.of(server), request)
-    if settings.keep_days < server.keep_days:
+    is_shorter = settings.keep_days < server.keep_days
+    if is_shorter:
+        grace.require_confirmation(server, settings, body.confirm)
+        # The API also asks if no period is lost yet.
         effect = "A shorter retention deletes the oldest base backups and WAL."
         require_confirmation(body.confirm, server.name, effect)
-    return JsonResponse(status_with_problems(enable_pitr(server.database, settings, by=user)))
+    delete_now = is_shorter or body.delete_now
+    saved = enable_pitr(server.database, settings, by=user, delete_now=delete_now, confirm=body.confirm)
+    return JsonResponse(status_with_problems(saved))
 
 
 @router.delete(SERVER, response={204: None}, url_name="delete-pitr-server")

@@ -40,6 +40,9 @@ class PitrChanges(RequestBody):
 
 class PitrUpdate(PitrChanges):
     confirm: str | None = Field(None, description="The server's name. Lowering `keep_days` requires it.")
+    delete_now: bool = Field(
+        False, description="With `confirm`, skip the grace period. Lowering `keep_days` implies it."
+    )
 
 
 class PitrCheck(BaseModel):
@@ -118,6 +121,7 @@ class PitrServer(BaseModel):
     major: int | None
     slot: str | None = Field(description="The replication slot, while it may exist.")
     keep_days: int
+    pending_deletions: list[str] = Field(description="What changed settings will delete, and when.")
     upload_seconds: int
     max_loss_seconds: int = Field(description="About how many seconds of commits the interval can lose.")
     max_daily_uploads: int = Field(description="The most uploads that it causes, besides full segments.")

@@ -34,7 +34,10 @@ from jobs.access.teams import acting_user
 from jobs.errors import Conflict, Forbidden, InvalidValue, ServiceError
 from jobs.metadata.sql import fetch_rows
 from jobs.models.notification import EventKind, usual_kinds
+from jobs.models.pitr import PitrServer
 from jobs.pitr.setup.connection_changes import collect_notes
+from jobs.pitr.setup.grace import pending_deletions
+from jobs.pitr.setup.options import PitrSettings
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
 from schedules.models import Schedule
@@ -93,6 +96,7 @@ class _Application:
         self._problems, self._failed = list(contents.problems), set(contents.invalid)
         self._before: dict[Key, dict[str, Any]] = {}
         self._rows: dict[Key, Any] = {}
+        self._servers_before = PitrServer.objects.in_bulk()  # also the disabled ones, which a file can resume
 
     def run(self) -> set[str]:
         """Apply the objects, and return the names of the other files that managed some of them."""
@@ -248,6 +252,8 @@ class _Application:
             )
         if settings and isinstance(row, Schedule):
             self._report.warnings += [f"{format_key(entry.key)}: {each}" for each in SCHEDULES.warnings(row)]
+        if resource is PITR and (old := self._servers_before.get(row.pk)):
+            self._report.pending_deletions += pending_deletions(old, PitrSettings.of(row))
         return former
 
 

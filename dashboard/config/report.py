@@ -61,6 +61,7 @@ class ApplyReport:
     changes: list[Change] = field(default_factory=list)
     kept: list[KeptObject] = field(default_factory=list)
     expiring: list[ExpiringCopy] = field(default_factory=list)
+    pending_deletions: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
     def as_dict(self) -> dict[str, Any]:
@@ -87,6 +88,8 @@ class ApplyReport:
             when = f"after {format_utc(copy.delete_after)}" if copy.delete_after else soon
             backup = f"{copy.backup} of {format_utc(copy.taken_at)} ({copy.schedule})"
             yield f"    {backup} from {copy.storage}, {when}"
+        for deletion in self.pending_deletions:
+            yield f"! {deletion}"
         yield self._summary()
 
     def _summary(self) -> str:

@@ -137,7 +137,8 @@ def usage_blockers(storage: Storage) -> list[str]:
             servers,
             "server",
             "It is used for the point-in-time recovery of {}. Disable that and delete its data first. If it "
-            "is the second storage, remove it from the settings and wait until its copies are deleted.",
+            "is the second storage, remove it from the settings and wait until its copies are deleted. "
+            "That takes TRASH_DAYS, unless you choose to delete them now.",
         ),
     )
     reasons = [reason.format(pluralize(count, noun)) for count, noun, reason in counts if count]

@@ -11,24 +11,23 @@ from django.utils.module_loading import import_string
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_role, visible_to
 from jobs.catalog.expired_runs import refuse_expired
-from jobs.errors import Conflict, NotFound, ServiceError
+from jobs.errors import ConfirmationRequired, Conflict, NotFound
 from jobs.models import HistoryRow, WritingRow
 from jobs.models.history import HISTORY
 from pgbr.invocation import command
 from pgbr.postgres.restore.options import DESTRUCTIVE_MODES
 
 
-class Unconfirmed(ServiceError):
+class Unconfirmed(ConfirmationRequired):
     """The rerun would change a database that contains data, and needs confirmation.
 
     `name` is the name of that database.
     """
 
     def __init__(self, row: WritingRow) -> None:
-        self.name = row.target_name
-        self.what = f'This {row._meta.verbose_name} modifies the database "{self.name}" (mode: {row.mode})'
+        what = f'This {row._meta.verbose_name} modifies the database "{row.target_name}" (mode: {row.mode})'
         advice = f"Confirm by typing that name on the job's page, or use `{command('job rerun --yes')}`."
-        super().__init__(f"{self.what}. {advice}")
+        super().__init__(what, row.target_name, advice)
 
 
 @transaction.atomic

@@ -35,6 +35,9 @@ class PitrServer(Owned, Configurable):
 
     enabled = models.BooleanField(default=True)
     keep_days = models.PositiveIntegerField(default=DEFAULT_KEEP_DAYS)
+    # After `keep_days` is lowered, the former value applies until `grace_until`.
+    grace_keep_days = models.PositiveIntegerField(null=True)
+    grace_until = models.DateTimeField(null=True)
     base_backup_cron = models.CharField(max_length=200, default=DEFAULT_BASE_BACKUP_CRON)
     incremental_cron = models.CharField(max_length=200, default="", db_default="", blank=True)
     drill_cron = models.CharField(max_length=200, default=DEFAULT_DRILL_CRON, blank=True)
@@ -247,6 +250,7 @@ class SecondCopy(ServerRow):
     storage = models.ForeignKey(Storage, on_delete=models.PROTECT, related_name="+")
     folder = models.TextField(help_text="The start of all its keys in the storage, ending in a slash.")
     described = models.TextField(default="", help_text="A digest of its server.json and history files.")
+    grace_until = models.DateTimeField(null=True)  # A former second storage is emptied after this.
     leased_until = models.DateTimeField(null=True)
     error = models.TextField(default="")
     error_since = models.DateTimeField(null=True)

@@ -40,7 +40,7 @@ from jobs.pitr.base_backup.suspect_jobs import save_assessments
 from jobs.pitr.servers import unfinished_jobs
 from jobs.pitr.unsafe_incrementals import flaws_of
 from jobs.pitr.wal.wal_files import DELETE_DELAY, delete_objects, segment_bytes_of
-from jobs.pitr.windows import Chain, chains_of, lacks_base_backup
+from jobs.pitr.windows import Chain, Window, chains_of, lacks_base_backup, merged_windows
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.wal.lsn import segment_start
 from pgbr.storage.base import FOREVER, StoreError
@@ -135,12 +135,45 @@ def _may_delete(server: PitrServer) -> bool:
     return is_free and not unfinished_jobs(server).filter(queue=Queue.RESTORE).exists()
 
 
+def effective_keep_days(server: PitrServer) -> int:
+    """Return the days that retention keeps now, which are more than `keep_days` during a grace period."""
+    if server.grace_keep_days and server.grace_until and server.grace_until > timezone.now():
+        return max(server.keep_days, server.grace_keep_days)
+    return server.keep_days
+
+
+def periods_lost(server: PitrServer, keep_days: int) -> list[Window]:
+    """Return the recoverable periods that retention keeps now, but would not keep with `keep_days`."""
+    current_days = effective_keep_days(server)
+    if keep_days >= current_days:
+        return []
+    chains, bases = [chain.with_all_bases() for chain in chains_of(server)], _stored_bases(server)
+    old_horizon = _kept_since(server, chains, bases, _cutoff(chains, current_days))
+    new_horizon = _kept_since(server, chains, bases, _cutoff(chains, keep_days))
+    lost = []
+    for window in merged_windows(chains):
+        start, end = max(window.start, old_horizon), min(window.end, new_horizon)
+        if start < end:
+            lost.append(Window(start, end))
+    return lost
+
+
+def _stored_bases(server: PitrServer) -> list[BaseBackup]:
+    return list(BaseBackup.objects.filter(server=server, backup__trashed_at=None).order_by("consistent_at"))
+
+
+def _kept_since(
+    server: PitrServer, chains: list[Chain], bases: list[BaseBackup], cutoff: datetime
+) -> datetime:
+    return min(_horizon(chains, bases, cutoff), _safe_horizon(server, chains, bases, cutoff))
+
+
 def _expire(server: PitrServer, chains: list[Chain], *, unanchored: bool) -> None:
     # The override is ignored, so that setting or removing it never deletes anything.
     chains = [chain.with_all_bases() for chain in chains]
-    cutoff = _cutoff(server, chains)
-    bases = list(BaseBackup.objects.filter(server=server, backup__trashed_at=None).order_by("consistent_at"))
-    horizon = min(_horizon(chains, bases, cutoff), _safe_horizon(server, chains, bases, cutoff))
+    cutoff = _cutoff(chains, effective_keep_days(server))
+    bases = _stored_bases(server)
+    horizon = _kept_since(server, chains, bases, cutoff)
     save_assessments(server)
     _expire_bases(bases, horizon)
     # A running base backup's start is not known yet. It is only certain to be after that of a usable one.
@@ -153,12 +186,12 @@ def _expire(server: PitrServer, chains: list[Chain], *, unanchored: bool) -> Non
     WalGap.objects.filter(server=server, detected_at__lt=horizon).delete()
 
 
-def _cutoff(server: PitrServer, chains: list[Chain]) -> datetime:
+def _cutoff(chains: list[Chain], keep_days: int) -> datetime:
     """Return the time `keep_days` before the end of the newest window, or before now if there is none."""
     now = timezone.now()
     windows = [chain.window for chain in chains]
     newest = max((window.end for window in windows if window), default=now)
-    return min(now, newest) - timedelta(days=server.keep_days)
+    return min(now, newest) - timedelta(days=keep_days)
 
 
 def _horizon(chains: list[Chain], bases: list[BaseBackup], cutoff: datetime) -> datetime:

@@ -10,10 +10,10 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
 from dashboard.management.arguments import require_text
-from dashboard.management.base import Refused, UserCommand
+from dashboard.management.base import Refused, UserCommand, add_yes_option
 from dashboard.management.results import no_worker_message
 from dashboard.management.text import format_time, printable
-from jobs.errors import InvalidValue
+from jobs.errors import ConfirmationRequired, InvalidValue
 from jobs.health.problems import live_workers
 from jobs.models import Database
 from jobs.models.base import Queue
@@ -27,7 +27,7 @@ from jobs.models.pitr import (
 )
 from jobs.pitr.base_backup.enqueue import unfinished_base_backup
 from jobs.pitr.servers import find_server, require_superuser, server_for
-from jobs.pitr.setup import preflight
+from jobs.pitr.setup import grace, preflight
 from jobs.pitr.setup.connection_changes import leave_if_moved
 from jobs.pitr.setup.options import (
     PitrSettings,
@@ -124,6 +124,13 @@ class Command(UserCommand):
             help="a setting for the temporary server, such as shared_preload_libraries (repeatable)",
         )
         add("--reset-recovery-setting", action="append", metavar="NAME", help="remove one (repeatable)")
+        add(
+            "--delete-now",
+            action="store_true",
+            help="delete the data that the settings no longer keep now, after confirmation (default: after "
+            "TRASH_DAYS)",
+        )
+        add_yes_option(parser)
         only = parser.add_mutually_exclusive_group().add_argument
         only("--check", action="store_true", help="only run the pre-flight check")
         only(
@@ -156,15 +163,33 @@ class Command(UserCommand):
         if options["check"] or not was_enabled:
             self._check(preflight.check(database, settings), options)
         if options["check"]:
+            for line in grace.pending_deletions(known, settings) if known else ():
+                self.print_notice(printable(f"With these settings: {line}"))
             return
-        server = enable_pitr(database, settings, by=user)
+        server = self._save(database, settings, user, options)
         # The server may have been enabled already, under another address.
-        if not was_enabled and (given or options["recovery_setting"] or options["reset_recovery_setting"]):
-            server = enable_pitr(database, _changed(PitrSettings.of(server), given, options), by=user)
+        if server != known and (given or options["recovery_setting"] or options["reset_recovery_setting"]):
+            server = self._save(database, _changed(PitrSettings.of(server), given, options), user, options)
         self._report(server, options)
 
+    def _save(
+        self, database: Database, settings: PitrSettings, user: User, options: Mapping[str, Any]
+    ) -> PitrServer:
+        known = server_for(database)
+        try:
+            server = enable_pitr(database, settings, by=user, delete_now=options["delete_now"])
+        except ConfirmationRequired as needed:
+            self.confirm(options, needed.what, needed.name)
+            if options["yes"]:
+                self.print_notice(printable(f"{needed.what}."))
+            return enable_pitr(database, settings, by=user, delete_now=True, confirm=needed.name)
+        if known and server == known:
+            for line in grace.pending_deletions(known, settings):
+                self.print_notice(printable(line))
+        return server
+
     def _change_recovery_settings(self, server: PitrServer, user: User, options: Mapping[str, Any]) -> None:
-        if _given_settings(user, options):
+        if _given_settings(user, options) or options["delete_now"]:
             raise Refused("Without enabling the server, only its recovery settings can be changed.")
         values = _changed(PitrSettings.of(server), {}, options).recovery_settings
         server = save_recovery_settings(server, values, by=user)

@@ -19,6 +19,7 @@ from jobs.pitr.monitoring.status import PitrStatus, status_of
 from jobs.pitr.older_servers import describe_older
 from jobs.pitr.recovery import times
 from jobs.pitr.servers import find_server, require_superuser, unfinished_jobs
+from jobs.pitr.setup.grace import pending_deletions
 from jobs.pitr.setup.options import format_recovery_settings
 from jobs.pitr.setup.other_hosts import has_unchecked_failover
 from jobs.pitr.wal import upload_interval
@@ -102,6 +103,8 @@ def _describe_stored(status: PitrStatus) -> Iterator[tuple[str, str]]:
     yield "stored", f"{stored} in {server.storage.name}{lost}"
     if server.second_storage and (second := second_status(server)):
         yield "second copy", f"in {server.second_storage.name}, {second}"
+    for line in pending_deletions(server):
+        yield "expiring", line
     for base in status.base_backups[-MAX_BASE_BACKUPS:]:
         size = format_size(base.backup.size)
         kind = describe_kind(base, status.flaws.get(base.backup_id))

@@ -6,6 +6,7 @@ from itertools import filterfalse
 from typing import Any
 
 from django import forms
+from django.conf import settings
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest
 from django.utils import timezone
@@ -14,7 +15,7 @@ from dashboard.pages.common.option_labels import RECOVERY_SETTINGS_LABEL
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
 from dashboard.pages.schedules.timing import clean_zone
 from jobs.catalog.storages import is_disabled
-from jobs.errors import InvalidValue
+from jobs.errors import ConfirmationRequired, InvalidValue
 from jobs.models import Database, PitrServer, Storage
 from jobs.models.pitr import DEFAULT_INCREMENTAL_CRON
 from jobs.pitr.recovery.settings import validate_recovery_settings
@@ -27,7 +28,7 @@ from jobs.pitr.setup.options import (
     parse_recovery_settings,
 )
 from jobs.pitr.wal import upload_interval
-from pgbr.util.text import format_limit, parse_bytes
+from pgbr.util.text import format_limit, parse_bytes, pluralize
 
 
 def _text_field(label: str, help_text: str, *, required: bool = True) -> forms.CharField:
@@ -63,6 +64,8 @@ class RecoverySettingsForm(forms.Form):
 
 class SettingsForm(RecoverySettingsForm):
     """A form that starts with the server's settings, or with the defaults for a new one."""
+
+    unconfirmed: ConfirmationRequired | None = None
 
     keep_days = forms.IntegerField(
         label="Retention in days",
@@ -135,6 +138,13 @@ class SettingsForm(RecoverySettingsForm):
             "A longer interval costs fewer requests and can lose more commits. Currently, WAL is uploaded "
             f"{upload_interval.describe(self.current.upload_seconds)}."
         )
+        if server is not None and settings.TRASH_DAYS:
+            self.fields["delete_now"] = forms.BooleanField(
+                label="Delete now",
+                required=False,
+                help_text="Delete the data that a shorter retention or a removed second storage no longer "
+                f"keeps now, instead of after {pluralize(settings.TRASH_DAYS, 'day')}.",
+            )
         if server is not None and server.enabled and server.system_identifier:
             storage.disabled = True
             storage.help_text = "To use another storage, disable point-in-time recovery and enable it again."
@@ -153,4 +163,12 @@ class SettingsForm(RecoverySettingsForm):
 
     def settings(self) -> PitrSettings:
         """Return the entered settings, or the initial ones if the form was not submitted or is invalid."""
-        return PitrSettings(**self.cleaned_data) if self.is_valid() else self.current
+        if not self.is_valid():
+            return self.current
+        values = dict(self.cleaned_data)
+        values.pop("delete_now", None)
+        return PitrSettings(**values)
+
+    @property
+    def deletes_now(self) -> bool:
+        return bool(self.cleaned_data.get("delete_now")) or not settings.TRASH_DAYS

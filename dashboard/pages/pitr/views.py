@@ -28,7 +28,7 @@ from dashboard.pages.pitr.transactions import (
     notable_transactions,
     transaction_rows,
 )
-from jobs.errors import InvalidValue
+from jobs.errors import ConfirmationRequired, InvalidValue
 from jobs.metadata.sql import sanitize_text
 from jobs.models import Database, PitrServer, RestoreJob
 from jobs.pitr import moved_databases
@@ -40,7 +40,7 @@ from jobs.pitr.copies.second_status import second_status
 from jobs.pitr.points.own_points import user_points
 from jobs.pitr.recovery.drill import enqueue_pitr_drill
 from jobs.pitr.servers import server_for
-from jobs.pitr.setup import enable, preflight
+from jobs.pitr.setup import enable, grace, preflight
 from jobs.pitr.setup.options import save_recovery_settings
 from jobs.pitr.setup.other_hosts import has_unchecked_failover
 from jobs.pitr.source import slot
@@ -103,6 +103,7 @@ def server_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
         drop_sql=slot.drop_sql(server.slot_name) if server.slot_exists and not server.enabled else "",
         failover_sql=slot.drop_sql(server.slot_name) if has_unchecked_failover(server) else "",
         second=second_status(server),
+        pending_deletions=list(map(formats.localize_timestamps, grace.pending_deletions(server))),
         uploads=upload_interval.describe(server.upload_seconds),
         has_incrementals=(server.major or 0) >= FIRST_MAJOR and not pending_update(server),
         incrementals_skipped=why_skipped(server),
@@ -254,8 +255,13 @@ def _findings(request: HttpRequest, database: Database, form: SettingsForm) -> l
 
 def _save(request: HttpRequest, database: Database, form: SettingsForm) -> PitrServer | None:
     """Apply the form's settings and return the server, or add the refusal to the form and return None."""
+    user, typed = current_user(request), request.POST.get("word", "").strip()
     try:
-        return enable_pitr(database, form.settings(), by=current_user(request))
+        return enable_pitr(database, form.settings(), by=user, delete_now=form.deletes_now, confirm=typed)
+    except ConfirmationRequired as needed:
+        form.unconfirmed = needed
+        form.add_error(None, formats.localize_timestamps(str(needed)))
+        return None
     except USER_ERRORS as error:
         field = error.field if isinstance(error, InvalidValue) and error.field in form.fields else None
         form.add_error(field, with_labels(str(error)))

@@ -20,6 +20,7 @@ from uuid import uuid4
 from django.db import transaction
 from django.db.models import Exists, F, OuterRef, Q, QuerySet
 from django.db.models.functions import Coalesce, Now
+from django.utils import timezone
 
 from jobs.catalog import deletion
 from jobs.catalog.copier.same_location import Location
@@ -149,9 +150,13 @@ class _Round:
             self._delete(expired)
 
     def empty(self) -> None:
-        """Delete everything that is not the only copy of something, and then the row."""
+        """After any grace period, delete everything that is not an only copy, and then the row."""
         second = self._second
-        self._mark_base_backups()
+        if second.grace_until and second.grace_until > timezone.now() and not self._server.is_being_deleted:
+            # Only the copying ends now. An unfinished copy would otherwise be tried again and again.
+            self._mark_base_backups(Q(completed_at=None))
+            return
+        self._mark_base_backups(deletion.due_filter() | Q(completed_at=None))
         deletion.delete_marked(base_copies(second), seconds=self._deadline - time.monotonic())
         self._delete(list(second.files.exclude(kept_until__gt=Now())))
         if not (second.files.exists() or base_copies(second).exists()):
@@ -262,9 +267,8 @@ class _Round:
         return True
 
     @transaction.atomic
-    def _mark_base_backups(self) -> None:
-        copies = base_copies(self._second).filter(deletion.unlocked_filter())
-        copies = copies.filter(deletion.due_filter() | Q(completed_at=None))
+    def _mark_base_backups(self, selected: Q) -> None:
+        copies = base_copies(self._second).filter(deletion.unlocked_filter(), selected)
         needed = intact_bases(self._server).values("backup_id")
         others = surviving_copies().filter(backup=OuterRef("backup_id")).exclude(pk=OuterRef("pk"))
         deletion.lock_backups(BackupJob.objects.filter(id__in=copies.values("backup_id")))

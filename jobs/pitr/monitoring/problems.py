@@ -25,6 +25,7 @@ from jobs.pitr.monitoring.status import status_of
 from jobs.pitr.moved_databases import describe_loss, unprotected_databases
 from jobs.pitr.recovery.server_requirements import missing_features, missing_libraries, needs_of
 from jobs.pitr.setup import other_hosts
+from jobs.pitr.setup.grace import pending_deletions
 from jobs.pitr.setup.preflight import LIMIT_SQL
 from jobs.pitr.source import slot, slot_losses
 from jobs.pitr.source.source_settings import UNLIMITED, WAL_LIMIT
@@ -157,6 +158,7 @@ def status_with_problems(server: PitrServer) -> dict[str, Any]:
         "incremental_cron": server.incremental_cron,
         "second_storage": second_storage.name if second_storage else None,
         "second_copy": second_copy.as_dict() if second_copy else None,
+        "pending_deletions": pending_deletions(server),
         "upload_seconds": server.upload_seconds,
         "max_loss_seconds": upload_interval.max_loss_seconds(server.upload_seconds),
         "max_daily_uploads": upload_interval.max_daily_uploads(server.upload_seconds),

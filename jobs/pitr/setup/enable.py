@@ -48,7 +48,7 @@ from jobs.pitr.servers import (
     retired_name,
     server_for,
 )
-from jobs.pitr.setup import preflight
+from jobs.pitr.setup import grace, preflight
 from jobs.pitr.setup.options import STORAGE_ADVICE, PitrSettings, default_storage_for
 from jobs.pitr.setup.teardown import connections_to, disable, drop_slot, forget, mark_disabled
 from jobs.pitr.source import slot
@@ -201,6 +201,8 @@ def change_settings(
         changes = {name: value for name, value in settings.columns().items() if value != old[name]}
         if changes:
             effects = _destructive_effects(row, settings.keep_days, settings.second_storage)
+            grace.start(row, settings)
+            row.refresh_from_db()
             _save_changes(row, changes)
             record_action(by, "change", row, effects=effects, **diff_fields(old, changes, shown=old))
     return row
@@ -331,6 +333,8 @@ def _insert(server: PitrServer, by: User) -> tuple[PitrServer, bool]:
         _take_name(server)
     elif stored := PitrServer.objects.select_for_update().filter(pk=server.pk, keep_days__gt=0).first():
         effects = _destructive_effects(stored, server.keep_days, server.second_storage)
+        grace.start(stored, PitrSettings.of(server))
+        server.refresh_from_db(fields=["grace_keep_days", "grace_until"])
     else:
         raise Conflict(f"The stored data of {server.name} was deleted meanwhile. Try again.")
     server.save()

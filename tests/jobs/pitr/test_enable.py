@@ -14,6 +14,7 @@ from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, QueuedJo
 from jobs.models.instance import Instance
 from jobs.models.pitr import PitrServer, WalFile
 from jobs.pitr.importing.importer import import_servers
+from jobs.pitr.retention import effective_keep_days
 from jobs.pitr.servers import databases_on, find_server, server_for
 from jobs.pitr.setup import teardown
 from jobs.pitr.setup.enable import PitrSettings, activate, disable, forget
@@ -131,6 +132,15 @@ def test_reenabling_pitr_reuses_the_same_server_record_storage_and_settings(serv
 
     assert (said["id"], said["keep_days"], said["storage"]) == (str(server.pk), 30, server.storage.name)
     assert (slots(source), queued()) == ([server.slot_name], 1)
+
+
+def test_reenabling_pitr_with_fewer_days_starts_a_grace_period(server, call):
+    call("disable_pitr", "shop")
+
+    assert call("enable_pitr", "shop", "--keep-days", "2").code == 0
+
+    server.refresh_from_db()
+    assert (server.keep_days, effective_keep_days(server)) == (2, 7)
 
 
 @pytest.mark.parametrize("change", ["storage", "rebuilt", "rewound"])

@@ -10,6 +10,7 @@ import pytest
 from django.core.management import call_command
 from django.db.models import F
 from django.db.models.functions import Now
+from django.test import override_settings
 
 from jobs.catalog import deletion
 from jobs.catalog.copier import task as copier
@@ -50,7 +51,11 @@ def server(superuser, tmp_path, second):
 
 
 def set_second(server, storage):
-    return change_settings(server, replace(PitrSettings.of(server), second_storage=storage), by=server.user)
+    """Change the second storage, without a grace period for the former one."""
+    with override_settings(TRASH_DAYS=0):
+        return change_settings(
+            server, replace(PitrSettings.of(server), second_storage=storage), by=server.user
+        )
 
 
 def copy():
@@ -257,6 +262,20 @@ def test_changing_the_second_storage_empties_the_old_one(server, second, superus
     copy()
     assert (files(second), reach(server), spans(server)) == ({}, days(1.5, 4), [(1.5, 4)])
     delete_storage(second, by=superuser)
+
+
+def test_removed_second_storage_gets_no_more_copies_and_is_emptied_with_its_server(server, second, superuser):
+    copy()
+    before = contents(second)
+    put_base(server, 3.5)
+    copy_due()  # This plans its copy.
+    change_settings(server, replace(PitrSettings.of(server), second_storage=None), by=superuser)
+    copy()
+    assert contents(second) == before
+
+    disable(server, by=superuser)
+    forget(server, by=superuser)
+    assert files(second) == {}
 
 
 def test_second_storage_that_never_worked_can_be_removed_and_deleted(server, second, superuser):
