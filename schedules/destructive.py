@@ -1,4 +1,4 @@
-"""The effects of editing a schedule that the `destructive` notification reports."""
+"""The effects of editing a schedule that need a confirmation or a `destructive` notification."""
 
 from __future__ import annotations
 
@@ -6,10 +6,15 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from uuid import UUID
 
+from django.conf import settings
+
 from jobs.catalog.storages import find_default_storage
+from pgbr.util.text import pluralize
+from schedules.cron import CronError
 from schedules.encryption import destinations
 from schedules.models import Schedule
 from schedules.prune.policies import StoragePolicies
+from schedules.prune.preview import expired_copies
 from schedules.retention import Policy
 from schedules.spec import encryption_recipients
 
@@ -30,6 +35,35 @@ class Protection:
         names = {storage.pk: storage.name for storage in storages}
         recipients = set(encryption_recipients(schedule, storages))
         return cls(schedule.enabled, names, set(schedule.seal_to.splitlines()), recipients, policies)
+
+
+class ExpiryCheck:
+    """The backups that expire only because of a change. Create it before the change, in its transaction."""
+
+    def __init__(self, schedule: Schedule) -> None:
+        # The lock keeps a concurrent change from being counted as this one, or from hiding it.
+        current = Schedule.objects.select_for_update().filter(pk=schedule.pk).first()
+        self._before = _expired(current or schedule)
+
+    def copies(self, saved: Schedule) -> set[tuple[UUID, UUID]]:
+        """Return (backup id, storage id) for each copy that the saved schedule no longer keeps."""
+        return _expired(saved) - self._before
+
+    def consequence(self, saved: Schedule) -> str:
+        """Return a sentence, without its full stop, for the user to confirm, or "" if nothing expires."""
+        count = len({backup_id for backup_id, _ in self.copies(saved)})
+        if not count:
+            return ""
+        backups = pluralize(count, "existing backup")
+        when = f"after {pluralize(settings.TRASH_DAYS, 'day')}" if settings.TRASH_DAYS else "permanently"
+        return f"With this change, retention deletes {backups} from at least one storage {when}"
+
+
+def _expired(schedule: Schedule) -> set[tuple[UUID, UUID]]:
+    try:
+        return expired_copies(schedule)
+    except CronError:  # Retention does not run with an unknown time zone.
+        return set()
 
 
 def describe_effects(name: str, old: Protection, new: Protection) -> Iterator[str]:

@@ -30,6 +30,7 @@ from jobs.access.roles import is_backup_only
 from jobs.models import NotificationTarget
 from jobs.pitr.setup.connection_changes import collect_notes, needs_action
 from pgbr.util.http import RequestFailed
+from schedules.destructive import ExpiryCheck
 from schedules.models import Schedule
 
 router = Router()
@@ -211,12 +212,11 @@ class ScheduleOperations(Operations):
     @transaction.atomic
     def update(self, row: Schedule, changes: dict[str, Any], by: User) -> Schedule:
         confirm, confirm_refresh = changes.pop("confirm", None), changes.pop("confirm_refresh", None)
-        saved, expired = SCHEDULES.update_counting_expired(row, changes, by=by)
+        expiry = ExpiryCheck(row)
+        saved = SCHEDULES.update(row, changes, by=by)
         _confirm_refresh(confirm_refresh, row, saved)
-        if expired:
-            backups = "1 existing backup" if expired == 1 else f"{expired} existing backups"
-            effect = f"With this change, retention would delete {backups} from at least one storage."
-            require_confirmation(confirm, row.name, effect)
+        if consequence := expiry.consequence(saved):
+            require_confirmation(confirm, row.name, f"{consequence}.")
         return saved
 
 

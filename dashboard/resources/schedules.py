@@ -29,7 +29,6 @@ from schedules import cron, encryption, listing, reruns, services, spec
 from schedules.cron.user_input import read_timing, read_zone
 from schedules.health import ScheduleHealth
 from schedules.models import PingKind, Schedule
-from schedules.prune.preview import expired_copies
 from schedules.refresh import rules
 from schedules.retention import Policy
 from schedules.spec import (
@@ -265,16 +264,6 @@ class Schedules(Resource[Schedule]):
                 return row
             return services.update(row, plan, by=by)
 
-    @transaction.atomic
-    def update_counting_expired(
-        self, row: Schedule, changes: Mapping[str, Any], *, by: User
-    ) -> tuple[Schedule, int]:
-        """Update like `update`, and also return how many backups lose a copy only because of the change."""
-        require_role(by, Role.ADMIN)
-        before = _expired(services.get_locked(row, by))
-        saved = self.update(row, changes, by=by)
-        return saved, len({backup_id for backup_id, _ in _expired(saved) - before})
-
     def delete(self, row: Schedule, *, by: User) -> None:
         services.delete(row, by=by)
 
@@ -384,13 +373,6 @@ def _public_names() -> Iterator[None]:
     except InvalidValue as error:
         error.field = SETTING_OF_COLUMN.get(error.field, error.field)
         raise
-
-
-def _expired(row: Schedule) -> set[tuple[UUID, UUID]]:
-    try:
-        return expired_copies(row)
-    except cron.CronError:  # Retention does not run with an unknown time zone.
-        return set()
 
 
 def _stored_options(row: Schedule) -> dict[str, Any]:

@@ -6,24 +6,25 @@ from argparse import SUPPRESS
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
+from uuid import UUID
 
-from django.conf import settings
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 from django.db import transaction
 
-from dashboard.config.retention import ExpiringCopy, expiring_copies
 from dashboard.management.base import add_yes_option
 from dashboard.management.resource_command import SETTING_PREFIX, EditCommand, add_enabled_options
 from dashboard.management.schedule_options import PING_KINDS, RETENTION_HELP, add_schedule_options
 from dashboard.management.text import format_table, format_time, printable
 from dashboard.resources.schedules import SCHEDULES
+from jobs.catalog.deletion import retention_time
 from pgbr.postgres.dump.options import FIELDS
-from pgbr.util.text import pluralize
 from schedules import listing
 from schedules.cron import CronError
 from schedules.cron.user_input import read_timing
+from schedules.destructive import ExpiryCheck
 from schedules.models import Schedule
+from schedules.prune.preview import good_schedule_copies
 
 # The setting for each `dest` of the options that `add_schedule` also has.
 SETTINGS = {
@@ -89,9 +90,9 @@ class Command(EditCommand):
         They are tried first and rolled back, so that no lock is held while the user decides.
         """
         with transaction.atomic():
-            before = {(copy.backup, copy.storage) for copy in _expiring(row)}
+            expiry = ExpiryCheck(row)
             saved = SCHEDULES.update(row, changes, by=user)
-            copies = [copy for copy in _expiring(saved) if (copy.backup, copy.storage) not in before]
+            copies, consequence = expiry.copies(saved), expiry.consequence(saved)
             refresh = SCHEDULES.refresh_confirmation(row, saved)
             if not (copies or refresh):
                 return saved
@@ -99,28 +100,20 @@ class Command(EditCommand):
         if refresh:
             self.confirm(options, *refresh)
         if copies:
-            self._confirm_expiry(row, copies, options)
+            self._list_copies(row, copies)
+            if options["yes"]:
+                self.print_notice(f"{consequence}.")
+            self.confirm(options, consequence, row.name)
         return SCHEDULES.update(row, changes, by=user)
 
-    def _confirm_expiry(
-        self, row: Schedule, copies: Sequence[ExpiringCopy], options: Mapping[str, Any]
-    ) -> None:
-        lines = [[str(copy.backup), format_time(copy.taken_at), printable(copy.storage)] for copy in copies]
+    def _list_copies(self, row: Schedule, chosen: set[tuple[UUID, UUID]]) -> None:
+        copies = good_schedule_copies(row.pk).annotate(taken_at=retention_time("backup__"))
+        lines = []
+        for copy in copies.select_related("storage").order_by("storage__name", "taken_at"):
+            if (copy.backup_id, copy.storage_id) in chosen:
+                lines.append([str(copy.backup_id), format_time(copy.taken_at), printable(copy.storage.name)])
         for line in format_table(("BACKUP", "TIME", "STORAGE"), lines):
             self.print_notice(line)
-        backups = pluralize(len({copy.backup for copy in copies}), "backup")
-        when = f"after {pluralize(settings.TRASH_DAYS, 'day')}" if settings.TRASH_DAYS else "permanently"
-        consequence = f"With this change, retention deletes {backups} from the listed storages {when}"
-        if options["yes"]:
-            self.print_notice(f"{consequence}.")
-        self.confirm(options, consequence, row.name)
-
-
-def _expiring(row: Schedule) -> list[ExpiringCopy]:
-    try:
-        return expiring_copies(row)
-    except CronError:  # With an unknown time zone, retention deletes nothing.
-        return []
 
 
 def _own_retention(row: Schedule) -> dict[str, Any]:

@@ -24,7 +24,7 @@ from dashboard.pages.schedules.form_set import FormFactory, InitialValues, Sched
 from dashboard.pages.schedules.helpers import DETAIL_VIEW, USER_ERRORS, render_schedule_page
 from dashboard.pages.schedules.timing import TimingForm, format_in_zone
 from jobs.databases.editing import unique_name
-from jobs.errors import InvalidValue
+from jobs.errors import ConfirmationRequired, InvalidValue
 from jobs.models import Database
 from jobs.services import visible_to
 from pgbr.postgres.client.errors import InvalidFlags
@@ -33,6 +33,7 @@ from pgbr.util.text import uuid_or_none
 from schedules import services
 from schedules.cron import CronError
 from schedules.cron.zones import zone_names
+from schedules.destructive import ExpiryCheck
 from schedules.models import Schedule
 from schedules.nightly import RERUNS
 from schedules.prune.preview import CopyOutcome, preview_pruning
@@ -114,7 +115,10 @@ class ScheduleEditor:
 
     def _save(self, parts: ScheduleForms) -> HttpResponseBase:
         try:
-            saved = self._create_or_update(parts)
+            saved, loss = self._create_or_update(parts)
+        except ConfirmationRequired as needed:
+            parts.name.add_error(None, str(needed))
+            return self._show(parts, needed=needed)
         except InvalidFlags as error:
             for problem in error.problems:
                 parts.options.add_problem(problem)
@@ -127,23 +131,31 @@ class ScheduleEditor:
                 parts.name.add_error(None, str(error))
         else:
             messages.success(self.request, f"Schedule {saved.name} was saved. {_next_run_message(saved)}")
+            if loss:
+                messages.warning(self.request, f"{loss}.")
             for warning in rules.warnings(saved):
                 messages.warning(self.request, warning)
             return redirect(DETAIL_VIEW, saved.pk)
         return self._show(parts)
 
     @transaction.atomic
-    def _create_or_update(self, parts: ScheduleForms) -> Schedule:
+    def _create_or_update(self, parts: ScheduleForms) -> tuple[Schedule, str]:
+        """Save the schedule, and return it with a description of the backups that now expire, or ""."""
+        loss = ""
         if self.schedule is None:
             database = parts.name.cleaned_data["database"]
             row, saved = None, services.create(database, parts.plan(enabled=True), by=self.by)
         else:
             row = Schedule.objects.select_for_update().filter(pk=self.schedule.pk).first() or self.schedule
+            expiry = ExpiryCheck(row)
             saved = services.update(row, parts.plan(enabled=row.enabled), by=self.by)
+            loss = expiry.consequence(saved)
         needed = rules.confirmation(row, saved)
         if needed and parts.refresh.cleaned_data["confirm_refresh"] != needed.name:
             raise InvalidValue("confirm_refresh", f"{needed.consequence}. Type {needed.name} to confirm.")
-        return saved
+        if row and loss and not settings.TRASH_DAYS and self.request.POST.get("word", "").strip() != row.name:
+            raise ConfirmationRequired(loss, row.name)
+        return saved, loss
 
     def _with_rows(self, argument: str) -> ScheduleForms:
         values = form_set.submitted_values(self.factory.bound_forms(self.request.POST))

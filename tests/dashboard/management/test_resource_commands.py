@@ -319,7 +319,7 @@ def test_stricter_retention_needs_confirmation(
 
     assert (said.code, Schedule.objects.get().keep_daily) == (2, 7)
     assert [str(row.id) in said.err for row in backups] == [False, False, True]
-    assert f"deletes 1 backup from the listed storages {when}. Pass --yes" in said.err
+    assert f"deletes 1 existing backup from at least one storage {when}. Pass --yes" in said.err
     assert not BackupCopy.objects.filter(delete_after__isnull=False).exists()
     assert call(*arguments, "--yes", "--json").objects[0]["keep"] == {"daily": 2}
     assert call("edit_schedule", "nightly", "--skip-missed").code == 0
