@@ -34,6 +34,7 @@ from pgbr.storage.object_names import backup_file_key, manifest_key, normalize_p
 MAX_CONCURRENT_READS = 8  # Concurrent requests, to hide the round-trip time to a distant bucket.
 PAGE_SIZE = 200  # Manifests submitted to the reader threads at a time.
 BATCH_SIZE = 200  # Backups imported per transaction.
+NO_FILE = "only its manifest was found"
 
 
 @dataclass
@@ -152,6 +153,8 @@ def import_backups(
         store = store.including_hidden()
     listing = list_backup_files(store, storage.prefix, include_deleted=include_deleted)
     result.omits_deleted = not include_deleted and _has_deleted_backups(store, storage.prefix)
+    without_file = sorted(listing.manifests - listing.artifacts.keys())
+    result.rejected += [(key, NO_FILE) for key in without_file if _is_backup_file(key)]
     storage_ids = same_location_ids(storage)
     found = read_records(store, listing)
     while batch := list(islice(found, BATCH_SIZE)):

@@ -20,7 +20,13 @@ from django.db import transaction
 from django.utils import timezone
 
 from jobs.access.audit import record_action
-from jobs.catalog.importing.importer import BATCH_SIZE, MAX_CONCURRENT_READS, lacks_file, save_completed
+from jobs.catalog.importing.importer import (
+    BATCH_SIZE,
+    MAX_CONCURRENT_READS,
+    NO_FILE,
+    lacks_file,
+    save_completed,
+)
 from jobs.catalog.importing.manifest_record import InvalidManifest, ManifestRecord
 from jobs.catalog.manifest import read_manifest
 from jobs.catalog.storages import store_for
@@ -53,6 +59,7 @@ from jobs.pitr.wal.wal_files import DELETE_DELAY
 from pgbr.storage.base import ObjectInfo, Store, StoreError, limit_chunks
 from pgbr.storage.object_names import (
     PITR_DIRECTORY,
+    backup_file_key,
     is_pitr_key,
     manifest_key,
     normalize_prefix,
@@ -204,14 +211,17 @@ class _Importer:
         server.save()
 
     def _new_keys(self, subfolder: str, known: set[str]) -> list[str]:
+        """Return the keys of the unknown files, including those of which only a manifest is listed."""
         start = self._server.folder + subfolder
         latest = timezone.now() - IN_PROGRESS
-        return sorted(
-            key
-            for key, info in self._objects.items()
-            if key.startswith(start) and not key.endswith((".json", ".history")) and key not in known
-            if not self._server.enabled or info.modified < latest
-        )
+        found = set()
+        for key, info in self._objects.items():
+            if not key.startswith(start) or key.endswith((".history", ".reserved.json")):
+                continue
+            file = backup_file_key(key)
+            if not self._server.enabled or self._objects.get(file, info).modified < latest:
+                found.add(file)
+        return sorted(found - known)
 
     def _import_histories(self) -> None:
         known = set(WalTimeline.objects.filter(server_id=self._server.pk).values_list("timeline", flat=True))
@@ -295,6 +305,8 @@ class _Importer:
 
         def read(key: str) -> Parsed | InvalidManifest:
             try:
+                if key not in self._objects:
+                    return InvalidManifest(NO_FILE)
                 if manifest_key(key) not in self._objects:
                     return InvalidManifest("it has no manifest")
                 if (content := _read(self._store, key)) is None:

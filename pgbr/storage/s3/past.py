@@ -11,7 +11,6 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from pgbr.storage.base import ObjectInfo, ObjectMissing, StoreError
-from pgbr.storage.object_names import backup_file_key
 from pgbr.storage.s3 import versions
 from pgbr.storage.s3.bucket import ObjectMetadata
 from pgbr.storage.s3.errors import AccessDenied
@@ -70,12 +69,7 @@ class PastS3Store(S3Store):
         return None
 
     def _objects(self, prefix: str) -> Iterator[ObjectInfo]:
-        found = self._load(prefix)
-        # SeaweedFS lists "a.json" before "a", and omits "a" if a page ends between them.
-        for key in {backup_file_key(name) for name in found} - found.keys():
-            if key.startswith(prefix):
-                found |= self._load(key)
-        for key, history in sorted(found.items()):
+        for key, history in sorted(self._load(prefix).items()):
             if history.current:
                 yield ObjectInfo(key, history.current.size, history.current.modified, history.was_deleted)
 

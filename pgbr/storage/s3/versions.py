@@ -14,6 +14,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from pgbr.storage.base import ObjectHidden, ObjectInfo, ObjectMissing, StoreError
+from pgbr.storage.object_names import backup_file_key
 from pgbr.storage.s3.bucket import Bucket
 from pgbr.storage.s3.errors import AccessDenied, NotImplementedByStore, invalid_response_error
 
@@ -120,7 +121,7 @@ def _newest_version(bucket: Bucket, key: str) -> str | None:
 
 
 def _pages(bucket: Bucket, prefix: str) -> Iterator[list[Version]]:
-    """Yield pages of versions, ordered by key and then newest first. Each ends with its delete markers."""
+    """Yield pages of versions, ordered by key and then newest first. Delete markers may come later."""
     after: dict[str, Any] = {}
 
     def fetch(s3: S3Client, after: dict[str, Any]) -> tuple[list[Version], dict[str, Any]]:
@@ -134,12 +135,26 @@ def _pages(bucket: Bucket, prefix: str) -> Iterator[list[Version]]:
 
     while True:
         found, following = bucket.call_with_retries(DOING, prefix, partial(fetch, after=after))
+        # SeaweedFS reads "a.json" before "a", and omits versions of "a" if a page ends at "a.json".
+        last_key = following.get("KeyMarker", "")
+        file = backup_file_key(last_key)
+        began_earlier = file == backup_file_key(after.get("KeyMarker", ""))
+        if file != last_key and len(file) > len(prefix) and not began_earlier:
+            found = _with_all_versions(bucket, found, file)
         yield found
         if not following:
             return
         if following == after:
             raise invalid_response_error(bucket.describe_location(prefix), DOING)
         after = following
+
+
+def _with_all_versions(bucket: Bucket, page: list[Version], key: str) -> list[Version]:
+    """Return a page in which the versions of `key` come from a listing of their own."""
+    found = [version for version in page if version.key != key]
+    for own_page in _pages(bucket, key):
+        found += [version for version in own_page if version.key == key]
+    return sorted(found, key=lambda version: version.key)
 
 
 def _version(listed: Any, *, is_marker: bool) -> Version:
