@@ -9,19 +9,18 @@ from datetime import datetime
 
 from django.contrib.auth.models import User
 from django.db import transaction
-from django.db.models import Exists, OuterRef, Q
+from django.db.models import Q
 from django.utils import timezone
 
 from jobs.access.audit import record_action
 from jobs.catalog.importing.importer import require_may_import
-from jobs.catalog.lost_wal import MISSING
+from jobs.catalog.shown_versions import check_versions, clear_marks, set_marks
 from jobs.catalog.storages import find_default_storage, store_for
 from jobs.catalog.sweep.orphans import same_location_ids
 from jobs.catalog.sweep.report import SweepReport
-from jobs.catalog.sweep.task import NOT_FOUND, recheck_missing, request_sweep
+from jobs.catalog.sweep.task import recheck_missing, request_sweep
 from jobs.errors import Conflict, ServiceError
-from jobs.models import BackupCopy, PitrServer, Storage, WalFile, WalGap
-from jobs.models.storage import CopyState
+from jobs.models import BackupCopy, PitrServer, Storage
 from pgbr.invocation import command
 from pgbr.storage.object_names import normalize_prefix
 from pgbr.util.text import format_names, format_utc, iso_time
@@ -31,7 +30,7 @@ from schedules.models import Schedule
 def show_past(storage: Storage, as_of: datetime, *, by: User, dry_run: bool = False) -> None:
     """Make `storage` read its bucket as it was at `as_of`. A dry run changes only the given object.
 
-    Files that were found missing or corrupt count again if they were there at that time. Raise
+    Files that were found missing or corrupt count again if they were intact at that time. Raise
     `ServiceError`, `StoreError` or `CannotDecrypt`.
     """
     require_may_import(storage, by)
@@ -42,26 +41,38 @@ def show_past(storage: Storage, as_of: datetime, *, by: User, dry_run: bool = Fa
             f"The storage {storage.name!r} has no versions of its files, so it cannot be read at an earlier "
             "time. That needs an S3 bucket with versioning or Object Lock. Check the bucket and the prefix."
         )
-    with transaction.atomic():
-        Storage.objects.select_for_update().filter(pk=storage.pk).exists()
-        _require_unused(storage)
-        _require_only_owner_of_files(storage)
+    _require_unused(storage)
+    _require_only_owner_of_files(storage)
+    if dry_run:
         storage.as_of = as_of
-        if dry_run:
-            return
-        _save(storage, by)
-        _mark_damaged_as_missing(storage)
-    recheck_missing(storage, store_for(storage), SweepReport())
+    else:
+        _switch(storage, as_of, by)
 
 
-@transaction.atomic
-def show_present(storage: Storage, *, by: User) -> None:
-    """Make `storage` writable again, and read the newest version of each file."""
+def show_present(storage: Storage, *, by: User) -> int:
+    """Make `storage` writable again, and read the newest version of each file.
+
+    Return how many files are corrupt in that version. Raise like `show_past`.
+    """
     require_may_import(storage, by)
     if storage.as_of is None:
         raise Conflict(f"The storage {storage.name!r} already shows the current files.")
-    storage.as_of = None
-    _save(storage, by)
+    return _switch(storage, None, by)
+
+
+def _switch(storage: Storage, as_of: datetime | None, by: User) -> int:
+    """Save the time together with the marks of the files that it shows, and return how many are corrupt."""
+    previous, storage.as_of = storage.as_of, as_of
+    found = check_versions(storage, previous)
+    with transaction.atomic():
+        Storage.objects.select_for_update().filter(pk=storage.pk).exists()
+        if as_of:
+            _require_unused(storage)  # The check may have taken a long time.
+        _save(storage, by)
+        clear_marks(storage, found.intact)
+        set_marks(storage, found.corrupt)
+    recheck_missing(storage, store_for(storage), SweepReport())
+    return len(found.corrupt)
 
 
 def _save(storage: Storage, by: User) -> None:
@@ -103,12 +114,3 @@ def _require_only_owner_of_files(storage: Storage) -> None:
         raise Conflict(
             f"Another storage has the records of the files in {storage.name!r}. Import that storage instead."
         )
-
-
-def _mark_damaged_as_missing(storage: Storage) -> None:
-    """Let `recheck_missing` look for the files whose newest version was corrupt. Reading verifies them."""
-    corrupt = BackupCopy.objects.filter(storage=storage, state=CopyState.FAILED, completed_at__isnull=False)
-    corrupt.update(error=NOT_FOUND, next_attempt_at=None)
-    reported = WalGap.objects.filter(server=OuterRef("server"), reason__contains=OuterRef("storage_key"))
-    lost = WalFile.objects.filter(Exists(reported), server__storage=storage, delete_after__isnull=False)
-    lost.update(delete_after=MISSING)

@@ -244,6 +244,10 @@ class Store(ABC):
         """Return whether objects under `prefix` have versions, which survive an overwrite or a deletion."""
         return False
 
+    def list_versions(self, prefix: str = "") -> Iterator[ObjectInfo]:
+        """Yield every stored version of the objects under `prefix`, also behind delete markers."""
+        return self.list(prefix)
+
     def overwritten_at(self, key: str) -> datetime | None:  # noqa: ARG002
         """Return when the object was first overwritten, if the storage still has the earlier version."""
         return None

@@ -96,10 +96,15 @@ class Command(UserCommand):
     def _end_read_only(self, storage: Storage, user: User, *, dry_run: bool) -> None:
         if dry_run:
             raise Refused(f"--dry-run cannot be combined with --as-of {OFF}.")
-        show_present(storage, by=user)
+        corrupt = show_present(storage, by=user)
         self.print_notice(
             printable(f"The storage {storage.name!r} is writable, and shows the current files.")
         )
+        if corrupt:
+            self.print_notice(
+                f"The current version of {pluralize(corrupt, 'overwritten file')} is corrupt. Take a new "
+                "backup, or use `--as-of` again to read the earlier versions."
+            )
 
     def _print_notices(self, storage: Storage, result: ImportResult, records: list[ManifestRecord]) -> None:
         """Report what was not imported, and what the user should change about the storage."""

@@ -172,6 +172,11 @@ class S3Store(Store):
     def keeps_versions(self, prefix: str = "") -> bool:
         return versions.has_versions(self._bucket, prefix)
 
+    def list_versions(self, prefix: str = "") -> Iterator[ObjectInfo]:
+        for version in versions.list_all(self._bucket, prefix):
+            if not version.is_marker:
+                yield ObjectInfo(version.key, version.size, version.modified)
+
     def overwritten_at(self, key: str) -> datetime | None:
         return versions.first_overwrite(self._bucket, key)
 

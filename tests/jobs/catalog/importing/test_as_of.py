@@ -39,6 +39,36 @@ def read(store, key):
     return b"".join(store.read(key))
 
 
+def with_page_size(storage, page_size, monkeypatch):
+    """Return a store whose listings of the whole bucket have short pages."""
+    monkeypatch.setattr(client, "_clients", {})
+    store = store_for(storage, retry_seconds=1)
+    events = client.get_client(store._bucket._parameters).meta.events
+
+    def limit_page(params, **_):
+        if not params["Prefix"]:
+            params["MaxKeys"] = page_size
+
+    events.register("provide-client-params.s3.ListObjectVersions", limit_page)
+    return store
+
+
+def test_no_file_is_omitted_wherever_a_page_of_versions_ends(locked, monkeypatch):
+    keys = [name + suffix for name in ("p/a", "p/b", "q/a") for suffix in ("", ".globals.sql", ".json")]
+    for key in keys:
+        put(locked, key, b"first")
+    before = next_second()
+    attack(locked)
+
+    for page_size in range(2, 20):
+        locked.as_of = before
+        assert [info.key for info in with_page_size(locked, page_size, monkeypatch).list()] == keys
+        locked.as_of = None
+        assert (
+            sorted(info.key for info in with_page_size(locked, page_size, monkeypatch).list_hidden()) == keys
+        )
+
+
 @pytest.mark.parametrize("page_size", [1000, 2])
 def test_each_key_has_the_version_of_that_time(locked, page_size, monkeypatch):
     s3 = s3server.shared().client()
@@ -50,15 +80,7 @@ def test_each_key_has_the_version_of_that_time(locked, page_size, monkeypatch):
     locked.as_of = next_second() + timedelta(milliseconds=900)  # The attack begins within this second.
     put(locked, "later", b"first")
     attack(locked)
-    monkeypatch.setattr(client, "_clients", {})
-    store = store_for(locked, retry_seconds=1)
-    events = client.get_client(store._bucket._parameters).meta.events
-
-    def limit_page(params, **_):
-        if not params["Prefix"]:
-            params["MaxKeys"] = page_size
-
-    events.register("provide-client-params.s3.ListObjectVersions", limit_page)
+    store = with_page_size(locked, page_size, monkeypatch)
 
     assert {info.key: info.size for info in store.list()} == {"a": 5, "a.json": 5, "rewritten": 6}
     assert [read(store, key) for key in ("a", "rewritten", "later")] == [b"first", b"second", b"first"]
@@ -90,6 +112,53 @@ def test_an_overwritten_backup_names_its_earlier_version_and_the_advice_restores
     assert call("import_storage", locked.name, "--as-of", overwritten_at).code == 0
     assert restores.finish(restores.order(target, backup, "empty", name)).status == "completed"
     assert sample.rows(shop.server, name) == sample.rows(shop.server, shop.name)
+
+    assert call("import_storage", locked.name, "--as-of", "off").code == 0
+    assert backup.copies.get().state == "failed"
+    assert "corrupt" in call("status").out
+
+
+def test_every_change_of_the_time_judges_the_versions_that_it_shows(locked, root, call):
+    def windows_at(time):
+        assert call("import_storage", locked.name, "--as-of", str(time)).code == 0
+        return stored.spans(PitrServer.objects.get())
+
+    server = stored.make_server(root, locked)
+    PitrServer.objects.update(enabled=False)
+    base, _ = stored.put_base(server, 1.5), stored.put_base(server, 2.5)
+    keys = [base.backup.storage_key, stored.put_days(server, 1, 3)[3].storage_key]
+    originals = {key: read(store_for(locked), key) for key in keys}
+    before = next_second()
+    for key in keys:
+        overwrite(locked, key)
+    after = next_second()
+
+    for later in ("off", after):
+        assert windows_at(before) == [(1.5, 4)]
+        assert windows_at(later) == [(2.5, 3)]
+        sweep_storage(Storage.objects.get(pk=locked.pk))  # It compares only sizes.
+        assert stored.spans(server) == [(2.5, 3)]
+    for key, content in originals.items():
+        put(locked, key, content)
+    assert windows_at("off") == [(1.5, 4)]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_manifest_without_its_file_is_reported(locked, backups, shop, root, call):
+    server = stored.make_server(root, locked)
+    backup = backups.of(backups.register(shop.url, "shop"), {}, locked)
+    keys = [backup.storage_key, stored.put_days(server, 1, 1)[1].storage_key]
+    PitrServer.objects.update(enabled=False)
+    WalFile.objects.all().delete()
+    put(locked, f"{server.folder}wal/00000064.reserved.json", b"{}")
+    for key in keys:
+        s3server.shared().client().delete_object(Bucket=locked.bucket, Key=key)
+
+    said = call("import_storage", locked.name)
+
+    for key in keys:
+        assert f"Skipped: {key}: only its manifest was found." in said.err
+    assert "reserved" not in said.err
 
 
 def test_overwritten_wal_names_its_earlier_version_and_returns_to_the_window(locked, root, call, tmp_path):
