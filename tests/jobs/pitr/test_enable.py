@@ -1,6 +1,8 @@
 """Enabling, disabling and scheduling, through the services, the commands and configuration files."""
 
 import json
+import re
+import shlex
 from datetime import timedelta
 from pathlib import Path
 from uuid import uuid4
@@ -41,6 +43,7 @@ from tests.jobs.pitr.enabling import (
     with_small_segments,
 )
 from tests.jobs.pitr.streaming import run_base_backups, streaming
+from tests.workers import CHECKOUT
 
 __all__ = ["apply", "call", "server", "shared_source", "source", "storage"]
 
@@ -132,6 +135,18 @@ def test_reenabling_pitr_reuses_the_same_server_record_storage_and_settings(serv
 
     assert (said["id"], said["keep_days"], said["storage"]) == (str(server.pk), 30, server.storage.name)
     assert (slots(source), queued()) == ([server.slot_name], 1)
+
+
+def test_uninstall_steps_drop_the_slot_before_they_stop_pgbr(server, source, call):
+    section = (CHECKOUT / "docs" / "install.md").read_text().partition("# Uninstall\n")[2]
+    steps = section[: section.index("systemctl disable")]
+    assert slots(source) == [server.slot_name]
+
+    for line in re.findall(r"^ {8}pgbr (.+)", steps, re.MULTILINE):
+        said = call(*shlex.split(line))
+        assert said.code == 0, said.err
+
+    assert slots(source) == []
 
 
 def test_reenabling_pitr_with_fewer_days_starts_a_grace_period(server, call):
