@@ -13,8 +13,8 @@ from jobs.repair.rows.catalog import Reference, qualified
 from jobs.repair.rows.changes import SIDES, ChangedColumn, Part, Side, TableChanges
 from jobs.repair.rows.report import RepairReport, TableReport
 from jobs.repair.rows.staging import Staged, column_list
-from jobs.restore.tables import foreign_keys, queries
-from jobs.restore.tables.journal import Journal, make_private
+from jobs.restore.tables import foreign_keys, kept_access, queries
+from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.row_exchange import RULES, TRIGGERS, suspended
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
@@ -64,7 +64,7 @@ def write_rows(
     """
     # Rows that are written while a table is unlogged are not replicated, even by a publication of all tables.
     # Saving the journal then makes the undo tables survive a crash.
-    published = bool(session.execute("SELECT FROM pg_publication LIMIT 1").rowcount)
+    published = queries.may_be_decoded(session)
     writers: list[_Writer] = []
     for index, (staged, counts) in enumerate(zip(tables, report.tables, strict=True)):
         writers.append(_Writer(staged, counts, journal, index))
@@ -85,8 +85,7 @@ def write_rows(
         if not counts_match or _changed_rows(session, watched) - before > planned:
             raise JobFailed("The server would have changed other rows than the repair had planned.")
     for writer in writers:
-        for key in writer.undo_keys + writer.skipped_keys:
-            make_private(session, key)
+        kept_access.share_rows(session, writer.undo_keys + writer.skipped_keys, writer.staged.live.table)
     return [writer.description() for writer in writers]
 
 

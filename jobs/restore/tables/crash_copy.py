@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from psycopg import sql
 
 from jobs.access.secrets import decrypt, encrypt
-from jobs.restore.tables import queries
+from jobs.restore.tables import kept_access, queries
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime import scratch
 from jobs.runtime.interface import JobFailed
@@ -25,13 +25,19 @@ from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 
 CHUNK_BYTES = 1 << 20
 CREATE_LOADED = "CREATE UNLOGGED TABLE {loaded} (table_name text, number int, chunk text)"
-# The materialized view ends up selecting from itself, so that a REFRESH keeps its rows.
+# The materialized view ends up selecting from itself, so that a REFRESH keeps its rows. The function hides
+# that loop from pg_dump. Logical decoding skips the rows that REFRESH writes, unlike those of CREATE.
 CREATE_COPY = """
-CREATE VIEW {source} AS SELECT * FROM {loaded};
-CREATE MATERIALIZED VIEW {copy} AS SELECT * FROM {source};
-CREATE OR REPLACE VIEW {source} AS SELECT * FROM {copy};
+CREATE FUNCTION {source}() RETURNS TABLE (table_name text, number int, chunk text)
+    LANGUAGE sql STABLE AS {read_loaded};
+CREATE MATERIALIZED VIEW {copy} AS SELECT * FROM {source}() WITH NO DATA;
+REFRESH MATERIALIZED VIEW {copy};
+CREATE OR REPLACE FUNCTION {source}() RETURNS TABLE (table_name text, number int, chunk text)
+    LANGUAGE sql AS {read_copy};
 DROP TABLE {loaded}
 """
+# Earlier releases had a view in place of the function.
+DROP_COPY = "DROP FUNCTION IF EXISTS {source}() CASCADE; DROP VIEW IF EXISTS {source} CASCADE"
 CHUNKS = "SELECT chunk FROM {copy} WHERE table_name = {table} ORDER BY number"
 
 
@@ -50,7 +56,9 @@ def create(session: Session, journal: RelationKey, tables: Iterable[RelationKey]
                             copy.write_row((table[1], number, line.rstrip()))
     except OSError as error:
         raise JobFailed(scratch.error_message(error)) from error
-    session.execute(_statement(CREATE_COPY, journal))
+    read_loaded = _statement("TABLE {loaded}", journal).as_string(session)
+    read_copy = _statement("TABLE {copy}", journal).as_string(session)
+    session.execute(_statement(CREATE_COPY, journal, read_loaded=read_loaded, read_copy=read_copy))
 
 
 def is_needed(session: Session, journal: RelationKey) -> bool:
@@ -64,6 +72,7 @@ def refill(session: Session, journal: RelationKey, tables: Iterable[RelationKey]
     """Fill `tables` from their copy. Raise `CannotDecrypt`, and change nothing, if its key is missing."""
     with session.transaction(), _fixed_money_format(session):
         for table in tables:
+            kept_access.allow_writes(session, table)
             session.execute(sql.SQL("TRUNCATE {}").format(sql.Identifier(*table)))
             with session.cursor("pgbr_chunks") as chunks:
                 chunks.itersize = 1
@@ -71,11 +80,12 @@ def refill(session: Session, journal: RelationKey, tables: Iterable[RelationKey]
                     rows = zlib.decompress(b64decode(decrypt(token, "The copy of the rows kept for Undo")))
                     with session.cursor().copy(_copy_statement(session, table, "FROM STDIN")) as copy:
                         copy.write(rows)
+            kept_access.forbid_writes(session, table)
 
 
 def drop(session: Session, journal: RelationKey) -> None:
     """Drop a journal's copy, if it has one."""
-    session.execute(_statement("DROP VIEW IF EXISTS {source} CASCADE", journal))
+    session.execute(_statement(DROP_COPY, journal))
 
 
 def _read_chunks(session: Session, table: RelationKey) -> Iterator[bytes]:

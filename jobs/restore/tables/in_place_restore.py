@@ -165,6 +165,7 @@ def restore_tables(job: Job, plan: TablePlan, archive: Path, loader: ArchiveLoad
             if loader.flags.skip_unavailable_owners:  # The restore is committed, so it is too late to stop.
                 owners = Owners(loader.flags.without_selection, loader.mode, lambda: None)
                 loader.warnings += owners.assign(session, plan.recreated, frozenset())
+                journal.share(session, switched.journal)  # The new owners must be able to dump it.
             if loader.flags.analyze:
                 _analyze(session, switched.journal, loader)
     finally:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from psycopg import sql
 
-from jobs.restore.tables import crash_copy, queries
+from jobs.restore.tables import crash_copy, kept_access, queries
 from jobs.restore.target_server import names
 from jobs.restore.target_server.sessions import Session
 from pgbr.crypto.fernet import CannotDecrypt
@@ -30,11 +30,6 @@ AND COALESCE(c.oid = %(oid)s::oid, pg_get_userbyid(c.relowner) = current_user)
 TABLES = """
 SELECT c.relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE n.nspname = %s AND starts_with(c.relname::text, %s) AND c.relkind = 'r'
-"""
-GRANTEES = """
-SELECT DISTINCT CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END
-FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, aclexplode(c.relacl) a
-WHERE n.nspname = %s AND c.relname = %s AND a.grantee <> c.relowner
 """
 
 
@@ -139,13 +134,16 @@ def save(session: Session, journal: Journal) -> int:
     """
     table = journal.identifier
     session.execute(sql.SQL("CREATE UNLOGGED TABLE IF NOT EXISTS {} (state text)").format(table))
-    session.execute(sql.SQL("ALTER TABLE {} SET UNLOGGED").format(table))
+    # Earlier releases enabled row security.
+    session.execute(sql.SQL("ALTER TABLE {} SET UNLOGGED, DISABLE ROW LEVEL SECURITY").format(table))
+    kept_access.allow_writes(session, journal.key)
     session.execute(sql.SQL("DELETE FROM {}").format(table))
     values = {name: value for name, value in asdict(journal).items() if value is not None}
     version = VERSION if journal.repair is None else REPAIR_VERSION
     state = json.dumps({"version": version, "journal": values}, default=bytes.hex)
     session.execute(sql.SQL("INSERT INTO {} VALUES (%s)").format(table), [state])
-    make_private(session, journal.key)
+    kept_access.forbid_writes(session, journal.key)
+    share(session, journal)
     _make_durable(session, journal)
     ((oid,),) = session.execute("SELECT %s::regclass::oid::bigint", [table.as_string(session)])
     return int(oid)
@@ -182,38 +180,12 @@ def drop(session: Session, journal: Journal) -> None:
         session.execute(sql.SQL("DROP SCHEMA {}").format(sql.Identifier(journal.schema)))
 
 
-def set_undo_owner(session: Session, journal: Journal, table: RestoredTable, owner: str) -> None:
-    """Make the live table's owner the owner of its undo table.
-
-    That role needs CREATE on the undo table's schema for that moment.
-    """
-    if session.execute("SELECT current_user = %s", [owner]).fetchone() == (True,):
-        return
-    statement = "ALTER TABLE {table} OWNER TO {owner}"
-    if journal.schema == journal.name:
-        statement = f"""GRANT USAGE, CREATE ON SCHEMA {{schema}} TO {{owner}}; {statement};
-            REVOKE CREATE ON SCHEMA {{schema}} FROM {{owner}}"""
-    session.execute(
-        sql.SQL(statement).format(
-            table=sql.Identifier(*journal.undo_table(table)),
-            schema=sql.Identifier(journal.schema),
-            owner=sql.Identifier(owner),
-        )
-    )
-
-
-def revoke_default_privileges(session: Session, relation: RelationKey) -> None:
-    """Leave a new relation with its owner's privileges only, whatever ALTER DEFAULT PRIVILEGES grants."""
-    for (grantee,) in session.execute(GRANTEES, relation).fetchall():
-        session.execute(
-            sql.SQL("REVOKE ALL ON {} FROM {}").format(sql.Identifier(*relation), sql.SQL(grantee))
-        )
-
-
-def make_private(session: Session, table: RelationKey) -> None:
-    """Hide a table's rows from other roles. Row security also covers a later GRANT ... ON ALL TABLES."""
-    revoke_default_privileges(session, table)
-    session.execute(sql.SQL("ALTER TABLE {} ENABLE ROW LEVEL SECURITY").format(sql.Identifier(*table)))
+def share(session: Session, journal: Journal) -> None:
+    """Make the journal readable for the roles that can read every table and sequence that it describes."""
+    described = [key for key in _list_tables(session, journal.key) if key != journal.key]
+    described += [table.key for table in journal.tables]
+    described += [position.key for position in journal.sequences]
+    kept_access.set_readers(session, [journal.key], queries.find_tables(session, described))
 
 
 def _make_durable(session: Session, journal: Journal) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import psycopg
 from psycopg import sql
 
-from jobs.restore.tables import journal, queries
+from jobs.restore.tables import kept_access, queries
 from jobs.restore.tables.foreign_keys import ForeignKey
 from jobs.restore.tables.journal import RestoredTable
 from jobs.restore.tables.queries import LiveColumn, Table
@@ -73,7 +73,7 @@ def save_undo_rows(session: Session, live: LiveTable, undo: RelationKey, *, publ
     had_rows = [
         one for one in live.leaves if session.execute(copy.format(name, columns, one.identifier)).rowcount
     ]
-    journal.make_private(session, undo)
+    kept_access.share_rows(session, [undo], live.table, to_owner=True)
     return had_rows
 
 

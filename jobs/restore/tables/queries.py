@@ -88,6 +88,8 @@ WHERE puballtables OR p.oid IN (SELECT prpubid FROM pg_publication_rel WHERE prr
 SCHEMA_PUBLICATIONS_SINCE = 150000
 SCHEMA_PUBLICATIONS = """OR p.oid IN (SELECT pnpubid FROM pg_publication_namespace
     JOIN pg_namespace n ON n.oid = pnnspid WHERE n.nspname = ANY (%(schemas)s))"""
+# The setting counts instead of the slots, because a primary does not show the slots of its standbys.
+MAY_BE_DECODED = "SELECT current_setting('wal_level') = 'logical' OR EXISTS (SELECT FROM pg_publication)"
 EVENT_TRIGGERS = "SELECT evtname::text FROM pg_event_trigger WHERE evtenabled IN ('O', 'A') ORDER BY 1"
 MAY_CREATE = f"""
 SELECT has_database_privilege(current_database(), 'CREATE'),
@@ -192,6 +194,11 @@ def list_publications(session: Session, tables: Iterable[Table], schemas: Iterab
         query += SCHEMA_PUBLICATIONS
     values = {"oids": [table.oid for table in tables], "schemas": list(schemas)}
     return [name for (name,) in session.execute(query, values)]
+
+
+def may_be_decoded(session: Session) -> bool:
+    """Return whether a subscriber, or the consumer of any logical slot, may receive a new table's rows."""
+    return session.execute(MAY_BE_DECODED).fetchone() == (True,)
 
 
 def list_event_triggers(session: Session) -> list[str]:

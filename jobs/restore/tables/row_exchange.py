@@ -229,13 +229,12 @@ class _Switch:
         Return the tables and partitions that had any rows.
         """
         had_rows = []
-        published = bool(self.session.execute("SELECT FROM pg_publication LIMIT 1").rowcount)
+        published = queries.may_be_decoded(self.session)
         with self._suspend_side_effects(self.outgoing) as tables:
             for table, live in tables:
                 had_rows += move_rows.save_undo_rows(
                     self.session, live, self.new.undo_table(table), published=published
                 )
-                journal.set_undo_owner(self.session, self.new, table, live.table.owner)
             for table, live in tables:
                 if table not in self.incoming:
                     continue  # The table itself is about to be dropped.

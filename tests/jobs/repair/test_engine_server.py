@@ -34,6 +34,7 @@ CREATE RULE forever AS ON DELETE TO audit DO INSTEAD NOTHING;
 INSERT INTO totals VALUES (1, 0); INSERT INTO sales VALUES (1, 5), (2, 10);
 """
 STATES = """SELECT tgrelid::regclass::text, tgname::text, tgenabled::text FROM pg_trigger
+WHERE tgrelid::regclass::text !~ '^pgbr_undo'
 UNION ALL SELECT ev_class::regclass::text, rulename, ev_enabled::text FROM pg_rewrite WHERE oid > 16383
 ORDER BY 1, 2"""
 WAITING = (

@@ -78,8 +78,26 @@ def test_subscriptions_work_after_a_repair_and_undo_and_redo_survive_crashes(pub
         until(lambda rows=expected: first.state() == second.state() == rows, "the reversal is replicated")
 
 
+@pytest.mark.slow
+def test_logical_slot_receives_the_repair_but_no_kept_rows(publisher):
+    publisher.run(NOTES + ROWS)
+    changes = publisher.mistake(MISTAKE)
+    publisher.run("SELECT pg_create_logical_replication_slot('consumer', 'test_decoding')", SUPERUSER)
+    tables = """SELECT DISTINCT split_part(data, ':', 1)
+        FROM pg_logical_slot_get_changes('consumer', NULL, NULL) WHERE data ~ '^table'"""
+
+    publisher.repair(changes)
+    assert publisher.ask(tables) == ["table public.notes"]
+
+    crash(publisher)
+    publisher.run(EVERYTHING, SUPERUSER)
+    publisher.reverse()
+    assert publisher.ask(tables) == ["table public.notes"]
+    assert publisher.ask("SELECT count(body) FROM notes") == [6]
+
+
 def test_schema_publication_omits_undo_tables_in_its_schema_and_other_roles_cannot_read_them(shop):
-    shop.run(NOTES + ROWS)
+    shop.run(NOTES + ROWS + "ALTER TABLE notes ENABLE ROW LEVEL SECURITY")
     shop.run(
         f"GRANT CREATE ON SCHEMA public TO {APP}; ALTER DATABASE {shop.name} OWNER TO {SUPERUSER}", SUPERUSER
     )
@@ -94,7 +112,8 @@ def test_schema_publication_omits_undo_tables_in_its_schema_and_other_roles_cann
         for name in shop.ask(KEPT):
             rows = session.execute(f"SELECT * FROM {name}").fetchall()
             assert "secret" not in str(rows)
-            assert all(chunk.startswith("gAAAA") for _, _, chunk in rows)  # Fernet tokens
+            if name != shop.journal:
+                assert all(chunk.startswith("gAAAA") for _, _, chunk in rows)  # Fernet tokens
 
     with shop.connect() as session:
         Transaction(session, shop.flags, bool)

@@ -13,6 +13,7 @@ from jobs.models import RestoreJob
 from jobs.undo import kept_rows, operations, reconcile
 from tests.jobs.restore.conftest import completed, number
 from tests.jobs.restore.tables.conftest import ORDERS, Live, MakeLive
+from tests.jobs.undo.dumps import assert_dump_restores, dump
 from tests.servers import APP, SUPERUSER
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -30,7 +31,7 @@ def without_create_on_database(live: Live) -> None:
 
 
 @pytest.mark.parametrize("own_schema", [True, False])
-def test_rows_kept_for_undoing_a_table_restore_are_readable_only_by_the_owner(
+def test_rows_kept_for_undoing_a_table_restore_get_no_default_privileges(
     make_live: MakeLive, own_schema: bool
 ) -> None:
     live = make_live(
@@ -46,8 +47,41 @@ def test_rows_kept_for_undoing_a_table_restore_are_readable_only_by_the_owner(
         other.execute('SET ROLE "sample reader"')
         with pytest.raises(psycopg.errors.InsufficientPrivilege):
             other.execute(f"TABLE {kept}".encode())
-        live.run(f'GRANT SELECT ON {kept} TO "sample reader"')
-        assert other.execute(f"TABLE {kept}".encode()).fetchall() == []
+
+
+@pytest.mark.parametrize(
+    ("damage", "options"),
+    [
+        ("UPDATE orders SET note = 'previous'", []),
+        ("DROP TABLE orders CASCADE", []),
+        ("DROP TABLE orders CASCADE", ["--skip-unavailable-owners"]),
+    ],
+)
+def test_other_roles_can_dump_after_a_superuser_has_restored_a_table(
+    make_live: MakeLive, damage: str, options: list[str]
+) -> None:
+    live = make_live(
+        f'{ORDERS} GRANT SELECT ON orders, items, orders_id_seq, items_id_seq TO "sample reader"'
+    )
+    live.database = live.restores.backups.register(live.server.superuser_url(live.name))
+    live.run(damage)
+    dumpers = (APP, "pg_read_all_data", "sample reader")
+
+    row = live.restore("--table=orders", *options)
+    for role in dumpers:
+        assert_dump_restores(live, role)
+    live.undo(row)
+    for role in dumpers:
+        assert dump(live, role).stderr == b""
+
+
+def test_journal_hides_the_position_of_a_sequence_from_a_role_that_cannot_read_it(
+    make_live: MakeLive,
+) -> None:
+    live = make_live(f'{ORDERS} GRANT SELECT ON orders TO "sample reader"')
+    row, _ = restored(live)
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        live.run(f'SET ROLE "sample reader"; TABLE {row.kept_name}.{row.kept_name}', SUPERUSER)
 
 
 @pytest.mark.parametrize(("own_schema", "major"), [(True, 17), (False, 14)])
