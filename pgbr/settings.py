@@ -292,6 +292,7 @@ UPKEEP_DUTIES = [
     ("jobs.notifications.outbox.send_due", "pings", 5.0),
     ("jobs.notifications.outbox.purge_old", "slow", 3600.0),
     ("schedules.auto_discovery.scan_due_servers", "watch", 300.0),
+    ("jobs.undo.hazards.check_due", "watch", 60.0),
     ("jobs.catalog.sweep.recheck.recheck_due", "watch", 2 * HEARTBEAT_SECONDS),
 ]
 # Dotted paths of the functions that yield `jobs.notifications.problems.Alert` objects for ongoing problems.
@@ -308,6 +309,7 @@ PROBLEM_DETECTORS = [
     "schedules.problems.schedule_problems",
     "jobs.health.pitr_detectors.server_problems",
     "jobs.health.suspect_jobs.suspect_job_problems",
+    "jobs.health.kept_data.kept_data_problems",
     "jobs.health.detectors.anomaly_problems",
     "jobs.health.detectors.corrupt_copy_problems",
     "schedules.problems.self_backup_problems",

@@ -45,6 +45,7 @@ REQUESTS = {
     "list_transactions": "GET pitr/servers/{}/transactions",
     "pitr_status": "GET pitr/servers",
     "resume_incrementals": "POST pitr/servers/{}/resume-incrementals",
+    "undo_restore --drop": "POST jobs/{}/drop-previous",
     "wait_job": "GET repairs/{}/samples",  # Services recommend it only for viewing a repair's rows.
 }
 

@@ -194,6 +194,19 @@ SUSPECT_JOB = ProblemKind(
     notice=Notice("suspect", EventKind.FAILED, "{name} is no longer reported", reminds=False),
     check="earlier recoveries", fails_doctor=False, button="Dismiss",
 )  # fmt: skip
+KEPT_ROWS = ProblemKind(
+    "kept_rows", Severity.WARN, "holds rows for Undo that should be dropped",
+    "jobs keep rows for Undo that should be dropped", "Drop the kept rows on each job's page.",
+    notice=Notice("kept-rows", EventKind.FAILED, "{name} is no longer reported", reminds=False),
+    check="rows kept for Undo",
+)  # fmt: skip
+KEPT_SLOTS = ProblemKind(
+    "kept_slots", Severity.WARN, "still has replication slots", "previous databases have replication slots",
+    "Unless you will swap the databases back, stop the consumers, drop the slots, create them in the live "
+    "database and resynchronize the consumers.",
+    notice=Notice("kept-slots", EventKind.FAILED, "{name} no longer has an alert about replication slots"),
+    check="slots of previous databases",
+)  # fmt: skip
 
 # These kinds appear only on the Overview, which derives them from the user's databases and channels.
 BACKUP_FAILED = ProblemKind(

@@ -131,6 +131,8 @@ class WritingRow(HistoryRow):
     kept_name = models.TextField(null=True, help_text="The current name of the previous database.")
     kept_oid = models.BigIntegerField(null=True)
     kept_until = models.DateTimeField(null=True)
+    kept_hazards = models.JSONField(null=True, help_text="The harm that the kept data does on its server.")
+    kept_check_at = models.DateTimeField(null=True, help_text="When to look for such harm again.")
     undone_at = models.DateTimeField(null=True)
     changing = models.BooleanField(
         default=False,

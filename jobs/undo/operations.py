@@ -142,7 +142,7 @@ def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, policy: Policy, 
         raise ServiceError(f"Job {row.pk} is not a repair, so it has no conflicts to skip.")
     _require_within_token_limit(row, by)
     _refuse_unfinished(row)
-    refuse_protected(_target_conninfo(row), row.target_name)
+    refuse_protected(target_conninfo(row), row.target_name)
     doing = "The undo" if action == "undo" else "The redo"
     limit = nullcontext(JobControl()) if unlimited and row.uses_undo_tables else interactive_call(by, doing)
     try:
@@ -167,7 +167,7 @@ def _require_within_token_limit(row: TargetJob, by: User) -> None:
     """Refuse a token with a database limit unless it could have started the job itself."""
     if not is_database_limited(by):
         return
-    require_own_target(by, _target_conninfo(row), row.target_name)
+    require_own_target(by, target_conninfo(row), row.target_name)
     source = row.backup or row.upload if isinstance(row, RestoreJob) else None
     if source and not visible_to(by, type(source)._base_manager.filter(pk=source.pk)).exists():
         require_all_databases(by, "change a restore of other data")
@@ -383,7 +383,7 @@ def _refuse_protected(lock: TargetLock, name: str, inside: Session | None) -> No
 @contextmanager
 def lock_job_target(row: TargetJob, control: JobControl) -> Iterator[TargetLock]:
     """Lock the job's target as a worker does. Raises `TargetBusy` or another `ServiceError`."""
-    conninfo = _target_conninfo(row)
+    conninfo = target_conninfo(row)
     try:
         with (
             work_directory("undo") as folder,
@@ -400,7 +400,7 @@ def lock_job_target(row: TargetJob, control: JobControl) -> Iterator[TargetLock]
         raise ServiceError(f"{conninfo.host_label} returned an error: {str(error).strip()}") from error
 
 
-def _target_conninfo(row: TargetJob) -> Conninfo:
+def target_conninfo(row: TargetJob) -> Conninfo:
     if isinstance(row, MigrationJob) and row.target_sealed_url:
         return parse_connection(decrypt(row.target_sealed_url, "The target URL"), owner=row.user)
     database: Any = row.target_database if isinstance(row, MigrationJob) else row.database

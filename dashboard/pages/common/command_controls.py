@@ -42,6 +42,7 @@ CONTROLS = {
     "rerun_job --yes": ("Re-run", "job"),
     "resume_incrementals": ("Resume incrementals", "server"),
     "undo_restore": ("Undo", "job"),
+    "undo_restore --drop": ("Drop", "job"),
     "wait_job": ("Rows to repair", "job"),
 }
 # As in "Store it on the storage's page, or run `...`", which has already named the page.
