@@ -235,14 +235,20 @@ def side_effects(
     publications: Collection[str], event_triggers: list[str], journal: Journal
 ) -> Iterator[Finding]:
     if publications:
-        details = []
+        details, remedy = [], ""
         if any(not table.created for table in journal.tables):
             details.append("Subscribers receive the restore as deleted and inserted rows.")
         if journal.created:
-            details.append("Subscribers need any table that is created, and must copy its rows again.")
+            details.append(
+                "A subscription can stop if it lacks a table that is created, or still has its rows."
+            )
+            remedy = _subscriber_steps(journal)
         details.append("The rows kept for Undo are not published.")
         yield Finding(
-            "warn", f"The restore affects publications: {', '.join(sorted(publications))}", " ".join(details)
+            "warn",
+            f"The restore affects publications: {', '.join(sorted(publications))}",
+            " ".join(details),
+            remedy,
         )
     if event_triggers:
         yield Finding(
@@ -250,6 +256,16 @@ def side_effects(
             f"Event triggers will fire: {format_names(event_triggers)}",
             "The restore runs DDL statements, and pgbr does not disable event triggers.",
         )
+
+
+def _subscriber_steps(journal: Journal) -> str:
+    """Return the steps that make a subscriber forget the dropped tables, and then copy the restored ones."""
+    names = _format_keys(table.key for table in journal.tables if table.created)
+    return (
+        "Before the restore, run ALTER SUBSCRIPTION ... REFRESH PUBLICATION on each subscriber, and create "
+        f"or empty {names or 'any recreated partition'} there. After the restore, refresh again to copy the "
+        "rows. A Redo needs the same steps."
+    )
 
 
 def _is_notable(entry: Entry, created: set[RelationKey], relations: Relations) -> bool:

@@ -34,6 +34,38 @@ def publisher(monkeypatch: pytest.MonkeyPatch) -> Iterator[servers.TestServer]:
     servers.discard(server)
 
 
+@pytest.mark.parametrize("published", ["ALL TABLES", "TABLE items"])
+def test_subscriber_that_follows_the_check_receives_a_dropped_table_again(
+    publisher: servers.TestServer, make_live: MakeLive, published: str
+) -> None:
+    live = make_live()
+    live.run(f"CREATE PUBLICATION shop FOR {published}", SUPERUSER)
+    live.database = live.restores.backups.register(publisher.superuser_url(live.name))
+    live.backup = live.restores.backups.of(live.database, {})
+    replica = replace(live, name="replica")
+    publisher.create_database(replica.name)
+    replica.run(ORDERS)
+    live.run("SELECT pg_create_logical_replication_slot('replica', 'pgoutput')", SUPERUSER)
+    replica.run(
+        f"""CREATE SUBSCRIPTION replica CONNECTION {sql.quote(publisher.superuser_url(live.name))}
+        PUBLICATION shop WITH (create_slot = false, copy_data = false)""",
+        SUPERUSER,
+    )
+    live.run("DROP TABLE items")
+
+    advice = " ".join(live.check("--table=items").split())
+    assert "REFRESH PUBLICATION on each subscriber, and create or empty public.items there" in advice
+    replica.run("ALTER SUBSCRIPTION replica REFRESH PUBLICATION", SUPERUSER)
+    replica.run("TRUNCATE items")
+    live.restore("--table=items")
+    replica.run("ALTER SUBSCRIPTION replica REFRESH PUBLICATION", SUPERUSER)
+
+    until(lambda: replica.rows() == live.rows(), "the table is copied")
+    live.run("INSERT INTO items (order_id) VALUES (3)")
+    until(lambda: replica.rows() == live.rows(), "a later row is replicated")
+    replica.run("DROP SUBSCRIPTION replica", SUPERUSER)
+
+
 def test_logical_subscriber_to_all_tables_follows_an_in_place_restore_and_its_undo(
     publisher: servers.TestServer, make_live: MakeLive, settings: Any
 ) -> None:
