@@ -114,7 +114,8 @@ def _check(row: TargetJob) -> None:
         deadline.watch(session)
         with read_only_transaction(session):
             found = _find_hazards(session, row)
-            may_be_published = row.uses_undo_tables and queries.may_be_decoded(session)
+            ((wal_level,),) = session.execute("SHOW wal_level")
+    may_be_published = row.uses_undo_tables and wal_level == "logical"
     hazards = {hazard: names for hazard, names in found.items() if names}
     # An Undo or Redo that has started meanwhile has cleared the lease.
     fence = type(row)._default_manager.filter(pk=row.pk, kept_check_at__isnull=False)

@@ -72,7 +72,7 @@ def refill(session: Session, journal: RelationKey, tables: Iterable[RelationKey]
     """Fill `tables` from their copy. Raise `CannotDecrypt`, and change nothing, if its key is missing."""
     with session.transaction(), _fixed_money_format(session):
         for table in tables:
-            kept_access.allow_writes(session, table)
+            session.execute(kept_access.ALLOW_WRITES.format(sql.Identifier(*table)))
             session.execute(sql.SQL("TRUNCATE {}").format(sql.Identifier(*table)))
             with session.cursor("pgbr_chunks") as chunks:
                 chunks.itersize = 1
@@ -80,7 +80,7 @@ def refill(session: Session, journal: RelationKey, tables: Iterable[RelationKey]
                     rows = zlib.decompress(b64decode(decrypt(token, "The copy of the rows kept for Undo")))
                     with session.cursor().copy(_copy_statement(session, table, "FROM STDIN")) as copy:
                         copy.write(rows)
-            kept_access.forbid_writes(session, table)
+            session.execute(kept_access.FORBID_WRITES.format(sql.Identifier(*table)))
 
 
 def drop(session: Session, journal: RelationKey) -> None:

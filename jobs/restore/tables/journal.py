@@ -133,16 +133,19 @@ def save(session: Session, journal: Journal) -> int:
     Call this after the undo tables are complete, because it also makes them survive a crash.
     """
     table = journal.identifier
-    session.execute(sql.SQL("CREATE UNLOGGED TABLE IF NOT EXISTS {} (state text)").format(table))
-    # Earlier releases enabled row security.
-    session.execute(sql.SQL("ALTER TABLE {} SET UNLOGGED, DISABLE ROW LEVEL SECURITY").format(table))
-    kept_access.allow_writes(session, journal.key)
-    session.execute(sql.SQL("DELETE FROM {}").format(table))
+    emptying = [
+        sql.SQL("CREATE UNLOGGED TABLE IF NOT EXISTS {} (state text)").format(table),
+        # Earlier releases enabled row security.
+        sql.SQL("ALTER TABLE {} SET UNLOGGED, DISABLE ROW LEVEL SECURITY").format(table),
+        kept_access.ALLOW_WRITES.format(table),
+        sql.SQL("DELETE FROM {}").format(table),
+    ]
+    kept_access.run_together(session, emptying)
     values = {name: value for name, value in asdict(journal).items() if value is not None}
     version = VERSION if journal.repair is None else REPAIR_VERSION
     state = json.dumps({"version": version, "journal": values}, default=bytes.hex)
     session.execute(sql.SQL("INSERT INTO {} VALUES (%s)").format(table), [state])
-    kept_access.forbid_writes(session, journal.key)
+    session.execute(kept_access.FORBID_WRITES.format(table))
     share(session, journal)
     _make_durable(session, journal)
     ((oid,),) = session.execute("SELECT %s::regclass::oid::bigint", [table.as_string(session)])
@@ -185,20 +188,18 @@ def share(session: Session, journal: Journal) -> None:
     described = [key for key in _list_tables(session, journal.key) if key != journal.key]
     described += [table.key for table in journal.tables]
     described += [position.key for position in journal.sequences]
-    kept_access.set_readers(session, [journal.key], queries.find_tables(session, described))
+    kept_access.set_readers(session, journal.key, queries.find_tables(session, described))
 
 
 def _make_durable(session: Session, journal: Journal) -> None:
     """Make the journal and the undo tables survive a crash, without adding them to a publication."""
     crash_copy.drop(session, journal.key)
     tables = _list_tables(session, journal.key)
-    if queries.list_publications(session, [], [journal.schema]):
-        for table in tables:
-            session.execute(sql.SQL("ALTER TABLE {} SET UNLOGGED").format(sql.Identifier(*table)))
+    is_published = bool(queries.list_publications(session, [], [journal.schema]))
+    alter = sql.SQL("ALTER TABLE {} SET UNLOGGED" if is_published else "ALTER TABLE {} SET LOGGED")
+    kept_access.run_together(session, [alter.format(sql.Identifier(*table)) for table in tables])
+    if is_published:
         crash_copy.create(session, journal.key, tables)
-    else:
-        for table in tables:
-            session.execute(sql.SQL("ALTER TABLE {} SET LOGGED").format(sql.Identifier(*table)))
 
 
 def _list_tables(session: Session, journal: RelationKey) -> list[RelationKey]:

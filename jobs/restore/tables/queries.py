@@ -88,8 +88,13 @@ WHERE puballtables OR p.oid IN (SELECT prpubid FROM pg_publication_rel WHERE prr
 SCHEMA_PUBLICATIONS_SINCE = 150000
 SCHEMA_PUBLICATIONS = """OR p.oid IN (SELECT pnpubid FROM pg_publication_namespace
     JOIN pg_namespace n ON n.oid = pnnspid WHERE n.nspname = ANY (%(schemas)s))"""
-# The setting counts instead of the slots, because a primary does not show the slots of its standbys.
-MAY_BE_DECODED = "SELECT current_setting('wal_level') = 'logical' OR EXISTS (SELECT FROM pg_publication)"
+# A standby can have logical slots too, which the primary does not show.
+MAY_BE_DECODED = """
+SELECT EXISTS (SELECT FROM pg_publication)
+OR EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database())
+OR current_setting('wal_level') = 'logical'
+    AND EXISTS (SELECT FROM pg_stat_replication WHERE application_name !~ '^pgbr')
+"""
 EVENT_TRIGGERS = "SELECT evtname::text FROM pg_event_trigger WHERE evtenabled IN ('O', 'A') ORDER BY 1"
 MAY_CREATE = f"""
 SELECT has_database_privilege(current_database(), 'CREATE'),
