@@ -5,7 +5,7 @@ CHECK_AT = "When to look for such harm again."
 
 
 class Migration(migrations.Migration):
-    dependencies = [("jobs", "0051_switch_after_restore")]
+    dependencies = [("jobs", "0052_recovery_grace_periods")]
 
     operations = [
         migrations.AddField("restorejob", "kept_hazards", models.JSONField(null=True, help_text=HAZARDS)),
