@@ -32,6 +32,7 @@ from jobs.restore.preflight.schemas import check_schemas
 from jobs.restore.preflight.settings import check_settings
 from jobs.restore.role_sources import ScriptReader, SourceRoles, read_source_roles
 from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
+from jobs.restore.tables.triggers import check_repack
 from jobs.restore.target_server.create import DatabaseProperties
 from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.target_server.properties import source_properties
@@ -174,6 +175,8 @@ def run_preflight(
         result.flags = flags.for_mode("empty")
     access = _review_load(result, spec, session, inside)
     found = list(result.findings)
+    if flags.disable_triggers and inside is not None and tables is None:
+        found += check_repack(inside)
     if streamed:
         found.append(streaming_finding(needed, free))
     # The first advice must work. That for a provider's objects also resolves the blockers about roles.

@@ -123,7 +123,6 @@ class _Comparer:
         self.warnings += live_table.skip_rows_without_partition(self.session, self.live, DIFFERENT)
         if self._count(DIFFERENT):
             self.warnings += live_table.cascade_warnings(self.session, self.live, selected)
-            self.warnings += live_table.trigger_warnings(self.session, self.live)
         self._write("old", ["row_number() OVER ()", *map(quote_identifier, self.names)])
 
     def write_changed_values(self, condition: str, *, was_reset: bool) -> None:

@@ -19,10 +19,6 @@ from pgbr.util.text import format_names, pluralize
 PARTITIONS = """
 SELECT COALESCE(pg_get_partition_constraintdef(relid), 'true') FROM pg_partition_tree(%s::oid) WHERE isleaf
 """
-TRIGGERS = f"""
-SELECT DISTINCT tgname::text FROM pg_trigger
-WHERE {ROOT.format("tgrelid")} = %s::oid AND NOT tgisinternal AND tgenabled IN ('O', 'A')
-"""
 # The other tables that a DELETE reaches, and whether it deletes their rows.
 CASCADES = f"""
 WITH RECURSIVE keys AS (
@@ -83,14 +79,6 @@ def cascade_warnings(session: Session, live: Description, selected: list[int]) -
                 f"Deleting rows of {live.name} also changes these tables through ON DELETE {action}, but "
                 f"they are not selected: {format_names(names)}. {advice}"
             )
-
-
-def trigger_warnings(session: Session, live: Description) -> Iterator[str]:
-    if names := [name for (name,) in session.execute(TRIGGERS, [live.table.oid])]:
-        yield (
-            f"The triggers of {live.name} do not fire for repaired rows: {format_names(names)}. If they keep "
-            "a total in another table, repair that too, or recount it."
-        )
 
 
 def write_changes(session: Session, query: str, path: Path) -> None:

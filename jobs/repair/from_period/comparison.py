@@ -191,8 +191,6 @@ class _Difference:
             if not self.live.key:
                 warnings[-1] += " Without a key, an updated row counts as deleted and inserted."
             self.session.execute(f"DELETE FROM {self.kinds} WHERE kind = ANY (%s)", [others])
-        if not counts.keys().isdisjoint(kinds):
-            warnings += live_table.trigger_warnings(self.session, self.live)
         if counts["deleted"] and "deleted" in kinds:
             warnings += live_table.cascade_warnings(self.session, self.live, selected)
             warnings += live_table.skip_rows_without_partition(self.session, self.live, self.old)

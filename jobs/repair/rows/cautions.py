@@ -11,6 +11,7 @@ from jobs.repair.rows.column_types import FLOATS
 from jobs.repair.rows.matching import MIXED
 from jobs.repair.rows.report import Conflict, Group, TableReport
 from jobs.repair.rows.staging import Staged
+from jobs.restore.tables.triggers import check_repack, describe_triggers
 from jobs.restore.target_server.sessions import Session
 from pgbr.util.text import format_names, pluralize
 
@@ -29,6 +30,14 @@ AND NOT attisdropped"""
 def cautions(session: Session, staged: Staged, counts: TableReport) -> Iterator[str]:
     """Yield the warnings about one table's finished plan."""
     live = staged.live
+    # Only a preview gets here during a repack, and it can be applied afterwards.
+    for blocker in check_repack(session, [live.table.oid]):
+        yield blocker.text
+    if (counts.has_changes or counts.conflicts) and (triggers := describe_triggers(session, live.table)):
+        yield (
+            f"The triggers of {live.name} do not fire for repaired rows: {triggers}. If they keep a total or "
+            "a copy that this repair does not include, repair that too, or rebuild it."
+        )
     if live.table.key[1] in MIGRATION_TABLES and (counts.deleted or counts.updated):
         yield (
             f"{live.name} records which migrations have run. If it is reverted, the next deploy runs them "

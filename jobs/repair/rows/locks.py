@@ -9,6 +9,7 @@ from itertools import count
 from jobs.repair.rows.catalog import SOURCE, Reference
 from jobs.repair.rows.errors import LOCK_ERRORS
 from jobs.restore.tables.transaction import LockTimeout
+from jobs.restore.tables.triggers import refuse_during_repack
 from jobs.restore.target_server.sessions import Session
 
 # Far below the default deadlock_timeout, after which a waiting writer would look for a deadlock.
@@ -28,6 +29,8 @@ def lock_out_writers(
     The mode also blocks row locks, so no table can get a new reference to their rows. Only the first lock is
     waited for. If another is not free, its holder may be waiting for us, so all are released, and the
     next attempt starts with that one.
+
+    Raise `JobFailed` if pg_repack works on one of the tables, because the lock does not stop it.
     """
     parents = [key.parent.root for key in references if key.child.root in oids]
     tables = [table for (table,) in session.execute(LOCKABLE, [[*oids, *parents]])]
@@ -43,6 +46,7 @@ def lock_out_writers(
         tables.remove(busy)
         tables.insert(0, busy)
     session.execute(SET_TIMEOUT, [f"{seconds}s"])
+    refuse_during_repack(session, oids)
 
 
 def _try_locks(session: Session, tables: list[str], modes: Sequence[str], first_wait: str) -> str | None:

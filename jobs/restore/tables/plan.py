@@ -14,6 +14,7 @@ from jobs.restore.tables.missing_objects import INDEXES, MissingObjects, Recreat
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.queries import RELATION, ExistingObjects, Table
 from jobs.restore.tables.row_exchange import AffectedTables
+from jobs.restore.tables.triggers import check_repack, check_triggers
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.client.connection.session import read_only_transaction
 from pgbr.postgres.client.errors import InvalidFlags
@@ -132,6 +133,8 @@ class _Planner:
             *findings.missing_rows(self.without_rows, undefined, stop=not tables),
             *findings.unknown_children(unknown_children),
             *findings.effects(list(live), recreation, left_out, self.relations, self.flags),
+            *check_repack(self.session, [table.oid for table in anchors]),
+            *check_triggers(self.session, _tables_of(live)),
             *findings.recreated_sequences(recreation.entries),
             *findings.locks(affected, journal.linked, self.flags),
             *self._side_effects(affected.family, journal, recreation),
