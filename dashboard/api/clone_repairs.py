@@ -35,6 +35,7 @@ class CloneRepairRequest(RequestBody):
         json_schema_extra=WRITE_ONLY,
     )
     confirm_order: bool = Field(False, description="With `after_url`, confirm that it is the later clone.")
+    ca_certificate: str = Field("", description="The clones' CAs as PEM. Default: the live database's CA.")
     private_key: str | None = Field(
         None,
         max_length=MAX_KEY_CHARS,
@@ -88,5 +89,6 @@ def _check(user: User, body: CloneRepairRequest) -> CloneOrder:
         body.after_url or "",
         is_order_confirmed=body.confirm_order,
         keys=keys,
+        ca_certificate=body.ca_certificate,
         by=user,
     )

@@ -23,6 +23,8 @@ from jobs.restore.target_server.same_database import is_same_database
 from jobs.runtime.request_limits import inspection_limit, work_directory
 from pgbr.crypto import age
 from pgbr.postgres.client.connection.conninfo import Conninfo
+from pgbr.postgres.client.connection.tls import validate_pem
+from pgbr.postgres.client.connection.url import add_options, parse_url
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name
@@ -60,9 +62,12 @@ def check_clones(
     *,
     is_order_confirmed: bool = False,
     keys: Sequence[str] = (),
+    ca_certificate: str = "",
     by: User,
 ) -> CloneOrder:
     """Connect to the live database and its clones, and return the order. This changes nothing.
+
+    `ca_certificate` has the clones' CAs as PEM, if they differ from the live database's.
 
     Raise `ServiceError`, or `PgToolsError` or `CannotDecrypt` if the live database cannot be read.
     """
@@ -82,6 +87,9 @@ def check_clones(
             f"The dumps will be encrypted like the backups of {database.name}, and pgbr has no key that "
             "decrypts them. Provide the private key with `--key-file`.",
         )
+    ca_certificate = ca_certificate.strip()
+    with as_invalid_value("ca_certificate", PgToolsError):
+        validate_pem(ca_certificate, "", "")
 
     urls = {"before_url": before_url}
     if after_url:
@@ -90,8 +98,8 @@ def check_clones(
     with inspection_limit.acquire(by):
         selected = _find_tables(live, patterns)
         for name, url in urls.items():
-            connection = _connection(database, url)
             with as_invalid_value(name, PgToolsError):
+                connection = _connection(database, live, url, ca_certificate)
                 clone = parse_connection(owner=database.user, **connection)
                 _check_clone(name, clone, others, selected)
             connections.append(connection)
@@ -122,13 +130,28 @@ def _destination(database: Database) -> tuple[Storage | None, list[str]]:
     return storage or database.storage, recipients_of(candidates[0])
 
 
-def _connection(database: Database, url: str) -> dict[str, str]:
+def _connection(database: Database, live: Conninfo, url: str, ca_certificate: str) -> dict[str, str]:
     """Return a clone's settings: the live database's tunnel and, unless the URL has a mode, its TLS."""
-    inherited = set(TUNNEL) if "sslmode=" in url else CONNECTION - {"url"}
-    settings = {"url": url}
-    for name in inherited:
+    own = parse_url(url, trusted=live.trusted)
+    inherited = set(TUNNEL)
+    if "sslmode" not in own:
+        inherited |= _inherited_tls(live, own, has_ca=bool(ca_certificate))
+    options = {name: value for name, value in live.options.items() if name in inherited}
+    settings = {"url": add_options(url, options), "ca_certificate": ca_certificate}
+    for name in inherited & CONNECTION:
         settings[name] = read_secret(database, name) if name in SECRETS else getattr(database, name)
     return settings
+
+
+def _inherited_tls(live: Conninfo, own: Mapping[str, str], *, has_ca: bool) -> set[str]:
+    """Return the names of the TLS settings and URL options that a clone with the options `own` inherits."""
+    names = {name for name in live.options if name.startswith("ssl")}
+    names |= {"channel_binding", "ca_certificate", "client_certificate", "client_key"}
+    if has_ca or "sslrootcert" in own:  # A revocation list belongs to its CA.
+        names -= {"ca_certificate", "sslrootcert", "sslcrl", "sslcrldir"}
+    if "sslcert" in own:
+        names -= {"client_certificate", "client_key"}
+    return names.difference(own)
 
 
 def _find_tables(live: Conninfo, patterns: Sequence[str]) -> list[RelationKey]:

@@ -9,9 +9,10 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.core.management.base import CommandError, CommandParser
 
-from dashboard.management.arguments import read_keys, read_url, to_url
+from dashboard.management.arguments import read_file, read_keys, read_url, to_url
 from dashboard.management.base import Refused
 from dashboard.management.repair_rows import RowsCommand
+from dashboard.management.secret_input import MAX_BYTES
 from dashboard.management.text import printable
 from jobs import services
 from jobs.models import CloneRepair
@@ -39,6 +40,7 @@ class Command(RowsCommand):
             "--confirm-order", action="store_true", help="confirm that the first clone is the earlier one"
         )
         parser.add_argument("--key-file", metavar="PATH", help="private key, if the backups are encrypted")
+        parser.add_argument("--ca-file", metavar="PATH", help="the clones' CAs (PEM), if they have their own")
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
@@ -49,11 +51,18 @@ class Command(RowsCommand):
         if options["key_file"] == "-":
             raise Refused("The URLs are read from stdin. Use a file for --key-file.")
         keys = parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else []
+        ca_certificate = read_file(options["ca_file"], MAX_BYTES) if options["ca_file"] else ""
         urls = [self._read_url("before")]
         if options["two_clones"]:
             urls.append(self._read_url("after"))
         order = check_clones(
-            database, options["table"], *urls, is_order_confirmed=options["confirm_order"], keys=keys, by=user
+            database,
+            options["table"],
+            *urls,
+            is_order_confirmed=options["confirm_order"],
+            keys=keys,
+            ca_certificate=ca_certificate,
+            by=user,
         )
         request = start_dumps(order, by=user)
         self.print_notice(BILLING)

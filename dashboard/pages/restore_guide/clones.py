@@ -53,6 +53,12 @@ class ClonesForm(OptionalKeyForm):
         required=False,
         help_text="Required for two clones. pgbr cannot tell which time a clone shows.",
     )
+    ca_certificate = forms.CharField(
+        label="CA certificate (optional)",
+        required=False,
+        widget=forms.Textarea({"rows": 2, "spellcheck": "false"}),
+        help_text="In PEM format, if a clone has another CA than the live database. Include each clone's CA.",
+    )
 
     def clean_tables(self) -> list[str]:
         return [line.strip() for line in self.cleaned_data["tables"].splitlines() if line.strip()]
@@ -89,6 +95,7 @@ def clones_page(request: HttpRequest, database_id: UUID) -> HttpResponseBase:
                 values["after_url"],
                 is_order_confirmed=values["confirm_order"],
                 keys=values["private_key"],
+                ca_certificate=values["ca_certificate"],
                 by=by,
             )
             return redirect(f"{request.path}?request={start_dumps(order, by=by).id}")

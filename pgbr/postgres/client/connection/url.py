@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from urllib.parse import quote, urlencode
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
@@ -93,6 +94,19 @@ def read_keywords(url: str) -> dict[str, str]:
         raise InvalidConninfo(_explain_parse_error(str(error))) from None
     except UnicodeDecodeError:
         raise InvalidConninfo(f"The URL's percent-encoded bytes are not valid UTF-8. {ENCODE_HINT}") from None
+
+
+def add_options(url: str, options: Mapping[str, str]) -> str:
+    """Return a valid URL with more libpq options."""
+    if not options:
+        return url
+    url = url.strip()
+    address = re.sub(r"^\w+://[^@/]*@", "", url)  # libpq allows a question mark in the password.
+    if "?" not in address:
+        url += "?"
+    elif not address.endswith(("?", "&")):
+        url += "&"
+    return url + urlencode(options, quote_via=quote)
 
 
 def _explain_parse_error(text: str) -> str:

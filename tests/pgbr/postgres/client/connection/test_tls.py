@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -18,8 +19,8 @@ def authority() -> Authority:
     return Authority()
 
 
-@pytest.fixture(scope="module")
-def place(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
+@contextmanager
+def tls_server(authority: Authority) -> Iterator[servers.TestServer]:
     """A server with TLS that asks "app" for a client certificate and others for a password."""
     server = servers.private(17)
     data = server.cluster.data
@@ -35,12 +36,20 @@ def place(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> Ite
         (data / name).write_text(text)
         (data / name).chmod(0o600)
         os.chown(data / name, owner.st_uid, owner.st_gid)
-    url = server.create_database("secured")
+    server.create_database("secured")
     server.stop()
     server.start()
-    folder = tmp_path_factory.mktemp("tls")
-    yield Place(server, "secured", url, Conninfo.parse(url), toolset(17), folder)
-    servers.discard(server)
+    try:
+        yield server
+    finally:
+        servers.discard(server)
+
+
+@pytest.fixture(scope="module")
+def place(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
+    with tls_server(authority) as server:
+        url = server.url("secured")
+        yield Place(server, "secured", url, Conninfo.parse(url), toolset(17), tmp_path_factory.mktemp("tls"))
 
 
 def over_tls(conninfo: Conninfo, folder: Path) -> bool:
