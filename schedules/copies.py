@@ -21,8 +21,8 @@ from django.db.models import Count, Exists, Func, Max, OuterRef, Q, QuerySet, Su
 from django.db.models.functions import Cast, JSONObject, Now
 from django.utils import timezone
 
-from jobs.backup.anomalies import open_alarms
 from jobs.catalog import deletion
+from jobs.catalog.open_alerts import open_alarms
 from jobs.catalog.usable_copies import not_lost
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.history import Status

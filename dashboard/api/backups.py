@@ -1,5 +1,6 @@
 """The operations on existing backups: list, get, edit, pin, delete, undelete and drill."""
 
+from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -7,7 +8,7 @@ from django.contrib.auth.models import User
 from django.http import HttpRequest, JsonResponse
 from django.urls import reverse
 from ninja import Query, Router, Schema
-from pydantic import Field
+from pydantic import BaseModel, Field
 
 from dashboard.api.errors import require_confirmation, value_of
 from dashboard.api.jobs import start_job
@@ -18,12 +19,18 @@ from jobs import services
 from jobs.access.roles import visible_to
 from jobs.catalog import trash
 from jobs.catalog.expired_runs import refuse_expired
+from jobs.catalog.open_alerts import OpenAlerts
 from jobs.catalog.search import matching_backups
 from jobs.errors import Conflict, NotFound
 from jobs.history import listing
 from jobs.models import BackupJob
 
 router = Router(tags=["Backups"])
+
+
+class BackupAlert(BaseModel):
+    backup_id: Id = Field(description="The backup that raised the alert: this one or an earlier one.")
+    last_good_id: Id | None = Field(description="The last valid backup from before the alert.")
 
 
 class Backup(Job):
@@ -35,6 +42,7 @@ class Backup(Job):
     trashed_at: Time | None
     deletes_at: Time | None = Field(description="When the trash deletes the backup or one of its copies.")
     trash_reason: str | None
+    open_alert: BackupAlert | None = Field(description="An unacknowledged anomaly alert on its data.")
     download_url: str | None = Field(description="A path on this server. It needs the operator role.")
 
 
@@ -77,7 +85,8 @@ def list_backups(request: HttpRequest, query: Query[BackupsQuery]) -> JsonRespon
         pinned=query.pinned,
         in_trash=query.trash,
     )
-    return JsonResponse(paginate(rows, query, _describe, ("-created_at", "-id")))
+    describe = partial(_describe, alerts=OpenAlerts())
+    return JsonResponse(paginate(rows, query, describe, ("-created_at", "-id")))
 
 
 @router.get("/backups/{id}", response=Backup, url_name="get-backup")
@@ -167,7 +176,7 @@ def _find_any(user: User, backup_id: UUID) -> BackupJob:
     return listing.unstarted_backup(queued)
 
 
-def _describe(backup: BackupJob) -> dict[str, Any]:
-    values = listing.backup_as_dict(backup)
+def _describe(backup: BackupJob, alerts: OpenAlerts | None = None) -> dict[str, Any]:
+    values = listing.backup_as_dict(backup, alerts)
     stored = values["status"] == "completed" and values["storages"]
     return values | {"download_url": reverse("download-backup", args=[backup.id]) if stored else None}

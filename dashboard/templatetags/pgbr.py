@@ -1,16 +1,21 @@
 """Template filters and tags, mostly the formatters from `dashboard.pages.common.formats`."""
 
+from collections.abc import Iterable
+
 from django import template
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from dashboard.pages.common import formats
+from dashboard.pages.common.backup_helpers import alert_mark
 from dashboard.pages.common.filters import filter_form
 from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.common.paging import format_thousands
 from dashboard.pages.common.progress import job_progress
 from jobs.access.audit import display_name
 from jobs.access.roles import owner_label, owner_phrase
+from jobs.catalog.open_alerts import OpenAlert, OpenAlerts
+from jobs.models import BackupJob
 from jobs.restore.preflight.finding import Finding, LaterRows
 from jobs.runtime.summaries import BEFORE_SCRIPT
 from pgbr import __version__
@@ -27,6 +32,7 @@ FORMATTERS = (
 
 for name in FORMATTERS:
     register.filter(name, getattr(formats, name))
+register.filter("alert_mark", alert_mark)
 register.filter("about", display_name)
 register.filter("privileges_advice", lambda found: privileges_advice(list(map(str, formats.listed(found)))))
 register.filter("owner_label", owner_label)
@@ -62,3 +68,9 @@ def split_script(warning: object) -> dict[str, str]:
     """Split a job's warning into its text and the SQL script that it may end with."""
     text, introduction, script = str(warning).partition(f"{BEFORE_SCRIPT}\n")
     return {"text": text + introduction, "script": script}
+
+
+@register.filter
+def with_alerts(backups: Iterable[BackupJob]) -> list[tuple[BackupJob, OpenAlert | None]]:
+    alerts = OpenAlerts()
+    return [(backup, alerts.of(backup)) for backup in backups]

@@ -16,7 +16,7 @@ from uuid import UUID
 
 from django.contrib.auth.models import User
 from django.db import transaction
-from django.db.models import F, Q
+from django.db.models import F
 from django.db.models.functions import Now
 from django.db.utils import Error
 
@@ -254,11 +254,3 @@ def acknowledge_alarm(backup: BackupJob, *, by: User) -> None:
         if row.alarm_holds is not None:
             BackupJob.objects.filter(id=row.alarm_holds).update(pinned=False)
         record_action(by, "see alarm", row, database=row.database_name)
-
-
-def open_alarms(path: str = "") -> Q:
-    """Return a filter for backups with an unacknowledged alarm, excluding those in the trash.
-
-    `path` is the lookup prefix when filtering a related model, such as "backup__".
-    """
-    return Q((f"{path}alarm__isnull", False), (f"{path}alarm_seen_at", None), (f"{path}trashed_at", None))

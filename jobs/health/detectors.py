@@ -9,7 +9,7 @@ from typing import Any
 from django.conf import settings
 from django.db.models import Count, F, Min
 
-from jobs.backup.anomalies import open_alarms
+from jobs.catalog.open_alerts import open_alarms
 from jobs.catalog.sweep.recheck import failure_of
 from jobs.catalog.sweep.task import last_sweep_error
 from jobs.catalog.usable_copies import not_lost

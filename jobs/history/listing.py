@@ -15,6 +15,7 @@ from jobs.access.roles import visible_to
 from jobs.backup.notes import password_note, standby_note
 from jobs.catalog import trash
 from jobs.catalog.expiry import KeepOptions
+from jobs.catalog.open_alerts import OpenAlerts
 from jobs.errors import NotFound
 from jobs.history.feed.filters import EXPIRED
 from jobs.models import BackupJob, HistoryRow, QueuedJob
@@ -174,13 +175,14 @@ def _with_waiting_reasons(views: list[JobView]) -> list[JobView]:
     return explained
 
 
-def backup_as_dict(backup: BackupJob) -> dict[str, Any]:
+def backup_as_dict(backup: BackupJob, alerts: OpenAlerts | None = None) -> dict[str, Any]:
     """Return a backup as JSON values: those of its job, where it is stored, and its state in the trash.
 
     `storages` names the storages with a valid copy. `deletes_at` is when the trash deletes the backup, or the
-    first of its copies. For a list, prefetch `copies__storage`.
+    first of its copies. For a list, prefetch `copies__storage` and share `alerts`.
     """
     copies = sorted(backup.copies.all(), key=lambda copy: copy.created_at)
+    alert = (alerts or OpenAlerts()).of(backup)
     return _from_history(backup).as_dict() | {
         "storages": [
             copy.storage.name for copy in copies if copy.state == CopyState.GOOD and not copy.storage.lost_at
@@ -190,6 +192,7 @@ def backup_as_dict(backup: BackupJob) -> dict[str, Any]:
         "trashed_at": iso_time(backup.trashed_at),
         "deletes_at": iso_time(trash.deletion_time(backup)),
         "trash_reason": backup.trash_reason or None,
+        "open_alert": alert.as_dict() if alert else None,
     }
 
 

@@ -12,9 +12,9 @@ from uuid import UUID
 
 from django.db.models import F, Q
 
-from jobs.backup.anomalies import open_alarms
 from jobs.catalog.deletion import retention_time
 from jobs.catalog.lost_wal import MISSING
+from jobs.catalog.open_alerts import open_alarms
 from jobs.models import BackupCopy, BackupJob, PitrServer, Storage, WalFile
 from jobs.models.history import Status
 from jobs.models.pitr import SecondCopy

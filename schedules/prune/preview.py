@@ -15,8 +15,8 @@ from django.db.models import Count, Exists, F, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
 from django.utils import timezone
 
-from jobs.backup.anomalies import open_alarms
 from jobs.catalog import deletion
+from jobs.catalog.open_alerts import open_alarms
 from jobs.catalog.usable_copies import not_lost, surviving_copies
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.history import Proof, Status

@@ -14,6 +14,7 @@ from dashboard.management.base import Refused, UserCommand
 from jobs import services
 from jobs.catalog import trash
 from jobs.catalog.expiry import clean_label
+from jobs.catalog.open_alerts import OpenAlerts
 from jobs.catalog.search import matching_backups
 from jobs.history import listing
 from jobs.models import BackupJob, Database, QueuedJob
@@ -43,13 +44,27 @@ class Command(UserCommand):
         if not 1 <= options["limit"] <= MAX_LIMIT:
             raise Refused(f"--limit must be from 1 to {MAX_LIMIT:,}.")
         backups = _newest_backups(self.acting_user(options), options)
+        alerts = OpenAlerts()
         if options["json"]:
             for backup in backups:
-                self.print_json(listing.backup_as_dict(backup))
+                self.print_json(listing.backup_as_dict(backup, alerts))
         elif backups:
-            self.print_lines(text.format_table(HEADERS, list(map(_cells, backups)), right=[4]))
+            self._print_table(backups, alerts)
         else:
             self.print_line("No backups found.")
+
+    def _print_table(self, backups: list[BackupJob], alerts: OpenAlerts) -> None:
+        rows, shown = [], []
+        for backup in backups:
+            cells = _cells(backup)
+            if alert := alerts.of(backup):
+                cells[-1] += " (anomaly alert)"
+                shown.append(alert)
+            rows.append(cells)
+        self.print_lines(text.format_table(HEADERS, rows, right=[4]))
+        for alert in dict.fromkeys(shown):
+            name = text.printable(alert.raised_by.database_name)
+            self.print_notice(f"The marked backups of {name} may lack data. {alert.advice}")
 
 
 def _newest_backups(user: User, options: dict[str, Any]) -> list[BackupJob]:

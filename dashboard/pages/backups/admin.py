@@ -7,6 +7,7 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib import admin, messages
+from django.contrib.admin.views.main import ChangeList
 from django.db.models import Prefetch, QuerySet
 from django.http import Http404, HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
@@ -18,7 +19,7 @@ from django.utils.safestring import SafeString
 from dashboard.pages.backups import detail
 from dashboard.pages.backups.delete import TrashFilter, confirm_move_to_trash, confirm_permanent_delete
 from dashboard.pages.common import formats
-from dashboard.pages.common.backup_helpers import can_download
+from dashboard.pages.common.backup_helpers import alert_mark, can_download
 from dashboard.pages.common.base import SEARCH_SCOPE_HELP, current_user, visible_row
 from dashboard.pages.common.bulk_delete import (
     BACKUP_LIST_URL_NAME,
@@ -35,6 +36,7 @@ from dashboard.pages.restore.wizard import restore_view
 from jobs.backup import anomalies
 from jobs.catalog import expired_runs, trash, verify
 from jobs.catalog.copier.task import retry_copy_now
+from jobs.catalog.open_alerts import OpenAlerts
 from jobs.drill.enqueue import enqueue_drill
 from jobs.history.bulk_delete import DeletionSelection
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
@@ -63,6 +65,12 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         copies = Prefetch("copies", BackupCopy.objects.select_related("storage").order_by("created_at"))
         return super().get_queryset(request).defer("manifest").prefetch_related(copies)
 
+    def get_changelist_instance(self, request: HttpRequest) -> ChangeList:
+        changelist, alerts = super().get_changelist_instance(request), OpenAlerts()
+        for row in changelist.result_list:
+            row.open_alert = alerts.of(row)
+        return changelist
+
     # Columns
 
     @admin.display(description="database", ordering="database_name")
@@ -73,7 +81,8 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
 
     @admin.display(description="scope")
     def scope(self, backup: BackupJob) -> SafeString | str:
-        return formats.scope(backup.scope)
+        alert = getattr(backup, "open_alert", None)
+        return format_html("{}{}", formats.scope(backup.scope), alert_mark(alert))
 
     @admin.display(description="size", ordering="size")
     def stored(self, backup: BackupJob) -> str:

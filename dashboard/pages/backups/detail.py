@@ -22,6 +22,7 @@ from jobs.catalog import deletion, trash
 from jobs.catalog.backup_queries import good_backups
 from jobs.catalog.encryption import needs_private_key, source_recipients
 from jobs.catalog.offsite import backups_without_offsite_copy
+from jobs.catalog.open_alerts import OpenAlerts
 from jobs.databases.conninfo import server_facts
 from jobs.drill.enqueue import drill_blocker, unfinished_drill
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, RestoreJob
@@ -48,6 +49,7 @@ def backup_context(backup: BackupJob) -> dict[str, Any]:
     drills = RestoreJob.objects.filter(backup=backup, mode=DRILL).exclude(proof=None).defer("log")
     return {
         "backup": backup,
+        "open_alert": OpenAlerts().of(backup),
         "words": words,
         "file_type": _file_type(backup),
         "command": command,

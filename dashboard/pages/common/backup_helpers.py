@@ -5,6 +5,12 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from django.urls import reverse
+from django.utils.html import format_html
+from django.utils.safestring import SafeString
+
+from dashboard.pages.common import formats
+from jobs.catalog.open_alerts import OpenAlert
 from jobs.models import BackupJob
 from pgbr.postgres.client.programs.toolset import Toolset
 
@@ -26,3 +32,14 @@ def display_toolset(version: str) -> Toolset:
     major, minor = (known[1], known[2]) if known else (str(LATEST_MAJOR_VERSION), "")
     codecs = frozenset({"none", "gzip"} | ({"zstd", "lz4"} if int(major) >= 16 else set()))
     return Toolset(int(major), (int(major), int(minor or 0)), Path(), None, codecs)
+
+
+def alert_mark(alert: OpenAlert | None) -> SafeString:
+    """Return the badge of a backup under an open alert, with a link to the last good backup."""
+    if alert is None:
+        return SafeString("")
+    badge = formats.status("warning", "anomaly alert")
+    if alert.last_good is None:
+        return format_html(" {}", badge)
+    url = reverse("admin:jobs_backupjob_change", args=[alert.last_good.pk])
+    return format_html(' {} <a href="{}">last good backup</a>', badge, url)

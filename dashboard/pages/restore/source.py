@@ -17,6 +17,7 @@ from dashboard.pages.common.backup_helpers import can_download
 from dashboard.pages.restore.forms import DestinationForm
 from jobs.catalog.backup_queries import good_backups
 from jobs.catalog.encryption import needs_private_key, source_recipients
+from jobs.catalog.open_alerts import OpenAlert, OpenAlerts
 from jobs.databases.conninfo import conninfo_for
 from jobs.models import BackupJob, Database, Upload
 from jobs.models.history import BASE_BACKUPS, Proof
@@ -182,6 +183,7 @@ class Alternative:
     backup: BackupJob
     url: str
     is_this: bool
+    alert: OpenAlert | None
 
     @property
     def proof(self) -> str:
@@ -200,6 +202,7 @@ class Alternatives:
     target: Form
     selection: Mapping[str, Sequence[str]] = field(default_factory=dict)
     has_other_options: bool = False
+    alerts: OpenAlerts = field(default_factory=OpenAlerts)
 
     def __iter__(self) -> Iterator[Alternative]:
         return iter(self._all)
@@ -252,7 +255,7 @@ class Alternatives:
         # The user starts again from the backup's page if the link cannot reproduce a restore of some tables.
         is_lost = any(self.selection.values()) and (self.has_other_options or other.format == "plain")
         url = other.page if is_lost or len(query) > MAX_QUERY_CHARS else f"{other.restore}?{query}"
-        return Alternative(backup, url, backup.pk == self.source.row.pk)
+        return Alternative(backup, url, backup.pk == self.source.row.pk, self.alerts.of(backup))
 
     @property
     def is_newest(self) -> bool:

@@ -11,6 +11,7 @@ from django.utils import timezone
 
 from jobs.access.roles import visible_to
 from jobs.catalog.backup_queries import good_backups
+from jobs.catalog.open_alerts import OpenAlerts
 from jobs.databases.conninfo import server_facts
 from jobs.models import BackupJob, Database, PitrServer
 from jobs.models.history import Proof
@@ -48,6 +49,7 @@ class Evidence:
         self.database, self.by, self.name = database, by, name_on_server(database)
         self.live: LiveCounts | None = None
         self.tables: list[str] = []
+        self._alerts = OpenAlerts()
         self.notes: list[str] = []
         current = server_covering(database)
         server, is_enabled = current or server_left_by(database), current is not None and current.enabled
@@ -117,6 +119,8 @@ class Evidence:
         found = MissingRows.from_manifest(backup.manifest_dict).warnings()
         if not backup.scope.is_complete:
             found.append(f"This backup does not have everything: {backup.scope.description}.")
+        if alert := self._alerts.of(backup):
+            found.append(f"This backup is under an unacknowledged anomaly alert. {alert.advice}")
         if backup.proof == Proof.FAILED:
             found.append("This backup failed its restore drill.")
         if server_facts(self.database).get("in_recovery"):

@@ -136,7 +136,7 @@ def streaming_finding(needed_bytes: int, free_bytes: int) -> Finding:
 
 
 def check_backup(stored: BackupFile) -> Iterator[Finding]:
-    """Warn if a backup lacks rows, has an unacknowledged anomaly alert or failed its restore drill."""
+    """Warn if a backup lacks rows, is under an unacknowledged anomaly alert or failed its restore drill."""
     for warning in MissingRows.from_manifest(stored.manifest).warnings():
         yield Finding("warn", "Some rows are missing from this backup", warning)
     standby = Standby.from_manifest(stored.manifest)
@@ -144,14 +144,13 @@ def check_backup(stored: BackupFile) -> Iterator[Finding]:
         for warning in standby.warnings():
             yield Finding("warn", "This backup may be older than its date", warning)
     backup = stored.copy.backup if stored.copy is not None else None
-    if backup is not None and backup.alarm and backup.alarm_seen_at is None:
-        yield Finding(
-            "warn",
-            "This backup has an unacknowledged anomaly alert",
-            " ".join(backup.alarm),
-            "If it was taken after the data was lost, restore an earlier one"
-            + (f", such as {backup.alarm_holds}." if backup.alarm_holds else "."),
-        )
+    if backup is not None and stored.alert:
+        title = "This backup was taken after an unacknowledged anomaly alert, and may lack the same data"
+        anomalies = list(stored.alert.raised_by.alarm or [])
+        if backup.alarm and backup.alarm_seen_at is None:
+            title = "This backup has an unacknowledged anomaly alert"
+            anomalies += backup.alarm
+        yield Finding("warn", title, " ".join(dict.fromkeys(anomalies)), stored.alert.advice)
     if backup is not None and backup.proof == Proof.FAILED:
         when = f" on {format_utc(backup.proof_at)}" if backup.proof_at else ""
         yield Finding(
