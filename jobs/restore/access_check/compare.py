@@ -26,6 +26,7 @@ from jobs.restore.access_check.model import (
     roles_by_right,
 )
 from pgbr.postgres.database_settings import PUBLIC
+from pgbr.postgres.dumpfiles.script.default_privileges import DefaultPrivilege
 from pgbr.postgres.restore.saved_roles import SavedRoles, reachable
 
 
@@ -127,15 +128,30 @@ class Comparison:
         return names
 
     def replaced_policies(self) -> list[Policy]:
-        """Return the target's policies that a refresh has dropped, or given other conditions."""
+        """Return the target's policies that the job has dropped, or given other conditions."""
         replaced = []
         for table in sorted(self.before.policies.keys() & self.after.objects.keys()):
             for old in self.before.policies[table].values():
                 new = self.after.policies.get(table, {}).get(old.name)
-                # A policy without conditions only names the roles for the source's.
-                if new is None or (old.conditions and old != new._replace(roles=old.roles)):
+                if new is None or self._has_other_conditions(old, new):
                     replaced.append(old)
         return replaced
+
+    def lost_defaults(self) -> list[DefaultPrivilege]:
+        """Return the target's default privileges that are gone, except in schemas that are gone too."""
+        return _missing_defaults(self.before, self.after)
+
+    def gained_defaults(self) -> list[DefaultPrivilege]:
+        return _missing_defaults(self.after, self.before) if self._has_tables else []
+
+    def _has_other_conditions(self, old: Policy, new: Policy) -> bool:
+        if old == new._replace(roles=old.roles):
+            return False
+        if self.is_refresh:  # A policy without conditions only names the roles for the source's.
+            return bool(old.conditions)
+        # PostgreSQL prints some conditions differently once they are restored, but the dump has the old text.
+        recorded = self.source.policies.get(old.table, {}).get(old.name)
+        return recorded is None or old != recorded._replace(roles=old.roles)
 
     def _stands_for(self, role: str, source_role: str) -> bool:
         if role == source_role:
@@ -151,6 +167,10 @@ class Comparison:
         if earlier:
             allowed.append(Holders(earlier, self.roles))
             self._find_losses(names, allowed[0], actual, self._earlier_logins)
+            if self._has_tables and not self.is_refresh:
+                # What the source allowed may have been revoked on purpose since.
+                self._find_gains(names, allowed, actual, self._present_logins)
+                return
         if recorded is None:
             return
         in_source = Holders(recorded, self.source_roles)
@@ -216,7 +236,9 @@ class Comparison:
                 continue  # A gained privilege is reported as such.
             gained = actual.of(right).intersection(logins)
             for side in allowed:
-                gained -= side.of(right) | side.of(OWNERSHIP)
+                gained -= side.of(right)
+                if not (right == ALL_ROWS and side.rules.forced):  # Forced row security binds the owner too.
+                    gained -= side.of(OWNERSHIP)
             if gained and (affected := self._concerned(names, right)):
                 for role, members in actual.through(right, gained):
                     self.gains.append(Change(affected, right, role, members, expected, actual.rules))
@@ -250,6 +272,15 @@ class Comparison:
             return logins & _connecting(self.after, self.roles)
         users = _named_logins(self.source, self.source_roles) - self.source_roles.superusers
         return logins & (users | self.roles.logins)
+
+
+def _missing_defaults(expected: DatabaseAccess, actual: DatabaseAccess) -> list[DefaultPrivilege]:
+    missing = []
+    for default in expected.defaults:
+        has_schema = not default.schema or Name(default.schema) in actual.objects
+        if has_schema and default not in actual.defaults:
+            missing.append(default)
+    return missing
 
 
 def _named_logins(access: DatabaseAccess, roles: Roles) -> set[str]:

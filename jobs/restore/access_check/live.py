@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from jobs.restore.access_check.model import PRIVILEGES, DatabaseAccess, Name, Policy, Right, Rules
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
+from pgbr.postgres.dumpfiles.script.default_privileges import read_default_privileges
 from pgbr.postgres.introspect.server_roles import inspect_roles
 from pgbr.postgres.restore.saved_roles import Membership, SavedRole, SavedRoles
 
@@ -73,7 +74,8 @@ def read_access(session: Session) -> DatabaseAccess:
         for _, owner, _, _, grants, _ in rows:
             oids.update([owner], (role for role, _, _ in grants))
         role_names = dict(session.execute(ROLE_NAMES, [list(oids)]).fetchall())
-    access = DatabaseAccess()
+        defaults = read_default_privileges(session, everyone=True)
+    access = DatabaseAccess(defaults=defaults)
     for kind, owner, secured, forced, grants, objects in rows:
         rights = set()
         for role, privilege, column in grants:

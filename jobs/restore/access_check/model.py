@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from pgbr.postgres.database_settings import PUBLIC, DatabaseSettings
+from pgbr.postgres.dumpfiles.script.default_privileges import DefaultPrivilege
 from pgbr.util.text import quote_identifier
 
 # The privileges that an application needs. "TABLE" includes views, as it does in GRANT.
@@ -123,13 +124,15 @@ class Roles:
 class DatabaseAccess:
     """The rules of a database's objects, and its tables' policies by name.
 
-    Only a live database has its tables' `columns`, and its SECURITY DEFINER routines in `definers`.
+    Only a live database has its tables' `columns`, its SECURITY DEFINER routines in `definers`, and its
+    default privileges in `defaults`.
     """
 
     objects: dict[Name, Rules] = field(default_factory=dict)
     policies: dict[Name, dict[str, Policy]] = field(default_factory=dict)
     columns: dict[Name, list[str]] = field(default_factory=dict)
     definers: set[Name] = field(default_factory=set)
+    defaults: list[DefaultPrivilege] = field(default_factory=list)
 
     @property
     def owner(self) -> str:

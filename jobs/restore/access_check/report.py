@@ -11,6 +11,7 @@ from jobs.restore.access_check.model import ALL_ROWS, OWNERSHIP, PRIVILEGES, SOM
 from jobs.restore.access_check.statements import Statements
 from jobs.runtime.summaries import ACCESS_PREFIX, BEFORE_SCRIPT
 from pgbr.logs import escape_controls
+from pgbr.postgres.dumpfiles.script.default_privileges import DefaultPrivilege
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.util.text import format_names, join_names, pluralize
 
@@ -18,6 +19,9 @@ MAX_OBJECTS_SHOWN = 5
 MAX_SCRIPT_CHARS = 1_000_000
 CHANGE_TABLES = "change the owners or the policies of these tables."
 CHANGE_ROUTINES = "use ALTER ROUTINE ... OWNER TO."
+KEEP_IN_REFRESH = (
+    "Later refreshes do not repeat this. To keep them, end the refresh SQL with these lines, and"
+)
 
 
 def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user: str) -> Iterator[str]:
@@ -51,15 +55,38 @@ def access_warnings(found: Comparison, flags: RestoreFlags, database: str, user:
         script = statements().restore_definers(others)
         otherwise = CHANGE_ROUTINES if others else "run the statements of the earlier warning."
         yield _warning(_describe_definers(found, definers), "To change that,", script, otherwise)
-    if found.is_refresh and (policies := found.replaced_policies()):
+    if not flags.no_policies and (policies := found.replaced_policies()):
         line = (
             f'these policies of "{database}" are gone or now have the source\'s conditions, so their tables '
             f"may show other rows: {format_names(map(str, policies))}."
         )
-        purpose = (
-            "Later refreshes do not repeat this. To keep them, end the refresh SQL with these lines, and"
-        )
+        purpose = KEEP_IN_REFRESH if found.is_refresh else "To bring them back,"
         yield _warning([line], purpose, statements().restore_policies(policies), "")
+    if not found.is_refresh:  # A refresh copies the target's.
+        yield from _default_warnings(found.lost_defaults(), found.gained_defaults(), database)
+
+
+def _default_warnings(
+    lost: list[DefaultPrivilege], gained: list[DefaultPrivilege], database: str
+) -> Iterator[str]:
+    if not lost and not gained:
+        return
+    lines = [f'the default privileges for new objects in "{database}" have changed.']
+    lines += [f"- Before: {_describe_default(default)}." for default in lost]
+    lines += [f"- Now: {_describe_default(default)}." for default in gained]
+    # Removals come first, because an old and a new entry may share privileges.
+    script = [f"{default.statement(enable=False).decode()};" for default in gained]
+    script += [f"{default.statement(enable=True).decode()};" for default in lost]
+    yield _warning(lines, "To set the previous ones again,", script, "")
+
+
+def _describe_default(default: DefaultPrivilege) -> str:
+    verb = "gets" if default.added else "does not get"
+    privileges = ", ".join(default.privileges) + (" with grant option" if default.grantable else "")
+    objects = f"the {default.objects.lower()} that {default.creator} creates"
+    if default.schema:
+        objects += f" in {default.schema}"
+    return f"{default.grantee or 'PUBLIC'} {verb} {privileges} on {objects}"
 
 
 def _is_requested(loss: Change, flags: RestoreFlags) -> bool:

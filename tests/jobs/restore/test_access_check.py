@@ -151,6 +151,9 @@ def test_named_logins_are_those_whose_access_changed_and_the_statements_restore_
 @pytest.mark.parametrize("format", ["custom", "plain"])
 def test_exact_restore_gets_no_warning(cli, shop, format):
     shop.execute("ALTER TABLE notes FORCE ROW LEVEL SECURITY; REVOKE DELETE ON orders FROM owners")
+    # PostgreSQL prints this condition differently once it has been restored.
+    shop.execute("CREATE POLICY listed ON orders USING (note::varchar IN ('a', 'b'))")
+    shop.execute("ALTER DEFAULT PRIVILEGES FOR ROLE owners GRANT SELECT ON TABLES TO bi")
     backup = cli.backup(shop, format=format)
     shop.execute(
         "DROP TABLE notes; ALTER TABLE orders ADD later int; GRANT SELECT (later) ON orders TO stranger"
@@ -160,13 +163,52 @@ def test_exact_restore_gets_no_warning(cli, shop, format):
 
 
 @pytest.mark.parametrize("options", [["--mode=replace"], ["--mode=existing", "--clean"]])
-def test_grant_made_after_the_backup_is_reported_as_lost(cli, shop, options):
+def test_grant_and_revocation_after_the_backup_are_reported(cli, shop, options):
     backup = cli.backup(shop)
     shop.execute("GRANT SELECT ON orders TO stranger; REVOKE ALL ON orders FROM writers")
+    expected = abilities(shop)
     warnings = cli.succeeds(backup, shop, *options)
-    assert (named(warnings, "lost"), named(warnings, "gained")) == ({"stranger"}, set())
+    assert (named(warnings, "lost"), named(warnings, "gained")) == ({"stranger"}, {"web"})
     follow(shop, warnings)
     assert run(shop.server, "TABLE orders", shop.name, "stranger") == []
+    assert abilities(shop) == expected
+
+
+@pytest.mark.parametrize(
+    ("change", "login", "table"),
+    [
+        ("ALTER TABLE orders ENABLE ROW LEVEL SECURITY", "web", "orders"),
+        ("ALTER TABLE notes FORCE ROW LEVEL SECURITY", "migrator", "notes"),
+        ("CREATE POLICY hide ON notes AS RESTRICTIVE USING (id > 1)", "web", "notes"),
+        ('ALTER POLICY "All" ON notes USING (id > 1)', "web", "notes"),
+    ],
+    ids=["enabled", "forced", "restrictive", "condition"],
+)
+def test_row_security_added_after_the_backup_is_reported(cli, shop, change, login, table):
+    shop.execute("INSERT INTO orders DEFAULT VALUES")
+    backup = cli.backup(shop)
+    shop.execute(change)
+    warnings = cli.succeeds(backup, shop, "--mode=replace")
+    assert run(shop.server, f"SELECT id FROM {table}", shop.name, login) == [1]
+    follow(shop, warnings)
+    assert run(shop.server, f"SELECT id FROM {table}", shop.name, login) == []
+
+
+def test_default_privileges_changed_after_the_backup_are_reported(cli, shop):
+    alter = "ALTER DEFAULT PRIVILEGES FOR ROLE owners"
+    defaults = """SELECT concat_ws(' ', defaclnamespace::regnamespace, defaclobjtype, unnest(defaclacl))
+        FROM pg_default_acl ORDER BY 1"""
+    shop.execute(f"{alter} GRANT SELECT, DELETE ON TABLES TO web; {alter} GRANT USAGE ON SEQUENCES TO bi")
+    backup = cli.backup(shop)
+    shop.execute(f"""{alter} REVOKE DELETE ON TABLES FROM web; {alter} REVOKE ALL ON FUNCTIONS FROM PUBLIC;
+        {alter} GRANT USAGE ON SEQUENCES TO bi WITH GRANT OPTION;
+        {alter} IN SCHEMA "Sales; EU" GRANT SELECT ON TABLES TO {AUDITOR}""")
+    expected = run(shop.server, defaults, shop.name)
+    shop.execute(f"CREATE SCHEMA later; {alter} IN SCHEMA later GRANT SELECT ON TABLES TO web")
+    warnings = cli.succeeds(backup, shop, "--mode=replace")
+    assert run(shop.server, defaults, shop.name) != expected
+    follow(shop, warnings)
+    assert run(shop.server, defaults, shop.name) == expected
 
 
 @pytest.mark.parametrize(

@@ -42,7 +42,7 @@ CROSS JOIN LATERAL (
         AND NOT EXISTS (SELECT FROM pg_catalog.aclexplode(NULLIF(d.defaclacl, '{}')) e WHERE e.grantee = 0)
 ) AS a (grantee, privileges, grantable, added)
 LEFT JOIN pg_catalog.pg_roles g ON g.oid = a.grantee
-WHERE o.oid = me.oid OR %(any_creator)s AND pg_catalog.pg_has_role(me.oid, o.oid, 'USAGE')
+WHERE %(everyone)s OR o.oid = me.oid OR %(any_creator)s AND pg_catalog.pg_has_role(me.oid, o.oid, 'USAGE')
 ORDER BY 1, 2, 3, 4, 6
 """
 
@@ -75,13 +75,15 @@ class DefaultPrivilege:
 
 
 def read_default_privileges(
-    session: Session, role: str = "", *, any_creator: bool = False
+    session: Session, role: str = "", *, any_creator: bool = False, everyone: bool = False
 ) -> list[DefaultPrivilege]:
     """Return the default privileges for objects that `role` creates. "" stands for the current role.
 
-    `any_creator` adds those of the roles whose rights it has, to which a script may switch.
+    `any_creator` adds those of the roles whose rights it has, to which a script may switch. `everyone` adds
+    those of all roles.
     """
-    rows = session.execute(DEFAULT_PRIVILEGES, {"role": role, "any_creator": any_creator}).fetchall()
+    values = {"role": role, "any_creator": any_creator, "everyone": everyone}
+    rows = session.execute(DEFAULT_PRIVILEGES, values).fetchall()
     return [
         DefaultPrivilege(creator, schema, OBJECT_TYPES[kind], grantee, tuple(privileges), grantable, added)
         for creator, schema, kind, grantee, privileges, grantable, added in rows
