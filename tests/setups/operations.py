@@ -14,6 +14,7 @@ from django.test import override_settings
 from jobs.models import BackupJob, MigrationJob, RestoreJob
 from schedules.models import Schedule
 from schedules.refresh.enqueue import enqueue_due_refreshes
+from tests.bystanders import Bystanders, leftovers
 from tests.dashboard.management.conftest import Call
 from tests.jobs.restore.conftest import Restores
 from tests.schedules.conftest import RARELY
@@ -76,6 +77,12 @@ class Commands:
         enqueue_due_refreshes()
         return list(self._finish("restore", str(Schedule.objects.get().refresh_id)).warnings)
 
+    def undo(self, job_id: object, *options: str) -> None:
+        user = self.restores.backups.user.username
+        said = self.call("undo_restore", str(job_id), *options, "--yes", "--user", user)
+        if said.code:
+            raise Unfinished(said.err)
+
     def _finish(self, queue: str, job_id: str) -> BackupJob | RestoreJob | MigrationJob:
         self.restores.run(queue).join(300)
         row = JOBS[queue].objects.get(id=job_id)
@@ -95,6 +102,7 @@ class Operations:
     def __init__(self, setup: Setup, source: Place, commands: Commands) -> None:
         self.setup, self.source, self.commands = setup, source, commands
         self.judge = Judge(source, setup.queries, setup.server_state)
+        self.bystanders = self._record_bystanders()
         self.reader = commands.register(source, setup.reader)
         self.restorer = commands.register(source, setup.restorer)
         self.backup = self._back_up(*(["--schema", setup.schema] if setup.schema else []))
@@ -107,7 +115,7 @@ class Operations:
         self._advice = [advice for advice, where in self.setup.advice.items() if operation in where]
         method: Callable[[], list[str]] = getattr(self, operation.value)
         try:
-            return method()
+            return method() + leftovers(self.source)
         except Unfinished as error:
             return [str(error)]
 
@@ -158,7 +166,9 @@ class Operations:
 
     def replace(self) -> list[str]:
         self._accident("DROP TABLE IF EXISTS {} CASCADE; CREATE TABLE public.newer ()")
-        return self._restore(self.source, self.restorer)
+        damaged = self._record_bystanders()
+        faults = self._restore(self.source, self.restorer)
+        return faults or self._faults_of_undo(RestoreJob.objects.latest("created_at").id, damaged)
 
     def managed_restore(self) -> list[str]:
         return self._to_managed_server("enqueue_restore", self.backup, "--into")
@@ -264,6 +274,7 @@ class Operations:
         if unsaid := [one.name for one in self._advice if not one.find(said)]:
             return [f"The check does not give the advice {unsaid}.", *notes]
         try:
+            harm = self._rehearse(command) if self._selects_tables(command) else []
             if Advice.TWO_STEPS in self._advice:
                 self._load_in_two_steps(target, command, said)
             else:
@@ -271,7 +282,7 @@ class Operations:
         except Unfinished as error:
             return [str(error), *notes]
         self._follow_advice(target, said)
-        return self._faults(target, said)
+        return harm + self._faults(target, said)
 
     def _follow_advice(self, target: Place, said: list[str]) -> None:
         for advice in self._advice:
@@ -281,6 +292,7 @@ class Operations:
 
     def _faults(self, target: Place, said: list[str]) -> list[str]:
         faults = self.judge.faults(target)
+        faults += self.bystanders.faults() if target == self.source else leftovers(target)
         if self._operation in REFRESHES:
             faults = without_reordered_grants(faults)
         for limit, where in self.setup.limits.items():
@@ -300,9 +312,28 @@ class Operations:
 
     def _run(self, *command: str) -> list[str]:
         row = self.commands.job(*command, "--yes")
-        if not set(self.selection).isdisjoint(command):  # Undo keeps the previous rows in the database.
-            self.commands.call("undo_restore", str(row.id), "--drop", "--yes", "--user", row.user.username)
+        if self._selects_tables(command):  # Undo keeps the previous rows in the database.
+            self.commands.undo(row.id, "--drop")
         return list(row.warnings)
+
+    def _selects_tables(self, command: tuple[str, ...]) -> bool:
+        return not set(self.selection).isdisjoint(command)
+
+    def _rehearse(self, command: tuple[str, ...]) -> list[str]:
+        """Restore tables and undo that, to judge the bystanders while the database has the kept rows."""
+        damaged = self._record_bystanders()
+        row = self.commands.job(*command, "--yes")
+        faults = self.bystanders.faults() + self._faults_of_undo(row.id, damaged)
+        self.commands.undo(row.id, "--drop")
+        return faults
+
+    def _faults_of_undo(self, job_id: object, damaged: Bystanders) -> list[str]:
+        self.commands.undo(job_id)
+        return [f"after Undo, {fault}" for fault in damaged.faults()]
+
+    def _record_bystanders(self) -> Bystanders:
+        reader = "pg_read_all_data" if self.setup.reader == SUPERUSER else self.setup.reader
+        return Bystanders(self.source, self.setup.inserts, reader)
 
 
 def run_operations(setup: Setup, commands: Commands, among: Set[Operation] = BASIC) -> str:

@@ -104,6 +104,10 @@ class Setup:
     def __str__(self) -> str:
         return self.name
 
+    @property
+    def inserts(self) -> list[tuple[str, str]]:
+        return [(query.role, query.text) for query in self.queries if "INSERT" in query.text]
+
     @contextmanager
     def empty_server(self) -> Iterator[TestServer]:
         with self.server() as server:

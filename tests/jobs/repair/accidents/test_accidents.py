@@ -12,6 +12,7 @@ import pytest
 
 from jobs.metadata.connections import close_shared_connection
 from tests import servers
+from tests.bystanders import Bystanders
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.recovering import Protected
 from tests.jobs.repair.accidents import judge
@@ -19,10 +20,12 @@ from tests.jobs.repair.accidents.shop import Writer
 from tests.jobs.repair.accidents.table import ACCIDENTS, Accident
 from tests.jobs.repair.accidents.user import Period, User
 from tests.jobs.repair.ordering import source as source
+from tests.setups.judges import Place
 
 # Good writes: before the period, between each of its ends and the mistake, and after it.
 BEFORE, MARGIN, AFTER = 100, 20, 400
 TARGET_SHARE = 0.85
+SIGN_UP = [(servers.APP, "INSERT INTO customers (login) VALUES ('bystander')")]
 every_accident = pytest.mark.parametrize("accident", ACCIDENTS, ids=lambda accident: accident.name)
 
 
@@ -88,6 +91,16 @@ def assess(user: User, writer: Writer, before: judge.State, period: Period, dama
     return Result(user.accident.name, damaged, sum(user.conflicts.values()), verdict)
 
 
+def check_bystanders(bystanders: Bystanders, user: User, writer: Writer) -> None:
+    """Require that neither the repair nor its Undo keeps the application from anything."""
+    own = [writer.live.info.backend_pid]
+    assert {kind for kind, _ in bystanders.actions} == {"insert", "key", "alter", "dump"}
+    assert bystanders.faults(own) == []
+    if user.repair_id:
+        user.undo()
+        assert bystanders.faults(own) == []
+
+
 def check(result: Result, user: User) -> None:
     """Require the twin's rows, or for a known limit a warning that names it and each wrong table."""
     wrong = Counter(table for table, _ in result.verdict.other)
@@ -109,8 +122,10 @@ def test_with_point_in_time_recovery(accident, source, twin_url, superuser, tmp_
         period, damaged = happen(accident, writer, lambda _name: shop.store())
         shop.store()
         user, before = User(call, accident), judge.read_state(writer.live)
+        bystanders = Bystanders(Place(source, "shop"), SIGN_UP)
         selected = user.repair_with_wal(period)
         result = assess(user, writer, before, selected, damaged)
+        check_bystanders(bystanders, user, writer)
     tables["With point-in-time recovery"].append(result)
     check(result, user)
 
@@ -134,8 +149,10 @@ def test_with_dumps_of_clones(accident, source, twin_url, superuser, call, table
     with closing(Writer(url, twin_url, accident.schema, accident.writes)) as writer:
         period, damaged = happen(accident, writer, clone)
         user, before = User(call, accident), judge.read_state(writer.live)
+        bystanders = Bystanders(Place(source, "shop"), SIGN_UP)
         user.repair_from_clones(source.url("earlier"), source.url("later"))
         result = assess(user, writer, before, period, damaged)
+        check_bystanders(bystanders, user, writer)
     tables["With dumps of clones"].append(result)
     check(result, user)
 

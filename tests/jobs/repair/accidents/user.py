@@ -21,6 +21,7 @@ class User:
     accident: Accident
     warnings: list[str] = field(default_factory=list)
     conflicts: dict[str, int] = field(default_factory=dict)
+    repair_id: str = ""
 
     def repair_with_wal(self, period: Period) -> Period:
         """Repair an accident that happened in `period`, and return the period that was selected."""
@@ -41,6 +42,9 @@ class User:
         if self.accident.until == "after":
             self._dump("later", later_url)
         self._repair_period(["--from", "latest:earlier"], "latest:later")
+
+    def undo(self) -> None:
+        self._run("undo_restore", self.repair_id, "--yes")
 
     def _dump(self, name: str, url: str) -> None:
         self._run("add_database", name, "--url", "-", stdin=url)
@@ -84,6 +88,8 @@ class User:
             choices.append("--skip-conflicts")
         applied = self._job("--apply", str(preview.id), *choices, "--yes")
         assert applied, self.warnings[-1]
+        if applied.kept_name:
+            self.repair_id = str(applied.id)
         self.conflicts = {_bare(one["name"]): one["conflicts"] for one in applied.repair["result"]["tables"]}
 
     def _job(self, *arguments: str):
