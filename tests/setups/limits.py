@@ -41,6 +41,8 @@ class Limit(Enum):
     OWN_PUBLICATION = r"missing: ALTER PUBLICATION .* ADD TABLE|capture: .*pg_publication_tables.* gave 2", ""
     INACTIVE_JOBS = r"janitor: .* WHERE active .* gave None", "deactivated 1 pg_cron job"
     LARGE_OBJECT_OWNERS = r"\w+: large object|(uploader|scanner): .* large object", "have several owners"
+    # This role could dump only while the table with row security was missing. Its kept rows stay hidden.
+    HIDDEN_KEPT_ROWS = r'Undo, dump fails: pg_read_all_data: .* policy for table "pgbr_undo_\w+_notes"', ""
 
     def __init__(self, difference: str, warning: str) -> None:
         self.difference = re.compile(rf"\w+ (?:{difference})")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Set
+from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -168,7 +168,10 @@ class Operations:
         self._accident("DROP TABLE IF EXISTS {} CASCADE; CREATE TABLE public.newer ()")
         damaged = self._record_bystanders()
         faults = self._restore(self.source, self.restorer)
-        return faults or self._faults_of_undo(RestoreJob.objects.latest("created_at").id, damaged)
+        if faults:
+            return faults
+        replaced = RestoreJob.objects.filter(mode="replace").latest("created_at")
+        return self._faults_of_undo(replaced.id, damaged)
 
     def managed_restore(self) -> list[str]:
         return self._to_managed_server("enqueue_restore", self.backup, "--into")
@@ -282,7 +285,7 @@ class Operations:
         except Unfinished as error:
             return [str(error), *notes]
         self._follow_advice(target, said)
-        return harm + self._faults(target, said)
+        return self._faults(target, said, harm)
 
     def _follow_advice(self, target: Place, said: list[str]) -> None:
         for advice in self._advice:
@@ -290,8 +293,8 @@ class Operations:
         for script in access_scripts(said):
             target.execute(script)
 
-    def _faults(self, target: Place, said: list[str]) -> list[str]:
-        faults = self.judge.faults(target)
+    def _faults(self, target: Place, said: list[str], harm: Sequence[str] = ()) -> list[str]:
+        faults = [*harm, *self.judge.faults(target)]
         faults += self.bystanders.faults() if target == self.source else leftovers(target)
         if self._operation in REFRESHES:
             faults = without_reordered_grants(faults)

@@ -120,6 +120,7 @@ ACCESS = [
             Limit.DEFAULT_PRIVILEGES: {EMPTY},
             Limit.EVENT_TRIGGER: MANAGED,
             Limit.ROLE_SETTING: MANAGED,
+            Limit.HIDDEN_KEPT_ROWS: {Operation.DROPPED_TABLE},
         },
     ),
     Setup(
