@@ -21,6 +21,7 @@ from jobs.restore.tables.journal import Journal, RestoredTable
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.queries import Table
 from jobs.restore.tables.transaction import LockTimeout, Transaction
+from jobs.restore.tables.triggers import refuse_during_repack
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.dumpfiles.archive.columns import column_differences
@@ -182,11 +183,16 @@ class _Switch:
     def _lock(self) -> AffectedTables:
         """Lock the affected tables, and check that the selected ones still have the expected columns."""
         anchors = [table.key for table in self.outgoing] + self.old.parents
-        for table in AffectedTables.find(self.session, queries.find_tables(self.session, anchors)).locked:
+        tables = queries.find_tables(self.session, anchors)
+        oids = [table.oid for table in tables]
+        # pg_repack holds a lock, and the application would queue behind a wait for it.
+        refuse_during_repack(self.session, oids)
+        for table in AffectedTables.find(self.session, tables).locked:
             try:
                 self.session.execute(sql.SQL("LOCK TABLE ONLY {}").format(table.identifier))
             except (errors.LockNotAvailable, errors.DeadlockDetected) as error:
                 raise LockTimeout(f"Another session holds a lock on {qualified_name(table.key)}.") from error
+        refuse_during_repack(self.session, oids)  # One may have started meanwhile.
         for restored in self.outgoing:
             if changed := column_differences(restored.columns, list(self._live_table(restored).columns)):
                 raise JobFailed(
