@@ -7,6 +7,7 @@ the result without contacting any server.
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
 from datetime import timedelta
 from enum import StrEnum
 
@@ -87,7 +88,8 @@ class Hazard(StrEnum):
 def check_due() -> int:
     """Check the kept data that is due, and return the number of jobs. Unreachable servers are retried."""
     count = 0
-    for row in take_until_round_ends(_lease_next, ROUND_SECONDS):
+    due: Iterator[TargetJob] = take_until_round_ends(_lease_next, ROUND_SECONDS)
+    for row in due:
         try:
             _check(row)
             count += 1
