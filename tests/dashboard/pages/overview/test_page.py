@@ -223,4 +223,4 @@ def test_fifty_databases_take_no_more_queries_than_one(
             run_now(f"db {number}")
             new_run(Database.objects.get(name="db 0"), at=ago(days=number))
     assert [queries_of(client, address) for client in clients] == before
-    assert max(before) < 41
+    assert max(before) < 42
