@@ -8,6 +8,7 @@ from psycopg import sql
 from jobs.restore.tables import crash_copy, journal
 from jobs.restore.tables.transaction import Transaction
 from tests import servers
+from tests.jobs.backup.standbys import DATABASE, replicated
 from tests.jobs.repair.rows import Shop
 from tests.jobs.repair.rows import shop as shop
 from tests.servers import APP, SUPERUSER
@@ -76,6 +77,23 @@ def test_subscriptions_work_after_a_repair_and_undo_and_redo_survive_crashes(pub
         assert publisher.state() == expected
         first.run("ALTER SUBSCRIPTION first REFRESH PUBLICATION", SUPERUSER)
         until(lambda rows=expected: first.state() == second.state() == rows, "the reversal is replicated")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("setup", ["SELECT", EVERYTHING])
+def test_undo_works_after_a_failover(tmp_path, setup):
+    with replicated(NOTES + ROWS) as pair:
+        shop = Shop(pair.primary, DATABASE, tmp_path)
+        shop.run(setup, SUPERUSER)
+        changes, damaged = shop.mistake(MISTAKE), shop.state()
+        shop.repair(changes)
+        pair.write("COMMENT ON TABLE notes IS 'flushed'")
+        pair.primary.stop("immediate")
+        pair.standby.execute("SELECT pg_promote()")
+        shop.server = pair.standby
+        assert shop.state() != damaged
+        shop.reverse()
+        assert shop.state() == damaged
 
 
 @pytest.mark.slow
