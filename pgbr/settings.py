@@ -320,6 +320,8 @@ SCHEDULE_CHOICES = "schedules.auto_discovery.template_choices"
 AFTER_TRANSIENT_FAILURE = "schedules.reruns.after_transient_failure"
 # The dotted path of the function that decides whether a job may fail to let waiting sessions continue.
 MAY_GIVE_WAY = "schedules.reruns.may_give_way"
+# The dotted path of the function that trashes the copies that only a pin or an anomaly alert has kept.
+AFTER_UNPIN = "schedules.prune.task.postpone_unpinned"
 # The dotted path of the function with which `migrate` applies PGBR_CONFIG.
 APPLY_CONFIG = "dashboard.config.startup.apply_at_startup"
 # Dotted paths of additional `doctor` checks from outside the jobs app. Each returns findings.

@@ -14,11 +14,13 @@ from itertools import pairwise
 from typing import Any
 from uuid import UUID
 
+from django.conf import settings
 from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import F
 from django.db.models.functions import Now
 from django.db.utils import Error
+from django.utils.module_loading import import_string
 
 from jobs.access.audit import record_action
 from jobs.access.roles import Role, require_role, visible_to
@@ -239,7 +241,8 @@ def _parse_listing(value: Any) -> Listing | None:
 def acknowledge_alarm(backup: BackupJob, *, by: User) -> None:
     """Acknowledge a backup's alarm, and unpin the previous backup if the alarm pinned it.
 
-    Retention then applies to that backup again. Raise `NotFound` if the user cannot see `backup`.
+    Retention then applies to both backups again, and the copies that it does not keep move to the trash.
+    Raise `NotFound` if the user cannot see `backup`.
     """
     require_role(by, Role.OPERATOR)
     with transaction.atomic():
@@ -253,4 +256,6 @@ def acknowledge_alarm(backup: BackupJob, *, by: User) -> None:
         BackupJob.objects.filter(id=row.id).update(alarm_seen_at=Now())
         if row.alarm_holds is not None:
             BackupJob.objects.filter(id=row.alarm_holds).update(pinned=False)
+        for released in rows.values():
+            import_string(settings.AFTER_UNPIN)(released)
         record_action(by, "see alarm", row, database=row.database_name)

@@ -32,7 +32,6 @@ from jobs.models.storage import CopyState
 from pgbr.util.text import format_utc
 
 REQUEST_SECONDS = 5.0  # Time spent deleting during a request. Upkeep does the rest.
-AFTER_UNPIN = "schedules.prune.task.postpone_unpinned"  # Retention policies are in a higher layer.
 
 
 def move_to_trash(backup: BackupJob, *, by: User, reason: str = "") -> None:
@@ -135,7 +134,7 @@ def set_pinned(backup: BackupJob, pinned: bool, *, by: User) -> None:
             deletion.cancel_deletion(row.copies.all())
         BackupJob.objects.filter(id=row.id).update(pinned=pinned)
         if row.pinned and not pinned:
-            import_string(AFTER_UNPIN)(row)
+            import_string(settings.AFTER_UNPIN)(row)
         _audit(by, "pin" if pinned else "unpin", row)
 
 

@@ -189,9 +189,9 @@ def apply_policy_change(schedule: Schedule, old: StoragePolicies, new: StoragePo
 
 
 def postpone_unpinned(backup: BackupJob) -> None:
-    """Postpone by TRASH_DAYS the deletion of the copies that only a backup's pin has kept.
+    """Postpone by TRASH_DAYS the deletion of the copies that only a backup's pin or anomaly alert has kept.
 
-    Call this in the transaction that unpins it.
+    Call this in the transaction that unpins it or acknowledges the alert.
     """
     schedule = Schedule.objects.filter(id=backup.schedule_id).first() if backup.schedule_id else None
     if schedule is None or not settings.TRASH_DAYS:

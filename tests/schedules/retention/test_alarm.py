@@ -9,7 +9,7 @@ from schedules.prune.preview import preview_pruning
 from schedules.prune.task import prune_schedule
 from schedules.retention import Policy
 from tests.schedules.conftest import MakeSchedule, ago
-from tests.schedules.retention.conftest import Backup, remaining
+from tests.schedules.retention.conftest import Backup, later, remaining
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -29,5 +29,8 @@ def test_retention_keeps_a_backup_until_its_anomaly_alert_is_acknowledged(
     assert "unacknowledged anomaly alert" in reasons[shrunk.id]
 
     anomalies.acknowledge_alarm(shrunk, by=schedule.user)
+    prune_schedule(schedule)
+    assert remaining() == {full.id, shrunk.id, newest.id}
+    later(days=7, hours=1)
     prune_schedule(schedule)
     assert remaining() == {newest.id}
