@@ -9,6 +9,7 @@ from uuid import UUID
 from django.conf import settings
 
 from jobs.catalog.storages import find_default_storage
+from jobs.errors import ConfirmationRequired
 from pgbr.util.text import pluralize
 from schedules.cron import CronError
 from schedules.encryption import destinations
@@ -44,6 +45,7 @@ class ExpiryCheck:
         # The lock keeps a concurrent change from being counted as this one, or from hiding it.
         current = Schedule.objects.select_for_update().filter(pk=schedule.pk).first()
         self._before = _expired(current or schedule)
+        self._name = schedule.name
 
     def copies(self, saved: Schedule) -> set[tuple[UUID, UUID]]:
         """Return (backup id, storage id) for each copy that the saved schedule no longer keeps."""
@@ -57,6 +59,18 @@ class ExpiryCheck:
         backups = pluralize(count, "existing backup")
         when = f"after {pluralize(settings.TRASH_DAYS, 'day')}" if settings.TRASH_DAYS else "permanently"
         return f"With this change, retention deletes {backups} from at least one storage {when}"
+
+    def approve(self, saved: Schedule, confirm: str | None, *, only_if_permanent: bool = False) -> str:
+        """Return the consequence. If there is one, `confirm` must be the schedule's name before the change.
+
+        Raise `ConfirmationRequired` otherwise. With `only_if_permanent`, backups may move to the trash
+        unconfirmed. That is for a caller that shows the consequence to a person, who can still change back.
+        """
+        consequence = self.consequence(saved)
+        is_exempt = only_if_permanent and settings.TRASH_DAYS > 0
+        if consequence and not is_exempt and confirm != self._name:
+            raise ConfirmationRequired(consequence, self._name)
+        return consequence
 
 
 def _expired(schedule: Schedule) -> set[tuple[UUID, UUID]]:

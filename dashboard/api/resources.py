@@ -215,8 +215,7 @@ class ScheduleOperations(Operations):
         expiry = ExpiryCheck(row)
         saved = SCHEDULES.update(row, changes, by=by)
         _confirm_refresh(confirm_refresh, row, saved)
-        if consequence := expiry.consequence(saved):
-            require_confirmation(confirm, row.name, f"{consequence}.")
+        expiry.approve(saved, confirm)
         return saved
 
 

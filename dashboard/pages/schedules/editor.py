@@ -141,7 +141,7 @@ class ScheduleEditor:
     @transaction.atomic
     def _create_or_update(self, parts: ScheduleForms) -> tuple[Schedule, str]:
         """Save the schedule, and return it with a description of the backups that now expire, or ""."""
-        loss = ""
+        expiry = None
         if self.schedule is None:
             database = parts.name.cleaned_data["database"]
             row, saved = None, services.create(database, parts.plan(enabled=True), by=self.by)
@@ -149,12 +149,11 @@ class ScheduleEditor:
             row = Schedule.objects.select_for_update().filter(pk=self.schedule.pk).first() or self.schedule
             expiry = ExpiryCheck(row)
             saved = services.update(row, parts.plan(enabled=row.enabled), by=self.by)
-            loss = expiry.consequence(saved)
         needed = rules.confirmation(row, saved)
         if needed and parts.refresh.cleaned_data["confirm_refresh"] != needed.name:
             raise InvalidValue("confirm_refresh", f"{needed.consequence}. Type {needed.name} to confirm.")
-        if row and loss and not settings.TRASH_DAYS and self.request.POST.get("word", "").strip() != row.name:
-            raise ConfirmationRequired(loss, row.name)
+        typed = self.request.POST.get("word", "").strip()
+        loss = expiry.approve(saved, typed, only_if_permanent=True) if expiry else ""
         return saved, loss
 
     def _with_rows(self, argument: str) -> ScheduleForms:
