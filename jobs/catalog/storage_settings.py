@@ -74,6 +74,9 @@ def save_storage(draft: Draft, *, by: User) -> None:
     if not changed:
         return
     detail, new = _audit_detail(draft, changed), _new_row(draft)
+    effects = []
+    if "extend_locks" in changed and not new.extend_locks:
+        effects.append(f"stopped extending the object locks of the storage {new.name!r}")
     for column in COLUMNS:
         setattr(row, column, getattr(new, column))
     row.test_result = row.tested_at = None  # The last test result applies to the old settings.
@@ -83,7 +86,7 @@ def save_storage(draft: Draft, *, by: User) -> None:
         record_action(by, "add", row)
     else:  # The row may be stale, so it must not overwrite encryption keys that were stored meanwhile.
         row.save(update_fields=[*COLUMNS, "test_result", "tested_at", "has_object_lock", "locks_checked_at"])
-        record_action(by, "change", row, **detail)
+        record_action(by, "change", row, effects=effects, **detail)
 
 
 def _require_own_settings(draft: Draft) -> None:
