@@ -1,271 +1,58 @@
 """Every change that deletes stored data or reduces protection, through each interface that offers it.
 
 Without a confirmation, a change is either refused or deletes no file, whatever the workers do next.
+test_job_confirmations.py has the changes to the data on a PostgreSQL server.
 """
 
-import html
 import re
-import shlex
 import shutil
-from collections.abc import Callable
 from contextlib import contextmanager
-from dataclasses import dataclass
 from datetime import timedelta
+from urllib.parse import urlsplit
 
 import pytest
+from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import F
 
 from jobs.access import teams
-from jobs.access.secrets import encrypt
 from jobs.catalog import expiry, trash
 from jobs.catalog.copier import task as copier
-from jobs.models import BackupJob, Database, NotificationTarget, PitrServer, Storage, Team
+from jobs.catalog.storages import store_for
+from jobs.models import (
+    BackupJob,
+    Database,
+    DestructiveNotice,
+    NotificationTarget,
+    PitrServer,
+    Storage,
+    Upload,
+)
 from jobs.models.pitr import SecondCopy
 from jobs.pitr.copies.second_copy import copy_due
 from jobs.pitr.setup.teardown import finish_teardowns
-from pgbr.crypto import age
 from schedules.models import Schedule
 from schedules.prune import task as pruning
-from tests.dashboard.api.conftest import client_for
 from tests.dashboard.config.conftest import apply, call
-from tests.dashboard.pages.conftest import browser
-from tests.dashboard.pages.forms import Form
 from tests.jobs.pitr import stored
 from tests.jobs.pitr.enabling import unreachable_url
 from tests.jobs.pitr.test_retention import settle
+from tests.jobs.services.changes import CHANGES, FILE, LOST_PERIOD, Requester
 from tests.schedules.retention import conftest as dumps
 
 __all__ = ["apply", "call"]
 
-KEY = age.generate_key()
-ENCRYPTION = f'encrypt_to = ["{age.public_key(KEY)}"]\n'
-DATABASE = '[databases.blog]\nurl = { env = "SHOP_URL" }\nprotected = true\n'
-SCHEDULE = (
-    '[schedules.nightly]\ndatabase = "shop"\ncron = "30 2 * * *"\nkeep = { last = 3 }\n'
-    f'storages = ["first", "second"]\n{ENCRYPTION}'
-)
-STORAGE = f'[storages.spare]\ntype = "local"\ndirectory = "ROOT/spare"\n{ENCRYPTION}'
-CHANNEL = '[channels.ops]\ntype = "webhook"\naddress = { env = "HOOK" }\n'
-SERVER = '[pitr.shop]\nstorage = "first"\nsecond_storage = "second"\nkeep_days = 30\n'
-FILE = '[databases.shop]\nurl = { env = "SHOP_URL" }\n' + DATABASE + SCHEDULE + STORAGE + CHANNEL + SERVER
-LOST_PERIOD = f"from {stored.day(20.5):%Y-%m-%d %H:%M} UTC to {stored.day(22.5):%Y-%m-%d %H:%M} UTC"
 INTERFACES = ("page", "command", "api", "file")
-
-
-@dataclass(frozen=True)
-class Change:
-    """One change, as each interface expresses it. `asks` lists those that refuse it without `name`.
-
-    `page` is a path and its fields, `api` a request and its body, and `file` a replacement in FILE. Every
-    interface must print something that matches `loss`. `setup` prepares the instance.
-    """
-
-    is_made: Callable[[], bool]
-    page: tuple[str, dict] | None = None
-    command: str = ""
-    api: tuple[str, dict] | None = None
-    file: tuple[str, str] | None = None
-    asks: str = ""
-    name: str = "shop"
-    loss: str = ""
-    setup: Callable[[], object] = lambda: None
-
-
-def has(model, **columns):
-    return lambda: model.objects.filter(**columns).exists()
-
-
-def lacks(model, **columns):
-    return lambda: not model.objects.filter(**columns).exists()
-
-
-ALL_ASK = "page command api"  # In a file, --prune is the confirmation.
-CHANGES = {
-    "shorten the recovery window": Change(
-        has(PitrServer, keep_days=7),
-        ("pitr/{server}/settings", {"keep_days": 7}),
-        "pitr enable shop --keep-days 7",
-        ("PATCH /pitr/servers/shop", {"keep_days": 7}),
-        ("keep_days = 30\n", ""),
-        asks="api",
-        loss=LOST_PERIOD,
-    ),
-    "remove the second storage": Change(
-        has(PitrServer, second_storage=None),
-        ("pitr/{server}/settings", {"second_storage": ""}),
-        "pitr enable shop --no-second-storage",
-        ("PATCH /pitr/servers/shop", {"second_storage": None}),
-        ('second_storage = "second"\n', ""),
-        loss="in the second storage 'second'",
-    ),
-    "disable recovery": Change(
-        has(PitrServer, enabled=False),
-        ("pitr/{server}/disable", {}),
-        "pitr disable shop",
-        ("POST /pitr/servers/shop/disable", {}),
-        (SERVER, ""),
-        asks="page api",
-    ),
-    "delete recovery data": Change(
-        lacks(PitrServer),
-        ("pitr/{server}/delete", {}),
-        "pitr disable shop --delete-data",
-        ("DELETE /pitr/servers/shop?", {}),
-        asks=ALL_ASK,
-        setup=lambda: PitrServer.objects.update(enabled=False),
-    ),
-    "shorten a schedule's retention": Change(
-        has(Schedule, keep_last=1),
-        ("schedules/schedule/{schedule}/edit", {"keep_last": 1}),
-        "schedule edit nightly --keep-last 1",
-        ("PATCH /schedules/nightly", {"keep": {"last": 1}}),
-        ("last = 3", "last = 1"),
-        asks="command api",
-        name="nightly",
-        loss="deletes 2 existing backups|will delete these backups",
-    ),
-    "remove a schedule's storage": Change(
-        lacks(Schedule, storages__name="second"),
-        ("schedules/schedule/{schedule}/edit", {"storages-TOTAL_FORMS": 1, "storages-INITIAL_FORMS": 0}),
-        "schedule edit nightly --storage first",
-        ("PATCH /schedules/nightly", {"storages": ["first"]}),
-        ('["first", "second"]', '["first"]'),
-    ),
-    "stop encrypting a schedule": Change(
-        has(Schedule, seal_to=""),
-        ("schedules/schedule/{schedule}/edit", {"seal_to": ""}),
-        "schedule edit nightly --unset encrypt-to",
-        ("PATCH /schedules/nightly", {"encrypt_to": []}),
-        (SCHEDULE, SCHEDULE.replace(ENCRYPTION, "encrypt_to = []\n")),
-    ),
-    "disable a schedule": Change(
-        has(Schedule, enabled=False),
-        ("schedules/schedule/{schedule}/enable", {"enabled": "no"}),
-        "schedule edit nightly --disable",
-        ("PATCH /schedules/nightly", {"enabled": False}),
-        (SCHEDULE, f"{SCHEDULE}enabled = false\n"),
-    ),
-    "delete a schedule": Change(
-        lacks(Schedule),
-        ("schedules/schedule/{schedule}/delete", {}),
-        "schedule delete nightly",
-        ("DELETE /schedules/nightly?", {}),
-        (SCHEDULE, ""),
-        asks=ALL_ASK,
-        name="nightly",
-    ),
-    "trash a backup": Change(
-        has(BackupJob, trashed_at__isnull=False),
-        ("jobs/backupjob/{backup}/delete", {}),
-        "backups delete {backup}",
-        ("DELETE /backups/{backup}?", {}),
-        asks="page api",
-    ),
-    "delete a backup permanently": Change(
-        lacks(BackupJob, label="day 1"),
-        ("jobs/backupjob/{backup}/delete-for-good", {}),
-        "backups delete {backup} --permanent",
-        ("DELETE /backups/{backup}?permanent=true&", {}),
-        asks=ALL_ASK,
-    ),
-    "expire a backup": Change(
-        has(BackupJob, expires_at__isnull=False),
-        command="backups edit {backup} --expire-days 1",
-        api=("PATCH /backups/{backup}", {"expire_days": 1}),
-    ),
-    "unpin a backup that retention does not keep": Change(
-        lacks(BackupJob, pinned=True),
-        ("jobs/backupjob/{backup}/pin", {"pinned": "no"}),
-        "backups unpin {backup}",
-        ("POST /backups/{backup}/unpin", {}),
-        setup=lambda: (
-            BackupJob.objects.filter(label="day 1").update(pinned=True),
-            Schedule.objects.update(keep_last=2),
-        ),
-    ),
-    "unprotect a database": Change(
-        lacks(Database, protected=True),
-        ("jobs/database/{database}/change", {"protected": None}),
-        "database edit blog --no-protected",
-        ("PATCH /databases/blog", {"protected": False}),
-        ("protected = true\n", ""),
-    ),
-    "delete a database": Change(
-        lacks(Database, name="blog"),
-        ("jobs/database/{database}/delete", {}),
-        "database delete blog",
-        ("DELETE /databases/blog?", {}),
-        (DATABASE, ""),
-        asks=ALL_ASK,
-        name="blog",
-    ),
-    "stop encrypting a storage": Change(
-        has(Storage, name="spare", seal_to=""),
-        ("jobs/storage/{storage}/seal", {"step": "stop"}),
-        "storage encrypt spare --disable",
-        ("PATCH /storages/spare", {"encrypt_to": []}),
-        (STORAGE, STORAGE.replace(ENCRYPTION, "encrypt_to = []\n")),
-    ),
-    "delete private keys": Change(
-        has(Storage, name="spare", sealed_keys=""),
-        ("jobs/storage/{storage}/forget_keys", {}),
-        "storage encrypt spare --delete-keys",
-        asks=ALL_ASK,
-        name="spare",
-        setup=lambda: Storage.objects.filter(name="spare").update(sealed_keys=encrypt(KEY)),
-    ),
-    "declare a storage lost": Change(
-        has(Storage, lost_at__isnull=False),
-        ("jobs/storage/{storage}/lost", {}),
-        "storage declare-lost spare",
-        ("POST /storages/spare/declare-lost", {}),
-        asks=ALL_ASK,
-        name="spare",
-    ),
-    "delete a storage": Change(
-        lacks(Storage, name="spare"),
-        ("jobs/storage/{storage}/delete", {}),
-        "storage delete spare",
-        ("DELETE /storages/spare?", {}),
-        (STORAGE, ""),
-        asks=ALL_ASK,
-        name="spare",
-    ),
-    "disable a channel": Change(
-        has(NotificationTarget, enabled=False),
-        ("jobs/notificationtarget/{channel}/change", {"enabled": None}),
-        "channel edit ops --disable",
-        ("PATCH /channels/ops", {"enabled": False}),
-        (CHANNEL, f"{CHANNEL}enabled = false\n"),
-    ),
-    "delete a channel": Change(
-        lacks(NotificationTarget),
-        ("jobs/notificationtarget/{channel}/delete", {}),
-        "channel delete ops",
-        ("DELETE /channels/ops?", {}),
-        (CHANNEL, ""),
-        asks="command api",  # The page has only a button to confirm.
-        name="ops",
-    ),
-    "delete a team": Change(
-        lacks(Team),
-        ("settings/teams/{team}/delete", {}),
-        "team delete Sales",
-        ("DELETE /teams/Sales?", {}),
-        asks=ALL_ASK,
-        name="Sales",
-    ),
-}
 SHORTER_WINDOW, NO_SECOND = CHANGES["shorten the recovery window"], CHANGES["remove the second storage"]
 
 
-class Instance:
+class Instance(Requester):
     """The objects of FILE, with three dumps and a recovery window from day 20.5 in two storages."""
 
     def __init__(self, root, owner, apply, call):
-        self._root, self._apply, self.call = root, apply, call
-        self._browser, self._api = browser(owner), client_for(owner)
+        super().__init__(owner, call)
+        self._root, self._apply = root, apply
+        self._endpoint = f"http://127.0.0.1:{urlsplit(unreachable_url()).port}"
         root.mkdir()
         storages = [stored.folder_storage(root / name, name) for name in ("first", "second")]
         self.apply(FILE)
@@ -285,42 +72,40 @@ class Instance:
                 dumps.store(backup, storage)
         copy_due()
         copier.copy_due()
-        self._ids = {
+        team = teams.create("Sales", by=owner)
+        store_for(storages[0]).put_bytes("uploads/old.dump", b"PGDMP")
+        upload = Upload.objects.create(
+            user=owner, name="old.dump", storage=storages[0], storage_key="uploads/old.dump", state="good"
+        )
+        self.ids = {
             "server": server.pk,
             "schedule": schedule.pk,
             "backup": backup.pk,
             "database": Database.objects.get(name="blog").pk,
             "storage": Storage.objects.get(name="spare").pk,
             "channel": NotificationTarget.objects.get().pk,
-            "team": teams.create("Sales", by=owner).pk,
+            "team": team.pk,
+            "team_account": team.account.pk,
+            "next_backup": BackupJob.objects.get(label="day 2").pk,
+            "shop": schedule.database_id,
+            "second": storages[1].pk,
+            "bucket": Storage.objects.get(name="locked").pk,
+            "upload": upload.pk,
+            "owner": owner.pk,
+            "user": User.objects.create_user("eve").pk,
         }
         self._files = [path for path in root.rglob("*") if path.suffix in (".dump", ".zst")]
 
     def apply(self, text, *arguments):
-        said = self._apply(text.replace("ROOT", str(self._root)), "--prune", *arguments)
+        text = text.replace("ROOT", str(self._root)).replace("ENDPOINT", self._endpoint)
+        said = self._apply(text, "--prune", *arguments)
         assert said.code == 0, said.err
         return said.out
 
-    def make(self, change, interface, *, confirmed=False, now=False):
-        """Request a change, and return what the interface says. `now` asks to skip the grace period."""
-        name, more = change.name if confirmed else "", {"delete_now": True} if now else {}
+    def make(self, change, interface, **options):
         if interface == "file":
             return self.apply(FILE.replace(*change.file))
-        if interface == "command":
-            words = shlex.split(change.command.format(**self._ids))
-            said = self.call(*words, *["--yes"] * confirmed, *["--delete-now"] * now)
-            return said.out + said.err
-        if interface == "api":
-            method, path = change.api[0].format(**self._ids).split()
-            if method == "DELETE":
-                return self._api.delete(f"{path}confirm={name}").text
-            return self._api.request(
-                method, path, change.api[1] | more | ({"confirm": name} if name else {})
-            ).text
-        url = f"/admin/{change.page[0].format(**self._ids)}/"
-        shown = self._browser.get(url).text.replace('_form"', '_form" class="backup-form"')
-        fields = Form(shown).sent(**change.page[1], **more, word=name)
-        return html.unescape(self._browser.post(url, fields, follow=True).text)
+        return super().make(change, interface, **options)
 
     def lost_files(self, days_later=0):
         """Run every maintenance task that deletes, and return the files that are gone."""
@@ -409,3 +194,11 @@ def test_pages_ask_if_there_is_no_trash(instance, settings):
             assert not change.is_made()
             instance.make(change, "page", confirmed=True)
             assert instance.lost_files()
+
+
+def test_every_interface_notifies_that_object_locks_are_no_longer_extended(instance):
+    for interface in INTERFACES:
+        with instance.rolled_back():
+            instance.make(CHANGES["stop extending object locks"], interface)
+            effects = [notice.effects for notice in DestructiveNotice.objects.all()]
+            assert effects == [["stopped extending the object locks of the storage 'locked'"]], interface
