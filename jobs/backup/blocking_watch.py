@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from django.conf import settings
 from django.utils.module_loading import import_string
 
+from jobs.backup.parallelism import count_free_connections
 from jobs.metadata.connections import shared_connection
 from jobs.notifications.job_events import enqueue_blocking_event
 from jobs.queue import finish
@@ -24,11 +25,12 @@ from jobs.runtime.control import JobControl, Stop
 from jobs.runtime.lock_watch import EXIT_SECONDS, QUERY_SECONDS, WatchedServer
 from jobs.runtime.progress_state import Blocking
 from pgbr.postgres.client.connection.deadline import SessionDeadline
-from pgbr.postgres.client.connection.session import Session
-from pgbr.postgres.introspect.waiting_sessions import LockQueue, find_lock_queue, is_reading_rows
+from pgbr.postgres.client.connection.session import Session, read_only_transaction
+from pgbr.postgres.introspect.waiting_sessions import LockQueue, find_lock_queue
 
 CHECK_SECONDS = 5.0  # Shorter dumps need no extra connection.
 PATIENCE_SECONDS = 30.0  # before a wait is reported, and before a backup gives way to a queue
+SPARE_CONNECTIONS = 20
 
 log = logging.getLogger(__name__)
 
@@ -47,6 +49,11 @@ def watch_blocking(
     finally:
         done.set()
         thread.join(EXIT_SECONDS)
+
+
+def _has_spare_connections(session: Session) -> bool:
+    with read_only_transaction(session):
+        return count_free_connections(session) > SPARE_CONNECTIONS
 
 
 class _WaitClock:
@@ -93,9 +100,9 @@ class _Watcher:
             with SessionDeadline(QUERY_SECONDS) as deadline:
                 deadline.watch(self._session)
                 queue = find_lock_queue(self._session, self.application_name)
-                # A blocked application soon takes every free connection, so this one stays open. Before
-                # the dump reads rows, though, its own workers may still need the slot.
-                if queue or is_reading_rows(self._session, self.application_name):
+                # A blocked application soon takes every free connection, so this one stays open unless the
+                # application or a dump may need it.
+                if queue or _has_spare_connections(self._session):
                     return queue
         except Exception as error:  # noqa: BLE001  # An untrusted server can return anything.
             log.debug("lock queue not checked: %s", type(error).__name__, extra=self.job.log_fields)

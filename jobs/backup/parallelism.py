@@ -12,6 +12,7 @@ import psycopg
 
 from jobs.databases.source import SourceConnection, SourceDatabase
 from jobs.runtime.control import JobControl
+from pgbr.postgres.client.connection.session import Session
 from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.dump.flags import AUTO_JOBS, DumpFlags
 
@@ -77,14 +78,18 @@ def worker_cores() -> int:
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
-def _free_connections(connection: SourceConnection, control: JobControl) -> int:
-    """Return how many more connections the source accepts, or 0 if that is unknown.
+def count_free_connections(session: Session) -> int:
+    """Return how many connections the source accepts once this session has ended, or 0 if that is unknown.
 
     It is unknown behind a pooler, which invents the pid that it reports at login, and hides its pool size.
     """
+    free, pid = session.execute(FREE_CONNECTIONS).fetchone() or (0, 0)
+    return free if isinstance(free, int) and pid == session.info.backend_pid else 0
+
+
+def _free_connections(connection: SourceConnection, control: JobControl) -> int:
     try:
         with connection.borrow(QUERY_SECONDS, control) as session:
-            free, pid = session.execute(FREE_CONNECTIONS).fetchone() or (0, 0)
-            return free if isinstance(free, int) and pid == session.info.backend_pid else 0
+            return count_free_connections(session)
     except (PgToolsError, psycopg.Error):
         return 0

@@ -118,8 +118,9 @@ def read_fingerprint(
             kinds[ROWS] = _read_rows(conn, flags, level, stop, unread)
         if flags.dumps_large_objects():
             kinds[LARGE_OBJECT] = _read_large_objects(conn, level, stop, unread)
+    bootstrap_role, public_owner = map(decode_name, roles)
     return Fingerprint(
-        level, major, decode_name(encoding), kinds, _format_unread(unread), *map(decode_name, roles)
+        level, major, decode_name(encoding), kinds, _format_unread(unread), bootstrap_role, public_owner
     )
 
 

@@ -2,6 +2,7 @@
 
 A dump's locks conflict only with statements such as ALTER TABLE and TRUNCATE, or with their replay on a
 standby. But while such a statement waits, every later reader and writer of its table queues behind it.
+CREATE INDEX CONCURRENTLY waits for the dump's transaction instead, and holds a lock on its table meanwhile.
 """
 
 from __future__ import annotations
@@ -12,17 +13,23 @@ from typing import NamedTuple
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes, read_only_transaction
 from pgbr.postgres.introspect.blocking_sessions import MAX_NAME_LENGTH
 
-JOB_SESSIONS = "FROM pg_stat_activity WHERE application_name = %(name)s AND datname = current_database()"
 # Waits come from pg_locks, because pg_stat_activity hides those of other roles. pg_blocking_pids() briefly
-# locks the lock manager, so it is called only if a table that the job holds is requested. pg_locks has
-# waitstart since PostgreSQL 14.
+# locks the lock manager, so it is called only if a session waits for the job. pg_locks has waitstart
+# since PostgreSQL 14.
 WAITERS = f"""
 WITH locks AS (
-    SELECT *, pid IN (SELECT pid {JOB_SESSIONS}) AS is_ours FROM pg_locks
+    SELECT *, pid IN (
+        SELECT pid FROM pg_stat_activity WHERE application_name = %(name)s AND datname = current_database()
+    ) AS is_ours FROM pg_locks
 ), first_in_line AS (
     SELECT pid, relation FROM locks
     WHERE NOT granted AND NOT is_ours AND locktype = 'relation' AND mode = 'AccessExclusiveLock'
         AND (database, relation) IN (SELECT database, relation FROM locks WHERE granted AND is_ours)
+    UNION ALL
+    SELECT pid, min(held.relation) FROM locks wait JOIN locks held USING (pid)
+    WHERE NOT wait.granted AND wait.virtualxid IN (SELECT virtualxid FROM locks WHERE granted AND is_ours)
+        AND held.mode = 'ShareUpdateExclusiveLock'
+    GROUP BY pid
 )
 SELECT l.pid, pg_blocking_pids(l.pid),
     COALESCE(extract(epoch FROM now() - (to_jsonb(l) ->> 'waitstart')::timestamptz), 0)::float8,
@@ -33,7 +40,6 @@ LEFT JOIN pg_class c ON c.oid = f.relation
 LEFT JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE NOT l.granted AND NOT l.is_ours AND EXISTS (SELECT FROM first_in_line)
 """  # noqa: S608  # Only constants are interpolated.
-READS_ROWS = f"SELECT EXISTS (SELECT {JOB_SESSIONS} AND query ~ '^(COPY|FETCH) ')"
 
 
 @dataclass(frozen=True)
@@ -83,9 +89,3 @@ def _queued_behind(direct: list[_Waiter], waiters: list[_Waiter]) -> list[_Waite
         if pids <= blocking:
             return queued
         blocking |= pids
-
-
-def is_reading_rows(session: Session, application_name: str) -> bool:
-    """Return whether a dump with `application_name` has reached the rows. Raise `QueryFailed`."""
-    with read_only_transaction(session, lock_seconds=1):
-        return session.execute(READS_ROWS, {"name": application_name}).fetchone() == (True,)

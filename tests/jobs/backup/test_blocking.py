@@ -31,8 +31,8 @@ ORDERS = "CREATE TABLE orders AS SELECT generate_series(1, 50) AS n;"
 GATED = {"enable_row_security": True}
 DEPLOY = "ALTER TABLE orders ALTER n SET DEFAULT length('private text')"
 READ = "SELECT count(*), 'private text' FROM orders"
-WAITING = """SELECT count(*) FROM pg_locks JOIN pg_database d ON d.oid = database
-    WHERE datname = current_database() AND locktype = 'relation' AND NOT granted"""
+WAITING = """SELECT count(*) FROM pg_locks JOIN pg_stat_activity USING (pid)
+    WHERE datname = current_database() AND locktype <> 'advisory' AND NOT granted"""
 COPYING = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND query LIKE 'COPY%'"
 
 
@@ -139,6 +139,25 @@ def test_a_statement_that_waits_alone_is_only_reported_until_it_ends(backups, ma
         run(url, f"SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE query = $${DEPLOY}$$")
         until(lambda: "blocking" not in BackupJob.objects.get(id=job_id).progress, "the report ends")
     completed(BackupJob.objects.get(id=job_id))
+
+
+def test_a_concurrent_index_build_is_reported(backups, make_source, hasty, wait_in):
+    url = make_source(17, ORDERS + GATE).url
+    job_id = schedule_run(backups, url)
+    with held_dump(url, backups.start):
+        wait_in(url, "CREATE INDEX CONCURRENTLY ON orders (n)")
+        assert until_reported(BackupJob, job_id, sessions=1)["table"] == "public.orders"
+
+
+def test_the_check_holds_no_scarce_connection(backups, make_source, hasty):
+    source = make_source(17, GATE)
+    application = source.server.superuser_url(source.name)
+    run(application, f'ALTER DATABASE "{source.name}" CONNECTION LIMIT 8')
+    schedule_run(backups, source.url)
+    opened = "SELECT sessions FROM pg_stat_database WHERE datname = current_database()"
+    with held_dump(application, backups.start) as gate:
+        (before,) = gate.execute(opened).fetchone()
+        until(lambda: gate.execute(opened).fetchone()[0] > before + 10, "each check has a new connection")
 
 
 def test_with_a_deploy_during_every_attempt_the_last_one_completes(backups, make_source, hasty, wait_in):
