@@ -1,7 +1,7 @@
 """Find the harm that data kept for Undo does on its server, and record it in the job's history row.
 
 Roles, publications and slots change after the job, so this is an upkeep task. `jobs.health.kept_data` reports
-the result without contacting any server.
+the result without contacting any server. A role that can no longer read a table also loses its kept rows.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from pgbr.postgres.client.undo_names import is_not_undo
 LEASE = Lease("kept_check_at", timedelta(minutes=10))
 ROUND_SECONDS = QUERY_SECONDS = 30.0
 # Most servers are checked rarely, so that those that suspend when they are idle can still do so.
-SOON, RARELY = timedelta(seconds=30), timedelta(hours=6)
+SOON, RARELY = timedelta(seconds=30), timedelta(hours=1)
 
 SLOTS = "SELECT slot_name::text FROM pg_replication_slots WHERE datoid = %s::oid AND NOT temporary ORDER BY 1"
 KEPT = """kept AS (
@@ -59,7 +59,7 @@ SELECT rolname::text FROM roles r
 WHERE EXISTS (SELECT FROM kept t WHERE t.relkind = 'r' AND NOT {READS_ALL})
 AND EXISTS (SELECT FROM dumped) AND NOT EXISTS (SELECT FROM dumped t WHERE NOT {READS_ALL}) ORDER BY 1
 """
-# The crash copy of earlier releases had a view that depends on itself.
+# See `crash_copy.CREATE_COPY_WITH_VIEW`.
 LOOPING_VIEWS = f"WITH {KEPT} SELECT relname::text FROM kept WHERE relkind = 'v'"
 EXTRA_READERS = f"""
 WITH {KEPT}, {ROLES}, pairs AS MATERIALIZED (
@@ -68,9 +68,17 @@ WITH {KEPT}, {ROLES}, pairs AS MATERIALIZED (
     WHERE obj_description(k.oid, 'pg_class') = %(comment)s || n.nspname || '.' || s.relname)
 SELECT DISTINCT rolname::text FROM roles r, pairs p WHERE NOT pg_has_role(r.oid, p.owner, 'USAGE')
 AND (SELECT {READS_ALL} FROM pg_class t WHERE t.oid = p.kept)
-AND NOT (SELECT {READS_ALL} FROM pg_class t WHERE t.oid = p.source) ORDER BY 1
+AND NOT (SELECT {READS_ALL} FROM pg_class t WHERE t.oid = p.source)
+AND (SELECT bool_and({READS_ALL})
+    FROM pg_partition_tree(p.source) JOIN pg_class t ON t.oid = relid WHERE isleaf) IS NOT TRUE
+ORDER BY 1
 """
-LOGGED = f"WITH {KEPT} SELECT oid::bigint FROM kept WHERE relkind = 'r' AND relpersistence = 'p'"
+TABLES = f"WITH {KEPT} SELECT oid::bigint FROM kept WHERE relkind = 'r'"
+LOGGED = f"{TABLES} AND relpersistence = 'p'"
+GRANTEES = """
+SELECT DISTINCT rolname::text FROM pg_class c, aclexplode(c.relacl) a JOIN pg_roles r ON r.oid = a.grantee
+WHERE c.oid = ANY (%s::oid[]) AND rolname = ANY (%s::name[]) AND r.oid <> c.relowner
+"""
 
 log = logging.getLogger(__name__)
 
@@ -117,11 +125,29 @@ def _check(row: TargetJob) -> None:
         with read_only_transaction(session):
             found = _find_hazards(session, row)
             ((wal_level,),) = session.execute("SHOW wal_level")
+        if roles := found.get(Hazard.EXTRA_READERS):
+            _revoke_readers(session, row, roles)
+            with read_only_transaction(session):
+                found = _find_hazards(session, row)
     may_be_published = row.uses_undo_tables and wal_level == "logical"
     hazards = {hazard: names for hazard, names in found.items() if names}
     # An Undo or Redo that has started meanwhile has cleared the lease.
     fence = type(row)._default_manager.filter(pk=row.pk, kept_check_at__isnull=False)
     LEASE.retry_later(fence, SOON if hazards or may_be_published else RARELY, kept_hazards=hazards or None)
+
+
+def _revoke_readers(session: Session, row: TargetJob, roles: list[str]) -> None:
+    """Revoke the direct grants of these roles. Those that can still read the rows are reported."""
+    with read_only_transaction(session):
+        oids = [oid for (oid,) in session.execute(TABLES, {"oid": row.kept_oid, "name": row.kept_name})]
+        kept = [table.key for table in queries.tables_by_oid(session, oids)]
+        grantees = [name for (name,) in session.execute(GRANTEES, [oids, roles])]
+    if not grantees:
+        return
+    try:
+        kept_access.revoke_readers(session, kept, grantees)
+    except psycopg.Error as error:
+        log.warning("could not revoke privileges on %s: %s", row.kept_name, error)
 
 
 def _find_hazards(session: Session, row: TargetJob) -> dict[Hazard, list[str]]:

@@ -36,7 +36,15 @@ CREATE OR REPLACE FUNCTION {source}() RETURNS TABLE (table_name text, number int
     LANGUAGE sql AS {read_copy};
 DROP TABLE {loaded}
 """
-# Earlier releases had a view in place of the function.
+# In a user's schema, pgbr's backups could not omit the function, and would then fail to restore with --clean.
+# There, as in earlier releases, a view forms the loop, which `jobs.undo.hazards` reports.
+CREATE_COPY_WITH_VIEW = """
+CREATE VIEW {source} AS TABLE {loaded};
+CREATE MATERIALIZED VIEW {copy} AS TABLE {source} WITH NO DATA;
+REFRESH MATERIALIZED VIEW {copy};
+CREATE OR REPLACE VIEW {source} AS TABLE {copy};
+DROP TABLE {loaded}
+"""
 DROP_COPY = "DROP FUNCTION IF EXISTS {source}() CASCADE; DROP VIEW IF EXISTS {source} CASCADE"
 CHUNKS = "SELECT chunk FROM {copy} WHERE table_name = {table} ORDER BY number"
 
@@ -56,6 +64,9 @@ def create(session: Session, journal: RelationKey, tables: Iterable[RelationKey]
                             copy.write_row((table[1], number, line.rstrip()))
     except OSError as error:
         raise JobFailed(scratch.error_message(error)) from error
+    if not kept_access.is_undo_schema(journal[0]):
+        session.execute(_statement(CREATE_COPY_WITH_VIEW, journal))
+        return
     read_loaded = _statement("TABLE {loaded}", journal).as_string(session)
     read_copy = _statement("TABLE {copy}", journal).as_string(session)
     session.execute(_statement(CREATE_COPY, journal, read_loaded=read_loaded, read_copy=read_copy))
@@ -72,7 +83,6 @@ def refill(session: Session, journal: RelationKey, tables: Iterable[RelationKey]
     """Fill `tables` from their copy. Raise `CannotDecrypt`, and change nothing, if its key is missing."""
     with session.transaction(), _fixed_money_format(session):
         for table in tables:
-            session.execute(kept_access.ALLOW_WRITES.format(sql.Identifier(*table)))
             session.execute(sql.SQL("TRUNCATE {}").format(sql.Identifier(*table)))
             with session.cursor("pgbr_chunks") as chunks:
                 chunks.itersize = 1
@@ -80,7 +90,6 @@ def refill(session: Session, journal: RelationKey, tables: Iterable[RelationKey]
                     rows = zlib.decompress(b64decode(decrypt(token, "The copy of the rows kept for Undo")))
                     with session.cursor().copy(_copy_statement(session, table, "FROM STDIN")) as copy:
                         copy.write(rows)
-            session.execute(kept_access.FORBID_WRITES.format(sql.Identifier(*table)))
 
 
 def drop(session: Session, journal: RelationKey) -> None:

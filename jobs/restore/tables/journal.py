@@ -137,7 +137,7 @@ def save(session: Session, journal: Journal) -> int:
         sql.SQL("CREATE UNLOGGED TABLE IF NOT EXISTS {} (state text)").format(table),
         # Earlier releases enabled row security.
         sql.SQL("ALTER TABLE {} SET UNLOGGED, DISABLE ROW LEVEL SECURITY").format(table),
-        kept_access.ALLOW_WRITES.format(table),
+        kept_access.forbid_writes(table),
         sql.SQL("DELETE FROM {}").format(table),
     ]
     kept_access.run_together(session, emptying)
@@ -145,7 +145,6 @@ def save(session: Session, journal: Journal) -> int:
     version = VERSION if journal.repair is None else REPAIR_VERSION
     state = json.dumps({"version": version, "journal": values}, default=bytes.hex)
     session.execute(sql.SQL("INSERT INTO {} VALUES (%s)").format(table), [state])
-    session.execute(kept_access.FORBID_WRITES.format(table))
     share(session, journal)
     _make_durable(session, journal)
     ((oid,),) = session.execute("SELECT %s::regclass::oid::bigint", [table.as_string(session)])

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 from psycopg import sql
 
-from jobs.restore.tables.queries import Table
+from jobs.restore.tables.queries import Table, with_partitions
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.client import undo_names
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -38,38 +38,62 @@ SELECT name::text FROM readers r WHERE name <> 'pg_read_all_data' AND NOT EXISTS
     SELECT FROM pg_auth_members m JOIN readers parent ON parent.oid = m.roleid
     WHERE m.member = r.oid AND pg_has_role(m.member, m.roleid, 'USAGE'))
 """
-ROW_SECURITY = "SELECT relrowsecurity, relforcerowsecurity FROM pg_class WHERE oid = %s"
+ROW_SECURITY = "SELECT bool_or(relrowsecurity) FROM pg_class WHERE oid = ANY (%s::oid[])"
 MAY_OWN = "SELECT current_setting('is_superuser')::bool OR has_schema_privilege(%s, %s, 'CREATE')"
 # Privileges stop neither pg_write_all_data nor a later GRANT ... ON ALL TABLES, and Undo trusts what it
 # reads. This built-in function raises an error in any statement trigger, so we need not create one.
+# Only the owner has the grant option. It is exempt, so that pgbr and a data-only restore can load rows.
 FORBID_WRITES = sql.SQL("""
-CREATE TRIGGER pgbr_read_only BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {}
+CREATE OR REPLACE TRIGGER pgbr_read_only BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {}
+WHEN (NOT pg_catalog.has_table_privilege({}::pg_catalog.regclass, 'INSERT WITH GRANT OPTION'))
 EXECUTE FUNCTION pg_catalog.suppress_redundant_updates_trigger()
 """)
-ALLOW_WRITES = sql.SQL("DROP TRIGGER IF EXISTS pgbr_read_only ON {}")
 
 
 def share_rows(
     session: Session, kept: Sequence[RelationKey], source: Table, *, to_owner: bool = False
 ) -> None:
-    """Make complete undo tables read-only, and readable for the roles that can read `source`.
+    """Make complete undo tables read-only, and readable for the roles that can read all rows of `source`.
 
-    With `to_owner`, they always pass to the owner of `source`.
+    With `to_owner`, they pass to the owner of `source`, unless row security binds that role. Look up
+    `source` before suspending forced row security.
     """
-    ((has_row_security, is_forced),) = session.execute(ROW_SECURITY, [source.oid])
+    sources = [source]
+    ((has_row_security,),) = session.execute(ROW_SECURITY, [[source.oid]])
+    if has_row_security and source.kind == "p":
+        # pg_dump reads the partitions, to which the policies of their parent do not apply.
+        leaves = [table for table in with_partitions(session, [source]) if table.kind != "p"]
+        if session.execute(ROW_SECURITY, [[leaf.oid for leaf in leaves]]).fetchone() == (False,):
+            sources, has_row_security = leaves, False
     comment = f"{COMMENT}{source.schema}.{source.name}"
-    statements = _grants(session, kept, [source])
+    statements = _grants(session, kept, sources)
     for key in kept:
         table = sql.Identifier(*key)
-        statements.append(FORBID_WRITES.format(table))
+        statements.append(forbid_writes(table))
         statements.append(sql.SQL("COMMENT ON TABLE {} IS {}").format(table, comment))
         if has_row_security:
             statements.append(sql.SQL("ALTER TABLE {} ENABLE ROW LEVEL SECURITY").format(table))
     run_together(session, statements)
     # An owner is exempt from row security, and no privilege can give it the same exemption here.
-    if to_owner or (has_row_security and not is_forced):
+    if has_row_security:
+        to_owner = not source.forces_row_security
+    if to_owner:
         for key in kept:
             _set_owner(session, key, source.owner)
+
+
+def forbid_writes(table: sql.Identifier) -> sql.Composed:
+    return FORBID_WRITES.format(table, table.as_string())
+
+
+def revoke_readers(session: Session, kept: Sequence[RelationKey], names: Iterable[str]) -> None:
+    """Take all privileges on the tables of one job from these roles."""
+    roles = sql.SQL(", ").join(map(sql.Identifier, names))
+    tables = sql.SQL(", ").join(sql.Identifier(*key) for key in kept)
+    session.execute(sql.SQL("REVOKE ALL ON {} FROM {}").format(tables, roles))
+    schema, _ = kept[0]
+    if is_undo_schema(schema):
+        session.execute(sql.SQL("REVOKE ALL ON SCHEMA {} FROM {}").format(sql.Identifier(schema), roles))
 
 
 def set_readers(session: Session, table: RelationKey, sources: Collection[Table]) -> None:
@@ -96,7 +120,7 @@ def _grants(session: Session, kept: Sequence[RelationKey], sources: Collection[T
     if readers:
         roles = sql.SQL(", ").join(map(sql.Identifier, readers))
         statements.append(sql.SQL("GRANT SELECT ON {} TO {}").format(tables, roles))
-        if _is_undo_schema(schema):
+        if is_undo_schema(schema):
             statements.append(sql.SQL("GRANT USAGE ON SCHEMA {} TO {}").format(sql.Identifier(schema), roles))
     return statements
 
@@ -107,7 +131,7 @@ def _set_owner(session: Session, table: RelationKey, owner: str) -> None:
         return
     schema, _ = table
     statement = "ALTER TABLE {table} OWNER TO {owner}"
-    if _is_undo_schema(schema):
+    if is_undo_schema(schema):
         statement = f"""GRANT USAGE, CREATE ON SCHEMA {{schema}} TO {{owner}}; {statement};
             REVOKE CREATE ON SCHEMA {{schema}} FROM {{owner}}"""
     elif session.execute(MAY_OWN, [owner, schema]).fetchone() != (True,):
@@ -119,5 +143,5 @@ def _set_owner(session: Session, table: RelationKey, owner: str) -> None:
     )
 
 
-def _is_undo_schema(schema: str) -> bool:
+def is_undo_schema(schema: str) -> bool:
     return re.fullmatch(undo_names.NAME, schema) is not None

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import psycopg
 from psycopg import sql
 
-from jobs.restore.tables import kept_access, queries
+from jobs.restore.tables import queries
 from jobs.restore.tables.foreign_keys import ForeignKey
 from jobs.restore.tables.journal import RestoredTable
 from jobs.restore.tables.queries import LiveColumn, Table
@@ -70,11 +70,9 @@ def save_undo_rows(session: Session, live: LiveTable, undo: RelationKey, *, publ
     create = SQL("CREATE {} TABLE {} AS SELECT {} FROM {} WITH NO DATA")
     session.execute(create.format(SQL("UNLOGGED" if published else ""), name, columns, live.source))
     copy = SQL("INSERT INTO {} SELECT {} FROM ONLY {}")
-    had_rows = [
+    return [
         one for one in live.leaves if session.execute(copy.format(name, columns, one.identifier)).rowcount
     ]
-    kept_access.share_rows(session, [undo], live.table, to_owner=True)
-    return had_rows
 
 
 def is_empty(session: Session, leaf: Table) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from psycopg import sql
 
@@ -55,7 +55,7 @@ WHERE n.nspname IS NULL OR n.nspname !~ '^pg_'
 """  # noqa: S608
 TABLE = """
 SELECT c.oid::bigint, n.nspname::text, c.relname::text, c.relkind::text, pg_get_userbyid(c.relowner)::text,
-    pg_has_role(c.relowner, 'USAGE')
+    pg_has_role(c.relowner, 'USAGE'), c.relforcerowsecurity
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {} ORDER BY 2, 3
 """
 NAMED = "(n.nspname, c.relname) IN (SELECT * FROM unnest(%s::name[], %s::name[]))"
@@ -112,6 +112,7 @@ class Table:
     kind: str
     owner: str
     owned: bool
+    forces_row_security: bool = field(default=False, compare=False)  # Jobs suspend this for a while.
 
     @property
     def key(self) -> RelationKey:

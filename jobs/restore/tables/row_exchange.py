@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 
 from psycopg import errors, sql
 
-from jobs.restore.tables import foreign_keys, journal, move_rows, queries, sequences
+from jobs.restore.tables import foreign_keys, journal, kept_access, move_rows, queries, sequences
 from jobs.restore.tables.foreign_keys import ForeignKey
 from jobs.restore.tables.journal import Journal, RestoredTable
 from jobs.restore.tables.move_rows import LiveTable
@@ -156,6 +156,7 @@ class _Switch:
 
     def run(self) -> SwitchResult:
         affected = self._lock()
+        self._as_locked = {table.oid: table for table in affected.family}
         self.new = replace(self.new, sequences=sequences.furthest_positions(self.session, self.old.sequences))
         dropped: list[RelationKey] = []
         if not self.restoring:
@@ -238,9 +239,9 @@ class _Switch:
         published = queries.may_be_decoded(self.session)
         with self._suspend_side_effects(self.outgoing) as tables:
             for table, live in tables:
-                had_rows += move_rows.save_undo_rows(
-                    self.session, live, self.new.undo_table(table), published=published
-                )
+                undo = self.new.undo_table(table)
+                had_rows += move_rows.save_undo_rows(self.session, live, undo, published=published)
+                kept_access.share_rows(self.session, [undo], self._as_locked[live.table.oid], to_owner=True)
             for table, live in tables:
                 if table not in self.incoming:
                     continue  # The table itself is about to be dropped.

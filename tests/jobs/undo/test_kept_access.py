@@ -8,7 +8,7 @@ import pytest
 from tests.jobs.repair.rows import Shop, on_14_and_18
 from tests.jobs.repair.rows import shop as shop
 from tests.jobs.undo.dumps import assert_dump_restores
-from tests.servers import APP, SUPERUSER
+from tests.servers import APP, RESTORER, SUPERUSER
 
 pytestmark = pytest.mark.slow
 
@@ -54,7 +54,7 @@ def test_whoever_could_dump_still_can_and_the_dump_restores(shop, role, setup):
     for dumper in (SUPERUSER, APP, "pg_read_all_data", role):
         assert_dump_restores(shop, dumper)
     shop.reverse()
-    assert_dump_restores(shop, role)
+    assert_dump_restores(shop, role, [["--schema-only"], ["--data-only"]])
     assert "secret" in readable(shop, role)
 
 
@@ -66,8 +66,10 @@ def test_roles_that_bypass_row_security_can_dump_and_others_see_no_row(shop, rol
     assert "secret" not in readable(shop, "pg_read_all_data")
 
 
-def test_forced_row_security_also_hides_the_kept_rows_from_the_owner(shop, role):
+@pytest.mark.parametrize("login", [SUPERUSER, RESTORER])
+def test_forced_row_security_also_hides_the_kept_rows_from_the_owner(shop, role, monkeypatch, login):
     changes = shop.mistake(MISTAKE)
+    monkeypatch.setattr(Shop, "connect", lambda shop, user=login: connect_as_superuser(shop, user))
     shop.run(f"{ROW_SECURITY}, FORCE ROW LEVEL SECURITY")
     shop.repair(changes)
     assert "secret" not in readable(shop, APP)

@@ -2,6 +2,7 @@
 
 import re
 
+import psycopg
 import pytest
 from django.db.models.functions import Now
 
@@ -82,6 +83,52 @@ def test_later_publication_and_revoked_reader_are_named_until_the_rows_are_dropp
     assert live.ask("SELECT tablename::text FROM pg_publication_tables ORDER BY 1") == ["items", "orders"]
     assert row.kept_name not in status(live)
     restored_by_superuser(live)  # A publication that exists beforehand is no problem.
+
+
+def test_role_that_loses_the_table_loses_its_kept_rows_and_can_be_dropped(publisher, make_live):
+    live = make_live()
+    live.run("CREATE ROLE leaver LOGIN; GRANT SELECT ON orders TO leaver", SUPERUSER)
+    row = restored_by_superuser(live)
+    read = f"SET ROLE leaver; TABLE {live.undo_tables()[-1]}"
+    live.run(read, SUPERUSER)
+    live.run("REVOKE ALL ON orders FROM leaver")
+
+    assert row.kept_name not in status(live)
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        live.run(read, SUPERUSER)
+    live.run("DROP ROLE leaver", SUPERUSER)
+
+
+def test_row_security_of_a_parent_alone_breaks_no_dump(publisher, make_live):
+    live = make_live(
+        """CREATE TABLE orders (id int PRIMARY KEY, note text) PARTITION BY RANGE (id);
+        CREATE TABLE rest PARTITION OF orders DEFAULT; INSERT INTO orders VALUES (1);
+        ALTER TABLE orders ENABLE ROW LEVEL SECURITY; GRANT SELECT ON orders TO PUBLIC"""
+    )
+    live.run("CREATE ROLE nightly LOGIN IN ROLE pg_read_all_data; CREATE ROLE tenant LOGIN", SUPERUSER)
+    restored_by_superuser(live)
+    assert_dump_restores(live, "nightly")
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        live.run(f"SET ROLE tenant; TABLE {live.undo_tables()[-1]}", SUPERUSER)
+
+
+def test_forced_row_security_hides_the_kept_rows_from_the_owner(make_live):
+    live = make_live()
+    live.run("ALTER TABLE orders ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+    restored_by_superuser(live)
+    kept = live.undo_tables()[-1]
+    assert live.ask(f"SELECT count(*) FROM {kept}") != [0]
+    live.run(f"DO $$ BEGIN ASSERT NOT EXISTS (TABLE {kept}); END $$", APP)
+
+
+def test_crash_copy_in_a_users_schema_is_named_and_stays_out_of_backups(make_live):
+    live = make_live()
+    live.run(f'REVOKE CREATE ON DATABASE "{live.name}" FROM {APP}', SUPERUSER)
+    live.run("CREATE PUBLICATION everything FOR ALL TABLES", SUPERUSER)
+    row = live.restore("--table=orders")
+    assert f"The view {row.kept_name}_0_0_source" in status(live)
+    backups = live.restores.backups
+    assert b"pgbr_undo" not in backups.artifact(backups.of(live.database, {"compress": "none"}))
 
 
 @pytest.mark.parametrize("job", ["restore", "migration"])
