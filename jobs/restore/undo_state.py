@@ -48,8 +48,8 @@ def _was_replaced_since(lock: TargetLock, row: TargetJob, action: UndoAction) ->
 def set_swap_flag(row: TargetJob) -> None:
     """Record that an undo, redo or drop is starting, so that an interruption can be detected."""
     row.changing = True
-    row.kept_check_at = None  # Afterwards, the job keeps other data.
-    row.save(update_fields=["changing", "kept_check_at"])
+    row.kept_check_at = row.kept_hazards = None  # Afterwards, the job keeps other data.
+    row.save(update_fields=["changing", "kept_check_at", "kept_hazards"])
 
 
 def clear_swap_flag(row: TargetJob) -> None:
@@ -64,8 +64,7 @@ def record_swap(row: TargetJob, kept_name: str | None, kept_oid: int | None, act
     row.kept_name, row.kept_oid, row.landed_oid = kept_name, kept_oid, row.kept_oid
     row.undone_at = datetime.now(UTC) if action == "undo" else None
     row.changing = False
-    row.kept_hazards = None  # The slots that it names are those of the live database now.
-    row.save(update_fields=["kept_name", "kept_oid", "landed_oid", "undone_at", "changing", "kept_hazards"])
+    row.save(update_fields=["kept_name", "kept_oid", "landed_oid", "undone_at", "changing"])
 
 
 def clear_previous(row: TargetJob) -> None:

@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 from datetime import UTC, datetime
 
 from jobs.errors import Conflict, ServiceError
-from jobs.models import RestoreJob
+from jobs.models import MigrationJob, RestoreJob
 from jobs.repair.rows.engine import journal_report, reverse_changes
 from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.repeats import refuse_repeat
@@ -24,6 +24,11 @@ from jobs.restore.undo_state import TargetJob, UndoAction, clear_previous, clear
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.restore.flags import RestoreFlags
+
+OPEN_DATABASES = """
+SELECT datname::text FROM pg_catalog.pg_database
+WHERE datname = ANY (%s::name[]) AND datallowconn AND pg_catalog.has_database_privilege(oid, 'CONNECT')
+"""
 
 
 def switch_rows(
@@ -71,13 +76,25 @@ def _next_generation(transaction: Transaction, journal: Journal, row: TargetJob,
 
 
 def drop_rows(lock: TargetLock, row: TargetJob, control: JobControl) -> None:
-    if lock.has_database(row.target_name):
-        with _open_journal(lock, row, control) as (transaction, journal):
+    """Drop the kept rows, even if their database has since been replaced and could still return."""
+    names = [row.target_name] if lock.has_database(row.target_name) else []
+    for name in names + _previous_databases(lock, row):
+        with _open_journal(lock, row, control, name) as (transaction, journal):
             if journal is not None:
                 set_swap_flag(row)
                 tables_journal.drop(transaction.session, journal)
                 transaction.commit()
+                break
     clear_previous(row)
+
+
+def _previous_databases(lock: TargetLock, row: TargetJob) -> list[str]:
+    """Return the copies of the job's target that other jobs keep, and that accept our connections."""
+    names: list[str | None] = []
+    for model in (RestoreJob, MigrationJob):
+        keeping = model.objects.filter(target_name=row.target_name, kept_name__isnull=False)
+        names += keeping.values_list("kept_name", flat=True)
+    return [name for (name,) in lock.any_session.execute(OPEN_DATABASES, [names])]
 
 
 def reconcile_rows(lock: TargetLock, row: TargetJob, control: JobControl) -> bool:
@@ -118,14 +135,14 @@ def _sync_history(row: TargetJob, journal: Journal) -> bool:
 
 @contextmanager
 def _open_journal(
-    lock: TargetLock, row: TargetJob, control: JobControl
+    lock: TargetLock, row: TargetJob, control: JobControl, database: str = ""
 ) -> Iterator[tuple[Transaction, Journal | None]]:
-    """Yield a transaction in the target and the job's journal, or None if it has no journal.
+    """Yield a transaction in `database` (default: the target), and the job's journal there or None.
 
     A stop cancels the running statement, so that the server releases its locks immediately.
     """
     with (
-        closing(lock.open_session(row.target_name)) as session,
+        closing(lock.open_session(database or row.target_name)) as session,
         control.kill_on_stop(lambda: sessions.cancel_statement(session)),
     ):
         transaction = Transaction(session, RestoreFlags.from_dict(row.flags), control.stopped)

@@ -60,6 +60,7 @@ def test_rows_of_an_earlier_release_are_named_and_can_be_undone(make_live):
     assert f"The view {row.kept_name}_0_0_source" in shown
 
     live.undo(row)
+    assert row.kept_name not in live.command("status").out
     assert live.ask("SELECT DISTINCT note FROM orders") == ["previous"]
     assert_dump_restores(live, APP)
     assert hazards.check_due() == 1
@@ -97,6 +98,15 @@ def test_role_that_loses_the_table_loses_its_kept_rows_and_can_be_dropped(publis
     with pytest.raises(psycopg.errors.InsufficientPrivilege):
         live.run(read, SUPERUSER)
     live.run("DROP ROLE leaver", SUPERUSER)
+
+
+def test_dropped_rows_do_not_return_with_the_undo_of_a_later_replace(make_live):
+    live = make_live()
+    row = restored_by_superuser(live)
+    replaced = completed(live.restores.take(live.database, live.backup, "replace", live.name))
+    live.undo(row, "--drop")
+    live.undo(replaced)
+    assert live.undo_tables() == []
 
 
 def test_row_security_of_a_parent_alone_breaks_no_dump(publisher, make_live):
