@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import runpy
+import sys
 from argparse import ArgumentParser, Namespace
 
 from gunicorn.app.wsgiapp import WSGIApplication
@@ -26,7 +27,8 @@ class Application(WSGIApplication):  # type: ignore[misc]
         """Check the settings first, because a worker that fails on them prints a traceback."""
         os.environ.update(self.cfg.env)
         # They are not imported, because they must be read again once the embedded database has started.
-        runpy.run_module("pgbr.settings")
+        if "pgbr.settings" not in sys.modules:
+            runpy.run_module("pgbr.settings")
         super().run()
 
     def chdir(self) -> None:
