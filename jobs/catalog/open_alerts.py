@@ -36,7 +36,10 @@ class OpenAlert:
 
     @property
     def advice(self) -> str:
-        acknowledge = f"If the change was intended, acknowledge it on the page of backup {self.raised_by.id}."
+        acknowledge = (
+            "If the change was intended or the data is back, acknowledge the alert on the page of backup "
+            f"{self.raised_by.id}."
+        )
         if self.last_good is None:
             return f"No backup from before the alert is left. {acknowledge}"
         taken = format_utc(self.last_good.started_at or self.last_good.created_at)

@@ -42,4 +42,4 @@ def alert_mark(alert: OpenAlert | None) -> SafeString:
     if alert.last_good is None:
         return format_html(" {}", badge)
     url = reverse("admin:jobs_backupjob_change", args=[alert.last_good.pk])
-    return format_html(' {} <a href="{}">last good backup</a>', badge, url)
+    return format_html(' {} <a href="{}">Go to the last good backup</a>', badge, url)

@@ -173,6 +173,7 @@ def test_recovery_data_stays_for_the_trash_days_and_changing_back_saves_it(insta
 def test_shortening_twice_keeps_the_longest_window(instance):
     for days in (7, 3):
         assert LOST_PERIOD in instance.call("pitr enable", "shop", "--keep-days", str(days)).err
+    assert "set the retention back to 30 days" in instance.call("pitr status").out
     assert instance.lost_files() == []
 
 
