@@ -1,6 +1,6 @@
 """Reporting the sessions that a dump keeps waiting on its source, and giving way to them.
 
-This is the counterpart of `jobs.runtime.lock_watch`. It has a thread of its own, so it also works while the
+This is the counterpart of `jobs.runtime.lock_watch`. It has a dedicated thread, so it also works while the
 job waits for its storage. No error here affects the job.
 """
 

@@ -1,4 +1,4 @@
-"""What a dump must know about a standby: how current it is, and whether a snapshot can be shared on it.
+"""The state of a standby before a dump: how current it is, and whether a snapshot can be shared on it.
 
 A dump of a standby that has fallen behind succeeds without the latest rows.
 """

@@ -43,7 +43,7 @@ def test_check_and_lists_mark_the_backups_since_an_open_alert_and_name_the_last_
     listed = live.command("list_backups")
     assert {line.split()[0] for line in listed.out.splitlines() if "anomaly" in line} == set(expected)
     assert str(good.id) in listed.err
-    link = f'href="{reverse("admin:jobs_backupjob_change", args=[good.pk])}">last good backup'
+    link = f'href="{reverse("admin:jobs_backupjob_change", args=[good.pk])}">Go to the last good backup'
     for page, count in (
         (reverse("admin:jobs_backupjob_changelist"), 2),
         (reverse("admin:jobs_database_overview", args=[live.database.pk]), 2),
