@@ -150,7 +150,7 @@ class Fingerprinter:
                 dump.snapshot_id = ""
                 dump.guard.may_connect = self.flags.jobs == 1
             else:
-                # Let the session release its locks, because storing the dump's end can take long.
+                # Let the session release its snapshot, because storing the dump's end can take long.
                 self._dumped.set()
                 return
             self.control.wait(pause)

@@ -236,7 +236,7 @@ def test_a_reader_waits_under_a_minute_during_a_storage_outage(
     completed(backups.finish(due_rerun()))
 
 
-def test_a_finished_dump_holds_no_locks_while_it_waits_for_its_storage(
+def test_a_finished_dump_holds_no_snapshot_while_it_waits_for_its_storage(
     backups, make_source, s3_storage, outage
 ):
     url = make_source(17, ORDERS + GATE).url
@@ -246,7 +246,7 @@ def test_a_finished_dump_holds_no_locks_while_it_waits_for_its_storage(
         gate.close()
         until(lambda: not run(url, COPYING), "pg_dump ends")
         try:
-            run(url, f"SET lock_timeout = '20s'; {DEPLOY}")
+            run(f"{url}?options=-clock_timeout%3D20s", "CREATE INDEX CONCURRENTLY ON orders (n)")
         finally:
             outage.heal()
     completed(BackupJob.objects.get(id=job_id))
