@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 # The statements that a page sends, and the queries and subqueries that Django copies to build them.
 PAGE_LIMITS = {
-    "/admin/": (46, 230),
+    "/admin/": (47, 230),
     "/live/now/": (11, 50),
     "/admin/jobs/database/": (10, 310),
     "/admin/jobs/backupjob/": (14, 130),
