@@ -33,7 +33,7 @@ from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.servers.extensions import Programs
 from pgbr.postgres.servers.os_user import LocalServerError
 from pgbr.postgres.servers.server_tools import ServerTools
-from pgbr.postgres.wal.lsn import format_lsn
+from pgbr.postgres.wal.lsn import format_lsn, last_switch, parse_lsn
 from pgbr.postgres.wal.target import Stop
 from pgbr.util.text import iso_time
 
@@ -49,6 +49,8 @@ SERVER_ERROR = re.compile(
 )
 # Before it has read its configuration, the server puts a time at the start of each line.
 SETTING_ERROR = re.compile(r"LOG: +(.*parameter .*)(?s:.*)FATAL: +configuration file .* contains errors")
+# Version 19 pads the position with zeros, and older ones do not.
+STOP_REASON = re.compile(r"(before|after) LSN ([0-9A-F]+/[0-9A-F]+)")
 NOT_REPLAYED = "The WAL could not be replayed up to the target"
 
 
@@ -345,10 +347,14 @@ def _end_settings(action: str, *, inclusive: bool) -> dict[str, str]:
 
 def _require_stopped_at(stop: Stop, side: str, new_histories: set[Path]) -> None:
     """Check the reason for the promotion, which the server has written into its new timeline's history."""
-    lines = [path.read_text(errors="replace").strip().rpartition("\n")[2] for path in new_histories]
-    reason = lines[0].rpartition("\t")[2] if len(lines) == 1 else "unknown"
-    ended_there = stop.is_start and len(lines) == 1 and f"\t{format_lsn(stop.end_lsn)}\t" in lines[0]
-    if reason != f"{side} LSN {format_lsn(stop.lsn)}" and not ended_there:
+    switch_lsn, reason = None, "unknown"
+    if len(new_histories) == 1:
+        (path,) = new_histories
+        switch_lsn, reason = last_switch(path.read_text(errors="replace"))
+    found = STOP_REASON.fullmatch(reason)
+    stopped_at_record = found is not None and found[1] == side and parse_lsn(found[2]) == stop.lsn
+    ended_there = stop.is_start and switch_lsn == stop.end_lsn
+    if not (stopped_at_record or ended_there):
         raise JobFailed(
             f"The replay did not stop at the target, {format_lsn(stop.lsn)} (its end: {reason}), so the "
             "result was discarded. Select another target."

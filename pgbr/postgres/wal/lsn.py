@@ -38,3 +38,9 @@ def parse_history(content: str) -> list[tuple[int, int]]:
     """Return the ancestors in a timeline history file, oldest first, each with the LSN at which it ended."""
     rows = (line.split() for line in content.splitlines())
     return [(int(row[0]), parse_lsn(row[1])) for row in rows if row and not row[0].startswith("#")]
+
+
+def last_switch(content: str) -> tuple[int, str]:
+    """Return the LSN at which a history file's own timeline began, and the reason that the server gave."""
+    _, lsn, reason = content.strip().splitlines()[-1].split("\t", 2)
+    return parse_lsn(lsn), reason
