@@ -35,7 +35,7 @@ from pgbr.postgres.client.undo_names import DUMP_EXCLUSIONS
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.progress import LARGE_OBJECTS, DumpProgress, bytes_per_second, seconds_left
 from pgbr.postgres.dump.table_files import TableState
-from pgbr.postgres.dumpfiles.versions import newer_format_warning
+from pgbr.postgres.dumpfiles.newer_format import newer_format_warning
 from pgbr.util.text import format_bytes
 
 # Disk space needed for staging per byte of table data, with a margin. Rows almost always compress at least

@@ -33,6 +33,7 @@ from pgbr.postgres.dump.table_files import TableFiles, read_table_files
 from pgbr.postgres.introspect import server
 from pgbr.postgres.introspect.server import ServerFacts
 from pgbr.postgres.known_bugs import has_standby_snapshot_bug, standby_warnings
+from pgbr.postgres.versions import connected_version, reported_version
 
 SESSION_TIMEOUT_SECONDS = 900.0  # total for all queries before a dump
 
@@ -72,7 +73,7 @@ class SourceDatabase:
 
     @property
     def _has_snapshot_bug(self) -> bool:
-        return has_standby_snapshot_bug(divmod(self.facts.version_num, 10_000))
+        return has_standby_snapshot_bug(reported_version(self.facts.version_num, self.facts.version))
 
     def standby_guard(self, flags: DumpFlags) -> dict[str, str]:
         """Return variables that keep a parallel pg_dump away from a standby that it could corrupt.
@@ -271,7 +272,7 @@ def _describe(connection: Session, conninfo: Conninfo, flags: DumpFlags, read: Q
     standby = inspect_standby(connection) if facts.in_recovery else None
     cautions = [*(standby.warnings() if standby else ()), *report.warnings]
     if facts.in_recovery:
-        cautions += standby_warnings(divmod(connection.info.server_version, 10_000))
+        cautions += standby_warnings(connected_version(connection.info))
     warnings += [*missing.warnings(), *cautions]
     try:
         sizes, counted = table_sizes(connection, flags), True

@@ -68,6 +68,7 @@ from pgbr.postgres.fingerprint.model import OWNER
 from pgbr.postgres.fingerprint.restored_data import DataComparison
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.postgres.servers.os_user import LocalServerError
+from pgbr.postgres.versions import OLDEST_MAJOR
 from pgbr.util.backoff import blocked_job_delay
 
 # The options for an unprivileged role: objects that it cannot create are reported, and the restore continues.
@@ -82,7 +83,6 @@ DRILL_FLAGS = RestoreFlags(
     no_security_labels=True,
 )
 MAX_ANALYZED_ERRORS = 500
-OLDEST_SUPPORTED_MAJOR = 14
 # Notices from the temporary server while it runs an SQL script. They say nothing about the backup.
 NOTICE = re.compile(r"line \d+: (?:NOTICE|WARNING): |Without privileges, PUBLIC ")
 
@@ -174,7 +174,7 @@ def _source_table_bytes(database: dict[str, Any]) -> int:
 @contextmanager
 def _temporary_server(directory: Path, source: RestoreSource, needs: _Needs) -> Iterator[DrillServer]:
     version = str(source.stored.manifest.get("server_version") or "")
-    major = source.contents.server_major or major_of(version) or OLDEST_SUPPORTED_MAJOR
+    major = source.contents.server_major or major_of(version) or OLDEST_MAJOR
     server_directory = directory / drill_server.SERVER_DIRECTORY
     try:
         with (

@@ -12,6 +12,7 @@ from django.db.models.functions import Now
 from jobs.models.base import Configurable, Owned, one_of
 from jobs.models.history import BackupJob, Proof, database_link
 from jobs.models.storage import Storage
+from pgbr.postgres.versions import format_version, reported_version
 
 DEFAULT_KEEP_DAYS = 7
 DEFAULT_BASE_BACKUP_CRON = "0 2 * * 0"
@@ -143,8 +144,7 @@ class PitrServer(Owned, Configurable):
         number = self.source_settings.get("server_version_num", "")
         if not number.isdecimal():
             return ""
-        major, minor = divmod(int(number), 10_000)
-        return f"{major}.{minor}"
+        return format_version(reported_version(int(number), self.source_settings.get("server_version")))
 
     @property
     def is_being_deleted(self) -> bool:

@@ -12,7 +12,8 @@ from uuid import UUID
 from django.conf import settings
 
 from jobs.models.pitr import BaseBackup, PitrServer
-from pgbr.postgres.known_bugs import INCREMENTALS, format_version, parse_version
+from pgbr.postgres.known_bugs import INCREMENTALS
+from pgbr.postgres.versions import format_version, parse_version
 
 FAILED_DRILL = "failed_drill"  # the manifest's key for the id of a drill that found its chain to be wrong
 OVERRIDE = "ALLOW_UNSAFE_INCREMENTALS"

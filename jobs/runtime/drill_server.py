@@ -22,7 +22,7 @@ from pgbr.postgres.servers.cluster import accepts_connections as cluster_accepts
 from pgbr.postgres.servers.extensions import Programs
 from pgbr.postgres.servers.free_port import free_port
 from pgbr.postgres.servers.os_user import Account, account_by_uid, grant_traversal, server_account
-from pgbr.postgres.servers.server_tools import MIN_MAJOR
+from pgbr.postgres.versions import OLDEST_MAJOR
 
 SERVER_DIRECTORY = "server"
 LOCALE_DIRECTORY = "locales"
@@ -72,7 +72,7 @@ def run_server(
     account = server_account()
     # This comes first, because it also lets the account reach the programs in PGBR_HOME.
     server_directory = create_server_directory(folder, account)
-    programs = temporary_server_programs(max(major, MIN_MAJOR), account, extensions)
+    programs = temporary_server_programs(max(major, OLDEST_MAJOR), account, extensions)
     locale_path = server_directory / LOCALE_DIRECTORY
     missing_locales = provide_locales(locales, locale_path)
     cluster = Cluster(

@@ -5,13 +5,12 @@ docs/postgresql-bugs.md lists the sources. Run `make docs` after changing the ta
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
-Version = tuple[int, int]  # major and minor
-VERSION = re.compile(r"(\d{1,3})(?:\.(\d{1,3})|devel|alpha|beta|rc)")
+from pgbr.postgres.versions import Version, format_version
+
 # The last minor release whose own notes were read. Other fixes are inferred from another version's notes.
 NOTES_READ_UNTIL = {15: 20, 17: 12, 18: 6}
 
@@ -28,7 +27,10 @@ class Component(StrEnum):
 
 @dataclass(frozen=True)
 class KnownBug:
-    """A bug. `effect` is a clause, and `fixed_in` has the first fixed minor release of each major version."""
+    """A bug. `effect` is a clause, and `fixed_in` has the first fixed minor release of each major version.
+
+    With minor release 0, only that version's prereleases are affected. A version without an entry is not.
+    """
 
     effect: str
     fixed_in: Mapping[int, int]
@@ -37,7 +39,7 @@ class KnownBug:
 
     def affects(self, version: Version) -> bool:
         major, minor = version
-        return minor < self.fixed_in.get(major, 0)
+        return major in self.fixed_in and minor < self.fixed_in[major]
 
     def fixed_version(self, major: int) -> str:
         return f"{major}.{self.fixed_in[major]}"
@@ -45,14 +47,14 @@ class KnownBug:
 
 INCREMENTALS = KnownBug(
     "incremental base backups can lose rows and bring back deleted ones",
-    fixed_in={17: 12, 18: 7},
+    fixed_in={17: 12, 18: 7, 19: 0},
     components=(Component.PITR_SOURCE,),
 )
 # An exported snapshot omits a standby's open transactions if one of them has many subtransactions. A session
 # that imports it takes them for aborted, and records that in the hint bits of the rows that it reads.
 STANDBY_SNAPSHOTS = KnownBug(
     "a parallel dump of a standby can copy the wrong rows and corrupt the standby's own data",
-    fixed_in={14: 25, 15: 20, 16: 16, 17: 12, 18: 7},
+    fixed_in={14: 25, 15: 20, 16: 16, 17: 12, 18: 7, 19: 0},
     components=(Component.DUMPED_STANDBY,),
     workaround="Until then, pgbr dumps it serially. Take your own parallel dumps from the primary.",
 )
@@ -61,18 +63,18 @@ WARNING_BUGS = (
     STANDBY_SNAPSHOTS,
     KnownBug(
         "a dumped view or rule with certain rare expressions can change its meaning or fail to restore",
-        fixed_in={14: 25, 15: 20, 16: 16, 17: 12, 18: 7},
+        fixed_in={14: 25, 15: 20, 16: 16, 17: 12, 18: 7, 19: 0},
         components=(Component.DUMPED_SERVER, Component.RECOVERY_SERVER),
     ),
     KnownBug(
         "a base backup can contain a corrupt control or configuration file that changed while it was copied",
-        fixed_in={15: 20, 16: 16, 17: 12, 18: 7},
+        fixed_in={15: 20, 16: 16, 17: 12, 18: 7, 19: 0},
         components=(Component.PITR_SOURCE,),
     ),
     # The notes describe this for crash recovery. A base backup's replay also starts at a checkpoint.
     KnownBug(
         "a base backup that starts just as several transactions lock the same row may lose data",
-        fixed_in={14: 25, 15: 20, 16: 16, 17: 12, 18: 7},
+        fixed_in={14: 25, 15: 20, 16: 16, 17: 12, 18: 7, 19: 0},
         components=(Component.PITR_SOURCE,),
     ),
     KnownBug(
@@ -131,16 +133,3 @@ def is_inferred(fixed: Version) -> bool:
     """Return whether the fixes in a release are known only from the notes of other major versions."""
     major, minor = fixed
     return minor > NOTES_READ_UNTIL.get(major, 0)
-
-
-def parse_version(text: object) -> Version | None:
-    """Read a version such as "17.10 (Debian 17.10-1)", or return None. A beta counts as minor release 0."""
-    found = VERSION.match(str(text))
-    if found is None:
-        return None
-    return int(found[1]), int(found[2] or 0)
-
-
-def format_version(version: Version) -> str:
-    major, minor = version
-    return f"{major}.{minor}"

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from pgbr.postgres.known_bugs import INCREMENTALS, WARNING_BUGS, Version, format_version, is_inferred
+from pgbr.postgres.known_bugs import INCREMENTALS, WARNING_BUGS, is_inferred
+from pgbr.postgres.versions import Version, format_version
 from tests.workers import CHECKOUT
 
 PAGE = CHECKOUT / "docs" / "postgresql-bugs.md"

@@ -13,8 +13,7 @@ from dashboard.pages.common import formats
 from jobs.catalog.open_alerts import OpenAlert
 from jobs.models import BackupJob
 from pgbr.postgres.client.programs.toolset import Toolset
-
-LATEST_MAJOR_VERSION = 18  # The client tools version to assume when the server's version is unknown.
+from pgbr.postgres.versions import NEWEST_MAJOR
 
 
 def can_download(backup: BackupJob) -> bool:
@@ -29,7 +28,7 @@ def display_toolset(version: str) -> Toolset:
     An empty `version` means the latest.
     """
     known = re.match(r"(\d+)\.?(\d*)", version)
-    major, minor = (known[1], known[2]) if known else (str(LATEST_MAJOR_VERSION), "")
+    major, minor = (known[1], known[2]) if known else (str(NEWEST_MAJOR), "")
     codecs = frozenset({"none", "gzip"} | ({"zstd", "lz4"} if int(major) >= 16 else set()))
     return Toolset(int(major), (int(major), int(minor or 0)), Path(), None, codecs)
 

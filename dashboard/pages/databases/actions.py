@@ -22,7 +22,7 @@ from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database
 from jobs.models.scope_queries import preferred
 from jobs.services import backup_at_once
-from pgbr.postgres.dumpfiles.versions import old_version_note
+from pgbr.postgres.versions import support_note
 
 
 def back_up_now(request: HttpRequest, database: Database) -> HttpResponseBase:
@@ -107,7 +107,7 @@ def _report_connection(
         messages.warning(request, f"{summary} A full backup needs more privileges, listed below.")
     else:
         messages.success(request, summary)
-    if note := old_version_note(facts.get("version_num", 0) // 10000):
+    if note := support_note(facts.get("version_num", 0) // 10000):
         messages.warning(request, note)
     if advice := facts.get("createdb_advice"):
         messages.warning(request, advice)

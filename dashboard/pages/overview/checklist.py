@@ -20,8 +20,8 @@ from jobs.catalog.storages import lacks_default
 from jobs.databases import metadata_database
 from jobs.health.problems import is_usable, visible_storages
 from jobs.models import Database, NotificationTarget, PitrServer, Storage
-from jobs.pitr.setup.preflight import OLDEST_MAJOR
 from jobs.pitr.setup.role_sql import setup_sql
+from pgbr.postgres.versions import OLDEST_MAJOR
 from schedules.models import ScheduleStorage
 
 # The checklist is not shown once the account, or any database that it sees, is older than this.

@@ -14,15 +14,9 @@ from jobs.restore.preflight.finding import Finding
 from pgbr.invocation import command
 from pgbr.postgres.client.programs import binaries
 from pgbr.postgres.client.programs.toolset import Toolset
-from pgbr.postgres.known_bugs import (
-    Component,
-    Version,
-    bugs_to_warn_of,
-    format_version,
-    is_inferred,
-    parse_version,
-)
+from pgbr.postgres.known_bugs import Component, bugs_to_warn_of, is_inferred
 from pgbr.postgres.servers import features
+from pgbr.postgres.versions import Version, format_version, parse_version
 
 SUBJECT = "known bugs"
 ON_WORKERS = (

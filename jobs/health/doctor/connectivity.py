@@ -41,7 +41,7 @@ from pgbr.postgres.client.programs import binaries
 from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.privileges import missing_privileges, privileges_advice
-from pgbr.postgres.known_bugs import format_version
+from pgbr.postgres.versions import connected_version, format_version
 from pgbr.postgres.wal.replication import is_standby
 from pgbr.storage.base import Store, StoreError
 from pgbr.storage.object_names import normalize_prefix
@@ -191,7 +191,7 @@ def _check_server(
 ) -> CheckedDatabase:
     try:
         with registration.interactive_session(conninfo) as session:
-            version = divmod(session.info.server_version, 10_000)
+            version = connected_version(session.info)
             server = DumpedServer(conninfo.host_label, version, is_standby(session))
             missing = missing_privileges(session, DumpFlags())
     except PgToolsError as error:

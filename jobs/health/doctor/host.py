@@ -25,6 +25,7 @@ from pgbr.postgres.client.programs import binaries
 from pgbr.postgres.client.programs.parent import die_with_parent_prefix
 from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.servers.server_tools import ClusterError
+from pgbr.postgres.versions import SUPPORTED, Version, connected_version, format_version
 from pgbr.util.text import format_bytes
 
 ZONEINFO_PATH = Path("/usr/share/zoneinfo")
@@ -39,7 +40,7 @@ FIXES_SUBJECT = "security fixes"
 # The minor release of each major version on that date (postgresql.org/support/security; docs/security.md).
 # Update both after each PostgreSQL minor release, because `make audit` checks only Python packages.
 FIXES_DATE = "2026-11-12"
-FIXED_IN = {14: 25, 15: 20, 16: 16, 17: 12, 18: 7}
+FIXED_IN = {14: 25, 15: 20, 16: 16, 17: 12, 18: 7, 19: 0}
 SECURITY_UPDATE_ADVICE = (
     f"Run `{command('pgtools upgrade')}`. If conda-forge does not have the fixes yet, install PostgreSQL's "
     "current system packages. pgbr uses the newest minor release it finds, the embedded server from its next "
@@ -123,7 +124,7 @@ def check_client_tools(tools: Sequence[Toolset]) -> Iterator[Finding]:
 def check_server_programs(tools: Sequence[Toolset]) -> Finding:
     """Warn if this host has no PostgreSQL server, or only the client tools of a major version."""
     installed = dict(_server_versions())
-    missing = sorted({one.major for one in tools if one.major in FIXED_IN} - installed.keys())
+    missing = sorted({one.major for one in tools if one.major in SUPPORTED} - installed.keys())
     if installed and not missing:
         majors = ", ".join(map(str, installed))
         return ok("server programs", f"PostgreSQL {majors}. Drills and recoveries download other versions.")
@@ -196,13 +197,13 @@ def check_security_fixes(tools: Sequence[Toolset]) -> Iterator[Finding]:
         return
     message = f"The installed programs include the PostgreSQL fixes of {FIXES_DATE}."
     installed = {major for major, _minor in servers}
-    missing = [str(major) for major in FIXED_IN if major not in installed]
+    missing = [str(major) for major in SUPPORTED if major not in installed]
     if missing:
         message += f" Drills for {', '.join(missing)} would download a server that may lack them."
     yield ok(FIXES_SUBJECT, message)
 
 
-def _outdated_programs(tools: Sequence[Toolset], servers: list[tuple[int, int]]) -> list[str]:
+def _outdated_programs(tools: Sequence[Toolset], servers: list[Version]) -> list[str]:
     """Describe each group of programs in use that has versions without the fixes."""
     majors = sorted({one.major for one in tools})
     used = {
@@ -219,21 +220,21 @@ def _outdated_programs(tools: Sequence[Toolset], servers: list[tuple[int, int]])
     return old
 
 
-def _running_version() -> tuple[int, int]:
+def _running_version() -> Version:
     connection.ensure_connection()
-    return divmod(int(connection.connection.info.server_version), 10_000)
+    return connected_version(connection.connection.info)
 
 
-def _server_versions() -> Iterator[tuple[int, int]]:
-    for major in FIXED_IN:
+def _server_versions() -> Iterator[Version]:
+    for major in SUPPORTED:
         with suppress(ClusterError):
             if version := programs.find_server_programs(major).version:
                 yield version
 
 
-def _format_outdated(versions: Sequence[tuple[int, int]]) -> str:
+def _format_outdated(versions: Sequence[Version]) -> str:
     return ", ".join(
-        f"{major}.{minor} (fixed in {major}.{FIXED_IN[major]})"
+        f"{format_version((major, minor))} (fixed in {major}.{FIXED_IN[major]})"
         for major, minor in versions
-        if minor < FIXED_IN.get(major, 0)
+        if major in FIXED_IN and minor < FIXED_IN[major]
     )

@@ -17,8 +17,8 @@ from jobs.restore.preflight.finding import Finding
 from pgbr.embedded import server as embedded
 from pgbr.invocation import command
 from pgbr.postgres.servers.os_user import LocalServerError
+from pgbr.postgres.versions import OLDEST_MAJOR, connected_version, format_version
 
-MIN_MAJOR_VERSION = 14
 CONNECTIONS_WARNING_RATIO = 0.9  # The fraction of max_connections above which to warn.
 CAN_CREATE_SQL = "SELECT pg_catalog.has_schema_privilege(pg_catalog.current_schema(), 'CREATE')"
 STATE_SQL = """
@@ -42,13 +42,13 @@ def check_database() -> Iterator[Finding]:
     if problem := _check_connection():
         yield problem
         return
-    version = connection.cursor().connection.info.server_version
+    version = connected_version(connection.cursor().connection.info)
     kind = "embedded" if settings.EMBEDDED_DATABASE else "from DATABASE_URL"
-    if version // 10000 < MIN_MAJOR_VERSION:
-        remedy = f"Use PostgreSQL {MIN_MAJOR_VERSION} or newer for DATABASE_URL."
-        yield failed("database", f"PostgreSQL {version // 10000}, {kind}", remedy)
+    if version[0] < OLDEST_MAJOR:
+        remedy = f"Use PostgreSQL {OLDEST_MAJOR} or newer for DATABASE_URL."
+        yield failed("database", f"PostgreSQL {version[0]}, {kind}", remedy)
         return
-    yield ok("database", f"PostgreSQL {version // 10000}.{version % 10000}, {kind}")
+    yield ok("database", f"PostgreSQL {format_version(version)}, {kind}")
     yield from _check_state()
     yield from _check_migrations()
     yield check_clock()

@@ -18,7 +18,8 @@ from jobs.models import BackupJob, MigrationJob
 from jobs.models.history import BASE_BACKUPS
 from jobs.restore.preflight.finding import Finding
 from pgbr.postgres.dump.standby import MANIFEST_KEY
-from pgbr.postgres.known_bugs import has_standby_snapshot_bug, parse_version
+from pgbr.postgres.known_bugs import has_standby_snapshot_bug
+from pgbr.postgres.versions import parse_version
 from pgbr.util.text import format_utc, pluralize
 
 SUBJECT = "standby dumps"

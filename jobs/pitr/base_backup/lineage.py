@@ -11,7 +11,7 @@ from jobs.pitr.unsafe_incrementals import Flaw, UpdateNeeded, flaw_of, update_ne
 from jobs.pitr.windows import OLDEST_FIRST, chains_of, complete_bases, intact_bases
 from pgbr.crypto import age
 from pgbr.invocation import command
-from pgbr.postgres.known_bugs import parse_version
+from pgbr.postgres.versions import parse_version
 
 FIRST_MAJOR = 17  # with incremental base backups
 # A recovery reads the whole chain. This allows daily incrementals between monthly full backups.

@@ -30,9 +30,9 @@ from jobs.runtime.request_limits import CONNECT_SECONDS, work_directory
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError, PoolerDetected
+from pgbr.postgres.versions import NEWEST_MAJOR, OLDEST_MAJOR
 from pgbr.util.text import format_duration, pluralize
 
-OLDEST_MAJOR, NEWEST_MAJOR = 14, 18
 RELOAD = "SELECT pg_reload_conf();"
 SET_LIMIT = "ALTER SYSTEM SET max_slot_wal_keep_size = '10GB';"
 LIMIT_SQL = f"{SET_LIMIT} {RELOAD}"

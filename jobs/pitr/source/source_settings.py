@@ -48,8 +48,13 @@ TEXT_SETTINGS = (
     "xmloption",
 )
 WAL_LIMIT, UNLIMITED = "max_slot_wal_keep_size", "-1"
-# The last two affect neither. Incremental base backups need one, and the other protects the server's disk.
-RECORDED_SETTINGS = (*REPLAY_SETTINGS, *TEXT_SETTINGS, "summarize_wal", WAL_LIMIT)
+RECORDED_SETTINGS = (
+    *REPLAY_SETTINGS,
+    *TEXT_SETTINGS,
+    "server_version",  # Unlike server_version_num, it shows a prerelease.
+    "summarize_wal",  # Incremental base backups need it.
+    WAL_LIMIT,  # It protects the server's disk.
+)
 MAX_VALUE_LENGTH = 1000
 # A value from a database, a role or the connection's options hides the server's. After SET, `reset_val` is
 # the value that the session began with, which may be a database's or role's.

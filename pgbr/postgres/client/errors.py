@@ -126,3 +126,7 @@ def _shorten(problem: str) -> str:
         return problem
     half = MAX_PROBLEM_CHARS // 2
     return f"{problem[:half]} … {problem[-half:]}"
+
+
+class UnsupportedTarget(PgToolsError):
+    """The target of a restore or migration runs a PostgreSQL version that is too old."""

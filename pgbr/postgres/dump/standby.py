@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
 from pgbr.postgres.client.errors import QueryFailed
 from pgbr.postgres.known_bugs import has_standby_snapshot_bug
+from pgbr.postgres.versions import connected_version
 from pgbr.util.text import format_utc, iso_time
 
 MANIFEST_KEY = "standby"
@@ -97,7 +98,7 @@ class _State(NamedTuple):
 
 def can_share_snapshot(conn: Session) -> bool:
     """Return whether this session can export a snapshot without the risk of corrupting its server."""
-    if not has_standby_snapshot_bug(divmod(conn.info.server_version, 10_000)):
+    if not has_standby_snapshot_bug(connected_version(conn.info)):
         return True
     return conn.execute("SELECT pg_catalog.pg_is_in_recovery()").fetchone() == (False,)
 

@@ -8,10 +8,10 @@ from typing import Any, LiteralString
 from psycopg.rows import dict_row
 
 from pgbr.postgres.client.connection.session import Session, read_only_transaction
-from pgbr.postgres.client.errors import QueryFailed
+from pgbr.postgres.client.errors import QueryFailed, UnsupportedTarget
 from pgbr.postgres.client.undo_names import is_not_undo
-from pgbr.postgres.dumpfiles.versions import require_supported_target
 from pgbr.postgres.introspect.server import system_identifier
+from pgbr.postgres.versions import OLDEST_MAJOR
 
 # The lock table holds max_locks_per_transaction locks for each backend, including auxiliary ones, and for
 # each prepared transaction (NLOCKENTS in lock.c). A single transaction may use all of the free space.
@@ -260,7 +260,7 @@ def inspect_target(maintenance: Session, inside: Session | None, name: str) -> T
     `maintenance` is a session in any database of the server. `inside` is a session in `name`, if that exists.
     Raise `UnsupportedTarget` if the server is too old.
     """
-    require_supported_target(maintenance.info.server_version // 10000)
+    _require_supported(maintenance.info.server_version // 10000)
     try:
         facts = TargetFacts(name=name, **_query_facts(maintenance, inside, name))
         if all(
@@ -309,3 +309,13 @@ def _database_size(session: Session, name: str) -> int | None:
         return _fetch_row(session, SIZE_QUERY, name=name).get("size_bytes")
     except QueryFailed:
         return None
+
+
+def _require_supported(major: int) -> None:
+    """Raise `UnsupportedTarget` if pgbr cannot restore into a server of this major version."""
+    if 0 < major < OLDEST_MAJOR:
+        raise UnsupportedTarget(
+            f"The target runs PostgreSQL {major}, but restores and migrations need {OLDEST_MAJOR} or "
+            "newer. Add a database on a newer server and use it as the target, or download the backup and "
+            "restore it manually."
+        )

@@ -17,16 +17,15 @@ from pathlib import Path
 from pgbr.invocation import command
 from pgbr.postgres.servers import conda
 from pgbr.postgres.servers.server_tools import (
-    INSTALLABLE,
     PACKAGE,
     ClusterError,
     ServerTools,
     candidates,
     ensure_server_tools,
 )
+from pgbr.postgres.versions import DOWNLOADS
 
-# conda-forge's packages, with the major versions that pgbr installs each for.
-ADD_ONS = {"pgvector": INSTALLABLE, "postgis": (16, 17, 18)}
+ADD_ONS = {name: majors for name, majors in DOWNLOADS.items() if name != PACKAGE}
 # The names of all builds with add-ons.
 BUILDS = tuple(
     "+".join([PACKAGE, *names]) for count in range(len(ADD_ONS)) for names in combinations(ADD_ONS, count + 1)

@@ -45,7 +45,7 @@ def most_capable(builds: Iterable[Build], major: int, libraries: Collection[str]
 def features_by_major(builds: Collection[Build]) -> dict[str, list[str]]:
     """Return the features of each version's most capable build, or else of the one that pgbr downloads."""
     found = {}
-    for major in INSTALLABLE:
+    for major in sorted({*INSTALLABLE, *(build.version[0] for build in builds)}):
         downloaded = SYMBOLS if major >= FIRST_COMPLETE_DOWNLOAD else {}
         build = most_capable(builds, major)
         found[str(major)] = sorted(build.features if build else downloaded)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import importlib.util
 import os
-import re
 import shutil
 import subprocess
 import tempfile
@@ -18,10 +17,10 @@ from pathlib import Path
 from pgbr.invocation import command
 from pgbr.postgres.servers import conda
 from pgbr.postgres.servers.os_user import Account, LocalServerError, can_access
+from pgbr.postgres.versions import DOWNLOADS, OLDEST_MAJOR, Version, format_version, parse_version
 
-MIN_MAJOR = 14
-INSTALLABLE = (14, 15, 16, 17, 18)
 PACKAGE = "postgresql"
+INSTALLABLE = DOWNLOADS[PACKAGE]
 PROGRAMS = ("initdb", "pg_ctl", "postgres")
 RUN_SECONDS = 300
 SYSTEM_GLOBS = (
@@ -48,16 +47,15 @@ class ServerTools:
     locale_path: Path | None = None
 
     @cached_property
-    def version(self) -> tuple[int, int] | None:
-        """Return PostgreSQL's (major, minor) version, or None if the programs are missing or fail."""
+    def version(self) -> Version | None:
+        """Return PostgreSQL's version, or None if the programs are missing or fail."""
         if not all(os.access(self.bin / program, os.X_OK) for program in PROGRAMS):
             return None
         try:
             output = self.run("postgres", "--version", account=None, timeout=20).stdout
         except ClusterError:
             return None
-        found = re.search(r"\(PostgreSQL\) (\d+)(?:\.(\d+))?", output)
-        return (int(found[1]), int(found[2] or 0)) if found else None
+        return parse_version(output.partition("(PostgreSQL) ")[2])
 
     def run(
         self,
@@ -119,10 +117,12 @@ def find_server_tools(major: int | None, installed: Path, also: Iterable[Path] =
     `installed`. Downloads nothing. Raises `ClusterError`.
     """
     found = [(tools.version, tools) for tools in candidates(major, installed, also)]
-    known = [(version, tools) for version, tools in found if version and version[0] >= MIN_MAJOR]
+    known = [(version, tools) for version, tools in found if version and version[0] >= OLDEST_MAJOR]
     matching = [pair for pair in known if major in (None, pair[0][0])]
     if not matching:
-        raise ClusterError(f"No server programs of PostgreSQL {major or f'{MIN_MAJOR} or newer'} were found.")
+        raise ClusterError(
+            f"No server programs of PostgreSQL {major or f'{OLDEST_MAJOR} or newer'} were found."
+        )
     newest = max(matching, key=lambda pair: pair[0])[1]
     if newest.library_path is not None:
         _check_time_zones()
@@ -194,7 +194,7 @@ def ensure_readable(tools: ServerTools, account: Account | None, into: Path) -> 
     if account is None or can_access(account, tools.bin / "postgres"):
         return tools
     tree = tools.bin.resolve().parent
-    version = ".".join(map(str, tools.version or ()))
+    version = format_version(tools.version) if tools.version else ""
     copy = into / f"postgresql-{version}-{sha256(os.fsencode(tree)).hexdigest()[:8]}"
     if not copy.exists():
         _copy_tree(tree, copy)

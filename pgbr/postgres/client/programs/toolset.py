@@ -11,6 +11,7 @@ from pathlib import Path
 
 from pgbr.postgres.client.errors import NoClientTools
 from pgbr.postgres.servers import conda
+from pgbr.postgres.versions import Version, format_version, parse_version
 
 TOOLS = ("pg_dump", "pg_dumpall", "pg_restore", "psql")
 PROBE_SECONDS = 20
@@ -22,12 +23,12 @@ _probe_cache: dict[tuple[str, int], Toolset] = {}
 class Toolset:
     """A directory with the client tools of one PostgreSQL version.
 
-    `version` is (major, minor). `library_path` is set if the tools need it to find their own libpq.
-    `compressors` lists the methods that their pg_dump accepts for --compress.
+    `library_path` is set if the tools need it to find their own libpq. `compressors` lists the methods that
+    their pg_dump accepts for --compress.
     """
 
     major: int
-    version: tuple[int, int]
+    version: Version
     bin: Path
     library_path: Path | None
     compressors: frozenset[str]
@@ -42,7 +43,7 @@ class Toolset:
 
     @property
     def label(self) -> str:
-        return f"{self.version[0]}.{self.version[1]}"
+        return format_version(self.version)
 
 
 def probe_toolset(directory: Path) -> Toolset:
@@ -71,11 +72,11 @@ def _probe_uncached(directory: Path) -> Toolset:
     library_path = _bundled_library_path(directory)
     pg_dump = directory / "pg_dump"
     result = _run([str(pg_dump), "--version"], library_path)
-    match = re.search(r"^pg_dump \([^)]*\) (\d+)(?:\.(\d+))?", result.stdout)
-    if result.returncode != 0 or match is None:
+    match = re.search(r"^pg_dump \([^)]*\) (.*)", result.stdout)
+    version = parse_version(match[1]) if match else None
+    if result.returncode != 0 or version is None:
         reason = (result.stderr or result.stdout).strip().splitlines()
         raise NoClientTools(f"{pg_dump} cannot be run: {reason[-1] if reason else 'no output'}")
-    version = (int(match[1]), int(match[2] or 0))
     return Toolset(
         version[0], version, directory, library_path, _compressors(pg_dump, version[0], library_path)
     )

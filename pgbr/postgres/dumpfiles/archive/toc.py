@@ -28,6 +28,7 @@ from pgbr.postgres.dumpfiles.archive.reader import (
     Read,
     corrupt_toc_error,
 )
+from pgbr.postgres.versions import NEWEST_MAJOR, OLDEST_MAJOR
 
 MAGIC = b"PGDMP"
 MAX_FORMAT_VERSION = (1, 16)
@@ -37,7 +38,6 @@ WITH_ALGORITHM = (1, 15)
 WITH_TABLE_ACCESS_METHOD = (1, 14)
 WITH_RELKIND = (1, 16)
 READER_MAJORS = {(1, 16): 17, (1, 15): 16}
-MIN_READER_MAJOR = 14
 FORMATS = {1: "custom", 3: "tar", 5: "directory"}
 COMPRESSIONS = ("none", "gzip", "lz4", "zstd")
 SECTIONS = {1: "none", 2: "pre-data", 3: "data", 4: "post-data"}
@@ -99,7 +99,7 @@ class Toc:
     @property
     def reader_major(self) -> int:
         """Return the oldest major version of pg_restore that reads this archive, but at least 14."""
-        return READER_MAJORS.get(self.version[:2], MIN_READER_MAJOR)
+        return READER_MAJORS.get(self.version[:2], OLDEST_MAJOR)
 
     @property
     def encoding(self) -> str:
@@ -203,9 +203,9 @@ def _read_version(reader: ArchiveReader) -> tuple[int, int, int]:
     written = f"{version[0]}.{version[1]}"
     if version[:2] > MAX_FORMAT_VERSION:
         raise NewerArchive(
-            f"The archive has format version {written}, but client tools up to PostgreSQL 18 read only "
-            f"versions up to {MAX_FORMAT_VERSION[0]}.{MAX_FORMAT_VERSION[1]}. Dump again with an older "
-            "pg_dump, or upgrade pgbr."
+            f"The archive has format version {written}, but client tools up to PostgreSQL {NEWEST_MAJOR} "
+            f"read only versions up to {MAX_FORMAT_VERSION[0]}.{MAX_FORMAT_VERSION[1]}. Dump again with an "
+            "older pg_dump, or upgrade pgbr."
         )
     if version[:2] < MIN_FORMAT_VERSION:
         raise UnknownContent(
