@@ -23,11 +23,7 @@ def private_server(major: int, *add_ons: str, locales: Collection[str] = ()) -> 
     Databases can use the locales. A column needs CREATE COLLATION, because initdb does not import them.
     """
     cache = servers.cache()
-    programs = (
-        extensions.install_add_ons(major, add_ons, cache)
-        if add_ons
-        else binaries.install_toolset(major, cache)
-    )
+    programs = extensions.install_add_ons(major, add_ons, cache) if add_ons else servers.toolset(major)
     folder = Path(tempfile.mkdtemp(prefix=f"{major}-", dir=servers._session()))
     folder.chmod(0o711)
     (folder / "binaries").write_text(str(programs.bin))
@@ -45,7 +41,7 @@ def private_server(major: int, *add_ons: str, locales: Collection[str] = ()) -> 
     while not cluster.running():
         with suppress(PortTaken):
             cluster.start(free_port())
-    server = servers.TestServer(major, cluster, tools.version)
+    server = servers.TestServer(tools.major, cluster, tools.version)
     try:
         servers._make_app(server)
         yield server

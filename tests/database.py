@@ -7,7 +7,6 @@ truncate every table and recreate all permissions, which takes about a hundred t
 
 from __future__ import annotations
 
-import os
 import subprocess
 from collections.abc import Iterator
 from hashlib import sha256
@@ -76,7 +75,7 @@ def _schema_key() -> str:
 
 
 def _run_client(program: str, *arguments: str | Path) -> None:
-    path = Path(os.environ["PGBR_PG_BIN"]) / program
+    path = Path(settings.PGBR_PG_BIN[0]) / program
     subprocess.run([path, "--dbname", database_url(), *arguments], check=True)
 
 

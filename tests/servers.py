@@ -19,6 +19,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 import psycopg
+import pytest
 from psycopg import sql
 
 from pgbr.postgres.client.errors import NoClientTools
@@ -27,9 +28,16 @@ from pgbr.postgres.servers import conda
 from pgbr.postgres.servers.cluster import Cluster, PortTaken
 from pgbr.postgres.servers.free_port import free_port
 from pgbr.postgres.servers.os_user import OTHER_USER, can_access, chown_tree, server_account
+from pgbr.postgres.versions import SUPPORTED
+from tests import debian_builds
 from tests.scram import cheap_verifier
 
-MAJORS = (14, 15, 16, 17, 18)
+# CI tests the versions that conda-forge has. The newer ones come from Debian, and only in the `all` tier.
+MAJORS = tuple(major for major in SUPPORTED if major not in debian_builds.ONLY_FROM_DEBIAN)
+NEWER_MAJORS = [pytest.param(major, marks=pytest.mark.exhaustive) for major in debian_builds.ONLY_FROM_DEBIAN]
+# With TEST_MAJOR=19, a test that asks for one of `REPLACEABLE` gets that version. See tests/README.md.
+TEST_MAJOR = int(os.environ.get("TEST_MAJOR") or 0)
+REPLACEABLE = (16, 17, 18)
 # pgbr supports these only as sources, and never installs them.
 OLD_MAJORS = (12, 13)
 SUPERUSER = "postgres"
@@ -108,12 +116,25 @@ class TestServer:
 
 def get(major: int) -> TestServer:
     """Return the shared server for a major version, starting it on first use."""
-    return _server(major, _session() / str(major), shared=True)
+    tools = toolset(major)
+    return _server(tools, _session() / str(tools.major), shared=True)
 
 
-def private(major: int) -> TestServer:
+def private(major: int, *, from_debian: bool = False) -> TestServer:
     """Start a dedicated server that a test may stop or reconfigure. Call `discard` afterwards."""
-    return _server(major, Path(tempfile.mkdtemp(prefix=f"{major}-", dir=_session())))
+    tools = toolset(major, from_debian=from_debian)
+    return _server(tools, Path(tempfile.mkdtemp(prefix=f"{major}-", dir=_session())))
+
+
+def toolset(major: int, *, from_debian: bool = False) -> binaries.Toolset:
+    """Return the programs of a major version, which are downloaded on first use."""
+    if TEST_MAJOR and major in REPLACEABLE:
+        major = TEST_MAJOR
+    if major in OLD_MAJORS:
+        return _old_toolset(major)
+    if from_debian or major in debian_builds.ONLY_FROM_DEBIAN:
+        return binaries.probe_toolset(debian_builds.programs(major, cache()))
+    return binaries.install_toolset(major, cache())
 
 
 def discard(server: TestServer) -> None:
@@ -200,8 +221,7 @@ def _old_toolset(major: int) -> binaries.Toolset:
     return binaries.probe_toolset(build.bin)
 
 
-def _server(major: int, folder: Path, *, shared: bool = False) -> TestServer:
-    tools = _old_toolset(major) if major in OLD_MAJORS else binaries.install_toolset(major, cache())
+def _server(tools: binaries.Toolset, folder: Path, *, shared: bool = False) -> TestServer:
     folder.mkdir(exist_ok=True)
     folder.chmod(0o711)
     with locked(folder / "lock"):
@@ -213,7 +233,7 @@ def _server(major: int, folder: Path, *, shared: bool = False) -> TestServer:
         while not cluster.running():
             with suppress(PortTaken):
                 cluster.start(free_port())
-        server = TestServer(major, cluster, tools.version)
+        server = TestServer(tools.major, cluster, tools.version)
         if fresh:
             _make_app(server)
         if fresh and shared:

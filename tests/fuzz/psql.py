@@ -13,7 +13,6 @@ from typing import Any
 
 import psycopg
 
-from pgbr.postgres.client.programs import binaries
 from pgbr.postgres.dumpfiles.script.buffer import BYTE_ORDER_MARK
 from pgbr.postgres.dumpfiles.script.errors import ScriptError, ScriptFailed
 from pgbr.postgres.dumpfiles.script.loader import ScriptLoader
@@ -89,7 +88,7 @@ class Judge:
 
     def psql(self, major: int, script: bytes, *options: str) -> str:
         """Run a script through psql and return its output."""
-        toolset = binaries.install_toolset(major, servers.cache())
+        toolset = servers.toolset(major)
         argv = [str(toolset.tool("psql")), "-X", "-q", "-w", *options, self.server.superuser_url(self.name)]
         environment = {"PATH": os.defpath, "PGCLIENTENCODING": "UTF8", **toolset.environment()}
         done = subprocess.run(

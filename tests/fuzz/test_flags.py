@@ -15,7 +15,6 @@ from hypothesis import event, example, given
 from hypothesis import strategies as st
 
 from pgbr.postgres.client.errors import InvalidFlags
-from pgbr.postgres.client.programs import binaries
 from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.options import FIELDS, FORMATS
@@ -122,7 +121,7 @@ def test_pg_dump_and_pg_restore_accept_every_generated_command_line(
 
 
 def toolset(major: int) -> Toolset:
-    return binaries.install_toolset(major, servers.cache())
+    return servers.toolset(major)
 
 
 def _dump_argv(chosen: dict[str, Any], tools: Toolset) -> list[str] | None:

@@ -25,7 +25,6 @@ from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.user_input import read_connection
 from pgbr.postgres.client.errors import InvalidConninfo
 from pgbr.postgres.client.mask import MASK, mask_secrets
-from pgbr.postgres.client.programs import binaries
 from tests import servers
 from tests.fuzz.profile import LONG, examples
 from tests.fuzz.strategies import anything, encoded, texts
@@ -278,7 +277,7 @@ def test_psql_logs_in_with_the_password_file_that_it_is_given(role: Role, passwo
     address = role.server.url("postgres", role.name, password).replace(
         "127.0.0.1", f"127.0.0.1:{_closed_port()},127.0.0.1"
     )
-    toolset = binaries.install_toolset(major, servers.cache())
+    toolset = servers.toolset(major)
     with tempfile.TemporaryDirectory() as folder:
         environment = Conninfo.parse(address).environment(Path(folder), "pgbr/fuzz") | toolset.environment()
         argv = [str(toolset.tool("psql")), "-X", "-w", "-A", "-t", "-c", "SELECT current_user"]

@@ -9,7 +9,7 @@ import tarfile
 from pathlib import Path
 
 from pgbr.postgres.client.connection.conninfo import Conninfo
-from pgbr.postgres.client.programs import binaries, process
+from pgbr.postgres.client.programs import process
 from pgbr.postgres.client.programs.toolset import Toolset
 from tests import servers
 
@@ -17,7 +17,7 @@ MOST_BYTES = 64 * 2**20
 
 
 def toolset(major: int) -> Toolset:
-    return binaries.install_toolset(major, servers.cache())
+    return servers.toolset(major)
 
 
 def restore(server: servers.TestServer, artifact: bytes, key: str, name: str, folder: Path) -> None:

@@ -11,7 +11,6 @@ from pathlib import Path
 
 from psycopg import sql
 
-from pgbr.postgres.client.programs import binaries
 from pgbr.postgres.servers import locales
 from pgbr.postgres.servers.cluster import Cluster, PortTaken
 from pgbr.postgres.servers.free_port import free_port
@@ -91,7 +90,7 @@ def draw(seed: int) -> Draw:
     major, locale = chance.choice(servers.MAJORS), chance.choice(LOCALES)
     overrides = SESSION_SETTINGS | {"lc_monetary": LOCALES}
     return Draw(
-        major=major,
+        major=servers.TEST_MAJOR or major,
         locale=locale,
         segment_megabytes=chance.choice(SEGMENT_MEGABYTES),
         checksums=chance.random() < 0.5,
@@ -115,7 +114,7 @@ def started(drawn: Draw) -> Iterator[servers.TestServer]:
             )
             programs = other.cluster.tools.bin
         else:
-            programs = binaries.install_toolset(drawn.major, servers.cache()).bin
+            programs = servers.toolset(drawn.major).bin
         cluster = _initialize(drawn, programs)
         while not cluster.running():
             with suppress(PortTaken):

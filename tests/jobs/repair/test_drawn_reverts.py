@@ -60,7 +60,7 @@ SETTINGS = {
 
 
 def major_of(seed: int) -> int:
-    return servers.MAJORS[seed % 5]
+    return servers.TEST_MAJOR or servers.MAJORS[seed % 5]
 
 
 def kind_of(seed: int) -> str:

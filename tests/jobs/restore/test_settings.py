@@ -14,7 +14,6 @@ from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob, Upload
 from jobs.restore.check import check_restore
 from jobs.restore.enqueue import RestoreOrder
-from pgbr.postgres.client.programs import binaries
 from tests import servers
 from tests.jobs.restore.conftest import Restores, completed, number
 
@@ -94,7 +93,7 @@ def follow(server: servers.TestServer, name: str, warnings: list[str]) -> None:
 
 
 def pg_dump(server: servers.TestServer, *options: str, name: str = "shop") -> bytes:
-    tools = binaries.install_toolset(server.major, servers.cache())
+    tools = servers.toolset(server.major)
     argv = [str(tools.tool("pg_dump")), *options, server.superuser_url(name)]
     return subprocess.run(argv, env=tools.environment(), capture_output=True, check=True).stdout
 

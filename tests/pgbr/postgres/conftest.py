@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 from pgbr.postgres.client.connection.conninfo import Conninfo
-from pgbr.postgres.client.programs import binaries, process
+from pgbr.postgres.client.programs import process
 from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.dump.flags import DumpFlags
 from tests import servers
@@ -68,7 +68,7 @@ class Place:
 
 
 def toolset(major: int) -> Toolset:
-    return binaries.install_toolset(major, servers.cache())
+    return servers.toolset(major)
 
 
 MakePlace = Callable[..., Place]

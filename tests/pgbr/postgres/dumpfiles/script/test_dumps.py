@@ -9,7 +9,6 @@ from contextlib import contextmanager
 import psycopg
 import pytest
 
-from pgbr.postgres.client.programs import binaries
 from pgbr.postgres.dumpfiles.script.errors import ScriptFailed
 from tests import sample, servers
 from tests.pgbr.postgres.dumpfiles.script.conftest import Target
@@ -31,7 +30,7 @@ CREATE PROCEDURE tidy() BEGIN ATOMIC DELETE FROM "\\! touch x"; DELETE FROM "\\!
 
 
 def dump(server: servers.TestServer, name: str, *options: str) -> bytes:
-    toolset = binaries.install_toolset(server.major, servers.cache())
+    toolset = servers.toolset(server.major)
     return subprocess.run(
         [str(toolset.tool("pg_dump")), *options, f"--dbname={server.superuser_url(name)}"],
         env={"PATH": os.defpath, **toolset.environment()}, check=True, stdout=subprocess.PIPE,
