@@ -12,7 +12,8 @@ from enum import StrEnum
 from pgbr.postgres.versions import Version, format_version
 
 # The last minor release whose own notes were read. Other fixes are inferred from another version's notes.
-NOTES_READ_UNTIL = {15: 20, 17: 12, 18: 6}
+NOTES_READ_UNTIL = {15: 20, 17: 12, 18: 7}
+SINGLE_NOTES_READ = {(16, 16)}  # Releases whose notes were read without those of the releases before them.
 
 
 class Component(StrEnum):
@@ -71,9 +72,14 @@ WARNING_BUGS = (
         fixed_in={15: 20, 16: 16, 17: 12, 18: 7, 19: 0},
         components=(Component.PITR_SOURCE,),
     ),
-    # The notes describe this for crash recovery. A base backup's replay also starts at a checkpoint.
+    # The notes describe the next two for crash recovery. A base backup's replay also starts at a checkpoint.
     KnownBug(
         "a base backup that starts just as several transactions lock the same row may lose data",
+        fixed_in={14: 25, 15: 20, 16: 16, 17: 12, 18: 7, 19: 0},
+        components=(Component.PITR_SOURCE,),
+    ),
+    KnownBug(
+        "a base backup that starts just as a prepared transaction is rolled back may keep it prepared",
         fixed_in={14: 25, 15: 20, 16: 16, 17: 12, 18: 7, 19: 0},
         components=(Component.PITR_SOURCE,),
     ),
@@ -87,9 +93,11 @@ WARNING_BUGS = (
         fixed_in={18: 2},
         components=(Component.CLIENT_TOOLS,),
     ),
+    # 17.7 and 18.1 fixed the omission, 18.4 a lost NO INHERIT, and 18.7 an unquoted constraint name.
+    # pg_dump 17 does not write these names.
     KnownBug(
         "pg_dump can omit or alter a NOT NULL constraint in tables that use inheritance",
-        fixed_in={17: 7, 18: 4},  # 17.7 and 18.1 fixed the omission, and 18.4 a lost NO INHERIT.
+        fixed_in={17: 7, 18: 7, 19: 0},
         components=(Component.CLIENT_TOOLS,),
     ),
     KnownBug(
@@ -131,5 +139,7 @@ def standby_warnings(version: Version) -> list[str]:
 
 def is_inferred(fixed: Version) -> bool:
     """Return whether the fixes in a release are known only from the notes of other major versions."""
+    if fixed in SINGLE_NOTES_READ:
+        return False
     major, minor = fixed
-    return minor > NOTES_READ_UNTIL.get(major, 0)
+    return major not in NOTES_READ_UNTIL or minor > NOTES_READ_UNTIL[major]

@@ -14,6 +14,7 @@ from jobs.health.doctor import bugs
 from jobs.health.doctor.run import run_checks
 from jobs.restore.preflight.finding import Level
 from pgbr.postgres import known_bugs
+from pgbr.postgres.versions import Version, parse_version
 from tests.jobs.backup.standbys import DATABASE, replicated
 from tests.jobs.health.doctor.test_versions import clients
 from tests.jobs.pitr.recorded import recorded_server
@@ -22,25 +23,83 @@ from tests.pgbr.embedded.fake_programs import no_system_postgresql as no_system_
 
 pytestmark = pytest.mark.django_db
 
+ALL_BUGS = (known_bugs.INCREMENTALS, *known_bugs.WARNING_BUGS)
+
+
+def release(text: str) -> Version:
+    version = parse_version(text)
+    assert version is not None
+    return version
+
 
 def test_one_warning_names_each_effect_and_the_release_that_fixes_all() -> None:
     (found,) = bugs.check_programs(clients((18, 1)))
     assert "sequence" in found.message
     assert "NOT NULL" in found.message
-    assert found.remedy.startswith("Install PostgreSQL 18.4 or later")
+    assert found.remedy.startswith("Install PostgreSQL 18.7 or later")
 
     (found,) = bugs.check_programs(clients((18, 2)))
     assert "sequence" not in found.message
 
 
 def test_fixed_superseded_and_unlisted_client_tools_cause_no_warning() -> None:
-    assert list(bugs.check_programs(clients((18, 1), (18, 4), (99, 0)))) == []
+    assert list(bugs.check_programs(clients((18, 1), (18, 7), (99, 0)))) == []
 
 
-@pytest.mark.parametrize(("major", "inferred"), [(14, True), (15, False), (17, False), (18, True)])
-def test_the_advice_says_when_the_fixed_release_is_inferred(major: int, inferred: bool) -> None:
-    (found,) = bugs.check_dumped_server(bugs.DumpedServer("db", (major, 0), is_standby=False))
+@pytest.mark.parametrize("prerelease", ["19beta2", "19rc1"])
+def test_a_prerelease_has_every_bug_that_its_release_fixes(prerelease: str) -> None:
+    fixed_in_release = [bug for bug in ALL_BUGS if bug.fixed_in.get(19) == 0]
+    affecting = [bug for bug in ALL_BUGS if bug.affects(release(prerelease))]
+    assert known_bugs.INCREMENTALS in affecting
+    assert known_bugs.STANDBY_SNAPSHOTS in affecting
+    assert affecting == fixed_in_release
+
+
+@pytest.mark.parametrize("version", ["18.7", "19.0", "20beta1"])
+def test_fixed_releases_and_later_prereleases_have_no_known_bug(version: str) -> None:
+    assert [bug.effect for bug in ALL_BUGS if bug.affects(release(version))] == []
+
+
+@pytest.mark.parametrize(("affected", "fixed"), [("17.6", "17.7"), ("18.6", "18.7"), ("19rc1", "19.0")])
+def test_the_not_null_bug_is_reported_until_the_advised_release(affected: str, fixed: str) -> None:
+    (found,) = bugs.check_programs(clients(release(affected)))
+    assert found.message.startswith(f"In PostgreSQL {affected}, pg_dump can omit or alter a NOT NULL")
+    assert found.remedy.startswith(f"Install PostgreSQL {fixed} or later")
+
+    assert list(bugs.check_programs(clients(release(fixed)))) == []
+
+
+@pytest.mark.parametrize(
+    ("affected", "fixed"),
+    [
+        ("14.24", "14.25"),
+        ("15.19", "15.20"),
+        ("16.15", "16.16"),
+        ("17.11", "17.12"),
+        ("18.6", "18.7"),
+        ("19rc1", "19.0"),
+    ],
+)
+def test_the_prepared_transaction_bug_affects_sources_of_base_backups(affected: str, fixed: str) -> None:
+    source = known_bugs.Component.PITR_SOURCE
+    found = known_bugs.bugs_to_warn_of(source, release(affected))
+    assert any("prepared transaction" in bug.effect for bug in found)
+
+    assert known_bugs.bugs_to_warn_of(source, release(fixed)) == []
+
+
+@pytest.mark.parametrize(
+    ("version", "inferred"),
+    [("14.0", True), ("15.0", False), ("16.0", False), ("17.0", False), ("18.0", False), ("19rc1", True)],
+)
+def test_the_advice_says_when_the_fixed_release_is_inferred(version: str, inferred: bool) -> None:
+    (found,) = bugs.check_dumped_server(bugs.DumpedServer("db", release(version), is_standby=False))
     assert ("inferred" in found.remedy) is inferred
+
+
+def test_reading_the_notes_of_one_release_does_not_confirm_earlier_fixes() -> None:
+    assert not known_bugs.is_inferred((16, 16))
+    assert known_bugs.is_inferred((16, 1))
 
 
 @pytest.mark.usefixtures("no_system_postgresql")
