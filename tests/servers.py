@@ -34,7 +34,6 @@ from tests.scram import cheap_verifier
 
 # CI tests the versions that conda-forge has. The newer ones come from Debian, and only in the `all` tier.
 MAJORS = tuple(major for major in SUPPORTED if major not in debian_builds.ONLY_FROM_DEBIAN)
-NEWER_MAJORS = [pytest.param(major, marks=pytest.mark.exhaustive) for major in debian_builds.ONLY_FROM_DEBIAN]
 # With TEST_MAJOR=19, a test that asks for one of `REPLACEABLE` gets that version. See tests/README.md.
 TEST_MAJOR = int(os.environ.get("TEST_MAJOR") or 0)
 REPLACEABLE = (16, 17, 18)
@@ -112,6 +111,14 @@ class TestServer:
     def start(self) -> None:
         """Start the server again on the same port."""
         self.cluster.start(self.port)
+
+
+def newer(*values: object) -> object:
+    """Return the parameters of a test case that needs one of Debian's builds, which keeps it out of CI."""
+    return pytest.param(*values, marks=pytest.mark.exhaustive)
+
+
+NEWER_MAJORS = [newer(major) for major in debian_builds.ONLY_FROM_DEBIAN]
 
 
 def get(major: int) -> TestServer:

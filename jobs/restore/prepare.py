@@ -31,6 +31,7 @@ from jobs.restore.preflight.run import (
 from jobs.restore.preflight.schemas import check_schemas
 from jobs.restore.preflight.settings import check_settings
 from jobs.restore.role_sources import ScriptReader, SourceRoles, read_source_roles
+from jobs.restore.tables.exclusions import check_lost_exclusions
 from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
 from jobs.restore.tables.triggers import check_repack
 from jobs.restore.target_server.create import DatabaseProperties
@@ -196,7 +197,7 @@ def _review_database(
     shared = spec.mode == "existing" and not facts.empty
     result.settings = plan_settings(
         spec.contents, spec.database, flags, scope=spec.scope, table_dump=spec.table_dump, shared=shared
-    )
+    ).for_server(facts.major)
     if spec.mode in MODES and (loading := session if via_swap else inside) is not None:
         wanted = spec.properties or source_properties(spec.database, spec.contents)
         formats, about_money = FormatCheck(
@@ -229,6 +230,8 @@ def _review_load(
     plan, access = plan_privileges(
         inside, spec.contents, facts, flags, spec.mode, plan, recreated, recorded=recorded
     )
+    if toc is not None and inside is not None and tables is None and not plan.via_swap:
+        found += check_lost_exclusions(inside, toc, flags, spec.mode)
     if plan.serial_tables and tables is None:
         found.append(single_job_finding(plan.serial_tables))
     elif plan.ordered_because and tables is None:

@@ -124,7 +124,7 @@ def _check(row: TargetJob) -> None:
         deadline.watch(session)
         with read_only_transaction(session):
             found = _find_hazards(session, row)
-            ((wal_level,),) = session.execute("SHOW wal_level")
+            ((wal_level,),) = session.execute(f"SELECT {queries.WAL_LEVEL}")
         if roles := found.get(Hazard.EXTRA_READERS):
             _revoke_readers(session, row, roles)
             with read_only_transaction(session):

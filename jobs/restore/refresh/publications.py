@@ -1,51 +1,91 @@
-"""Carry the target's publications over to the database that replaces it."""
+"""Carry the target's publications over to the database that replaces it.
+
+pg_dump writes the statements, so that they have every clause that the server knows.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from io import BytesIO
 
 import psycopg
 
+from jobs.restore.loader import ArchiveLoader
 from jobs.restore.tables.queries import SCHEMA_PUBLICATIONS_SINCE
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.errors import first_line
+from jobs.runtime.programs import toolsets_for
+from pgbr.postgres.client.programs.binaries import choose_toolset
+from pgbr.postgres.client.programs.process import spawn
+from pgbr.postgres.dumpfiles.archive.entry import Entry
+from pgbr.postgres.dumpfiles.archive.toc import Toc, parse_toc
 from pgbr.util.text import quote_identifier
 
+HAS_PUBLICATIONS = "SELECT EXISTS (SELECT FROM pg_publication)"
+# Without tables, pg_dump takes no locks and needs no privileges.
+DUMP_OPTIONS = (
+    "--format=custom",
+    "--schema-only",
+    "--exclude-table=*.*",
+    "--no-subscriptions",
+    "--no-password",
+)
+# An older pg_dump leaves out a publication's tables along with the tables themselves.
+TABLES_DUMPED_SINCE = 18
 TABLES = """
-SELECT 'TABLE ' || string_agg('ONLY ' || prrelid::regclass, ', ')
-FROM pg_publication_rel WHERE prpubid = p.oid
+SELECT format('ALTER PUBLICATION %%I ADD TABLE ONLY %%s%%s;', pubname, prrelid::regclass, {filters})
+FROM pg_publication p JOIN pg_publication_rel ON prpubid = p.oid WHERE pubname = %s
 """
-TABLES_AND_SCHEMAS = """
-SELECT concat('TABLE ONLY ', prrelid::regclass, (
+FILTERS = """concat((
     SELECT ' (' || string_agg(quote_ident(attname), ', ') || ')' FROM pg_attribute
-    WHERE attrelid = prrelid AND attnum = ANY (prattrs)), ' WHERE (' || pg_get_expr(prqual, prrelid) || ')')
-FROM pg_publication_rel WHERE prpubid = p.oid
-UNION ALL SELECT 'TABLES IN SCHEMA ' || pnnspid::regnamespace FROM pg_publication_namespace
-WHERE pnpubid = p.oid
-"""
-# to_jsonb reads the columns that older versions lack.
-PUBLICATIONS = """
-SELECT pubname::text, pubowner::regrole::text, format(
-    'CREATE PUBLICATION %I%s WITH (publish = %L%s%s); ALTER PUBLICATION %1$I OWNER TO %6$s;', pubname,
-    ' FOR ' || CASE WHEN puballtables THEN 'ALL TABLES' ELSE NULLIF(array_to_string(ARRAY({}), ', '), '') END,
-    concat_ws(', ', CASE WHEN pubinsert THEN 'insert' END, CASE WHEN pubupdate THEN 'update' END,
-        CASE WHEN pubdelete THEN 'delete' END, CASE WHEN pubtruncate THEN 'truncate' END),
-    ', publish_via_partition_root = ' || (to_jsonb(p) ->> 'pubviaroot'),
-    CASE to_jsonb(p) ->> 'pubgencols' WHEN 's' THEN ', publish_generated_columns = stored' END,
-    pubowner::regrole)
-FROM pg_publication p ORDER BY 1
-"""
+    WHERE attrelid = prrelid AND attnum = ANY (prattrs)),
+    ' WHERE (' || pg_get_expr(prqual, prrelid) || ')')"""
 
 
-def keep_publications(target: Session, session: Session) -> Iterator[str]:
+def keep_publications(loader: ArchiveLoader, target: Session, session: Session) -> Iterator[str]:
     """Create the publications of `target` that the database of `session` lacks, and yield warnings."""
-    members = TABLES_AND_SCHEMAS if target.info.server_version >= SCHEMA_PUBLICATIONS_SINCE else TABLES
-    for name, owner, statement in target.execute(PUBLICATIONS.format(members).encode()):
+    if target.execute(HAS_PUBLICATIONS).fetchone() != (True,):
+        return
+    toc = _dump_definitions(loader, target)
+    for publication in toc.entries:
+        if publication.kind != "PUBLICATION":
+            continue
+        name, owner = publication.name, quote_identifier(publication.owner)
+        statements = [publication.definition.strip(), *_parts(toc, publication, target)]
+        statements.append(f"ALTER PUBLICATION {quote_identifier(name)} OWNER TO {owner};")
+        script = " ".join(statements)
         # A new owner needs this privilege. The swap replaces the database's grants.
         grant = f"GRANT CREATE ON DATABASE {quote_identifier(session.info.dbname)} TO {owner}"
         try:
-            session.execute(f"{grant}; {statement}".encode())
+            session.execute(f"{grant}; {script}".encode())
         except psycopg.errors.DuplicateObject:
             continue  # The refresh SQL has created it.
         except (psycopg.ProgrammingError, psycopg.DataError, psycopg.NotSupportedError) as error:
-            yield f'The publication "{name}" was not kept: {first_line(error)}. Fix that and run: {statement}'
+            yield f'The publication "{name}" was not kept: {first_line(error)}. Fix that and run: {script}'
+
+
+def _dump_definitions(loader: ArchiveLoader, target: Session) -> Toc:
+    """Return the definitions in the target's database, without its tables. Raises `PgToolsError`."""
+    lock, major = loader.lock, target.info.server_version // 10000
+    tools = choose_toolset(major, toolsets_for(major))
+    conninfo = lock.conninfo.replace_database(lock.name)
+    environment = conninfo.environment(lock.folder, lock.application_name) | tools.environment()
+    argv = [str(tools.tool("pg_dump")), *DUMP_OPTIONS]
+    with (
+        spawn(argv, environment, cwd=lock.folder, secrets=conninfo.secrets) as child,
+        loader.control.kill_on_stop(child.kill),
+    ):
+        archive = child.stdout.read()
+        child.check()
+    return parse_toc(BytesIO(archive).read)
+
+
+def _parts(toc: Toc, publication: Entry, target: Session) -> list[str]:
+    """Return the statements that give a publication its tables, its schemas and its comment."""
+    parts = [entry for entry in toc.entries if publication.dump_id in entry.depends_on]
+    if target.info.server_version // 10000 >= TABLES_DUMPED_SINCE:
+        return [entry.definition.strip() for entry in parts]
+    statements = [entry.definition.strip() for entry in parts if entry.kind != "PUBLICATION TABLE"]
+    has_filters = target.info.server_version >= SCHEMA_PUBLICATIONS_SINCE  # They came in the same version.
+    query = TABLES.format(filters=FILTERS if has_filters else "''")
+    return statements + [statement for (statement,) in target.execute(query.encode(), [publication.name])]

@@ -22,7 +22,7 @@ from jobs.restore.text_formats import set_for_session
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.database_settings import Settings
-from pgbr.postgres.dumpfiles.archive.toc import Toc
+from pgbr.postgres.dumpfiles.archive.toc import STATISTICS_DATA, Toc
 from pgbr.postgres.dumpfiles.script.errors import error_line, statement_head
 from pgbr.postgres.dumpfiles.script.items import Statement
 from pgbr.postgres.restore.flags import RestoreFlags
@@ -48,7 +48,7 @@ class RefreshFlags(RestoreFlags):
     """Options that also leave out the source's credentials and statistics, and what the target decides."""
 
     omitted_kinds = frozenset(
-        {"USER MAPPING", "SUBSCRIPTION", "SUBSCRIPTION TABLE", "STATISTICS DATA", "EXTENDED STATISTICS DATA"}
+        {"USER MAPPING", "SUBSCRIPTION", "SUBSCRIPTION TABLE", *STATISTICS_DATA}
         | {"DEFAULT ACL", "POLICY", *OMITTED_KINDS["no_publications"]}
     )
     names_missing_grantees = False  # Most objects get the target's grants. `TargetAccess` names the others.
@@ -121,7 +121,7 @@ class _Steps:
                 self.autovacuum.resume(session)
             with self._session(target) as old:
                 # A publication would have kept the SQL from updating tables without a key.
-                loader.warnings += publications.keep_publications(old, session)
+                loader.warnings += publications.keep_publications(loader, old, session)
                 _note_moved_extensions(old, session, notes)
         for (title, advice), labels in notes.items():
             loader.warnings.append(f"{title}: {format_names(labels)}. {advice}")

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from psycopg import sql
 
 from jobs.restore.tables import crash_copy, kept_access, queries
+from jobs.restore.tables.exclusions import Exclusion
 from jobs.restore.target_server import names
 from jobs.restore.target_server.sessions import Session
 from pgbr.crypto.fernet import CannotDecrypt
@@ -72,7 +73,8 @@ class Journal:
     `created` lists the relations that the steps create, `parents` the existing tables to which they attach
     partitions, and `linked` the existing tables at either end of a foreign key that they create.
     `reset_privileges` is true if the steps grant the privileges of what they create. `monetary` is the
-    lc_monetary of the steps and of the undo tables' text, or "" for the session's own.
+    lc_monetary of the steps and of the undo tables' text, or "" for the session's own. `exclusions` keep
+    created tables out of publications.
 
     The journal of a repair has no `tables`, and keeps its state in `repair` (see `jobs.repair.rows.engine`).
     """
@@ -90,6 +92,7 @@ class Journal:
     generation: int = 0
     monetary: str = ""
     repair: dict[str, Any] | None = None
+    exclusions: list[Exclusion] = field(default_factory=list)
 
     @property
     def is_restored(self) -> bool:
@@ -223,6 +226,7 @@ def _parse_journal(state: dict[str, Any]) -> Journal:
         generation=state["generation"],
         monetary=str(state.get("monetary", "")),
         repair=state.get("repair"),
+        exclusions=[Exclusion(name, _parse_key(key)) for name, key in state.get("exclusions", [])],
     )
 
 

@@ -9,6 +9,7 @@ from psycopg import sql
 
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables import as_table, findings, queries, sequences
+from jobs.restore.tables.exclusions import Exclusion, plan_exclusions
 from jobs.restore.tables.journal import Journal, RestoredTable, Step
 from jobs.restore.tables.missing_objects import INDEXES, MissingObjects, Recreation, describe, index_key
 from jobs.restore.tables.move_rows import LiveTable
@@ -122,11 +123,15 @@ class _Planner:
         anchors = _tables_of(live) + queries.find_tables(self.session, list(parents))
         affected = AffectedTables.find(self.session, anchors)
         journal, problems = self._journal(tables, recreation, anchors, parents)
+        created = {table.key: table.key for table in tables if table.created}
+        exclusions, about_exclusions = plan_exclusions(self.session, self.toc, created)
+        journal = replace(journal, exclusions=exclusions)
         unknown_children = self._unknown_children(live)
         not_owned = [one for one in affected.family if not one.owned]
         undefined = self.rows.keys() - self.definitions.keys()
         report = [
             *problems,
+            *about_exclusions,
             *findings.changed_columns(changed),
             *self._conflicts(tables, live, recreation),
             *findings.ownership(not_owned, self._role()),
@@ -160,10 +165,12 @@ class _Planner:
         if not self.flags.restores_owners or owner not in self.facts.assumable:
             owner = ""
         schema, more = self._undo_schema([key])
-        journal = as_table.journal_for(schema, key, columns, owner)
+        exclusions, about_exclusions = plan_exclusions(self.session, self.toc, {key: self._top_parent(root)})
+        journal = replace(as_table.journal_for(schema, key, columns, owner), exclusions=exclusions)
         found = [
             *problems,
             *more,
+            *about_exclusions,
             *findings.missing_rows(self.without_rows, (), stop=not self.rows),
             findings.copy_created(root, key),
             *self._side_effects([], journal, Recreation()),
@@ -172,6 +179,14 @@ class _Planner:
         for child in children:
             data += self._data_entries(child)
         return TablePlan(journal, {key: data}, found, replace(self.toc, entries=()))
+
+    def _top_parent(self, table: RelationKey) -> RelationKey:
+        """Return the root of a partition's tree in the archive, or else the table itself."""
+        seen = {table}  # An uploaded archive may have a cycle.
+        while (parent := self.relations.parent.get(table)) and parent not in seen:
+            seen.add(parent)
+            table = parent
+        return table
 
     def _topmost_roots(self) -> list[RelationKey]:
         """Return the roots that do not inherit from another root."""
@@ -350,8 +365,14 @@ class _Planner:
         return (usable[0], []) if usable else ("", [findings.no_undo_schema(self._role(), self.facts.name)])
 
     def _side_effects(self, family: list[Table], journal: Journal, recreation: Recreation) -> list[Finding]:
-        schemas = {schema for schema, _ in [*(table.key for table in family), *journal.created]}
-        names = set(queries.list_publications(self.session, family, schemas))
+        names = set()
+        if family:
+            names.update(queries.list_publications(self.session, family, {one.schema for one in family}))
+        created = [table.key for table in journal.tables if table.created]
+        if created:
+            for name in queries.list_publications(self.session, [], {schema for schema, _ in created}):
+                if any(Exclusion(name, key) not in journal.exclusions for key in created):
+                    names.add(name)
         names |= {
             entry.name.rpartition(f" {table.name}")[0]
             for entry in recreation.entries

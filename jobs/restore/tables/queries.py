@@ -81,20 +81,26 @@ SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), a.attgenerated::te
 FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
 WHERE a.attrelid = %s AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum
 """
+# For a publication of all tables, pg_publication_rel lists the excluded ones, which are never partitions.
 PUBLICATIONS = """
-SELECT pubname::text FROM pg_publication p
-WHERE puballtables OR p.oid IN (SELECT prpubid FROM pg_publication_rel WHERE prrelid = ANY (%(oids)s::oid[]))
+SELECT pubname::text FROM pg_publication p,
+    LATERAL (SELECT ARRAY(SELECT prrelid FROM pg_publication_rel WHERE prpubid = p.oid)) AS r (listed)
+WHERE CASE WHEN NOT puballtables THEN listed && %(oids)s::oid[]
+    ELSE cardinality(%(oids)s::oid[]) = 0 OR EXISTS (
+        SELECT FROM unnest(%(oids)s::oid[]) id WHERE COALESCE(pg_partition_root(id), id) <> ALL (listed)) END
 """
 SCHEMA_PUBLICATIONS_SINCE = 150000
 SCHEMA_PUBLICATIONS = """OR p.oid IN (SELECT pnpubid FROM pg_publication_namespace
     JOIN pg_namespace n ON n.oid = pnnspid WHERE n.nspname = ANY (%(schemas)s))"""
+# From version 19 on, any logical slot raises the level, whatever wal_level says.
+WAL_LEVEL = "COALESCE(current_setting('effective_wal_level', true), current_setting('wal_level'))"
 # A standby can have logical slots too, which the primary does not show.
-MAY_BE_DECODED = """
+MAY_BE_DECODED = f"""
 SELECT EXISTS (SELECT FROM pg_publication)
 OR EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database())
-OR current_setting('wal_level') = 'logical'
+OR {WAL_LEVEL} = 'logical'
     AND EXISTS (SELECT FROM pg_stat_replication WHERE application_name !~ '^pgbr')
-"""
+"""  # noqa: S608
 EVENT_TRIGGERS = "SELECT evtname::text FROM pg_event_trigger WHERE evtenabled IN ('O', 'A') ORDER BY 1"
 MAY_CREATE = f"""
 SELECT has_database_privilege(current_database(), 'CREATE'),
@@ -194,7 +200,10 @@ def list_columns(session: Session, table: Table) -> list[LiveColumn]:
 
 
 def list_publications(session: Session, tables: Iterable[Table], schemas: Iterable[str]) -> list[str]:
-    """Return the names of the publications that cover any given table or schema, or all tables."""
+    """Return the names of the publications that cover any given table or schema.
+
+    Without `tables`, these are the publications that would cover a new table in one of the schemas.
+    """
     query = PUBLICATIONS
     if session.info.server_version >= SCHEMA_PUBLICATIONS_SINCE:
         query += SCHEMA_PUBLICATIONS

@@ -16,8 +16,9 @@ from dataclasses import dataclass, replace
 from psycopg import errors, sql
 
 from jobs.restore.tables import foreign_keys, journal, kept_access, move_rows, queries, sequences
+from jobs.restore.tables.exclusions import add_exclusions
 from jobs.restore.tables.foreign_keys import ForeignKey
-from jobs.restore.tables.journal import Journal, RestoredTable
+from jobs.restore.tables.journal import Journal, RestoredTable, Step
 from jobs.restore.tables.move_rows import LiveTable
 from jobs.restore.tables.queries import Table
 from jobs.restore.tables.transaction import LockTimeout, Transaction
@@ -174,7 +175,7 @@ class _Switch:
             ):
                 emptied = self._exchange_rows(keys, family)
             if self.restoring and self.old.after_rows.script:
-                self.transaction.create(self.old.after_rows.script, reset=self.old.reset_privileges)
+                self._create(self.old.after_rows)
         for table in self.incoming:
             self.session.execute(sql.SQL("DROP TABLE {}").format(sql.Identifier(*self.old.undo_table(table))))
         oid = journal.save(self.session, self.new)
@@ -255,7 +256,11 @@ class _Switch:
         if not self.restoring:
             self._drop(self.old.before_rows.drops)
         elif self.old.before_rows.script:
-            self.transaction.create(self.old.before_rows.script, reset=self.old.reset_privileges)
+            self._create(self.old.before_rows)
+
+    def _create(self, step: Step) -> None:
+        self.transaction.create(step.script, reset=self.old.reset_privileges)
+        add_exclusions(self.session, self.old.exclusions)
 
     def _load_rows(self, fixed: dict[RelationKey, ForeignKey]) -> None:
         with self._suspend_side_effects(self.incoming) as tables:

@@ -7,6 +7,7 @@ import psycopg
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.errors import first_line
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.restore.newer_versions import BACKSLASH_ADVICE, STANDARD_STRINGS, is_unsupported_setting
 from pgbr.postgres.restore.role_plan import MEMBERSHIP_OPTIONS_SINCE, RolePlan
 from pgbr.postgres.restore.saved_roles import SavedRole
 from pgbr.util.text import quote_identifier
@@ -73,11 +74,15 @@ def _restore_settings(session: Session, role: SavedRole) -> list[str]:
     problems: list[str] = []
     for name, statement in role.settings.items():
         error = _try_execute(session, statement)
-        if error:
-            problems.append(
-                f'The setting {name} of the role "{role.name}" could not be restored: {first_line(error)}. '
-                "Have a PostgreSQL superuser set it with ALTER ROLE."
-            )
+        if not error:
+            continue
+        advice = "Have a PostgreSQL superuser set it with ALTER ROLE."
+        if is_unsupported_setting(name, "off", session.info.server_version // 10000):
+            advice = f"{STANDARD_STRINGS} is always on in this version. {BACKSLASH_ADVICE}"
+        problems.append(
+            f'The setting {name} of the role "{role.name}" could not be restored: {first_line(error)}. '
+            f"{advice}"
+        )
     return problems
 
 

@@ -28,6 +28,7 @@ from pgbr.postgres.database_settings import (
 from pgbr.postgres.dump.scope import FULL
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.postgres.restore.newer_versions import BACKSLASH_ADVICE, STANDARD_STRINGS, is_unsupported_setting
 from pgbr.util.text import format_names
 
 # A source is often made read-only for its last backup or migration.
@@ -42,6 +43,7 @@ class SettingsPlan:
     - `known`: whether the dump or its manifest records the source's state.
     - `privileges`: whether grants are restored.
     - `script`: whether the dump is an SQL script whose own ALTER DATABASE and GRANT count as the source's.
+    - `unsupported`: the source's settings that were removed from `source`, because the server rejects them.
     """
 
     source: DatabaseSettings = field(default_factory=lambda: DatabaseSettings.default(""))
@@ -49,6 +51,17 @@ class SettingsPlan:
     known: bool = False
     privileges: bool = False
     script: bool = False
+    unsupported: tuple[Setting, ...] = ()
+
+    def for_server(self, major: int) -> SettingsPlan:
+        """Return the plan without the settings that a server of this major version rejects."""
+        supported, unsupported = {}, []
+        for key, setting in self.source.settings.items():
+            if is_unsupported_setting(setting.name, "".join(setting.values), major):
+                unsupported.append(setting)
+            else:
+                supported[key] = setting
+        return replace(self, source=replace(self.source, settings=supported), unsupported=tuple(unsupported))
 
 
 class Difference(NamedTuple):
@@ -162,6 +175,10 @@ def _setting_differences(plan: SettingsPlan, wanted: DatabaseSettings, name: str
     if omitted:
         title = f"The source sets {_format_labels(omitted)}, which is never copied"
         yield _difference(title, "To set it", setting_changes(omitted, name))
+    if plan.unsupported:
+        labels = _format_labels(plan.unsupported)
+        title = f"The source sets {labels}, but {STANDARD_STRINGS} is always on in the target's version"
+        yield Difference(title, BACKSLASH_ADVICE)
     if not source.complete:
         yield Difference(
             "Some of the dump's statements about the database itself cannot be read and are not restored",

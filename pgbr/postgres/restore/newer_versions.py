@@ -22,6 +22,21 @@ MAKE_LOGGED = (
     "PostgreSQL superuser run: UPDATE pg_catalog.pg_class SET relpersistence = 'p' WHERE relkind = 'p' AND "
     "relpersistence = 'u'; Then take a new backup. The partitions and their rows do not change."
 )
+STANDARD_STRINGS = "standard_conforming_strings"
+STANDARD_STRINGS_SINCE = 19  # It is always on from this version on.
+BACKSLASH_ADVICE = (
+    "A backslash in a string is then an ordinary character. In functions and in the application, write "
+    "strings with backslash escapes as E'...'."
+)
+
+
+def is_unsupported_setting(name: str, value: str, major: int) -> bool:
+    """Return whether a server of this major version rejects a setting that concerns backslash escapes."""
+    if major < STANDARD_STRINGS_SINCE:
+        return False
+    if name.lower() == STANDARD_STRINGS:
+        return value.lower().startswith(("of", "f", "n", "0"))  # PostgreSQL accepts any prefix of a Boolean.
+    return name.lower() == "escape_string_warning"
 
 
 def rename_statement(statement: str, constraint: str) -> str:

@@ -210,6 +210,14 @@ def restores(backups: Backups) -> Iterator[Restores]:
         _drop(server, name)
 
 
+@pytest.fixture
+def postgresql_19(backups: Backups, settings) -> servers.TestServer:
+    """Return the shared server of version 19, and let jobs use its programs. It is not available in CI."""
+    server = servers.get(19)
+    settings.PGBR_PG_BIN = [*settings.PGBR_PG_BIN, str(server.cluster.tools.bin)]
+    return server
+
+
 def _drop(server: servers.TestServer, name: str) -> None:
     for found in databases(server):
         if found == name or found.startswith((f"{name}_before_", f"{name}_undone_")):

@@ -34,7 +34,8 @@ IDS = "SELECT array_agg(id ORDER BY id) FROM notes"
 
 
 @pytest.fixture(
-    scope="module", params=[17, *(pytest.param(major, marks=pytest.mark.exhaustive) for major in (14, 18))]
+    scope="module",
+    params=[17, *(pytest.param(major, marks=pytest.mark.exhaustive) for major in (14, 18, 19))],
 )
 def server(request: pytest.FixtureRequest) -> Iterator[servers.TestServer]:
     made = servers.private(request.param)
@@ -43,8 +44,9 @@ def server(request: pytest.FixtureRequest) -> Iterator[servers.TestServer]:
 
 
 @pytest.fixture
-def site(server: servers.TestServer, restores: Restores) -> Iterator[Site]:
+def site(server: servers.TestServer, restores: Restores, settings) -> Iterator[Site]:
     """A superuser owns the empty staging database and refreshes it."""
+    settings.PGBR_PG_BIN = [*settings.PGBR_PG_BIN, str(server.cluster.tools.bin)]
     roles = """CREATE ROLE prod; CREATE ROLE "Prod, TO ""x""\"; CREATE ROLE "Stg App" LOGIN PASSWORD 'pw'"""
     query(server.superuser_url(), roles)
     server.create_database("shop", "prod")
@@ -194,8 +196,11 @@ def test_the_target_keeps_its_publications_and_gets_none(site: Site) -> None:
         ALTER PUBLICATION "Some" OWNER TO "Stg App";
         CREATE PUBLICATION whole FOR ALL TABLES; CREATE PUBLICATION crm {schema};
         CREATE PUBLICATION scripted""")
-    state = """SELECT to_jsonb(p) - 'oid', t::text FROM pg_publication p
-        LEFT JOIN pg_publication_tables t USING (pubname) ORDER BY 1, 2"""
+    site.sql("COMMENT ON PUBLICATION whole IS 'for the warehouse'")
+    if site.server.major >= 19:
+        site.sql("CREATE PUBLICATION most FOR ALL TABLES EXCEPT (TABLE crm.leads), ALL SEQUENCES")
+    state = """SELECT to_jsonb(p) - 'oid', t::text, obj_description(p.oid, 'pg_publication')
+        FROM pg_publication p LEFT JOIN pg_publication_tables t USING (pubname) ORDER BY 1, 2"""
     before = site.sql(state)
     site.sql("CREATE TABLE gone (); CREATE PUBLICATION lost FOR TABLE gone")
     site.edit(refresh_sql="UPDATE notes SET id = 0; CREATE PUBLICATION scripted")

@@ -51,12 +51,13 @@ MAX_DUMP_ID = 2**31 - 1
 
 RELATIONS = frozenset({"TABLE", "FOREIGN TABLE", "VIEW", "MATERIALIZED VIEW", "SEQUENCE"})
 LARGE_OBJECTS = frozenset({"BLOB", "BLOBS", "BLOB METADATA"})
+STATISTICS_DATA = frozenset({"STATISTICS DATA", "EXTENDED STATISTICS DATA"})
 # Entries whose restore creates no object, or none that stays locked.
 NOT_LOCKED = frozenset(
     {"ENCODING", "STDSTRINGS", "SEARCHPATH", "DATABASE", "DATABASE PROPERTIES", "TABLE DATA", "BLOBS"}
     | {"MATERIALIZED VIEW DATA", "SEQUENCE SET", "SEQUENCE OWNED BY", "ACL", "DEFAULT ACL", "COMMENT"}
-    | {"SECURITY LABEL", "STATISTICS DATA", "TABLE ATTACH", "INDEX ATTACH", "ROW SECURITY", "DEFAULT"}
-    | {"CHECK CONSTRAINT", "POLICY", "RULE"}
+    | {"SECURITY LABEL", "TABLE ATTACH", "INDEX ATTACH", "ROW SECURITY", "DEFAULT"}
+    | {"CHECK CONSTRAINT", "POLICY", "RULE", *STATISTICS_DATA}
 )
 # Locks per object. A table also has a TOAST table and its index, a type has an array type, a constraint has
 # an index, and an extension has between ten and a thousand objects.
