@@ -215,7 +215,8 @@ class BaseBackupRun:
                 if source.was_standby and self._control.retry_on_outage(is_lost):
                     raise HandBack(AWAITS_CHECKPOINT, STANDBY_RETRY_SECONDS)
                 archive = ArchiveWriter(stream, geometry, incremental=self._parent is not None)
-                return stream, archive, *self._store(stream, archive, source)
+                with source.giving_way_to_promotion(conn, lambda: archive.bytes):
+                    return stream, archive, *self._store(stream, archive, source)
         except psycopg.Error as error:
             self._control.check()
             if source.was_promoted():

@@ -30,7 +30,7 @@ from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.connection.deadline import SessionDeadline, disconnect_session
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes, terminate_sessions
-from pgbr.postgres.client.errors import LoginRefused
+from pgbr.postgres.client.errors import LoginRefused, PgToolsError
 from pgbr.postgres.wal import replication
 from pgbr.postgres.wal.incremental import Geometry
 from pgbr.util.text import format_limit
@@ -55,6 +55,12 @@ SELECT CASE WHEN NOT pg_is_in_recovery() AND setting::bigint >= 0
 FROM pg_control_checkpoint(), pg_settings WHERE name = 'max_slot_wal_keep_size'
 """
 CLOCK = f"SELECT CASE WHEN pg_is_in_recovery() THEN {standby.REPLAYED_UNTIL} ELSE clock_timestamp() END"
+PROMOTION_WAITS_SINCE = 190000
+# The view has a row only on a standby, and only for a member of pg_read_all_stats.
+END_IF_PROMOTING = """
+SELECT pg_terminate_backend(pid) FROM pg_stat_activity, pg_stat_recovery
+WHERE promote_triggered AND pid = %s AND application_name = %s
+"""
 UNITS = {"kB": 2**10, "MB": 2**20, "GB": 2**30, "TB": 2**40}
 
 
@@ -77,6 +83,7 @@ class SourceSession:
         self._slot_is_late = False
         self._has_sql = False
         self._start_lsn = 0
+        self._gave_way = False  # to a promotion
         self.version = ""
         self.timeline = 0
         self.settings: dict[str, str] = dict(server.source_settings)
@@ -140,6 +147,37 @@ class SourceSession:
         finally:
             self.drop_slot()
 
+    @contextmanager
+    def giving_way_to_promotion(self, copying: Session, copied_bytes: Callable[[], int]) -> Iterator[None]:
+        """End the session `copying` if it stalls inside the block while its standby is being promoted.
+
+        From PostgreSQL 19 on, a promotion waits for every session, and one that cannot send does not answer.
+        A storage outage would otherwise hold up a failover.
+        """
+        if not self.was_standby or copying.info.server_version < PROMOTION_WAITS_SINCE:
+            yield
+            return
+        pid = copying.info.backend_pid
+
+        def watch(done: threading.Event) -> None:
+            before = copied_bytes()
+            while not done.wait(POLL_SECONDS) and not self._gave_way:
+                now = copied_bytes()
+                if now == before:
+                    self._end_if_promoting(pid)
+                before = now
+
+        with run_alongside(watch, "base backup promotion"):
+            yield
+
+    def _end_if_promoting(self, pid: int) -> None:
+        # This does without the metadata database, which may be unreachable during a failover.
+        with (
+            suppress(PgToolsError),
+            logins.session(self._conninfo, self._logins.connect, DROP_SECONDS, self._folder) as conn,
+        ):
+            self._gave_way = bool(conn.execute(END_IF_PROMOTING, [pid, self.name]).fetchall())
+
     def after_checkpoint(self) -> None:
         """Call this once the backup's checkpoint has ended.
 
@@ -186,6 +224,8 @@ class SourceSession:
         return Geometry(int(block), int(file[:-2]) * UNITS[file[-2:]])
 
     def was_promoted(self) -> bool:
+        if self._gave_way:
+            return True
         with suppress(psycopg.Error, OSError):
             self._command(replication.identify_system)
         return self.was_standby and not self._conn.closed and not replication.is_standby(self._conn)

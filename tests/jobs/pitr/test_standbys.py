@@ -10,6 +10,7 @@ from jobs.pitr.base_backup.enqueue import enqueue_base_backup
 from jobs.pitr.monitoring.status import status_of
 from jobs.pitr.recovery.drill import request_pitr_drill
 from jobs.pitr.windows import windows_of
+from tests import servers
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.base_backups import start_queued
@@ -21,6 +22,10 @@ from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 ORDERS = "SELECT id FROM orders ORDER BY id"
+STREAMED_WHILE_BLOCKED = """
+SELECT backup_streamed FROM pg_stat_progress_basebackup JOIN pg_stat_activity USING (pid)
+WHERE wait_event = 'ClientWrite'
+"""
 IS_AT_CHECKPOINT = "SELECT pg_last_wal_receive_lsn() - redo_lsn < 200 FROM pg_control_checkpoint()"
 
 
@@ -118,6 +123,26 @@ def test_promotion_restarts_a_running_base_backup_and_the_window_continues(prima
     for at, rows in ((promoted, [1, 2, 3]), (end, [1, 2, 3, 4])):
         with recovered(call, primary, at) as ask:
             assert ask(ORDERS) == rows
+
+
+@pytest.mark.parametrize("primary", servers.NEWER_MAJORS, indirect=True)
+def test_stalled_base_backup_does_not_hold_up_a_promotion(primary, standby, streamer):
+    run(primary, "CREATE TABLE filler AS SELECT md5(n::text) FROM generate_series(1, 500000) n")
+    write(streamer, primary, "INSERT INTO orders VALUES (2)")
+    streamed = []
+
+    def is_stalled():
+        streamed.append(run(standby, STREAMED_WHILE_BLOCKED))
+        return streamed[-1] and streamed[-8:] == [streamed[-1]] * 8
+
+    with slow_base_backup(streamer.server, standby) as running:
+        until(is_stalled, "the network's buffers are full")
+        primary.stop("immediate")
+        assert run(standby, "SELECT pg_promote(true, 30)") == [(True,)]
+    streamer.catch_up()
+    streamer.finish(running)
+    assert QueuedJob.objects.get(id=running.id).status == "pending"
+    assert streamer.back_up().id == running.id
 
 
 @pytest.mark.parametrize("primary", [17, 18], indirect=True)
