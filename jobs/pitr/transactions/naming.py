@@ -155,17 +155,32 @@ class Namer:
 def user_changes(index: RangeIndex) -> list[RowChanges]:
     """Return a range's transactions, with the rows that ALTER TABLE copied as a rewrite and not as inserts.
 
-    VACUUM FULL and CLUSTER log whole pages instead of rows, so they do not count as rewrites. Transactions
-    that created an undo table are marked.
+    VACUUM FULL, CLUSTER and REPACK change no values, so they do not count as rewrites. Transactions that
+    created an undo table are marked.
     """
-    created = {each.lsn: each.new_relations for each in index.events if isinstance(each, SchemaChange)}
+    schema_changes = {each.lsn: each for each in index.events if isinstance(each, SchemaChange)}
     for changes in index.transactions:
-        for oid, relation in created.get(changes.lsn, {}).items():
+        change = schema_changes.get(changes.lsn)
+        if change is None:
+            continue
+        for oid, relation in change.new_relations.items():
             if re.fullmatch(TABLE_NAME, relation.name, re.DOTALL):
                 changes.creates_undo_table = True
             if copy := REWRITE_NAME.fullmatch(relation.name):
-                if changes.files.get(oid, Counter()).pop("inserted", 0):
-                    changes.rewritten.add(int(copy[1]))
-                if not changes.files.get(oid):
-                    changes.files.pop(oid, None)
+                _remove_copied_rows(changes, change, table_oid=int(copy[1]), copy_oid=oid)
     return index.transactions
+
+
+def _remove_copied_rows(changes: RowChanges, change: SchemaChange, *, table_oid: int, copy_oid: int) -> None:
+    """Leave out the rows with which a table's copy was filled. The copy's OID is also its file number.
+
+    Most repacks log whole pages instead of rows. REPACK (CONCURRENTLY) inserts them, and then repeats the
+    writes that other transactions made meanwhile. It alone locks the table only after it has made the copy.
+    """
+    if change.locks_in_order(copy_oid, table_oid):
+        changes.files.pop(copy_oid, None)
+        return
+    if changes.files.get(copy_oid, Counter()).pop("inserted", 0):
+        changes.rewritten.add(table_oid)
+    if not changes.files.get(copy_oid):
+        changes.files.pop(copy_oid, None)

@@ -2,7 +2,7 @@
 
 A step is a line for COPY: the record's LSN, the file as "DATABASE/FILENODE", the old and the new ctid,
 whether the row moves to another partition, and the transaction's ID. NULL is empty. The patterns accept
-pg_waldump 14 to 18.
+pg_waldump 14 to 19.
 """
 
 from __future__ import annotations

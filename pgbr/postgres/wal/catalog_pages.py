@@ -1,4 +1,4 @@
-"""Reading a few leading columns of the system catalogs from their files, without a server (14 to 18).
+"""Reading a few leading columns of the system catalogs from their files, without a server (14 to 19).
 
 The files of a base backup are not consistent, and visibility is ignored, so the result has old and
 uncommitted rows and may lack others. It is only a guess at what the server holds.

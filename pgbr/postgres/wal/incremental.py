@@ -1,6 +1,6 @@
 """The files of an incremental base backup, which hold only the changed pages of a relation's file.
 
-The layout is that of basebackup_incremental.h in PostgreSQL 17 and 18: a header, padding, and the pages.
+The layout is that of basebackup_incremental.h in PostgreSQL 17 to 19: a header, padding, and the pages.
 """
 
 from __future__ import annotations

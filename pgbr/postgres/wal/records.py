@@ -1,6 +1,6 @@
 """The binary layout of WAL, for the little that pg_waldump does not print: record ends and catalog rows.
 
-The structures are those of xlogrecord.h and bufpage.h, in PostgreSQL 14 to 18.
+The structures are those of xlogrecord.h and bufpage.h, in PostgreSQL 14 to 19.
 """
 
 from __future__ import annotations

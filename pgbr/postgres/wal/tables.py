@@ -15,7 +15,7 @@ from pgbr.postgres.wal.transactions import NewRelation, SchemaChange
 
 ORDINARY, PARTITIONED, UNLOGGED, UNKNOWN = "r", "p", "u", "?"
 DROPPED, TRUNCATED = "drop_table", "truncate"
-# VACUUM FULL, CLUSTER and ALTER TABLE copy a table into one with this name, whose OID is its new file.
+# VACUUM FULL, REPACK and ALTER TABLE copy a table into one with this name, whose OID is its new file.
 REWRITE_NAME = re.compile(r"pg_temp_(\d+)")
 MAX_FILES = 8
 

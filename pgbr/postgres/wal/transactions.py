@@ -55,6 +55,11 @@ class SchemaChange:
     new_schemas: dict[int, str] = field(default_factory=dict)
     new_parents: dict[int, int] = field(default_factory=dict)
 
+    def locks_in_order(self, first: int, second: int) -> bool:
+        """Return whether both relations were locked, and `first` before `second`."""
+        locked = self.locked
+        return first in locked and second in locked and locked.index(first) < locked.index(second)
+
 
 @dataclass(frozen=True)
 class DatabaseDrop:
