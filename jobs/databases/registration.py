@@ -27,6 +27,7 @@ from pgbr.postgres.client.errors import ConnectionFailed, PgToolsError
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.privileges import missing_privileges
 from pgbr.postgres.introspect import server
+from pgbr.postgres.versions import support_note
 
 MAX_SESSION_SECONDS = 60.0
 ROLE_WITHOUT_CREATEDB = """
@@ -105,8 +106,9 @@ def check_connection(database: Database) -> dict[str, Any]:
     The extra key `missing_privileges` lists the privileges that a full dump would lack, and `createdb_advice`
     is None unless restores would lack CREATEDB. `recovery_lacks` lists the role attributes and the setting
     that point-in-time recovery would lack, and `other_owners` the owners of objects that the role is not a
-    member of. The result or the error is saved in the row. Raise `PgToolsError`, `ServiceError` or
-    `CannotDecrypt` with an actionable message.
+    member of. `version_note` is None unless the server is too old or too new for some jobs. The result or
+    the error is saved in the row. Raise `PgToolsError`, `ServiceError` or `CannotDecrypt` with an actionable
+    message.
     """
     try:
         conninfo = conninfo_for(database)
@@ -116,6 +118,7 @@ def check_connection(database: Database) -> dict[str, Any]:
             facts = asdict(found)
             facts["missing_privileges"] = missing_privileges(connection, DumpFlags())
             facts["createdb_advice"] = None if found.in_recovery else _createdb_advice(connection)
+            facts["version_note"] = support_note(found.major) or None
             facts |= _recovery_facts(connection)
     except (PgToolsError, CannotDecrypt) as error:
         save_connection_error(database, str(error))

@@ -40,6 +40,7 @@ from jobs.repair.selection_check import check_selection, refuse_dropped_columns
 from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
 from jobs.restore.enqueue import backup_payload, require_same_owner
 from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.run import blocking_findings
 from jobs.restore.preflight.target_state import check_server
 from jobs.restore.tables import queries
 from jobs.restore.target_server.protection import protection_reason
@@ -117,12 +118,12 @@ def check_repair(order: RepairOrder, *, by: User) -> CheckResult:
             raise QueryFailed(
                 f'Asking {conninfo.host_label} about "{order.target_name}" failed: {reason}'
             ) from None
-        if inside is not None and not findings:
+        if inside is not None and not blocking_findings(findings):
             tables = order.changed_tables
             if not (order.transactions or stored.find_changes(row)):
                 tables = check_selection(inside, order, control.stopped, by=by)
             refuse_dropped_columns(inside, order)
-            findings = check_ownership(inside, facts, order, tables)
+            findings += check_ownership(inside, facts, order, tables)
     result = CheckResult(findings, FUTURE_DUMP, facts, order.mode, conninfo.host_label)
     return result if order.mode == PREVIEW else add_queue_warning(result, order.database, order.target_name)
 
@@ -135,7 +136,7 @@ def check_target(
     folder: Path,
     read: QueryRunner,
 ) -> tuple[TargetFacts, list[Finding]]:
-    """Return the facts about a repair's target and the findings that block it. The worker repeats this."""
+    """Return the facts about a repair's target and the findings about it. The worker repeats this."""
     name = order.target_name
     facts = inspect_target(session, inside, name)
     if inside is None:
@@ -143,7 +144,7 @@ def check_target(
         return facts, [Finding("stop", title, remedy="A repair needs the live database. Check its URL.")]
     protected = protection_reason(conninfo, name, facts.system_identifier, inside, folder, read) is not None
     findings = list(check_server(facts, "existing", protected=protected, own=is_own_database(inside, read)))
-    if order.server is not None and order.transactions and not findings:
+    if order.server is not None and order.transactions and not blocking_findings(findings):
         try:
             for transaction_id in _first_and_last(order):
                 require_streamed_target(inside, order.server, transaction_id, order.database_oid, read)

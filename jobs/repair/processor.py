@@ -31,6 +31,7 @@ from jobs.repair.rows.report import HasConflicts, RepairReport, Sample
 from jobs.repair.rows.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
 from jobs.repair.sources import SourceReader
 from jobs.restore.apply import note_target_unchanged
+from jobs.restore.preflight.run import blocking_findings
 from jobs.restore.target_server.lock import TargetLock, lock_target
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
@@ -119,10 +120,10 @@ class _Run:
         """Repeat the pre-flight checks, and refuse changes that another job has made."""
         read = self.control.retry_on_outage
         with lock.session_group.query_limits():
-            _, blockers = check_target(
+            _, findings = check_target(
                 self.order, lock.conninfo, lock.any_session, lock.inside, self.folder, read
             )
-        if blockers:
+        if blockers := blocking_findings(findings):
             raise JobFailed(" ".join(finding.text for finding in blockers))
         read(partial(stored.require_reliable_preview, self.order.preview_id))
         refuse_unrecorded(lock, read(partial(refuse_repeat, self.row)))

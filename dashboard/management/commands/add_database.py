@@ -21,7 +21,6 @@ from jobs.databases.conninfo import conninfo_for, tunnel_key_line
 from jobs.models import Database
 from jobs.models.database import SslMode
 from pgbr.postgres.dump.privileges import privileges_advice
-from pgbr.postgres.versions import support_note
 from pgbr.util.ssh.errors import InvalidSshSetting
 from pgbr.util.ssh.keys import generate_private_key, normalize_private_key
 
@@ -109,7 +108,7 @@ def format_facts(facts: Mapping[str, Any]) -> list[str]:
 def _describe_facts(facts: Mapping[str, Any]) -> list[str]:
     role = "a replica" if facts["in_recovery"] else "a primary"
     lines = [f"  PostgreSQL {facts['version']}, {role}, {format_size(facts['size_bytes'])}"]
-    if note := support_note(facts["version_num"] // 10000):
+    if note := facts.get("version_note"):
         lines.append(f"  {note}")
     missing = facts.get("missing_privileges") or []
     if not missing:

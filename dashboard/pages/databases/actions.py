@@ -22,7 +22,6 @@ from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database
 from jobs.models.scope_queries import preferred
 from jobs.services import backup_at_once
-from pgbr.postgres.versions import support_note
 
 
 def back_up_now(request: HttpRequest, database: Database) -> HttpResponseBase:
@@ -107,7 +106,7 @@ def _report_connection(
         messages.warning(request, f"{summary} A full backup needs more privileges, listed below.")
     else:
         messages.success(request, summary)
-    if note := support_note(facts.get("version_num", 0) // 10000):
+    if note := facts.get("version_note"):
         messages.warning(request, note)
     if advice := facts.get("createdb_advice"):
         messages.warning(request, advice)

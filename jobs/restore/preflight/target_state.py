@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from jobs.restore.preflight.finding import Finding, LevelName
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.postgres.versions import NEWEST_MAJOR, untested_version
 from pgbr.util.text import format_bytes, pluralize, quote_identifier
 
 TEMPLATES = ("template0", "template1")
@@ -16,7 +17,14 @@ USE_EMPTY_DATABASE = (
 
 
 def check_server(facts: TargetFacts, mode: str, *, protected: bool, own: bool) -> Iterator[Finding]:
-    """Yield blockers for a target that is protected, a template, read-only or the metadata database."""
+    """Yield blockers for a target that is protected, a template, read-only or the metadata database.
+
+    A server that is newer than any supported one gets a warning.
+    """
+    if facts.major > NEWEST_MAJOR:
+        yield Finding(
+            "warn", untested_version(facts.major), remedy="Check the result, or upgrade pgbr first."
+        )
     if own:
         yield Finding(
             "stop",

@@ -10,7 +10,10 @@ import pytest
 from django.core.management import call_command
 from pytest_django.fixtures import Settings
 
+from dashboard.resources.databases import DATABASES
 from jobs.migrate.enqueue import MigrationOrder
+from jobs.restore.preflight import target_state
+from pgbr.postgres import versions
 from pgbr.postgres.client.errors import NoClientTools
 from pgbr.postgres.client.programs.install import install_toolset
 from pgbr.postgres.client.programs.toolset import TOOLS
@@ -20,7 +23,10 @@ from tests import sample, servers
 from tests.jobs.backup.conftest import Backups, MakeSource, Source
 from tests.jobs.backup.restore_tools import toolset
 from tests.jobs.drill.conftest import Drills
+from tests.jobs.repair import backups as repairs
 from tests.jobs.restore.conftest import Failing, Restores, completed, number
+from tests.jobs.restore.tables.conftest import call as call
+from tests.jobs.restore.tables.conftest import make_live as make_live
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -122,6 +128,27 @@ def test_a_newer_server_needs_and_uses_installed_tools(
     assert (backup.status, backup.warnings) == ("completed", [])
     completed(restores.take(restores.at(future.server, name), backup, "new", name))
     assert number(future.server, name, "SELECT count(*) FROM orders") == 1
+
+
+def test_an_untested_version_gets_one_warning_in_the_connection_test_and_in_each_check(
+    make_live, call, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in (versions, target_state):
+        monkeypatch.setattr(module, "NEWEST_MAJOR", 16)
+    live, warning = make_live(), "PostgreSQL 17 is newer than 16, the newest version"
+    assert live.backup.warnings == []
+    url = live.server.url(live.name)
+    assert live.command("add_database", "second", "--url", url).out.count(warning) == 1
+    assert warning in DATABASES.test(live.database, by=live.database.user)["facts"]["version_note"]
+    live.run("DELETE FROM items")
+    assert live.check("--table=items").count(warning) == 1
+    migration = ("enqueue_migration", "--from=second", "--to=second", "--as=copy", "--mode=new", "--check")
+    assert live.command(*migration).out.count(warning) == 1
+    assert "nope" in repairs.refusal(live, "--table=nope")  # The warning suppresses no other check.
+    said = repairs.enqueue(live, "--table=items")
+    assert said.err.count(warning) == 1
+    completed(live.restores.finish(said.objects[0]["id"]))
+    assert live.ask("SELECT count(*) FROM items") == [2]
 
 
 @pytest.mark.parametrize("archive", ["custom", "tar"])
