@@ -34,6 +34,7 @@ from pgbr.postgres.dumpfiles.normalize.review import review_script
 from pgbr.postgres.dumpfiles.script.errors import Interrupted, ScriptFailed
 from pgbr.postgres.dumpfiles.script.loader import ScriptLoader
 from pgbr.postgres.restore.causes import Cause, find_cause
+from pgbr.postgres.restore.client import prepare_directory
 from pgbr.postgres.restore.diagnosis import diagnose
 from pgbr.postgres.restore.error_parser import MAX_ERRORS_SHOWN, RestoreErrors
 from pgbr.postgres.restore.flags import RestoreFlags
@@ -247,6 +248,8 @@ class ArchiveLoader:
         assert self.conninfo is not None  # noqa: S101  # `begin` has set it.
         client = self.plan.client
         assert client is not None  # noqa: S101  # Only plain SQL has no client.
+        if path is not None and self.contents.format == "directory":
+            prepare_directory(client, path)
         argv = replace(self.flags, section=section or self.flags.section).argv(
             client,
             source=path,

@@ -173,8 +173,8 @@ def _stored_settings(role: str, stored: object) -> Settings:
         if name.lower() in QUOTED_LISTS:
             fold = str if name.lower() in LIBRARY_LISTS else str.lower
             items = LIST_ITEM.findall(str(value))
-            values = tuple(fold(bare) or quoted.replace('""', '"') for quoted, bare in items) or ("",)
-        found.append(Setting(role, name, values))
+            values = tuple(fold(bare) or quoted.replace('""', '"') for quoted, bare in items)
+        found.append(_setting(role, name, values))
     return {setting.key: setting for setting in found}
 
 
@@ -264,8 +264,18 @@ def _named_grants(statement: list[Token]) -> list[tuple[str, str]]:
 
 def _add_setting(state: DatabaseSettings, role: str, tokens: list[Token]) -> None:
     values = tuple(token.value for token in tokens[2:] if token.kind == "text")
-    setting = Setting(role, tokens[0].value, values or ("",))
+    setting = _setting(role, tokens[0].value, values)
     state.settings[setting.key] = setting
+
+
+def _setting(role: str, name: str, values: tuple[str, ...]) -> Setting:
+    """Return a setting whose empty list is written as '', which every version accepts.
+
+    That would name a library and make every login fail, so an empty list of libraries is written as NULL.
+    """
+    if not values and name.lower() not in LIBRARY_LISTS:
+        values = ("",)
+    return Setting(role, name, values)
 
 
 def changes(actual: DatabaseSettings, wanted: DatabaseSettings, name: str) -> Iterator[Change]:
@@ -295,7 +305,7 @@ def changes(actual: DatabaseSettings, wanted: DatabaseSettings, name: str) -> It
 def setting_changes(settings: Iterable[Setting], name: str) -> Iterator[Change]:
     """Yield the statements that make these settings in the database `name`."""
     for one in settings:
-        values = ", ".join(map(_literal, one.values))
+        values = ", ".join(map(_literal, one.values)) or "NULL"
         yield Change(f"{_alter(one.role, name)} SET {_setting_name(one)} TO {values};", one.role, one)
 
 

@@ -18,6 +18,7 @@ from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey, referenced_table
 from pgbr.postgres.dumpfiles.archive.select import ATTACHED_KINDS
 from pgbr.postgres.dumpfiles.archive.sql_tokens import Token, tokenize
+from pgbr.postgres.dumpfiles.archive.toc import STATISTICS_DATA
 from pgbr.util.text import format_names, quote_identifier
 
 NAME = r'(?:(?:"[^"]*+")++|[^\s".]++)'
@@ -142,7 +143,7 @@ class ColumnRecreation:
         needed = [self._roots.get(relations.of.get(dump_id, ("", ""))) for dump_id in entry.depends_on]
         if entry.kind in ATTACHED_KINDS and entry.name.startswith("COLUMN "):
             return self._last_used({root: {_values(entry.name)[-1]} for root in needed})
-        if entry.kind in ATTACHED_KINDS - {"STATISTICS DATA"} or entry.kind == "SEQUENCE OWNED BY":
+        if entry.kind in ATTACHED_KINDS - STATISTICS_DATA or entry.kind == "SEQUENCE OWNED BY":
             return next((added[dump_id] for dump_id in entry.depends_on if dump_id in added), None)
         if entry.kind == "DEFAULT":
             return self._last_used({self._roots.get(key): {entry.name.removeprefix(f"{key[1]} ")}})

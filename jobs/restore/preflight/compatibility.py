@@ -11,7 +11,9 @@ from jobs.restore.preflight.superuser import check_archive, installed_extensions
 from pgbr.postgres.client.errors import InvalidFlags, NoClientTools
 from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.dumpfiles.archive.contents import Contents
+from pgbr.postgres.dumpfiles.archive.publications import excluded_tables
 from pgbr.postgres.dumpfiles.archive.toc import Toc
+from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.postgres.restore.client import choose_client, needs_sql_script
 from pgbr.postgres.restore.flags import RestoreFlags
@@ -19,9 +21,10 @@ from pgbr.postgres.restore.scope import estimate_locks, restore_scope
 from pgbr.postgres.restore.superuser import candidate_scope
 from pgbr.util.text import format_names, pluralize
 
-# Measured on PostgreSQL 14 to 18 with default settings: the lock table holds 1.6 times its nominal capacity
-# before it is full.
+# With default settings, the lock table of PostgreSQL 14 to 18 holds 1.6 times its nominal capacity, because
+# it can grow into spare shared memory. That of 19 has a fixed size, and holds 1.007 times its capacity.
 LOCK_CAPACITY_FACTOR = 1.5
+FIXED_LOCK_TABLE_SINCE, FIXED_LOCK_CAPACITY_FACTOR = 19, 1.0
 
 
 def check_version(
@@ -106,6 +109,7 @@ def check_contents(toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: str)
     yield from check_archive(scope, facts, flags, mode)
     yield from check_manual_steps(selection.toc, flags, facts.major, mode)
     yield from check_rejected_definitions(selection.toc, facts.major, failure_level(flags))
+    yield from _check_excluded_tables(selection.toc, flags, mode)
     yield from _check_tablespaces(selection.toc, facts, flags)
     yield from _check_encoding(toc, facts, mode)
     if flags.in_one_transaction(mode):
@@ -164,6 +168,22 @@ def _check_extensions(toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: s
         )
 
 
+def _check_excluded_tables(toc: Toc, flags: RestoreFlags, mode: str) -> Iterator[Finding]:
+    """Name the publications that cannot be created, because a table that they exclude is not restored."""
+    if mode == "existing" or not flags.restores_definitions:  # An existing database may have the tables.
+        return
+    restored = {(entry.schema, entry.name) for entry in toc.entries if entry.kind == "TABLE"}
+    for name, tables in excluded_tables(toc).items():
+        if missing := tables - restored:
+            yield Finding(
+                failure_level(flags),
+                f'The publication "{name}" excludes tables that are not restored: '
+                f"{format_names(map(qualified_name, missing))}",
+                "PostgreSQL cannot create it without them.",
+                "Use `--no-publications`, and create the publications afterwards.",
+            )
+
+
 def _check_tablespaces(toc: Toc, facts: TargetFacts, flags: RestoreFlags) -> Iterator[Finding]:
     missing = set(toc.tablespaces()) - facts.tablespaces
     if missing and not flags.no_tablespaces:
@@ -190,7 +210,8 @@ def _check_encoding(toc: Toc, facts: TargetFacts, mode: str) -> Iterator[Finding
 def _check_locks(needed: int, facts: TargetFacts) -> Iterator[Finding]:
     if needed <= facts.lock_budget:
         return
-    surely = needed > facts.lock_budget * LOCK_CAPACITY_FACTOR
+    factor = FIXED_LOCK_CAPACITY_FACTOR if facts.major >= FIXED_LOCK_TABLE_SINCE else LOCK_CAPACITY_FACTOR
+    surely = needed > facts.lock_budget * factor
     yield Finding(
         "stop" if surely else "warn",
         f"A single transaction needs about {needed:,} locks, but the server is configured for "

@@ -1,4 +1,4 @@
-"""Pre-flight checks for definitions in an older server's archive that PostgreSQL 18 rejects."""
+"""Pre-flight checks for the parts of an older server's dump that a newer major version rejects."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from jobs.restore.preflight.finding import Finding, LevelName
 from pgbr.postgres.dumpfiles.archive.columns import column_options
+from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import CONSTRAINTS
 from pgbr.postgres.dumpfiles.archive.sql_tokens import Token, leading_tokens
@@ -17,9 +18,34 @@ from pgbr.util.text import format_names
 
 REJECTED_SINCE = 18
 NOT_NULL = re.compile(r"NOT NULL(?: COLLATE \S+)?$")
+NONSTANDARD_STRINGS = re.compile(r"^SET standard_conforming_strings = '?off\b", re.MULTILINE)
+MULE_REMOVED_IN = 19
 WITHOUT_SOURCE = (
     "If you have only the backup, restore it on its own major version, and use that as the source."
 )
+
+
+def check_rejected_text(contents: Contents, major: int) -> Iterator[Finding]:
+    """Refuse a dump whose strings or encoding a target of this major version cannot read.
+
+    Continuing after the errors is no option, because the server would misread the text.
+    """
+    toc, settings = contents.toc, contents.plain_head.decode("latin-1")
+    if toc is not None:
+        settings = "".join(entry.definition for entry in toc.entries if entry.kind == "STDSTRINGS")
+    if major >= newer_versions.STANDARD_STRINGS_SINCE and NONSTANDARD_STRINGS.search(settings):
+        yield Finding(
+            "stop",
+            f"The dump was written with standard_conforming_strings off, which PostgreSQL {major} rejects",
+            remedy="Migrate the source database instead. Or turn that setting on for the role that dumps it, "
+            f"and take a new backup. {WITHOUT_SOURCE}",
+        )
+    if major >= MULE_REMOVED_IN and toc is not None and toc.encoding == "MULE_INTERNAL":
+        yield Finding(
+            "stop",
+            f"The dump is encoded in MULE_INTERNAL, which PostgreSQL {major} does not support",
+            remedy="Dump the source with `--encoding`, and restore that into an empty database.",
+        )
 
 
 def check_rejected_definitions(toc: Toc, major: int, level: LevelName) -> Iterator[Finding]:

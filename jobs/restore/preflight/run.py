@@ -9,6 +9,7 @@ from jobs.catalog.artifact import BackupFile
 from jobs.models.history import Proof
 from jobs.restore.preflight.compatibility import check_client, check_contents, check_version
 from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.newer_versions import check_rejected_text
 from jobs.restore.preflight.target_state import check_database, check_server
 from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.dump.missing_rows import MissingRows
@@ -72,6 +73,7 @@ def collect_findings(
     if mode in MODES:
         found += check_database(facts, flags, mode, plain=plain, full=full, in_place=in_place)
     found += check_version(source_major, contents, facts, flags)
+    found += check_rejected_text(contents, facts.major)
     found += check_client(contents, facts, flags, toolsets)
     if recreated is not None:
         found += check_contents(recreated, facts, flags.without_selection, mode)

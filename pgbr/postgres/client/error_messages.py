@@ -189,7 +189,7 @@ def _error_lines(tool: str, log: str) -> list[str]:
     """Return the last group of consecutive error lines in the log.
 
     Version 14 spreads one failure over several error lines, and later versions add detail lines. psql puts
-    the file name and line number before the word ERROR.
+    the file name and line number before the word ERROR. The server's CONTEXT lines are left out.
     """
     # Parallel workers write the program name, the space and the message separately, so they interleave. The
     # groups are possessive because a server that repeats psql's prefix could otherwise cause catastrophic
@@ -200,6 +200,8 @@ def _error_lines(tool: str, log: str) -> list[str]:
     for line in log.splitlines():
         if found and tool == "pg_dump" and line.endswith("a worker process died unexpectedly"):
             continue  # The worker has already reported the cause.
+        if line.startswith("CONTEXT: "):
+            continue  # On 19 it follows a lock timeout, before the detail that names the tables.
         match = start.match(line)
         in_group = bool(in_group and (match or line.startswith("\t") or DETAIL.match(line)))
         if match or in_group:

@@ -14,11 +14,14 @@ from pgbr.util.text import first_of
 
 NAME = "pg_catalog.quote_ident(n.nspname) || '.' || pg_catalog.quote_ident(c.relname)"
 HAS_SCHEMA_USAGE = "pg_catalog.has_schema_privilege(n.oid, 'USAGE')"
-# has_largeobject_privilege is not used because it requires version 18.
+# has_largeobject_privilege is not used because it requires version 18. From 19 on, pg_read_all_data
+# includes large objects.
 LARGE_OBJECTS = """
     SELECT count(*) FROM pg_catalog.pg_largeobject_metadata m
     WHERE NOT pg_catalog.pg_has_role(m.lomowner, 'USAGE')
     AND NOT pg_catalog.current_setting('lo_compat_privileges')::bool
+    AND NOT CASE WHEN pg_catalog.current_setting('server_version_num')::int < 190000 THEN false
+        ELSE pg_catalog.pg_has_role('pg_read_all_data', 'USAGE') END
     AND NOT EXISTS (
         SELECT 1 FROM pg_catalog.aclexplode(m.lomacl) a WHERE a.privilege_type = 'SELECT'
         AND CASE WHEN a.grantee = 0 THEN true ELSE pg_catalog.pg_has_role(a.grantee, 'USAGE') END

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import Sequence
+from pathlib import Path
 
 from pgbr.postgres.client.errors import NoClientTools
 from pgbr.postgres.client.programs.binaries import install_advice, major_to_install
@@ -10,6 +13,8 @@ from pgbr.postgres.client.programs.toolset import Toolset
 
 # From this major version on, pg_restore starts with SET transaction_timeout, which older servers reject.
 SETS_TRANSACTION_TIMEOUT = 17
+REJECTS_EMPTY_FILES = 19
+COMPRESSED_LARGE_OBJECT = re.compile(r"(blob_[0-9]+\.dat)\.(?:lz4|zst)")
 
 
 def choose_client(
@@ -47,6 +52,20 @@ def needs_sql_script(toolset: Toolset, target_major: int) -> bool:
     (`RestoreFlags.argv` with `dbname` None), and the loader skips that statement.
     """
     return target_major < SETS_TRANSACTION_TIMEOUT <= toolset.major
+
+
+def prepare_directory(toolset: Toolset, directory: Path) -> None:
+    """Make a private copy of a directory archive readable for these tools.
+
+    With lz4 or zstd, pg_dump writes an empty file for an empty large object, which pg_restore 19 takes for a
+    truncated one. Without its extension, the file counts as uncompressed.
+    """
+    if toolset.major < REJECTS_EMPTY_FILES:
+        return
+    for name in os.listdir(directory):
+        found = COMPRESSED_LARGE_OBJECT.fullmatch(name)
+        if found and (directory / name).stat().st_size == 0:
+            (directory / name).rename(directory / found[1])
 
 
 def _format_versions(toolsets: Sequence[Toolset]) -> str:

@@ -6,7 +6,7 @@ import json
 import re
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 from unittest.mock import patch
 
@@ -107,12 +107,27 @@ UPLOADS = [
         (".sql.zst", "plain", "none", "empty", {}),
     )
 ]
+MIGRATION_WAYS = (("stream", "new"), ("staged", "new"), ("stream", "empty"))
 MIGRATIONS = [
     Case(one, other, migration=way, mode=mode)
     for one, other in ((14, 18), (16, 17), (17, 17))
-    for way, mode in (("stream", "new"), ("staged", "new"), ("stream", "empty"))
+    for way, mode in MIGRATION_WAYS
 ]
 ALL = [*PAIRS, *CUSTOM, *DIRECTORY, *OTHERS, *UPLOADS, *MIGRATIONS]
+
+
+def into(major: int) -> list[Case]:
+    """Return the cases for a version that is newer than those in `ALL`."""
+    sources = (*servers.MAJORS, major)
+    ways = [replace(case, source=major, target=major) for case in (*CUSTOM, *DIRECTORY, *OTHERS, *UPLOADS)]
+    migrations = [
+        Case(source, major, migration=way, mode=mode)
+        for source in (sources[0], *sources[-2:])
+        for way, mode in MIGRATION_WAYS
+    ]
+    return [*(Case(source, major) for source in sources), *ways, *migrations]
+
+
 # A subset that covers distinct code paths, for the regular test run.
 SOME = [
     Case(14, 18),

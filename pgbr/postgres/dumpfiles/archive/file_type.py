@@ -14,8 +14,8 @@ from pgbr.postgres.dumpfiles.archive.toc import MAGIC
 BLANK = re.compile(rb"(?:\s++|--[^\n]*+(?:\n|\Z)|/\*(?:[^*]++|\*(?!/)|(?!))*+\*/|(?!))++")
 FIRST_WORDS = frozenset(
     b"""abort alter analyze begin call comment copy create delete do drop explain grant import insert lock
-    merge reassign refresh reindex release reset revoke rollback savepoint security select set show start
-    table truncate update vacuum values with""".split()
+    merge reassign refresh reindex release repack reset revoke rollback savepoint security select set show
+    start table truncate update vacuum values with""".split()
 )
 WORD = re.compile(rb"[A-Za-z]+")
 SERVER = re.compile(rb"^-- Dumped from database version ([0-9][^\r\n]{0,200})", re.M)

@@ -13,18 +13,18 @@ from dataclasses import dataclass
 from pgbr.postgres.dumpfiles.archive import cancellation
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey, Relations
-from pgbr.postgres.dumpfiles.archive.toc import Toc
+from pgbr.postgres.dumpfiles.archive.toc import STATISTICS_DATA, Toc
 from pgbr.postgres.dumpfiles.patterns import NamePattern
 from pgbr.util.text import first_of, join_first
 
 # Comments and privileges of missing objects are not worth a warning.
-UNREPORTED_KINDS = frozenset({"COMMENT", "ACL", "SECURITY LABEL", "DEFAULT ACL", "STATISTICS DATA"})
+UNREPORTED_KINDS = frozenset({"COMMENT", "ACL", "SECURITY LABEL", "DEFAULT ACL", *STATISTICS_DATA})
 INDEXES = frozenset({"INDEX", "CONSTRAINT"})
 MAX_WARNINGS = 50
 MAX_NAMES_SHOWN = 3
 
 # These entries are restored together with the object they depend on, and are useless without it.
-ATTACHED_KINDS = frozenset({"COMMENT", "ACL", "SECURITY LABEL", "STATISTICS DATA"})
+ATTACHED_KINDS = frozenset({"COMMENT", "ACL", "SECURITY LABEL", *STATISTICS_DATA})
 # These entries link two objects and need both.
 LINKING_KINDS = frozenset(
     {"TABLE ATTACH", "INDEX ATTACH", "FK CONSTRAINT", "PUBLICATION TABLE", "PUBLICATION TABLES IN SCHEMA"}

@@ -10,16 +10,16 @@ from pgbr.postgres.dumpfiles.archive import cancellation
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import CONSTRAINTS, DATA_KINDS, RelationKey, Relations
-from pgbr.postgres.dumpfiles.archive.toc import LARGE_OBJECTS, RELATIONS
+from pgbr.postgres.dumpfiles.archive.toc import LARGE_OBJECTS, RELATIONS, STATISTICS_DATA
 
 TABLES = frozenset({"TABLE", "FOREIGN TABLE"})
 VIEWS = frozenset({"VIEW", "MATERIALIZED VIEW"})
 FUNCTIONS = frozenset({"FUNCTION", "PROCEDURE", "AGGREGATE"})
 TYPES = frozenset({"TYPE", "DOMAIN"})
 # These are not listed, because they describe another object or control the restore.
-HIDDEN_KINDS = LARGE_OBJECTS | {
+HIDDEN_KINDS = LARGE_OBJECTS | STATISTICS_DATA | {
     "ENCODING", "STDSTRINGS", "SEARCHPATH", "DATABASE", "DATABASE PROPERTIES", "SCHEMA", "SHELL TYPE", "ACL",
-    "DEFAULT ACL", "COMMENT", "SECURITY LABEL", "INDEX ATTACH", "STATISTICS DATA", "PUBLICATION TABLE",
+    "DEFAULT ACL", "COMMENT", "SECURITY LABEL", "INDEX ATTACH", "PUBLICATION TABLE",
     "PUBLICATION TABLES IN SCHEMA",
 }  # fmt: skip
 
