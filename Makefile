@@ -21,6 +21,7 @@
 #   make repairs      Revert 500 random mistakes, and compare them with a model (up to 30 minutes)
 #   make accidents    Repair realistic accidents under writes, and compare with a twin database (10 minutes)
 #   make matrix       Restore every format, codec and mode into the same and newer major versions
+#   make test-major   Run the set-ups, recoveries and reverts on one PostgreSQL version (MAJOR=19)
 
 PYTHON ?= python3
 PYTEST_ARGS ?=
@@ -45,7 +46,7 @@ export TEST_SEED = $(SEED)
 # Otherwise every test process compiles the tests again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup setup-dev run demo docs site test test-all test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries repairs accidents matrix chaos chaos-more soak fuzz bench bench-full bench-guard clean
+.PHONY: help setup setup-dev run demo docs site test test-all test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries repairs accidents matrix test-major chaos chaos-more soak fuzz bench bench-full bench-guard clean
 .DEFAULT_GOAL := help
 
 help:
@@ -188,6 +189,15 @@ accidents: setup-dev
 
 matrix: setup-dev
 	@$(PY) -m tests.jobs.restore.matrix
+
+# The tests that depend most on the server's version, and that name none in their assertions.
+MAJOR_TESTS := tests/setups tests/jobs/pitr/test_drawn_recoveries.py tests/jobs/repair/test_drawn_reverts.py \
+  $(patsubst %,tests/jobs/pitr/test_%.py,data_directory indexer partial_recovery points recovery recovery_settings \
+    setting_decisions tablespaces transaction_counts transaction_search) \
+  $(patsubst %,tests/jobs/repair/test_%.py,definitions published transaction_refusals transaction_rows)
+test-major: setup-dev
+	TEST_MAJOR=$(or $(MAJOR),$(error Specify a version, as in MAJOR=19)) RECOVERY_DRAWS=25 REPAIR_DRAWS=100 \
+	  $(PY) -m pytest $(MAJOR_TESTS) -n $(TEST_PROCESSES) --dist loadfile $(PYTEST_ARGS)
 
 # Writes docs/benchmarks.md. make bench ONLY="queue speed" updates only those sections.
 bench: setup-dev

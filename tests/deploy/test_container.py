@@ -22,6 +22,7 @@ from psycopg import sql
 
 from jobs.worker.queue_process import CLEANUP_SECONDS
 from pgbr.postgres.servers.free_port import free_port
+from pgbr.postgres.versions import SUPPORTED
 from tests import sample, servers
 from tests.deploy.composed import Composed, Storage, services
 from tests.package import venvs
@@ -120,7 +121,7 @@ def test_container_entrypoint_names_a_missing_required_variable() -> None:
 def test_dockerfile_passes_hadolint_and_installs_every_major_version() -> None:
     subprocess.run([BIN / "hadolint", CHECKOUT / "Dockerfile"], check=True)
     (majors,) = re.findall(r'ARG PG_MAJORS="(.+)"', (CHECKOUT / "Dockerfile").read_text())
-    assert tuple(map(int, majors.split())) == servers.MAJORS
+    assert tuple(map(int, majors.split())) == SUPPORTED
 
 
 class Installation:

@@ -1,4 +1,4 @@
-"""Workloads after which an incremental of PostgreSQL 17.10 or 18.6 gives wrong answers.
+"""Workloads after which an incremental of PostgreSQL 17.10, 18.6 or 19rc1 gives wrong answers.
 
 Each has `prepare` for before the full backup, `change` for after it, `afterwards` for after the incremental,
 and `is_exact`, which judges a recovered server by what the workload wrote.
@@ -7,13 +7,14 @@ and `is_exact`, which judges a recovered server by what the workload wrote.
 import os
 
 from jobs.databases.registration import register
+from tests import servers
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.into_service import as_owner, shell
 from tests.jobs.pitr.streamed import run
 from tests.jobs.pitr.streaming import protect, streaming
 from tests.waiting import until
 
-FIRST_FIXED = {17: (17, 12), 18: (18, 7)}
+FIRST_FIXED = {17: (17, 12), 18: (18, 7), 19: (19, 0)}
 
 
 def is_affected(source):
@@ -134,6 +135,8 @@ class LostSummary(Healthy):
 
 
 BUGS = [(17, Regrown), (17, DeletedFrozenRows), (18, ShortenedWithoutChecksums), (18, Regrown)]
+BUGS += [servers.newer(19, Regrown)]
+FIXED = [servers.newer(sources.FIXED_17, kind) for kind in (Regrown, DeletedFrozenRows)]
 
 
 def store_chain(source, workload, superuser, **settings):

@@ -85,12 +85,17 @@ def draw(seed: int) -> Draw:
     chance = random.Random(seed)  # noqa: S311
 
     def some(choices: dict[str, tuple[str, ...]], share: float) -> dict[str, str]:
-        return {name: chance.choice(values) for name, values in choices.items() if chance.random() < share}
+        drawn = {name: chance.choice(values) for name, values in choices.items() if chance.random() < share}
+        if major >= 19:
+            drawn.pop("standard_conforming_strings", None)  # It cannot be turned off.
+        return drawn
 
     major, locale = chance.choice(servers.MAJORS), chance.choice(LOCALES)
+    if servers.TEST_MAJOR:
+        major = servers.TEST_MAJOR
     overrides = SESSION_SETTINGS | {"lc_monetary": LOCALES}
     return Draw(
-        major=servers.TEST_MAJOR or major,
+        major=major,
         locale=locale,
         segment_megabytes=chance.choice(SEGMENT_MEGABYTES),
         checksums=chance.random() < 0.5,

@@ -8,10 +8,10 @@ import psycopg
 from pgbr.postgres.servers.server_tools import ServerTools
 from pgbr.postgres.wal.indexer import RangeIndex, WalIndexer
 from pgbr.postgres.wal.lsn import parse_lsn, segment_name, segment_start
-from tests.servers import TestServer
+from tests.servers import TEST_MAJOR, TestServer
 
 # pg_waldump's text differs between versions. Set the variable to "15 16 17" after changing a pattern.
-MAJORS = [int(major) for major in os.environ.get("PITR_TEST_MAJORS", "14 18").split()]
+MAJORS = [int(major) for major in os.environ.get("PITR_TEST_MAJORS", str(TEST_MAJOR or "14 18")).split()]
 
 
 def tools_of(source: TestServer) -> ServerTools:

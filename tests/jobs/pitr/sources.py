@@ -16,6 +16,7 @@ from tests import servers
 from tests.servers import TestServer
 
 SHOP = "shop"
+FIXED_17 = "17.12"  # In place of a major version, it selects a release whose incrementals are correct.
 # The shared test servers turn off the last two, but ordinary servers have them on.
 SETTINGS = {"max_slot_wal_keep_size": "1GB", "synchronous_commit": "on", "full_page_writes": "on"}
 
@@ -41,13 +42,19 @@ def _programs_of(server: TestServer) -> Iterator[None]:
         known.pop()
 
 
+def _fixed_17() -> TestServer:
+    server = servers.private(17, from_debian=True)
+    assert server.version >= (17, 12)
+    return server
+
+
 @contextmanager
-def started() -> Iterator[Callable[[int], TestServer]]:
+def started() -> Iterator[Callable[..., TestServer]]:
     """Yield a function that starts a server of a major version. All are discarded on exit."""
     with ExitStack() as stack:
 
-        def start(major: int) -> TestServer:
-            server = servers.private(major)
+        def start(major: int | str) -> TestServer:
+            server = _fixed_17() if major == FIXED_17 else servers.private(int(major))
             stack.callback(servers.discard, server)
             stack.enter_context(_programs_of(server))
             configure(server, **SETTINGS)

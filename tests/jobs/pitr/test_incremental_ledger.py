@@ -18,6 +18,7 @@ from jobs.pitr.recovery.combine import Combiner
 from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery
 from jobs.pitr.recovery.target import RecoveryTarget, plan_route
 from jobs.runtime.control import JobControl
+from tests import servers
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr import damage, sources
 from tests.jobs.pitr.base_backups import unpack
@@ -86,12 +87,14 @@ def assert_combined_like_pg_combinebackup(server, source, chain, at, folder):
     return len(theirs)
 
 
-@pytest.mark.parametrize(("major", "count"), [(17, 3), (17, 20), (18, 20)])
-@pytest.mark.usefixtures("unsafe_incrementals")
+@pytest.mark.parametrize(
+    ("major", "count"), [(17, 3), (17, 20), (18, 20), servers.newer(sources.FIXED_17, 8)]
+)
 def test_partial_and_whole_recoveries_across_incrementals_equal_a_ledger(
-    make_source, superuser, call, tmp_path, major, count
+    make_source, superuser, call, settings, tmp_path, major, count
 ):
     source = make_source(major)
+    settings.ALLOW_UNSAFE_INCREMENTALS = damage.is_affected(source)
     sources.configure(source, summarize_wal="on", autovacuum="off")
     workload = Workload(source, SEED)
     server = protect(register(superuser, "shop", source.url("shop"), by=superuser), superuser)
@@ -122,7 +125,10 @@ def test_partial_and_whole_recoveries_across_incrementals_equal_a_ledger(
     assert len(bases) == min(count, len(chain))
 
 
-@pytest.mark.parametrize(("major", "has_checkpoints"), [(18, False), (17, True), (18, True)])
+@pytest.mark.parametrize(
+    ("major", "has_checkpoints"),
+    [(18, False), (17, True), (18, True), servers.newer(19, True), servers.newer(sources.FIXED_17, True)],
+)
 def test_tables_that_shrink_and_grow_between_incrementals_equal_a_ledger(
     make_source, superuser, call, settings, major, has_checkpoints
 ):

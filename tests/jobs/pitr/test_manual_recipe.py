@@ -12,6 +12,7 @@ from jobs.databases.registration import register
 from pgbr.crypto import age
 from pgbr.postgres.known_bugs import INCREMENTALS
 from pgbr.postgres.servers.os_user import chown_tree
+from pgbr.postgres.versions import PRERELEASE_MINORS, format_version
 from tests import debian
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr import sources, stored
@@ -139,8 +140,8 @@ def test_documented_script_refuses_the_incrementals_that_pgbr_refuses(superuser,
         return bool(done.returncode)
 
     for major, fixed in INCREMENTALS.fixed_in.items():
-        for minor in (0, fixed - 1, fixed, 20):
-            full = stored.put_base(server, 1, version=f"{major}.{minor} (Debian)")
+        for minor in (PRERELEASE_MINORS["rc"] + 1, 0, max(0, fixed - 1), fixed, 20):
+            full = stored.put_base(server, 1, version=f"{format_version((major, minor))} (Debian)")
             child = stored.put_base(server, 2, parent=full)
             assert (is_refused(full), is_refused(child)) == (False, minor < fixed)
     assert is_refused(stored.put_base(server, 3, parent=child, timeline=2))

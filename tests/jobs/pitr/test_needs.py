@@ -19,7 +19,7 @@ from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery
 from jobs.restore.preflight.finding import Level
 from jobs.runtime.programs import recovery_programs
 from jobs.worker.registry import host_facts
-from pgbr.postgres.servers import conda, server_tools
+from pgbr.postgres.servers import server_tools
 from pgbr.postgres.servers.features import find_builds, most_capable
 from tests import servers
 from tests.dashboard.management.conftest import call
@@ -39,7 +39,7 @@ LZ4_WAL = "wal_compression = lz4"
 
 
 def download(major):
-    return conda.ensure(servers.cache(), "postgresql", major).bin
+    return servers.toolset(major).bin
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ def details(server):
     return {each.kind: f"{each.detail} {each.remedy}" for each in problems_of(server)}
 
 
-@pytest.mark.parametrize("major", server_tools.INSTALLABLE)
+@pytest.mark.parametrize("major", [*servers.MAJORS, *servers.NEWER_MAJORS])
 def test_detected_lz4_zstd_and_icu_support_matches_pg_config(major, tmp_path):
     build = find_builds(tmp_path, [download(major)])[0]
     options = build.tools.run("pg_config", "--configure", account=None).stdout

@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 OVERRIDE = "ALLOW_UNSAFE_INCREMENTALS"
 
 
-@pytest.mark.parametrize(("major", "kind"), damage.BUGS)
+@pytest.mark.parametrize(("major", "kind"), damage.BUGS + damage.FIXED)
 def test_recovery_avoids_a_damaged_incremental_also_after_an_import(
     make_source, superuser, call, settings, tmp_path, major, kind
 ):

@@ -17,6 +17,7 @@ from jobs.pitr.monitoring.problems import Kind
 from jobs.pitr.recovery.latest import resolve_time
 from jobs.pitr.retention import prune
 from jobs.pitr.setup.enable import PitrSettings, change_settings
+from jobs.pitr.source.source_settings import valid_settings
 from jobs.pitr.windows import plan_commit, plan_recovery
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.management.conftest import call as call
@@ -52,6 +53,9 @@ def expire(server):
         (["18beta1"] * 2, 0),
         (["18.6"] * 2, 0),
         (["18.7", "18.10"], 1),
+        (["19rc1 (Debian 19~rc1-1)"] * 2, 0),
+        (["19rc1", "19.0"], 0),
+        (["19.0", "19.1"], 1),
         (["17.11", "17.12", "17.12"], 0),
         (["17.12", "17.12", "17.11", "17.12"], 1),
         ([None, "17.12"], 0),
@@ -93,6 +97,15 @@ def test_scheduled_incremental_is_skipped_until_the_server_is_updated(server, ca
     assert f"Install PostgreSQL {update} or later on the server, and on its primary" in skipped
     set_version(number + 1)
     assert fire("next_incremental_at") == ["incremental"]
+
+
+def test_prerelease_gets_no_incrementals_although_it_has_the_number_of_its_release(server):
+    for text, queued_jobs in (("19rc1 (Debian 19~rc1-1)", []), ("19.0", ["incremental"])):
+        recorded = valid_settings(
+            {"summarize_wal": "on", "server_version_num": "190000", "server_version": text}
+        )
+        PitrServer.objects.update(source_settings=recorded)
+        assert fire("next_incremental_at") == queued_jobs
 
 
 def test_schedule_uses_the_version_of_the_last_backup_if_no_database_admits_the_role(server, settings):
