@@ -9,7 +9,7 @@ FROM python:3.13-slim-bookworm
 # "full" has the servers that drills, recoveries and the embedded database run. "slim" has only the client programs,
 # and downloads a server on first use.
 ARG VARIANT=full
-ARG PG_MAJORS="14 15 16 17 18"
+ARG PG_MAJORS="14 15 16 17 18 19"
 # Each is the end of a package name, as in postgresql-17-pgvector.
 ARG PG_EXTENSIONS="pgvector postgis-3 postgis-3-scripts"
 ARG DEBIAN_FRONTEND=noninteractive
