@@ -109,7 +109,7 @@ def check_contents(toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: str)
     yield from check_archive(scope, facts, flags, mode)
     yield from check_manual_steps(selection.toc, flags, facts.major, mode)
     yield from check_rejected_definitions(selection.toc, facts.major, failure_level(flags))
-    yield from _check_excluded_tables(selection.toc, flags, mode)
+    yield from _check_excluded_tables(toc, selection.toc, flags, mode)
     yield from _check_tablespaces(selection.toc, facts, flags)
     yield from _check_encoding(toc, facts, mode)
     if flags.in_one_transaction(mode):
@@ -168,19 +168,24 @@ def _check_extensions(toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: s
         )
 
 
-def _check_excluded_tables(toc: Toc, flags: RestoreFlags, mode: str) -> Iterator[Finding]:
+def _check_excluded_tables(toc: Toc, scope: Toc, flags: RestoreFlags, mode: str) -> Iterator[Finding]:
     """Name the publications that cannot be created, because a table that they exclude is not restored."""
     if mode == "existing" or not flags.restores_definitions:  # An existing database may have the tables.
         return
-    restored = {(entry.schema, entry.name) for entry in toc.entries if entry.kind == "TABLE"}
-    for name, tables in excluded_tables(toc).items():
+    dumped, restored = (
+        {(entry.schema, entry.name) for entry in one.entries if entry.kind == "TABLE"} for one in (toc, scope)
+    )
+    # An archive does not define the tables that an extension creates, such as spatial_ref_sys.
+    has_extensions = any(entry.kind == "EXTENSION" for entry in scope.entries)
+    for name, tables in excluded_tables(scope).items():
         if missing := tables - restored:
             yield Finding(
-                failure_level(flags),
+                "warn" if has_extensions and not missing & dumped else failure_level(flags),
                 f'The publication "{name}" excludes tables that are not restored: '
                 f"{format_names(map(qualified_name, missing))}",
                 "PostgreSQL cannot create it without them.",
-                "Use `--no-publications`, and create the publications afterwards.",
+                "Unless an extension creates them, use `--no-publications`, and create the publications "
+                "afterwards.",
             )
 
 

@@ -12,9 +12,12 @@ import psycopg
 
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.tables.queries import SCHEMA_PUBLICATIONS_SINCE
+from jobs.restore.target_server.session_defaults import with_options
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.errors import first_line
+from jobs.runtime.interface import JobFailed
 from jobs.runtime.programs import toolsets_for
+from pgbr.postgres.client.errors import PgToolsError
 from pgbr.postgres.client.programs.binaries import choose_toolset
 from pgbr.postgres.client.programs.process import spawn
 from pgbr.postgres.dumpfiles.archive.entry import Entry
@@ -46,7 +49,10 @@ def keep_publications(loader: ArchiveLoader, target: Session, session: Session) 
     """Create the publications of `target` that the database of `session` lacks, and yield warnings."""
     if target.execute(HAS_PUBLICATIONS).fetchone() != (True,):
         return
-    toc = _dump_definitions(loader, target)
+    toc = _dump_definitions(loader, target, {})
+    # pg_dump would double backslashes. The setting is sent only then, because a pooler may reject it.
+    if any(entry.kind == "STDSTRINGS" and "off" in entry.definition for entry in toc.entries):
+        toc = _dump_definitions(loader, target, {"standard_conforming_strings": "on"})
     for publication in toc.entries:
         if publication.kind != "PUBLICATION":
             continue
@@ -64,19 +70,25 @@ def keep_publications(loader: ArchiveLoader, target: Session, session: Session) 
             yield f'The publication "{name}" was not kept: {first_line(error)}. Fix that and run: {script}'
 
 
-def _dump_definitions(loader: ArchiveLoader, target: Session) -> Toc:
-    """Return the definitions in the target's database, without its tables. Raises `PgToolsError`."""
+def _dump_definitions(loader: ArchiveLoader, target: Session, settings: dict[str, str]) -> Toc:
+    """Return the definitions in the target's database, without its tables."""
     lock, major = loader.lock, target.info.server_version // 10000
     tools = choose_toolset(major, toolsets_for(major))
     conninfo = lock.conninfo.replace_database(lock.name)
     environment = conninfo.environment(lock.folder, lock.application_name) | tools.environment()
-    argv = [str(tools.tool("pg_dump")), *DUMP_OPTIONS]
+    environment = with_options(environment, settings, force=True)
+    # The database's client_encoding may lack some of its characters.
+    encoding = target.info.parameter_status("server_encoding")
+    argv = [str(tools.tool("pg_dump")), *DUMP_OPTIONS, f"--encoding={encoding}"]
     with (
         spawn(argv, environment, cwd=lock.folder, secrets=conninfo.secrets) as child,
         loader.control.kill_on_stop(child.kill),
     ):
         archive = child.stdout.read()
-        child.check()
+        try:
+            child.check()
+        except PgToolsError as error:
+            raise JobFailed(f"pg_dump could not read the target's publications: {error}") from None
     return parse_toc(BytesIO(archive).read)
 
 

@@ -16,7 +16,7 @@ from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.client.connection.session import decode_name, name_bytes, read_only_transaction
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.publications import excluded_tables
-from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey, Relations
 from pgbr.postgres.dumpfiles.archive.toc import Toc
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.restore.flags import RestoreFlags
@@ -26,13 +26,21 @@ from pgbr.util.text import format_names
 EXCEPT_SINCE = 190000
 # A publication of all tables has rows in pg_publication_rel only for the tables that it excludes.
 PUBLICATIONS = f"""
-SELECT {name_bytes("pubname")}, puballsequences, pg_has_role(pubowner, 'USAGE'),
-    {name_bytes("n.nspname")}, {name_bytes("c.relname")}
+SELECT {name_bytes("pubname")}, puballsequences, {name_bytes("n.nspname")}, {name_bytes("c.relname")}
 FROM pg_publication p LEFT JOIN pg_publication_rel ON prpubid = p.oid
 LEFT JOIN pg_class c ON c.oid = prrelid LEFT JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE puballtables
 """  # noqa: S608
+IS_SUPERUSER = "SELECT rolsuper FROM pg_roles WHERE rolname = current_user"
 IS_LOGGED = "SELECT relpersistence = 'p' FROM pg_class WHERE oid = %s::regclass"
+DROP_FIRST = (
+    "Drop them if they exist, and restore them with `--table` and without `--clean`, which keeps the "
+    "exclusion. `--table 'SCHEMA.*'` selects all tables of a schema. Or use `--mode replace`."
+)
+COPY_FIRST = (
+    "The backup is older than the exclusion, so do not drop them yet. Restore each with `--table` and "
+    "`--as-table`, which excludes the copy too."
+)
 
 
 class Exclusion(NamedTuple):
@@ -43,35 +51,33 @@ class Exclusion(NamedTuple):
 
 
 class _Publication(NamedTuple):
-    """A publication of all tables in the target. `is_owned` means that the session's role owns it."""
+    """A publication of all tables in the target."""
 
     has_sequences: bool
-    is_owned: bool
     excluded: set[RelationKey]
 
 
 def plan_exclusions(
-    session: Session, toc: Toc, created: Mapping[RelationKey, RelationKey]
+    session: Session, toc: Toc, created: Mapping[RelationKey, set[RelationKey]]
 ) -> tuple[list[Exclusion], list[Finding]]:
     """Return the exclusions that an in-place restore must add, and the findings about them.
 
-    `created` maps each table that the restore creates to the table in the archive whose rows it gets.
+    `created` maps each table that the restore creates to the tables in the archive whose rows it gets.
     """
     exclusions, found = [], []
     archived = excluded_tables(toc)
     for name, publication in _read_publications(session).items():
-        private = publication.excluded | archived.get(name, set())
-        tables = [table for table, source in created.items() if source in private]
+        private = Relations(toc).with_parts(publication.excluded | archived.get(name, set()))
+        tables = [table for table, sources in created.items() if sources & private]
         if not tables:
             continue
         exclusions += [Exclusion(name, table) for table in tables]
-        title = f'The publication "{name}" will exclude {_format_tables(tables)}'
-        if publication.is_owned:
-            found.append(Finding("ok", title))
+        if session.execute(IS_SUPERUSER).fetchone() == (True,):
+            found.append(Finding("ok", f'The publication "{name}" will exclude {_format_tables(tables)}'))
         else:
-            remedy = "Connect as a PostgreSQL superuser, or restore into a new database."
+            remedy = "Connect as a PostgreSQL superuser and omit `--role`, or restore into a new database."
             title = f'The publication "{name}" would publish {_format_tables(tables)}'
-            found.append(Finding("stop", title, "Only its owner can exclude a table from it.", remedy))
+            found.append(Finding("stop", title, "Only a superuser can exclude a table from it.", remedy))
     return exclusions, found
 
 
@@ -102,6 +108,7 @@ def check_lost_exclusions(session: Session, toc: Toc, flags: RestoreFlags, mode:
     except InvalidFlags:  # The other checks report an unusable pattern.
         return
     restored = {(entry.schema, entry.name) for entry in scope.entries if entry.kind == "TABLE"}
+    attached = {(entry.schema, entry.name) for entry in scope.entries if entry.kind == "TABLE ATTACH"}
     # With --clean, pg_restore drops these first, and creates them again after the rows.
     recreated = {entry.name for entry in scope.entries if entry.kind == "PUBLICATION" and flags.clean}
     archived = excluded_tables(toc)
@@ -109,16 +116,20 @@ def check_lost_exclusions(session: Session, toc: Toc, flags: RestoreFlags, mode:
         publications = _read_publications(session)
         existing = queries.find_tables(session, set().union(*archived.values()))
     for name, publication in publications.items():
-        lost = archived.get(name, set()) - {table.key for table in existing}
+        recorded, relations = archived.get(name, set()), Relations(toc)
+        lost = recorded - {table.key for table in existing}
         if flags.clean:
             lost |= publication.excluded
-        if name not in recreated and lost & restored:
+        # A partition that returns without its parent is an ordinary table.
+        private = recorded | publication.excluded
+        lost |= relations.with_parts(private) - private - attached
+        lost &= restored
+        if lost and name not in recreated:
             yield Finding(
                 "stop",
-                f'The publication "{name}" would publish {_format_tables(lost & restored)}',
+                f'The publication "{name}" would publish {_format_tables(lost)}',
                 "It excludes these tables, but a table that pg_restore creates is not excluded.",
-                "Drop them if they exist, and restore them with `--table`, which keeps the exclusion. Then "
-                "restore the rest with `--exclude-table`. Or use `--mode replace`.",
+                DROP_FIRST if lost <= relations.with_parts(recorded) else COPY_FIRST,
             )
 
 
@@ -126,8 +137,8 @@ def _read_publications(session: Session) -> dict[str, _Publication]:
     if session.info.server_version < EXCEPT_SINCE:
         return {}
     found: dict[str, _Publication] = {}
-    for name, has_sequences, is_owned, schema, table in session.execute(PUBLICATIONS):
-        publication = found.setdefault(decode_name(name), _Publication(has_sequences, is_owned, set()))
+    for name, has_sequences, schema, table in session.execute(PUBLICATIONS):
+        publication = found.setdefault(decode_name(name), _Publication(has_sequences, set()))
         if table is not None:
             publication.excluded.add((decode_name(schema), decode_name(table)))
     return found

@@ -123,7 +123,13 @@ class _Planner:
         anchors = _tables_of(live) + queries.find_tables(self.session, list(parents))
         affected = AffectedTables.find(self.session, anchors)
         journal, problems = self._journal(tables, recreation, anchors, parents)
-        created = {table.key: table.key for table in tables if table.created}
+        # A partition that joins an existing table is published like that table.
+        joined = parents & {table.key for table in anchors}
+        created = {
+            table.key: {table.key}
+            for table in tables
+            if table.created and self.relations.parent.get(table.key) not in joined
+        }
         exclusions, about_exclusions = plan_exclusions(self.session, self.toc, created)
         journal = replace(journal, exclusions=exclusions)
         unknown_children = self._unknown_children(live)
@@ -142,7 +148,7 @@ class _Planner:
             *check_triggers(self.session, _tables_of(live)),
             *findings.recreated_sequences(recreation.entries),
             *findings.locks(affected, journal.linked, self.flags),
-            *self._side_effects(affected.family, journal, recreation),
+            *self._side_effects(affected.family, list(created), journal, recreation),
         ]
         data = {table.key: self._data_entries(table.key) for table in tables}
         recreated = replace(self.toc, entries=tuple(recreation.entries))
@@ -165,7 +171,7 @@ class _Planner:
         if not self.flags.restores_owners or owner not in self.facts.assumable:
             owner = ""
         schema, more = self._undo_schema([key])
-        exclusions, about_exclusions = plan_exclusions(self.session, self.toc, {key: self._top_parent(root)})
+        exclusions, about_exclusions = plan_exclusions(self.session, self.toc, {key: {root, *children}})
         journal = replace(as_table.journal_for(schema, key, columns, owner), exclusions=exclusions)
         found = [
             *problems,
@@ -173,20 +179,12 @@ class _Planner:
             *about_exclusions,
             *findings.missing_rows(self.without_rows, (), stop=not self.rows),
             findings.copy_created(root, key),
-            *self._side_effects([], journal, Recreation()),
+            *self._side_effects([], [key], journal, Recreation()),
         ]
         data = self._data_entries(root)
         for child in children:
             data += self._data_entries(child)
         return TablePlan(journal, {key: data}, found, replace(self.toc, entries=()))
-
-    def _top_parent(self, table: RelationKey) -> RelationKey:
-        """Return the root of a partition's tree in the archive, or else the table itself."""
-        seen = {table}  # An uploaded archive may have a cycle.
-        while (parent := self.relations.parent.get(table)) and parent not in seen:
-            seen.add(parent)
-            table = parent
-        return table
 
     def _topmost_roots(self) -> list[RelationKey]:
         """Return the roots that do not inherit from another root."""
@@ -364,13 +362,14 @@ class _Planner:
             return "", []
         return (usable[0], []) if usable else ("", [findings.no_undo_schema(self._role(), self.facts.name)])
 
-    def _side_effects(self, family: list[Table], journal: Journal, recreation: Recreation) -> list[Finding]:
-        names = set()
-        if family:
-            names.update(queries.list_publications(self.session, family, {one.schema for one in family}))
-        created = [table.key for table in journal.tables if table.created]
+    def _side_effects(
+        self, family: list[Table], created: list[RelationKey], journal: Journal, recreation: Recreation
+    ) -> list[Finding]:
+        """Warn of event triggers, and of the publications that cover `family` or a table in `created`."""
+        schemas = {schema for schema, _ in [*(table.key for table in family), *journal.created]}
+        names = set(queries.list_publications(self.session, family, schemas) if family else ())
         if created:
-            for name in queries.list_publications(self.session, [], {schema for schema, _ in created}):
+            for name in queries.list_publications(self.session, [], schemas):
                 if any(Exclusion(name, key) not in journal.exclusions for key in created):
                     names.add(name)
         names |= {

@@ -60,6 +60,14 @@ def test_check_names_a_publication_whose_excluded_table_is_not_restored(toc, fac
     assert blockers(toc, facts, exclude_tables=["secrets"], no_publications=True) == []
 
 
+def test_excluded_table_that_an_extension_may_create_does_not_block_the_restore(toc, facts):
+    (table,) = (entry for entry in toc.entries if (entry.kind, entry.name) == ("TABLE", "secrets"))
+    others = tuple(entry for entry in toc.entries if entry is not table)
+    extension = replace(table, kind="EXTENSION", schema="", name="pg_trgm", definition="")
+    assert any("secrets" in title for title in blockers(replace(toc, entries=others), facts))
+    assert blockers(replace(toc, entries=(extension, *others)), facts) == []
+
+
 def test_publication_of_all_sequences_needs_a_superuser(toc):
     names = {toc.by_id[dump_id].name for dump_id in superuser_entries(toc)}
     assert names == {"most", "counters"}

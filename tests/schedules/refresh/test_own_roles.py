@@ -211,6 +211,26 @@ def test_the_target_keeps_its_publications_and_gets_none(site: Site) -> None:
     assert site.sql("SELECT tablename FROM pg_publication_tables WHERE pubname = 'lost'") == [("gone",)]
 
 
+def test_publication_keeps_its_text_whatever_the_targets_string_settings(site: Site) -> None:
+    row_filter = r"WHERE (path <> 'C:\東京')" if site.server.major > 14 else ""
+    site.sql("CREATE TABLE files (path text)", "shop")
+    site.sql(rf"""CREATE TABLE files (path text); CREATE PUBLICATION few FOR TABLE files {row_filter};
+        COMMENT ON PUBLICATION few IS '5 € \ day'; ALTER DATABASE staging SET client_encoding = LATIN1""")
+    if site.server.major < 19:
+        site.sql("ALTER DATABASE staging SET standard_conforming_strings = off")
+    state = """SELECT t::text, obj_description(p.oid, 'pg_publication')
+        FROM pg_publication p JOIN pg_publication_tables t USING (pubname)"""
+
+    def read() -> list[Any]:
+        url, options = site.server.superuser_url("staging"), "-c standard_conforming_strings=on"
+        with psycopg.connect(url, client_encoding="UTF8", options=options) as session:
+            return session.execute(state).fetchall()
+
+    before = read()
+    completed(site.refresh())
+    assert read() == before != []
+
+
 def test_a_missing_search_path_is_filled_in_and_other_differences_are_named(site: Site) -> None:
     site.sql(
         """ALTER DATABASE shop SET search_path = crm, "$user", public; CREATE EXTENSION citext;

@@ -80,12 +80,14 @@ def test_only_the_restore_of_a_published_table_warns_of_the_publication(live):
     assert "affects publications: most" in live.check("--table=orders")
 
 
-def test_role_that_cannot_exclude_the_table_is_refused(live, restores):
+def test_only_a_superuser_may_restore_an_excluded_table_even_if_another_role_owns_the_publication(live):
     live.run('DROP TABLE "Vault".secrets')
-    live.database = restores.backups.register(live.server.url(live.name))
-    said = live.enqueue(SECRETS, "--yes")
+    owner = "ALTER ROLE app SUPERUSER; ALTER PUBLICATION most OWNER TO app; ALTER ROLE app NOSUPERUSER"
+    live.run(owner, SUPERUSER)
+    said = live.enqueue(SECRETS, "--role=app", "--yes")
     assert said.code == 2
     assert "would publish Vault.secrets" in said.err
+    assert "omit `--role`" in said.err
 
 
 @pytest.mark.parametrize(
@@ -102,6 +104,53 @@ def test_pg_restore_may_not_create_an_excluded_table_and_the_advice_works(live, 
     assert said.code == 2
     assert "would publish Vault.secrets" in said.err
     live.run('DROP TABLE IF EXISTS "Vault".secrets')
-    live.restore(SECRETS)
+    live.restore('--table="Vault".*')
     assert live.ask('SELECT value FROM "Vault".secrets') == ["hunter2"]
     assert_private(live)
+
+
+def test_advice_keeps_an_exclusion_that_is_newer_than_the_backup(live, restores):
+    live.run("ALTER PUBLICATION most SET ALL TABLES", SUPERUSER)
+    live.backup = restores.backups.of(live.database, {})
+    live.run(f"DROP PUBLICATION most; {PUBLICATION}", SUPERUSER)
+    live.run('ALTER TABLE "Vault".secrets DROP value')
+    said = live.enqueue(SECRETS, "--clean", "--yes")
+    assert said.code == 2
+    assert "do not drop them yet" in said.err
+    live.restore(SECRETS, "--as-table=public.copy")
+    assert live.ask("SELECT value FROM copy") == ["hunter2"]
+    assert_private(live)
+
+
+def test_pg_restore_may_not_create_a_partition_of_an_excluded_table_alone(live):
+    live.run('DROP TABLE "Vault".secrets_1; ALTER TABLE orders ADD note text')
+    said = live.enqueue(f"{SECRETS}_1", "--table=orders", "--clean", "--yes")
+    assert said.code == 2
+    assert "would publish Vault.secrets_1" in said.err
+
+
+def test_dropped_partition_of_an_excluded_table_returns_without_a_warning(live):
+    live.run('DROP TABLE "Vault".secrets_1')
+    assert "publication" not in live.check(f"{SECRETS}_1")
+    live.restore(f"{SECRETS}_1")
+    assert live.ask('SELECT value FROM "Vault".secrets') == ["hunter2"]
+    assert_private(live)
+
+
+def test_copy_with_the_rows_of_an_excluded_child_table_is_excluded(live, restores):
+    live.run("CREATE TABLE people (name text); CREATE TABLE vips () INHERITS (people)")
+    live.run("ALTER PUBLICATION most SET ALL TABLES EXCEPT (TABLE vips)", SUPERUSER)
+    live.backup = restores.backups.of(live.database, {})
+    live.restore("--table=people", "--as-table=public.copy")
+    published = live.ask(PUBLISHED)
+    assert "people" in published
+    assert "copy" not in published
+
+
+def test_publication_of_a_partitions_schema_is_named(live, restores):
+    live.run("""CREATE SCHEMA parts; CREATE TABLE events (id int PRIMARY KEY) PARTITION BY RANGE (id);
+        CREATE TABLE parts.events_1 PARTITION OF events DEFAULT""")
+    live.run("CREATE PUBLICATION feed FOR TABLES IN SCHEMA parts", SUPERUSER)
+    live.backup = restores.backups.of(live.database, {})
+    live.run("DROP TABLE events")
+    assert "affects publications: feed, most" in live.check("--table=events")
