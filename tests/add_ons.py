@@ -17,13 +17,19 @@ from tests import servers
 
 
 @contextmanager
-def private_server(major: int, *add_ons: str, locales: Collection[str] = ()) -> Iterator[servers.TestServer]:
+def private_server(
+    major: int, *add_ons: str, locales: Collection[str] = (), is_fixed: bool = False
+) -> Iterator[servers.TestServer]:
     """Run a server with the roles of `servers`, add-ons ("pgvector", "postgis") and libc locales.
 
     Databases can use the locales. A column needs CREATE COLLATION, because initdb does not import them.
+    With `is_fixed` or an add-on, TEST_MAJOR does not replace the version.
     """
     cache = servers.cache()
-    programs = extensions.install_add_ons(major, add_ons, cache) if add_ons else servers.toolset(major)
+    if add_ons:
+        programs = extensions.install_add_ons(major, add_ons, cache)
+    else:
+        programs = binaries.install_toolset(major, cache) if is_fixed else servers.toolset(major)
     folder = Path(tempfile.mkdtemp(prefix=f"{major}-", dir=servers._session()))
     folder.chmod(0o711)
     (folder / "binaries").write_text(str(programs.bin))

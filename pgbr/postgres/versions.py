@@ -12,13 +12,14 @@ import psycopg
 SUPPORTED = (14, 15, 16, 17, 18, 19)
 OLDEST_MAJOR, NEWEST_MAJOR = SUPPORTED[0], SUPPORTED[-1]
 OLDEST_SOURCE_MAJOR = 12  # Servers from this version on can be dumped and migrated from.
-# conda-forge's packages, with the major versions that pgbr asks for. A version can be listed before
-# conda-forge has it. Until then its download fails, and the error names the system packages.
+# conda-forge's packages, with the major versions that pgbr asks for.
 DOWNLOADS = {
     "postgresql": (14, 15, 16, 17, 18, 19),
     "pgvector": (14, 15, 16, 17, 18, 19),
     "postgis": (16, 17, 18, 19),
 }
+# Versions that conda-forge may not have yet. pgbr tries to download them, but does not rely on it.
+UNCONFIRMED_DOWNLOADS = (19,)
 
 # The major version and the minor release. A prerelease has a negative minor, so it sorts before its release.
 Version = tuple[int, int]

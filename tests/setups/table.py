@@ -226,7 +226,7 @@ SCHEMAS = [
         "search_path",
         [Query("directory", "SELECT papers FROM ranking WHERE project = 'a'", 2)],
         tables=["citations"],
-        server=partial(private_server, 16),
+        server=partial(private_server, 16, is_fixed=True),  # Later versions reject its materialized view.
         reader="directory",
         restorer="directory",
         drill_error="distinct_citations",

@@ -130,10 +130,8 @@ def client_tool_problems(rows: Iterable[DatabaseRow], processes: Iterable[Worker
         installs_itself = major in INSTALLABLE and not row.is_failing
         if not newest or major <= newest or installs_itself:
             continue
-        remedy = f"Run `{command('pgtools install')} {major}` on the worker's host."
-        remedy = remedy if major in INSTALLABLE else install_advice(major)
         detail = f"The server runs PostgreSQL {major}, but the newest client tools are version {newest}."
-        yield _item(kinds.CLIENT_TOOLS_TOO_OLD, row, detail=detail, remedy=remedy)
+        yield _item(kinds.CLIENT_TOOLS_TOO_OLD, row, detail=detail, remedy=install_advice(major))
 
 
 def database_problems(rows: Iterable[DatabaseRow], moves: Mapping[UUID, Move]) -> Iterator[Problem]:

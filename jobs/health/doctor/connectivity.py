@@ -41,7 +41,7 @@ from pgbr.postgres.client.programs import binaries
 from pgbr.postgres.client.programs.toolset import Toolset
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.privileges import missing_privileges, privileges_advice
-from pgbr.postgres.versions import connected_version, format_version
+from pgbr.postgres.versions import UNCONFIRMED_DOWNLOADS, connected_version, format_version
 from pgbr.postgres.wal.replication import is_standby
 from pgbr.storage.base import Store, StoreError
 from pgbr.storage.object_names import normalize_prefix
@@ -207,6 +207,8 @@ def _check_tools_and_privileges(
     try:
         toolset = binaries.choose_toolset(major, tools)
     except NoClientTools as error:
+        if major in UNCONFIRMED_DOWNLOADS:
+            return warning(subject, f"{where}: client tools may not be available to download.", str(error))
         if binaries.major_to_install(major) in binaries.INSTALLABLE:
             return warning(subject, f"{where}: the first backup will download client tools.", str(error))
         return failed(subject, where, str(error))

@@ -21,6 +21,8 @@ from jobs.restore.preflight.finding import Finding
 from jobs.runtime.programs import recovery_features
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.session import Session, decode_name, read_only_transaction
+from pgbr.postgres.servers.server_tools import download_advice
+from pgbr.postgres.versions import UNCONFIRMED_DOWNLOADS
 from pgbr.util.text import format_names
 
 # The build feature that each need stands for.
@@ -132,6 +134,16 @@ def check_needs(
 ) -> Iterator[Finding]:
     """Yield the warnings of `missing_features` and `missing_libraries`."""
     yield from filter(None, [missing_features(needs, major), missing_libraries(needs, settings, subject)])
+
+
+def check_programs(major: int) -> Iterator[Finding]:
+    """Refuse a version whose programs no host has or can count on, because its slot would only retain WAL."""
+    reported = WorkerProcess.objects.filter(role=UPKEEP).values_list("facts__recovery_features", flat=True)
+    if major not in UNCONFIRMED_DOWNLOADS or str(major) in recovery_features():
+        return
+    if not any(isinstance(features, dict) and str(major) in features for features in reported):
+        title = f"The programs of PostgreSQL {major} are not installed"
+        yield Finding("stop", title, "pgbr needs them to receive the WAL.", download_advice(major))
 
 
 def _features_by_host(major: int) -> dict[str, list[str]]:

@@ -19,7 +19,7 @@ from jobs.models import Database
 from jobs.models.pitr import PitrServer
 from jobs.pitr import standby
 from jobs.pitr.base_backup.lineage import SUMMARIZE_ADVICE
-from jobs.pitr.recovery.server_requirements import check_needs, read_needs
+from jobs.pitr.recovery.server_requirements import check_needs, check_programs, read_needs
 from jobs.pitr.servers import server_for
 from jobs.pitr.setup.options import STORAGE_ADVICE, PitrSettings, default_storage_for
 from jobs.pitr.source import slot
@@ -106,7 +106,7 @@ def inspect(database: Database, settings: PitrSettings, server: PitrServer | Non
         if facts.managed_service and any(each.level == "stop" for each in found):
             found.insert(0, _managed(facts))
         found += [wal_limit(facts, settings), *_incrementals(facts, settings), *_cautions(facts, own_slot)]
-        found += standby.findings(facts)
+        found += [*standby.findings(facts), *check_programs(facts.major)]
         found += check_needs(needs, facts.major, settings.recovery_settings, database)
         if storage and missing_key_warning(storage):
             found.append(_missing_key(storage.name))

@@ -28,7 +28,7 @@ from pgbr.postgres.database_settings import (
 from pgbr.postgres.dump.scope import FULL
 from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.restore.flags import RestoreFlags
-from pgbr.postgres.restore.newer_versions import BACKSLASH_ADVICE, STANDARD_STRINGS, is_unsupported_setting
+from pgbr.postgres.restore.newer_versions import BACKSLASH_ADVICE, is_unsupported_setting
 from pgbr.util.text import format_names
 
 # A source is often made read-only for its last backup or migration.
@@ -177,7 +177,7 @@ def _setting_differences(plan: SettingsPlan, wanted: DatabaseSettings, name: str
         yield _difference(title, "To set it", setting_changes(omitted, name))
     if plan.unsupported:
         labels = _format_labels(plan.unsupported)
-        title = f"The source sets {labels}, but {STANDARD_STRINGS} is always on in the target's version"
+        title = f"The source turns off {labels}, but the setting is always on in the target's version"
         yield Difference(title, BACKSLASH_ADVICE)
     if not source.complete:
         yield Difference(

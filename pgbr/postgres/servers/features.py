@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pgbr.postgres.servers.server_tools import INSTALLABLE, ClusterError, ServerTools, candidates
+from pgbr.postgres.versions import UNCONFIRMED_DOWNLOADS
 
 # The program postgres refers to each of these functions only if it was built with that library. pg_config
 # may be missing, and does not show the options of a Meson build.
@@ -43,9 +44,13 @@ def most_capable(builds: Iterable[Build], major: int, libraries: Collection[str]
 
 
 def features_by_major(builds: Collection[Build]) -> dict[str, list[str]]:
-    """Return the features of each version's most capable build, or else of the one that pgbr downloads."""
+    """Return the features of each version's most capable build, or else of the one that pgbr downloads.
+
+    A version is left out if it has neither a build nor a download that is known to exist.
+    """
     found = {}
-    for major in sorted({*INSTALLABLE, *(build.version[0] for build in builds)}):
+    downloads = set(INSTALLABLE) - set(UNCONFIRMED_DOWNLOADS)
+    for major in sorted({*downloads, *(build.version[0] for build in builds)}):
         downloaded = SYMBOLS if major >= FIRST_COMPLETE_DOWNLOAD else {}
         build = most_capable(builds, major)
         found[str(major)] = sorted(build.features if build else downloaded)

@@ -17,7 +17,14 @@ from pathlib import Path
 from pgbr.invocation import command
 from pgbr.postgres.servers import conda
 from pgbr.postgres.servers.os_user import Account, LocalServerError, can_access
-from pgbr.postgres.versions import DOWNLOADS, OLDEST_MAJOR, Version, format_version, parse_version
+from pgbr.postgres.versions import (
+    DOWNLOADS,
+    OLDEST_MAJOR,
+    UNCONFIRMED_DOWNLOADS,
+    Version,
+    format_version,
+    parse_version,
+)
 
 PACKAGE = "postgresql"
 INSTALLABLE = DOWNLOADS[PACKAGE]
@@ -157,12 +164,25 @@ def _install(major: int, installed: Path) -> ServerTools:
 
 def install_failure(major: int, reason: Exception) -> str:
     """Return the message for a failed installation, with the system packages to install instead."""
-    retry = f" To retry the download, run `{command(f'pgtools install {major}')}`."
-    return (
-        f"PostgreSQL {major} could not be installed from {conda.CHANNEL}: {str(reason).rstrip('.')}. "
+    cause = str(reason).rstrip(".")
+    advice = (
         f"Install the system package instead: postgresql-{major} (Debian, Ubuntu), postgresql{major}-server "
         f"(Fedora, RHEL), postgresql{major} (Alpine) or postgresql@{major} (Homebrew). If it is in an "
-        "unusual directory, add that to PGBR_PG_BIN." + (retry if major in INSTALLABLE else "")
+        "unusual directory, add that to PGBR_PG_BIN."
+    )
+    if major in UNCONFIRMED_DOWNLOADS and "no candidates" in cause.lower():
+        return f"{conda.CHANNEL} has no PostgreSQL {major} yet. {advice}"
+    if major in INSTALLABLE:
+        advice += f" To retry the download, run `{command(f'pgtools install {major}')}`."
+    return f"PostgreSQL {major} could not be installed from {conda.CHANNEL}: {cause}. {advice}"
+
+
+def download_advice(major: int) -> str:
+    """Return the advice for a version whose download is not known to exist."""
+    install = command(f"pgtools install {major}")
+    return (
+        f"Install the system package postgresql-{major} or its equivalent on each worker, or add the "
+        f"directory of its programs to PGBR_PG_BIN. `{install}` works once {conda.CHANNEL} has that version."
     )
 
 

@@ -9,10 +9,15 @@ import psycopg
 import pytest
 
 from jobs.databases.registration import register
-from jobs.models import PitrServer, RecoveryPoint
+from jobs.models import PitrServer, RecoveryPoint, WorkerProcess
+from jobs.models.worker import UPKEEP
 from jobs.pitr.recovery.replay import _require_stopped_at
+from jobs.pitr.recovery.server_requirements import check_programs
+from jobs.pitr.setup.enable import PitrSettings, enable
+from jobs.pitr.setup.preflight import PreflightFailed
 from jobs.pitr.transactions.naming import user_changes
 from jobs.runtime.interface import JobFailed
+from pgbr.postgres.servers import features
 from pgbr.postgres.wal.indexer import RangeIndex
 from pgbr.postgres.wal.row_counts import RowChanges
 from pgbr.postgres.wal.target import Stop
@@ -33,6 +38,31 @@ from tests.waiting import until
 NOW = datetime.now(UTC)
 TABLE, COPY = 16451, 16460
 IS_WAITING = "SELECT 1 FROM pg_stat_activity WHERE query LIKE 'REPACK%' AND wait_event = 'relation'"
+
+
+@pytest.mark.django_db
+def test_recovery_is_not_enabled_before_a_host_has_the_programs(monkeypatch):
+    monkeypatch.setattr(features, "find_builds", lambda *_folders: [])
+    assert not list(check_programs(18)), "The worker downloads them."
+    (finding,) = check_programs(19)
+    assert finding.level == "stop"
+    assert "postgresql-19" in finding.text
+    WorkerProcess.objects.create(host="other", pid=1, role=UPKEEP, facts={"recovery_features": {"19": []}})
+    assert not list(check_programs(19))
+
+
+@pytest.mark.exhaustive
+@pytest.mark.django_db(transaction=True)
+def test_server_gets_no_slot_while_its_programs_are_missing(superuser, monkeypatch):
+    server = servers.get(19)
+    monkeypatch.setattr(features, "find_builds", lambda *_folders: [])
+    database = register(superuser, "new", server.superuser_url(), by=superuser)
+    slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'physical'"
+    with psycopg.connect(server.superuser_url(), autocommit=True) as session:
+        before = session.execute(slots).fetchone()
+        with pytest.raises(PreflightFailed, match="programs of PostgreSQL 19 are not installed"):
+            enable(database, PitrSettings(), by=superuser)
+        assert session.execute(slots).fetchone() == before
 
 
 @pytest.mark.parametrize("position", ["0/60219D8", "0/060219D8"])

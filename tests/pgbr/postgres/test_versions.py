@@ -59,7 +59,7 @@ def test_missing_download_names_the_packages_and_is_not_tried_for_older_servers(
     for major in (14, 17):
         assert binaries.ensure_toolset(major, [older], tmp_path, "zstd") == [older]
     assert requested == []
-    with pytest.raises(NoClientTools, match=r"postgresql-19 \(Debian.*pgtools install 19"):
+    with pytest.raises(NoClientTools, match=r"has no PostgreSQL 19 yet.*postgresql-19 \(Debian"):
         binaries.ensure_toolset(19, [older], tmp_path)
     with pytest.raises(ClusterError, match="postgresql19-server"):
         ensure_server_tools(19, tmp_path)

@@ -17,7 +17,13 @@ from pgbr.invocation import command
 from pgbr.postgres.client.errors import NoClientTools
 from pgbr.postgres.client.programs.install import install_toolset
 from pgbr.postgres.client.programs.toolset import Toolset, probe_toolset
-from pgbr.postgres.servers.server_tools import INSTALLABLE, installed_directories, leftover_wheel
+from pgbr.postgres.servers.server_tools import (
+    INSTALLABLE,
+    download_advice,
+    installed_directories,
+    leftover_wheel,
+)
+from pgbr.postgres.versions import UNCONFIRMED_DOWNLOADS
 
 __all__ = ["INSTALLABLE", "Toolset", "install_toolset", "probe_toolset"]  # re-exported
 
@@ -110,6 +116,8 @@ def install_advice(major: int) -> str:
             f"pgbr cannot download version {major}. Install postgresql-client-{major} on every worker, or "
             "add the directory of those tools to PGBR_PG_BIN."
         )
+    if major in UNCONFIRMED_DOWNLOADS:
+        return download_advice(major)
     major = major_to_install(major)
     return (
         f"Run `{command(f'pgtools install {major}')}`, install postgresql-client-{major}, or add the "
