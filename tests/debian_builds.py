@@ -48,6 +48,8 @@ def _unpack(major: int, root: Path) -> None:
     for program in (root / "usr/lib/postgresql" / str(major) / "bin").iterdir():
         # Unlike a RUNPATH, the RPATH also applies to the libraries of libraries and of extensions.
         _run("patchelf", "--set-interpreter", loader, "--force-rpath", "--set-rpath", loader.parent, program)
+    # LLVM is not unpacked. Without this module, the server does not try to compile queries.
+    (root / "usr/lib/postgresql" / str(major) / "lib/llvmjit.so").unlink(missing_ok=True)
     (root / "complete").touch()
 
 

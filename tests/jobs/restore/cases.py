@@ -204,6 +204,9 @@ class Comparison:
         if row.status != "completed":
             return [], [], [f"{row.status}: {row.error}"]
         said = [str(warning) for warning in row.warnings if not OF_SERVER.search(str(warning))]
+        if case.mode == "replace":  # The job must name the table that `run` put in the target.
+            removed = f'Tables removed from "{name}" (1): public.old.'
+            said = [one for one in said if one != removed] if removed in said else [*said, f"no {removed}"]
         said += [f"left behind: {left}" for left in stray(server)]
         said += [f"left behind: {left}" for left in self.restores.backups.scratch()]
         rows, definitions = self._expected(case)
