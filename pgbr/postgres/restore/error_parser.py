@@ -14,6 +14,7 @@ PREFIX = r"(?:pg_restore:| )*"
 ENTRY = re.compile(PREFIX + r"from TOC entry ([0-9]{1,10}); \d+ \d+ (.*)$")
 ERROR = re.compile(PREFIX + r"(?:error|fatal): +(.*)$")
 IGNORED = re.compile(PREFIX + r"warning: errors ignored on restore: ([0-9]{1,10})$")
+PROGRESS = re.compile(PREFIX + r"(?:connecting|creating|dropping|executing|finished|launching|processing) ")
 DETAIL = re.compile(r"(?:DETAIL|HINT): +(.*)$")
 # Server errors belong to the most recently reported entry. All others are pg_restore's own.
 SERVER_ERROR = re.compile(rf"(?:could not execute query: +)?{SEVERITY}|COPY failed|error returned by PQ")
@@ -73,7 +74,7 @@ class RestoreErrors:
         elif match := DETAIL.match(line):
             if self._in_first:
                 self._add(f" ({match[1].rstrip('.')})")
-        elif self._pending and line.strip():
+        elif self._pending and line.strip() and not PROGRESS.match(line):
             self._pending -= 1
             self._begin(line.strip())
         if self.count == 1 and self.facts.message:
@@ -127,4 +128,4 @@ class RestoreErrors:
 
 def _is_interleaved(text: str) -> bool:
     """Return whether an error's text is really another worker's interleaved message."""
-    return any(pattern.match(text) for pattern in (ERROR, ENTRY, IGNORED))
+    return any(pattern.match(text) for pattern in (ERROR, ENTRY, IGNORED, PROGRESS))

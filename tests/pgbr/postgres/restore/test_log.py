@@ -140,6 +140,17 @@ def test_errors_are_parsed_from_interleaved_lines_of_parallel_pg_restore_workers
     ]
 
 
+def test_progress_of_another_worker_is_not_taken_for_the_text_of_an_error() -> None:
+    errors = parse_restore_errors(
+        [
+            "pg_restore: pg_restore: error: executing SELECT set_config('search_path', '', false);",
+            'pg_restore: creating INDEX "public.other"',
+            "could not execute query: ERROR:  functions in index expression must be marked IMMUTABLE",
+        ]
+    )
+    assert errors.summary() == "1 error. First error: functions in index expression must be marked IMMUTABLE"
+
+
 def test_stored_restore_errors_are_limited_in_number_and_length() -> None:
     errors = RestoreErrors()
     for number in range(100):
