@@ -28,6 +28,9 @@ class DrawnSource(Protected):
         self.follower.lsn -= self.follower.lsn % self.follower.size
 
 
+@pytest.mark.skipif(
+    bool(servers.TEST_MAJOR), reason="It counts the draws of the versions that are downloaded."
+)
 def test_at_most_10_of_100_random_server_configs_need_a_missing_build_feature():
     assert 0 < sum(draws.draw(seed).lacks_feature for seed in range(100)) <= 10
 

@@ -18,6 +18,7 @@ from jobs.pitr.recovery.data_directory import recover_data_directory
 from jobs.pitr.recovery.enqueue import RecoveryOrder, enqueue_recovery
 from jobs.pitr.recovery.target import RecoveryTarget
 from pgbr.postgres.servers.os_user import chown_if_root, server_account
+from tests import servers
 from tests.dashboard.management.conftest import call as call
 from tests.debian import program
 from tests.jobs.pitr import sources
@@ -172,6 +173,7 @@ def test_database_and_role_settings_do_not_affect_the_dump_of_a_recovered_server
     assert shop.run("SELECT notes::text FROM notes") == before
 
 
+@pytest.mark.skipif(bool(servers.TEST_MAJOR), reason="Debian's builds are unpacked without their headers.")
 def test_custom_wal_resource_manager_replays_once_preloaded_and_starts_no_bgworker(shop, call):
     source, folder = shop.source, shop.source.cluster.data.parent / "tally"
     folder.mkdir()

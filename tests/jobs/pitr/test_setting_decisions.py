@@ -33,6 +33,7 @@ IRRELEVANT = {
         recovery_init_sync_method recovery_prefetch serializable_buffers shared_buffers shared_memory_type
         subtransaction_buffers synchronize_seqscans temp_buffers transaction_buffers wal_buffers
         wal_decode_buffer_size wal_init_zero wal_sync_method wal_writer_* work_mem debug_io_direct
+        timing_clock_source
     """,
     "It applies to new writes. Stored pages and WAL records say how they were written.": """
         allow_alter_system allow_in_place_tablespaces allow_system_table_mods check_function_bodies
@@ -45,7 +46,7 @@ IRRELEVANT = {
         debug_logical_replication_streaming hot_standby_feedback idle_replication_slot_timeout
         logical_decoding_work_mem max_slot_wal_keep_size max_standby_* max_sync_workers_per_subscription
         output_plugin_libraries synchronized_standby_slots wal_keep_size wal_receiver_*
-        wal_retrieve_retry_interval wal_sender_timeout
+        wal_retrieve_retry_interval wal_sender_*timeout max_repack_replication_slots
     """,
     "It changes no value that a superuser reads.": """
         client_min_messages default_text_search_config escape_string_warning lo_compat_privileges
