@@ -23,8 +23,8 @@ from bench.report import Aim, Section, add_json_option, at_most, conclude
 from jobs.databases.registration import register
 from jobs.models import BackupJob, Database, RestoreJob
 from jobs.repair.enqueue import enqueue_repair
-from jobs.repair.order import Until
-from jobs.requests.repair import build_backup_repair, read_repair_choices
+from jobs.repair.source import State
+from jobs.requests.repair import build_backup_repair, read_repair_choices, until_state
 from jobs.undo.operations import drop_previous, undo
 from tests.proxy import Proxy
 from tests.waiting import until
@@ -81,7 +81,7 @@ class Accident:
         """Revert the period in a new worker, check the rows, and bring the mistake back."""
         place, choices = self.place, read_repair_choices(preview=False, tables=["orders"])
         order = build_backup_repair(self.earlier, self.live, choices)
-        order = replace(order, until=Until(self.later) if end == SECOND_BACKUP else Until())
+        order = until_state(order, State(self.later) if end == SECOND_BACKUP else State())
         with place.worker() as worker, writing(place) as waits:
             self.proxy.sent = 0
             row, peak = _wait(RestoreJob.objects.get(id=enqueue_repair(order, by=place.user)), worker)

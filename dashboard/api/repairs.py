@@ -1,6 +1,6 @@
 """The operations that start repairs and their previews, and that return sample rows."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Literal
@@ -17,15 +17,16 @@ from dashboard.api.restores import WRITE_ONLY, Reviewed, backup_in, require_one,
 from dashboard.api.schemas import Job, RequestBody, Time, options_schema
 from jobs import services
 from jobs.catalog.latest import LATEST_PREFIX
-from jobs.errors import InvalidValue, ServiceError
-from jobs.models import BackupJob
+from jobs.errors import InvalidValue
+from jobs.models import BackupJob, PitrServer
 from jobs.pitr.recovery.latest import resolve_time
 from jobs.pitr.servers import find_server
-from jobs.repair.order import REPAIR_FIELDS, RepairOrder
+from jobs.repair.order import REPAIR_FIELDS
 from jobs.repair.permissions import find_repair, view_rows
 from jobs.requests import repair
 from jobs.requests.approval import check_order
 from jobs.requests.build import MAX_KEY_CHARS
+from jobs.requests.repair_source import Lookups, NamedSource, build_repair
 from pgbr.crypto.age import parse_private_keys
 
 router = Router(tags=["Repairs"])
@@ -170,8 +171,6 @@ def _choices(body: ApplyRequest) -> repair.RepairChoices:
 
 def _check_repair(user: User, body: RepairRequest) -> Reviewed:
     require_one(body, "transaction", "transactions", "backup", "at", "before")
-    if body.options.source_database is not None and body.at is None and body.before is None:
-        raise InvalidValue("source_database", "`--source-database` is only for `--at` and `--before`.")
     notes: list[str] = []
 
     def find_backup(reference: str) -> BackupJob:
@@ -179,38 +178,21 @@ def _check_repair(user: User, body: RepairRequest) -> Reviewed:
         notes.extend(filter(None, [note]))
         return backup
 
-    order = _build(user, body, find_backup, notes.append)
-    if body.until is not None:
-        order = repair.read_until(
-            order, body.until, named=body.database, find_backup=find_backup, read_moment=resolve_time, by=user
-        )
-    return check_order(order, by=user), notes
+    def find_own_server(name: str) -> PitrServer:
+        with value_of("database"):
+            return find_server(name, user)
 
-
-def _build(
-    user: User, body: RepairRequest, find_backup: Callable[[str], BackupJob], notify: Callable[[str], None]
-) -> RepairOrder:
     choices = _choices(body)
     with value_of("database" if body.into is None else "into"):
         into = services.find_database(user, body.database if body.into is None else body.into)
-    if body.backup is not None:
-        return repair.build_backup_repair(find_backup(body.backup), into, choices)
-    with value_of("database"):
-        server = find_server(body.database, user)
-    if body.at is None and body.before is None:
-        return repair.build_revert(
-            server, into, choices, body.transactions or body.transaction or "", by=user
-        )
-    with value_of("at", ServiceError):
-        moment = None if body.at is None else resolve_time(server, body.at)
-    return repair.build_time_repair(
-        server,
-        into,
-        choices,
-        named=body.database,
-        source_database=body.options.source_database,
-        moment=moment,
+    named = NamedSource(
+        body.database,
+        transactions=body.transactions or [body.transaction or ""],
+        backup=body.backup,
+        at=body.at,
         before=body.before,
-        by=user,
-        notify=notify,
+        until=body.until,
+        database=body.options.source_database,
     )
+    lookups = Lookups(find_backup, find_own_server, resolve_time, notes.append)
+    return check_order(build_repair(named, into, choices, lookups, by=user), by=user), notes

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from jobs.migrate.dump_options import PREFIXED
+from jobs.repair.from_backup.selection import FLAGS
+from jobs.repair.rows.policy import CHOICES
 from pgbr.postgres.dump.options import FIELDS as DUMP_FIELDS
 from pgbr.postgres.restore.options import RESTORE_FIELDS
 from pgbr.util.references import Option, Reference
@@ -21,8 +23,8 @@ REQUEST_FIELDS = {"as": "target_name", "key-file": "private_key"} | {
     },
 }
 FIELDS = REQUEST_FIELDS | {field.option: field.name for field in (*RESTORE_FIELDS, *DUMP_FIELDS)}
-FIELDS |= {"column": "columns", "where": "where", "keep-table": "keep_tables", "keep-column": "keep_columns"}
-FIELDS |= {"only": "only", "where-new": "where_new", "adjust-column": "adjust_columns", "group": "groups"}
+FIELDS |= {flag: name for name, flag in FLAGS.items()}
+FIELDS |= {choice.flag: name for name, choice in CHOICES.items()}
 FIELDS |= {PREFIXED[f.option]: f"dump_options.{f.name}" for f in DUMP_FIELDS if f.option in PREFIXED}
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -19,7 +19,7 @@ from jobs.catalog.encryption import require_key
 from jobs.databases.admission_rules import target_need
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.metadata_database import QueryRunner, is_own_database, run_directly
-from jobs.errors import InvalidValue, ServiceError
+from jobs.errors import ServiceError
 from jobs.kinds import PITR_KEY
 from jobs.models import RestoreJob
 from jobs.models.base import Queue
@@ -27,16 +27,16 @@ from jobs.models.history import PREVIEW
 from jobs.pitr.points.scrubs import refreshes_of
 from jobs.pitr.recovery.check import FUTURE_DUMP
 from jobs.pitr.recovery.enqueue import plan_when_stored, require_keys
-from jobs.pitr.transactions.summary import TransactionId
 from jobs.queue.admission import need_columns
 from jobs.queue.enqueue import enqueue
-from jobs.repair import stored
+from jobs.repair import rules, stored
 from jobs.repair.from_transaction.changes import require_recoverable
 from jobs.repair.from_transaction.target import require_streamed_target
 from jobs.repair.order import RepairOrder, recorded_order
 from jobs.repair.permissions import require_rights
 from jobs.repair.rows.repeats import refuse_repeat
 from jobs.repair.selection_check import check_selection, refuse_dropped_columns
+from jobs.repair.source import OldState, Period, Source, Transactions
 from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
 from jobs.restore.enqueue import backup_payload, require_same_owner
 from jobs.restore.preflight.finding import Finding
@@ -72,17 +72,17 @@ def enqueue_repair(order: RepairOrder, *, by: User) -> UUID:
     A job that uses point-in-time recovery belongs to a superuser: the target's owner, or else `by`. Raises
     `InvalidFlags` or `ServiceError`.
     """
-    row, database = _validate(order, by), order.database
-    row.user = by if order.server and not database.user.is_superuser else database.user
+    row, database, source = _validate(order, by), order.database, order.source
+    row.user = by if source.server and not database.user.is_superuser else database.user
     payload = {name: getattr(row, name) for name in PAYLOAD_COLUMNS} | {"database_id": str(database.id)}
     need = target_need(database.user_id, conninfo_for(database), order.target_name)
     needs = need_columns([] if order.replays_unlocked else [need])
     with transaction.atomic():
-        if order.backup:
-            payload |= backup_payload(order.backup, by)
-        if order.until and order.until.backup:
-            payload["later_backup_id"] = backup_payload(order.until.backup, by)["backup_id"]
-        payload |= {PITR_KEY: str(order.server.id)} if order.server else {}
+        if row.backup:
+            payload |= backup_payload(row.backup, by)
+        if isinstance(source, Period) and source.end.backup:
+            payload["later_backup_id"] = backup_payload(source.end.backup, by)["backup_id"]
+        payload |= {PITR_KEY: str(source.server.id)} if source.server else {}
         # The keys are erased when the job ends, whatever its final status (see `jobs.queue.sql`).
         job_id = enqueue(
             Queue.RESTORE, row.user_id, payload, sealed_key=encrypt("\n".join(order.keys)), **needs
@@ -91,7 +91,7 @@ def enqueue_repair(order: RepairOrder, *, by: User) -> UUID:
         row.save(force_insert=True)
         stored.put_filter(job_id, order)
         action = "preview repair" if order.mode == PREVIEW else "repair"
-        record_action(by, action, order.server or database, job=str(job_id), target=order.target_name)
+        record_action(by, action, source.server or database, job=str(job_id), target=order.target_name)
     return job_id
 
 
@@ -119,10 +119,12 @@ def check_repair(order: RepairOrder, *, by: User) -> CheckResult:
                 f'Asking {conninfo.host_label} about "{order.target_name}" failed: {reason}'
             ) from None
         if inside is not None and not blocking_findings(findings):
-            tables = order.changed_tables
-            if not (order.transactions or stored.find_changes(row)):
-                tables = check_selection(inside, order, control.stopped, by=by)
-            refuse_dropped_columns(inside, order)
+            tables: Sequence[RelationKey] = ()
+            if isinstance(order.source, Transactions):
+                tables = order.source.changed_tables
+                refuse_dropped_columns(inside, order.source)
+            elif isinstance(order.source, OldState) and not stored.find_changes(row):
+                tables = check_selection(inside, order, order.source, control.stopped, by=by)
             findings += check_ownership(inside, facts, order, tables)
     result = CheckResult(findings, FUTURE_DUMP, facts, order.mode, conninfo.host_label)
     return result if order.mode == PREVIEW else add_queue_warning(result, order.database, order.target_name)
@@ -137,90 +139,61 @@ def check_target(
     read: QueryRunner,
 ) -> tuple[TargetFacts, list[Finding]]:
     """Return the facts about a repair's target and the findings about it. The worker repeats this."""
-    name = order.target_name
+    name, source = order.target_name, order.source
     facts = inspect_target(session, inside, name)
     if inside is None:
         title = f'The database "{name}" on {conninfo.host_label} does not exist or refuses the connection'
         return facts, [Finding("stop", title, remedy="A repair needs the live database. Check its URL.")]
     protected = protection_reason(conninfo, name, facts.system_identifier, inside, folder, read) is not None
     findings = list(check_server(facts, "existing", protected=protected, own=is_own_database(inside, read)))
-    if order.server is not None and order.transactions and not blocking_findings(findings):
+    if isinstance(source, Transactions) and not blocking_findings(findings):
         try:
-            for transaction_id in _first_and_last(order):
-                require_streamed_target(inside, order.server, transaction_id, order.database_oid, read)
+            for transaction_id in source.first_and_last:
+                require_streamed_target(inside, source.server, transaction_id, source.database_oid, read)
         except ServiceError as error:
             remedy = ""
-            if order.source_database != name:
+            if source.database_name != name:
                 remedy = (
-                    f'Its database is "{order.source_database}". Name it with `--into`, adding it if needed.'
+                    f'Its database is "{source.database_name}". Name it with `--into`, adding it if needed.'
                 )
             findings.append(Finding("stop", str(error), remedy=remedy))
     return facts, findings
-
-
-def _first_and_last(order: RepairOrder) -> list[TransactionId]:
-    ids = order.transaction_ids
-    return list(dict.fromkeys([*ids[:1], *ids[-1:]]))
 
 
 def _validate(order: RepairOrder, by: User) -> RestoreJob:
     """Return the order's unsaved history row, after the checks that need no connection to the target."""
     require_rights(order, by)
     row = replace(order, flags=RestoreFlags.from_dict(order.flags).to_dict()).history_row()
-    if order.transactions:
-        _refuse_scrub(order)
-    else:
-        order.selection.require_valid(is_period=order.until is not None)
-    if order.policy.adjust_columns and not (order.transactions or order.until):
-        raise ServiceError("`--adjust-column` needs the mistake's difference, which only `--until` shows.")
-    for backup in order.backups:
+    for backup in order.source.backups:
         require_same_owner(backup, order.database)
-    _require_forward(order)
+    rules.require_valid(order)
+    if isinstance(order.source, Transactions):
+        _refuse_scrub(order.source)
     refuse_repeat(row)
     stored.require_reliable_preview(order.preview_id)
     if stored.find_changes(row) is None:
-        _require_readable(order)
+        _require_readable(order.source, order.keys)
     return row
 
 
-def _require_forward(order: RepairOrder) -> None:
-    """Refuse a period that ends before it starts. Only the user knows the order of two clones."""
-    if order.until is None:
-        return
-    if len(order.backups) == 2 and order.backups[0] == order.backups[1]:
-        raise InvalidValue("until", "The period starts and ends with the same backup. Select a later one.")
-    start, end = order.at, order.until.at
-    if order.backup:
-        start = order.backup.started_at
-    if order.until.backup:
-        end = order.until.backup.started_at
-    entries = {backup.database_id for backup in order.backups}
-    is_comparable = len(entries) == 1 if order.server is None else entries <= {order.database.id}
-    if is_comparable and start and end and end <= start:
-        raise InvalidValue("until", f"The period must end after it starts, but {order.until} is not later.")
+def _require_readable(source: Source, keys: Sequence[str]) -> None:
+    """Raise `ServiceError` unless the source is stored, and can be decrypted."""
+    for backup in source.backups:
+        require_key(backup, keys)
+    if isinstance(source, Transactions):
+        for transaction_id in source.first_and_last:
+            require_recoverable(source.server, transaction_id, keys)
+    for state in source.states:
+        if source.server and state.at:
+            plan = plan_when_stored(source.server, at=None if state.point else state.at, point=state.point)
+            require_keys(source.server, plan, keys)
 
 
-def _require_readable(order: RepairOrder) -> None:
-    """Raise `ServiceError` unless the order's sources are stored, and can be decrypted."""
-    for backup in order.backups:
-        require_key(backup, order.keys)
-    if order.server is None:
-        return
-    for transaction_id in _first_and_last(order):
-        require_recoverable(order.server, transaction_id, order.keys)
-    if order.point:
-        require_keys(order.server, plan_when_stored(order.server, point=order.point), order.keys)
-    elif order.at and not order.transactions:
-        require_keys(order.server, plan_when_stored(order.server, at=order.at), order.keys)
-    if order.until and order.until.at:
-        require_keys(order.server, plan_when_stored(order.server, at=order.until.at), order.keys)
-
-
-def _refuse_scrub(order: RepairOrder) -> None:
-    refreshes = refreshes_of(order.database_oid, order.source_database)
-    if refresh := refreshes.filter(created_at__lte=order.at, private_until__gte=order.at).first():
+def _refuse_scrub(source: Transactions) -> None:
+    refreshes, at = refreshes_of(source.database_oid, source.database_name), source.first_commit_at
+    if refresh := refreshes.filter(created_at__lte=at, private_until__gte=at).first():
         raise ServiceError(
-            f"The transaction {order.transactions[0]} belongs to the refresh {refresh.id}. Reverting it "
+            f"The transaction {source.ids[0]} belongs to the refresh {refresh.id}. Reverting it "
             f"would expose unscrubbed values. Take the refresh back with `{command('undo')}`."
         )
 

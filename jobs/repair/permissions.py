@@ -55,9 +55,9 @@ def require_rights(order: RepairOrder, by: User) -> None:
     """Raise `ServiceError` unless the user may restore into the target, and may read the source."""
     require_role(by, Role.OPERATOR)
     require_visible(order.database, by)
-    if order.server is not None:
+    if order.source.server is not None:
         require_superuser(by)
-    for backup in order.backups:
+    for backup in order.source.backups:
         require_visible(backup, by)
     conninfo = conninfo_for(order.database)
     require_own_target(by, conninfo, order.target_name)

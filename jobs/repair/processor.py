@@ -6,7 +6,6 @@ import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -14,7 +13,7 @@ from typing import Any
 from jobs.access.secrets import decrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import ServiceError
-from jobs.models import QueuedJob, RecoveryPoint, RestoreJob
+from jobs.models import QueuedJob, RestoreJob
 from jobs.models.history import PREVIEW
 from jobs.pitr.recovery.record import record_base_backup
 from jobs.pitr.recovery.target import RecoveryTarget
@@ -29,7 +28,8 @@ from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.repeats import refuse_repeat, repaired_before
 from jobs.repair.rows.report import HasConflicts, RepairReport, Sample
 from jobs.repair.rows.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
-from jobs.repair.sources import SourceReader
+from jobs.repair.source import OldState, Period, State, Transactions
+from jobs.repair.source_reader import Origin, SourceReader
 from jobs.restore.apply import note_target_unchanged
 from jobs.restore.preflight.run import blocking_findings
 from jobs.restore.target_server.lock import TargetLock, lock_target
@@ -158,36 +158,36 @@ class _Run:
         return Outcome(columns | self._result(report, []), keep_skipped)
 
     def _read_changes(self, lock: TargetLock) -> Changes:
-        order = self.order
+        order, source = self.order, self.order.source
         if changes := self._stored_changes():
             return changes
-        if order.transactions:
+        if not isinstance(source, OldState):
             return self._transaction_changes()
-        truncated = self.control.retry_on_outage(partial(truncations.truncated_tables, order))
+        truncated = self.control.retry_on_outage(partial(truncations.truncated_tables, order, source))
         reader = SourceReader(
             self.job, order.selection, self.flags, order.keys, truncated, lock, self.folder, self.control
         )
-        start = order.backup or self._recovered(order.at, order.point)
-        if order.until is None:
-            comparison = reader.since(start)
-        elif order.until.at is None:
-            comparison = reader.between(start, order.until.backup)
+        start = self._origin(source.start)
+        if isinstance(source, Period):
+            comparison = reader.between(start, None if source.end.is_now else self._origin(source.end))
         else:
-            comparison = reader.between(start, self._recovered(order.until.at, None))
+            comparison = reader.since(start)
         self.shown = comparison.samples
         return comparison.changes
 
-    def _recovered(self, at: datetime | None, point: RecoveryPoint | None) -> RecoveryTarget:
-        order = self.order
-        assert order.server is not None  # noqa: S101  # A time is on a server.
-        return RecoveryTarget(order.server, None if point else at, point, order.keys, order.source_database)
+    def _origin(self, state: State) -> Origin:
+        if state.backup:
+            return state.backup
+        source, at = self.order.source, None if state.point else state.at
+        assert source.server is not None  # noqa: S101  # A time is on a server.
+        return RecoveryTarget(source.server, at, state.point, self.order.keys, source.database_name)
 
     def _transaction_changes(self) -> Changes:
-        order, ids = self.order, self.order.transaction_ids
-        assert order.server is not None  # noqa: S101  # A transaction is on a server.
-        if len(ids) > 1:
-            return several_changes(self.job, order.server, ids, order.keys, self.folder, self.control)
-        return transaction_changes(self.job, order.server, ids[0], order.keys, self.folder, self.control)
+        source, keys = self.order.source, self.order.keys
+        assert isinstance(source, Transactions)  # noqa: S101  # The callers have checked it.
+        if len(source.ids) > 1:
+            return several_changes(self.job, source.server, source.ids, keys, self.folder, self.control)
+        return transaction_changes(self.job, source.server, source.ids[0], keys, self.folder, self.control)
 
     def _stored_changes(self) -> Changes | None:
         holder = self.control.retry_on_outage(partial(stored.find_changes, self.row))
@@ -215,8 +215,8 @@ class _Run:
         """Return the history columns with the job's counts and warnings."""
         warnings = [*report.warnings, *warnings]
         is_unseen = self.order.mode != PREVIEW and self.order.preview_id is None
-        if is_unseen and self.order.caveat and report.has_changes:
-            warnings.append(f"{self.order.caveat} Check the counts: {format_counts(report)}.")
+        if is_unseen and self.order.source.caveat and report.has_changes:
+            warnings.append(f"{self.order.source.caveat} Check the counts: {format_counts(report)}.")
         if not report.has_changes:
             warnings += self.control.retry_on_outage(partial(truncations.too_late_warnings, self.order))
         return {"repair": (self.row.repair or {}) | {"result": report.as_dict()}, "warnings": warnings}

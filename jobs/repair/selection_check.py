@@ -19,6 +19,7 @@ from jobs.repair.from_period.plan import plan_period
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows import catalog
 from jobs.repair.rows.column_names import name_argument
+from jobs.repair.source import OldState, Period, Transactions
 from jobs.restore.check import open_for_check
 from jobs.restore.tables import queries
 from jobs.restore.target_server.sessions import Session
@@ -33,27 +34,28 @@ from pgbr.util.text import join_names
 
 
 def check_selection(
-    session: Session, order: RepairOrder, stopped: Callable[[], bool], *, by: User
+    session: Session, order: RepairOrder, source: OldState, stopped: Callable[[], bool], *, by: User
 ) -> list[RelationKey]:
     """Check an order's selection against the target and its backups, without reading rows.
 
     Return the live tables. Of a time, only the worker knows the old columns. Raises `ServiceError`,
     `PgToolsError` or `StoreError`.
     """
-    selection, until = order.selection, order.until
+    selection, start = order.selection, source.start
+    end = source.end if isinstance(source, Period) else None
 
     def open_dump(backup: BackupJob) -> DumpedTables:
         copies, contents = open_for_check(backup, by, stopped, order.keys)
         return DumpedTables(contents, copies[0], selection.tables)
 
     try:
-        if order.backup is None or (until and until.at):
-            return _check_live_tables(session, selection, needs_key=until is None)
-        if until is None:
-            plan = plan_repair(session, open_dump(order.backup), selection)
+        if start.backup is None or (end and end.at):
+            return _check_live_tables(session, selection, needs_key=end is None)
+        if end is None:
+            plan = plan_repair(session, open_dump(start.backup), selection)
         else:
-            later = open_dump(until.backup) if until.backup else None
-            plan = plan_period(session, open_dump(order.backup), later, selection).repair
+            later = open_dump(end.backup) if end.backup else None
+            plan = plan_period(session, open_dump(start.backup), later, selection).repair
         return [table.changes.key for table in plan.tables]
     except JobFailed as error:
         raise ServiceError(str(error)) from error
@@ -71,19 +73,20 @@ def _check_live_tables(session: Session, selection: RepairSelection, *, needs_ke
     return [table.key for table in roots]
 
 
-def refuse_dropped_columns(session: Session, order: RepairOrder) -> None:
+def refuse_dropped_columns(session: Session, source: Transactions) -> None:
     """Refuse a transaction that dropped a column, unless the table has one of that name again."""
-    for dropped in order.dropped_columns:
+    at = source.first_commit_at
+    for dropped in source.dropped_columns:
         with read_only_transaction(session):
             tables = queries.find_tables(session, [(dropped.schema, dropped.table)])
             names = [column.name for table in tables for column in catalog.describe(session, table).columns]
-        if dropped.column and dropped.column not in names and order.at:
-            options = bring_back_options(order.dropped_columns, order.at - timedelta(microseconds=1))
+        if dropped.column and dropped.column not in names:
+            options = bring_back_options(source.dropped_columns, at - timedelta(microseconds=1))
             raise InvalidValue(
                 "transaction",
-                f"The transaction {order.transactions[0]} cannot be reverted, because it {order.summary}. "
+                f"The transaction {source.ids[0]} cannot be reverted, because it {source.summary}. "
                 f"Bring the columns back with {join_names(options)} instead. To revert only its other "
-                f"changes, use `--until {shlex.quote(format_time(order.at))}` in place of `--column`.",
+                f"changes, use `--until {shlex.quote(format_time(at))}` in place of `--column`.",
             )
 
 

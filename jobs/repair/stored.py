@@ -10,7 +10,7 @@ import json
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -31,8 +31,10 @@ from jobs.queue.job import Job
 from jobs.repair.from_backup.selection import Filter, parse_where
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows.changes import Changes
+from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.repeats import same_repairs
 from jobs.repair.rows.report import CommonValue, Sample
+from jobs.repair.source import Period, Transactions
 from jobs.runtime.control import JobControl
 
 LIFETIME = timedelta(hours=23)  # Upkeep has an hour left to delete them within a day.
@@ -48,15 +50,18 @@ def put_filter(job_id: UUID, order: RepairOrder) -> None:
 
     A worker of 1.1.0 cannot read this form. It therefore fails the jobs whose options it would ignore.
     """
-    selection, policy = order.selection, order.policy
+    selection, source = order.selection, order.source
     texts = {
         "where": [condition.text for condition in selection.where],
         "where_new": [condition.text for condition in selection.where_new],
     }
-    is_newer = (
-        order.until or order.point or len(order.transactions) > 1 or policy.adjust_columns or policy.groups
+    newer_choices = replace(order.policy, skip_conflicts=False, keep_tables=(), keep_columns=())
+    is_newer_source = (
+        isinstance(source, Period)
+        or any(state.point for state in source.states)
+        or (isinstance(source, Transactions) and len(source.ids) > 1)
     )
-    if is_newer or any(texts.values()):
+    if is_newer_source or newer_choices != Policy() or any(texts.values()):
         _put(job_id, FILTER, 0, _seal_json(texts))
 
 

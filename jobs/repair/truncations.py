@@ -11,6 +11,7 @@ from jobs.pitr.points.own_points import user_points
 from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import server_covering
 from jobs.repair.order import RepairOrder
+from jobs.repair.source import OldState
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.patterns import NamePattern
 
@@ -18,12 +19,14 @@ RECENT = timedelta(days=1)
 MAX_POINTS_READ = 1000
 
 
-def truncated_tables(order: RepairOrder) -> set[RelationKey]:
+def truncated_tables(order: RepairOrder, source: OldState) -> set[RelationKey]:
     """Return the tables that were truncated, or dropped and created again, in the order's period."""
-    start, end = order.period
-    if order.backup is not None:  # A clone's period starts much earlier, but that would be a guess.
-        start = order.backup.started_at or start
-    points = _points(order).filter(time__gte=start) if order.point else _points(order).filter(time__gt=start)
+    start, end = source.span(order.database)
+    if source.start.backup is not None:  # A clone's period starts much earlier, but that would be a guess.
+        start = source.start.backup.started_at or start
+    points = _points(order).filter(time__gte=start)
+    if source.start.point is None:
+        points = points.exclude(time=start)
     if end is not None:
         points = points.filter(time__lte=end)
     return set(points.order_by().values_list("schema_name", "table_name").distinct())
@@ -31,10 +34,11 @@ def truncated_tables(order: RepairOrder) -> set[RelationKey]:
 
 def too_late_warnings(order: RepairOrder) -> list[str]:
     """For a repair that found nothing, say if one of its tables was emptied at or shortly before its time."""
-    if order.at is None or order.point or order.transactions:
+    start = order.source.start if isinstance(order.source, OldState) else None
+    if start is None or start.at is None or start.point:
         return []
     patterns = [NamePattern(text, 1) for text in order.selection.tables]
-    for point in _points(order).filter(time__range=(order.at - RECENT, order.at))[:MAX_POINTS_READ]:
+    for point in _points(order).filter(time__range=(start.at - RECENT, start.at))[:MAX_POINTS_READ]:
         if any(pattern.matches(point.schema_name, point.table_name) for pattern in patterns):
             return [
                 f"{point.object_name} lost its rows at {format_time(point.time)}, which the source already "
@@ -44,7 +48,7 @@ def too_late_warnings(order: RepairOrder) -> list[str]:
 
 
 def _points(order: RepairOrder) -> QuerySet[RecoveryPoint]:
-    server = order.server or server_covering(order.database)
+    server = order.source.server or server_covering(order.database)
     if server is None:
         return RecoveryPoint.objects.none()
-    return user_points(server).filter(database_name=order.source_database or order.target_name)
+    return user_points(server).filter(database_name=order.source.database_name or order.target_name)

@@ -2,31 +2,29 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import datetime
 from typing import Any
 
 from django.contrib.auth.models import User
 
-from jobs.catalog.latest import LATEST_PREFIX
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import Conflict, InvalidValue, NotFound, ServiceError, as_invalid_value
 from jobs.models import BackupJob, Database, PitrServer, RestoreJob
 from jobs.models.history import PREVIEW, REPAIR
 from jobs.pitr import transactions
 from jobs.pitr.older_servers import find_target
-from jobs.pitr.recovery.latest import Moment, is_latest
+from jobs.pitr.recovery.latest import Moment
 from jobs.pitr.recovery.times import format_time
-from jobs.pitr.servers import find_server, require_superuser
+from jobs.pitr.servers import require_superuser
 from jobs.pitr.transactions import TransactionId
-from jobs.repair import selection_check, stored
-from jobs.repair.from_backup.selection import Condition, RepairSelection, parse_where
-from jobs.repair.order import NOW, RepairOrder, Until, recorded_order, recorded_report
+from jobs.repair import rules, selection_check, stored
+from jobs.repair.from_backup.selection import FLAGS, Condition, RepairSelection, parse_where
+from jobs.repair.order import RepairOrder, recorded_order, recorded_report
 from jobs.repair.permissions import require_job_rights
-from jobs.repair.rows.policy import Policy
+from jobs.repair.rows.policy import CHOICES, Policy
 from jobs.repair.rows.report import KINDS
+from jobs.repair.source import OldState, Source, State, Transactions
 from jobs.requests.build import default_source_database
 from jobs.restore.enqueue import describe_backup
 from jobs.restore.target_server.names import MAX_NAME_BYTES
@@ -36,7 +34,7 @@ from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.util.text import format_names, join_names
 
 MAX_TRANSACTIONS = 10_000
-BACKUP_ID = re.compile(r"[0-9a-f]{4,32}|[0-9a-f]{8}-[0-9a-f-]*", re.IGNORECASE)  # or its start
+ALL_FLAGS = FLAGS | {name: choice.flag for name, choice in CHOICES.items()}
 
 
 @dataclass(frozen=True)
@@ -58,18 +56,14 @@ def read_repair_choices(
     where: Sequence[str] = (),
     where_new: Sequence[str] = (),
     only: Sequence[str] = (),
-    skip_conflicts: bool = False,
-    keep_tables: Sequence[str] = (),
-    keep_columns: Sequence[str] = (),
-    adjust_columns: Sequence[str] = (),
-    groups: Sequence[str] = (),
     options: Mapping[str, Any] | None = None,
     keys: Sequence[str] = (),
+    **policy: bool | Sequence[str] | None,
 ) -> RepairChoices:
     """Validate a repair's choices without contacting a server. Raises `InvalidValue` or `InvalidFlags`.
 
     `where` and `where_new` have conditions such as COLUMN=VALUE, and `options` are among
-    `jobs.repair.order.REPAIR_FIELDS`.
+    `jobs.repair.order.REPAIR_FIELDS`. `policy` has fields of `Policy`.
     """
     RestoreFlags.from_dict(options or {})
     if not set(only) <= set(KINDS):
@@ -81,18 +75,15 @@ def read_repair_choices(
         _conditions("where_new", where_new),
         tuple(kind for kind in KINDS if kind in only),
     )
-    policy = Policy(
-        skip_conflicts,
-        _names("keep_tables", keep_tables),
-        _names("keep_columns", keep_columns),
-        _names("adjust_columns", adjust_columns),
-        _names("groups", groups),
-    )
-    return RepairChoices(PREVIEW if preview else REPAIR, selection, policy, options or {}, keys)
+    for name, value in policy.items():
+        if not CHOICES[name].is_switch and isinstance(value, Sequence):
+            _names(name, value)
+    mode = PREVIEW if preview else REPAIR
+    return RepairChoices(mode, selection, Policy.from_dict(policy), options or {}, keys)
 
 
 def build_backup_repair(backup: BackupJob, into: Database, choices: RepairChoices) -> RepairOrder:
-    return _order(into, choices, describe_backup(backup), backup=backup)
+    return _order(into, choices, OldState(name=describe_backup(backup), start=State(backup)))
 
 
 def build_time_repair(
@@ -116,48 +107,37 @@ def build_time_repair(
         server, point = find_target(server, moment.at if moment else None, before, notify)
     if source_database is None and point is not None and point.database_name:
         source_database = point.database_name
-    source = _source_database(server, into, named, source_database, by)
+    database_name = _source_database(server, into, named, source_database, by)
     if point is not None:
-        name = f"{source}, just before {format_time(point.time)}"
-        return _order(into, choices, name, server=server, source_database=source, at=point.time, point=point)
-    assert moment is not None  # noqa: S101  # The caller gives one of the two.
-    for warning in moment.warnings:
-        notify(warning)
-    name = f"{source}, {format_time(moment.at)}"
-    return _order(into, choices, name, server=server, source_database=source, at=moment.at)
+        name, start = f"just before {format_time(point.time)}", State(at=point.time, point=point)
+    else:
+        assert moment is not None  # noqa: S101  # The caller gives one of the two.
+        name, start = format_time(moment.at), _state_at(moment, notify)
+    source = OldState(
+        name=f"{database_name}, {name}", server=server, database_name=database_name, start=start
+    )
+    return _order(into, choices, source)
 
 
-def read_until(
+def until_state(order: RepairOrder, end: State) -> RepairOrder:
+    """Return the order as a period that ends now or with a backup."""
+    return replace(order, source=rules.require_start(order).until(end))
+
+
+def until_time(
     order: RepairOrder,
-    text: str,
+    server: PitrServer,
+    moment: Moment,
     *,
     named: str,
-    find_backup: Callable[[str], BackupJob],
-    read_moment: Callable[[PitrServer, str], Moment],
     by: User,
+    notify: Callable[[str], None],
 ) -> RepairOrder:
-    """Return the order as a period that ends with what a user typed: "now", a backup or a time.
-
-    "latest" is a time if the period starts with one. `named` is the name that the user gave the database.
-    """
-    text = text.strip()
-    if order.transactions or order.preview_id:
-        raise InvalidValue("until", "`--until` is only for a repair from a backup, a time or a point.")
-    if text.lower() == NOW:
-        return replace(order, until=Until())
-    with as_invalid_value("until", ServiceError):
-        if order.backup is not None and is_latest(text):
-            return replace(order, until=Until(find_backup(LATEST_PREFIX + named)))
-        if text.startswith(LATEST_PREFIX) or BACKUP_ID.fullmatch(text):
-            return replace(order, until=Until(find_backup(text)))
-        server = order.server or find_server(named, by)
-        return until_time(order, server, read_moment(server, text).at, named=named, by=by)
-
-
-def until_time(order: RepairOrder, server: PitrServer, at: datetime, *, named: str, by: User) -> RepairOrder:
     """Return the order as a period that ends at a time on `server`."""
-    source = order.source_database or _source_database(server, order.database, named, None, by)
-    return replace(order, server=order.server or server, source_database=source, until=Until(at=at))
+    source = rules.require_start(order)
+    database_name = source.database_name or _source_database(server, order.database, named, None, by)
+    source = replace(source, server=source.server or server, database_name=database_name)
+    return replace(order, source=source.until(_state_at(moment, notify)))
 
 
 def build_revert(
@@ -168,28 +148,31 @@ def build_revert(
     Finding a small transaction reads the stored WAL, so only the first and the last are looked up.
     """
     require_superuser(by)
-    _refuse_selection(choices, "A transaction is reverted as a whole. Leave out a table with `--keep-table`.")
     with as_invalid_value("transaction", ServiceError):
         ids = parse_transactions([given] if isinstance(given, str) else given)
         ends = [transactions.find_transaction(server, str(one), choices.keys) for one in _ends(ids)]
     first, last = ends[0], ends[-1]
     if first.database_oid != last.database_oid:
         raise InvalidValue("transaction", "The transactions are in several databases. Revert those of one.")
-    source = first.database_name or conninfo_for(into).dbname
+    database_name = first.database_name or conninfo_for(into).dbname
     started, ended = (format_time(one.time.replace(microsecond=0)) for one in (first, last))
-    name, summary = f"{source}, transaction of {started}", first.summary
+    name, summary = f"{database_name}, transaction of {started}", first.summary
     if len(ids) > 1:
-        name = f"{source}, {len(ids):,} transactions from {started} to {ended}"
+        name = f"{database_name}, {len(ids):,} transactions from {started} to {ended}"
         summary = f"{len(ids):,} transactions, the first of which {first.summary}"
-    return replace(
-        _order(into, choices, name, server=server, source_database=source, at=first.time),
-        transactions=tuple(map(str, ids)),
+    source = Transactions(
+        name=name,
+        server=server,
+        database_name=database_name,
+        ids=ids,
+        first_commit_at=first.time,
         last_commit_at=last.time,
         summary=summary,
         database_oid=first.database_oid,
         changed_tables=list(dict.fromkeys((each.schema, each.table) for one in ends for each in one.tables)),
         dropped_columns=first.dropped_columns,
     )
+    return _order(into, choices, source)
 
 
 def parse_transactions(texts: Sequence[str]) -> list[TransactionId]:
@@ -214,7 +197,7 @@ def build_apply(row: RestoreJob, choices: RepairChoices, *, by: User) -> RepairO
     The choices are added to those of that job, but its groups are replaced. Raises `ServiceError`.
     """
     require_job_rights(row, by)
-    _refuse_selection(choices, "A preview is applied as a whole. For other rows, start another preview.")
+    rules.require_same_rows(choices.selection)
     report = recorded_report(row.repair)
     if row.completed_at is None:
         raise Conflict(f"Job {row.id} has not finished. Wait for it, and check its counts.")
@@ -227,19 +210,12 @@ def build_apply(row: RestoreJob, choices: RepairChoices, *, by: User) -> RepairO
     earlier, added = order.policy, choices.policy
     if unknown := set(added.groups) - {group.id for group in report.groups} - set(earlier.groups):
         raise InvalidValue("groups", f"`--group` names no group of job {row.id}: {format_names(unknown)}.")
-    policy = Policy(
-        earlier.skip_conflicts or added.skip_conflicts,
-        tuple(dict.fromkeys(earlier.keep_tables + added.keep_tables)),
-        tuple(dict.fromkeys(earlier.keep_columns + added.keep_columns)),
-        tuple(dict.fromkeys(earlier.adjust_columns + added.adjust_columns)),
-        added.groups or earlier.groups,
-    )
     if added.groups and report.groups:
         report = report.of_groups(added.groups)
     return replace(
         order,
         mode=choices.mode,
-        policy=policy,
+        policy=earlier.merged(added),
         flags={**order.flags, **choices.flags},
         keys=choices.keys,
         preview_id=order.preview_id or row.id,
@@ -247,18 +223,17 @@ def build_apply(row: RestoreJob, choices: RepairChoices, *, by: User) -> RepairO
     )
 
 
-def _order(into: Database, choices: RepairChoices, source_name: str, **source: Any) -> RepairOrder:
+def _order(into: Database, choices: RepairChoices, source: Source) -> RepairOrder:
+    name = conninfo_for(into).dbname
     return RepairOrder(
-        into,
-        choices.mode,
-        conninfo_for(into).dbname,
-        source_name,
-        selection=choices.selection,
-        policy=choices.policy,
-        flags=choices.flags,
-        keys=choices.keys,
-        **source,
+        into, choices.mode, name, source, choices.selection, choices.policy, choices.flags, choices.keys
     )
+
+
+def _state_at(moment: Moment, notify: Callable[[str], None]) -> State:
+    for warning in moment.warnings:
+        notify(warning)
+    return State(at=moment.at)
 
 
 def _ends(ids: list[TransactionId]) -> list[TransactionId]:
@@ -274,26 +249,14 @@ def _source_database(server: PitrServer, into: Database, named: str, given: str 
     return source
 
 
-def _refuse_selection(choices: RepairChoices, reason: str) -> None:
-    for name in ("tables", "columns", "where", "where_new", "only"):
-        if getattr(choices.selection, name):
-            raise InvalidValue(
-                name, f"`{_flag(name)}` is only for a repair from a backup or a time. {reason}"
-            )
-
-
-def _flag(name: str) -> str:
-    return f"--{name.removesuffix('s').replace('_', '-')}"
-
-
 def _conditions(name: str, given: Sequence[str]) -> tuple[Condition, ...]:
     with as_invalid_value(name, ServiceError):
-        return tuple(parse_where(text, _flag(name)) for text in given)
+        return tuple(parse_where(text, f"--{FLAGS[name]}") for text in given)
 
 
 def _names(name: str, given: Sequence[str]) -> tuple[str, ...]:
     """Return the table patterns or column names of the field `name`, without duplicates."""
-    flag = _flag(name)
+    flag = f"--{ALL_FLAGS[name]}"
     if len(given) > MAX_LIST_ITEMS:
         raise InvalidValue(name, f"`{flag}` accepts at most {MAX_LIST_ITEMS} entries.")
     for text in given:

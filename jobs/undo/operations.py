@@ -113,7 +113,8 @@ def undo(
         raise Conflict(
             f"Job {row.pk} has already been undone. The restored data is kept, so you can redo it."
         )
-    _undo_or_redo(row, by, "undo", Policy(skip_conflicts, (), tuple(keep_columns)), unlimited=unlimited)
+    policy = Policy(skip_conflicts, keep_columns=tuple(keep_columns))
+    _undo_or_redo(row, by, "undo", policy, unlimited=unlimited)
 
 
 def redo(
@@ -130,7 +131,8 @@ def redo(
     """
     if row.kept_name is not None and row.undone_at is None:
         raise Conflict(f"Job {row.pk} was not undone, so there is nothing to redo.")
-    _undo_or_redo(row, by, "redo", Policy(skip_conflicts, (), tuple(keep_columns)), unlimited=unlimited)
+    policy = Policy(skip_conflicts, keep_columns=tuple(keep_columns))
+    _undo_or_redo(row, by, "redo", policy, unlimited=unlimited)
 
 
 def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, policy: Policy, *, unlimited: bool) -> None:

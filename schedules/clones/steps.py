@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 import secrets
-from dataclasses import replace
 from datetime import timedelta
 from uuid import UUID
 
@@ -26,8 +25,8 @@ from jobs.models import BackupJob, CloneRepair, Database, QueuedJob
 from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
 from jobs.repair.enqueue import enqueue_repair
-from jobs.repair.order import Until
-from jobs.requests.repair import build_backup_repair, read_repair_choices
+from jobs.repair.source import State
+from jobs.requests.repair import build_backup_repair, read_repair_choices, until_state
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.postgres.client.errors import PgToolsError
 from schedules.clones.check import CloneOrder
@@ -130,8 +129,7 @@ def _enqueue_preview(request: CloneRepair) -> UUID:
     earlier, *later = map(_completed_dump, request.dump_ids)
     keys = decrypt(request.sealed_key, "The private key").split()
     choices = read_repair_choices(preview=True, tables=request.tables, keys=keys)
-    until = Until(later[0]) if later else Until()
-    order = replace(build_backup_repair(earlier, live, choices), until=until)
+    order = until_state(build_backup_repair(earlier, live, choices), State(later[0]) if later else State())
     return enqueue_repair(order, by=_requester(request, live.user))
 
 

@@ -29,6 +29,7 @@ from jobs.pitr.transactions.summary import DroppedColumn, TableCounts, Transacti
 from jobs.repair.from_backup.selection import RepairSelection
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows.report import Conflict, RepairReport, Sample, TableReport
+from jobs.repair.source import OldState, State
 from jobs.repair.stored import put_samples
 from jobs.requests.guide.proposal import Situation
 from jobs.services import enqueue_backup
@@ -177,7 +178,7 @@ def add_repairs(database: Database, backup: BackupJob) -> None:
     ]
     for mode in ("repair", "preview"):
         row = RepairOrder(
-            database, mode, NAME, NAME, backup, selection=RepairSelection((NAME,))
+            database, mode, NAME, OldState(name=NAME, start=State(backup)), selection=RepairSelection((NAME,))
         ).history_row()
         row.user, row.status, row.completed_at = database.user, "completed", backup.started_at
         row.kept_name = "pgbr_undo_0123456789ab" if mode == "repair" else None

@@ -34,9 +34,11 @@ from jobs.pitr.recovery.latest import is_latest
 from jobs.pitr.servers import find_server
 from jobs.repair.order import REPAIR_FIELDS, RepairOrder
 from jobs.repair.permissions import find_repair
+from jobs.repair.rows.policy import CHOICES
 from jobs.repair.rows.report import KINDS
 from jobs.requests import repair
 from jobs.requests.approval import NotConfirmed, check_order
+from jobs.requests.repair_source import Lookups, NamedSource, build_repair
 from pgbr.crypto.age import parse_private_keys
 from pgbr.invocation import command
 from pgbr.postgres.restore.flags import RestoreFlags
@@ -129,27 +131,14 @@ class Command(RowsCommand):
             where=options["where"] or (),
             where_new=options["where_new"] or (),
             only=options["only"] or (),
-            groups=options["group"] or (),
-            adjust_columns=options["adjust_column"] or (),
-            skip_conflicts=options["skip_conflicts"],
-            keep_tables=options["keep_table"] or (),
-            keep_columns=options["keep_column"] or (),
             options=given_options(REPAIR_FIELDS, options),
             keys=parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else (),
+            **{name: options[choice.flag.replace("-", "_")] for name, choice in CHOICES.items()},
         )
         order = self._build(choices, user, options)
-        if options["until"] is not None:
-            order = repair.read_until(
-                order,
-                options["until"],
-                named=options["name"],
-                find_backup=partial(self._find_backup, user),
-                read_moment=partial(read_moment, notify=self.print_notice),
-                by=user,
-            )
-        if order.mode == REPAIR and order.caveat:
+        if order.mode == REPAIR and order.source.caveat:
             if options["yes"]:
-                self.print_notice(order.caveat)
+                self.print_notice(order.source.caveat)
             elif order.previewed is None:
                 order = self._preview_first(order, user, options)
         job_id = self._submit(order, user, options)
@@ -161,41 +150,41 @@ class Command(RowsCommand):
         return options["preview"] or self.stdout.isatty()
 
     def _build(self, choices: repair.RepairChoices, user: User, options: Mapping[str, Any]) -> RepairOrder:
-        name = options["name"]
-        if options["source_database"] is not None and options["at"] is None and options["before"] is None:
-            raise Refused("`--source-database` is only for `--at` and `--before`. Other sources name theirs.")
+        name, preview = options["name"], None
         into = services.find_database(user, name if options["into"] is None else options["into"])
         if options["apply"] is not None:
-            row = find_repair(user, resolve_id(user, options["apply"], queues=[RestoreJob.queue]))
-            if row.database_id != into.pk:
-                raise Refused(f"Job {row.id} is for the database {row.database_name!r}, not {into.name!r}.")
-            return repair.build_apply(row, choices, by=user)
-        if (reference := options["from"]) is not None:
-            try:
-                backup = self._find_backup(user, LATEST_PREFIX + name if is_latest(reference) else reference)
-            except NotFound as error:
-                if not is_latest(reference):
-                    raise
-                raise NotFound(f"{error} `--from latest:NAME` takes another database's backup.") from None
-            return repair.build_backup_repair(backup, into, choices)
-        server = find_server(name, user)
-        if options["transaction"] is not None:
-            return repair.build_revert(server, into, choices, options["transaction"], by=user)
-        moment = None if options["at"] is None else read_moment(server, options["at"], self.print_notice)
-        return repair.build_time_repair(
-            server,
-            into,
-            choices,
-            named=name,
-            source_database=options["source_database"],
-            moment=moment,
+            preview = find_repair(user, resolve_id(user, options["apply"], queues=[RestoreJob.queue]))
+            if preview.database_id != into.pk:
+                raise Refused(
+                    f"Job {preview.id} is for the database {preview.database_name!r}, not {into.name!r}."
+                )
+        named = NamedSource(
+            name,
+            preview=preview,
+            transactions=options["transaction"] or (),
+            backup=options["from"],
+            at=options["at"],
             before=options["before"],
-            by=user,
-            notify=self.print_notice,
+            until=options["until"],
+            database=options["source_database"],
         )
+        lookups = Lookups(
+            partial(self._find_backup, user, name),
+            lambda text: find_server(text, user),
+            partial(read_moment, notify=self.print_notice),
+            self.print_notice,
+        )
+        return build_repair(named, into, choices, lookups, by=user)
 
-    def _find_backup(self, user: User, reference: str) -> BackupJob:
-        backup, note = backup_to_restore(user, reference)
+    def _find_backup(self, user: User, name: str, reference: str) -> BackupJob:
+        try:
+            backup, note = backup_to_restore(
+                user, LATEST_PREFIX + name if is_latest(reference) else reference
+            )
+        except NotFound as error:
+            if not is_latest(reference):
+                raise
+            raise NotFound(f"{error} `--from latest:NAME` takes another database's backup.") from None
         if note:
             self.print_notice(printable(note))
         return backup

@@ -12,6 +12,7 @@ from functools import cache
 
 from dashboard.pages.common.command_controls import with_controls
 from jobs.migrate.dump_options import DUMP_PREFIX
+from jobs.repair.rows.policy import CHOICES
 from pgbr.postgres.dump.options import FIELDS
 from pgbr.postgres.options import Field
 from pgbr.postgres.restore.options import PRESET_LABELS, RESTORE_FIELDS
@@ -63,11 +64,7 @@ REPAIR_LABELS = {
     "where": "Filter",
     "where-new": "Filter by new values",
     "only": "Kinds of change",
-    "group": "Groups",
-    "adjust-column": "Counters to adjust",
-    "keep-table": "Tables to keep",
-    "keep-column": "Columns to keep",
-    "skip-conflicts": "Skip conflicts",
+    **{choice.flag: choice.label for choice in CHOICES.values()},
 }
 
 

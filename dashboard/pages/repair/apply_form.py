@@ -15,7 +15,9 @@ from jobs.errors import ServiceError
 from jobs.models import RestoreJob
 from jobs.repair.order import RepairOrder, recorded_report
 from jobs.repair.rows.cautions import MIGRATION_TABLES
+from jobs.repair.rows.policy import CHOICES
 from jobs.repair.rows.report import RepairReport
+from jobs.repair.rules import can_adjust
 from jobs.requests.repair import RepairChoices, read_repair_choices
 from pgbr.util.text import quote_identifier
 
@@ -53,7 +55,7 @@ class ApplyForm(OptionalKeyForm, ConflictsForm):
         names = [table.name for table in report.tables if table.name.count(".") == 1]
         tables = {_pattern(name): _table_label(name) for name in names}
         self.offer("keep_tables", tables if len(report.tables) > 1 else {})
-        if order.transactions or order.until:  # Other repairs do not know the mistake's difference.
+        if can_adjust(order.source):
             self.offer("adjust_columns", {name: f"Adjust {name}" for name in _contested_counters(report)})
 
     def clean(self) -> dict[str, Any]:
@@ -67,8 +69,7 @@ class ApplyForm(OptionalKeyForm, ConflictsForm):
         return values
 
     def choices(self, *, preview: bool) -> RepairChoices:
-        names = ("keep_columns", "keep_tables", "adjust_columns", "skip_conflicts", "groups")
-        values = {name: self.cleaned_data[name] for name in names}
+        values = {name: value for name, value in self.cleaned_data.items() if name in CHOICES}
         return read_repair_choices(preview=preview, keys=self.cleaned_data["private_key"], **values)
 
 

@@ -18,10 +18,12 @@ from jobs.errors import Conflict
 from jobs.models import RestoreJob
 from jobs.models.history import PREVIEW, REPAIR
 from jobs.repair import stored
-from jobs.repair.order import CANNOT_TELL, PERIOD_CANNOT_TELL, REPAIR_FIELDS, recorded_report
+from jobs.repair.order import REPAIR_FIELDS, recorded_report
 from jobs.repair.permissions import may_see_values, view_rows
+from jobs.repair.rows.policy import CHOICES
 from jobs.repair.rows.repeats import same_repairs, transactions_of
 from jobs.repair.rows.report import Group
+from jobs.repair.source import CANNOT_TELL, PERIOD_CANNOT_TELL
 
 LIVE_HEADER = "X-Pgbr-Live"  # It marks a background refresh.
 LISTS = {
@@ -30,9 +32,6 @@ LISTS = {
     "only": "only",
     "where_columns": "where",
     "where_new_columns": "where-new",
-    "keep_tables": "keep-table",
-    "keep_columns": "keep-column",
-    "adjust_columns": "adjust-column",
 }
 
 
@@ -118,8 +117,9 @@ def _describe_choices(row: RestoreJob) -> Iterator[tuple[str, object]]:
     for key, flag in LISTS.items():
         if repair.get(key):
             yield REPAIR_LABELS[flag], ", ".join(repair[key])
-    if repair.get("groups"):
-        yield REPAIR_LABELS["group"], f"only the {len(repair['groups']):,} selected"
-    if repair.get("skip_conflicts"):
-        yield REPAIR_LABELS["skip-conflicts"], "yes"
+    for name, choice in CHOICES.items():
+        if name == "groups" and repair.get(name):
+            yield choice.label, f"only the {len(repair[name]):,} selected"
+        elif repair.get(name):
+            yield choice.label, "yes" if choice.is_switch else ", ".join(repair[name])
     yield from ((field.label, row.flags[field.name]) for field in REPAIR_FIELDS if field.name in row.flags)

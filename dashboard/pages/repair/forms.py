@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -22,8 +22,11 @@ from jobs.catalog.encryption import needs_private_key
 from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database, PitrServer, RecoveryPoint
 from jobs.pitr.recovery.latest import resolve_time
-from jobs.repair.order import NOW, RepairOrder, Until
+from jobs.repair.from_backup.selection import FLAGS
+from jobs.repair.order import RepairOrder
+from jobs.repair.rows.policy import CHOICES
 from jobs.repair.rows.report import KINDS
+from jobs.repair.source import NOW, State
 from jobs.requests import repair as orders
 from schedules.cron.zones import get_zone
 
@@ -36,8 +39,9 @@ SOURCE_FIELDS = {
     POINT: ROW_FIELDS,
     TRANSACTION: set(),
 }
-LISTS = ("tables", "columns", "where", "where_new", "only", "keep_tables", "keep_columns", "adjust_columns")
-ADVANCED = ("only", "where_new", "keep_tables", "keep_columns", "adjust_columns", "skip_conflicts")
+# The choices that have a field of their name. Groups are selected on the preview's page.
+POLICY_FIELDS = [name for name in CHOICES if name != "groups"]
+ADVANCED = ("only", "where_new", *POLICY_FIELDS)
 ADJUST_HELP = (
     "Adjusting takes only the mistake's difference back from the current number. That is right for a total "
     "that later writes added to. It is wrong for a price or a version that was set on purpose, and if a "
@@ -244,6 +248,11 @@ class PreviewForm(PointInTimeForm):
         is_filled = any(self[name].value() for name in ADVANCED if name in self.fields)
         return is_filled or bool(self.sources.groups) or self.options.is_customized_beyond(())
 
+    @property
+    def policy_fields(self) -> list[forms.BoundField]:
+        """The fields of the policy, with the switches last."""
+        return [self[name] for name in sorted(POLICY_FIELDS, key=lambda name: CHOICES[name].is_switch)]
+
     def order(self) -> RepairOrder:
         """Return the preview that the two valid forms ask for. May raise `USER_ERRORS`."""
         values = self.cleaned_data
@@ -251,9 +260,8 @@ class PreviewForm(PointInTimeForm):
             preview=True,
             options=self.options.cleaned_data["given"],
             keys=values["private_key"],
-            skip_conflicts=values["skip_conflicts"],
             groups=self.sources.groups if values["same_groups"] else (),
-            **{name: values.get(name, []) for name in LISTS},
+            **{name: values[name] for name in (*FLAGS, *POLICY_FIELDS) if name in values},
         )
         return self._with_end(self._without_end(choices))
 
@@ -281,6 +289,12 @@ class PreviewForm(PointInTimeForm):
         if not end:
             return order
         if end == TIME and self.server is not None:
-            at, by = self.cleaned_data["until_at"].at, current_user(self.request)
-            return orders.until_time(order, self.server, at, named=order.database.name, by=by)
-        return replace(order, until=Until() if end == NOW else Until(self.later_backups[end]))
+            return orders.until_time(
+                order,
+                self.server,
+                self.cleaned_data["until_at"],
+                named=order.database.name,
+                by=current_user(self.request),
+                notify=partial(messages.info, self.request),
+            )
+        return orders.until_state(order, State() if end == NOW else State(self.later_backups[end]))

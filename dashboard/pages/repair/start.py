@@ -32,7 +32,9 @@ from jobs.pitr.servers import (
     writable_databases,
 )
 from jobs.pitr.transactions import Transaction, find_transaction
-from jobs.repair.order import NOW, Until, recorded_order
+from jobs.repair.order import recorded_order
+from jobs.repair.rows.policy import CHOICES
+from jobs.repair.source import NOW, OldState, Period, Source, State, Transactions
 from jobs.requests.repair import parse_transactions
 from jobs.restore.enqueue import require_dump
 from jobs.runtime.request_limits import inspection_limit
@@ -63,16 +65,16 @@ def read_start(request: HttpRequest) -> Start:
         return _like(request, earlier)
     start = _of_link(request)
     if request.GET.get("until_at"):
-        return _with_end(start, Until(at=parse_time(sanitize_text(request.GET["until_at"]))))
+        return _with_end(start, State(at=parse_time(sanitize_text(request.GET["until_at"]))))
     if not request.GET.get("until"):
         return start
     if request.GET["until"] == NOW:
-        return _with_end(start, Until())
+        return _with_end(start, State())
     later = requested_row(request, "until", BackupJob)
     if later is None:
         raise Http404("There is no such backup.")
     require_dump(later)
-    return _with_end(start, Until(later))
+    return _with_end(start, State(later))
 
 
 def _of_link(request: HttpRequest) -> Start:
@@ -110,42 +112,42 @@ def _find_server(request: HttpRequest, server_id: str) -> PitrServer:
 
 
 def _like(request: HttpRequest, earlier: RestoreJob) -> Start:
-    order, repair = recorded_order(earlier), earlier.repair or {}
+    order = recorded_order(earlier)
+    recorded = (earlier.repair or {}) | order.policy.as_dict()
     lists = {
         "tables": order.selection.tables,
         "columns": order.selection.columns,
         # Without values these lines are invalid, so a filter cannot be lost unnoticed.
-        "where": repair["where_columns"],
-        "where_new": repair.get("where_new_columns", ()),
-        "keep_tables": order.policy.keep_tables,
-        "keep_columns": order.policy.keep_columns,
-        "adjust_columns": order.policy.adjust_columns,
+        "where": recorded["where_columns"],
+        "where_new": recorded.get("where_new_columns", ()),
     }
-    initial = {name: "\n".join(lines) for name, lines in lists.items()} | dict(order.flags)
-    initial |= {
-        "database": order.database.pk,
-        "only": list(order.selection.only),
-        "skip_conflicts": order.policy.skip_conflicts,
-    }
-    name = order.source_database
-    if order.backup or order.server is None:
-        start = _of_database(request, order.database, order.backup, initial)
-        if order.server:  # The period ends at a time on this server, even if it no longer covers the target.
-            start = replace(start, sources=replace(start.sources, server=order.server))
-    elif order.transactions:
-        start = _of_transactions(request, order.server, order.transactions, initial)
-    elif order.point:
-        start = _of_point(order.point, name, initial)
-    else:
-        start = _of_server(order.server, name, initial | _time_values(name, order.at))
-    if order.until:
-        start = _with_end(start, order.until)
+    initial: dict[str, Any] = {name: "\n".join(lines) for name, lines in lists.items()}
+    for name, choice in CHOICES.items():
+        initial[name] = recorded[name] if choice.is_switch else "\n".join(recorded[name])
+    initial |= {**order.flags, "database": order.database.pk, "only": list(order.selection.only)}
+    start = _of_source(request, order.database, order.source, initial)
+    if isinstance(order.source, Period):
+        start = _with_end(start, order.source.end)
     if lists["where"] or lists["where_new"]:
         start = replace(start, notice="The filter's values are not copied. Add =VALUE to each of its lines.")
     return replace(start, sources=replace(start.sources, groups=order.policy.groups))
 
 
-def _with_end(start: Start, until: Until) -> Start:
+def _of_source(request: HttpRequest, database: Database, source: Source, initial: dict[str, Any]) -> Start:
+    if isinstance(source, Transactions):
+        return _of_transactions(request, source.server, list(map(str, source.ids)), initial)
+    assert isinstance(source, OldState)  # noqa: S101  # There is no other kind.
+    name, state = source.database_name, source.start
+    if state.point:
+        return _of_point(state.point, name, initial)
+    if source.server and not state.backup:
+        return _of_server(source.server, name, initial | _time_values(name, state.at))
+    start = _of_database(request, database, state.backup, initial)
+    # A period ends at a time on its own server, even if that no longer covers the target.
+    return replace(start, sources=replace(start.sources, server=source.server or start.sources.server))
+
+
+def _with_end(start: Start, until: State) -> Start:
     """Preselect the end of a period."""
     end = {"until": NOW}
     if until.backup:

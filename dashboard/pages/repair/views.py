@@ -96,7 +96,7 @@ def apply_page(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
         order=order,
         groups=groups,
         report=order.previewed,
-        warnings=[*filter(None, [order.caveat]), *warnings_of(row)],
+        warnings=[*filter(None, [order.source.caveat]), *warnings_of(row)],
         check=checked and checked.result,
         concerns=[each for each in checked.result.findings if each.level != "ok"] if checked else [],
         asks_for_key=stored.find_changes(row) is None and _may_need_key(order),
@@ -113,9 +113,9 @@ def _title(transactions: int) -> str:
 
 
 def _may_need_key(order: RepairOrder) -> bool:
-    if any(map(needs_private_key, order.backups)):
+    if any(map(needs_private_key, order.source.backups)):
         return True
-    return order.server is not None and has_wal_without_key(order.server)
+    return order.source.server is not None and has_wal_without_key(order.source.server)
 
 
 def _enqueue(request: HttpRequest, checked: Checked[RepairOrder]) -> HttpResponseBase:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from jobs.errors import ServiceError
 
@@ -16,6 +18,8 @@ SQL_STRING = re.compile(r"\s*'.*'\s*", re.DOTALL)
 NOT_TEXT = re.compile(r"[\0\ud800-\udfff]")
 IS_NULL, IS_NOT_NULL = "is null", "is not null"
 DEFAULT_KINDS = ("deleted", "updated")
+# The option of each field of `RepairSelection`, without the dashes.
+FLAGS = {"tables": "table", "columns": "column", "where": "where", "where_new": "where-new", "only": "only"}
 
 
 @dataclass(frozen=True)
@@ -77,21 +81,21 @@ class RepairSelection:
             for column in sorted(quoted)
         ]
 
-    def require_valid(self, *, is_period: bool = False) -> None:
-        """Raise `ServiceError` if the selection is incomplete, contradicts itself or is too large."""
-        if not self.tables:
-            raise ServiceError("Select the tables to repair with `--table`.")
-        for flag, conditions in (("--where", self.where), ("--where-new", self.where_new)):
-            if len(conditions) > MAX_CONDITIONS:
-                raise ServiceError(f"`{flag}` can be given at most {MAX_CONDITIONS:,} times.")
-        if self.only and not is_period:
-            raise ServiceError("`--only` needs the end of a period. Add `--until`.")
-        if self.where_new and not (is_period or self.columns):
-            raise ServiceError("`--where-new` selects changed values. Add `--column` or `--until`.")
-        if self.where_new and "deleted" in self.only:
-            raise ServiceError("Deleted rows have no new values, so `--where-new` cannot select them.")
-        if self.columns and "updated" not in self.kinds:
-            raise ServiceError("`--column` narrows updates. Add `--only updated`, or omit it.")
+    @classmethod
+    def from_dict(cls, values: Mapping[str, Any], conditions: Filter) -> RepairSelection:
+        """Return the selection in a job's `repair` column. The records of earlier releases lack some keys."""
+        tables, columns, only = (tuple(values.get(name, ())) for name in ("tables", "columns", "only"))
+        return cls(tables, columns, conditions.where, conditions.where_new, only)
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return the selection's keys in a job's `repair` column, which has no values of conditions."""
+        return {
+            "tables": list(self.tables),
+            "columns": list(self.columns),
+            "only": list(self.only),
+            "where_columns": list(dict.fromkeys(one.column for one in self.where)),
+            "where_new_columns": list(dict.fromkeys(one.column for one in self.where_new)),
+        }
 
 
 def parse_where(text: str, flag: str = "--where") -> Condition:

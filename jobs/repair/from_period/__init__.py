@@ -1,7 +1,7 @@
 """Repairs that revert the difference between two states of some tables.
 
-`jobs.repair.sources` opens each state as a dump, and `jobs.repair.from_period` compares them a table at a
-time:
+`jobs.repair.source_reader` opens each state as a dump, and `jobs.repair.from_period` compares them a table at
+a time:
 
 1. It writes the columns that both states and the live table share as lines of `COPY`, sorts them, and cancels
    equal lines on the worker.

@@ -1,9 +1,25 @@
-"""The user's choices about the rows that a repair leaves alone, and about counters."""
+"""The user's choices about the rows that a repair leaves alone, and about counters.
+
+A choice is a switch or a list of names. Its record, its merging and its label follow from its field here.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields, replace
+from typing import Any, NamedTuple
+
+
+class Choice(NamedTuple):
+    """A field of `Policy`. `flag` is its option without the dashes, and `label` its name on pages."""
+
+    flag: str
+    label: str
+    is_switch: bool = False
+
+
+def _choice(flag: str, label: str, *, is_switch: bool = False) -> Any:
+    return field(default=False if is_switch else (), metadata={"choice": Choice(flag, label, is_switch)})
 
 
 @dataclass(frozen=True)
@@ -18,9 +34,34 @@ class Policy:
     `repaired_before` is no choice. It has, by table, a job that may have reverted some of the same changes.
     """
 
-    skip_conflicts: bool = False
-    keep_tables: tuple[str, ...] = ()
-    keep_columns: tuple[str, ...] = ()
-    adjust_columns: tuple[str, ...] = ()
-    groups: tuple[str, ...] = ()
+    skip_conflicts: bool = _choice("skip-conflicts", "Skip conflicts", is_switch=True)
+    keep_tables: tuple[str, ...] = _choice("keep-table", "Tables to keep")
+    keep_columns: tuple[str, ...] = _choice("keep-column", "Columns to keep")
+    adjust_columns: tuple[str, ...] = _choice("adjust-column", "Counters to adjust")
+    groups: tuple[str, ...] = _choice("group", "Groups")
     repaired_before: Mapping[str, str] = field(default_factory=dict)
+
+    @classmethod
+    def from_dict(cls, values: Mapping[str, Any]) -> Policy:
+        """Return the choices among `values`. The records of earlier releases lack some."""
+        given: dict[str, Any] = {}
+        for name, choice in CHOICES.items():
+            if values.get(name):
+                given[name] = True if choice.is_switch else tuple(dict.fromkeys(values[name]))
+        return cls(**given)
+
+    def as_dict(self) -> dict[str, Any]:
+        return {
+            name: getattr(self, name) if choice.is_switch else list(getattr(self, name))
+            for name, choice in CHOICES.items()
+        }
+
+    def merged(self, added: Policy) -> Policy:
+        """Return this policy together with `added`, whose groups replace these if it has any."""
+        values = self.as_dict()
+        for name, value in added.as_dict().items():
+            values[name] = (values[name] or value) if CHOICES[name].is_switch else values[name] + value
+        return replace(Policy.from_dict(values), groups=added.groups or self.groups)
+
+
+CHOICES: dict[str, Choice] = {one.name: one.metadata["choice"] for one in fields(Policy) if one.metadata}

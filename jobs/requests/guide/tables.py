@@ -12,7 +12,7 @@ from jobs.pitr.points.recovery_points import table_pattern, tables_at
 from jobs.pitr.transactions.summary import Transaction
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
 from jobs.repair.incidents import ONE_ACCIDENT, Incident
-from jobs.repair.order import NOW, PERIOD_CANNOT_TELL
+from jobs.repair.source import NOW, PERIOD_CANNOT_TELL
 from jobs.requests.guide.counts import Loss, taken_at
 from jobs.requests.guide.evidence import Evidence, is_plain
 from jobs.requests.guide.proposal import Proposal, Situation, clock, situation_of

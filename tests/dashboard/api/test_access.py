@@ -26,6 +26,7 @@ from jobs.access.secrets import encrypt
 from jobs.models import ApiToken, BackupJob, CloneRepair, Database
 from jobs.models.team import Team
 from jobs.repair.order import RepairOrder
+from jobs.repair.source import OldState, State
 from jobs.repair.stored import put_samples
 from tests.abuse.role_requests import OwnedObjects, owned_objects
 from tests.dashboard.api.conftest import client_for
@@ -73,7 +74,8 @@ def world(user: User, other_user: User, belongings_of: MakeBelongings, tmp_path:
         # The owner's second set needs this directory again.
         owned.storage.folder = str(Path(owned.storage.folder).rename(tmp_path / suffix))
         owned.storage.save()
-        preview = RepairOrder(owned.database, "preview", "shop", "shop", owned.backup).history_row()
+        source = OldState(name="shop", start=State(owned.backup))
+        preview = RepairOrder(owned.database, "preview", "shop", source).history_row()
         preview.user = owner
         preview.save()
         put_samples(preview.id, [])

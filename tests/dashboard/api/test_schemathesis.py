@@ -37,6 +37,7 @@ from dashboard.api.waiting import wait_for_job
 from jobs.access import teams
 from jobs.models import CloneRepair, RestoreJob
 from jobs.repair.order import RepairOrder
+from jobs.repair.source import OldState, State
 from jobs.repair.stored import put_samples
 from tests.abuse.role_requests import OwnedObjects, owned_objects
 from tests.dashboard.api.conftest import client_for
@@ -79,7 +80,8 @@ def objects(superuser: User, belongings_of: MakeBelongings) -> OwnedObjects:
     record_drop(recorded_server(superuser, "pg-main", database=made.ada.database), "orders")
     team = teams.create(superuser.get_username(), by=superuser)  # Both path parameters get the same value.
     teams.set_member(team, superuser, "viewer", by=superuser)
-    preview = RepairOrder(made.ada.database, "preview", "shop", "shop", made.ada.backup).history_row()
+    source = OldState(name="shop", start=State(made.ada.backup))
+    preview = RepairOrder(made.ada.database, "preview", "shop", source).history_row()
     preview.user = superuser
     preview.save()
     put_samples(preview.id, [])

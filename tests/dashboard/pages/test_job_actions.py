@@ -13,6 +13,7 @@ from jobs.access.secrets import encrypt
 from jobs.models import BackupJob, Database, HistoryRow, MigrationJob, RestoreJob
 from jobs.pitr.recovery.record import describe_request
 from jobs.repair.order import RepairOrder
+from jobs.repair.source import OldState, State
 from jobs.services import enqueue_backup
 from jobs.undo.operations import undo_message
 from pgbr.crypto import age
@@ -63,7 +64,8 @@ def test_failed_restore_recovery_migration_and_repair_offer_their_filled_forms(
         MigrationJob.objects.create(**failed, source_database=database, target_database=database),
     ):
         assert 'value="second_try"' in form_of(owned.client, row), row.kind.label
-    repair = RepairOrder(database, "preview", "shop", "shop", owned.backup).history_row()
+    source = OldState(name="shop", start=State(owned.backup))
+    repair = RepairOrder(database, "preview", "shop", source).history_row()
     repair.user, repair.status = superuser, "failed"
     repair.repair = (repair.repair or {}) | {"tables": ["public.second_try"]}
     repair.save()

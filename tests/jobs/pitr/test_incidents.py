@@ -5,9 +5,11 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+from jobs.pitr.transactions.summary import TransactionId
 from jobs.repair.incidents import find_incidents
-from jobs.repair.order import RepairOrder, Until
+from jobs.repair.order import RepairOrder
 from jobs.repair.rows.report import RepairReport, TableReport
+from jobs.repair.source import Period, State, Transactions
 from jobs.requests.guide.advice import advise
 from jobs.requests.guide.proposal import Situation
 from tests.jobs.pitr.test_guide import NAME, delete, drop
@@ -18,10 +20,9 @@ from tests.jobs.pitr.test_guide import url as url
 pytestmark = pytest.mark.django_db
 
 
-def record_repair(shop, server, result, **source):
-    row = RepairOrder(
-        shop, "repair", NAME, "shop", server=server, source_database=NAME, **source
-    ).history_row()
+def record_repair(shop, server, result, kind, **fields):
+    source = kind(name="shop", server=server, database_name=NAME, **fields)
+    row = RepairOrder(shop, "repair", NAME, source).history_row()
     row.user, row.status = server.user, "completed"
     row.created_at = row.completed_at = timezone.now()
     row.repair["result"] = RepairReport([result]).as_dict()
@@ -35,8 +36,9 @@ def restored(server):
 
 def test_revert_of_several_transactions_covers_exactly_those(shop, server):
     first, _, last = (delete(server, minutes) for minutes in (5, 4, 3))
-    source = {"at": first.time, "transactions": (first.public_id, last.public_id)}
-    record_repair(shop, server, TableReport("public.orders", inserted=1000), **source)
+    source = {"first_commit_at": first.time, "last_commit_at": last.time}
+    source["ids"] = [TransactionId.parse(one.public_id) for one in (first, last)]
+    record_repair(shop, server, TableReport("public.orders", inserted=1000), Transactions, **source)
     assert restored(server) == [True, False, True]
 
 
@@ -44,8 +46,8 @@ def test_revert_of_several_transactions_covers_exactly_those(shop, server):
 def test_period_covers_the_deletes_before_its_end_if_it_brought_rows_back(shop, server, verb, expected):
     first, _ = (delete(server, minutes) for minutes in (5, 3))
     minute = timedelta(minutes=1)
-    source = {"at": first.time - minute, "until": Until(at=first.time + minute)}
-    record_repair(shop, server, TableReport("public.orders", **{verb: 500}), **source)
+    source = {"start": State(at=first.time - minute), "end": State(at=first.time + minute)}
+    record_repair(shop, server, TableReport("public.orders", **{verb: 500}), Period, **source)
     assert restored(server) == expected
 
 
@@ -71,6 +73,7 @@ def test_one_revert_takes_back_a_truncation_with_the_other_changes(shop, server,
     drop(server, "carts", kind="truncate")
     row = delete(server, 5)
     assert advise(shop, situation, by=server.user).proposals[0].transaction == row.public_id
-    source = {"at": row.time - timedelta(minutes=1), "transactions": (row.public_id,)}
-    record_repair(shop, server, TableReport("public.orders", inserted=500), **source)
+    source = dict.fromkeys(("first_commit_at", "last_commit_at"), row.time - timedelta(minutes=1))
+    source["ids"] = [TransactionId.parse(row.public_id)]
+    record_repair(shop, server, TableReport("public.orders", inserted=500), Transactions, **source)
     assert restored(server) == [True]

@@ -4,7 +4,10 @@ import pytest
 
 from jobs.errors import ServiceError
 from jobs.repair.from_backup.selection import RepairSelection, parse_where
+from jobs.repair.order import RepairOrder
 from jobs.repair.permissions import view_rows
+from jobs.repair.rules import require_valid
+from jobs.repair.source import OldState, State
 from tests.jobs.repair.backups import failure, recorded, refusal, repair, warned
 from tests.jobs.restore.tables.conftest import backups as backups
 from tests.jobs.restore.tables.conftest import call as call
@@ -74,7 +77,7 @@ def test_selection_hides_its_values_and_limits_their_number():
     selection = RepairSelection(("orders",), where=(parse_where("id=secret"),) * 1001)
     assert "secret" not in repr(selection)
     with pytest.raises(ServiceError, match="at most 1,000 times"):
-        selection.require_valid()
+        require_valid(RepairOrder(None, "repair", "shop", OldState(name="shop", start=State()), selection))
 
 
 def test_values_of_one_column_are_alternatives_and_compare_in_its_type(make_live):

@@ -5,7 +5,6 @@ A second time would show in `visits`, which has no key, and in the balance, whic
 
 import subprocess
 import sys
-from dataclasses import replace
 
 import psycopg
 import pytest
@@ -16,7 +15,8 @@ from jobs.models import QueuedJob, RestoreJob
 from jobs.pitr.recovery import replay
 from jobs.queue import finish
 from jobs.repair import processor
-from jobs.repair.order import Until
+from jobs.repair.source import State
+from jobs.requests.repair import until_state
 from jobs.restore.target_server.lock import TARGET_LOCK_KEY
 from jobs.runtime.interface import VerdictUnknown
 from tests.jobs.pitr import base_backups
@@ -144,7 +144,7 @@ def test_killed_worker_adjusts_the_counter_of_a_period_once(backed_up, paused_wo
 
     backed_up.backup = dump_after(ACCOUNTS)
     order = backed_up.order(tables=["accounts"], adjust_columns=["balance"])
-    order = replace(order, until=Until(dump_after(FEE)))
+    order = until_state(order, State(dump_after(FEE)))
     backed_up.run(DEPOSIT)
     job_id = submit(order, backed_up.user)
     pause, (_, _, balance) = STEPS[step]

@@ -12,6 +12,7 @@ from jobs.access import teams
 from jobs.models import CloneRepair
 from jobs.models.team import Membership, Team
 from jobs.repair.order import RepairOrder
+from jobs.repair.source import OldState, State
 from jobs.repair.stored import put_samples
 from tests.abuse.addresses import addresses
 from tests.abuse.responses import SHARED, comparable_response
@@ -81,7 +82,8 @@ def test_non_member_cannot_access_team_objects_through_any_api_operation(
     ops: Team, owned: OwnedObjects, other_user: User, removed: bool
 ) -> None:
     objects = owned.ada
-    preview = RepairOrder(objects.database, "preview", "shop", "shop", objects.backup).history_row()
+    source = OldState(name="shop", start=State(objects.backup))
+    preview = RepairOrder(objects.database, "preview", "shop", source).history_row()
     preview.user = objects.user
     preview.save()
     put_samples(preview.id, [])

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 
 from jobs import services
 from jobs.models import BackupJob
 from jobs.pitr.recovery.latest import Moment
-from jobs.repair.order import RepairOrder, Until
+from jobs.repair.order import RepairOrder
+from jobs.repair.source import State
 from jobs.requests.repair import (
     RepairChoices,
     build_backup_repair,
     build_revert,
     build_time_repair,
+    until_state,
     until_time,
 )
 from tests.jobs.pitr import base_backups
@@ -73,7 +75,7 @@ def period_between_times(shop: Streamed, writer: Writer) -> Mistake:
             shop.server, shop.database, choices,
             named=SHOP, source_database=SHOP, moment=Moment(start), by=shop.user, notify=print,
         )  # fmt: skip
-        return until_time(since, shop.server, end, named=SHOP, by=shop.user)
+        return until_time(since, shop.server, Moment(end), named=SHOP, by=shop.user, notify=print)
 
     return Mistake(changes, order, selection)
 
@@ -81,10 +83,10 @@ def period_between_times(shop: Streamed, writer: Writer) -> Mistake:
 def period_after_dump(shop: Streamed, writer: Writer, *, until_now: bool) -> Mistake:
     start = _dump(shop)
     changes, selection = _write_period(writer, may_reset=True)
-    until = Until() if until_now else Until(_dump(shop))
+    until = State() if until_now else State(_dump(shop))
 
     def order(choices: RepairChoices) -> RepairOrder:
-        return replace(build_backup_repair(start, shop.database, choices), until=until)
+        return until_state(build_backup_repair(start, shop.database, choices), until)
 
     return Mistake(changes, order, selection)
 
