@@ -24,7 +24,7 @@ WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped AND attgenerated = '' OR
 COPY_POSITIONS = """
 COPY (
     SELECT p.lsn - '0/0'%s FROM positions p,
-        LATERAL (SELECT xmin, * FROM ONLY %s WHERE ctid = p.tid OFFSET 0) t
+        LATERAL (SELECT xmin, * FROM ONLY %s r WHERE r.ctid = p.tid OFFSET 0) t
     WHERE p.file = %L AND (NOT %s OR t.xmin IN (TABLE xids))
 ) TO %L (ENCODING %L)
 """

@@ -67,9 +67,9 @@ def count_outcomes(session: Session, staged: Staged, groups: list[Group]) -> Ite
     """Yield the table's groups among `groups`, with what the finished plan says about their rows."""
     by_id = {group.id: group for group in groups}
     for number, conflicts, unchanged in session.execute(f"""
-        SELECT number, count(pgbr_conflict),
+        SELECT g.number, count(pgbr_conflict),
             count(*) FILTER (WHERE pgbr_conflict IS NULL AND pgbr_action = 'none')
-        FROM {staged.groups} JOIN {staged.plan} USING (pgbr_n) GROUP BY 1 ORDER BY 1"""):
+        FROM {staged.groups} g JOIN {staged.plan} USING (pgbr_n) GROUP BY 1 ORDER BY 1"""):
         yield replace(by_id[staged.group_ids[number]], conflicts=conflicts, unchanged=unchanged)
 
 
@@ -83,7 +83,7 @@ def common_values(session: Session, staged: Staged, groups: list[Group]) -> Iter
         found = session.execute(f"""
             SELECT v.place, v.value FROM {staged.groups} g JOIN {staged.new} n USING (pgbr_n),
                 unnest({sample_values("n", group.columns)}) WITH ORDINALITY AS v(value, place)
-            WHERE number = {number} AND g.place <= {MAX_ROWS_READ}
+            WHERE g.number = {number} AND g.place <= {MAX_ROWS_READ}
             GROUP BY 1, 2 HAVING count(*) >= {min(2, group.rows)} ORDER BY count(*) DESC, 1, 2 LIMIT 1""")
         for place, value in found.fetchall():
             yield CommonValue(group_id, group.columns[place - 1], decode_values([value])[0])
