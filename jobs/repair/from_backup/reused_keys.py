@@ -9,20 +9,11 @@ from collections.abc import Collection, Iterable
 
 from jobs.repair.from_backup.plan import ComparedTable
 from jobs.repair.rows.column_types import INTEGER_BITS
+from jobs.repair.rows.key_sequences import sequence_columns
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import pluralize, quote_identifier
-
-# The sequences that a column owns, or that its default uses.
-SEQUENCES = """
-SELECT nspname::text, relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-WHERE relkind = 'S' AND c.oid IN (
-    SELECT objid FROM pg_depend WHERE (classid, refclassid, refobjid, refobjsubid)
-        = ('pg_class'::regclass, 'pg_class'::regclass, %(table)s::oid, %(number)s)
-    UNION ALL SELECT refobjid FROM pg_depend JOIN pg_attrdef d ON (classid, objid) = (d.tableoid, d.oid)
-    WHERE (adrelid, adnum) = (%(table)s::oid, %(number)s))
-"""
 
 
 class ReusedKeys:
@@ -44,17 +35,13 @@ class ReusedKeys:
         parts = [table.changes.key, *((entry.schema, entry.name) for entry, _ in table.data)]
         if any(key in self._truncated for key in parts):
             return True
-        for column in table.live.columns:
-            if (
-                not self._went_back
-                or column.name not in table.live.key
-                or column.base_type not in INTEGER_BITS
-            ):
-                continue
-            found = self._session.execute(SEQUENCES, {"table": table.live.table.oid, "number": column.number})
-            for key in self._went_back.keys() & found.fetchall():
+        if not self._went_back:
+            return False
+        numbers = {column.name for column in table.live.columns if column.base_type in INTEGER_BITS}
+        for key, columns in sequence_columns(self._session, table.live.table.oid).items():
+            for name in numbers.intersection(table.live.key, columns) if key in self._went_back else ():
                 # A recovered sequence is up to 32 ahead, so the later one may only seem to have gone back.
-                is_beyond = f"{quote_identifier(column.name)} > {self._went_back[key]}"
+                is_beyond = f"{quote_identifier(name)} > {self._went_back[key]}"
                 query = f"SELECT FROM {old_rows} AS old WHERE {is_beyond} LIMIT 1"
                 if self._session.execute(query.encode()).rowcount:
                     return True

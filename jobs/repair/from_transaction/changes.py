@@ -32,6 +32,7 @@ from jobs.repair.from_transaction.row_versions import RowReader
 from jobs.repair.from_transaction.steps import Steps
 from jobs.repair.from_transaction.wal import Commit, StartNotStored, TransactionWal
 from jobs.repair.rows.changes import PARTS, SIDES, Changes, Side, rows_file
+from jobs.restore.tables.journal import SequencePosition
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import JobFailed
@@ -223,8 +224,8 @@ def save(reader: RowReader, warnings: list[str], control: JobControl) -> Changes
         for part in PARTS:
             with suppress(FileNotFoundError):
                 reader.path(oid, part).rename(rows_file(reader.folder, index, part))
-    changes = Changes(
-        reader.folder, tables, reader.encoding, reader.sequences, [*warnings, *reader.warnings()]
-    )
+    sequences = [SequencePosition(key, value, is_called=True) for key, value in reader.last_values.items()]
+    warnings = [*warnings, *reader.warnings()]
+    changes = Changes(reader.folder, tables, reader.encoding, sequences, warnings, sorted(reader.restarted))
     changes.save()
     return changes

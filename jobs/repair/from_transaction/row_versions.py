@@ -16,7 +16,7 @@ from jobs.repair.from_transaction import catalogs, chains, copying, positions, w
 from jobs.repair.from_transaction.refusals import LARGE_OBJECTS, PARTITIONS, REWRITTEN, Irreversible
 from jobs.repair.from_transaction.whole_tables import WholeTable
 from jobs.repair.rows.changes import TEXT_SETTINGS, Part, Side, TableChanges
-from jobs.restore.tables.journal import SequencePosition
+from jobs.repair.rows.key_sequences import COLUMN_SEQUENCES, IS_PLAIN
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
@@ -24,6 +24,7 @@ from pgbr.postgres.client.connection.session import Session, name_bytes
 from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.missing_rows import find_missing_rows
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import format_names, join_names, pluralize
 
 MAX_DEFINITIONS_SHOWN = 30
@@ -52,6 +53,9 @@ WHERE c.relkind IS DISTINCT FROM 't' ORDER BY root, relation
 """  # noqa: S608
 TABLE_OIDS = "SELECT oid::bigint FROM pg_class WHERE relkind IN ('r', 'p')"
 NUMBERS = "SELECT (lsn - '0/0')::bigint FROM positions WHERE file = %s"
+LAST_VALUES = f"""SELECT {name_bytes("n.nspname")}, {name_bytes("s.relname")}, pg_sequence_last_value(s.oid)
+{COLUMN_SEQUENCES} AND {IS_PLAIN} AND s.relpersistence = 'p'
+"""
 
 
 class Relation(NamedTuple):
@@ -73,7 +77,8 @@ class RowReader:
 
     The server's directory has the output of `Steps`, which wrote to `files`. `touches_files` says that the
     transaction created or removed one. With `is_several`, the steps are those of `chains`. `tables` has those
-    with rows on either side, by the OID that they had first.
+    with rows on either side, by the OID that they had first. `last_values` are those of sequences on the old
+    side, and `restarted` are the sequences that the transaction altered.
     """
 
     files: Collection[str]
@@ -82,7 +87,8 @@ class RowReader:
     touches_files: bool = False
     is_several: bool = False
     tables: dict[int, TableChanges] = field(default_factory=dict)
-    sequences: list[SequencePosition] = field(default_factory=list)
+    last_values: dict[RelationKey, int] = field(default_factory=dict)
+    restarted: set[RelationKey] = field(default_factory=set)
     encoding: str = ""
 
     def __post_init__(self) -> None:
@@ -153,6 +159,7 @@ class RowReader:
                 )
         if side == "old":
             self._find_whole_tables(session, relations)
+            self._read_sequences(session, {each.root for each in relations} | self._whole.keys())
         spool, compared_whole = server.folder / "rows", set()
         for oid, table in self._whole.items():
             if side == "new":
@@ -195,17 +202,23 @@ class RowReader:
 
     def _find_whole_tables(self, session: Session, relations: list[Relation]) -> None:
         self._earlier_tables = {oid for (oid,) in session.execute(TABLE_OIDS)}
-        self.sequences = []
         catalog_files = {each.name: each.file for each in relations if each.is_catalog}
         for one in whole_tables.find_altered(session, catalog_files, touches_files=self.touches_files):
             if one.kind == "m":
                 self._views.add(str(one))
             elif one.position is not None:  # It was restarted, and must pass the rows that come back.
-                self.sequences.append(SequencePosition((one.schema, one.name), one.position, is_called=True))
+                self.last_values[one.schema, one.name] = one.position
+                self.restarted.add((one.schema, one.name))
             elif one.kind in ("r", "p") and self.is_several:
                 raise Irreversible(REWRITTEN)
             elif one.kind in ("r", "p"):
                 self._whole[one.oid] = WholeTable(session, one)
+
+    def _read_sequences(self, session: Session, tables: set[int]) -> None:
+        for row in session.execute(LAST_VALUES, [list(tables)]):
+            schema, name, value = map(copying.decoded, row)
+            if value is not None:
+                self.last_values[schema, name] = value
 
     def _describe(self, session: Session, relation: Relation) -> None:
         columns = copying.stored_columns(session, relation.root)

@@ -84,7 +84,8 @@ class TableChanges:
 class Changes:
     """The files in `folder`, whose text is in the PostgreSQL encoding `encoding`.
 
-    Sequences that are behind their position in `sequences` are advanced. `warnings` contain no row values.
+    `sequences` are the positions in the source, and `restarted` those of them that the mistake set back (see
+    `key_sequences`). `warnings` contain no row values.
     """
 
     folder: Path
@@ -92,6 +93,7 @@ class Changes:
     encoding: str = "UTF8"
     sequences: list[SequencePosition] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    restarted: list[RelationKey] = field(default_factory=list)
 
     def save(self) -> None:
         """Write the description, with which the directory is complete."""
@@ -103,7 +105,8 @@ class Changes:
         values = json.loads((folder / DESCRIPTION_FILE).read_text(encoding="ascii"))
         tables = [TableChanges.from_dict(table) for table in values["tables"]]
         sequences = [SequencePosition(**one | {"key": tuple(one["key"])}) for one in values["sequences"]]
-        return cls(folder, tables, values["encoding"], sequences, values["warnings"])
+        restarted = [(schema, name) for schema, name in values.get("restarted", ())]
+        return cls(folder, tables, values["encoding"], sequences, values["warnings"], restarted)
 
 
 def rows_file(folder: Path, index: int, side: Part) -> Path:

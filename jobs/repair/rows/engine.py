@@ -22,6 +22,7 @@ from jobs.repair.rows.choices import stage_chosen
 from jobs.repair.rows.column_names import name_pattern
 from jobs.repair.rows.conflicts import MAX_ROUNDS, find_conflicts
 from jobs.repair.rows.errors import ROLE_ADVICE, without_values
+from jobs.repair.rows.key_sequences import positions_to_reach
 from jobs.repair.rows.locks import lock_out_writers
 from jobs.repair.rows.matching import match_rows
 from jobs.repair.rows.policy import Policy
@@ -83,7 +84,8 @@ def prepare_changes(
         journal = Journal(
             _undo_schema(session, tables, name), name, [], sequences=changes.sequences, generation=1
         )
-        with suppress(NeedsLock), attempt_unlocked(session, observer, tables, changes.sequences):
+        positions = positions_to_reach(session, tables, changes.sequences, changes.restarted)
+        with suppress(NeedsLock), attempt_unlocked(session, observer, tables, positions):
             return _repair(session, tables, changes, policy, journal, locked_at=None)
         return _repair(session, tables, changes, policy, journal, locked_at=_lock(session, tables, flags))
 
@@ -116,6 +118,7 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
         drop_undo_rows(session, journal, len(earlier))
         kept = [replace(one, dropped=before.dropped) for one, before in zip(kept, earlier, strict=True)]
         saved, _ = _save(session, following, tables, kept, _timed(report, started), policy)
+        sequences.advance(session, positions_to_reach(session, tables, positions))
         return saved
 
 
@@ -149,6 +152,7 @@ def _repair(
         journals.create_schema(session, journal)
         kept = _write(session, tables, references, report, journal, is_locked=is_locked)
     _, oid = _save(session, journal, tables, kept, _timed(report, locked_at), policy)
+    sequences.advance(session, positions_to_reach(session, tables, changes.sequences, changes.restarted))
     return _timed(report, locked_at), oid
 
 
@@ -289,6 +293,4 @@ def _save(
         "warnings": report.warnings,
     }
     journal = replace(journal, repair=state)
-    oid = journals.save(session, journal)
-    sequences.advance(session, journal.sequences)
-    return journal, oid
+    return journal, journals.save(session, journal)

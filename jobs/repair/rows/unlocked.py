@@ -21,7 +21,7 @@ from psycopg import errors
 from jobs.repair.rows import catalog
 from jobs.repair.rows.conflicts import TooManyRounds
 from jobs.repair.rows.staging import Staged
-from jobs.restore.tables import queries, sequences
+from jobs.restore.tables import queries
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.target_server.sessions import Session, cancel_statement
 from pgbr.postgres.client.connection.session import backend_pid
@@ -54,9 +54,12 @@ class NeedsLock(Exception):
 def attempt_unlocked(
     session: Session, observer: Session, tables: Sequence[Staged], positions: Sequence[SequencePosition]
 ) -> Iterator[None]:
-    """Run the block in a savepoint, or raise `NeedsLock`. `observer` is idle, and on the same server."""
+    """Run the block in a savepoint, or raise `NeedsLock`. `observer` is idle, and on the same server.
+
+    `positions` are those to which sequences must be advanced.
+    """
     # The application could draw the returning rows' keys from a sequence that is behind them.
-    if not all(map(_only_inserts_by_key, tables)) or any(sequences.behind(session, positions)):
+    if not all(map(_only_inserts_by_key, tables)) or positions:
         raise NeedsLock
     watcher = _Watcher(session, observer)
     try:

@@ -153,7 +153,7 @@ def test_the_lock_is_taken_where_constraints_alone_are_not_enough(shop, deleted,
 
 @pytest.mark.parametrize(("start", "is_locked"), [(3, True), (30, False)])
 def test_the_lock_is_taken_if_a_sequence_is_behind_the_rows(shop, deleted, start, is_locked):
-    shop.run(f"CREATE SEQUENCE ids START {start}")
+    shop.run(f"CREATE SEQUENCE ids START {start} OWNED BY orders.uid")
     report = shop.repair(replace(deleted, sequences=[SequencePosition(("public", "ids"), 9, is_called=True)]))
     assert (report.blocked_seconds > 0) == is_locked
     assert shop.ask("SELECT nextval('ids')") == [max(start, 10)]

@@ -1,0 +1,55 @@
+"""A repair advances a sequence past the keys that return, and otherwise leaves it alone."""
+
+import pytest
+
+from jobs.undo import operations
+from tests.dashboard.management.conftest import call as call
+from tests.jobs.repair.commands import each
+from tests.jobs.repair.commands import repairs as repairs
+from tests.jobs.repair.ordering import source as source
+
+pytestmark = pytest.mark.slow
+SHOP = """
+CREATE TABLE users (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name text);
+INSERT INTO users (name) SELECT 'user' FROM generate_series(1, 50);
+CREATE TABLE invoices (id serial PRIMARY KEY, number serial, paid boolean DEFAULT true);
+INSERT INTO invoices (paid) SELECT true FROM generate_series(1, 500)
+"""
+SIGN_UP = "INSERT INTO users (name) VALUES ('new') RETURNING id"
+RESTART = "ALTER TABLE users ALTER id RESTART"
+
+
+@pytest.mark.parametrize("statements", [["TRUE"], ["id < 20", "id >= 20"]], ids=["one", "several"])
+def test_next_insert_works_after_a_delete_and_a_later_restart(repairs, superuser, statements):
+    shop = repairs.start(SHOP)
+    deletes = [shop.commit(f"DELETE FROM users WHERE {condition}") for condition in statements]
+    shop.run(RESTART)
+    row = repairs.repair(*each(*deletes))
+    operations.undo(row, by=superuser)
+    shop.run(RESTART)
+    row.refresh_from_db()
+    operations.redo(row, by=superuser)
+    assert shop.run(SIGN_UP)[0] > 50
+
+
+def test_revert_leaves_no_gap_in_a_sequence_that_is_ahead(repairs):
+    shop = repairs.start(SHOP)
+    row = repairs.repair(*each(shop.commit("DELETE FROM users")))
+    assert row.repair["result"]["blocked_seconds"] == 0
+    assert shop.run(SIGN_UP) == [51]
+
+
+def test_repair_of_another_column_leaves_a_restarted_number_alone(repairs):
+    shop = repairs.start(SHOP)
+    (before,) = shop.run("SELECT clock_timestamp()")
+    shop.run("UPDATE invoices SET paid = false")
+    shop.run("ALTER SEQUENCE invoices_number_seq RESTART; INSERT INTO invoices DEFAULT VALUES")
+    repairs.repair("--at", before, "--table=invoices", "--column=paid")
+    assert shop.run("SELECT count(*) FROM invoices WHERE paid") == [501]
+    assert shop.run("INSERT INTO invoices DEFAULT VALUES RETURNING number") == [2]
+
+
+def test_sequence_that_the_mistake_restarted_is_advanced_even_if_no_key_returns(repairs):
+    shop = repairs.start(SHOP)
+    repairs.repair(*each(shop.commit(f"UPDATE users SET name = ''; {RESTART}")))
+    assert shop.run(SIGN_UP)[0] > 50
