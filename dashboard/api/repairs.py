@@ -56,6 +56,7 @@ class RepairOptions(ApplyOptions):
     where_new: list[str] = Field(
         [], description="Only the rows to which the mistake gave these values.", json_schema_extra=WRITE_ONLY
     )
+    exact_values: bool = Field(False, description="Use the values of conditions even if they look mistyped.")
     only: list[Literal["deleted", "updated", "inserted"]] = Field(
         [], description="With `until`, the changes to revert. Default: deleted and updated."
     )

@@ -110,6 +110,7 @@ class JobRepair(BaseModel):
     only: list[str] = []
     where_columns: list[str]
     where_new_columns: list[str] = []
+    exact_values: bool = False
     skip_conflicts: bool
     keep_tables: list[str]
     keep_columns: list[str]

@@ -109,7 +109,7 @@ class SourceReader:
                 with self._transaction(opened.loader, "READ COMMITTED") as transaction:
                     folder = self._folder / "changes"
                     comparison = compare(transaction, plan, state.scripts, folder, self._truncated)
-        return _saved(comparison, self._selection.warnings + opened.loader.warnings)
+        return _saved(comparison, opened.loader.warnings)
 
     def between(self, start: Origin, end: Origin | None) -> Comparison:
         """Compare two states with each other. Without `end`, the later one is the live database."""
@@ -128,7 +128,7 @@ class SourceReader:
                         transaction, plan, states, self._truncated, folder, self._control
                     )
         warnings = earlier.loader.warnings + (later.loader.warnings if later else [])
-        return _saved(Comparison(changes), self._selection.warnings + warnings)
+        return _saved(Comparison(changes), warnings)
 
     @contextmanager
     def _reading(self) -> Iterator[None]:

@@ -56,6 +56,7 @@ def read_repair_choices(
     where: Sequence[str] = (),
     where_new: Sequence[str] = (),
     only: Sequence[str] = (),
+    exact_values: bool = False,
     options: Mapping[str, Any] | None = None,
     keys: Sequence[str] = (),
     **policy: bool | Sequence[str] | None,
@@ -74,6 +75,7 @@ def read_repair_choices(
         _conditions("where", where),
         _conditions("where_new", where_new),
         tuple(kind for kind in KINDS if kind in only),
+        exact_values,
     )
     for name, value in policy.items():
         if not CHOICES[name].is_switch and isinstance(value, Sequence):

@@ -103,6 +103,11 @@ class Command(RowsCommand):
             ("--adjust-column", "[TABLE.]COLUMN", "take the mistake's difference back from this counter"),
         ):
             parser.add_argument(flag, action="append", metavar=metavar, help=f"{text} (repeatable)")
+        parser.add_argument(
+            "--exact-values",
+            action="store_true",
+            help="use the values of conditions even if they look mistyped",
+        )
         parser.add_argument("--preview", action="store_true", help="change nothing, and show counts and rows")
         parser.add_argument(
             "--skip-conflicts", action="store_true", help="repair the rows without a conflict"
@@ -131,6 +136,7 @@ class Command(RowsCommand):
             where=options["where"] or (),
             where_new=options["where_new"] or (),
             only=options["only"] or (),
+            exact_values=options["exact_values"],
             options=given_options(REPAIR_FIELDS, options),
             keys=parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else (),
             **{name: options[choice.flag.replace("-", "_")] for name, choice in CHOICES.items()},

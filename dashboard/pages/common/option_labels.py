@@ -63,6 +63,7 @@ REPAIR_LABELS = {
     "column": "Columns",
     "where": "Filter",
     "where-new": "Filter by new values",
+    "exact-values": "Use filter values exactly as typed",
     "only": "Kinds of change",
     **{choice.flag: choice.label for choice in CHOICES.values()},
 }

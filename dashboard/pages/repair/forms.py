@@ -31,7 +31,7 @@ from jobs.requests import repair as orders
 from schedules.cron.zones import get_zone
 
 BACKUP, TIME, POINT, TRANSACTION = "backup", "time", "point", "transaction"
-ROW_FIELDS = {"until", "until_at", "only", "tables", "columns", "where", "where_new"}
+ROW_FIELDS = {"until", "until_at", "only", "tables", "columns", "where", "where_new", "exact_values"}
 # The fields that only some kinds of source have.
 SOURCE_FIELDS = {
     BACKUP: {"backup", *ROW_FIELDS},
@@ -41,7 +41,7 @@ SOURCE_FIELDS = {
 }
 # The choices that have a field of their name. Groups are selected on the preview's page.
 POLICY_FIELDS = [name for name in CHOICES if name != "groups"]
-ADVANCED = ("only", "where_new", *POLICY_FIELDS)
+ADVANCED = ("only", "where_new", "exact_values", *POLICY_FIELDS)
 ADJUST_HELP = (
     "Adjusting takes only the mistake's difference back from the current number. That is right for a total "
     "that later writes added to. It is wrong for a price or a version that was set on purpose, and if a "
@@ -149,6 +149,11 @@ class PreviewForm(PointInTimeForm):
         "One condition per line on the values that the mistake wrote, such as price=0. It needs a period or "
         "a column.",
         strip=False,
+    )
+    exact_values = forms.BooleanField(
+        label=REPAIR_LABELS["exact-values"],
+        required=False,
+        help_text="Otherwise, a value that no row has is refused if a similar one occurs.",
     )
     database = DatabaseChoice(
         Database.objects.none(),

@@ -125,6 +125,7 @@ def _like(request: HttpRequest, earlier: RestoreJob) -> Start:
     for name, choice in CHOICES.items():
         initial[name] = recorded[name] if choice.is_switch else "\n".join(recorded[name])
     initial |= {**order.flags, "database": order.database.pk, "only": list(order.selection.only)}
+    initial["exact_values"] = order.selection.exact_values
     start = _of_source(request, order.database, order.source, initial)
     if isinstance(order.source, Period):
         start = _with_end(start, order.source.end)

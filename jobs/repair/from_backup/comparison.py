@@ -59,12 +59,14 @@ def compare(
     everything = StagedRows(session, plan.tables)
     for table in plan.tables:
         everything.load(transaction, plan.dump.toc, table, table.data, scripts)
+    warnings, samples = list(plan.warnings), []
+    if not plan.exact_values:
+        warnings += where.check_values(everything) + where_new.check_values(everything)
     old = where.apply(everything)
     old.require_unique()
     positions = plan.dump.sequences()
     reuse = ReusedKeys(session, truncated, positions, sequences.current_positions(session, positions))
     folder.mkdir()
-    warnings, samples = list(plan.warnings), []
     for index, table in enumerate(plan.tables):
         comparer = _Comparer(session, table, old.typed(table), folder, index, warnings)
         with without_values(f"Comparing {table.live.name}"), session.transaction(force_rollback=True):

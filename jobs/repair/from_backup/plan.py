@@ -9,6 +9,7 @@ from jobs.repair.from_backup.dropped_columns import ColumnRecreation
 from jobs.repair.from_backup.dumped_tables import DumpedTables
 from jobs.repair.from_backup.narrowing import Narrowing, plan_narrowing
 from jobs.repair.from_backup.selection import RepairSelection
+from jobs.repair.from_backup.unrelated_keys import refuse_unrelated_keys
 from jobs.repair.rows import catalog
 from jobs.repair.rows.catalog import Description
 from jobs.repair.rows.changes import ChangedColumn, TableChanges
@@ -54,7 +55,7 @@ class RepairPlan:
     """`restores_columns` is false if the repair inserts missing rows.
 
     `narrowings` are for the old rows, and `new_narrowings` for those that the mistake wrote. In both, parents
-    come first.
+    come first. `exact_values` is the selection's.
     """
 
     dump: DumpedTables
@@ -63,6 +64,7 @@ class RepairPlan:
     narrowings: list[Narrowing]
     new_narrowings: list[Narrowing]
     warnings: list[str]
+    exact_values: bool
 
 
 def plan_repair(
@@ -79,6 +81,7 @@ def plan_repair(
         if planner.dropped:
             tables = planner.with_dropped_columns(tables, monetary)
         references = catalog.references(session, [table.live.table for table in tables])
+        refuse_unrelated_keys(session, selection, [table.live for table in tables], references)
     columns: dict[Table, list[str]] = {}
     present: dict[Table, list[str]] = {}
     for table in tables:
@@ -86,7 +89,15 @@ def plan_repair(
         present[table.live.table] = [name for name, column in table.types.items() if column.number]
     narrowings = plan_narrowing(selection.where, columns, references, "--where")
     new_narrowings = plan_narrowing(selection.where_new, present, [], "--where-new")
-    return RepairPlan(dump, tables, bool(selection.columns), narrowings, new_narrowings, planner.warnings)
+    return RepairPlan(
+        dump,
+        tables,
+        bool(selection.columns),
+        narrowings,
+        new_narrowings,
+        planner.warnings,
+        selection.exact_values,
+    )
 
 
 def require_known_columns(selection: RepairSelection, tables: list[ComparedTable]) -> None:

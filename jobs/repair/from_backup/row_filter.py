@@ -9,8 +9,9 @@ import psycopg
 
 from jobs.repair.from_backup.narrowing import Narrowing
 from jobs.repair.from_backup.plan import ComparedTable
-from jobs.repair.from_backup.selection import IS_NOT_NULL, IS_NULL
+from jobs.repair.from_backup.selection import IS_NOT_NULL, IS_NULL, Condition
 from jobs.repair.from_backup.staged_rows import StagedRows, temporary_name
+from jobs.repair.from_backup.typed_values import ValueCheck, describe_type
 from jobs.repair.rows.errors import without_values
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
@@ -30,17 +31,14 @@ class RowFilter:
     ) -> None:
         self._session, self._narrowings, self._flag = session, narrowings, flag
         self._tables = {table.live.table.oid: table for table in tables}
-        # By OID, column and operator: the temporary table with the values.
-        self._values: dict[int, dict[str, dict[str, str]]] = defaultdict(dict)
-        for narrowing in narrowings:
-            for column, conditions in narrowing.conditions.items():
-                values = defaultdict(list)
-                for condition in conditions:
-                    values[condition.operator].append(condition.value)
-                self._values[narrowing.table.oid][column] = {
-                    operator: self._store(self._tables[narrowing.table.oid], column, operator, texts)
-                    for operator, texts in values.items()
-                }
+        self._values = self._store_all()
+
+    def check_values(self, *states: StagedRows) -> list[str]:
+        """Refuse mistyped values and return warnings, given the states' rows. Call this before filtering."""
+        check = ValueCheck(self._session, list(self._tables.values()), states, self._narrowings, self._flag)
+        self._narrowings, warnings = check.run()
+        self._values = self._store_all()
+        return warnings
 
     def condition(self, table: ComparedTable, alias: str) -> str:
         """Return the table's own conditions on the row with this alias."""
@@ -79,19 +77,32 @@ class RowFilter:
                 self._session.execute(f"CREATE TEMPORARY TABLE {kept.name(table)} AS {query}".encode())
         return kept
 
-    def _store(self, table: ComparedTable, column: str, operator: str, values: list[str]) -> str:
+    def _store_all(self) -> dict[int, dict[str, dict[str, str]]]:
+        """Return the temporary table with the values for each OID, column and operator."""
+        stored: dict[int, dict[str, dict[str, str]]] = defaultdict(dict)
+        for narrowing in self._narrowings:
+            for column, conditions in narrowing.conditions.items():
+                by_operator = defaultdict(list)
+                for condition in conditions:
+                    by_operator[condition.operator].append(condition)
+                stored[narrowing.table.oid][column] = {
+                    operator: self._store(self._tables[narrowing.table.oid], column, operator, given)
+                    for operator, given in by_operator.items()
+                }
+        return stored
+
+    def _store(self, table: ComparedTable, column: str, operator: str, conditions: list[Condition]) -> str:
         """Copy the values into a temporary table, and return its name."""
         if operator in (IS_NULL, IS_NOT_NULL):
             return ""
         session, name, declared = self._session, temporary_name(), table.types[column].type
-        # A length or a scale would round the value, which could then match other rows.
-        ((unlimited,),) = session.execute("SELECT format_type(%s::regtype, -1)", [declared])
+        is_text, unlimited = describe_type(session, declared)
         session.execute(f"CREATE TEMPORARY TABLE {name} (value {unlimited})".encode())
         subject = f'the column "{column}" of {table.live.name}, whose type is {declared}'
         try:
             with session.cursor() as cursor, cursor.copy(f"COPY {name} FROM STDIN") as copy:
-                for value in values:
-                    copy.write_row([value])
+                for condition in conditions:
+                    copy.write_row([condition.value if is_text else condition.trimmed().value])
             session.execute(f"SELECT ARRAY[value] {operator} ARRAY[value] FROM {name}")
         except INVALID_VALUE:
             raise JobFailed(f"A value of `{self._flag}` is not valid for {subject}.") from None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from jobs.errors import ServiceError
@@ -19,7 +19,14 @@ NOT_TEXT = re.compile(r"[\0\ud800-\udfff]")
 IS_NULL, IS_NOT_NULL = "is null", "is not null"
 DEFAULT_KINDS = ("deleted", "updated")
 # The option of each field of `RepairSelection`, without the dashes.
-FLAGS = {"tables": "table", "columns": "column", "where": "where", "where_new": "where-new", "only": "only"}
+FLAGS = {
+    "tables": "table",
+    "columns": "column",
+    "where": "where",
+    "where_new": "where-new",
+    "only": "only",
+    "exact_values": "exact-values",
+}
 
 
 @dataclass(frozen=True)
@@ -35,6 +42,11 @@ class Condition:
     def is_quoted(self) -> bool:
         """Whether the value is written as a string of SQL."""
         return bool(SQL_STRING.fullmatch(self.value))
+
+    def trimmed(self) -> Condition:
+        """Return the condition without the spaces around its value, if it has the form "COLUMN = VALUE"."""
+        is_spaced = self.value.startswith(" ") and self.text.removesuffix(self.value).endswith(" =")
+        return replace(self, value=self.value.strip()) if is_spaced else self
 
     def as_equality(self) -> Condition | None:
         """Return the text split at its first equals sign, which is meant if a column has that odd name."""
@@ -55,7 +67,8 @@ class RepairSelection:
     """`tables` are patterns. Without a period, `columns` restores old values instead of missing rows.
 
     `where` selects rows by their old values, and `where_new` by those that the mistake wrote. `only` has the
-    kinds of change to revert in a period, or is empty for the default.
+    kinds of change to revert in a period, or is empty for the default. With `exact_values`, the values of
+    conditions are not checked for typing mistakes.
     """
 
     tables: tuple[str, ...]
@@ -63,6 +76,7 @@ class RepairSelection:
     where: tuple[Condition, ...] = ()
     where_new: tuple[Condition, ...] = ()
     only: tuple[str, ...] = ()
+    exact_values: bool = False
 
     @property
     def kinds(self) -> tuple[str, ...]:
@@ -71,21 +85,12 @@ class RepairSelection:
             return self.only
         return ("updated",) if self.columns or self.where_new else DEFAULT_KINDS
 
-    @property
-    def warnings(self) -> list[str]:
-        """Warnings about quoted values. They name only the columns."""
-        quoted = {one.column for one in (*self.where, *self.where_new) if one.is_quoted}
-        return [
-            f"The quotes in the condition on {column} count as part of the value. Leave them out, unless the "
-            "stored text has them."
-            for column in sorted(quoted)
-        ]
-
     @classmethod
     def from_dict(cls, values: Mapping[str, Any], conditions: Filter) -> RepairSelection:
         """Return the selection in a job's `repair` column. The records of earlier releases lack some keys."""
         tables, columns, only = (tuple(values.get(name, ())) for name in ("tables", "columns", "only"))
-        return cls(tables, columns, conditions.where, conditions.where_new, only)
+        exact_values = values.get("exact_values", False)
+        return cls(tables, columns, conditions.where, conditions.where_new, only, exact_values)
 
     def as_dict(self) -> dict[str, Any]:
         """Return the selection's keys in a job's `repair` column, which has no values of conditions."""
@@ -95,6 +100,7 @@ class RepairSelection:
             "only": list(self.only),
             "where_columns": list(dict.fromkeys(one.column for one in self.where)),
             "where_new_columns": list(dict.fromkeys(one.column for one in self.where_new)),
+            "exact_values": self.exact_values,
         }
 
 

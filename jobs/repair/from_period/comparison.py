@@ -68,6 +68,8 @@ def compare_period(
     old.require_unique()
     new.require_unique()
 
+    if not repair.exact_values:
+        warnings += where.check_values(old, new) + where_new.check_values(old, new)
     by_old, inserted, by_value = where.apply(old), where.apply(new), where_new.apply(new)
     oids = [table.live.table.oid for table in repair.tables]
     for index, difference in enumerate(differences):

@@ -10,6 +10,7 @@ from jobs.repair.from_backup.dumped_tables import DumpedTables
 from jobs.repair.from_backup.narrowing import plan_narrowing
 from jobs.repair.from_backup.plan import ComparedTable, RepairPlan
 from jobs.repair.from_backup.selection import RepairSelection
+from jobs.repair.from_backup.unrelated_keys import refuse_unrelated_keys
 from jobs.repair.rows import catalog
 from jobs.repair.rows.catalog import Description
 from jobs.repair.rows.changes import TableChanges
@@ -54,6 +55,7 @@ def plan_period(
     with read_only_transaction(session):
         tables = [planner.compared(*each) for each in plan.by_live_root(session, earlier).items()]
         references = catalog.references(session, [table.live.table for table in tables])
+        refuse_unrelated_keys(session, selection, [table.live for table in tables], references)
     plan.require_known_columns(selection, tables)
     columns = {table.live.table: list(table.types) for table in tables}
     repair = RepairPlan(
@@ -63,6 +65,7 @@ def plan_period(
         plan_narrowing(selection.where, columns, references, "--where"),
         plan_narrowing(selection.where_new, columns, references, "--where-new"),
         planner.warnings,
+        selection.exact_values,
     )
     return PeriodPlan(repair, later, selection.kinds, planner.later_parts, planner.reverted)
 

@@ -64,13 +64,9 @@ def test_invalid_condition_is_refused_without_being_quoted(text):
     assert "secret" not in str(refused.value)
 
 
-def test_value_in_the_quotes_of_sql_is_refused_or_causes_a_warning():
+def test_compared_value_in_the_quotes_of_sql_is_refused():
     with pytest.raises(ServiceError, match="without quotes"):
         parse_where("kind <> 'secret'")
-    (warning,) = RepairSelection(
-        ("orders",), where_new=(parse_where("kind='secret'"), parse_where("a=b"))
-    ).warnings
-    assert ("condition on kind" in warning, "secret" in warning) == (True, False)
 
 
 def test_selection_hides_its_values_and_limits_their_number():
@@ -108,7 +104,7 @@ def test_table_that_cannot_be_narrowed_is_refused_until_it_has_its_own_condition
 
     assert "cannot narrow public.customers" in refusal(live, *tables, *where("customer_id=41"))
     assert "cannot narrow public.customers" in refusal(live, *tables, *where("orders.id=1"))
-    assert "cannot narrow public.customers" in refusal(live, *tables, *where("id=1", "state=paid"))
+    assert "cannot narrow public.customers" in refusal(live, *tables, *where("mail=a", "state=paid"))
     assert "no such column" in refusal(live, *tables, *where("orders.typo=1"))
     repair(live, *tables, *where("customer_id=41", "customers.id=41"))
 

@@ -17,6 +17,7 @@ from jobs.runtime.interface import JobFailed
 from pgbr.postgres.servers import postmaster
 from pgbr.postgres.servers.os_user import server_account
 from pgbr.postgres.wal.lsn import parse_lsn
+from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.indexing import flushed_lsn
 from tests.jobs.repair.ordering import finished
 from tests.jobs.repair.ordering import source as source
@@ -69,3 +70,13 @@ def test_worker_killed_with_a_server_and_its_copy_leaves_neither(streamed, start
 
     until(lambda: not serving(), "the temporary server has exited")
     until(lambda: scratch.sweep_orphans() >= 0 and not copy.parents[1].exists(), "the directory is swept")
+
+
+def test_period_that_ends_with_latest_warns_if_streaming_has_stopped(streamed, call):
+    (before,) = streamed.run("SELECT clock_timestamp()")
+    streamed.mistake("DELETE FROM orders")
+    streamed.server.enabled = False
+    streamed.server.save()
+    said = call("enqueue_repair", "shop", f"--at={before}", "--until=latest", "--table=orders", "--preview")
+    assert said.code == 0, said.err
+    assert "does not stream the server" in said.err

@@ -1,0 +1,159 @@
+"""Check the values that a user typed in conditions against the values that occur.
+
+A value that occurs nowhere makes `=` select no row, and `<>` every row.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from jobs.repair.from_backup import live_table
+from jobs.repair.from_backup.narrowing import Narrowing
+from jobs.repair.from_backup.plan import ComparedTable
+from jobs.repair.from_backup.selection import IS_NOT_NULL, IS_NULL, Condition
+from jobs.repair.from_backup.staged_rows import StagedRows, temporary_name
+from jobs.repair.rows.errors import without_values
+from jobs.restore.target_server.sessions import Session
+from jobs.runtime.interface import JobFailed
+from pgbr.util.text import quote_identifier
+
+# ruff: noqa: S608  names are quoted, and values are sent with COPY
+
+EQUALITIES = ("=", "<>", "!=")
+IS_TEXT = "SELECT typcategory = 'S', format_type(oid, -1) FROM pg_type WHERE oid = %s::regtype"
+QUOTES = "\"'`\u2018\u2019\u201c\u201d"
+SQL_TAIL = re.compile(r"\s+(?:and|or)\s+.*(?:[=<>]|\bis\s)|;\s*$", re.IGNORECASE | re.DOTALL)
+LIST_SEPARATOR = re.compile(r"[,|]")
+NEAR_MISS = (
+    "No row has the value that `{flag}` gives for {column}, but some have a similar one. {advice} To use the "
+    "value exactly as typed, add `--exact-values`."
+)
+
+
+@dataclass
+class ValueCheck:
+    """Looks for the values of the option `flag` in the rows of `states`, and in the live tables."""
+
+    session: Session
+    tables: Sequence[ComparedTable]
+    states: Sequence[StagedRows]
+    narrowings: Sequence[Narrowing]
+    flag: str
+
+    def run(self) -> tuple[list[Narrowing], list[str]]:
+        """Return the narrowings without the spaces in "COLUMN = VALUE", and warnings. Raises `JobFailed`."""
+        spaced = {one for one in self._absent() if one.trimmed() != one}
+        narrowings = [_trimmed(narrowing, spaced) for narrowing in self.narrowings]
+        check = replace(self, narrowings=narrowings)
+        absent, warnings = check._absent(), []
+        check._refuse_near_misses(absent)
+        for condition in absent:
+            if condition.operator in EQUALITIES:
+                effect = "selects no row" if condition.operator == "=" else "excludes no row"
+                warnings.append(
+                    f"A value of `{self.flag}` for {condition.column} does not occur, so it {effect}."
+                )
+        return narrowings, list(dict.fromkeys(warnings))
+
+    def _absent(self) -> list[Condition]:
+        """Return the conditions on text whose value occurs in none of their tables."""
+        conditions = [one for _, _, given in self._text_columns() for one in given]
+        found = self._find(conditions, lambda one: [one.value], is_exact=True)
+        return [one for one in conditions if one not in found]
+
+    def _refuse_near_misses(self, absent: list[Condition]) -> None:
+        found = self._find(absent, _readings, is_exact=False)
+        for condition, reading in found.items():
+            advice = _readings(condition)[reading].format(flag=self.flag)
+            raise JobFailed(NEAR_MISS.format(flag=self.flag, column=condition.column, advice=advice))
+
+    def _text_columns(self) -> Iterator[tuple[ComparedTable, str, list[Condition]]]:
+        """Yield each column of a text type with the conditions that give it a value."""
+        tables = {table.live.table.oid: table for table in self.tables}
+        for narrowing in self.narrowings:
+            table = tables[narrowing.table.oid]
+            for column, conditions in narrowing.conditions.items():
+                if describe_type(self.session, table.types[column].type)[0]:
+                    yield (
+                        table,
+                        column,
+                        [one for one in conditions if one.operator not in (IS_NULL, IS_NOT_NULL)],
+                    )
+
+    def _find(
+        self, conditions: list[Condition], texts_of: Callable[[Condition], Iterable[str]], *, is_exact: bool
+    ) -> dict[Condition, str]:
+        """Return the conditions for which one of the texts occurs in their column, each with that text."""
+        found: dict[Condition, str] = {}
+        for table, column, given in self._text_columns():
+            sources = [state.typed(table) for state in self.states]
+            if table.types[column].number:
+                sources.append(table.live.source)
+            for rows in sources:
+                pending = set(given).intersection(conditions) - found.keys()
+                wanted = [(one, text) for one in pending for text in texts_of(one)]
+                texts = [text for _, text in wanted]
+                for place in self._search(table, column, rows, texts, is_exact=is_exact) if texts else ():
+                    found.setdefault(*wanted[place])
+        return found
+
+    def _search(
+        self, table: ComparedTable, column: str, rows: str, texts: list[str], *, is_exact: bool
+    ) -> list[int]:
+        """Return the places of the texts that occur in `rows`. Case counts only if `is_exact`."""
+        session, name, stored = self.session, temporary_name(), f"one.{quote_identifier(column)}"
+        _, value_type = describe_type(session, table.types[column].type)
+        matches = f"ARRAY[{stored}] = ARRAY[wanted.value]"
+        if not is_exact:
+            value_type = "text"
+            matches = f'lower({stored}::text COLLATE "default") = lower(wanted.value)'
+        with without_values(f"Checking `{self.flag}`"), session.transaction(force_rollback=True):
+            if rows == table.live.source:
+                list(live_table.lift_row_security(session, table.live))
+            session.execute(f"CREATE TEMPORARY TABLE {name} (place int, value {value_type})".encode())
+            with session.cursor() as cursor, cursor.copy(f"COPY {name} FROM STDIN") as copy:
+                for row in enumerate(texts):
+                    copy.write_row(row)
+            session.execute(f"ANALYZE {name}")
+            query = f"""SELECT place FROM {name} AS wanted
+                WHERE EXISTS (SELECT FROM {rows} AS one WHERE {matches}) ORDER BY place"""
+            return [place for (place,) in session.execute(query.encode())]
+
+
+def describe_type(session: Session, declared: str) -> tuple[bool, str]:
+    """Return whether a type is text, and its name without a length or a scale, which would round values."""
+    ((is_text, unlimited),) = session.execute(IS_TEXT, [declared])
+    return is_text, unlimited
+
+
+def _trimmed(narrowing: Narrowing, spaced: set[Condition]) -> Narrowing:
+    conditions = {
+        column: [one.trimmed() if one in spaced else one for one in given]
+        for column, given in narrowing.conditions.items()
+    }
+    return replace(narrowing, conditions=conditions)
+
+
+def _readings(condition: Condition) -> dict[str, str]:
+    """Return the values that the user may have meant, each with the advice on how to write it."""
+    value, found = condition.value, {}
+    if condition.operator in EQUALITIES:  # A bound such as name>=m need not occur.
+        found[value] = "Upper and lower case must match."
+        found.setdefault(value.strip(), "Leave out the spaces around the value.")
+    found.setdefault(value.strip().strip(QUOTES), "Write the value without quotes, as in status=paid.")
+    head, *tail = SQL_TAIL.split(value, maxsplit=1)
+    if tail:
+        advice = "A condition is not SQL. Give each condition its own `{flag}`."
+        found.setdefault(head.strip().strip(QUOTES), advice)
+    if condition.operator in EQUALITIES:
+        for part in LIST_SEPARATOR.split(value.strip().strip("()[]{}")):
+            advice = (
+                "A condition takes one value. Repeat `{flag}` for each, as in status=paid and status=open."
+            )
+            found.setdefault(part.strip().strip(QUOTES), advice)
+    else:
+        found.pop(value, None)
+    # Many columns have an empty text, which is meant only by a pair of quotes.
+    return {text: advice for text, advice in found.items() if text or not value.strip().strip(QUOTES)}
