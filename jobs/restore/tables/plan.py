@@ -372,14 +372,17 @@ class _Planner:
             for name in queries.list_publications(self.session, [], schemas):
                 if any(Exclusion(name, key) not in journal.exclusions for key in created):
                     names.add(name)
-        names |= {
-            entry.name.rpartition(f" {table.name}")[0]
-            for entry in recreation.entries
-            if entry.kind == "PUBLICATION TABLE"
-            for table in map(self.toc.by_id.get, entry.depends_on)
-            if table and table.kind == "TABLE"
-        }
+        names.update(self._rejoined_publications(recreation))
         return list(findings.side_effects(names, queries.list_event_triggers(self.session), journal))
+
+    def _rejoined_publications(self, recreation: Recreation) -> set[str]:
+        """Return the publications to which the restore adds a table again."""
+        names = set()
+        for entry in recreation.entries:
+            for table in map(self.toc.by_id.get, entry.depends_on):
+                if entry.kind == "PUBLICATION TABLE" and table and table.kind == "TABLE":
+                    names.add(entry.name.rpartition(f" {table.name}")[0])
+        return names
 
     def _role(self) -> str:
         return self.flags.role or self.facts.user

@@ -76,7 +76,9 @@ def decisions(name: str) -> list[str]:
 @pytest.mark.majors
 @pytest.mark.parametrize("major", servers.MAJORS)
 def test_each_postgresql_setting_is_copied_derived_fixed_or_irrelevant_for_recovery(major, tmp_path):
-    with psycopg.connect(servers.get(major).superuser_url()) as conn:
+    server = servers.get(major)
+    major = server.major  # TEST_MAJOR may have replaced it.
+    with psycopg.connect(server.superuser_url()) as conn:
         categories = dict(conn.execute(QUERY).fetchall())
         recorded = read_source_settings(conn)
     relevant = [

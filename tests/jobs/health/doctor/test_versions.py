@@ -47,6 +47,7 @@ def test_doctor_warns_if_a_drill_would_download_a_release_without_security_fixes
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(host, "FIXED_IN", {16: 99, 17: 99})
+    monkeypatch.setattr(host, "SUPPORTED", (16, 17))
     fake(tmp_path / "17" / "bin", "17.99")
     (found,) = host.check_security_fixes([])
     assert "Drills for 16 would download" in found.message
