@@ -81,7 +81,7 @@ def plan_repair(
         if planner.dropped:
             tables = planner.with_dropped_columns(tables, monetary)
         references = catalog.references(session, [table.live.table for table in tables])
-        refuse_unrelated_keys(session, selection, [table.live for table in tables], references)
+        refuse_unrelated_keys(session, selection, [table.live for table in tables])
     columns: dict[Table, list[str]] = {}
     present: dict[Table, list[str]] = {}
     for table in tables:

@@ -5,24 +5,27 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from jobs.repair.from_backup.selection import RepairSelection
-from jobs.repair.rows.catalog import Description, Reference
+from jobs.repair.rows.catalog import Description
 from jobs.repair.rows.column_names import find_column, name_pattern
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 
-INHERITANCE = """
-SELECT inhrelid::bigint, inhparent::bigint FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid
-WHERE NOT c.relispartition
+# The pairs of columns that hold the same keys: those of foreign keys, and a column that a table inherits.
+LINKS = """
+SELECT COALESCE(pg_partition_root(conrelid), conrelid)::oid::bigint, c.attname::text,
+    COALESCE(pg_partition_root(confrelid), confrelid)::oid::bigint, p.attname::text
+FROM pg_constraint, unnest(conkey, confkey) AS pair (child, parent), pg_attribute c, pg_attribute p
+WHERE contype = 'f' AND conparentid = 0 AND (c.attrelid, c.attnum) = (conrelid, child)
+AND (p.attrelid, p.attnum) = (confrelid, parent)
+UNION SELECT inhrelid::bigint, %(name)s::text, inhparent::bigint, %(name)s::text
+FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid WHERE NOT c.relispartition
 """
 
 Column = tuple[int, str]  # A table's OID and the column's name.
 
 
 def refuse_unrelated_keys(
-    session: Session,
-    selection: RepairSelection,
-    tables: Sequence[Description],
-    references: Sequence[Reference],
+    session: Session, selection: RepairSelection, tables: Sequence[Description]
 ) -> None:
     """Raise `JobFailed` if a condition names the own key of two tables, and nothing joins those keys."""
     for flag, conditions in (("--where", selection.where), ("--where-new", selection.where_new)):
@@ -31,7 +34,7 @@ def refuse_unrelated_keys(
             if len(owners) < 2:
                 continue
             first, *others = owners
-            joined = _joined_columns(first, _links(session, first[1], references))
+            joined = _joined_columns(session, first)
             for other in others:
                 if other not in joined:
                     raise JobFailed(_refusal(flag, first[1], owners[first], owners[other]))
@@ -40,19 +43,15 @@ def refuse_unrelated_keys(
 def _own_key(table: Description, text: str) -> Column | None:
     """Return the column if it identifies the table's rows. Of a key such as (tenant_id, id), only id does."""
     name = find_column(text, table.key)
-    return (table.table.oid, name) if name and (len(table.key) == 1 or name.lower() == "id") else None
+    if name is None or (len(table.key) > 1 and name.lower() != "id"):
+        return None
+    # A day or a time means the same in every table.
+    is_time = any(one.name == name and one.base_type.startswith(("date", "time")) for one in table.columns)
+    return None if is_time else (table.table.oid, name)
 
 
-def _links(session: Session, name: str, references: Sequence[Reference]) -> list[set[Column]]:
-    """Return the pairs of columns that hold the same keys. Tables that inherit share the column `name`."""
-    links = [{(child, name), (parent, name)} for child, parent in session.execute(INHERITANCE)]
-    for key in references:
-        for child, parent in zip(key.child.columns, key.parent.columns, strict=True):
-            links.append({(key.child.root, child), (key.parent.root, parent)})
-    return links
-
-
-def _joined_columns(start: Column, links: list[set[Column]]) -> set[Column]:
+def _joined_columns(session: Session, start: Column) -> set[Column]:
+    links = [{row[:2], row[2:]} for row in session.execute(LINKS, {"name": start[1]})]
     joined = {start}
     while more := [link for link in links if link & joined and not link <= joined]:
         joined.update(*more)

@@ -55,7 +55,7 @@ def plan_period(
     with read_only_transaction(session):
         tables = [planner.compared(*each) for each in plan.by_live_root(session, earlier).items()]
         references = catalog.references(session, [table.live.table for table in tables])
-        refuse_unrelated_keys(session, selection, [table.live for table in tables], references)
+        refuse_unrelated_keys(session, selection, [table.live for table in tables])
     plan.require_known_columns(selection, tables)
     columns = {table.live.table: list(table.types) for table in tables}
     repair = RepairPlan(

@@ -77,8 +77,8 @@ class RowReader:
 
     The server's directory has the output of `Steps`, which wrote to `files`. `touches_files` says that the
     transaction created or removed one. With `is_several`, the steps are those of `chains`. `tables` has those
-    with rows on either side, by the OID that they had first. `last_values` are those of sequences on the old
-    side, and `restarted` are the sequences that the transaction altered.
+    with rows on either side, by the OID that they had first. `last_values` are those of sequences on the
+    first side that was read, and `restarted` are the sequences that the transaction altered.
     """
 
     files: Collection[str]
@@ -159,7 +159,7 @@ class RowReader:
                 )
         if side == "old":
             self._find_whole_tables(session, relations)
-            self._read_sequences(session, {each.root for each in relations} | self._whole.keys())
+        self._read_sequences(session, {each.root for each in relations} | self._whole.keys())
         spool, compared_whole = server.folder / "rows", set()
         for oid, table in self._whole.items():
             if side == "new":
@@ -218,7 +218,7 @@ class RowReader:
         for row in session.execute(LAST_VALUES, [list(tables)]):
             schema, name, value = map(copying.decoded, row)
             if value is not None:
-                self.last_values[schema, name] = value
+                self.last_values.setdefault((schema, name), value)
 
     def _describe(self, session: Session, relation: Relation) -> None:
         columns = copying.stored_columns(session, relation.root)

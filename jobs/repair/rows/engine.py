@@ -81,9 +81,9 @@ def prepare_changes(
     with without_values():
         _begin(session, flags, isolation="READ COMMITTED")
         tables, _ = stage_chosen(session, changes, policy, with_groups=False)
-        journal = Journal(
-            _undo_schema(session, tables, name), name, [], sequences=changes.sequences, generation=1
-        )
+        # An Undo may bring back keys that were drawn after the source's time.
+        furthest = sequences.furthest_positions(session, changes.sequences)
+        journal = Journal(_undo_schema(session, tables, name), name, [], sequences=furthest, generation=1)
         positions = positions_to_reach(session, tables, changes.sequences, changes.restarted)
         with suppress(NeedsLock), attempt_unlocked(session, observer, tables, positions):
             return _repair(session, tables, changes, policy, journal, locked_at=None)

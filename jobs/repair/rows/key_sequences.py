@@ -5,14 +5,18 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 
+from jobs.repair.rows.catalog import restricted_tables, same_text
 from jobs.repair.rows.staging import Staged
 from jobs.restore.tables import sequences
 from jobs.restore.tables.journal import SequencePosition
+from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import quote_identifier
 
-# The sequences (s) that the columns (a) of some tables own, or that their defaults (d) use.
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+# The sequences (s) that the columns (a) of some tables and their partitions own, or use in defaults (d).
 COLUMN_SEQUENCES = """
 FROM pg_attribute a LEFT JOIN pg_attrdef d ON (d.adrelid, d.adnum) = (a.attrelid, a.attnum),
 LATERAL (
@@ -21,11 +25,13 @@ LATERAL (
     UNION SELECT refobjid FROM pg_depend
     WHERE (classid, objid, refclassid) = ('pg_attrdef'::regclass, d.oid, 'pg_class'::regclass)
 ) AS used (oid) JOIN pg_class s USING (oid) JOIN pg_namespace n ON n.oid = s.relnamespace
-WHERE a.attrelid = ANY (%s::oid[]) AND a.attnum > 0 AND s.relkind = 'S'
+WHERE a.attrelid IN (
+    SELECT COALESCE(relid, root) FROM unnest(%s::oid[]) AS root LEFT JOIN pg_partition_tree(root) ON true)
+AND a.attnum > 0 AND s.relkind = 'S'
 """
-# Whether the column stores the sequence's numbers as they are.
-IS_PLAIN = """(a.atttypid IN ('int2'::regtype, 'int4'::regtype, 'int8'::regtype)
-    AND COALESCE(pg_get_expr(d.adbin, d.adrelid) ~ '^nextval[(][^()]*[)]$', true))"""
+# Whether the column stores the sequence's numbers as they are. Without a default, a trigger may change them.
+IS_PLAIN = """(a.atttypid IN (SELECT oid FROM pg_type WHERE typcategory = 'N')
+    AND COALESCE(pg_get_expr(d.adbin, d.adrelid) ~ '^nextval[(][^()]*[)]$', a.attidentity <> ''))"""
 COLUMNS = f"SELECT n.nspname::text, s.relname::text, a.attname::text, {IS_PLAIN} {COLUMN_SEQUENCES}"
 
 
@@ -33,7 +39,8 @@ def sequence_columns(session: Session, table_oid: int) -> dict[RelationKey, dict
     """Return, by sequence, the columns that it fills, and whether each stores its numbers as they are."""
     found: dict[RelationKey, dict[str, bool]] = defaultdict(dict)
     for schema, name, column, is_plain in session.execute(COLUMNS, [[table_oid]]):
-        found[schema, name][column] = is_plain
+        columns = found[schema, name]
+        columns[column] = is_plain or columns.get(column, False)
     return found
 
 
@@ -67,14 +74,31 @@ def _returns_value(session: Session, staged: Staged, column: str, source: Sequen
     """
     if column not in staged.names:
         return False
-    is_updated = column in staged.changed
-    actions = "'insert', 'update'" if is_updated else "'insert'"
-    conditions = [f"pgbr_action IN ({actions})", "pgbr_conflict IS NULL"]
-    if source is not None:
-        (current,) = sequences.current_positions(session, [source])
-        name = quote_identifier(column)
-        conditions.append(f"{name} BETWEEN SYMMETRIC {current.value} AND {source.value}")
-        if current.is_called:
-            conditions.append(f"{name} <> {current.value}")
-    query = f"SELECT FROM {staged.plan} WHERE {' AND '.join(conditions)} LIMIT 1"
-    return bool(session.execute(query.encode()).rowcount)
+    is_written = "pgbr_action = 'insert'"
+    if column in staged.changed:
+        is_written += f""" OR pgbr_action = 'update' AND pgbr_n IN (SELECT pgbr_n FROM {staged.old} o
+            JOIN {staged.new} n USING (pgbr_n) WHERE NOT {same_text("o", "n", [column])})"""
+    is_ahead = _is_ahead(session, column, source) if source else "true"
+    query = f"SELECT FROM {staged.plan} WHERE pgbr_conflict IS NULL AND ({is_written}) AND {is_ahead} LIMIT 1"
+    if not session.execute(query.encode()).rowcount:
+        return False
+    return source is None or not _repeats_numbers(session, staged, column, is_ahead)
+
+
+def _is_ahead(session: Session, column: str, source: SequencePosition) -> str:
+    """Return the condition that the column's value lies between the sequence's position and `source`."""
+    (current,) = sequences.current_positions(session, [source])
+    name = quote_identifier(column)
+    is_between = f"{name} BETWEEN SYMMETRIC {current.value} AND {source.value}"
+    return f"{is_between} AND {name} <> {current.value}" if current.is_called else is_between
+
+
+def _repeats_numbers(session: Session, staged: Staged, column: str, is_ahead: str) -> bool:
+    """Return whether other rows are ahead of the sequence too, as with the key (year, number)."""
+    live = staged.live
+    if not live.key or live.key == [column] or staged.missing:
+        return False
+    query = f"""SELECT FROM {live.source} l WHERE {is_ahead}
+        AND NOT EXISTS (SELECT FROM {staged.plan} p WHERE {live.same_key("l", "p")}) LIMIT 1"""
+    with suspended(session, restricted_tables(session, [live.table]), FORCED_ROW_SECURITY):
+        return bool(session.execute(query.encode()).rowcount)

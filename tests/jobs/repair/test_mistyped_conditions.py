@@ -21,7 +21,9 @@ PEOPLE = """
 CREATE TABLE users (id int PRIMARY KEY, tenant_id int);
 CREATE TABLE orders (id int PRIMARY KEY, tenant_id int, user_id int REFERENCES users ON DELETE CASCADE);
 CREATE TABLE profiles (id int PRIMARY KEY REFERENCES users ON DELETE CASCADE);
-CREATE TABLE settings (id int PRIMARY KEY REFERENCES users ON DELETE CASCADE);
+CREATE TABLE sellers (LIKE profiles INCLUDING ALL, FOREIGN KEY (id) REFERENCES users);
+CREATE TABLE settings (id int PRIMARY KEY REFERENCES sellers);
+CREATE TABLE sales (day date PRIMARY KEY); CREATE TABLE visits (day date PRIMARY KEY);
 CREATE TABLE staff (id int PRIMARY KEY); CREATE TABLE admins (PRIMARY KEY (id)) INHERITS (staff);
 CREATE TABLE notes (tenant_id int, id int, PRIMARY KEY (tenant_id, id));
 CREATE TABLE files (LIKE notes INCLUDING ALL);
@@ -100,5 +102,6 @@ def test_key_of_two_tables_is_refused_unless_they_share_it(make_live):
     repair(live, "--preview", "--where=tenant_id=7", "--table", "users", "orders", "notes", "files")
     repair(live, "--preview", "--where=id=42", "--table", "profiles", "settings")
     repair(live, "--preview", "--where=id=42", "--table", "staff", "admins")
+    repair(live, "--preview", "--where=day>=2026-01-01", "--table", "sales", "visits")
     repair(live, "--where=users.id=42", "--table", "users", "orders")
     assert live.ask(IDS) == [1]

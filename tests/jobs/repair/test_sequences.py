@@ -53,3 +53,42 @@ def test_sequence_that_the_mistake_restarted_is_advanced_even_if_no_key_returns(
     shop = repairs.start(SHOP)
     repairs.repair(*each(shop.commit(f"UPDATE users SET name = ''; {RESTART}")))
     assert shop.run(SIGN_UP)[0] > 50
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        """CREATE TABLE events (id int PRIMARY KEY) PARTITION BY RANGE (id);
+        CREATE TABLE early (id serial); ALTER TABLE events ATTACH PARTITION early DEFAULT;
+        ALTER SEQUENCE early_id_seq RENAME TO numbers""",
+        """CREATE TABLE events (id int PRIMARY KEY); CREATE SEQUENCE numbers OWNED BY events.id""",
+    ],
+    ids=["partition", "no default"],
+)
+def test_sequence_that_the_tables_own_default_does_not_use_is_advanced(repairs, definition):
+    offset = 0 if "PARTITION" in definition else 100_000
+    fill = f"INSERT INTO events SELECT {offset} + nextval('numbers') FROM generate_series(1, 50)"
+    shop = repairs.start(f"{definition}; {fill}")
+    (before,) = shop.run("SELECT clock_timestamp()")
+    shop.run("DELETE FROM events; ALTER SEQUENCE numbers RESTART")
+    repairs.repair("--at", before, "--table=events")
+    assert shop.run("SELECT nextval('numbers')")[0] > 50
+
+
+def test_last_years_invoice_returns_without_moving_this_years_number(repairs):
+    shop = repairs.start("""CREATE TABLE invoices (year int, number serial, PRIMARY KEY (year, number));
+        INSERT INTO invoices SELECT 2026 FROM generate_series(1, 500)""")
+    mistake = shop.commit("DELETE FROM invoices WHERE number = 300")
+    shop.run("ALTER SEQUENCE invoices_number_seq RESTART; INSERT INTO invoices VALUES (2027)")
+    repairs.repair(*each(mistake))
+    assert shop.run("INSERT INTO invoices VALUES (2027) RETURNING number") == [2]
+    assert shop.run("SELECT count(*) FROM invoices WHERE year = 2026") == [500]
+
+
+def test_undo_advances_the_sequence_past_the_inserted_rows_that_it_brings_back(repairs, superuser):
+    shop = repairs.start(SHOP)
+    mistake = shop.commit("INSERT INTO users (name) SELECT 'import' FROM generate_series(1, 100)")
+    row = repairs.repair(*each(mistake))
+    shop.run(f"{RESTART} WITH 51")
+    operations.undo(row, by=superuser)
+    assert shop.run(SIGN_UP)[0] > 150
