@@ -130,7 +130,7 @@ def describe_type(session: Session, declared: str) -> tuple[bool, str]:
 
 def _trimmed(narrowing: Narrowing, spaced: set[Condition]) -> Narrowing:
     conditions = {
-        column: [one.trimmed() if one in spaced else one for one in given]
+        column: [condition.trimmed() if condition in spaced else condition for condition in given]
         for column, given in narrowing.conditions.items()
     }
     return replace(narrowing, conditions=conditions)
