@@ -42,7 +42,8 @@ def require_start(order: RepairOrder) -> OldState:
 def _refuse_selection(selection: RepairSelection, reason: str) -> None:
     for name, flag in FLAGS.items():
         if getattr(selection, name):
-            raise InvalidValue(name, f"`--{flag}` is only for a repair from a backup or a time. {reason}")
+            option = f"--{flag}"
+            raise InvalidValue(name, f"`{option}` is only for a repair from a backup or a time. {reason}")
 
 
 def _require_selection(selection: RepairSelection, *, is_period: bool) -> None:

@@ -44,7 +44,7 @@ def check_rejected_text(contents: Contents, major: int) -> Iterator[Finding]:
         yield Finding(
             "stop",
             f"The dump is encoded in MULE_INTERNAL, which PostgreSQL {major} does not support",
-            remedy="Dump the source with `--encoding`, and restore that into an empty database.",
+            remedy="Back up the source in another encoding, and restore that into an empty database.",
         )
 
 

@@ -77,7 +77,7 @@ def plan_exclusions(
         else:
             remedy = "Connect as a PostgreSQL superuser and omit `--role`, or restore into a new database."
             title = f'The publication "{name}" would publish {_format_tables(tables)}'
-            found.append(Finding("stop", title, "Only a superuser can exclude a table from it.", remedy))
+            found.append(Finding("stop", title, "Only a PostgreSQL superuser can exclude a table.", remedy))
     return exclusions, found
 
 

@@ -266,7 +266,7 @@ def test_after_a_failed_download_the_advised_command_provides_the_extensions(
     assert extensions.available_extensions(extensions.ensure_programs(17, needed, into).tools) == set(needed)
     assert call("pgtools", "list", "--json").objects[-1]["extensions"] == ["pgvector", "postgis"]
     refused = call("pgtools", "install", "15", "--extension", "postgis").err
-    assert "only for PostgreSQL 16 to 18. Install the package postgresql-15-postgis-3" in refused
+    assert "only for PostgreSQL 16 to 19. Install the package postgresql-15-postgis-3" in refused
 
 
 def test_builds_with_extensions_are_upgraded_pruned_and_moved(add_ons, channel, into, call, monkeypatch):

@@ -29,7 +29,7 @@ def test_client_tools_of_the_servers_major_version_are_chosen_or_else_the_next_n
 
 
 def test_older_tools_are_never_chosen_and_the_error_says_what_to_install() -> None:
-    with pytest.raises(NoClientTools, match=r"PostgreSQL 19,.*found: 15, 17, 18\..*postgresql-client-19"):
+    with pytest.raises(NoClientTools, match=r"PostgreSQL 19,.*found: 15, 17, 18\..*postgresql-19"):
         binaries.choose_toolset(19, HAVE)
     with pytest.raises(NoClientTools, match="found: none"):
         binaries.choose_toolset(17, [])
