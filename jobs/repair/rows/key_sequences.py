@@ -96,7 +96,8 @@ def _is_ahead(session: Session, column: str, source: SequencePosition) -> str:
 def _repeats_numbers(session: Session, staged: Staged, column: str, is_ahead: str) -> bool:
     """Return whether other rows are ahead of the sequence too, as with the key (year, number)."""
     live = staged.live
-    if not live.key or live.key == [column] or staged.missing:
+    # An id must stay unique even in a key such as (id, created_at), which partitioning requires.
+    if not live.key or live.key == [column] or column.lower() == "id" or staged.missing:
         return False
     query = f"""SELECT FROM {live.source} l WHERE {is_ahead}
         AND NOT EXISTS (SELECT FROM {staged.plan} p WHERE {live.same_key("l", "p")}) LIMIT 1"""

@@ -92,3 +92,12 @@ def test_undo_advances_the_sequence_past_the_inserted_rows_that_it_brings_back(r
     shop.run(f"{RESTART} WITH 51")
     operations.undo(row, by=superuser)
     assert shop.run(SIGN_UP)[0] > 150
+
+
+def test_id_in_a_longer_key_is_advanced_although_other_rows_are_ahead_too(repairs):
+    shop = repairs.start("""CREATE TABLE events (id serial, tenant int, PRIMARY KEY (tenant, id));
+        INSERT INTO events (tenant) SELECT 1 FROM generate_series(1, 50)""")
+    mistake = shop.commit("DELETE FROM events WHERE id < 10")
+    shop.run("ALTER SEQUENCE events_id_seq RESTART")
+    repairs.repair(*each(mistake))
+    assert shop.run("INSERT INTO events (tenant) VALUES (1) RETURNING id")[0] > 50
