@@ -47,6 +47,14 @@ ADJUST_HELP = (
     "that later writes added to. It is wrong for a price or a version that was set on purpose, and if a "
     "trigger recounts the total."
 )
+POLICY_HELP = {
+    "keep_tables": "Tables that are not changed, such as an audit log. One name or pattern per line.",
+    "keep_columns": f"One column per line, such as updated_at. {KEEP_COLUMNS_HELP}",
+    "adjust_columns": f"One COLUMN or TABLE.COLUMN per line, for transactions or a period. {ADJUST_HELP}",
+    "map_columns": "One OLD=NEW per line for a renamed column, or OLD= for a dropped one.",
+    "skip_conflicts": "Change only the rows without a conflict. You can also select this after the preview.",
+    "trust_keys": "Rows with the same key are the same row, although the table was emptied.",
+}
 OPTION_HELP = {
     "role": "Change the rows as this role (SET ROLE). It must own the tables.",
     "lock_timeout": "Seconds to wait for each table's lock. 0: no limit.",
@@ -90,6 +98,13 @@ class LinesField(forms.CharField):
     def clean(self, value: Any) -> list[str]:
         lines = super().clean(value).replace("\r", "").split("\n")
         return [line.strip() if self.strip else line for line in lines if line.strip()]
+
+
+def _policy_field(name: str) -> forms.Field:
+    choice, help_text = CHOICES[name], POLICY_HELP.get(name, "")
+    if choice.is_switch:
+        return forms.BooleanField(label=choice.label, required=False, help_text=help_text)
+    return LinesField(choice.flag, help_text)
 
 
 class RepairOptionsForm(RestoreOptionsForm):
@@ -162,18 +177,6 @@ class PreviewForm(PointInTimeForm):
         help_text="The repair connects as this database's role, which must own the tables. To use another "
         "role, add the database to pgbr again with its credentials.",
     )
-    keep_tables = LinesField(
-        "keep-table", "Tables that are not changed, such as an audit log. One name or pattern per line."
-    )
-    keep_columns = LinesField("keep-column", f"One column per line, such as updated_at. {KEEP_COLUMNS_HELP}")
-    adjust_columns = LinesField(
-        "adjust-column", f"One COLUMN or TABLE.COLUMN per line, for transactions or a period. {ADJUST_HELP}"
-    )
-    skip_conflicts = forms.BooleanField(
-        label=REPAIR_LABELS["skip-conflicts"],
-        required=False,
-        help_text="Change only the rows without a conflict. You can also select this after the preview.",
-    )
     same_groups = forms.BooleanField(
         label="Only the groups that were selected before", required=False, initial=True
     )
@@ -181,6 +184,7 @@ class PreviewForm(PointInTimeForm):
     def __init__(self, request: HttpRequest, sources: Sources, *args: Any, **kwargs: Any) -> None:
         super().__init__(request, sources.server, *args, **kwargs)
         self.sources = sources
+        self.fields.update({name: _policy_field(name) for name in POLICY_FIELDS})
         self.options = RepairOptionsForm(*args, initial=self.initial)
         database, backup = self.fields["database"], self.fields["backup"]
         assert isinstance(database, DatabaseChoice)  # noqa: S101
