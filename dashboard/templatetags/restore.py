@@ -7,6 +7,7 @@ from django.template.loader import render_to_string
 
 from dashboard.pages.common.base import current_user
 from jobs.models import Database
+from jobs.repair.incidents import STOP_WRITERS_FIRST
 from jobs.requests.guide.evidence import recent_incidents
 from jobs.requests.guide.proposal import situation_of
 
@@ -20,4 +21,6 @@ def recent_changes(context: template.Context, database: Database | None = None) 
     found = recent_incidents(current_user(context["request"]), database)
     rows = [(place, each, situation_of(each)) for place, each in found[:MAX_CHANGES]]
     values = {"rows": rows, "more": len(found) - len(rows), "names_databases": database is None}
+    if any(incident.may_reuse_keys for _, incident in found):
+        values["first_step"] = STOP_WRITERS_FIRST
     return render_to_string("restore_guide/recent_changes.html", values) if found else ""

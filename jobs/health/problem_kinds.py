@@ -144,6 +144,7 @@ COPIES_CORRUPT = ProblemKind(
 )  # fmt: skip
 BACKUP_SHRANK = ProblemKind(
     "anomaly", Severity.BAD, "has much less data than before", "databases have much less data than before",
+    "If a table was emptied by mistake, first stop the applications that write to it. "
     "If this is expected, acknowledge the alert. The previous backup is kept until then.",
     "The backup of {name}", Notice("alarm", EventKind.SHRUNK, "The anomaly alert for {name} is resolved"),
     "anomaly in {name!r}", fails_doctor=False,

@@ -15,8 +15,10 @@ from jobs.models.pitr import LargeTransaction, PitrServer, PointKind, RecoveryPo
 from jobs.pitr.points.own_points import user_points
 from jobs.pitr.points.scrubs import is_scrub
 from jobs.pitr.servers import server_covering
+from jobs.pitr.transactions.naming import Namer
 from jobs.pitr.transactions.summary import Transaction, TransactionId
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
+from jobs.repair.rows.cautions import MIGRATION_TABLES
 from jobs.repair.rows.repeats import period_of, transactions_of
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.patterns import NamePattern
@@ -26,6 +28,10 @@ MAX_ROWS = 200  # of each kind, so that frequent truncations or batches hide no 
 ONE_ACCIDENT = timedelta(minutes=10)  # A script or a migration does its damage in several transactions.
 NAMED_TABLES = 3  # for each kind of statement
 ROUTINE_HOURS = 3  # A change is routine if it was made in this many different hours.
+STOP_WRITERS_FIRST = (
+    "If a table was emptied or created again by mistake, first stop the applications that write to it. "
+    "New rows can take the keys of the lost ones."
+)
 
 
 @dataclass
@@ -78,6 +84,11 @@ class Incident:
         return self.time - timedelta(microseconds=1)
 
     @property
+    def may_reuse_keys(self) -> bool:
+        """Whether it dropped or truncated a table, whose sequence may then start again."""
+        return any(point.relation_oid for point in self.points)
+
+    @property
     def is_open(self) -> bool:
         return not (self.restored_at or self.is_routine)
 
@@ -91,6 +102,38 @@ def find_incidents(servers: Sequence[PitrServer], name: str | None = None) -> li
         _mark_restored(found, servers)
         _mark_routine(found)
     return sorted(_merged(found), key=lambda each: each.time, reverse=True)
+
+
+def has_columns_again(server: PitrServer, transaction: Transaction) -> bool:
+    """Return whether a transaction dropped columns, and their tables have columns of these names again.
+
+    Restoring such a column overwrites its later edits, which a revert keeps. Only the revert's preview can
+    tell whether the same transaction added them, as it must have.
+    """
+    if not transaction.dropped_columns:
+        return False
+    namer = Namer(server, transaction.database_oid)
+    live: set[tuple[str, str, str]] = set()
+    for oid, columns in namer.known.columns.items():
+        if oid in namer.known.tables:
+            live.update((*namer.name_of(oid), each.name) for each in columns if not each.dropped_by)
+    return all((each.schema, each.table, each.column) in live for each in transaction.dropped_columns)
+
+
+def refilling_transaction(incident: Incident) -> Transaction | None:
+    """Return the transaction of a truncation, if it also wrote enough rows to be stored."""
+    point = incident.point
+    if point.kind != PointKind.TRUNCATE:
+        return None
+    row = LargeTransaction.objects.filter(
+        server=point.server_id, timeline=point.timeline, commit_lsn=point.stop_lsn
+    ).first()
+    return Transaction.from_row(row) if row and not row.dropped_columns else None
+
+
+def without_migrations(tables: list[RelationKey]) -> list[RelationKey]:
+    """Leave out the records of migrations, which a reset writes again, unless there is no other table."""
+    return [table for table in tables if table[1] not in MIGRATION_TABLES] or tables
 
 
 def _position(point: RecoveryPoint) -> tuple[object, int, int]:
@@ -202,7 +245,7 @@ def _selects_first_table(job: RestoreJob, incident: Incident) -> bool:
         return not job.uses_undo_tables
     if not incident.tables:
         return False
-    schema, table = incident.tables[0]
+    schema, table = without_migrations(incident.tables)[0]
     return any(pattern.matches(schema, table) for pattern in patterns)
 
 
@@ -211,7 +254,7 @@ def _period_covers(job: RestoreJob, incident: Incident, verb: str) -> bool:
     _, end = period_of(job)
     if incident.time > end:
         return False
-    names = [".".join(table) for table in incident.tables[:1]]
+    names = [".".join(table) for table in without_migrations(incident.tables)[:1]]
     result = (job.repair or {}).get("result") or {}
     return any(table["name"] in names and table[verb] for table in result.get("tables", ()))
 

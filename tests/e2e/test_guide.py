@@ -78,7 +78,7 @@ class Reader:
         start.click()
         see_completed(page)
         self.clicks[answer] = clicks(page) - before
-        if loss.startswith("Nothing"):
+        if loss.startswith(("Not known until the preview", "Writes that failed")):
             return None
         return datetime.fromisoformat(re.search(r"after (\S+ \S+) UTC", loss)[1]).replace(tzinfo=UTC)
 

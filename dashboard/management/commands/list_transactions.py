@@ -21,6 +21,7 @@ from jobs.pitr.transactions.runs import TransactionRun
 from jobs.pitr.transactions.search import DEFAULT_LIMIT, MAX_LIMIT, Query, list_transactions
 from jobs.pitr.transactions.summary import DEFINITIONS_STAY, REWRITE_REMEDY, VERBS, Transaction, TransactionId
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
+from jobs.repair.incidents import has_columns_again
 from jobs.repair.rows.column_names import name_argument
 from jobs.requests.repair import bring_back_options
 from pgbr.crypto.age import parse_private_keys
@@ -92,7 +93,7 @@ class Command(UserCommand):
             return
         fold = not options["json"] if options["fold"] is None else options["fold"]
         listing = list_transactions(server, replace(query, fold=fold))
-        self._print_runs(listing.runs, options)
+        self._print_runs(server, listing.runs, options)
         for notice in listing.notices:
             self.print_notice(printable(notice))
         if not (query.needs_wal or options["json"]):
@@ -113,11 +114,11 @@ class Command(UserCommand):
             for start in range(0, len(ids), IDS_PER_ARGUMENT):
                 self.print_line(f"--transaction={','.join(ids[start : start + IDS_PER_ARGUMENT])}")
         else:
-            self._print_runs([TransactionRun([each]) for each in reversed(run.transactions)], options)
+            self._print_runs(server, [TransactionRun([each]) for each in reversed(run.transactions)], options)
         for notice in (*listing.notices, *run.warnings):
             self.print_notice(printable(notice))
 
-    def _print_runs(self, runs: list[TransactionRun], options: Mapping[str, Any]) -> None:
+    def _print_runs(self, server: PitrServer, runs: list[TransactionRun], options: Mapping[str, Any]) -> None:
         if options["json"]:
             for run in runs:
                 self.print_json(run.as_dict())
@@ -125,7 +126,7 @@ class Command(UserCommand):
         if not runs:
             self.print_line("No transactions were found.")
             return
-        head, *lines = format_table(HEADERS, list(map(_row, runs)))
+        head, *lines = format_table(HEADERS, [_row(server, run) for run in runs])
         self.print_line(head)
         for line, run in zip(lines, runs, strict=True):
             self.print_line(line)
@@ -138,11 +139,14 @@ class Command(UserCommand):
             )
 
 
-def _row(run: TransactionRun) -> tuple[str, ...]:
+def _row(server: PitrServer, run: TransactionRun) -> tuple[str, ...]:
     first = run.first
     if run.is_single:
         changes = first.summary
-        for options in bring_back_options(first):
+        remedies = bring_back_options(first)
+        if has_columns_again(server, first):
+            remedies = [f"`--transaction {first.id}`"]
+        for options in remedies:
             changes += f" (bring back with {options})"
     else:
         start, end = (f"{each.time.astimezone(UTC):%H:%M:%S}" for each in (first, run.last))

@@ -17,6 +17,7 @@ from jobs import services
 from jobs.health.problems import Problem
 from jobs.health.protection import Protection, protections
 from jobs.models.history import Proof
+from jobs.repair.incidents import STOP_WRITERS_FIRST
 from pgbr.invocation import command
 from pgbr.util.text import iso_time
 
@@ -50,6 +51,8 @@ class Command(UserCommand):
             self._print_problems(state)
 
     def _print_problems(self, state: OverviewState) -> None:
+        if any(incident.may_reuse_keys for _, incident in state.incidents):
+            self.print_line(f"\n{STOP_WRITERS_FIRST}")
         for database, incident in state.incidents:
             change = f"{incident} in {database.name}, at {format_time(incident.time)}"
             self.print_line(f"\nRecent change: {printable(change)}")

@@ -38,6 +38,7 @@ from jobs.pitr.transactions.summary import (
 )
 from jobs.pitr.wal.large_transactions import LARGE_ROWS, large_transactions
 from jobs.pitr.windows import Chain, is_recoverable
+from jobs.repair.incidents import has_columns_again
 from jobs.repair.rows.repeats import transactions_of
 from jobs.runtime.request_limits import interactive_call
 from pgbr.util.text import pluralize
@@ -55,8 +56,8 @@ class TransactionRow:
     """A transaction or a run, and the URLs of its repairs, which it has only if a window contains it.
 
     `revertible` has the transactions that can be selected. One of pgbr's own has its job's Undo instead.
-    `columns` has a URL for each dropped column, and `rewritten` for each rewritten table. `reverted_url`
-    leads to the repair that has reverted it.
+    `columns` has a URL for each dropped column, unless all exist again, and `rewritten` for each rewritten
+    table. `reverted_url` leads to the repair that has reverted it.
     """
 
     run: TransactionRun
@@ -84,7 +85,7 @@ class TransactionRow:
             notes.append(f"{REWRITE_REMEDY}.")
         if self.revert_url and self.run.first.dropped_tables:
             notes.append(DROP_REMEDY)
-        if self.revert_url and (self.columns or self.rewritten):
+        if self.revert_url and (self.run.first.dropped_columns or self.rewritten):
             notes.append(DEFINITIONS_STAY)
         if 0 < len(self.revertible) < len(self.run.transactions):
             notes.append(
@@ -184,10 +185,12 @@ def _single_row(server: PitrServer, run: TransactionRun) -> TransactionRow:
         (column, url(**source, table=table_pattern(column.schema, column.table), column=column.column))
         for column in each.dropped_columns
     ]
+    if has_columns_again(server, each):
+        columns = []
     rewritten = [
         (table, url(**source, table=table_pattern(table.schema, table.table))) for table in each.rewritten
     ]
-    if rewritten and not (each.rows or columns or each.truncated):  # It has nothing to revert.
+    if rewritten and not (each.rows or each.dropped_columns or each.truncated):  # It has nothing to revert.
         return TransactionRow(run, rewritten=rewritten)
     return TransactionRow(run, [each], url(transaction=each.id), columns, rewritten)
 

@@ -32,6 +32,7 @@ from jobs.pitr.servers import (
     writable_databases,
 )
 from jobs.pitr.transactions import Transaction, find_transaction
+from jobs.repair.incidents import without_migrations
 from jobs.repair.order import recorded_order
 from jobs.repair.rows.policy import CHOICES
 from jobs.repair.source import NOW, OldState, Period, Source, State, Transactions
@@ -209,7 +210,8 @@ def _of_transactions(
 
 def _of_point(point: RecoveryPoint, name: str, initial: dict[str, Any]) -> Start:
     """Start just before a recovery point in the database `name`, by default with the tables that it hit."""
-    tables = initial["tables"] or "\n".join(table_pattern(*table) for table in tables_at(point))
+    hit = without_migrations(tables_at(point))
+    tables = initial["tables"] or "\n".join(table_pattern(*table) for table in hit)
     start = _of_server(point.server, name, initial | {"tables": tables, "source_database": name})
     return replace(start, sources=replace(start.sources, point=point))
 

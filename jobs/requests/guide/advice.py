@@ -10,6 +10,7 @@ from jobs.access.roles import Role, require_role
 from jobs.databases.conninfo import server_facts
 from jobs.models import BackupJob, Database, PitrServer
 from jobs.pitr.servers import default_targets, name_on_server, server_for
+from jobs.repair.incidents import STOP_WRITERS_FIRST
 from jobs.requests.guide.evidence import Evidence
 from jobs.requests.guide.proposal import Proposal, Situation
 from jobs.requests.guide.tables import for_tables
@@ -59,6 +60,8 @@ def advise(database: Database, situation: Situation, *, by: User, incident: str 
         evidence.notes.append(f"{target.name} is on a standby. Add its primary, and select that in the form.")
     plan = for_tables if situation in (Situation.ROWS, Situation.TABLE) else for_database
     proposals = list(plan(evidence, situation, incident))
+    if proposals and proposals[0].may_reuse_keys and not proposals[0].is_guess:
+        evidence.notes.insert(0, STOP_WRITERS_FIRST)
     return Advice(
         proposals,
         evidence.notes,

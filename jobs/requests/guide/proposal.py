@@ -11,6 +11,7 @@ from django.db.models import TextChoices
 
 from jobs.models import BackupJob, RecoveryPoint
 from jobs.repair.incidents import Incident
+from jobs.repair.source import NOW
 from pgbr.util.text import format_utc
 
 
@@ -30,7 +31,8 @@ class Proposal:
     type it. `until` is the time up to which the source has every commit, if that is known. An empty `mode` is
     left to the pre-flight check. A "search" is no job, but finds the transaction to revert.
     `period_end` makes a repair that of a period, and is "now", a backup's ID or a time. `is_guess` says that
-    normal use can explain the change that it takes back, so it must not be recommended.
+    normal use can explain the change that it takes back, so it must not be recommended. `may_reuse_keys` says
+    that new rows can take the keys of those that it brings back.
     """
 
     job: Literal["repair", "recovery", "restore", "migration", "search"]
@@ -48,6 +50,14 @@ class Proposal:
     columns: Sequence[str] = ()
     period_end: str | datetime = ""
     is_guess: bool = False
+    may_reuse_keys: bool = False
+
+    @property
+    def can_preview(self) -> bool:
+        """Whether it is a repair that leaves nothing to enter, such as a name or the end of its period."""
+        if self.job != "repair" or (self.period_end == NOW and not self.backup):
+            return False
+        return bool(self.transaction or self.tables) and all(self.columns)
 
 
 def situation_of(incident: Incident) -> Situation:

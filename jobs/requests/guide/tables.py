@@ -11,24 +11,34 @@ from jobs.models.pitr import PointKind
 from jobs.pitr.points.recovery_points import table_pattern, tables_at
 from jobs.pitr.transactions.summary import Transaction
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
-from jobs.repair.incidents import ONE_ACCIDENT, Incident
-from jobs.repair.source import NOW, PERIOD_CANNOT_TELL
+from jobs.repair.incidents import (
+    ONE_ACCIDENT,
+    Incident,
+    has_columns_again,
+    refilling_transaction,
+    without_migrations,
+)
+from jobs.repair.source import NOW
 from jobs.requests.guide.counts import Loss, taken_at
 from jobs.requests.guide.evidence import Evidence, is_plain
 from jobs.requests.guide.proposal import Proposal, Situation, clock, situation_of
-from pgbr.util.text import join_first, pluralize
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.util.text import format_names, join_first, pluralize
 
 MAX_EACH = 4  # incidents, and backups
 INSERTS = "Insert the missing rows into the live tables, which need a key. Later writes are kept."
 REUSED_KEYS = "An old row whose key a new row has taken is a conflict, which the preview shows."
-COMPARES = "The preview shows the changes in groups, and you select those to revert."
+COMPARES = "The preview lists the changes, and you select those to revert."
+INTENDED_CHANGES = "Intended changes in the period, if they are of a kind that you select."
+UNTIL_PREVIEW = "Not known until the preview has run."
+IF_REFUSED = "If that transaction cannot be reverted"
 BY_HAND = "as a new database, from which you copy the data yourself."
 SEARCH = Proposal(
     "search",
     "Find the transaction",
     "Enter the table and the kind of change, then revert the mistake. A search also finds changes of under "
     f"{LARGE_ROWS} rows, which are rarely proposed here.",
-    "Nothing, unless a later write conflicts. The preview shows any such rows.",
+    f"{UNTIL_PREVIEW} It shows the rows that conflict with later writes.",
 )
 
 
@@ -79,7 +89,7 @@ def _at_any_time(situation: Situation) -> Proposal:
     if situation == Situation.ROWS:
         method = f"Compare the tables at that time and at one after the mistake. {COMPARES}"
         return Proposal(
-            "repair", title, method, f"{PERIOD_CANNOT_TELL} Edits after its end are kept.", period_end=NOW
+            "repair", title, method, f"{INTENDED_CHANGES} Edits after its end are kept.", period_end=NOW
         )
     loss = "What was written to those tables after that time."
     return Proposal("recovery", title, "Recover the tables that you name.", loss, mode="existing")
@@ -89,13 +99,17 @@ def _for_incident(evidence: Evidence, incident: Incident, situation: Situation) 
     """Yield at least one way to take back an incident, or a part of it, the best first."""
     rows = incident.row_changes
     if rows is None or rows.transaction is None:
-        yield from _from_wal(evidence, incident)
+        proposals = list(_from_wal(evidence, incident))
+        refill = refilling_transaction(incident)
+        if refill and proposals[0].job == "repair":  # Only a revert also removes the rows that it wrote.
+            yield replace(_revert(refill, proposals[0]), warnings=_incident_warnings(evidence, incident))
+        yield from proposals
         return
     statements, changes = incident.statements, rows.transaction.summary
     of_tables = [_as_part(each, statements, changes) for each in _from_wal(evidence, incident)]
     revert = next(_from_wal(evidence, rows))
     if revert.transaction:  # Reverting the transaction also brings back the rows that it truncated.
-        yield from (replace(revert, title=str(incident)), *of_tables)
+        yield from (replace(revert, title=str(incident), may_reuse_keys=True), *of_tables)
         return
     of_rows = [_as_part(each, str(rows), statements) for each in _from_wal(evidence, rows)]
     yield from of_rows + of_tables if situation == Situation.ROWS else of_tables + of_rows
@@ -114,24 +128,25 @@ def _from_wal(evidence: Evidence, incident: Incident) -> Iterator[Proposal]:
         "repair",
         str(incident),
         INSERTS,
-        f"Nothing. {REUSED_KEYS}",
+        f"{UNTIL_PREVIEW} {REUSED_KEYS}",
         incident.just_before,
         warnings,
         time=incident.just_before.isoformat(),
         tables=[table_pattern(*each) for each in tables],
+        may_reuse_keys=incident.may_reuse_keys,
     )
     if incident.transaction:
-        yield from _for_transaction(incident.transaction, repair, drops_table=incident.drops_table)
+        yield from _for_transaction(evidence, incident, incident.transaction, repair)
         return
     recovery = replace(repair, job="recovery", point=incident.point, time="", mode="existing")
     if not tables:
         method = f"pgbr never saw the table's name. Recover the database {BY_HAND}"
-        yield replace(recovery, method=method, loss="Nothing.", mode="new")
+        yield replace(recovery, method=method, loss="Any rows that you do not copy.", mode="new")
         return
     exist = [".".join(each) in (evidence.live or ()) for each in tables]
     if all(exist):
-        yield repair
-    loss = "Nothing. Every row that was committed before the drop comes back."
+        yield _of_tables(repair, tables)
+    loss = "Writes that failed while the tables were missing. They come back as they were before the drop."
     if any(exist) or evidence.live is None:
         loss = f"Any rows that were written to these tables after {clock(incident.just_before)}."
     method = "Recover the tables as they were just before this statement. Other tables are not changed."
@@ -155,32 +170,59 @@ def _incident_warnings(evidence: Evidence, incident: Incident) -> list[str]:
     return warnings
 
 
-def _for_transaction(transaction: Transaction, repair: Proposal, *, drops_table: bool) -> Iterator[Proposal]:
-    if dropped := transaction.dropped_columns:
-        for table, columns in groupby(dropped, lambda each: table_pattern(each.schema, each.table)):
-            names = [each.column for each in columns]
-            yield replace(
-                repair,
-                method=f"Create the dropped columns of {table} again, with their values."
-                + ("" if all(names) else " pgbr never saw their names, so enter them under Columns."),
-                loss="None of their values, but newer rows get NULL. Other changes of the transaction stay.",
-                tables=[table],
-                columns=names,
-            )
-        return
-    if drops_table:  # It cannot be reverted, but it can be compared as a period with this one commit.
-        method = f"Compare the tables just before and after this transaction. {COMPARES}"
-        yield replace(repair, method=method, loss=SEARCH.loss, period_end=transaction.time)
-        return
+def _of_tables(repair: Proposal, tables: list[RelationKey]) -> Proposal:
+    """Return the repair of these tables without the records of migrations, which a warning names."""
+    wanted, warnings = without_migrations(tables), list(repair.warnings)
+    left_out = [".".join(each) for each in tables if each not in wanted]
+    if left_out:
+        warnings.append(
+            f"The record of migrations in {format_names(left_out)} is left out. Repair it too only if it no "
+            "longer lists the migrations that have run."
+        )
+    return replace(repair, tables=[table_pattern(*each) for each in wanted], warnings=warnings)
+
+
+def _revert(transaction: Transaction, repair: Proposal) -> Proposal:
     method = "Revert this transaction's rows in the live database. Later writes and definitions are kept."
-    yield replace(
+    return replace(
         repair, method=method, loss=SEARCH.loss, transaction=str(transaction.id), time="", tables=()
     )
+
+
+def _for_columns(transaction: Transaction, repair: Proposal) -> Iterator[Proposal]:
+    by_table = groupby(transaction.dropped_columns, lambda each: table_pattern(each.schema, each.table))
+    for table, columns in by_table:
+        names = [each.column for each in columns]
+        method = f"Bring back the dropped columns of {table}, with their old values."
+        if not all(names):
+            method += " pgbr never saw their names, so enter them under Columns."
+        loss = (
+            "Later edits of these columns, if they were added again. Otherwise newer rows get NULL. Other "
+            "changes of the transaction stay."
+        )
+        yield replace(repair, method=method, loss=loss, tables=[table], columns=names)
+
+
+def _for_transaction(
+    evidence: Evidence, incident: Incident, transaction: Transaction, repair: Proposal
+) -> Iterator[Proposal]:
+    if transaction.dropped_columns:
+        if evidence.server and not incident.drops_table and has_columns_again(evidence.server, transaction):
+            yield _revert(transaction, repair)
+            repair = replace(repair, title=IF_REFUSED)
+        yield from _for_columns(transaction, repair)
+        return
+    period = _of_tables(repair, incident.tables)
+    if incident.drops_table:  # It cannot be reverted, but it can be compared as a period with one commit.
+        method = f"Compare the tables just before and after this transaction. {COMPARES}"
+        yield replace(period, method=method, loss=SEARCH.loss, period_end=transaction.time)
+        return
+    yield _revert(transaction, repair)
     yield replace(
-        repair,
-        title="If that transaction cannot be reverted",
+        period,
+        title=IF_REFUSED,
         method=f"Compare the tables just before its commit with a later state. {COMPARES}",
-        loss=f"{PERIOD_CANNOT_TELL} To keep later edits, end the period a second after "
+        loss=f"{INTENDED_CHANGES} To keep later edits, end the period a second after "
         f"{clock(transaction.time)}. A column or table that is gone does not come back this way.",
         period_end=NOW,
     )
@@ -241,7 +283,7 @@ def _as_period(proposal: Proposal, later: BackupJob | None) -> Proposal:
     """Return a repair from a backup as a period that ends with `later`, or with the live database."""
     if proposal.job != "repair" or proposal.until is None:
         return proposal
-    loss = f"Deleted rows that were added after {clock(proposal.until)}. {PERIOD_CANNOT_TELL}"
+    loss = f"Deleted rows that were added after {clock(proposal.until)}. {INTENDED_CHANGES}"
     if later is None:
         method = f"Compare this backup with the live tables. {COMPARES}"
         return replace(proposal, method=method, loss=loss, period_end=NOW)
@@ -261,6 +303,7 @@ def _from_backup(evidence: Evidence, backup: BackupJob, losses: list[Loss], *, r
         warnings.append(
             f"This is not the newest backup. The data was already gone at {clock(losses[0].seen_at)}."
         )
+    tables = [each.table.partition(".")[::2] for each in losses]
     restore = Proposal(
         "restore",
         join_first(list(map(str, losses)), 3, "; ") or "Select the tables yourself",
@@ -270,7 +313,8 @@ def _from_backup(evidence: Evidence, backup: BackupJob, losses: list[Loss], *, r
         warnings,
         backup=backup,
         mode="existing",
-        tables=[table_pattern(*each.table.partition(".")[::2]) for each in losses],
+        tables=[table_pattern(*each) for each in tables],
+        may_reuse_keys=any(each.is_drastic for each in losses),
     )
     if is_plain(backup):
         method = f"Tables cannot be selected from plain SQL. Restore the backup {BY_HAND}"
@@ -281,6 +325,5 @@ def _from_backup(evidence: Evidence, backup: BackupJob, losses: list[Loss], *, r
         f"Deleted rows that were added after {clock(until)}, and later changes to the rows or columns that "
         f"come back. Rows that were deleted on purpose come back too. {REUSED_KEYS}"
     )
-    return replace(
-        restore, job="repair", method=f"{INSERTS} For changed values, name their columns.", loss=loss
-    )
+    method = f"{INSERTS} For changed values, name their columns."
+    return _of_tables(replace(restore, job="repair", method=method, loss=loss), tables)

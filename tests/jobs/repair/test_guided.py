@@ -52,14 +52,8 @@ def test_filters_find_a_small_delete_among_other_writes(streamed, call):
 
 
 def test_drop_truncation_and_update_stay_one_incident_until_all_are_taken_back(streamed):
-    server, root = streamed.server, browser(streamed.user)
-    server.address = join_addresses(addresses_of(streamed.database))
-    server.save(update_fields=["address"])
-    streamed.run(TABLES)
-    streamed.store()
-    RecoveryPoint.objects.all().delete()  # The fixture dropped the previous test's database.
-    found = streamed.mistake("DROP TABLE coupons; TRUNCATE visits; UPDATE products SET price = 0")
-    find_transaction(server, found).to_row(server).save()  # as streaming does
+    server, root = streamed.server, guided(streamed, TABLES)
+    large_mistake(streamed, "DROP TABLE coupons; TRUNCATE visits; UPDATE products SET price = 0")
     streamed.run("UPDATE products SET price = 7 WHERE id = 1; DELETE FROM orders WHERE id = 5")
     streamed.store()
     assert re.findall(r'aria-label="Get the data back: (.*?)"', root.get(reverse("admin:index")).text) == [
@@ -74,9 +68,7 @@ def test_drop_truncation_and_update_stay_one_incident_until_all_are_taken_back(s
     assert (streamed.run("TABLE coupons"), streamed.run(VISITS)) == (["a"], ["a", "a", "b"])
     assert list(map(str, open_incidents(server))) == ["A transaction updated 200 rows in products"]
 
-    form = review(root, root.get(guide(streamed.database, "rows")))
-    root.post(form.wsgi_request.get_full_path(), fields(form))
-    apply(complete_queued(), streamed.user, skip_conflicts=True)
+    accept_proposal(streamed, root, "rows")
     assert streamed.run("SELECT price FROM products ORDER BY id") == [7, *range(2, 201)]
     assert (streamed.run(IDS), open_incidents(server)) == ([1, 2, 3, 4], [])
 
@@ -99,3 +91,59 @@ def test_review_of_a_dropped_table_does_not_say_that_a_referenced_table_is_repla
     submit(client, page, step="go", word=backed_up.name)
     complete_queued()
     assert (backed_up.run("TABLE items"), backed_up.run(IDS)) == ([1], [1, 4, 5, 6, 7])
+
+
+def guided(streamed, tables):
+    """Create more tables, and return the browser of a superuser whose guide knows the server."""
+    streamed.server.address = join_addresses(addresses_of(streamed.database))
+    streamed.server.save(update_fields=["address"])
+    streamed.run(tables)
+    streamed.store()
+    RecoveryPoint.objects.all().delete()  # The fixture dropped the previous test's database.
+    return browser(streamed.user)
+
+
+def large_mistake(streamed, statements):
+    found = streamed.mistake(statements)
+    find_transaction(streamed.server, found).to_row(streamed.server).save()  # as streaming does
+    return found
+
+
+def accept_proposal(streamed, root, what):
+    form = review(root, root.get(guide(streamed.database, what)))
+    root.post(form.wsgi_request.get_full_path(), fields(form))
+    apply(complete_queued(), streamed.user, skip_conflicts=True)
+
+
+def test_revert_is_proposed_for_a_column_that_was_added_again_and_keeps_later_edits(streamed, call):
+    root = guided(streamed, TABLES)
+    found = large_mistake(streamed, "ALTER TABLE products DROP price; ALTER TABLE products ADD price int")
+    streamed.run("UPDATE products SET price = 7 WHERE id = 1")
+    assert f"bring back with `--transaction {found}`" in call("list_transactions", "shop").out
+    assert "Bring back" not in search_page(streamed)
+    accept_proposal(streamed, root, "rows")
+    assert streamed.run("SELECT price FROM products ORDER BY id") == [7, *range(2, 201)]
+
+
+def test_revert_is_proposed_for_a_table_that_was_truncated_and_filled_again(streamed):
+    root = guided(streamed, TABLES)
+    large_mistake(streamed, "TRUNCATE products; INSERT INTO products SELECT generate_series(101, 400), 0")
+    accept_proposal(streamed, root, "table")
+    assert streamed.run("SELECT price FROM products ORDER BY id") == list(range(1, 201))
+
+
+def test_after_a_reset_the_alert_says_to_stop_writers_and_migrations_are_left_alone(streamed, call):
+    migrate = "INSERT INTO _prisma_migrations VALUES (gen_random_uuid(), 'init')"
+    root = guided(
+        streamed, f"CREATE TABLE _prisma_migrations (id uuid PRIMARY KEY, name text); {migrate}; {TABLES}"
+    )
+    streamed.run("TRUNCATE _prisma_migrations, products RESTART IDENTITY")
+    streamed.mistake(migrate)
+    proposals = root.get(guide(streamed.database, "table")).text
+    for shown in (root.get(reverse("admin:index")).text, proposals, call("status").out):
+        assert shown.index("first stop the applications") < shown.index("TRUNCATE")
+    assert 'class="loss">Nothing' not in proposals
+    accept_proposal(streamed, root, "table")
+    assert streamed.run("SELECT name FROM _prisma_migrations") == ["init"]
+    assert streamed.run("SELECT count(*) FROM products") == [200]
+    assert open_incidents(streamed.server) == []
