@@ -196,6 +196,7 @@ PITR = (
 JOB = (
     Entry("job list", "list_jobs", "List the most recent jobs", "shop --status failed"),
     Entry("job wait", "wait_job", "Wait for a job and print its result", "5f3c1a2e"),
+    Entry("job skipped-rows", "download_skipped_rows", "Save the rows that a repair skipped", "5f3c1a2e"),
     Entry("job cancel", "cancel_job", "Cancel a queued or running job", "5f3c1a2e"),
     Entry("job rerun", "rerun_job", "Run a job again", "5f3c1a2e", waits=True),
 )

@@ -167,7 +167,7 @@ URL_RULES: dict[str, AccessRule] = {
     **_api_rules("POST", Role.OPERATOR, "check-restore", "start-restore"),
     **_api_rules("POST", Role.OPERATOR, "check-migration", "start-migration"),
     **_api_rules("POST", Role.OPERATOR, "start-repair", "apply-repair"),
-    **_api_rules("GET", Role.OPERATOR, "get-repair-samples"),
+    **_api_rules("GET", Role.OPERATOR, "get-repair-samples", "get-repair-skipped-rows"),
     **_api_rules("POST", Role.ADMIN, "start-clone-repair"),
     **_api_rules("GET", Role.OPERATOR, "get-clone-repair"),
     **_api_rules("POST", Role.OPERATOR, "cancel-job", "rerun-job", "undo-job", "redo-job"),

@@ -7,7 +7,7 @@ from typing import Any, Literal
 from uuid import UUID
 
 from django.contrib.auth.models import User
-from django.http import HttpRequest, JsonResponse
+from django.http import HttpRequest, HttpResponse, JsonResponse
 from ninja import Router
 from pydantic import BaseModel, Field
 
@@ -22,7 +22,7 @@ from jobs.models import BackupJob, PitrServer
 from jobs.pitr.recovery.latest import resolve_time
 from jobs.pitr.servers import find_server
 from jobs.repair.order import REPAIR_FIELDS
-from jobs.repair.permissions import find_repair, view_rows
+from jobs.repair.permissions import download_skipped, find_repair, view_rows
 from jobs.requests import repair
 from jobs.requests.approval import check_order
 from jobs.requests.build import MAX_KEY_CHARS
@@ -31,6 +31,7 @@ from pgbr.crypto.age import parse_private_keys
 
 router = Router(tags=["Repairs"])
 
+CSV_RESPONSE = {"responses": {200: {"content": {"text/csv": {"schema": {"type": "string"}}}}}}
 ConnectionOptions: Any = options_schema("RepairConnectionOptions", REPAIR_FIELDS)
 
 
@@ -42,12 +43,10 @@ class ApplyOptions(ConnectionOptions):  # type: ignore[misc]
     adjust_columns: list[str] = Field(
         [], description="Counters, as [TABLE.]COLUMN, from which the mistake's difference is taken back."
     )
-    groups: list[str] = Field([], description="The IDs of the only groups of a preview to revert.")
-
-
-class RepairOptions(ApplyOptions):
+    groups: list[str] = Field([], description="The IDs of the only groups and parts of a preview to revert.")
+    trust_keys: bool = Field(False, description="Rows with one key are one row, even in an emptied table.")
     tables: list[str] = Field([], description="Patterns of the tables. `backup` and `at` require them.")
-    columns: list[str] = Field([], description="Restore these columns' old values instead of missing rows.")
+    columns: list[str] = Field([], description="Restore only these columns' old values.")
     where: list[str] = Field(
         [],
         description="Only the rows that had these values, as COLUMN=VALUE, or with <, > or `is null`.",
@@ -58,8 +57,11 @@ class RepairOptions(ApplyOptions):
     )
     exact_values: bool = Field(False, description="Use the values of conditions even if they look mistyped.")
     only: list[Literal["deleted", "updated", "inserted"]] = Field(
-        [], description="With `until`, the changes to revert. Default: deleted and updated."
+        [], description="The kinds of change to revert. Default in a period: deleted and updated."
     )
+
+
+class RepairOptions(ApplyOptions):
     source_database: str | None = Field(None, description="With `at`, the database to read on the server.")
 
 
@@ -118,6 +120,7 @@ class GroupValue(BaseModel):
 class Samples(BaseModel):
     samples: list[SampleRow]
     common_values: list[GroupValue]
+    sample_notes: list[str] = Field(description="Sentences about the rows that contain their values.")
     samples_expire_at: Time
 
 
@@ -147,6 +150,14 @@ def get_samples(request: HttpRequest, id: UUID) -> JsonResponse:
     user = caller(request)
     values = view_rows(find_repair(user, id), by=user)
     return JsonResponse(values.as_dict(), headers={"Cache-Control": "no-store"})
+
+
+@router.get("/repairs/{id}/skipped-rows", url_name="get-repair-skipped-rows", openapi_extra=CSV_RESPONSE)
+def get_skipped_rows(request: HttpRequest, id: UUID) -> HttpResponse:
+    """Return the rows with conflicts as CSV, with their old values. Each download is audited."""
+    user = caller(request)
+    content = download_skipped(find_repair(user, id), by=user)
+    return HttpResponse(content, "text/csv; charset=utf-8", headers={"Cache-Control": "no-store"})
 
 
 @contextmanager

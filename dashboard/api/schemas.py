@@ -85,13 +85,27 @@ class RepairCounts(BaseModel):
     blocked_seconds: float = Field(description="How long writers had to wait.")
     groups: list[RepairGroup] = Field([], description="Only a preview has them.")
     counters: list[str] = Field([], description="The numeric columns in conflict, which could be adjusted.")
+    parts: list[RepairGroup] = Field([], description="Like `groups`, but with one entry for each column.")
+    left_out: list[str] = Field([], description="The tables with changes that are not selected.")
+    referring: list[str] = Field([], description="Other tables that refer to the returning rows.")
+    sequence_statements: list[str] = Field([], description="SQL that keeps new rows from taking old keys.")
+    skipped_kept: int = Field(0, description="How many of the rows with conflicts can be downloaded.")
 
 
 class UndoCounts(RepairCounts):
     warnings: list[str]
 
 
-class JobRepair(BaseModel):
+class RepairSelection(BaseModel):
+    tables: list[str]
+    columns: list[str]
+    only: list[str] = []
+    where_columns: list[str]
+    where_new_columns: list[str] = []
+    exact_values: bool = False
+
+
+class JobRepair(RepairSelection):
     """The request for a repair or its preview and, once it has ended, its counts. It has no row values."""
 
     preview: bool
@@ -105,12 +119,8 @@ class JobRepair(BaseModel):
     period: list[Time | None] = Field(
         [], description="The times between which the changes may have been made."
     )
-    tables: list[str]
-    columns: list[str]
-    only: list[str] = []
-    where_columns: list[str]
-    where_new_columns: list[str] = []
-    exact_values: bool = False
+    added_selections: list[RepairSelection] = Field([], description="Those that were given with a preview.")
+    trust_keys: bool = False
     skip_conflicts: bool
     keep_tables: list[str]
     keep_columns: list[str]

@@ -38,6 +38,8 @@ class RowsCommand(JobCommand):
     def format_result(self, view: JobView) -> str:
         lines = [super().format_result(view)]
         report, values = recorded_report(view.repair), self._values
+        if values:
+            lines += [f"  note: {printable(note)}" for note in values.notes]
         if report and report.groups:
             lines += ["", *_format_groups(report.groups, values.common_values if values else [])]
         for table, samples in groupby(values.samples if values else [], lambda sample: sample.table):
@@ -63,6 +65,8 @@ def _format_samples(table: str, samples: list[Sample]) -> list[str]:
     rows = []
     for sample in samples:
         action = "no change" if sample.action == "none" else sample.action
+        if sample.action == "none" and sample.old is None:
+            action = "inserted, stays"
         if sample.conflict:
             action += f" (conflict: {sample.conflict})"
         rows.append([printable(action), *(_cell(sample, name) for name in names)])

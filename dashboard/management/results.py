@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 from datetime import datetime
+from typing import TYPE_CHECKING
 
 from dashboard.management.text import format_elapsed, format_seconds, format_size, format_time, printable
 from jobs.history.listing import JobView
@@ -13,6 +14,9 @@ from jobs.pitr.recovery.times import format_time as format_exact_time
 from jobs.runtime.summaries import ACCESS_PREFIX
 from pgbr.invocation import command
 from pgbr.logs import escape_controls
+
+if TYPE_CHECKING:
+    from jobs.repair.rows.report import RepairReport
 
 MAX_WARNINGS = 20
 # No entry for a failed drill: its job fails.
@@ -80,36 +84,59 @@ def _format_repair(view: JobView) -> list[str]:
     """Return the lines with the counts of a repair or its preview, and the command that applies a preview."""
     if view.repair is None:
         return []
-    from jobs.repair.order import recorded_report  # It would slow every command that starts a job.
+    # These would slow every command that starts a job.
+    from jobs.repair.order import recorded_report
+    from jobs.repair.rows.report import STOP_WRITERS
+    from jobs.repair.source import method_of
 
     report = recorded_report(view.repair)
     if report is None:
         return []
     is_preview = view.repair["preview"]
     lines: list[str] = []
+    if report.sequence_statements:
+        lines += [f"  {STOP_WRITERS}", *(f"    {escape_controls(one)}" for one in report.sequence_statements)]
     table_label = "preview" if is_preview else "changed"
     for table in report.tables:
         lines += ["  " + printable(f"{table_label} {table.describe(is_preview=is_preview)}")]
     conflict_label = "skipped" if view.repair["skip_conflicts"] else "conflict:"
     for conflict in report.conflicts:
         lines += ["  " + printable(f"{conflict_label} {conflict}")]
+        if is_preview:
+            lines += [f"    {conflict.remedy}"]
     if not lines:
         lines += ["  no changes"]
+    if report.skipped_kept:
+        lines += [f"  `{command('job skipped-rows')} {view.id}` saves the rows with conflicts."]
     if is_preview and report.has_changes:
-        apply = f"{command('repair')} {shlex.quote(view.database)} --apply {view.id}"
-        if report.conflicts:
-            apply += " --skip-conflicts"
-        lines += [f"  {report.locking_text}"]
-        lines += [f"  Nothing was changed. To repair these rows, run `{printable(apply)}`."]
-        if len(report.groups) > 1:
-            lines += ["  To revert only some groups, add `--group ID` for each."]
+        lines += [f"  {method_of(view.repair)}", f"  {report.locking_text}", *_apply_advice(view, report)]
     elif report.blocked_seconds:
         lines += [f"  writers were blocked for {format_seconds(report.blocked_seconds)}"]
     elif report.has_changes:
-        lines += ["  writers were not blocked"]
+        lines += ["  no table was locked, only the returning rows and their parents"]
     if is_preview and report.counters:
         options = " ".join(f"--adjust-column {shlex.quote(name)}" for name in report.counters)
         lines += [f"  If these are totals that later writes added to, add `{printable(options)}`."]
+    return lines
+
+
+def _apply_advice(view: JobView, report: RepairReport) -> list[str]:
+    """Return the command that applies a preview. Of a period, the user must say what the mistake was."""
+    repair = view.repair or {}
+    apply = printable(f"{command('repair')} {shlex.quote(view.database)} --apply {view.id}")
+    if report.conflicts:
+        apply += " --skip-conflicts"
+    options = "`--table`, `--column`, `--only` or `--where`"
+    selections = ("columns", "groups", "added_selections")
+    if repair.get("until") and not any(repair.get(key) for key in selections):
+        group = report.parts[0].id if len(report.parts) == 1 else "GROUP"
+        return [
+            f"  Nothing was changed. To revert a group that was a mistake, run `{apply} --group {group}`.",
+            f"  You can repeat `--group`, or select with {options} instead.",
+        ]
+    lines = [f"  Nothing was changed. To repair these rows, run `{apply}`."]
+    if len(report.parts or report.groups) > 1:
+        lines += [f"  To revert only a part, add `--group`, {options}."]
     return lines
 
 

@@ -229,10 +229,13 @@ def check_ownership(
 
 
 def _changed_tables(order: RepairOrder, keys: Iterable[RelationKey]) -> list[RelationKey]:
-    """Return the tables among `keys` that the order's policy does not keep as they are."""
-    kept = [NamePattern(text, 1) for text in order.policy.keep_tables]
-    changed: list[RelationKey] = []
-    for key in keys:
-        if not any(pattern.matches(*key) for pattern in kept):
-            changed.append(key)
+    """Return the tables among `keys` that the order selects, and does not keep as they are."""
+    changed = [key for key in keys if not _matches_any(order.policy.keep_tables, key)]
+    for selection in order.pending_selections:
+        if selection.tables:
+            changed = [key for key in changed if _matches_any(selection.tables, key)]
     return changed
+
+
+def _matches_any(patterns: Sequence[str], key: RelationKey) -> bool:
+    return any(NamePattern(text, 1).matches(*key) for text in patterns)

@@ -16,7 +16,7 @@ from jobs.models.history import PREVIEW
 from jobs.repair.from_backup.selection import Filter, RepairSelection
 from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.report import RepairReport
-from jobs.repair.source import OldState, Source, Transactions, recorded_source
+from jobs.repair.source import OldState, Source, recorded_source
 from pgbr.postgres.restore.options import RESTORE_FIELDS
 from pgbr.util.text import format_names, iso_time, join_names, uuid_or_none
 
@@ -28,7 +28,8 @@ class RepairOrder:
     """A request to repair rows in the database `target_name`, which is the one in the URL of `database`.
 
     `mode` is "repair" or "preview". `flags` are among `REPAIR_FIELDS`. `preview_id` is the job whose stored
-    rows are used, and `previewed` is its result. `jobs.repair.rules` says which combinations are valid.
+    rows are used, and `previewed` is its result if that has the same selection. `added_selections` were
+    given with a preview, and each narrows it further. `jobs.repair.rules` says which combinations are valid.
     """
 
     database: Database
@@ -41,16 +42,26 @@ class RepairOrder:
     keys: Sequence[str] = field(default=(), repr=False)
     preview_id: UUID | None = None
     previewed: RepairReport | None = None
+    added_selections: tuple[RepairSelection, ...] = ()
+
+    @property
+    def pending_selections(self) -> list[RepairSelection]:
+        """The selections to apply to the changes. Transactions are always read and stored whole."""
+        if self.source.is_exact and not self.selection.is_empty:
+            return [self.selection, *self.added_selections]
+        return list(self.added_selections)
 
     @property
     def replays_unlocked(self) -> bool:
-        """Whether the job reads its source before it locks the target. The other sources compare with it."""
-        return self.mode == PREVIEW and isinstance(self.source, Transactions)
+        """Whether the job replays WAL before it locks the target, so that other jobs need not wait."""
+        return self.mode == PREVIEW and self.source.server is not None
 
     @property
     def effect(self) -> str:
         """A description of the repair with its known counts, as sentences without the last full stop."""
         sentences = [self.source.describe_repair(self.selection), self.source.caveat]
+        if self.added_selections:
+            sentences.append("Only the part of that which you have selected is changed.")
         if self.policy.adjust_columns:
             counters = format_names(self.policy.adjust_columns)
             sentences.append(f"It takes the mistake's difference back from the current {counters}.")
@@ -69,6 +80,7 @@ class RepairOrder:
             **source.as_dict(),
             "period": list(map(iso_time, source.span(self.database))),
             **self.selection.as_dict(),
+            "added_selections": [selection.as_dict() for selection in self.added_selections],
             **self.policy.as_dict(),
             "preview_id": str(self.preview_id) if self.preview_id else None,
             "result": None,
@@ -94,15 +106,19 @@ def recorded_order(row: RestoreJob, conditions: Filter | None = None) -> RepairO
         raise ServiceError(f"Job {row.id} is not a repair or its preview.")
     if row.database is None:
         raise ServiceError(f"The database {row.database_name!r} has been removed from pgbr.")
+    conditions = conditions or Filter()
+    records = row.repair.get("added_selections", ())
+    added = map(RepairSelection.from_dict, records, conditions.added or [Filter()] * len(records))
     return RepairOrder(
         row.database,
         row.mode,
         row.target_name,
         recorded_source(row),
-        RepairSelection.from_dict(row.repair, conditions or Filter()),
+        RepairSelection.from_dict(row.repair, conditions),
         Policy.from_dict(row.repair),
         row.flags,
         preview_id=uuid_or_none(row.repair["preview_id"]),
+        added_selections=tuple(added),
     )
 
 

@@ -28,17 +28,19 @@ from pgbr.util.text import iso_time
 
 @dataclass(frozen=True)
 class RowValues:
-    """A job's samples, its filter and its groups' common values, which are deleted at `expires_at`."""
+    """A job's samples, filter, common values and notes, which are deleted at `expires_at`."""
 
     expires_at: datetime
     samples: list[Sample] = field(repr=False)
     conditions: Filter = field(repr=False)
     common_values: list[CommonValue] = field(repr=False)
+    notes: list[str] = field(repr=False)
 
     def as_dict(self) -> dict[str, Any]:
         return {
             "samples": list(map(asdict, self.samples)),
             "common_values": list(map(asdict, self.common_values)),
+            "sample_notes": self.notes,
             "samples_expire_at": iso_time(self.expires_at),
         }
 
@@ -86,7 +88,22 @@ def view_rows(row: RestoreJob, *, by: User) -> RowValues:
             "than a day."
         )
     record_action(by, "view rows", row, target=row.target_name)
-    return RowValues(until, samples, stored.load_filter(row), stored.load_common_values(row))
+    return RowValues(
+        until, samples, stored.load_filter(row), stored.load_common_values(row), stored.load_notes(row)
+    )
+
+
+def download_skipped(row: RestoreJob, *, by: User) -> bytes:
+    """Return a job's rows with conflicts as CSV, and record that. Raises the errors of `view_rows`."""
+    require_job_rights(row, by)
+    content = stored.load_skipped(row)
+    if content is None:
+        raise Conflict(
+            f"Job {row.id} has no skipped rows. A preview or a repair with conflicts keeps them for less "
+            "than a day."
+        )
+    record_action(by, "download rows", row, target=row.target_name)
+    return content
 
 
 def require_job_rights(row: RestoreJob, by: User) -> None:

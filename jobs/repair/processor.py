@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -16,9 +16,8 @@ from jobs.errors import ServiceError
 from jobs.models import QueuedJob, RestoreJob
 from jobs.models.history import PREVIEW
 from jobs.pitr.recovery.record import record_base_backup
-from jobs.pitr.recovery.target import RecoveryTarget
 from jobs.queue.job import Job
-from jobs.repair import stored, truncations
+from jobs.repair import rules, stored, truncations
 from jobs.repair.enqueue import check_target
 from jobs.repair.from_transaction.changes import transaction_changes
 from jobs.repair.from_transaction.several import several_changes
@@ -28,23 +27,26 @@ from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.repeats import refuse_repeat, repaired_before
 from jobs.repair.rows.report import HasConflicts, RepairReport, Sample
 from jobs.repair.rows.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
-from jobs.repair.source import OldState, Period, State, Transactions
-from jobs.repair.source_reader import Origin, SourceReader
+from jobs.repair.source import OldState, Period, Transactions
+from jobs.repair.source_reader import Origin, SourceReader, recover_states
+from jobs.repair.stored_selection import StoredSelector
 from jobs.restore.apply import note_target_unchanged
 from jobs.restore.preflight.run import blocking_findings
 from jobs.restore.target_server.lock import TargetLock, lock_target
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
-from jobs.runtime.interface import FailedAtTarget, JobFailed, Outcome, job_directory
+from jobs.runtime.interface import FailedAtTarget, HandBack, JobFailed, Outcome, job_directory
 from jobs.runtime.lock_watch import watch_locks
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
 from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.util.text import format_names
 
 COMMITTED_BEFORE = (
     "The worker stopped right after the repair was committed. Another worker completed the job."
 )
+LOCK_RETRY_SECONDS = 1.0
 NOT_STORED = "The rows are too many to store, so applying them reads the source again."
 
 
@@ -58,7 +60,7 @@ class RepairProcessor:
             if order.replays_unlocked:
                 with run.locked(conninfo) as lock:
                     run.check(lock)
-                run.replay_and_store()
+                run.replay()
             # The lock is held until the final status is written, from which the next job learns of this one.
             with run.locked(conninfo) as lock:
                 yield run.preview(lock) if order.mode == PREVIEW else run.repair(lock)
@@ -93,6 +95,7 @@ class _Run:
     order: RepairOrder
     folder: Path
     changes: Changes | None = None
+    origins: list[Origin] = field(default_factory=list)
     shown: list[Sample] = field(default_factory=list)
     is_stored: bool | None = None
 
@@ -103,17 +106,33 @@ class _Run:
     def policy(self) -> Policy:
         """Return the order's policy with what the history says now. Call this under the target's lock."""
         earlier = self.control.retry_on_outage(partial(repaired_before, self.row))
-        return replace(self.order.policy, repaired_before=earlier)
+        order = self.order
+        named = [
+            text for selection in (order.selection, *order.added_selections) for text in selection.tables
+        ]
+        return replace(
+            order.policy,
+            repaired_before=earlier,
+            named_tables=tuple(named),
+            selector=StoredSelector(order.pending_selections) if order.pending_selections else None,
+            can_adjust=rules.can_adjust(order.source),
+        )
 
     @contextmanager
     def locked(self, conninfo: Conninfo) -> Iterator[TargetLock]:
         job, control = self.job, self.control
-        with (
-            lock_target(
-                conninfo, self.order.target_name, self.folder, job.id, job.created_at, control
-            ) as lock,
-            watch_locks(job, control, lock.application_name, lock.watched_server),
-        ):
+        take = partial(lock_target, conninfo, self.order.target_name, self.folder, job.id, job.created_at)
+        with ExitStack() as stack:
+            lock = None
+            while lock is None:
+                try:
+                    lock = stack.enter_context(take(control))
+                except HandBack:
+                    if not self.origins:  # Otherwise, requeueing the job would lose its replays.
+                        raise
+                    control.wait(LOCK_RETRY_SECONDS)
+                    control.check()
+            stack.enter_context(watch_locks(job, control, lock.application_name, lock.watched_server))
             yield lock
 
     def check(self, lock: TargetLock) -> None:
@@ -128,14 +147,18 @@ class _Run:
         read(partial(stored.require_reliable_preview, self.order.preview_id))
         refuse_unrecorded(lock, read(partial(refuse_repeat, self.row)))
 
-    def replay_and_store(self) -> None:
-        """Read a transaction's changes, and store them in case the job then has to wait for the target."""
-        self.changes = self._stored_changes() or self._transaction_changes()
-        self.is_stored = stored.save_changes(self.job, self.changes, self.control)
+    def replay(self) -> None:
+        """Do all that needs the WAL. Store any changes, in case the job then has to wait for the target."""
+        self.changes = self._stored_changes()
+        if self.order.source.is_exact:
+            self.changes = self.changes or self._transaction_changes()
+            self.is_stored = stored.save_changes(self.job, self.changes, self.control)
+        elif self.changes is None:
+            self.origins = recover_states(self.job, self.order, self.folder, self.control)
 
     def preview(self, lock: TargetLock) -> Outcome:
         self.check(lock)
-        changes = self.changes or self._read_changes(lock)
+        changes = self._read_changes(lock)
         report = preview_repair(lock, self.control, changes, self.flags, self.policy())
         return Outcome(self._result(report, self._keep(changes, report)))
 
@@ -154,33 +177,26 @@ class _Run:
             values["repair"]["stopped_by_conflicts"] = True
             shown = f"To see the rows, open the job's page, or run `{command('job wait')} {self.job.id}`."
             raise FailedAtTarget(f"{failure} {shown}", **values) from None
-        keep_skipped = partial(stored.put_samples, self.job.id, report.samples) if report.conflicts else None
+        keep_skipped = partial(stored.put_values, self.job.id, report) if report.conflicts else None
         return Outcome(columns | self._result(report, []), keep_skipped)
 
     def _read_changes(self, lock: TargetLock) -> Changes:
         order, source = self.order, self.order.source
-        if changes := self._stored_changes():
+        changes = self.changes or self._stored_changes()
+        if isinstance(source, Transactions):
+            changes = changes or self._transaction_changes()
+            changes.emptied.extend(self.control.retry_on_outage(partial(truncations.truncated_by, source)))
+        if changes:
             return changes
-        if not isinstance(source, OldState):
-            return self._transaction_changes()
+        assert isinstance(source, OldState)  # noqa: S101  # There is no other kind.
         truncated = self.control.retry_on_outage(partial(truncations.truncated_tables, order, source))
         reader = SourceReader(
             self.job, order.selection, self.flags, order.keys, truncated, lock, self.folder, self.control
         )
-        start = self._origin(source.start)
-        if isinstance(source, Period):
-            comparison = reader.between(start, None if source.end.is_now else self._origin(source.end))
-        else:
-            comparison = reader.since(start)
+        origins = self.origins or recover_states(self.job, order, self.folder, self.control)
+        comparison = reader.between(*origins) if isinstance(source, Period) else reader.since(*origins)
         self.shown = comparison.samples
         return comparison.changes
-
-    def _origin(self, state: State) -> Origin:
-        if state.backup:
-            return state.backup
-        source, at = self.order.source, None if state.point else state.at
-        assert source.server is not None  # noqa: S101  # A time is on a server.
-        return RecoveryTarget(source.server, at, state.point, self.order.keys, source.database_name)
 
     def _transaction_changes(self) -> Changes:
         source, keys = self.order.source, self.order.keys
@@ -205,18 +221,26 @@ class _Run:
         """Store the changes and the samples, and return any warning about them."""
         if self.is_stored is None:
             self.is_stored = stored.save_changes(self.job, changes, self.control)
-        samples = [*report.samples, *self.shown]
-        stored.as_worker(
-            self.job, self.control, stored.put_samples, self.job.id, samples, report.common_values
-        )
+        report = replace(report, samples=[*report.samples, *self.shown])
+        stored.as_worker(self.job, self.control, stored.put_values, self.job.id, report)
         return [] if self.is_stored else [NOT_STORED]
 
     def _result(self, report: RepairReport, warnings: list[str]) -> dict[str, Any]:
         """Return the history columns with the job's counts and warnings."""
         warnings = [*report.warnings, *warnings]
+        if isinstance(self.order.source, Transactions) and report.left_out and report.has_changes:
+            warnings.append(_split_warning(self.order.source, report))
         is_unseen = self.order.mode != PREVIEW and self.order.preview_id is None
         if is_unseen and self.order.source.caveat and report.has_changes:
             warnings.append(f"{self.order.source.caveat} Check the counts: {format_counts(report)}.")
         if not report.has_changes:
             warnings += self.control.retry_on_outage(partial(truncations.too_late_warnings, self.order))
         return {"repair": (self.row.repair or {}) | {"result": report.as_dict()}, "warnings": warnings}
+
+
+def _split_warning(source: Transactions, report: RepairReport) -> str:
+    effect = "splits the transaction" if len(source.ids) == 1 else "may split transactions"
+    return (
+        f"The selection {effect}: other changes to {format_names(report.left_out)} stay. A transaction is "
+        "reverted only once, so to revert the rest later, undo this repair and repeat it with all of them."
+    )

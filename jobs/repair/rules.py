@@ -3,33 +3,43 @@
 from __future__ import annotations
 
 from jobs.errors import InvalidValue, ServiceError
-from jobs.repair.from_backup.selection import FLAGS, MAX_CONDITIONS, RepairSelection
+from jobs.repair.from_backup.selection import MAX_CONDITIONS, RepairSelection
 from jobs.repair.order import RepairOrder
-from jobs.repair.source import OldState, Period, Source, Transactions
+from jobs.repair.source import OldState, Period, Source, State
+from pgbr.util.text import join_names
 
 
 def require_valid(order: RepairOrder) -> None:
     """Raise `ServiceError` if the order is incomplete, contradicts itself or is too large."""
     source = order.source
-    if isinstance(source, Transactions):
-        reason = "A transaction is reverted as a whole. Leave out a table with `--keep-table`."
-        _refuse_selection(order.selection, reason)
-    else:
-        _require_selection(order.selection, is_period=isinstance(source, Period))
+    for selection in (order.selection, *order.added_selections):
+        _require_consistent(selection)
+    if isinstance(source, OldState):
+        _require_comparable(order)
     if order.policy.adjust_columns and not can_adjust(source):
-        raise ServiceError("`--adjust-column` needs the mistake's difference, which only `--until` shows.")
+        raise ServiceError(
+            "`--adjust-column` needs the mistake's difference. A comparison with the live rows also contains "
+            "all later writes, so it would erase them. Revert the transactions, or give `--until` a time or "
+            "a backup from just after the mistake."
+        )
     if isinstance(source, Period):
         _require_forward(order, source)
 
 
 def can_adjust(source: Source) -> bool:
     """Return whether the source shows how much the mistake added to a counter."""
-    return isinstance(source, Transactions | Period)
+    return source.is_exact or (isinstance(source, Period) and not source.end.is_now)
 
 
-def require_same_rows(added: RepairSelection) -> None:
-    """Refuse a selection that is given when a preview is applied."""
-    _refuse_selection(added, "A preview is applied as a whole. For other rows, start another preview.")
+def with_implied_end(source: Source, selection: RepairSelection) -> Source:
+    """Return one state as a period until now if the selection asks for more than it can do.
+
+    One state gives either missing rows or named columns. Deleting rows always needs an explicit end.
+    """
+    own_kind = "updated" if selection.columns else "deleted"
+    if isinstance(source, OldState) and selection.kinds != (own_kind,) and "inserted" not in selection.only:
+        return source.until(State()) if selection.only or selection.where_new else source
+    return source
 
 
 def require_start(order: RepairOrder) -> OldState:
@@ -39,23 +49,27 @@ def require_start(order: RepairOrder) -> OldState:
     return order.source
 
 
-def _refuse_selection(selection: RepairSelection, reason: str) -> None:
-    for name, flag in FLAGS.items():
-        if getattr(selection, name):
-            option = f"--{flag}"
-            raise InvalidValue(name, f"`{option}` is only for a repair from a backup or a time. {reason}")
-
-
-def _require_selection(selection: RepairSelection, *, is_period: bool) -> None:
+def _require_comparable(order: RepairOrder) -> None:
+    """Refuse to select changes that the comparison of two states does not look for."""
+    selection = order.selection
     if not selection.tables:
         raise ServiceError("Select the tables to repair with `--table`.")
+    kinds = selection.kinds
+    if not isinstance(order.source, Period):
+        if "inserted" in kinds:
+            raise ServiceError("Deleting inserted rows needs the end of a period. Add `--until`.")
+        kinds = ("updated",) if selection.columns else ("deleted",)
+    for added in order.added_selections:
+        if not set(added.only) <= set(kinds) or (added.columns and "updated" not in kinds):
+            raise ServiceError(
+                f"The preview has only {join_names(kinds)} rows. Start another preview with this selection."
+            )
+
+
+def _require_consistent(selection: RepairSelection) -> None:
     for flag, conditions in (("--where", selection.where), ("--where-new", selection.where_new)):
         if len(conditions) > MAX_CONDITIONS:
             raise ServiceError(f"`{flag}` can be given at most {MAX_CONDITIONS:,} times.")
-    if selection.only and not is_period:
-        raise ServiceError("`--only` needs the end of a period. Add `--until`.")
-    if selection.where_new and not (is_period or selection.columns):
-        raise ServiceError("`--where-new` selects changed values. Add `--column` or `--until`.")
     if selection.where_new and "deleted" in selection.only:
         raise ServiceError("Deleted rows have no new values, so `--where-new` cannot select them.")
     if selection.columns and "updated" not in selection.kinds:

@@ -22,8 +22,15 @@ from pgbr.util.text import format_names, iso_time, join_names
 CANNOT_TELL = (
     "A repair from a backup or a time cannot tell a mistake from an intended delete or a later edit."
 )
-PERIOD_CANNOT_TELL = (
-    "Intended changes of the same kind inside the period are reverted too, even in an adjusted counter."
+PERIOD_CANNOT_TELL = "Intended changes inside the period are reverted too, unless you leave them out."
+EXACT = "This method is exact: it takes back only what the selected transactions did."
+COMPARES_PERIOD = (
+    "This method compares two states: the selected rows and columns return to the start of the period, and "
+    "lose any intended changes inside it."
+)
+COMPARES_LIVE = (
+    "This method compares two states, the source and the live rows, so it cannot tell a mistake from an "
+    "intended delete or a later edit."
 )
 NOW = "now"
 # How far back a backup of another entry, which may be a provider's clone, can show the database.
@@ -60,6 +67,7 @@ class Source(ABC):
     """`name` describes the source to users. If it needs WAL, that is of `database_name` on `server`."""
 
     caveat: ClassVar[str] = ""  # The warning that intended changes may be reverted too.
+    is_exact: ClassVar[bool] = False
 
     name: str
     server: PitrServer | None = None
@@ -69,6 +77,10 @@ class Source(ABC):
     def states(self) -> list[State]:
         """The states that the job reads in full."""
         return []
+
+    @property
+    def method(self) -> str:
+        return method_of(self.as_dict())
 
     @property
     def backups(self) -> list[BackupJob]:
@@ -166,6 +178,8 @@ class Transactions(Source):
     `changed_tables` and `dropped_columns` are for the checks before the job, and are not recorded.
     """
 
+    is_exact: ClassVar[bool] = True
+
     server: PitrServer
     ids: Sequence[TransactionId]
     first_commit_at: datetime
@@ -182,10 +196,11 @@ class Transactions(Source):
     def span(self, target: Database) -> tuple[datetime, datetime | None]:  # noqa: ARG002
         return self.first_commit_at, self.last_commit_at
 
-    def describe_repair(self, selection: RepairSelection) -> str:  # noqa: ARG002
+    def describe_repair(self, selection: RepairSelection) -> str:
+        verb = "reverts" if selection.is_empty else "reverts the selected changes of"
         if len(self.ids) > 1:
-            return f"This reverts {self.summary}."
-        return f"This reverts the transaction {self.ids[0]}, which {self.summary}."
+            return f"This {verb} {self.summary}."
+        return f"This {verb} the transaction {self.ids[0]}, which {self.summary}."
 
     def recovery_record(self) -> dict[str, Any] | None:
         return describe_request(self.server, self.database_name, self.first_commit_at, None)
@@ -198,6 +213,13 @@ class Transactions(Source):
             "database_oid": self.database_oid or None,
             "at": iso_time(self.first_commit_at),
         }
+
+
+def method_of(repair: Mapping[str, Any]) -> str:
+    """Return the sentence that says whether the source in a job's `repair` column is exact."""
+    if transactions_of(repair):
+        return EXACT
+    return COMPARES_PERIOD if repair.get("until") else COMPARES_LIVE
 
 
 def recorded_source(row: RestoreJob) -> Source:

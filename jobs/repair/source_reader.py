@@ -25,6 +25,7 @@ from jobs.repair.from_backup.selection import RepairSelection
 from jobs.repair.from_period.comparison import compare_period
 from jobs.repair.from_period.plan import plan_period
 from jobs.repair.from_period.states import DumpedState
+from jobs.repair.order import RepairOrder
 from jobs.repair.rows.errors import without_values
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.plan import RestorePlan
@@ -49,7 +50,7 @@ from pgbr.postgres.introspect.target import inspect_target
 from pgbr.postgres.restore.client import choose_client
 from pgbr.postgres.restore.flags import RestoreFlags
 
-Origin = BackupJob | RecoveryTarget
+Origin = BackupJob | RestoreSource
 
 
 @dataclass(frozen=True)
@@ -59,12 +60,41 @@ class _TableRestore:
     flags: RestoreFlags
     mode: str = "existing"
 
+    @classmethod
+    def of(cls, selection: RepairSelection, flags: RestoreFlags) -> _TableRestore:
+        return cls(RestoreFlags(tables=selection.tables, role=flags.role, lock_timeout=flags.lock_timeout))
+
 
 @dataclass(frozen=True)
 class _Opened:
     source: RestoreSource
     dump: DumpedTables
     loader: ArchiveLoader
+
+
+def recover_states(job: Job, order: RepairOrder, folder: Path, control: JobControl) -> list[Origin]:
+    """Return the order's states apart from now, with a dump for each time. This does not use the target."""
+    source, dumps = order.source, folder / "dumps"
+    restore = _TableRestore.of(order.selection, RestoreFlags.from_dict(order.flags))
+    origins: list[Origin] = []
+
+    def dump(target: RecoveryTarget, recovered: Recovered) -> RestoreSource:
+        route = recovered.route
+        # A job records one base backup, and only an incremental can turn out to be unsafe.
+        if len(route.lineage) > 1 or not any(isinstance(one, RestoreSource) for one in origins):
+            record_base_backup(job, control, route.plan.base.backup_id)
+        name = source_name(target, recovered)
+        return dump_database(job, recovered, name, restore, Path(mkdtemp(dir=dumps)), control)
+
+    dumps.mkdir()
+    for state in source.states:
+        if state.backup:
+            origins.append(state.backup)
+        elif source.server and state.at:
+            at = None if state.point else state.at
+            target = RecoveryTarget(source.server, at, state.point, order.keys, source.database_name)
+            origins.append(read_recovered(job, target, restore.flags, folder, control, partial(dump, target)))
+    return origins
 
 
 class SourceReader:
@@ -87,10 +117,8 @@ class SourceReader:
     ) -> None:
         self._job, self._selection, self._keys, self._truncated = job, selection, keys, truncated
         self._lock, self._folder, self._control = lock, folder, control
-        own = RestoreFlags(tables=selection.tables, role=flags.role, lock_timeout=flags.lock_timeout)
-        self._restore = _TableRestore(own)
+        self._restore = _TableRestore.of(selection, flags)
         self._dumps = folder / "dumps"
-        self._has_recorded_base = False
 
     def since(self, origin: Origin) -> Comparison:
         """Compare the target with a backup or a time."""
@@ -111,7 +139,7 @@ class SourceReader:
                     comparison = compare(transaction, plan, state.scripts, folder, self._truncated)
         return _saved(comparison, opened.loader.warnings)
 
-    def between(self, start: Origin, end: Origin | None) -> Comparison:
+    def between(self, start: Origin, end: Origin | None = None) -> Comparison:
         """Compare two states with each other. Without `end`, the later one is the live database."""
         with self._reading():
             earlier = self._open(start)
@@ -132,15 +160,13 @@ class SourceReader:
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
-        self._dumps.mkdir()
         with as_job_failure(self._control, self._lock.conninfo.secrets):
             yield
         shutil.rmtree(self._dumps)
 
     def _open(self, origin: Origin) -> _Opened:
-        if isinstance(origin, RecoveryTarget):
-            read = partial(self._dump_recovered, origin)
-            source = read_recovered(self._job, origin, self._restore.flags, self._folder, self._control, read)
+        if isinstance(origin, RestoreSource):
+            source = origin
         else:
             source = open_source(
                 lambda: [copy.storage for copy in copies.good_copies(origin)],
@@ -150,15 +176,6 @@ class SourceReader:
         dump = DumpedTables(source.contents, source.stored, self._selection.tables)
         with self._lock.session_group.query_limits():
             return _Opened(source, dump, self._loader(source, dump))
-
-    def _dump_recovered(self, target: RecoveryTarget, recovered: Recovered) -> RestoreSource:
-        route = recovered.route
-        # A job records one base backup, and only an incremental can turn out to be unsafe.
-        if len(route.lineage) > 1 or not self._has_recorded_base:
-            record_base_backup(self._job, self._control, route.plan.base.backup_id)
-            self._has_recorded_base = True
-        name, folder = source_name(target, recovered), Path(mkdtemp(dir=self._dumps))
-        return dump_database(self._job, recovered, name, self._restore, folder, self._control)
 
     def _loader(self, source: RestoreSource, dump: DumpedTables) -> ArchiveLoader:
         """Choose the pg_restore and the text formats for the dump. The loader has the source's warnings."""

@@ -1,7 +1,7 @@
 """The row values that a repair or its preview keeps in the metadata database.
 
-A job's parts expire together: the values of its filter, its samples, its groups' common values, and the
-directory of its changes. Each is split into compressed and encrypted chunks.
+A job's parts expire together: the values of its filter, its samples, its groups' common values, its notes,
+its skipped rows, and the directory of its changes. Each is split into compressed and encrypted chunks.
 """
 
 from __future__ import annotations
@@ -28,12 +28,13 @@ from jobs.models.history import BaseSafety
 from jobs.pitr.base_backup.suspect_jobs import assess
 from jobs.queue.finish import lock_claim
 from jobs.queue.job import Job
-from jobs.repair.from_backup.selection import Filter, parse_where
+from jobs.repair.from_backup.selection import Filter, RepairSelection, parse_where
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows.changes import Changes
 from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.repeats import same_repairs
-from jobs.repair.rows.report import CommonValue, Sample
+from jobs.repair.rows.report import CommonValue, RepairReport, Sample
+from jobs.repair.rows.skipped import as_csv
 from jobs.repair.source import Period, Transactions
 from jobs.runtime.control import JobControl
 
@@ -41,6 +42,7 @@ LIFETIME = timedelta(hours=23)  # Upkeep has an hour left to delete them within 
 CHUNK_BYTES = 256 << 10
 MAX_STORED_BYTES = 256 << 20  # of one job's encrypted changes
 FILTER, SAMPLES, COMMON_VALUES = "filter", "samples", "common values"
+NOTES, SKIPPED = "notes", "skipped"
 FILES = "files"  # The number of chunks of each file of the changes. It is written last.
 FILE_PREFIX = "file "
 
@@ -48,39 +50,71 @@ FILE_PREFIX = "file "
 def put_filter(job_id: UUID, order: RepairOrder) -> None:
     """Store the order's conditions as they were typed.
 
-    A worker of 1.1.0 cannot read this form. It therefore fails the jobs whose options it would ignore.
+    An older worker must fail a job whose options it would ignore. One of 1.1.0 can read neither of the two
+    forms, and one of 1.2.0 cannot read the form with the key "selections".
     """
-    selection, source = order.selection, order.source
-    texts = {
-        "where": [condition.text for condition in selection.where],
-        "where_new": [condition.text for condition in selection.where_new],
-    }
-    newer_choices = replace(order.policy, skip_conflicts=False, keep_tables=(), keep_columns=())
+    source, texts = order.source, _typed_conditions(order.selection)
+    since_1_2 = replace(order.policy, skip_conflicts=False, keep_tables=(), keep_columns=())
+    since_1_3 = replace(since_1_2, adjust_columns=(), groups=())
     is_newer_source = (
         isinstance(source, Period)
         or any(state.point for state in source.states)
         or (isinstance(source, Transactions) and len(source.ids) > 1)
     )
-    if is_newer_source or newer_choices != Policy() or any(texts.values()):
+    if order.pending_selections or since_1_3 != Policy():
+        added = map(_typed_conditions, order.added_selections)
+        _put(job_id, FILTER, 0, _seal_json({"selections": [texts, *added]}))
+    elif is_newer_source or since_1_2 != Policy() or any(texts.values()):
         _put(job_id, FILTER, 0, _seal_json(texts))
 
 
 def load_filter(row: RestoreJob) -> Filter:
     """Return the job's conditions. Raise `Conflict` if they have expired."""
     texts, repair = _load_json(row.id, FILTER), row.repair or {}
-    if texts is None and (repair.get("where_columns") or repair.get("where_new_columns")):
+    selections = [repair, *repair.get("added_selections", ())]
+    if texts is None and any(one.get("where_columns") or one.get("where_new_columns") for one in selections):
         raise Conflict(f"The `--where` values of job {row.id} were deleted after a day. Start a new repair.")
     if texts is None:
         return Filter()
     if isinstance(texts, list):  # 1.1.0 stored pairs of a column and its value.
         return Filter(tuple(parse_where(f"{column}={value}") for column, value in texts))
+    first, *added = map(_parse_conditions, texts.get("selections", [texts]))
+    return replace(first, added=tuple(added))
+
+
+def _typed_conditions(selection: RepairSelection) -> dict[str, list[str]]:
+    return {
+        "where": [condition.text for condition in selection.where],
+        "where_new": [condition.text for condition in selection.where_new],
+    }
+
+
+def _parse_conditions(texts: dict[str, list[str]]) -> Filter:
     return Filter(tuple(map(parse_where, texts["where"])), tuple(map(parse_where, texts["where_new"])))
+
+
+def put_values(job_id: UUID, report: RepairReport) -> None:
+    """Store the row values in a job's report."""
+    put_samples(job_id, report.samples, report.common_values)
+    if report.notes:
+        _put(job_id, NOTES, 0, _seal_json(report.notes))
+    if report.skipped_kept:
+        _put(job_id, SKIPPED, 0, _seal(as_csv(report.skipped)))
 
 
 def put_samples(job_id: UUID, samples: list[Sample], common_values: Sequence[CommonValue] = ()) -> None:
     _put(job_id, SAMPLES, 0, _seal_json([asdict(sample) for sample in samples]))
     if common_values:
         _put(job_id, COMMON_VALUES, 0, _seal_json([asdict(value) for value in common_values]))
+
+
+def load_notes(row: RestoreJob) -> list[str]:
+    return _load_json(row.id, NOTES) or []
+
+
+def load_skipped(row: RestoreJob) -> bytes | None:
+    """Return the job's rows with conflicts as CSV. They are as confidential as its samples."""
+    return _load(row.id, SKIPPED)
 
 
 def load_common_values(row: RestoreJob) -> list[CommonValue]:

@@ -7,11 +7,12 @@ from datetime import timedelta
 from django.db.models import QuerySet
 
 from jobs.models import RecoveryPoint
+from jobs.models.pitr import PointKind
 from jobs.pitr.points.own_points import user_points
 from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import server_covering
 from jobs.repair.order import RepairOrder
-from jobs.repair.source import OldState
+from jobs.repair.source import OldState, Transactions
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.patterns import NamePattern
 
@@ -30,6 +31,15 @@ def truncated_tables(order: RepairOrder, source: OldState) -> set[RelationKey]:
     if end is not None:
         points = points.filter(time__lte=end)
     return set(points.order_by().values_list("schema_name", "table_name").distinct())
+
+
+def truncated_by(source: Transactions) -> list[RelationKey]:
+    """Return the tables that a transaction truncated. Such a one is never reverted together with others."""
+    first = source.ids[0]
+    points = RecoveryPoint.objects.filter(
+        server=source.server, kind=PointKind.TRUNCATE, timeline=first.timeline, stop_lsn=first.commit_lsn
+    )
+    return list(points.values_list("schema_name", "table_name"))
 
 
 def too_late_warnings(order: RepairOrder) -> list[str]:

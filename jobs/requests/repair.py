@@ -22,8 +22,9 @@ from jobs.repair import rules, selection_check, stored
 from jobs.repair.from_backup.selection import FLAGS, Condition, RepairSelection, parse_where
 from jobs.repair.order import RepairOrder, recorded_order, recorded_report
 from jobs.repair.permissions import require_job_rights
+from jobs.repair.rows.column_names import QUALIFIED
 from jobs.repair.rows.policy import CHOICES, Policy
-from jobs.repair.rows.report import KINDS
+from jobs.repair.rows.report import KINDS, RepairReport
 from jobs.repair.source import OldState, Source, State, Transactions
 from jobs.requests.build import default_source_database
 from jobs.restore.enqueue import describe_backup
@@ -193,13 +194,15 @@ def bring_back_options(transaction: transactions.Transaction) -> list[str]:
     return selection_check.bring_back_options(transaction.dropped_columns, transaction.just_before)
 
 
-def build_apply(row: RestoreJob, choices: RepairChoices, *, by: User) -> RepairOrder:
+def build_apply(
+    row: RestoreJob, choices: RepairChoices, *, by: User, replaces_policy: bool = False
+) -> RepairOrder:
     """Return the order that uses the stored rows of a preview, or of a repair that conflicts stopped.
 
-    The choices are added to those of that job, but its groups are replaced. Raises `ServiceError`.
+    The selection narrows that of the job. Unless it `replaces_policy`, the policy is added to the job's, and
+    replaces only its groups. Raises `ServiceError`.
     """
     require_job_rights(row, by)
-    rules.require_same_rows(choices.selection)
     report = recorded_report(row.repair)
     if row.completed_at is None:
         raise Conflict(f"Job {row.id} has not finished. Wait for it, and check its counts.")
@@ -210,23 +213,61 @@ def build_apply(row: RestoreJob, choices: RepairChoices, *, by: User) -> RepairO
         )
     order = recorded_order(row, stored.load_filter(row))
     earlier, added = order.policy, choices.policy
-    if unknown := set(added.groups) - {group.id for group in report.groups} - set(earlier.groups):
+    known = {group.id for group in (*report.groups, *report.parts)}
+    if unknown := set(added.groups) - known - set(earlier.groups):
         raise InvalidValue("groups", f"`--group` names no group of job {row.id}: {format_names(unknown)}.")
-    if added.groups and report.groups:
-        report = report.of_groups(added.groups)
-    return replace(
+    policy = added if replaces_policy else earlier.merged(added)
+    order = replace(
         order,
         mode=choices.mode,
-        policy=earlier.merged(added),
+        policy=policy,
         flags={**order.flags, **choices.flags},
         keys=choices.keys,
         preview_id=order.preview_id or row.id,
-        previewed=report,
+    )
+    if choices.selection.is_empty:
+        return replace(order, previewed=_known_counts(report, earlier.groups, policy.groups))
+    return replace(order, added_selections=(*order.added_selections, choices.selection))
+
+
+def build_with_referring(row: RestoreJob, keys: Sequence[str] = (), *, by: User) -> RepairOrder:
+    """Return a preview like the job's that includes the tables which refer to its rows."""
+    require_job_rights(row, by)
+    order, report = recorded_order(row, stored.load_filter(row)), recorded_report(row.repair)
+    selection = order.selection
+    where = tuple(_bound_to(selection.tables, condition) for condition in selection.where)
+    tables = (*selection.tables, *(report.referring if report else ()))
+    return replace(
+        order,
+        mode=PREVIEW,
+        selection=replace(selection, tables=tables, where=where),
+        policy=replace(order.policy, groups=()),
+        keys=keys,
+        preview_id=None,
+        added_selections=(),
     )
 
 
+def _bound_to(tables: Sequence[str], condition: Condition) -> Condition:
+    """Name the only table in a condition, so that it does not apply to a namesake in an added table."""
+    if len(tables) > 1 or QUALIFIED.fullmatch(condition.column):
+        return condition
+    return parse_where(f"{tables[0]}.{condition.text.lstrip()}")
+
+
+def _known_counts(
+    report: RepairReport, previewed: Sequence[str], wanted: Sequence[str]
+) -> RepairReport | None:
+    """Return the counts of the `wanted` groups, if they follow from a preview of the `previewed` ones."""
+    if set(wanted) == set(previewed):
+        return report
+    if wanted and set(wanted) <= {group.id for group in report.groups}:
+        return report.of_groups(wanted)
+    return None
+
+
 def _order(into: Database, choices: RepairChoices, source: Source) -> RepairOrder:
-    name = conninfo_for(into).dbname
+    name, source = conninfo_for(into).dbname, rules.with_implied_end(source, choices.selection)
     return RepairOrder(
         into, choices.mode, name, source, choices.selection, choices.policy, choices.flags, choices.keys
     )

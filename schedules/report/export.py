@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from pgbr.logs import escape_controls
+from pgbr.util.spreadsheets import BYTE_ORDER_MARK, FORMULA_STARTS
 from schedules.report.contents import DRILL_RESULTS, Drill, PeriodReport, Row
 
 COUNTS = ("completed", "failed", "cancelled", "skipped", "partial", "encrypted", "offsite")
@@ -19,9 +20,6 @@ DATABASE_COLUMNS = (
     "lock", "locked_until", "locked_backup_at", "pitr_lock", "pitr_locked_until",
 )  # fmt: skip
 DRILL_COLUMNS = ("database", "owner", "kind", "completed_at", "result", "restore_seconds", "id", "backup_id")
-BYTE_ORDER_MARK = "\ufeff"  # Without it, Excel does not read the file as UTF-8.
-# A spreadsheet evaluates a cell that starts with one of these. Some also accept the full-width forms.
-FORMULA_STARTS = tuple("=+-@\uff1d\uff0b\uff0d\uff20")
 
 
 def as_json(report: PeriodReport) -> dict[str, Any]:

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import shlex
-import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, cast
@@ -16,6 +12,7 @@ from django.core.management.base import CommandError, CommandParser
 
 from dashboard.management.arguments import FULL_BACKUP_HELP, backup_to_restore
 from dashboard.management.base import Refused, UserCommand
+from dashboard.management.output_file import STDOUT, add_output_options, destination, new_file
 from dashboard.management.text import format_size, printable
 from jobs.catalog.artifact import BackupFile, VerifyingReader, copy_backup_file
 from jobs.catalog.download import download_any_copy, download_filename, require_good_copies
@@ -23,8 +20,6 @@ from jobs.history.listing import backup_as_dict
 from jobs.models import BackupCopy, BackupJob
 from pgbr.storage.base import StoreError, never_stop
 from pgbr.storage.object_names import ENCRYPTED_SUFFIX
-
-STDOUT = "-"
 
 
 class Command(UserCommand):
@@ -35,14 +30,7 @@ class Command(UserCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("backup", metavar="BACKUP_ID", help=FULL_BACKUP_HELP)
-        parser.add_argument(
-            "--output",
-            "-o",
-            default=".",
-            metavar="PATH",
-            help="a file, an existing directory, or - for stdout (default: the current directory)",
-        )
-        parser.add_argument("--force", action="store_true", help="overwrite an existing file")
+        add_output_options(parser)
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
@@ -79,8 +67,8 @@ class Command(UserCommand):
         _write_verified(cast(BinaryIO, self.stdout.buffer), copy_backup_file(copy))
 
     def _save(self, backup: BackupJob, user: User, name: str, options: dict[str, Any]) -> Path:
-        path = _destination(options["output"], name)
-        with _new_file(path, overwrite=options["force"]) as file:
+        path = destination(options["output"], name)
+        with new_file(path, overwrite=options["force"]) as file:
             copy = download_any_copy(backup, partial(_rewrite, file), self._skipped, by=user)
         if options["json"]:
             self.print_json(backup_as_dict(backup) | {"path": str(path), "storage": copy.storage.name})
@@ -91,39 +79,6 @@ class Command(UserCommand):
 
     def _skipped(self, copy: BackupCopy, error: Exception) -> None:
         self.print_notice(printable(f"Skipping the copy in {copy.storage.name}: {error}"))
-
-
-def _destination(output: str, name: str) -> Path:
-    if not output or "\0" in output:
-        raise Refused("--output must name a file or a directory, or be - for stdout.")
-    path = Path(output).absolute()
-    path = path / name if path.is_dir() or output.endswith("/") else path
-    if not path.parent.is_dir():
-        raise Refused(f"The directory {path.parent} does not exist. Create it first.")
-    return path
-
-
-@contextmanager
-def _new_file(path: Path, *, overwrite: bool) -> Iterator[BinaryIO]:
-    """Yield a temporary file with mode 0600, and rename it to `path` if the block succeeds."""
-    _require_free(path, overwrite=overwrite)
-    descriptor, temporary = tempfile.mkstemp(prefix=".pgbr-", suffix=".partial", dir=path.parent)
-    try:
-        with open(descriptor, "wb") as file:
-            yield file
-            os.fsync(descriptor)
-        _require_free(path, overwrite=overwrite)  # A download can take hours.
-        os.replace(temporary, path)
-    finally:
-        Path(temporary).unlink(missing_ok=True)
-
-
-def _require_free(path: Path, *, overwrite: bool) -> None:
-    # A rename would replace a link or a device such as /dev/stdout, instead of writing to it.
-    if path.is_symlink() or (path.exists() and not path.is_file()):
-        raise Refused(f"{path} is not a regular file. Choose another path, or use `--output -` and redirect.")
-    if path.exists() and not overwrite:
-        raise Refused(f"{path} already exists. Pass --force to overwrite it.")
 
 
 def _rewrite(file: BinaryIO, stored: BackupFile) -> None:

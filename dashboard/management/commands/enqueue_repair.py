@@ -81,16 +81,16 @@ class Command(RowsCommand):
             action="extend",
             nargs="+",
             metavar="PATTERN",
-            help="the tables, unless with --transaction",
+            help="only these tables (required with --from, --at and --before)",
         )
         parser.add_argument(
             "--only",
             action="append",
             choices=KINDS,
-            help="with --until, revert these changes (repeatable; default: deleted and updated)",
+            help="revert only this kind of change (repeatable; default in a period: deleted and updated)",
         )
         for flag, metavar, text in (
-            ("--column", "COLUMN", "restore this column's old values instead of the missing rows"),
+            ("--column", "[TABLE.]COLUMN", "restore only this column's old values"),
             ("--where", "COLUMN=VALUE", "only the rows that had this value; also <, > and 'COLUMN is null'"),
             ("--where-new", "COLUMN=VALUE", "only the rows to which the mistake gave this value"),
             ("--group", "ID", "revert only this group of a preview"),
@@ -111,6 +111,11 @@ class Command(RowsCommand):
         parser.add_argument("--preview", action="store_true", help="change nothing, and show counts and rows")
         parser.add_argument(
             "--skip-conflicts", action="store_true", help="repair the rows without a conflict"
+        )
+        parser.add_argument(
+            "--trust-keys",
+            action="store_true",
+            help="treat rows with the same key as the same row, even in a table that was emptied",
         )
         parser.add_argument("--into", metavar="NAME", help="repair this database instead of NAME")
         parser.add_argument(
@@ -142,11 +147,11 @@ class Command(RowsCommand):
             **{name: options[choice.flag.replace("-", "_")] for name, choice in CHOICES.items()},
         )
         order = self._build(choices, user, options)
-        if order.mode == REPAIR and order.source.caveat:
-            if options["yes"]:
+        if order.mode == REPAIR and options["yes"]:
+            if order.source.caveat and not order.preview_id:
                 self.print_notice(order.source.caveat)
-            elif order.previewed is None:
-                order = self._preview_first(order, user, options)
+        elif order.mode == REPAIR and order.previewed is None and (order.source.caveat or order.preview_id):
+            order = self._preview_first(order, user, options)
         job_id = self._submit(order, user, options)
         noun = "Preview of the repair" if order.mode == PREVIEW else "Repair"
         self.announce(job_id, user, options, f"{noun} of {order.target_name} queued: {job_id}")

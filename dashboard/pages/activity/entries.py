@@ -40,6 +40,7 @@ VERBS = {
     "repair": "requested a repair of",
     "preview repair": "requested a repair preview of",
     "view rows": "viewed the sample rows of",
+    "download rows": "downloaded the skipped rows of",
     "recover server": "requested a data directory from",
     "resume incrementals": "resumed the incremental base backups of",
     "dismiss": "dismissed the warning about",

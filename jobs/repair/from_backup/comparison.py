@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -11,13 +12,16 @@ import psycopg
 from jobs.repair.from_backup import live_table
 from jobs.repair.from_backup.dropped_columns import not_null_advice
 from jobs.repair.from_backup.plan import ComparedTable, RepairPlan
-from jobs.repair.from_backup.reused_keys import ReusedKeys, lost_most_rows, reuse_warning
+from jobs.repair.from_backup.referring import add_referring
+from jobs.repair.from_backup.reused_keys import ReusedKeys, lost_most_rows
 from jobs.repair.from_backup.row_filter import RowFilter
 from jobs.repair.from_backup.staged_rows import StagedRows
+from jobs.repair.rows import staying
 from jobs.repair.rows.catalog import qualified, same_text
 from jobs.repair.rows.changes import Changes, Side, rows_file
 from jobs.repair.rows.errors import without_values
 from jobs.repair.rows.report import MAX_SAMPLES, Sample
+from jobs.repair.rows.reused_keys import can_be_reused, doubts
 from jobs.repair.rows.summary import decode_values, sample_values
 from jobs.restore.tables import sequences
 from jobs.restore.tables.in_place_restore import ScriptSource
@@ -66,38 +70,41 @@ def compare(
     old.require_unique()
     positions = plan.dump.sequences()
     reuse = ReusedKeys(session, truncated, positions, sequences.current_positions(session, positions))
+    tables = [table.changes for table in plan.tables]
+    changes = Changes(folder, tables, live_table.encoding(session), positions, warnings)
+    where.explain_times(changes.notes, warnings)
+    where_new.explain_times(changes.notes, warnings)
     folder.mkdir()
     for index, table in enumerate(plan.tables):
-        comparer = _Comparer(session, table, old.typed(table), folder, index, warnings)
+        comparer = _Comparer(session, table, old.typed(table), everything.typed(table), changes, index)
         with without_values(f"Comparing {table.live.name}"), session.transaction(force_rollback=True):
             warnings += live_table.lift_row_security(session, table.live)
             if plan.narrowings:
                 samples += comparer.unchanged_samples(restores_columns=plan.restores_columns)
                 if old.is_empty(table):
                     warnings.append(f"No row of {table.live.name} in the source matches `--where`.")
-            was_reset = reuse.was_reset(table, everything.typed(table))
+            was_reset = reuse.was_reset(table, everything.typed(table), only_ids=plan.restores_columns)
             if plan.restores_columns:
                 comparer.write_changed_values(where_new.condition(table, "live"), was_reset=was_reset)
             else:
                 selected = [one.live.table.oid for one in plan.tables]
                 comparer.write_missing_rows(selected, was_reset=was_reset, is_narrowed=bool(plan.narrowings))
-    tables = [table.changes for table in plan.tables]
-    return Comparison(Changes(folder, tables, live_table.encoding(session), positions, warnings), samples)
+    return Comparison(changes, samples)
 
 
 @dataclass
 class _Comparer:
-    """The comparison of one table, whose old rows the subquery `old` returns."""
+    """The comparison of one table. The subquery `old` returns the selected rows among `all_old`."""
 
     session: Session
     table: ComparedTable
     old: str
-    folder: Path
+    all_old: str
+    changes: Changes
     index: int
-    warnings: list[str]
 
     def __post_init__(self) -> None:
-        self.live = self.table.live
+        self.live, self.warnings = self.table.live, self.changes.warnings
         self.names = [column.name for column in self.table.changes.columns]
         self.dropped = [column.name for column in self.table.changes.dropped]
         self.same_key = self.live.same_key("old", "live")
@@ -113,18 +120,23 @@ class _Comparer:
         same, different = self._count_pairs()
         # A filter selects too few rows to show what happened to the table.
         is_replaced = not is_narrowed and lost_most_rows(missing, same, different)
-        if different and (was_reset or is_replaced):
+        if different and (was_reset or is_replaced) and can_be_reused(self.live):
             self._run(f"INSERT INTO {DIFFERENT} {select} {self.pairs} WHERE NOT ({self._has_old_values()})")
-            self.warnings.append(reuse_warning(self.live.name, different))
+            self.changes.emptied.append(self.table.changes.key)
         elif different:
             self.warnings.append(
                 f"{self.live.name} has {pluralize(different, 'row')} with other values than in the source, "
-                "which the repair leaves alone. If new rows have taken their keys, missing children attach "
-                "to those. If they were changed by mistake, `--column` restores the old values of a column."
+                "which the repair leaves alone. If they were changed by mistake, `--column` or `--only "
+                "updated` restores their old values."
             )
+            if different > same and can_be_reused(self.live):
+                self.warnings[-1] += " Their keys may have been reused, and old children then attach to them."
         self.warnings += live_table.skip_rows_without_partition(self.session, self.live, DIFFERENT)
         if self._count(DIFFERENT):
-            self.warnings += live_table.cascade_warnings(self.session, self.live, selected)
+            add_referring(
+                self.session, self.live, selected, self.changes, is_narrowed=is_narrowed, has_updates=False
+            )
+            self._write_staying_rows()
         self._write("old", ["row_number() OVER ()", *map(quote_identifier, self.names)])
 
     def write_changed_values(self, condition: str, *, was_reset: bool) -> None:
@@ -142,10 +154,9 @@ class _Comparer:
             f"{', '.join(columns)} FROM {self.pairs} WHERE NOT ({self._has_old_values()}) AND {condition}"
         )
         if different and was_reset:
-            self.warnings.append(
-                f"{self.live.name} was emptied or its sequence went back, so new rows may have taken old "
-                "keys. `--column` overwrites such rows with the old rows' values."
-            )
+            self.changes.emptied.append(self.table.changes.key)
+        elif different:
+            self._warn_of_strangers()
         self._count_unmatched()
         self._write("old", ["number", *old])
         self._write("new", ["number", *new])
@@ -169,6 +180,21 @@ class _Comparer:
             current = _in_order(names, present, now) if exists else None
             samples.append(Sample(self.live.name, "none", names, old, current, self.live.key))
         return samples
+
+    def _write_staying_rows(self) -> None:
+        query = f"""SELECT row_number() OVER (), {", ".join(qualified("live", self.names))}
+            FROM {self.live.source} AS live
+            WHERE NOT EXISTS (SELECT FROM {self.all_old} AS old WHERE {self.same_key})
+            LIMIT {staying.MAX_ROWS}"""
+        live_table.write_changes(self.session, query, rows_file(self.changes.folder, self.index, "staying"))
+
+    def _warn_of_strangers(self) -> None:
+        """Warn if the live rows do not look like the old rows with their keys."""
+        pairs = f"{self.all_old} AS o JOIN {self.live.source} AS n ON {self.live.same_key('o', 'n')}"
+        names = [name for name, column in self.table.types.items() if column.number]
+        # The old values of a column that is not restored need not be valid any longer.
+        with suppress(psycopg.DataError, psycopg.IntegrityError), self.session.transaction():
+            self.warnings += doubts(self.session, self.live, pairs, names)
 
     def _has_old_values(self) -> str:
         kept = [name for name in self.names if name not in (*self.live.key, *self.dropped)]
@@ -201,7 +227,7 @@ class _Comparer:
             )
 
     def _write(self, side: Side, columns: list[str]) -> None:
-        path = rows_file(self.folder, self.index, side)
+        path = rows_file(self.changes.folder, self.index, side)
         live_table.write_changes(self.session, f"SELECT {', '.join(columns)} FROM {DIFFERENT}", path)
 
     def _count(self, source: str) -> int:

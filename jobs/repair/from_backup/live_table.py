@@ -5,31 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
-from jobs.repair.rows.catalog import ROOT, Description
+from jobs.repair.rows.catalog import Description
 from jobs.repair.rows.changes import TEXT_SETTINGS
 from jobs.repair.rows.errors import ROLE_ADVICE
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
-from pgbr.postgres.dumpfiles.inventory import qualified_name
-from pgbr.util.text import format_names, pluralize
+from pgbr.util.text import pluralize
 
 # ruff: noqa: S608  names are quoted, and no query contains a value
 
 # The constraint of a default partition without siblings is NULL.
 PARTITIONS = """
 SELECT COALESCE(pg_get_partition_constraintdef(relid), 'true') FROM pg_partition_tree(%s::oid) WHERE isleaf
-"""
-# The other tables that a DELETE reaches, and whether it deletes their rows.
-CASCADES = f"""
-WITH RECURSIVE keys AS (
-    SELECT {ROOT.format("conrelid")} AS child, {ROOT.format("confrelid")} AS parent,
-        confdeltype = 'c' AS deletes
-    FROM pg_constraint WHERE contype = 'f' AND confdeltype IN ('c', 'n', 'd')
-), reached(id, deletes) AS (
-    SELECT %(oid)s::oid, true UNION SELECT child, keys.deletes FROM reached JOIN keys ON parent = id
-    WHERE reached.deletes AND child <> ALL (%(selected)s::oid[]))
-SELECT nspname::text, relname::text, deletes FROM reached JOIN pg_class c ON c.oid = id
-JOIN pg_namespace n ON n.oid = relnamespace WHERE id <> %(oid)s::oid ORDER BY 1, 2
 """
 
 
@@ -64,21 +51,6 @@ def skip_rows_without_partition(session: Session, live: Description, rows: str) 
             f"{live.name} has no partition for {pluralize(skipped, 'missing row')}, which the repair skips. "
             "To bring back a dropped partition, restore it as a table."
         )
-
-
-def cascade_warnings(session: Session, live: Description, selected: list[int]) -> Iterator[str]:
-    """Name the tables that a DELETE has changed too, unless their OIDs are `selected`."""
-    rows = session.execute(CASCADES, {"oid": live.table.oid, "selected": selected}).fetchall()
-    for deletes, action, advice in (
-        (True, "CASCADE", "Add them to `--table` to bring back their rows too."),
-        (False, "SET NULL or SET DEFAULT", "Restore their references afterwards with `--column`."),
-    ):
-        names = [qualified_name((schema, name)) for schema, name, kind in rows if kind == deletes]
-        if names:
-            yield (
-                f"Deleting rows of {live.name} also changes these tables through ON DELETE {action}, but "
-                f"they are not selected: {format_names(names)}. {advice}"
-            )
 
 
 def write_changes(session: Session, query: str, path: Path) -> None:

@@ -47,6 +47,15 @@ def plan_narrowing(
     return found
 
 
+def filtering_parents(narrowings: Sequence[Narrowing]) -> set[int]:
+    """Return the tables through which a filter selects others. It needs their unchanged rows too."""
+    parents: set[int] = set()
+    for narrowing in narrowings:
+        for links in narrowing.references:
+            parents.update(link.parent.root for link in links)
+    return parents
+
+
 class _Planner:
     """Narrows one table after another. A "text" is the COLUMN or TABLE.COLUMN of a condition, as typed."""
 

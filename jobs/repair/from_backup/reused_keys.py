@@ -13,7 +13,7 @@ from jobs.repair.rows.key_sequences import sequence_columns
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
-from pgbr.util.text import pluralize, quote_identifier
+from pgbr.util.text import quote_identifier
 
 
 class ReusedKeys:
@@ -30,14 +30,19 @@ class ReusedKeys:
         before = {position.key: position.value for position in earlier}
         self._went_back = {one.key: one.value for one in later if one.value < before.get(one.key, one.value)}
 
-    def was_reset(self, table: ComparedTable, old_rows: str) -> bool:
-        """Return whether the table was truncated, or its key's sequence went back behind an old row."""
+    def was_reset(self, table: ComparedTable, old_rows: str, *, only_ids: bool = False) -> bool:
+        """Return whether the table was truncated, or its key's sequence went back behind an old row.
+
+        With `only_ids`, a sequence in a key such as (year, number) does not count.
+        """
         parts = [table.changes.key, *((entry.schema, entry.name) for entry, _ in table.data)]
         if any(key in self._truncated for key in parts):
             return True
         if not self._went_back:
             return False
         numbers = {column.name for column in table.live.columns if column.base_type in INTEGER_BITS}
+        if only_ids and len(table.live.key) > 1:
+            numbers = {name for name in numbers if name.lower() == "id"}
         for key, columns in sequence_columns(self._session, table.live.table.oid).items():
             for name in numbers.intersection(table.live.key, columns) if key in self._went_back else ():
                 # A recovered sequence is up to 32 ahead, so the later one may only seem to have gone back.
@@ -51,10 +56,3 @@ class ReusedKeys:
 def lost_most_rows(missing: int, same: int, different: int) -> bool:
     """Return whether most old rows are gone, and most of those that seem to remain have other values."""
     return missing > same + different and different > same
-
-
-def reuse_warning(table: str, rows: int) -> str:
-    return (
-        f"{table} was emptied, lost most of its rows or had its sequence set back, so new rows may have "
-        f"taken the keys of {pluralize(rows, 'old row')}. Those are conflicts, and so are their children."
-    )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Sequence
 
@@ -21,6 +22,9 @@ from pgbr.util.text import quote_identifier
 
 INVALID_VALUE = (psycopg.DataError, psycopg.IntegrityError, UnicodeEncodeError)
 ALTERNATIVES = ("=", IS_NULL)  # A column must meet one of these, and all its other conditions.
+ZONED_TIME = re.compile(r"timestamp.* with time zone")
+READ_TIME = "SELECT (%s::text::timestamptz AT TIME ZONE 'UTC')::text, current_setting('TimeZone')"
+MAX_TIMES_SHOWN = 10
 
 
 class RowFilter:
@@ -39,6 +43,31 @@ class RowFilter:
         self._narrowings, warnings = check.run()
         self._values = self._store_all()
         return warnings
+
+    def explain_times(self, notes: list[str], warnings: list[str]) -> None:
+        """Add a note with the instant that each time stands for, and a warning if its zone was a guess."""
+        session = self._session
+        for condition in self._time_conditions()[:MAX_TIMES_SHOWN]:
+            with session.transaction(force_rollback=True):
+                session.execute("SET LOCAL DateStyle = ISO")
+                ((instant, zone),) = session.execute(READ_TIME, [condition.value])
+                session.execute("SET LOCAL TimeZone = UTC")
+                ((in_utc, _),) = session.execute(READ_TIME, [condition.value])
+            notes.append(f"The time in {condition.text} stands for {instant} UTC.")
+            warning = (
+                f"`{self._flag}` reads the time for {condition.column} in the server's time zone, {zone}, "
+                "and not in UTC. To use another zone, add it to the time, as in 14:00+00."
+            )
+            if instant != in_utc and warning not in warnings:
+                warnings.append(warning)
+
+    def _time_conditions(self) -> list[Condition]:
+        found: list[Condition] = []
+        for narrowing in self._narrowings:
+            for column in self._tables[narrowing.table.oid].live.columns:
+                if ZONED_TIME.fullmatch(column.base_type):
+                    found += narrowing.conditions.get(column.name, ())
+        return [condition for condition in dict.fromkeys(found) if condition.value]
 
     def condition(self, table: ComparedTable, alias: str) -> str:
         """Return the table's own conditions on the row with this alias."""

@@ -1,4 +1,4 @@
-"""The tables, columns and rows that a repair from a backup or a time covers."""
+"""The tables, columns and rows that a repair covers."""
 
 from __future__ import annotations
 
@@ -56,10 +56,11 @@ class Condition:
 
 @dataclass(frozen=True)
 class Filter:
-    """The parts of a `RepairSelection` that are row data."""
+    """The parts of a `RepairSelection` that are row data. `added` has those of added selections."""
 
     where: tuple[Condition, ...] = ()
     where_new: tuple[Condition, ...] = ()
+    added: tuple[Filter, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -67,7 +68,7 @@ class RepairSelection:
     """`tables` are patterns. Without a period, `columns` restores old values instead of missing rows.
 
     `where` selects rows by their old values, and `where_new` by those that the mistake wrote. `only` has the
-    kinds of change to revert in a period, or is empty for the default. With `exact_values`, the values of
+    kinds of change to revert, or is empty for the default. With `exact_values`, the values of
     conditions are not checked for typing mistakes.
     """
 
@@ -77,6 +78,10 @@ class RepairSelection:
     where_new: tuple[Condition, ...] = ()
     only: tuple[str, ...] = ()
     exact_values: bool = False
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.tables or self.columns or self.where or self.where_new or self.only)
 
     @property
     def kinds(self) -> tuple[str, ...]:

@@ -7,6 +7,6 @@ a time:
    equal lines on the worker.
 2. It loads the rest into temporary tables in the target. It compares them again with their types, because two
    dumps can write one value differently.
-3. It pairs the rows by key, splits the updates of possibly reused keys into a delete and an insert, and
-   applies the conditions. These are never free SQL, which would run as the tables' owner.
+3. It pairs the rows by key, looks for evidence of reused keys, and applies the conditions. These are never
+   free SQL, which would run as the tables' owner.
 """

@@ -8,21 +8,25 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from jobs.repair.from_backup import live_table
+from jobs.repair.from_backup.narrowing import filtering_parents
 from jobs.repair.from_backup.plan import ComparedTable
-from jobs.repair.from_backup.reused_keys import ReusedKeys, lost_most_rows, reuse_warning
+from jobs.repair.from_backup.referring import add_referring
+from jobs.repair.from_backup.reused_keys import ReusedKeys, lost_most_rows
 from jobs.repair.from_backup.row_filter import RowFilter
 from jobs.repair.from_backup.staged_rows import StagedRows, temporary_name
 from jobs.repair.from_period.plan import PeriodPlan
 from jobs.repair.from_period.states import DumpedState, StateLoader
-from jobs.repair.rows.catalog import as_text, qualified, references, same_text
+from jobs.repair.rows import staying
+from jobs.repair.rows.catalog import as_text, qualified, same_text
 from jobs.repair.rows.changes import Changes, rows_file
 from jobs.repair.rows.errors import without_values
+from jobs.repair.rows.reused_keys import can_be_reused, doubts
 from jobs.restore.tables import sequences
 from jobs.restore.tables.transaction import Transaction
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.control import JobControl
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
-from pgbr.util.text import format_names, join_names, pluralize, quote_identifier
+from pgbr.util.text import join_names, pluralize, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
@@ -54,7 +58,11 @@ def compare_period(
     reuse = ReusedKeys(session, truncated, positions, later_positions)
 
     loader = StateLoader(transaction, repair.tables, *states, folder, control)
-    parents, warnings = _filtering_parents(plan), list(repair.warnings)
+    parents = filtering_parents([*repair.narrowings, *repair.new_narrowings])
+    tables, warnings = [table.changes for table in repair.tables], list(repair.warnings)
+    changes = Changes(folder, tables, live_table.encoding(session), positions, warnings)
+    where.explain_times(changes.notes, warnings)
+    where_new.explain_times(changes.notes, warnings)
     old, new = StagedRows(session, repair.tables), StagedRows(session, repair.tables)
     differences = [_Difference(session, table, old.name(table), new.name(table)) for table in repair.tables]
     for difference in differences:
@@ -62,9 +70,8 @@ def compare_period(
         with without_values(f"Comparing {table.live.name}"):
             equal = loader.load(table, plan.later_parts[oid], whole=oid in parents)
             difference.pair(loader.old.name(table), loader.new.name(table))
-            was_reset = reuse.was_reset(table, old.typed(table))
-            if reused := difference.separate_reused_keys(equal, was_reset=was_reset):
-                warnings.append(_reuse_warning(session, table, reused, plan.kinds))
+            was_reset = reuse.was_reset(table, old.typed(table), only_ids=repair.restores_columns)
+            difference.check_keys(equal, plan.kinds, changes, was_reset=was_reset)
     old.require_unique()
     new.require_unique()
 
@@ -79,43 +86,21 @@ def compare_period(
             difference.narrow(by_old.name(table), inserted.name(table), reverted)
             if repair.new_narrowings:
                 difference.keep_rows_in(by_value.name(table))
-            warnings += difference.keep_kinds(plan.kinds, oids)
+            warnings += difference.keep_kinds(plan.kinds)
+            if difference.count()["deleted"]:
+                add_referring(
+                    session,
+                    table.live,
+                    oids,
+                    changes,
+                    is_narrowed=bool(repair.narrowings),
+                    has_updates="updated" in plan.kinds,
+                )
+                warnings += live_table.skip_rows_without_partition(session, table.live, difference.old)
+                difference.write_staying_rows(rows_file(folder, index, "staying"))
             difference.write(folder, index, reverted)
-    warnings += [*loader.warnings, _limits_warning(repair.tables)]
-    tables = [table.changes for table in repair.tables]
-    return Changes(folder, tables, live_table.encoding(session), positions, warnings)
-
-
-def _filtering_parents(plan: PeriodPlan) -> set[int]:
-    """Return the tables through which a filter selects others. It needs their unchanged rows too."""
-    parents: set[int] = set()
-    for narrowing in (*plan.repair.narrowings, *plan.repair.new_narrowings):
-        for links in narrowing.references:
-            parents.update(link.parent.root for link in links)
-    return parents
-
-
-def _reuse_warning(session: Session, table: ComparedTable, rows: int, kinds: Collection[str]) -> str:
-    """Say what happens to the rows whose keys may have been reused, which depends on the selected kinds."""
-    live = table.live
-    if not {"deleted", "inserted"}.issubset(kinds):
-        advice = "If the mistake also wrote those new rows, add `--only inserted` to the other kinds."
-        return f"{reuse_warning(live.name, rows)} {advice}"
-    keys = references(session, [live.table])
-    children = {key.child.name for key in keys if key.parent.root == live.table.oid}
-    return (
-        f"New rows of {live.name} may have taken the keys of {pluralize(rows, 'old row')}, which now replace "
-        f"them. Whatever was written for the new rows and stays then belongs to the old ones, so check "
-        f"{format_names(children) or 'anything that refers to them'}."
-    )
-
-
-def _limits_warning(tables: list[ComparedTable]) -> str:
-    names = format_names(table.live.name for table in tables)
-    return (
-        f"Rows of {names} return to their state at the start of the period. If the mistake hit a row that "
-        "was added or edited after that, the addition or edit is not recovered."
-    )
+    warnings += loader.warnings
+    return changes
 
 
 @dataclass
@@ -155,18 +140,31 @@ class _Difference:
             ANALYZE {self.kinds};
             DROP TABLE {earlier}, {later}""")
 
-    def separate_reused_keys(self, equal: int, *, was_reset: bool) -> int:
-        """Turn each update into a delete and an insert if keys may have been reused. Return how many."""
-        counts = self._count()
-        is_replaced = lost_most_rows(counts["deleted"], equal + counts["same"], counts["updated"])
-        if not (counts["updated"] and (was_reset or is_replaced)):
-            return 0
+    def check_keys(self, equal: int, kinds: Collection[str], changes: Changes, *, was_reset: bool) -> None:
+        """Record whether the updates may be new rows under old keys. `equal` rows were not loaded."""
+        counts = self.count()
+        unchanged = equal + counts["same"]
+        if not (counts["updated"] and can_be_reused(self.live)):
+            return
+        if not (was_reset or lost_most_rows(counts["deleted"], unchanged, counts["updated"])):
+            if counts["updated"] > unchanged:
+                pairs = f"{self.old} o JOIN {self.new} n USING (pgbr_n)"
+                changes.warnings.extend(doubts(self.session, self.live, pairs, list(self.table.types)))
+            return
+        replaces_rows = {"deleted", "inserted"}.issubset(kinds)
+        if replaces_rows or "updated" not in kinds:
+            self._split_updates()
+        # After a mere DELETE, the remaining rows have their old children, which must not count as new.
+        if was_reset or not replaces_rows:
+            changes.emptied.append(self.table.changes.key)
+
+    def _split_updates(self) -> None:
+        """Turn each update into a delete and an insert."""
         updated = f"SELECT pgbr_n FROM {self.kinds} WHERE kind = 'updated'"
         self._run(f"""
             UPDATE {self.new} SET pgbr_n = pgbr_n + {2 * UNPAIRED} WHERE pgbr_n IN ({updated});
             INSERT INTO {self.kinds} SELECT pgbr_n + {2 * UNPAIRED}, 'inserted' FROM ({updated}) AS updated;
             UPDATE {self.kinds} SET kind = 'deleted' WHERE kind = 'updated'""")
-        return counts["updated"]
 
     def narrow(self, by_old: str, inserted: str, reverted: list[str]) -> None:
         """Keep the changes that `--where` selects, and of updates those that changed one of `reverted`.
@@ -184,19 +182,24 @@ class _Difference:
         is_listed = f"EXISTS (SELECT FROM {rows} r WHERE r.pgbr_n = k.pgbr_n)"
         self._run(f"DELETE FROM {self.kinds} k WHERE {among} AND NOT {is_listed}")
 
-    def keep_kinds(self, kinds: Collection[str], selected: list[int]) -> list[str]:
-        """Keep the changes of these kinds, and return warnings. `selected` are the repair's tables."""
-        counts, warnings = self._count(), []
+    def keep_kinds(self, kinds: Collection[str]) -> list[str]:
+        """Keep the changes of these kinds, and return warnings."""
+        counts, warnings = self.count(), []
         if others := [kind for kind in sorted(counts) if kind not in kinds]:
             rows = join_names([pluralize(counts[kind], f"{kind} row") for kind in others])
             warnings.append(f"The period also has {rows} in {self.live.name}, which only `--only` selects.")
             if not self.live.key:
                 warnings[-1] += " Without a key, an updated row counts as deleted and inserted."
             self.session.execute(f"DELETE FROM {self.kinds} WHERE kind = ANY (%s)", [others])
-        if counts["deleted"] and "deleted" in kinds:
-            warnings += live_table.cascade_warnings(self.session, self.live, selected)
-            warnings += live_table.skip_rows_without_partition(self.session, self.live, self.old)
         return warnings
+
+    def write_staying_rows(self, path: Path) -> None:
+        """Write the inserted rows that are not selected."""
+        names = [column.name for column in self.table.changes.columns]
+        query = f"""SELECT pgbr_n, {", ".join(qualified("n", names))} FROM {self.new} n
+            WHERE pgbr_n >= {UNPAIRED} AND NOT EXISTS (SELECT FROM {self.kinds} k WHERE k.pgbr_n = n.pgbr_n)
+            LIMIT {staying.MAX_ROWS}"""
+        live_table.write_changes(self.session, query, path)
 
     def write(self, folder: Path, index: int, reverted: list[str]) -> None:
         """Write both files. In an update, the columns that are not `reverted` do not differ."""
@@ -215,7 +218,7 @@ class _Difference:
         live_table.write_changes(self.session, old, rows_file(folder, index, "old"))
         live_table.write_changes(self.session, new, rows_file(folder, index, "new"))
 
-    def _count(self) -> Counter[str]:
+    def count(self) -> Counter[str]:
         return Counter(dict(self.session.execute(f"SELECT kind, count(*) FROM {self.kinds} GROUP BY kind")))
 
     def _run(self, statements: str) -> None:

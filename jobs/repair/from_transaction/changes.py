@@ -227,5 +227,6 @@ def save(reader: RowReader, warnings: list[str], control: JobControl) -> Changes
     sequences = [SequencePosition(key, value, is_called=True) for key, value in reader.last_values.items()]
     warnings = [*warnings, *reader.warnings()]
     changes = Changes(reader.folder, tables, reader.encoding, sequences, warnings, sorted(reader.restarted))
+    changes.emptied.extend(reader.renumbered_tables())
     changes.save()
     return changes

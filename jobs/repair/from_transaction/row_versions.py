@@ -53,7 +53,8 @@ WHERE c.relkind IS DISTINCT FROM 't' ORDER BY root, relation
 """  # noqa: S608
 TABLE_OIDS = "SELECT oid::bigint FROM pg_class WHERE relkind IN ('r', 'p')"
 NUMBERS = "SELECT (lsn - '0/0')::bigint FROM positions WHERE file = %s"
-LAST_VALUES = f"""SELECT {name_bytes("n.nspname")}, {name_bytes("s.relname")}, pg_sequence_last_value(s.oid)
+LAST_VALUES = f"""SELECT {name_bytes("n.nspname")}, {name_bytes("s.relname")}, pg_sequence_last_value(s.oid),
+    COALESCE(pg_partition_root(a.attrelid), a.attrelid)::oid::bigint
 {COLUMN_SEQUENCES} AND {IS_PLAIN} AND s.relpersistence = 'p'
 """
 
@@ -97,6 +98,7 @@ class RowReader:
         self._earlier_tables: set[int] | None = None
         self._roots: dict[int | None, int] = {}
         self._mixed: dict[int, set[int]] = defaultdict(set)
+        self._renumbered: set[int] = set()
         self._views: set[str] = set()
         self._unlogged: list[str] = []
 
@@ -127,6 +129,14 @@ class RowReader:
                 self.tables[oid] = table.changes
         for oid, numbers in self._mixed.items():
             self.path(oid, "mixed").write_text("".join(f"{number}\n" for number in sorted(numbers)))
+
+    def renumbered_tables(self) -> Iterator[RelationKey]:
+        """Yield the tables whose sequence the transaction restarted or created again."""
+        for oid, table in self.tables.items():
+            # Widening an id alters its sequence and rewrites its table, but every row keeps its key.
+            is_rewritten = oid in self._whole and table.oid == oid
+            if oid in self._renumbered and not is_rewritten:
+                yield table.key
 
     def warnings(self) -> Iterator[str]:
         """Yield what the revert does not take back."""
@@ -216,7 +226,9 @@ class RowReader:
 
     def _read_sequences(self, session: Session, tables: set[int]) -> None:
         for row in session.execute(LAST_VALUES, [list(tables)]):
-            schema, name, value = map(copying.decoded, row)
+            schema, name, value, table = map(copying.decoded, row)
+            if (schema, name) in self.restarted:
+                self._renumbered.add(table)
             if value is not None:
                 self.last_values.setdefault((schema, name), value)
 

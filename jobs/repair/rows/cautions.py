@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from itertools import permutations
 
+from jobs.repair.rows import catalog, counters, reused_keys, staying
 from jobs.repair.rows.catalog import Reference, as_text
 from jobs.repair.rows.column_names import name_argument
 from jobs.repair.rows.column_types import FLOATS
-from jobs.repair.rows.matching import MIXED
-from jobs.repair.rows.report import Conflict, Group, TableReport
+from jobs.repair.rows.policy import Policy
+from jobs.repair.rows.reasons import MIXED
+from jobs.repair.rows.report import Conflict, Group, RepairReport, TableReport
 from jobs.repair.rows.staging import Staged
 from jobs.restore.tables.triggers import check_repack, describe_triggers
 from jobs.restore.target_server.sessions import Session
@@ -27,8 +29,45 @@ NAMESAKES = """SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND at
 AND NOT attisdropped"""
 
 
-def cautions(session: Session, staged: Staged, counts: TableReport) -> Iterator[str]:
-    """Yield the warnings about one table's finished plan."""
+def plan_cautions(
+    session: Session, tables: Sequence[Staged], report: RepairReport, policy: Policy
+) -> Iterator[str]:
+    """Yield the warnings about the finished plans."""
+    yield from mixed_cautions(report.conflicts)
+    yield from counters.unrelated_warnings(tables, report)
+    references = catalog.references(session, [staged.live.table for staged in tables])
+    counted = list(zip(tables, report.tables, strict=True))
+    with_conflicts = {staged.live.table.oid for staged, counts in counted if counts.conflicts}
+    for staged, counts in counted:
+        yield from _table_cautions(session, staged, counts)
+        yield from _identity_cautions(session, staged, counts, policy)
+        if numbers := counters.changed_counters(staged, references):
+            yield from _number_cautions(session, staged, numbers, references, with_conflicts)
+
+
+def _identity_cautions(
+    session: Session, staged: Staged, counts: TableReport, policy: Policy
+) -> Iterator[str]:
+    """Yield the warnings about rows that may not be what they seem."""
+    name = staged.live.name
+    if staged.distrusts_keys and counts.conflicts:
+        yield (
+            f"{name} was emptied, lost most of its rows or had its sequence set back, so new rows may have "
+            "taken old keys. Such rows are conflicts, and so are their children. If each key still belongs "
+            "to the same row, use `--trust-keys`."
+        )
+    if not policy.trust_keys:
+        yield from reused_keys.replacement_warnings(session, staged)
+    if counts.inserted:
+        yield from staying.warnings(session, staged)
+    if counts.has_changes and name in policy.repaired_before:
+        yield (
+            f"Job {policy.repaired_before[name]} has already repaired {name} for some of the same time. Rows "
+            "that were deleted or changed on purpose after that job are put back again."
+        )
+
+
+def _table_cautions(session: Session, staged: Staged, counts: TableReport) -> Iterator[str]:
     live = staged.live
     # Only a preview gets here during a repack, and it can be applied afterwards.
     for blocker in check_repack(session, [live.table.oid]):
@@ -38,10 +77,11 @@ def cautions(session: Session, staged: Staged, counts: TableReport) -> Iterator[
             f"The triggers of {live.name} do not fire for repaired rows: {triggers}. If they keep a total or "
             "a copy that this repair does not include, repair that too, or rebuild it."
         )
-    if live.table.key[1] in MIGRATION_TABLES and (counts.deleted or counts.updated):
+    if live.table.key[1] in MIGRATION_TABLES and counts.has_changes:
         yield (
-            f"{live.name} records which migrations have run. If it is reverted, the next deploy runs them "
-            f"again. To leave it as it is, use `--keep-table {name_argument(*live.table.key)}`."
+            f"{live.name} records which migrations have run. If it is reverted, the next deploy may repeat "
+            "or skip some, or find one twice. To leave it as it is, use "
+            f"`--keep-table {name_argument(*live.table.key)}`."
         )
     if counts.inserted and not live.key and (identical := _count_identical(session, staged)):
         yield (
@@ -71,12 +111,12 @@ def overlap_cautions(groups: Sequence[Group]) -> Iterator[str]:
         if group.table == other.table and group.columns and set(group.columns) < set(other.columns):
             yield (
                 f"In some rows of {group.table}, {format_names(group.columns)} changed together with other "
-                "columns. If only part of that was the mistake, preview a period with `--column`."
+                "columns. If only part of that was the mistake, select its columns with `--column`."
             )
             return
 
 
-def number_cautions(
+def _number_cautions(
     session: Session,
     staged: Staged,
     numbers: list[str],

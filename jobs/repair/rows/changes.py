@@ -7,6 +7,8 @@ only in "new" an inserted row. A missing file has no rows.
 
 A third file, "mixed", can list the numbers of rows that were also changed on purpose between the two sides.
 These are conflicts, and may be in neither of the other files.
+
+A fourth, "staying", can have inserted rows that are not reverted. They are only shown.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from jobs.restore.tables.journal import SequencePosition
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 
 Side = Literal["old", "new"]
-Part = Side | Literal["mixed"]
+Part = Side | Literal["mixed", "staying"]
 SIDES: tuple[Side, ...] = ("old", "new")
 PARTS: tuple[Part, ...] = (*SIDES, "mixed")
 DESCRIPTION_FILE = "changes.json"
@@ -70,6 +72,11 @@ class TableChanges:
     partitions: list[int] = field(default_factory=list)
     dropped: list[DroppedColumn] = field(default_factory=list)
 
+    @property
+    def is_compared(self) -> bool:
+        """Whether the rows come from comparing two states, instead of from a record of what happened."""
+        return not self.oid
+
     @classmethod
     def from_dict(cls, values: dict[str, Any]) -> TableChanges:
         parsed = {
@@ -85,7 +92,8 @@ class Changes:
     """The files in `folder`, whose text is in the PostgreSQL encoding `encoding`.
 
     `sequences` are the positions in the source, and `restarted` those of them that the mistake set back (see
-    `key_sequences`). `warnings` contain no row values.
+    `key_sequences`). In the `emptied` tables, new rows may have taken old keys (see `reused_keys`).
+    `referring` is as in a report. `notes` contain row values, and `warnings` do not.
     """
 
     folder: Path
@@ -94,6 +102,9 @@ class Changes:
     sequences: list[SequencePosition] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     restarted: list[RelationKey] = field(default_factory=list)
+    emptied: list[RelationKey] = field(default_factory=list)
+    referring: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list, repr=False)
 
     def save(self) -> None:
         """Write the description, with which the directory is complete."""
@@ -105,8 +116,17 @@ class Changes:
         values = json.loads((folder / DESCRIPTION_FILE).read_text(encoding="ascii"))
         tables = [TableChanges.from_dict(table) for table in values["tables"]]
         sequences = [SequencePosition(**one | {"key": tuple(one["key"])}) for one in values["sequences"]]
-        restarted = [(schema, name) for schema, name in values.get("restarted", ())]
-        return cls(folder, tables, values["encoding"], sequences, values["warnings"], restarted)
+        return cls(
+            folder,
+            tables,
+            values["encoding"],
+            sequences,
+            values["warnings"],
+            restarted=[(schema, name) for schema, name in values.get("restarted", ())],
+            emptied=[(schema, name) for schema, name in values.get("emptied", ())],
+            referring=values.get("referring", []),
+            notes=values.get("notes", []),
+        )
 
 
 def rows_file(folder: Path, index: int, side: Part) -> Path:

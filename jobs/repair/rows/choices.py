@@ -3,49 +3,102 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 
-from jobs.repair.rows.changes import Changes, TableChanges
+from jobs.repair.rows import groups, reused_keys, staying
+from jobs.repair.rows.changes import Changes, TableChanges, rows_file
 from jobs.repair.rows.column_names import find_qualified
-from jobs.repair.rows.groups import find_groups, keep_groups
 from jobs.repair.rows.policy import Policy
-from jobs.repair.rows.report import Group
+from jobs.repair.rows.report import CommonValue, Group
+from jobs.repair.rows.selecting import keep_nothing
 from jobs.repair.rows.staging import Staged, file_loader, stage
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 from pgbr.invocation import command
 from pgbr.postgres.client.errors import InvalidFlags
+from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.dumpfiles.patterns import NamePattern
 from pgbr.util.text import format_names
 
 
-def stage_chosen(
-    session: Session, changes: Changes, policy: Policy, *, with_groups: bool
-) -> tuple[list[Staged], list[Group]]:
-    """Return the staged tables, and all their groups if those were needed. Raises `JobFailed`."""
+@dataclass
+class Chosen:
+    """The staged tables, and what was learned before some of their changes were left out."""
+
+    tables: list[Staged] = field(default_factory=list)
+    groups: list[Group] = field(default_factory=list)
+    parts: list[Group] = field(default_factory=list)
+    common_values: list[CommonValue] = field(default_factory=list)
+    left_out: list[str] = field(default_factory=list)
+
+
+def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_preview: bool) -> Chosen:
+    """Stage the changes, and apply the selections and then the policy's groups. Raises `JobFailed`."""
     known = {column.name for table in changes.tables for column in table.columns}
     if unknown := set(policy.keep_columns) - known:
         raise JobFailed(f"`--keep-column` names no column of this repair: {format_names(unknown)}.")
-    load, tables, groups = file_loader(session, changes), [], []
+    chosen = Chosen()
     try:
-        kept = _kept_tables(changes.tables, policy.keep_tables)
-        for index, table in enumerate(changes.tables):
-            if table not in kept:
-                tables.append(stage(session, index, table, load))
-        _mark_adjusted(tables, policy.adjust_columns)
+        selected = _stage_tables(session, changes, policy, chosen)
+        _mark_adjusted(selected, policy.adjust_columns)
+        if is_preview or policy.groups:  # This comes first, so that no selection changes a group's ID.
+            chosen.groups = _find_groups(session, chosen.tables, policy.groups)
+        if policy.selector:
+            policy.selector.apply(session, selected)
     except InvalidFlags as error:
         raise JobFailed(str(error)) from error
-    if with_groups or policy.groups:
-        for staged in tables:
-            groups += find_groups(session, staged)
-    if unknown := set(policy.groups) - {group.id for group in groups}:
+    for staged in selected:
+        if is_preview:
+            parts = groups.find_parts(session, staged)
+            chosen.parts += parts
+            chosen.common_values += groups.common_values(session, staged, parts)
+        if policy.groups:
+            groups.keep_groups(session, staged, policy.groups)
+        if staged.is_cut:
+            chosen.left_out.append(staged.live.name)
+        _refuse_second_time(staged, policy)
+    return chosen
+
+
+def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Chosen) -> list[Staged]:
+    """Add tables to `chosen`, and return those that are selected.
+
+    An emptied table is staged in any case, because its old children must not attach to its new rows.
+    """
+    load, selected = file_loader(session, changes), []
+    kept = _kept_tables(changes.tables, policy.keep_tables)
+    named = policy.selector.tables(session, changes.tables) if policy.selector else changes.tables
+    for index, table in enumerate(changes.tables):
+        if table not in named:
+            chosen.left_out.append(qualified_name(table.key))
+        is_selected = table in named and table not in kept
+        was_emptied = reused_keys.was_emptied(session, table, changes.emptied)
+        if not (is_selected or (was_emptied and reused_keys.has_children(session, table))):
+            continue
+        staged = stage(session, index, table, load)
+        staged.was_emptied = was_emptied
+        chosen.tables.append(staged)
+        if was_emptied and not policy.trust_keys:
+            reused_keys.remember_old_rows(session, staged)
+        if rows_file(changes.folder, index, "staying").exists():
+            staying.load(session, staged, load)
+        if is_selected:
+            selected.append(staged)
+        else:
+            keep_nothing(session, staged)
+    return selected
+
+
+def _find_groups(session: Session, tables: Sequence[Staged], wanted: Sequence[str]) -> list[Group]:
+    found, unknown = [], set(wanted)
+    for staged in tables:
+        found += groups.find_groups(session, staged)
+        unknown -= {*staged.group_ids.values(), *groups.column_parts(staged)}
+    if unknown:
         raise JobFailed(
             f"`--group` names no group of this repair, or one in a table to keep: {format_names(unknown)}."
         )
-    for staged in tables:
-        if policy.groups:
-            keep_groups(session, staged, policy.groups)
-        _refuse_second_time(staged, policy)
-    return tables, groups
+    return found
 
 
 def _kept_tables(tables: Sequence[TableChanges], texts: Sequence[str]) -> list[TableChanges]:

@@ -8,7 +8,7 @@ from itertools import count
 
 from psycopg import sql
 
-from jobs.repair.rows import catalog
+from jobs.repair.rows import catalog, reasons
 from jobs.repair.rows.catalog import End, Reference, UniqueIndex, qualified, same_text
 from jobs.repair.rows.staging import NO_CONFLICT, Staged
 from jobs.restore.target_server.sessions import Session
@@ -19,7 +19,6 @@ from jobs.runtime.interface import JobFailed
 MAX_ROUNDS = 100
 WRITTEN = "pgbr_action IN ('insert', 'update')"
 REPLACED = "pgbr_action IN ('update', 'delete')"
-VIOLATION = 'would violate the constraint "{}"'
 SAME_ROW = "({0}.pgbr_leaf, {0}.pgbr_tid) = ({1}.tableoid, {1}.ctid)"
 
 # The table whose rows have a conflict, the reason, and a query for their numbers.
@@ -82,7 +81,7 @@ def _mark_violations(session: Session, staged: Staged) -> None:
     cases = [
         f"""WHEN {WRITTEN if unknown.isdisjoint(check.columns) else "pgbr_action = 'update'"}
             AND {check.scope} AND NOT ({check.expression})
-            THEN {sql.quote(VIOLATION.format(check.name))}"""
+            THEN {sql.quote(reasons.VIOLATION.format(check.name))}"""
         for check in catalog.checks(session, staged.live.table)
     ]
     if cases:
@@ -110,6 +109,7 @@ class _Round:
         for key in references:
             rules += self.child_rules(key)
             rules += self.parent_rules(key)
+            rules += self.reuse_rules(key)
         return rules
 
     def planned(self, staged: Staged, condition: str) -> str:
@@ -117,6 +117,7 @@ class _Round:
         return f"(SELECT * FROM {staged.plan} WHERE pgbr_round >= {self.number} AND {condition})"
 
     def unique_rules(self, staged: Staged, index: UniqueIndex) -> Iterator[Rule]:
+        """Yield the rules for a value that a live row or another written one has. Neither may give way."""
         if not (staged.has_inserts or (staged.updates_any(index.key) if index.key else staged.changed)):
             return
         names = [f"k{number}" for number in range(len(index.expressions))]
@@ -131,7 +132,7 @@ class _Round:
         # Deletes run first, then updates in no particular order, then inserts.
         gives_way = f"""w.pgbr_action = 'delete' OR {index.deferrable} OR i.pgbr_action = 'insert'
             OR w.pgbr_n = i.pgbr_n"""
-        reason = f'another row has its value in "{index.name}"'
+        reason = reasons.TAKEN.format(index.name)
         taken = f"""
             SELECT i.pgbr_n FROM {incoming} i
             JOIN (SELECT tableoid, ctid, {values} FROM {index.source} WHERE {index.condition}) l ON {equal}
@@ -143,7 +144,7 @@ class _Round:
             yield staged, reason, f"{pairs} AND l.pgbr_n <> i.pgbr_n)"
 
     def child_rules(self, key: Reference) -> Iterator[Rule]:
-        """Yield the rules for rows that get a reference to a parent."""
+        """Yield the rules for rows that get a reference to a parent, which must be there afterwards."""
         child, parent = self.tables.get(key.child.root), self.tables.get(key.parent.root)
         columns = key.child.columns
         if child is None or not (child.has_inserts or child.updates_any(columns)):
@@ -157,7 +158,7 @@ class _Round:
         if parent is not None:
             # Another row may have taken the key of a parent that is skipped, and must not get its children.
             skipped = f"pgbr_round < {self.number}"
-            reason = f"its parent in {key.parent.name} has a conflict"
+            reason = reasons.PARENT_SKIPPED.format(key.parent.name)
             inserted = f"(SELECT * FROM {parent.plan} WHERE {skipped} AND pgbr_action = 'insert')"
             updated = f"""(SELECT o.* FROM {parent.old} o JOIN {parent.new} n USING (pgbr_n)
                 WHERE pgbr_n IN (SELECT pgbr_n FROM {parent.plan} WHERE {skipped})
@@ -166,7 +167,7 @@ class _Round:
                 in_scope = f"(SELECT * FROM {parents} p WHERE {key.parent.scope})"
                 yield child, reason, f"{rows} AND EXISTS (SELECT FROM {in_scope} x WHERE {matches})"
         absent = " AND ".join(f"NOT {exists}" for exists in self._exists_afterwards(key.parent, matches))
-        yield child, f"its parent in {key.parent.name} is missing", f"{rows} AND {absent}"
+        yield child, reasons.PARENT_MISSING.format(key.parent.name), f"{rows} AND {absent}"
 
     def parent_rules(self, key: Reference) -> Iterator[Rule]:
         """Yield the rules for rows that give up a referenced value, which would cascade or fail."""
@@ -177,7 +178,32 @@ class _Round:
             JOIN {key.parent.source} l ON {SAME_ROW.format("p", "l")}
             WHERE (p.pgbr_action = 'delete' OR NOT {same_text("p", "l", columns)})"""
         for exists in self._exists_afterwards(key.child, key.matches("l", "x")):
-            yield parent, f"rows of {key.child.name} still refer to it", f"{rows} AND {exists}"
+            yield parent, reasons.REFERRED_TO.format(key.child.name), f"{rows} AND {exists}"
+
+    def reuse_rules(self, key: Reference) -> Iterator[Rule]:
+        """Yield the rules that keep a child from passing to another parent with the same key."""
+        parent, child = self.tables.get(key.parent.root), self.tables.get(key.child.root)
+        if parent is None or not parent.distrusts_keys:
+            return
+        # A child that the repair leaves alone was written for the new parent, which must therefore stay.
+        has_child = self._exists_afterwards(key.child, key.matches("l", "x"))[0]
+        replaced = f"""SELECT pgbr_n FROM {self.planned(parent, "pgbr_action = 'update'")} p
+            JOIN {parent.displaced} USING (pgbr_n)
+            JOIN {key.parent.source} l ON {SAME_ROW.format("p", "l")}"""
+        yield parent, reasons.REUSED_KEY, f"{replaced} WHERE {has_child}"
+        if child is None:
+            return
+        # An old child belongs to the old parent, so it returns only if that does.
+        names = [column.name for column in parent.live.columns if column.name in parent.names]
+        lost = f"""(SELECT d.* FROM {parent.displaced} d
+            JOIN {parent.live.source} l ON {parent.live.same_key("l", "d")}
+            WHERE NOT {same_text("l", "d", names)}
+            AND NOT EXISTS (SELECT FROM {self.planned(parent, WRITTEN)} p WHERE p.pgbr_n = d.pgbr_n))"""
+        keeps_parent = f"NOT n.pgbr_replaces AND {same_text('o', 'n', key.child.columns)}"
+        orphans = f"""SELECT c.pgbr_n FROM {self.planned(child, f"{WRITTEN} AND {key.child.scope}")} c
+            WHERE EXISTS (SELECT FROM {lost} x WHERE {key.matches("x", "c")})
+            AND NOT EXISTS (SELECT FROM {child.pairs} WHERE pgbr_n = c.pgbr_n AND {keeps_parent})"""
+        yield child, reasons.PARENT_SKIPPED.format(key.parent.name), orphans
 
     def _exists_afterwards(self, end: End, condition: str) -> list[str]:
         """Return the conditions that a row x meets `condition`: one that is not touched, or a written one."""

@@ -14,19 +14,24 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
 from functools import partial
 
-from jobs.repair.rows import catalog, columns, groups, summary
+from jobs.repair.rows import catalog, columns, counters, groups, reused_keys, staying, summary
 from jobs.repair.rows.catalog import Reference
-from jobs.repair.rows.cautions import cautions, mixed_cautions, number_cautions, overlap_cautions
+from jobs.repair.rows.cautions import (
+    mixed_cautions,
+    overlap_cautions,
+    plan_cautions,
+)
 from jobs.repair.rows.changes import TEXT_SETTINGS, Changes, TableChanges
-from jobs.repair.rows.choices import stage_chosen
-from jobs.repair.rows.column_names import name_pattern
+from jobs.repair.rows.choices import Chosen, stage_chosen
 from jobs.repair.rows.conflicts import MAX_ROUNDS, find_conflicts
 from jobs.repair.rows.errors import ROLE_ADVICE, without_values
-from jobs.repair.rows.key_sequences import positions_to_reach
+from jobs.repair.rows.key_sequences import advancing_statement, positions_to_reach
 from jobs.repair.rows.locks import lock_out_writers
 from jobs.repair.rows.matching import match_rows
+from jobs.repair.rows.partition_moves import mark_moved
 from jobs.repair.rows.policy import Policy
-from jobs.repair.rows.report import HasConflicts, RepairReport
+from jobs.repair.rows.report import HasConflicts, RepairReport, Sample
+from jobs.repair.rows.skipped import with_skipped
 from jobs.repair.rows.staging import Staged, stage
 from jobs.repair.rows.unlocked import UNLOCKED_ROUNDS, NeedsLock, attempt_unlocked
 from jobs.repair.rows.writing import drop_undo_rows, load_undo_rows, write_rows
@@ -46,9 +51,9 @@ ADJUST_ADVICE = (
     "If a number is a total that later writes added to, take back only the mistake's difference with "
     "`--adjust-column {}`. If it was corrected or set on purpose, keep it."
 )
-SKIPPED = (
-    "Skipped {}. Totals that triggers derive from these rows may be wrong, and rows that refer to them "
-    "without a foreign key, such as by a path, may now point to another row."
+SKIPPING_RISKS = (
+    "Totals that triggers derive from skipped rows may be wrong, and rows that refer to them without a "
+    "foreign key, such as by a path, may point to another row."
 )
 SKIP_ADVICE = "To change only the rows without a conflict, use `--skip-conflicts`."
 
@@ -57,15 +62,19 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
     """Return what `prepare_changes` would do now, with sample rows. Raise `JobFailed` if it would refuse."""
     with without_values():
         _begin(session, flags, isolation="REPEATABLE READ")
-        tables, found = stage_chosen(session, changes, policy, with_groups=True)
+        chosen = stage_chosen(session, changes, policy, is_preview=True)
+        tables = chosen.tables
         _undo_schema(session, tables, "")
-        with _planned(session, tables, policy) as (_, report):
-            report = _with_samples(session, tables, _with_warnings(session, tables, report, changes))
+        with _planned(session, tables, policy) as (references, report):
+            report = _with_samples(session, tables, _completed(session, chosen, report, changes, policy))
+        _add_groups(session, chosen, report)
         for staged in tables:
-            report.groups.extend(groups.count_outcomes(session, staged, found))
-            report.common_values.extend(groups.common_values(session, staged, found))
-        report.groups.sort(key=lambda group: -group.rows)
-        report.warnings.extend(overlap_cautions(report.groups))
+            if policy.can_adjust and staged.changes.is_compared:
+                report.notes.extend(counters.describe_differences(session, staged, references))
+        for position in positions_to_reach(session, tables, changes.sequences):
+            report.sequence_statements.append(advancing_statement(session, position))
+        if report.conflicts and report.has_changes:
+            report.warnings.append(SKIPPING_RISKS)
         session.execute("ROLLBACK")
     return report
 
@@ -80,21 +89,22 @@ def prepare_changes(
     """
     with without_values():
         _begin(session, flags, isolation="READ COMMITTED")
-        tables, _ = stage_chosen(session, changes, policy, with_groups=False)
+        chosen = stage_chosen(session, changes, policy, is_preview=False)
+        tables = chosen.tables
         # An Undo may bring back keys that were drawn after the source's time.
         furthest = sequences.furthest_positions(session, changes.sequences)
         journal = Journal(_undo_schema(session, tables, name), name, [], sequences=furthest, generation=1)
         positions = positions_to_reach(session, tables, changes.sequences, changes.restarted)
         with suppress(NeedsLock), attempt_unlocked(session, observer, tables, positions):
-            return _repair(session, tables, changes, policy, journal, locked_at=None)
-        return _repair(session, tables, changes, policy, journal, locked_at=_lock(session, tables, flags))
+            return _repair(session, chosen, changes, policy, journal, locked_at=None)
+        return _repair(session, chosen, changes, policy, journal, locked_at=_lock(session, tables, flags))
 
 
 def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, policy: Policy) -> Journal:
     """Undo or redo a repair in the session's `Transaction`, and return the journal's next generation."""
     state = journal.repair or {}
     earlier = [TableChanges.from_dict(table) for table in state["tables"]]
-    policy = replace(policy, keep_columns=(*policy.keep_columns, *state["keep_columns"]))
+    policy = replace(policy, keep_columns=(*policy.keep_columns, *state["keep_columns"]), can_adjust=False)
     load = partial(load_undo_rows, session, journal, earlier)
     with without_values():
         session.execute(SETTINGS)
@@ -110,7 +120,7 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
         with _planned(session, tables, policy) as (references, report):
             if not report.has_changes:  # Skipping all rows must not count as an Undo.
                 policy = replace(policy, skip_conflicts=False)
-            report = _refuse_conflicts(session, tables, report, policy, may_adjust=False)
+            report = _refuse_conflicts(session, tables, report, policy)
             kept = _write(session, tables, references, report, following, is_locked=True)
             if journal.is_restored:
                 for staged in tables:
@@ -135,18 +145,18 @@ def _begin(session: Session, flags: RestoreFlags, *, isolation: str) -> None:
 
 def _repair(
     session: Session,
-    tables: Sequence[Staged],
+    chosen: Chosen,
     changes: Changes,
     policy: Policy,
     journal: Journal,
     locked_at: float | None,
 ) -> tuple[RepairReport, int | None]:
     """Plan and make the staged changes. `locked_at` is None if writers are not held back."""
-    is_locked = locked_at is not None
+    tables, is_locked = chosen.tables, locked_at is not None
     max_rounds = MAX_ROUNDS if is_locked else UNLOCKED_ROUNDS
     with _planned(session, tables, policy, max_rounds) as (references, report):
-        report = _with_warnings(session, tables, report, changes)
-        report = _refuse_conflicts(session, tables, report, policy, may_adjust=True)
+        report = _completed(session, chosen, report, changes, policy)
+        report = _refuse_conflicts(session, tables, report, policy)
         if not report.has_changes:
             return report, None
         journals.create_schema(session, journal)
@@ -193,67 +203,68 @@ def _planned(
     live = [staged.live.table for staged in tables]
     references = catalog.references(session, live)
     with suspended(session, catalog.restricted_tables(session, live), FORCED_ROW_SECURITY):
-        counters = [_counters(staged, references) for staged in tables]
-        for staged, own in zip(tables, counters, strict=True):
-            match_rows(session, staged, policy.keep_columns, own)
+        for staged in tables:
+            match_rows(session, staged, policy.keep_columns, counters.changed_counters(staged, references))
+            mark_moved(session, staged)
+            reused_keys.mark_reused(session, staged)
+            if policy.trust_keys and staged.was_emptied and staged.changes.is_compared:
+                reused_keys.forget_present_rows(session, staged)
+        counters.mark_partly_back(session, tables, references)
         find_conflicts(session, tables, references, max_rounds)
         report = summary.count_rows(session, tables)
-        for staged, own in zip(tables, counters, strict=True):
-            report.counters.extend(_contested(staged, own, report))
+        if policy.can_adjust:
+            for staged in tables:
+                report.counters.extend(counters.contested(staged, references, report))
         yield references, report
 
 
-def _counters(staged: Staged, references: Sequence[Reference]) -> list[str]:
-    """Return the columns that could be totals: the numbers that identify no row."""
-    referring = set()
-    for key in references:
-        if key.child.root == staged.live.table.oid:
-            referring.update(key.child.columns)
-    return [name for name in staged.numbers if name not in referring]
-
-
-def _contested(staged: Staged, counters: list[str], report: RepairReport) -> list[str]:
-    """Return the counters whose conflicts adjusting might resolve, as SCHEMA.TABLE.COLUMN."""
-    clashing = set()
-    for conflict in report.conflicts:
-        if conflict.table == staged.live.name:
-            clashing.update(conflict.columns)
-    clashing -= set(staged.adjusted)
-    return [name_pattern(*staged.live.table.key, name) for name in counters if name in clashing]
-
-
-def _with_warnings(
-    session: Session, tables: Sequence[Staged], report: RepairReport, changes: Changes
+def _completed(
+    session: Session, chosen: Chosen, report: RepairReport, changes: Changes, policy: Policy
 ) -> RepairReport:
-    warnings = [*changes.warnings, *mixed_cautions(report.conflicts)]
-    references = catalog.references(session, [staged.live.table for staged in tables])
-    skipped = {
-        one.live.table.oid for one, counts in zip(tables, report.tables, strict=True) if counts.conflicts
-    }
-    for staged, counts in zip(tables, report.tables, strict=True):
-        warnings += cautions(session, staged, counts)
-        numbers = [name for name in _counters(staged, references) if name in staged.changed]
-        if numbers:
-            warnings += number_cautions(session, staged, numbers, references, skipped)
-    return replace(report, warnings=warnings)
+    """Return the counts with the warnings, the notes and the skipped rows."""
+    warnings, notes = list(changes.warnings), list(changes.notes)
+    if policy.selector:
+        warnings += policy.selector.warnings
+        notes += policy.selector.notes
+    warnings += plan_cautions(session, chosen.tables, report, policy)
+    report = replace(
+        report, warnings=warnings, notes=notes, left_out=chosen.left_out, referring=changes.referring
+    )
+    return with_skipped(session, chosen.tables, report)
+
+
+def _add_groups(session: Session, chosen: Chosen, report: RepairReport) -> None:
+    for staged in chosen.tables:
+        counted = list(groups.count_outcomes(session, staged, chosen.groups))
+        report.groups.extend(counted)
+        report.common_values.extend(groups.common_values(session, staged, counted))
+        report.parts.extend(groups.count_part_conflicts(session, staged, chosen.parts, counted))
+    report.common_values.extend(chosen.common_values)
+    report.groups.sort(key=lambda group: -group.rows)
+    report.warnings.extend(overlap_cautions(report.groups))
 
 
 def _with_samples(session: Session, tables: Sequence[Staged], report: RepairReport) -> RepairReport:
-    return replace(report, samples=[one for staged in tables for one in summary.sample_rows(session, staged)])
+    samples: list[Sample] = []
+    for staged, counts in zip(tables, report.tables, strict=True):
+        samples += summary.sample_rows(session, staged)
+        if counts.inserted:
+            samples += staying.samples(session, staged)
+    return replace(report, samples=samples)
 
 
 def _refuse_conflicts(
-    session: Session, tables: Sequence[Staged], report: RepairReport, policy: Policy, *, may_adjust: bool
+    session: Session, tables: Sequence[Staged], report: RepairReport, policy: Policy
 ) -> RepairReport:
     if not report.conflicts:
         return report
     if policy.skip_conflicts:
-        skipped = SKIPPED.format(report.conflict_text)
+        skipped = f"Skipped {report.conflict_text}. {SKIPPING_RISKS}"
         return _with_samples(session, tables, replace(report, warnings=[*report.warnings, skipped]))
     advice = SKIP_ADVICE if report.has_changes else "No other row needs a change."
     if any(conflict.columns for conflict in report.conflicts):
         advice = f"{KEEP_ADVICE} {advice}"
-    if may_adjust and report.counters:
+    if report.counters:
         advice = f"{ADJUST_ADVICE.format(shlex.quote(report.counters[0]))} {advice}"
     advice = " ".join([advice, *mixed_cautions(report.conflicts)])
     message = f"Nothing was changed, because of {report.conflict_text}. {advice}"

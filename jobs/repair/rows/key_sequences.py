@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 
+from psycopg import sql
+
 from jobs.repair.rows.catalog import restricted_tables, same_text
 from jobs.repair.rows.staging import Staged
 from jobs.restore.tables import sequences
@@ -65,6 +67,14 @@ def positions_to_reach(
                 ):
                     needed.add(key)
     return [position for key, position in behind.items() if key in needed]
+
+
+def advancing_statement(session: Session, position: SequencePosition) -> str:
+    """Return SQL for a user that advances a sequence, and does nothing once that has passed the position."""
+    name = ".".join(map(quote_identifier, position.key))
+    ((increment,),) = session.execute(sequences.INCREMENT, position.key)
+    is_behind = f"last_value {'<=' if increment > 0 else '>='} {position.value}"
+    return f"SELECT setval({sql.quote(name)}, {position.value}) FROM {name} WHERE {is_behind};"
 
 
 def _returns_value(session: Session, staged: Staged, column: str, source: SequencePosition | None) -> bool:

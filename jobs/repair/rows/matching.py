@@ -8,6 +8,7 @@ from psycopg import sql
 
 from jobs.repair.rows.catalog import as_text, same_text
 from jobs.repair.rows.column_types import adjusted_value
+from jobs.repair.rows.reasons import DELETED_LATER, MIXED, NOT_FOUND, REWRITTEN
 from jobs.repair.rows.staging import NO_CONFLICT, Staged, column_list
 from jobs.restore.target_server.sessions import Session
 from pgbr.util.text import quote_identifier
@@ -15,7 +16,6 @@ from pgbr.util.text import quote_identifier
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
 NOTHING_TO_DO = f"pgbr_action = 'none', pgbr_conflict = NULL, pgbr_round = {NO_CONFLICT}"
-MIXED = "also changed by another transaction between the selected ones"
 # What an update does with one of its columns, as SQL. The last four are conflicts.
 LEAVE, SET, ADJUST = "'-'", "'s'", "'a'"
 CHANGED_LATER, NUMBER_IS_BACK, CANNOT_ADJUST, IDENTITY = "'c'", "'b'", "'x'", "'i'"
@@ -29,6 +29,7 @@ def match_rows(
     In `counters`, a later write may have added to the mistake's value and reached the old one by chance.
     """
     _match(session, staged, keep_columns, counters)
+    # The two forms of a mixed row also differ by an intended write, which a revert would take back too.
     session.execute(f"""
         UPDATE {staged.plan} SET pgbr_conflict = '{MIXED}', pgbr_round = 0, pgbr_columns = NULL
         WHERE pgbr_n IN (TABLE {staged.mixed}) AND pgbr_action <> 'none'""")
@@ -39,6 +40,7 @@ def _match(
 ) -> None:
     live = staged.live
     if staged.has_inserts and live.key:
+        # An identical row is already back, unless it is one that the mistake wrote under this key.
         session.execute(f"""
             UPDATE {staged.plan} p SET {NOTHING_TO_DO} FROM {staged.rows} l
             WHERE {live.same_key("l", "p")} AND ({same_text("l", "p", staged.names)}) IS TRUE
@@ -48,6 +50,7 @@ def _match(
     session.execute(_updates_and_deletes(staged, keep_columns, counters))
     session.execute(f"ANALYZE {staged.plan}")
     if staged.updates_any(live.key):
+        # A row whose key was already set back is not found under its new key, but was not deleted.
         reverted = " AND ".join(
             f"({same_text('o', 'n', [name])} OR {same_text('o', 'l', [name])})" for name in staged.changed
         )
@@ -62,7 +65,14 @@ def _match(
 def _updates_and_deletes(staged: Staged, keep_columns: Collection[str], counters: Collection[str]) -> str:
     """Return the statement that plans an action for each new row (n), from its old (o) and live (l) form.
 
-    The array `s.states` has the state of each column in `staged.changed`.
+    The array `s.states` has the state of each column in `staged.changed`. These are conflicts:
+
+    - A row without a key is not found. It may still have the wrong values beside a later edit.
+    - An updated row was deleted later. That may have been intended, or caused by the wrong values.
+    - An inserted row was changed later. Somebody uses it, and deleting it would lose that work.
+    - A column to set back was changed later. The later value may be a correction.
+    - An adjusted counter has no result, or a counter may have reached its old number by chance.
+    - The server would refuse to update an identity column.
     """
     states = ", ".join(
         _state(staged, name, is_kept=name in keep_columns, is_counter=name in counters)
@@ -84,10 +94,10 @@ def _updates_and_deletes(staged: Staged, keep_columns: Collection[str], counters
         FROM {_with_live_rows(staged)} LEFT JOIN {staged.old} o ON o.pgbr_n = n.pgbr_n,
         LATERAL (SELECT ARRAY[{states}]::text[] AS states OFFSET 0) s,
         LATERAL (SELECT CASE
-            WHEN l.pgbr_tid IS NULL AND NOT {bool(staged.live.key)} THEN 'changed or deleted later'
-            WHEN l.pgbr_tid IS NULL THEN CASE WHEN o.pgbr_n IS NOT NULL THEN 'deleted later' END
+            WHEN l.pgbr_tid IS NULL AND NOT {bool(staged.live.key)} THEN '{NOT_FOUND}'
+            WHEN l.pgbr_tid IS NULL THEN CASE WHEN o.pgbr_n IS NOT NULL THEN '{DELETED_LATER}' END
             WHEN o.pgbr_n IS NULL
-                THEN 'inserted, and changed later in ' || NULLIF(array_to_string({rewritten}, ', '), '')
+                THEN '{REWRITTEN.format("")}' || NULLIF(array_to_string({rewritten}, ', '), '')
             WHEN {CHANGED_LATER} = ANY (s.states)
                 THEN 'changed later in ' || array_to_string({clashing}, ', ')
             WHEN {CANNOT_ADJUST} = ANY (s.states) THEN 'NULL or an overflow prevents adjusting '

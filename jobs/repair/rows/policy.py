@@ -7,7 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from jobs.repair.rows.selecting import Selector
 
 
 class Choice(NamedTuple):
@@ -29,17 +32,24 @@ class Policy:
     `keep_tables` are patterns of tables that are not changed, such as an audit log. `keep_columns` name
     columns, such as updated_at, in which a later write is kept and is no conflict. `adjust_columns` name
     counters as [TABLE.]COLUMN, from whose current value the mistake's difference is taken back. `groups` are
-    the IDs of the only groups of changes to revert, unless it is empty.
+    the IDs of the only groups and parts to revert, unless it is empty. With `trust_keys`, rows with the same
+    key are the same row even in a table that was emptied.
 
-    `repaired_before` is no choice. It has, by table, a job that may have reverted some of the same changes.
+    The worker adds the fields that are no choices. `repaired_before` has, by table, a job that may have
+    reverted some of the same changes. `named_tables` are the patterns of `--table`. `selector` applies the
+    selections that the source has not, and `can_adjust` says that the source shows a counter's difference.
     """
 
     skip_conflicts: bool = _choice("skip-conflicts", "Skip conflicts", is_switch=True)
+    trust_keys: bool = _choice("trust-keys", "Same key, same row", is_switch=True)
     keep_tables: tuple[str, ...] = _choice("keep-table", "Tables to keep")
     keep_columns: tuple[str, ...] = _choice("keep-column", "Columns to keep")
     adjust_columns: tuple[str, ...] = _choice("adjust-column", "Counters to adjust")
     groups: tuple[str, ...] = _choice("group", "Groups")
     repaired_before: Mapping[str, str] = field(default_factory=dict)
+    named_tables: tuple[str, ...] = ()
+    selector: Selector | None = None
+    can_adjust: bool = True
 
     @classmethod
     def from_dict(cls, values: Mapping[str, Any]) -> Policy:

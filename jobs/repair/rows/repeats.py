@@ -83,9 +83,12 @@ def refuse_applied(other: RestoreJob, report: RepairReport) -> None:
     if transactions_of(repair):
         done = "reverted this transaction" if repair["transaction"] else "reverted some of these transactions"
     message = f"Job {other.id} has already {done}."
-    if other.kept_name and (report.conflicts or repair.get("keep_tables") or repair.get("groups")):
+    is_partial = report.conflicts or report.left_out or repair.get("keep_tables") or repair.get("groups")
+    if is_partial and other.kept_name:
         undo = command(f"undo {other.id}")
         message += f" It skipped some rows. To include them, first take it back with `{undo}`."
+    elif is_partial:
+        message += " It skipped some rows. To repair those, preview their period (`--at` with `--until`)."
     raise Conflict(message)
 
 

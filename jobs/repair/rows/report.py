@@ -1,4 +1,4 @@
-"""The result of a repair, a preview or an Undo. Only `Sample` and `CommonValue` contain row values."""
+"""The result of a repair, a preview or an Undo."""
 
 from __future__ import annotations
 
@@ -6,12 +6,17 @@ from collections.abc import Collection
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
+from jobs.repair.rows import reasons
 from jobs.runtime.interface import FailedAtTarget
 from pgbr.util.text import MAX_NAMES_SHOWN, join_first, join_names, pluralize
 
 MAX_SAMPLES = 20  # of each table, for its conflicts and for its other rows
 MAX_VALUE_CHARS = 500  # A sample's longer values are cut, and end in "…".
 KINDS = ("deleted", "updated", "inserted")  # what a mistake did to a row
+STOP_WRITERS = (
+    "Stop the application's writers first, or run these statements now. A sequence was set back, so new rows "
+    "take the keys of the rows that should come back."
+)
 
 
 @dataclass(frozen=True)
@@ -89,6 +94,17 @@ class Conflict:
     def __str__(self) -> str:
         return f"{pluralize(self.rows, 'row')} of {self.table}: {self.reason}"
 
+    @property
+    def remedy(self) -> str:
+        return reasons.KEEP if self.columns else reasons.remedy_for(self.reason)
+
+    @property
+    def choices(self) -> list[str]:
+        """The fields of `Policy` that can resolve the conflict, besides skipping it."""
+        if self.reason == reasons.REUSED_KEY:
+            return ["trust_keys"]
+        return ["keep_columns"] if self.columns else []
+
 
 @dataclass(frozen=True)
 class Sample:
@@ -110,10 +126,27 @@ class Sample:
 
 
 @dataclass(frozen=True)
+class SkippedRows:
+    """A table's rows with conflicts. Each has its action, its reason and its whole values in UTF-8."""
+
+    table: str
+    columns: list[str]
+    rows: list[tuple[str, str, list[bytes | None]]]
+
+
+@dataclass(frozen=True)
 class RepairReport:
     """The counts leave out the rows with conflicts. `blocked_seconds` is how long writers had to wait.
 
-    Only a preview has `groups`. `counters` are the numeric columns in conflict, as SCHEMA.TABLE.COLUMN.
+    `counters` are the numeric columns in conflict, as SCHEMA.TABLE.COLUMN. `left_out` are the tables with
+    changes that are not selected, and `referring` has patterns of other tables that refer to returning rows.
+    `skipped_kept` counts the rows in `skipped`.
+
+    Only a preview has `groups`, `parts` and `sequence_statements`. A part has a table's deleted rows, its
+    inserted rows, or the updates of one column. Unlike groups, parts are listed even if `Policy.groups`
+    leaves them out.
+
+    Only `samples`, `common_values`, `notes` and `skipped` contain row values.
     """
 
     tables: list[TableReport]
@@ -124,6 +157,13 @@ class RepairReport:
     groups: list[Group] = field(default_factory=list)
     common_values: list[CommonValue] = field(default_factory=list, repr=False)
     counters: list[str] = field(default_factory=list)
+    parts: list[Group] = field(default_factory=list)
+    left_out: list[str] = field(default_factory=list)
+    referring: list[str] = field(default_factory=list)
+    sequence_statements: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list, repr=False)
+    skipped: list[SkippedRows] = field(default_factory=list, repr=False)
+    skipped_kept: int = 0
 
     @property
     def has_changes(self) -> bool:
@@ -149,9 +189,15 @@ class RepairReport:
     @property
     def locking_text(self) -> str:
         """A sentence that says whether the repair is expected to block writers."""
-        if any(one.updated or one.deleted or one.added_columns or one.conflicts for one in self.tables):
+        needs_lock = any(
+            one.updated or one.deleted or one.added_columns or one.conflicts for one in self.tables
+        )
+        if needs_lock or self.sequence_statements:
             return "The repair is expected to block writes to these tables and to those that they refer to."
-        return "The repair normally blocks no writer, unless a table has an INSERT trigger or no key."
+        return (
+            "The repair normally locks no table, unless one has an INSERT trigger or no key. It does lock "
+            "the parents of the returning rows against DELETE and FOR UPDATE."
+        )
 
     def as_dict(self) -> dict[str, Any]:
         """Return the counts as JSON, without warnings and samples."""
@@ -161,6 +207,11 @@ class RepairReport:
             "blocked_seconds": self.blocked_seconds,
             "groups": [asdict(group) for group in self.groups],
             "counters": self.counters,
+            "parts": [asdict(part) for part in self.parts],
+            "left_out": self.left_out,
+            "referring": self.referring,
+            "sequence_statements": self.sequence_statements,
+            "skipped_kept": self.skipped_kept,
         }
 
     @classmethod
@@ -173,6 +224,11 @@ class RepairReport:
             blocked_seconds=values["blocked_seconds"],
             groups=[Group(**group) for group in values.get("groups", [])],
             counters=values.get("counters", []),
+            parts=[Group(**part) for part in values.get("parts", [])],
+            left_out=values.get("left_out", []),
+            referring=values.get("referring", []),
+            sequence_statements=values.get("sequence_statements", []),
+            skipped_kept=values.get("skipped_kept", 0),
         )
 
 

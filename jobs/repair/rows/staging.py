@@ -24,6 +24,7 @@ from pgbr.util.text import format_names, quote_identifier
 TYPE_ADVICE = "Change the type back with ALTER TABLE, and then repeat this repair."
 COPY_BYTES = 1 << 18
 NO_CONFLICT = 2**31 - 1
+REPLACES = ", pgbr_replaces bool DEFAULT false"
 PLAN_COLUMNS = f"""pgbr_action text DEFAULT 'insert', pgbr_leaf oid, pgbr_tid tid, pgbr_conflict text,
     pgbr_columns text[], pgbr_round int DEFAULT {NO_CONFLICT}"""
 
@@ -46,6 +47,10 @@ class Staged:
     `missing` are the dropped columns to create, and `changed` the columns in which `old` and `new` differ.
     `adjusted` are the counters. The table `mixed` has the numbers of the file of that name. The table
     `groups` exists if there are `group_ids`, which has the ID for each of its numbers.
+
+    In `new`, `pgbr_replaces` marks an inserted row that was paired with a deleted one by its key. `is_cut`
+    says that a selection has left changes out. The table `staying` exists if it `has_staying` rows. If it
+    `distrusts_keys`, the table `displaced` has the old rows whose keys may have been reused.
     """
 
     index: int
@@ -57,6 +62,10 @@ class Staged:
     has_deletes: bool = False
     adjusted: list[str] = field(default_factory=list)
     group_ids: dict[int, str] = field(default_factory=dict)
+    is_cut: bool = False
+    has_staying: bool = False
+    was_emptied: bool = False
+    distrusts_keys: bool = False
 
     @property
     def old(self) -> str:
@@ -77,6 +86,19 @@ class Staged:
     @property
     def groups(self) -> str:
         return f"pg_temp.pgbr_groups_{self.index}"
+
+    @property
+    def staying(self) -> str:
+        return f"pg_temp.pgbr_staying_{self.index}"
+
+    @property
+    def displaced(self) -> str:
+        return f"pg_temp.pgbr_displaced_{self.index}"
+
+    @property
+    def pairs(self) -> str:
+        """The join of the updated rows' old form (o) with their new form (n)."""
+        return f"{self.old} o JOIN {self.new} n USING (pgbr_n)"
 
     @property
     def names(self) -> list[str]:
@@ -148,7 +170,7 @@ def stage(session: Session, index: int, changes: TableChanges, load: Loader) -> 
     staged = Staged(index, changes, live, [one for one in changes.dropped if one.name not in existing])
     _require_columns(staged)
     definitions = ", ".join(map(_definition, staged.columns))
-    for name, more in ((staged.old, ""), (staged.new, ""), (staged.plan, f", {PLAN_COLUMNS}")):
+    for name, more in ((staged.old, ""), (staged.new, REPLACES), (staged.plan, f", {PLAN_COLUMNS}")):
         session.execute(f"CREATE TEMPORARY TABLE {name} (pgbr_n bigint{more}, {definitions}) ON COMMIT DROP")
     session.execute(f"CREATE TEMPORARY TABLE {staged.mixed} (pgbr_n bigint) ON COMMIT DROP")
     columns = column_list(["pgbr_n", *staged.names])
@@ -255,7 +277,7 @@ def _separate_updates(session: Session, staged: Staged, columns: str) -> None:
     # Deleting a row in order to insert another with its key would cascade to the children of both.
     fixed = [one.name for one in staged.stored if one.always_identity]
     session.execute(f"""
-        UPDATE {new} n SET pgbr_n = p.pgbr_n FROM {plan} p
+        UPDATE {new} n SET pgbr_n = p.pgbr_n, pgbr_replaces = true FROM {plan} p
         WHERE {staged.live.same_key("n", "p")} AND {same_text("n", "p", fixed)}
         AND NOT EXISTS (SELECT FROM {plan} x WHERE x.pgbr_n = n.pgbr_n)
         AND NOT EXISTS (SELECT FROM {new} x WHERE x.pgbr_n = p.pgbr_n)

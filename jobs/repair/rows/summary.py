@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from jobs.repair.rows.catalog import qualified, same_text
-from jobs.repair.rows.matching import MIXED
+from jobs.repair.rows.reasons import MIXED
 from jobs.repair.rows.report import MAX_SAMPLES, MAX_VALUE_CHARS, Conflict, RepairReport, Sample, TableReport
 from jobs.repair.rows.staging import Staged
 from jobs.restore.target_server.sessions import Session
@@ -48,10 +48,10 @@ def _merge_reasons(found: list[Conflict]) -> list[Conflict]:
     return list(merged.values())
 
 
-def sample_values(alias: str, names: Sequence[str]) -> str:
+def sample_values(alias: str, names: Sequence[str], max_chars: int = MAX_VALUE_CHARS) -> str:
     """Return an SQL array of a row's values, shortened, for `decode_values`."""
     texts = (
-        f"CASE num_nulls({column}) WHEN 0 THEN left(format('%s', {column}), {MAX_VALUE_CHARS + 1}) END"
+        f"CASE num_nulls({column}) WHEN 0 THEN left(format('%s', {column}), {max_chars + 1}) END"
         for column in qualified(alias, names)
     )
     return f"ARRAY[{', '.join(name_bytes(f'({text})') for text in texts)}]"

@@ -115,7 +115,7 @@ def load_undo_rows(
     destination: str,
 ) -> None:
     """Load one side of the changes that an Undo or Redo takes back. This is a `staging.Loader`."""
-    if side == "mixed":
+    if side not in SIDES:
         return
     typed = "".join(f", {quote_identifier(one.name)}::{one.type}" for one in tables[index].columns)
     made = {each: quoted(undo_key(journal, index, each)) for each in SIDES}

@@ -26,8 +26,9 @@ from jobs.access.secrets import encrypt
 from jobs.models import ApiToken, BackupJob, CloneRepair, Database
 from jobs.models.team import Team
 from jobs.repair.order import RepairOrder
+from jobs.repair.rows.report import RepairReport
 from jobs.repair.source import OldState, State
-from jobs.repair.stored import put_samples
+from jobs.repair.stored import put_values
 from tests.abuse.role_requests import OwnedObjects, owned_objects
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.api.operations import CASES, OPERATIONS, Names, requests, send, send_and_roll_back
@@ -78,7 +79,7 @@ def world(user: User, other_user: User, belongings_of: MakeBelongings, tmp_path:
         preview = RepairOrder(owned.database, "preview", "shop", source).history_row()
         preview.user = owner
         preview.save()
-        put_samples(preview.id, [])
+        put_values(preview.id, RepairReport([], skipped_kept=1))
         rows = {
             "backup": owned.backup, "queued": owned.waiting, "restore": made.restore, "upload": made.upload,
             "migration": made.migration, "preview": preview,

@@ -37,8 +37,9 @@ from dashboard.api.waiting import wait_for_job
 from jobs.access import teams
 from jobs.models import CloneRepair, RestoreJob
 from jobs.repair.order import RepairOrder
+from jobs.repair.rows.report import RepairReport
 from jobs.repair.source import OldState, State
-from jobs.repair.stored import put_samples
+from jobs.repair.stored import put_values
 from tests.abuse.role_requests import OwnedObjects, owned_objects
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.pages.conftest import MakeBelongings, belongings_of
@@ -84,7 +85,7 @@ def objects(superuser: User, belongings_of: MakeBelongings) -> OwnedObjects:
     preview = RepairOrder(made.ada.database, "preview", "shop", source).history_row()
     preview.user = superuser
     preview.save()
-    put_samples(preview.id, [])
+    put_values(preview.id, RepairReport([], skipped_kept=1))
     return made
 
 
@@ -130,6 +131,7 @@ def real_targets(objects: OwnedObjects) -> dict[str, list[Any]]:
         "backups": [ada.backup.pk],
         "pitr": ["pg-main"],
         "repairs/samples": [RestoreJob.objects.get(mode="preview").pk],
+        "repairs/skipped-rows": [RestoreJob.objects.get(mode="preview").pk],
         "clone-repairs": [CloneRepair.objects.create(database_id=ada.database.pk).pk],
         "teams": [ada.user.get_username()],
         "jobs/cancel": [ada.waiting.pk],

@@ -12,8 +12,9 @@ from jobs.access import teams
 from jobs.models import CloneRepair
 from jobs.models.team import Membership, Team
 from jobs.repair.order import RepairOrder
+from jobs.repair.rows.report import RepairReport
 from jobs.repair.source import OldState, State
-from jobs.repair.stored import put_samples
+from jobs.repair.stored import put_values
 from tests.abuse.addresses import addresses
 from tests.abuse.responses import SHARED, comparable_response
 from tests.abuse.role_requests import OwnedObjects, owned_objects
@@ -86,7 +87,7 @@ def test_non_member_cannot_access_team_objects_through_any_api_operation(
     preview = RepairOrder(objects.database, "preview", "shop", source).history_row()
     preview.user = objects.user
     preview.save()
-    put_samples(preview.id, [])
+    put_values(preview.id, RepairReport([], skipped_kept=1))
     names = {
         "database": objects.database.name, "second": objects.database.name, "storage": objects.storage.name,
         "schedule": owned.schedule.name, "channel": owned.target.name, "team": ops.name,

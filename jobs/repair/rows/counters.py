@@ -1,0 +1,125 @@
+"""The numbers that may be totals of other rows, and that must not be corrected twice."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from jobs.repair.rows import reasons
+from jobs.repair.rows.catalog import Reference, same_text
+from jobs.repair.rows.column_names import name_pattern
+from jobs.repair.rows.column_types import FLOATS
+from jobs.repair.rows.report import RepairReport
+from jobs.repair.rows.staging import Staged, column_list
+from jobs.restore.tables.triggers import describe_triggers
+from jobs.restore.target_server.sessions import Session
+from pgbr.util.text import format_names, pluralize, quote_identifier
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+MAX_DIFFERENCES = 5
+
+
+def changed_counters(staged: Staged, references: Sequence[Reference]) -> list[str]:
+    """Return the changed columns that could be totals: the numbers that identify no row."""
+    referring = set()
+    for key in references:
+        if key.child.root == staged.live.table.oid:
+            referring.update(key.child.columns)
+    return [name for name in staged.numbers if name in staged.changed and name not in referring]
+
+
+def contested(staged: Staged, references: Sequence[Reference], report: RepairReport) -> list[str]:
+    """Return the counters whose conflicts adjusting might resolve, as SCHEMA.TABLE.COLUMN."""
+    clashing = set()
+    for conflict in report.conflicts:
+        if conflict.table == staged.live.name:
+            clashing.update(conflict.columns)
+    clashing -= set(staged.adjusted)
+    names = [name for name in changed_counters(staged, references) if name in clashing]
+    return [name_pattern(*staged.live.table.key, name) for name in names]
+
+
+def mark_partly_back(session: Session, tables: Sequence[Staged], references: Sequence[Reference]) -> None:
+    """Mark the updates of counters in the rows that are related to one that is already back.
+
+    Whoever deleted a wrong charge has probably refunded it, manually or through a trigger. The same goes for
+    the totals of those totals.
+    """
+    totals = {one.live.table.oid: one for one in tables if changed_counters(one, references)}
+    if not totals:
+        return
+    has_rows_back = "SELECT FROM {} WHERE pgbr_action = 'none' LIMIT 1"
+    pending = [one for one in tables if session.execute(has_rows_back.format(one.plan)).rowcount]
+    while pending:
+        child = pending.pop()
+        has_triggers = describe_triggers(session, child.live.table)
+        for total, related in _related(child, totals, references):
+            # Only a trigger or the user's word shows that a number is a total.
+            names = changed_counters(total, references) if has_triggers else total.adjusted
+            marked = session.execute(f"""
+                UPDATE {total.plan} p SET pgbr_conflict = '{reasons.PARTLY_BACK}', pgbr_round = 0
+                FROM {total.rows} l WHERE (l.pgbr_leaf, l.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid)
+                AND p.pgbr_action = 'update' AND p.pgbr_conflict IS NULL AND EXISTS ({related})
+                AND NOT {same_text("p", "l", names)}""")
+            if marked.rowcount:
+                pending.append(total)
+
+
+def _related(
+    child: Staged, totals: dict[int, Staged], references: Sequence[Reference]
+) -> Iterator[tuple[Staged, str]]:
+    """Yield tables of `totals`, each with a query for the children of its row l that are back."""
+    for key in references:
+        if key.child.root != child.live.table.oid:
+            continue
+        back = f"SELECT FROM ({_rows_back(child, key.child.columns)}) c"
+        if key.parent.root in totals:
+            yield totals[key.parent.root], f"{back} WHERE {key.matches('l', 'c')}"
+        for other in references:  # A table such as balances has one row for each parent.
+            sibling = totals.get(other.child.root)
+            if sibling and other.parent == key.parent and set(other.child.columns) == set(sibling.live.key):
+                parents = f"JOIN {key.parent.source} x ON {key.matches('x', 'c')}"
+                yield sibling, f"{back} {parents} WHERE {other.matches('x', 'l')}"
+
+
+def _rows_back(staged: Staged, columns: list[str]) -> str:
+    """Return a query for these columns in every form of the rows that are back, or related to such rows."""
+    is_back = ["p.pgbr_tid IS NULL"]
+    for name in staged.changed:  # An update also needs nothing if its later values are kept.
+        is_back.append(f"{same_text('p', 'o', [name])} AND NOT {same_text('o', 'n', [name])}")
+    numbers = f"""SELECT pgbr_n FROM {staged.plan} p LEFT JOIN ({staged.pairs}) USING (pgbr_n)
+        WHERE pgbr_conflict = '{reasons.PARTLY_BACK}' OR pgbr_action = 'none' AND ({" OR ".join(is_back)})"""
+    forms = [
+        f"SELECT pgbr_n, {column_list(columns)} FROM {one}" for one in (staged.plan, staged.old, staged.new)
+    ]
+    return f"SELECT * FROM ({' UNION ALL '.join(forms)}) forms WHERE pgbr_n IN ({numbers})"
+
+
+def unrelated_warnings(tables: Sequence[Staged], report: RepairReport) -> Iterator[str]:
+    """Warn of rows that are back if no foreign key has led from them to an adjusted counter."""
+    back = [table.name for table in report.tables if table.unchanged]
+    protected = {conflict.table for conflict in report.conflicts if conflict.reason == reasons.PARTLY_BACK}
+    for staged in tables:
+        if back and staged.adjusted and staged.live.name not in protected:
+            yield (
+                f"Some rows of {format_names(back)} are already back. If {format_names(staged.adjusted)} of "
+                f"{staged.live.name} was corrected for them, leave those rows out with `--where`, or it is "
+                "corrected twice."
+            )
+
+
+def describe_differences(session: Session, staged: Staged, references: Sequence[Reference]) -> Iterator[str]:
+    """Yield for each counter its most common differences, among which intended changes stand out."""
+    types = {column.name: column.base_type for column in staged.stored}
+    for name in changed_counters(staged, references):
+        number = quote_identifier(name) + ("::text::numeric" if types[name] in FLOATS else "::numeric")
+        rows = session.execute(f"""
+            SELECT change, count(*), sum(sum(change)) OVER ()
+            FROM (SELECT n.{number} - o.{number} AS change FROM {staged.pairs}) AS changes WHERE change <> 0
+            GROUP BY 1 ORDER BY 2 DESC, abs(change) DESC, 1 LIMIT {MAX_DIFFERENCES}""").fetchall()
+        if rows:
+            common = "; ".join(f"{change:+,} in {pluralize(count, 'row')}" for change, count, _ in rows)
+            yield (
+                f"In the period, {name} of {staged.live.name} changed by {rows[0][2]:+,} in total. The most "
+                f"common differences are: {common}."
+            )

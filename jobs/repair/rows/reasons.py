@@ -1,0 +1,45 @@
+"""The reasons for conflicts, and their remedies.
+
+A job's JSON has each reason as text, and scripts may compare it, so a released text must stay as it is.
+"""
+
+from __future__ import annotations
+
+import re
+
+MIXED = "also changed by another transaction between the selected ones"
+DELETED_LATER = "deleted later"
+NOT_FOUND = "changed or deleted later"
+REWRITTEN = "inserted, and changed later in {}"
+MOVED = "inserted, and moved to another partition later"
+PARTLY_BACK = "a related row is already back, so its numbers may have been corrected"
+REUSED_KEY = "another row may have taken its key"
+VIOLATION = 'would violate the constraint "{}"'
+TAKEN = 'another row has its value in "{}"'
+PARENT_SKIPPED = "its parent in {} has a conflict"
+PARENT_MISSING = "its parent in {} is missing"
+REFERRED_TO = "rows of {} still refer to it"
+
+KEEP = "Keep the later values with `--keep-column`, or skip these rows."
+CORRECT = "Skip these rows, and correct them manually."
+DELETE = "Skip these rows, and delete those that you do not need."
+REMEDIES = {
+    MIXED: "Revert fewer transactions at a time, or select the columns in a period.",
+    DELETED_LATER: "Skip these rows. If that delete was a mistake too, revert it first.",
+    REWRITTEN: DELETE,
+    MOVED: DELETE,
+    PARTLY_BACK: "Skip these rows, and recount their numbers after the repair.",
+    REUSED_KEY: "Skip these rows. If each key still belongs to the same row, use `--trust-keys`.",
+    VIOLATION: "Change the constraint, or skip these rows.",
+    TAKEN: "Change or delete the other row first, or skip these rows.",
+    PARENT_SKIPPED: "Select the parent too and resolve its conflict, or skip these rows.",
+    PARENT_MISSING: "Select the parent too, or skip these rows.",
+    REFERRED_TO: "Select or delete the referring rows too, or skip these rows.",
+}
+
+
+def remedy_for(reason: str) -> str:
+    for template, remedy in REMEDIES.items():
+        if re.fullmatch(".*".join(map(re.escape, template.split("{}"))), reason, re.DOTALL):
+            return remedy
+    return CORRECT

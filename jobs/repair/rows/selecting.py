@@ -1,0 +1,100 @@
+"""Leave rows and columns out of a table's staged changes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from typing import Protocol
+
+from jobs.repair.rows import staying
+from jobs.repair.rows.catalog import qualified, same_text
+from jobs.repair.rows.changes import TableChanges
+from jobs.repair.rows.report import KINDS
+from jobs.repair.rows.staging import Staged, column_list, describe_changes
+from jobs.restore.target_server.sessions import Session
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+NO_ROWS = "SELECT 0::bigint AS pgbr_n WHERE false"
+
+
+class Selector(Protocol):
+    """A user's selections. Applying them adds `warnings` and `notes`. The methods raise `JobFailed`."""
+
+    warnings: list[str]
+    notes: list[str]
+
+    def tables(self, session: Session, tables: Sequence[TableChanges]) -> list[TableChanges]:
+        """Return the tables that are selected."""
+
+    def apply(self, session: Session, tables: Sequence[Staged]) -> None:
+        """Leave out the other rows and columns of those tables."""
+
+
+def numbers_of(staged: Staged, kind: str) -> str:
+    """Return a query for the numbers of the rows with one of `KINDS`, before they are matched."""
+    if kind == "inserted":
+        return f"(SELECT pgbr_n FROM {staged.new} EXCEPT SELECT pgbr_n FROM {staged.old})"
+    return f"(SELECT pgbr_n FROM {staged.plan if kind == 'deleted' else staged.old})"
+
+
+def keep_rows(session: Session, staged: Staged, numbers: str) -> None:
+    """Leave out the rows whose numbers the query does not return."""
+    known = " UNION ALL ".join(numbers_of(staged, kind) for kind in KINDS)
+    session.execute(f"CREATE TEMPORARY TABLE pgbr_unwanted AS ({known}) EXCEPT ({numbers})")
+    session.execute("ANALYZE pgbr_unwanted")
+    staying.add(session, staged, f"TABLE pgbr_unwanted INTERSECT {numbers_of(staged, 'inserted')}")
+    for table in (staged.plan, staged.new, staged.mixed, staged.old):
+        deleted = session.execute(f"DELETE FROM {table} WHERE pgbr_n IN (TABLE pgbr_unwanted)").rowcount
+        if deleted and table != staged.old:  # That also has the updates which changed nothing.
+            staged.is_cut = True
+    session.execute("DROP TABLE pgbr_unwanted")
+    describe_changes(session, staged)
+
+
+def keep_parts(
+    session: Session, staged: Staged, kinds: Collection[str], columns: Collection[str], whole: str = NO_ROWS
+) -> None:
+    """Keep the rows of these kinds or in the query `whole`, and of other updates only these columns."""
+    whole = " UNION ALL ".join([whole, *(numbers_of(staged, kind) for kind in kinds)])
+    kept, names = [whole], sorted(columns)
+    if names:
+        _mask_other_columns(session, staged, names, whole)
+        kept.append(f"SELECT pgbr_n FROM {staged.pairs} WHERE NOT {same_text('o', 'n', names)}")
+    if names or {"deleted", "updated"}.intersection(kinds):
+        # Without its old form, nobody can tell what the selected transactions did to a mixed row.
+        kept.append(f"(TABLE {staged.mixed} INTERSECT {numbers_of(staged, 'inserted')})")
+    if set(names).intersection(staged.numbers):
+        # The other transaction may have added just what the mistake took away.
+        kept.append(f"(TABLE {staged.mixed} INTERSECT {numbers_of(staged, 'updated')})")
+    keep_rows(session, staged, " UNION ALL ".join(kept))
+    if "updated" not in kinds:
+        _forget_dropped_columns(staged, {*names, *staged.changed})
+
+
+def keep_nothing(session: Session, staged: Staged) -> None:
+    keep_parts(session, staged, (), ())
+    session.execute(f"DELETE FROM {staged.mixed}")
+
+
+def _mask_other_columns(session: Session, staged: Staged, columns: Collection[str], whole: str) -> None:
+    """Give the other columns their new values in the old rows too, so that they count as unchanged."""
+    others = [name for name in staged.changed if name not in columns]
+    if not others:
+        return
+    masked = session.execute(f"""
+        UPDATE {staged.old} o SET ({column_list(others)}) = ROW({", ".join(qualified("n", others))})
+        FROM {staged.new} n WHERE n.pgbr_n = o.pgbr_n AND NOT {same_text("o", "n", others)}
+        AND NOT EXISTS (SELECT FROM ({whole}) w WHERE w.pgbr_n = o.pgbr_n)""")
+    staged.is_cut |= bool(masked.rowcount)
+
+
+def _forget_dropped_columns(staged: Staged, selected: Collection[str]) -> None:
+    """Keep a dropped column that is not selected from being created without its values."""
+    unwanted = {column.name for column in staged.missing}.difference(selected)
+    staged.missing = [column for column in staged.missing if column.name not in unwanted]
+    staged.changes = replace(
+        staged.changes,
+        columns=[column for column in staged.changes.columns if column.name not in unwanted],
+        dropped=[column for column in staged.changes.dropped if column.name not in unwanted],
+    )

@@ -1,0 +1,86 @@
+"""The inserted rows that stay beside the deleted ones that a repair puts back.
+
+An application may save a row by deleting and inserting it, and two states show an update in that way if the
+table has no key or the key has changed. Putting back only the deleted half then doubles the row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from jobs.repair.rows.catalog import as_text
+from jobs.repair.rows.partition_moves import key_without_partitioning
+from jobs.repair.rows.report import MAX_SAMPLES, Sample
+from jobs.repair.rows.staging import Loader, Staged, column_list
+from jobs.repair.rows.summary import decode_values, sample_values
+from jobs.restore.target_server.sessions import Session
+from pgbr.util.text import pluralize
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+MAX_ROWS = 10_000  # on each side of the search for duplicates, which may run while writers wait
+
+
+def load(session: Session, staged: Staged, loader: Loader) -> None:
+    """Load the rows that the source has left out."""
+    loader(staged.index, "staying", _destination(session, staged))
+
+
+def add(session: Session, staged: Staged, numbers: str) -> None:
+    """Add the inserted rows whose numbers the query returns."""
+    if staged.has_inserts and staged.has_deletes:
+        session.execute(f"""
+            INSERT INTO {_destination(session, staged)} SELECT pgbr_n, {column_list(staged.names)}
+            FROM {staged.new} WHERE pgbr_n IN ({numbers}) LIMIT {MAX_ROWS}""")
+
+
+def warnings(session: Session, staged: Staged) -> Iterator[str]:
+    """Mark the rows that resemble one that the finished plan inserts, and yield a warning about them."""
+    likenesses = _likenesses(session, staged) if staged.has_staying else ""
+    if not likenesses:
+        return
+    returning = f"SELECT * FROM {staged.plan} WHERE pgbr_action = 'insert' AND pgbr_conflict IS NULL"
+    similar = session.execute(f"""
+        UPDATE {staged.staying} SET pgbr_replaces = true WHERE pgbr_n IN (
+            SELECT pgbr_n FROM (SELECT pgbr_n, unnest({likenesses}) AS hash FROM {staged.staying} r) AS s
+            WHERE hash IN (SELECT unnest({likenesses}) FROM ({returning} LIMIT {MAX_ROWS}) r))""").rowcount
+    if similar:
+        yield (
+            f"Likely duplicates in {staged.live.name}: the rows that come back resemble "
+            f"{pluralize(similar, 'inserted row')} that the repair leaves in place. If those replaced them, "
+            "leave the deleted rows out with `--where`, or revert the inserts too."
+        )
+
+
+def samples(session: Session, staged: Staged) -> Iterator[Sample]:
+    """Yield the first rows, starting with the likely duplicates."""
+    if not staged.has_staying:
+        return
+    for (values,) in session.execute(f"""
+        SELECT {sample_values("r", staged.names)} FROM {staged.staying} r
+        ORDER BY pgbr_replaces DESC NULLS LAST, pgbr_n LIMIT {MAX_SAMPLES}"""):
+        yield Sample(staged.live.name, "none", staged.names, None, decode_values(values), staged.live.key)
+
+
+def _destination(session: Session, staged: Staged) -> str:
+    if not staged.has_staying:
+        session.execute(f"CREATE TEMPORARY TABLE {staged.staying} (LIKE {staged.new}) ON COMMIT DROP")
+        staged.has_staying = True
+    return f"{staged.staying} (pgbr_n, {column_list(staged.names)})"
+
+
+def _likenesses(session: Session, staged: Staged) -> str:
+    """Return an array of hashes of the row r, one of which a similar row shares, or "".
+
+    Saving a row again changes its key, its timestamps and perhaps one other value. Moving it keeps its id.
+    """
+    live = staged.live
+    times = {one.name for one in live.columns if one.base_type.startswith("timestamp")}
+    values = [name for name in staged.names if name not in times and [name] != live.key]
+    variants = [values]
+    if len(values) > max(2, len(live.key)) or not live.key:
+        variants = [values[:at] + values[at + 1 :] for at in range(len(values))]
+    if len(own_key := key_without_partitioning(session, live)) == 1:
+        variants.append(own_key)
+    hashes = [f"hashtextextended({as_text('r', names)}, {at})" for at, names in enumerate(variants) if names]
+    return f"ARRAY[{', '.join(hashes)}]" if hashes else ""

@@ -1,0 +1,166 @@
+"""Apply selections to changes that were read without them: those of transactions, or of a stored preview."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+
+from jobs.repair.from_backup.dumped_tables import match_tables
+from jobs.repair.from_backup.narrowing import filtering_parents, plan_narrowing
+from jobs.repair.from_backup.plan import ComparedTable
+from jobs.repair.from_backup.row_filter import RowFilter
+from jobs.repair.from_backup.selection import Condition, RepairSelection
+from jobs.repair.from_backup.staged_rows import StagedRows
+from jobs.repair.from_backup.unrelated_keys import refuse_unrelated_keys
+from jobs.repair.rows import catalog, selecting
+from jobs.repair.rows.changes import TEXT_SETTINGS, ChangedColumn, TableChanges
+from jobs.repair.rows.column_names import find_qualified
+from jobs.repair.rows.report import KINDS
+from jobs.repair.rows.staging import Staged, column_list
+from jobs.restore.tables import queries
+from jobs.restore.tables.queries import Table
+from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
+from jobs.restore.target_server.sessions import Session
+from jobs.runtime.interface import JobFailed
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+
+@dataclass
+class StoredSelector:
+    """A `selecting.Selector` that keeps the changes which meet all `selections`."""
+
+    selections: Sequence[RepairSelection]
+    warnings: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+    def tables(self, session: Session, tables: Sequence[TableChanges]) -> list[TableChanges]:
+        """Return the tables that match by their old or their live name."""
+        live = {one.oid: one.key for one in queries.tables_by_oid(session, [table.oid for table in tables])}
+        names = {*live.values(), *(table.key for table in tables)}
+        for selection in self.selections:
+            if selection.tables:
+                keys = match_tables(selection.tables, names, "these changes")
+                tables = [table for table in tables if table.key in keys or live.get(table.oid) in keys]
+        return list(tables)
+
+    def apply(self, session: Session, tables: Sequence[Staged]) -> None:
+        # Every condition must see the old values before a selection of columns masks them.
+        parts = [_Parts.of(selection, tables) for selection in self.selections]
+        affected = [staged for staged in tables if all(part.affects(staged) for part in parts)]
+        matches: list[tuple[Staged, str]] = []
+        for selection in self.selections:
+            for flag, conditions in (("--where", selection.where), ("--where-new", selection.where_new)):
+                if conditions:
+                    tested = _tested_tables(tables, affected, conditions, flag)
+                    matches += self._match(session, tested, selection, conditions, flag)
+        for staged, numbers in matches:
+            selecting.keep_rows(session, staged, numbers)
+        for part in parts:
+            for staged in tables:
+                selecting.keep_parts(session, staged, part.kinds, part.columns[staged.live.table])
+
+    def _match(
+        self,
+        session: Session,
+        tables: list[Staged],
+        selection: RepairSelection,
+        conditions: Sequence[Condition],
+        flag: str,
+    ) -> list[tuple[Staged, str]]:
+        """Return each table with a query for the numbers of its rows that meet one option's conditions."""
+        refuse_unrelated_keys(session, selection, [staged.live for staged in tables])
+        columns = _stored_columns(tables)
+        narrowings = plan_narrowing(conditions, columns, catalog.references(session, columns), flag)
+        compared = [_as_compared(staged) for staged in tables]
+        rows, other = StagedRows(session, compared), StagedRows(session, compared)
+        for staged, table in zip(tables, compared, strict=True):
+            tested, untested = _states(staged) if flag == "--where" else reversed(_states(staged))
+            session.execute(f"CREATE TEMPORARY VIEW {other.name(table)} AS {untested}")
+            session.execute(f"CREATE TEMPORARY TABLE {rows.name(table)} AS {tested}")
+            if staged.live.table.oid in filtering_parents(narrowings):
+                _add_unchanged_rows(session, staged, rows.name(table))
+            session.execute(f"ANALYZE {rows.name(table)}")
+        session.execute("RESET lc_monetary")  # Users write money as their server does.
+        row_filter = RowFilter(session, compared, narrowings, flag)
+        if not selection.exact_values:
+            self.warnings += row_filter.check_values(rows, other)
+        row_filter.explain_times(self.notes, self.warnings)
+        kept = row_filter.apply(rows)
+        session.execute(f"{TEXT_SETTINGS}; DROP VIEW {', '.join(other.names.values())}")
+        return [(staged, f"SELECT pgbr_n FROM {kept.names[staged.live.table.oid]}") for staged in tables]
+
+
+@dataclass(frozen=True)
+class _Parts:
+    """The `kinds` of change that a selection reverts whole, and the `columns` that it reverts in updates."""
+
+    kinds: set[str]
+    columns: dict[Table, list[str]]
+
+    @classmethod
+    def of(cls, selection: RepairSelection, tables: Sequence[Staged]) -> _Parts:
+        parts = cls(set(selection.only or KINDS), {staged.live.table: [] for staged in tables})
+        if selection.where_new:
+            parts.kinds.discard("deleted")
+        for text in selection.columns:
+            found = find_qualified(text, _stored_columns(tables))
+            if not found:
+                raise JobFailed(f"`--column` names no column of these changes: {text}.")
+            for table, name in found.items():
+                parts.columns[table].append(name)
+        return replace(parts, kinds=set(selection.only) - {"updated"}) if selection.columns else parts
+
+    def affects(self, staged: Staged) -> bool:
+        present = {"deleted": staged.has_inserts, "updated": staged.changed, "inserted": staged.has_deletes}
+        has_column = not set(staged.changed).isdisjoint(self.columns[staged.live.table])
+        return has_column or any(present[kind] for kind in self.kinds)
+
+
+def _stored_columns(tables: Sequence[Staged]) -> dict[Table, list[str]]:
+    return {staged.live.table: staged.names for staged in tables}
+
+
+def _tested_tables(
+    tables: Sequence[Staged], affected: list[Staged], conditions: Sequence[Condition], flag: str
+) -> list[Staged]:
+    """Return the tables with selected changes, and the parents through which the conditions select those."""
+    tested = {staged.live.table for staged in affected}
+    for text in {condition.column for condition in conditions}:
+        for staged in tables:
+            unstored = {column.name for column in staged.stored}.difference(staged.names)
+            if staged.changes.is_compared and find_qualified(text, {staged.live.table: unstored}):
+                raise JobFailed(
+                    f"`{flag}` names {text!r}, which the preview has not stored for {staged.live.name}. "
+                    "Start another preview with this condition."
+                )
+        if not find_qualified(text, _stored_columns(affected)):
+            tested.update(find_qualified(text, _stored_columns(tables)))
+    return [staged for staged in tables if staged.live.table in tested]
+
+
+def _as_compared(staged: Staged) -> ComparedTable:
+    types = {
+        one.name: ChangedColumn(one.name, one.base_type or one.type, one.number) for one in staged.stored
+    }
+    return ComparedTable(staged.live, [], [], {name: types[name] for name in staged.names}, staged.changes)
+
+
+def _states(staged: Staged) -> tuple[str, str]:
+    """Return queries for the old and the new rows. An inserted row has one form, which is in both."""
+    select = f"SELECT pgbr_n, {column_list(staged.names)} FROM"
+    inserted = f"{select} {staged.new} WHERE pgbr_n IN {selecting.numbers_of(staged, 'inserted')}"
+    return (
+        f"{select} {staged.plan} UNION ALL {select} {staged.old} UNION ALL {inserted}",
+        f"{select} {staged.new}",
+    )
+
+
+def _add_unchanged_rows(session: Session, staged: Staged, rows: str) -> None:
+    """Add the live rows that the changes lack, because a changed row may have an unchanged parent."""
+    live = staged.live
+    columns = column_list(column.name for column in live.columns if column.name in staged.names)
+    with suspended(session, catalog.restricted_tables(session, [live.table]), FORCED_ROW_SECURITY):
+        session.execute(f"""
+            INSERT INTO {rows} ({columns}) SELECT {columns} FROM {live.source} l
+            WHERE NOT EXISTS (SELECT FROM {rows} r WHERE {live.same_key("l", "r")})""")
