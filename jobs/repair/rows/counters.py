@@ -49,10 +49,13 @@ def mark_partly_back(session: Session, tables: Sequence[Staged], references: Seq
     if not totals:
         return
     has_rows_back = "SELECT FROM {} WHERE pgbr_action = 'none' LIMIT 1"
-    pending = [one for one in tables if session.execute(has_rows_back.format(one.plan)).rowcount]
+    pending = [
+        (one, bool(describe_triggers(session, one.live.table)))
+        for one in tables
+        if session.execute(has_rows_back.format(one.plan)).rowcount
+    ]
     while pending:
-        child = pending.pop()
-        has_triggers = describe_triggers(session, child.live.table)
+        child, has_triggers = pending.pop()
         for total, related in _related(child, totals, references):
             # Only a trigger or the user's word shows that a number is a total.
             names = changed_counters(total, references) if has_triggers else total.adjusted
@@ -62,7 +65,7 @@ def mark_partly_back(session: Session, tables: Sequence[Staged], references: Seq
                 AND p.pgbr_action = 'update' AND p.pgbr_conflict IS NULL AND EXISTS ({related})
                 AND NOT {same_text("p", "l", names)}""")
             if marked.rowcount:
-                pending.append(total)
+                pending.append((total, has_triggers))
 
 
 def _related(

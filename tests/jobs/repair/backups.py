@@ -46,3 +46,16 @@ def warned(row: RestoreJob) -> str:
 def recorded(row: RestoreJob) -> str:
     """Return everything that the job's history row shows."""
     return json.dumps(RestoreJob.objects.values().get(id=row.id), default=str)
+
+
+def narrow(live: Live, preview: RestoreJob, *arguments: str) -> RestoreJob:
+    """Run `--apply` with a preview, and return the finished job."""
+    said = live.command(
+        "enqueue_repair", live.database.name, f"--apply={preview.id}", "--yes", "--json", *arguments
+    )
+    assert said.code == 0, said.err
+    return live.restores.finish(uuid.UUID(said.objects[0]["id"]))
+
+
+def printed(live: Live, row: RestoreJob) -> str:
+    return live.command("wait_job", str(row.id)).out

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.jobs.repair.backups import failure, repair, warned
+from tests.jobs.repair.backups import failure, narrow, printed, repair, warned
 from tests.jobs.restore.tables.conftest import backups as backups
 from tests.jobs.restore.tables.conftest import call as call
 from tests.jobs.restore.tables.conftest import folder as folder
@@ -61,3 +61,44 @@ def test_edited_row_is_no_conflict_if_its_table_was_not_reset(make_live):
     )
     repair(live, *TABLES)
     assert live.ask(OWNERS) == [("anne", 2), ("bob", 1), ("cy", 1)]
+
+
+def test_column_does_not_overwrite_new_rows_unless_their_keys_are_trusted(make_live):
+    live = make_live(SITE)
+    live.run("TRUNCATE users RESTART IDENTITY CASCADE; INSERT INTO users (name) VALUES ('new')")
+    stopped = failure(live, "--table=users", "--column=name")
+    assert "another row may have taken its key" in stopped.error
+    narrow(live, stopped, "--trust-keys")
+    assert live.ask("SELECT name FROM users") == ["ann"]
+
+
+def test_preview_doubts_the_keys_once_sign_ups_have_passed_the_old_count(make_live):
+    live = make_live(f"{SITE}; ALTER TABLE users ADD plan text")
+    live.run("UPDATE users SET plan = 'free'")
+    for option in ("--until=now", "--column=plan"):
+        assert "reused" not in warned(repair(live, "--table=users", option, "--preview"))
+    live.run("TRUNCATE users RESTART IDENTITY CASCADE; INSERT INTO users (name) SELECT generate_series(1, 5)")
+    for option in ("--until=now", "--column=name", "--table=orders"):
+        assert "may have been reused" in warned(repair(live, "--table=users", option, "--preview"))
+
+
+def test_statements_of_a_preview_keep_new_rows_from_taking_more_keys(make_live):
+    live = make_live(SITE)
+    live.run("TRUNCATE users RESTART IDENTITY CASCADE")
+    preview = repair(live, *TABLES, "--preview")
+    lines = printed(live, preview).splitlines()
+    assert "Stop the application's writers first" in lines[1]
+    for _ in range(2):
+        live.run(f"{lines[2]} {lines[3]} INSERT INTO users (name) VALUES ('new')")
+    narrow(live, preview)
+    assert live.ask(OWNERS) == [("ann", 2), ("bob", 1), ("cy", 1), ("new", 0)]
+
+
+def test_edits_come_back_after_a_stale_dump_was_restored_over_uuid_keys(make_live):
+    live = make_live("""CREATE TABLE notes (id uuid PRIMARY KEY, body text);
+        INSERT INTO notes SELECT md5(n::text)::uuid, 'edited' FROM generate_series(1, 5) n""")
+    before = live.rows()
+    live.run("TRUNCATE notes; INSERT INTO notes VALUES (md5('1')::uuid, 'stale')")
+    assert "`--only updated` restores their old values" in warned(repair(live, "--table=notes"))
+    repair(live, "--table=notes", "--only=updated")
+    assert live.rows() == before
