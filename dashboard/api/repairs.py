@@ -46,6 +46,9 @@ class ApplyOptions(ConnectionOptions):  # type: ignore[misc]
     groups: list[str] = Field([], description="The IDs of the only groups and parts of a preview to revert.")
     trust_keys: bool = Field(False, description="Rows with one key are one row, even in an emptied table.")
     tables: list[str] = Field([], description="Patterns of the tables. `backup` and `at` require them.")
+    map_columns: list[str] = Field(
+        [], description="Renamed columns as [TABLE.]OLD=NEW, and dropped ones as [TABLE.]OLD=."
+    )
     columns: list[str] = Field([], description="Restore only these columns' old values.")
     where: list[str] = Field(
         [],

@@ -125,6 +125,7 @@ class JobRepair(RepairSelection):
     keep_tables: list[str]
     keep_columns: list[str]
     adjust_columns: list[str] = []
+    map_columns: list[str] = []
     groups: list[str] = []
     preview_id: Id | None = Field(description="The preview whose rows the job uses.")
     result: RepairCounts | None

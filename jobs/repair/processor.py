@@ -194,7 +194,8 @@ class _Run:
             self.job, order.selection, self.flags, order.keys, truncated, lock, self.folder, self.control
         )
         origins = self.origins or recover_states(self.job, order, self.folder, self.control)
-        comparison = reader.between(*origins) if isinstance(source, Period) else reader.since(*origins)
+        read = reader.between if isinstance(source, Period) else reader.since
+        comparison = read(*origins, map_columns=order.policy.map_columns)
         self.shown = comparison.samples
         return comparison.changes
 

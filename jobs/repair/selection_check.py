@@ -41,7 +41,7 @@ def check_selection(
     Return the live tables. Of a time, only the worker knows the old columns. Raises `ServiceError`,
     `PgToolsError` or `StoreError`.
     """
-    selection, start = order.selection, source.start
+    selection, start, map_columns = order.selection, source.start, order.policy.map_columns
     end = source.end if isinstance(source, Period) else None
 
     def open_dump(backup: BackupJob) -> DumpedTables:
@@ -52,10 +52,10 @@ def check_selection(
         if start.backup is None or (end and end.at):
             return _check_live_tables(session, selection, needs_key=end is None)
         if end is None:
-            plan = plan_repair(session, open_dump(start.backup), selection)
+            plan = plan_repair(session, open_dump(start.backup), selection, map_columns)
         else:
             later = open_dump(end.backup) if end.backup else None
-            plan = plan_period(session, open_dump(start.backup), later, selection).repair
+            plan = plan_period(session, open_dump(start.backup), later, selection, map_columns).repair
         return [table.changes.key for table in plan.tables]
     except JobFailed as error:
         raise ServiceError(str(error)) from error

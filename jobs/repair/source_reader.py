@@ -120,13 +120,13 @@ class SourceReader:
         self._restore = _TableRestore.of(selection, flags)
         self._dumps = folder / "dumps"
 
-    def since(self, origin: Origin) -> Comparison:
+    def since(self, origin: Origin, *, map_columns: Sequence[str]) -> Comparison:
         """Compare the target with a backup or a time."""
         with self._reading():
             opened = self._open(origin)
             with self._lock.session_group.query_limits():
                 session, monetary = self._lock.require_target_session(), opened.loader.plan.formats.monetary
-                plan = plan_repair(session, opened.dump, self._selection, monetary)
+                plan = plan_repair(session, opened.dump, self._selection, map_columns, monetary)
             if opened.dump.may_lack_partitions:
                 opened.loader.warnings.append(
                     "The backup was taken with `--exclude-table` or of some schemas. Partitions that it left "
@@ -137,16 +137,18 @@ class SourceReader:
                 with self._transaction(opened.loader, "READ COMMITTED") as transaction:
                     folder = self._folder / "changes"
                     comparison = compare(transaction, plan, state.scripts, folder, self._truncated)
-        return _saved(comparison, opened.loader.warnings)
+        return _saved(comparison, opened.loader.warnings, map_columns)
 
-    def between(self, start: Origin, end: Origin | None = None) -> Comparison:
+    def between(self, start: Origin, end: Origin | None = None, *, map_columns: Sequence[str]) -> Comparison:
         """Compare two states with each other. Without `end`, the later one is the live database."""
         with self._reading():
             earlier = self._open(start)
             later = self._open(end) if end else None
             with self._lock.session_group.query_limits():
                 session = self._lock.require_target_session()
-                plan = plan_period(session, earlier.dump, later.dump if later else None, self._selection)
+                plan = plan_period(
+                    session, earlier.dump, later.dump if later else None, self._selection, map_columns
+                )
             with report_progress(self._job, self._control, earlier.loader):
                 states = self._stage(earlier), self._stage(later) if later else None
                 # The live tables must be read in one snapshot.
@@ -156,7 +158,7 @@ class SourceReader:
                         transaction, plan, states, self._truncated, folder, self._control
                     )
         warnings = earlier.loader.warnings + (later.loader.warnings if later else [])
-        return _saved(Comparison(changes), warnings)
+        return _saved(Comparison(changes), warnings, map_columns)
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
@@ -230,9 +232,11 @@ class SourceReader:
             raise
 
 
-def _saved(comparison: Comparison, warnings: list[str]) -> Comparison:
+def _saved(comparison: Comparison, warnings: list[str], map_columns: Sequence[str]) -> Comparison:
     changes = replace(
-        comparison.changes, warnings=list(dict.fromkeys(warnings + comparison.changes.warnings))
+        comparison.changes,
+        warnings=list(dict.fromkeys(warnings + comparison.changes.warnings)),
+        mapped=list(map_columns),
     )
     changes.save()
     return replace(comparison, changes=changes)

@@ -143,6 +143,8 @@ def _as_compared(staged: Staged) -> ComparedTable:
     types = {
         one.name: ChangedColumn(one.name, one.base_type or one.type, one.number) for one in staged.stored
     }
+    for name in staged.fit.lengths:  # A cast to the live type would cut the longer old values.
+        types[name] = replace(types[name], type="text")
     return ComparedTable(staged.live, [], [], {name: types[name] for name in staged.names}, staged.changes)
 
 
@@ -159,7 +161,8 @@ def _states(staged: Staged) -> tuple[str, str]:
 def _add_unchanged_rows(session: Session, staged: Staged, rows: str) -> None:
     """Add the live rows that the changes lack, because a changed row may have an unchanged parent."""
     live = staged.live
-    columns = column_list(column.name for column in live.columns if column.name in staged.names)
+    fitting = set(staged.names).difference(staged.fit.unfit)
+    columns = column_list(column.name for column in live.columns if column.name in fitting)
     with suspended(session, catalog.restricted_tables(session, [live.table]), FORCED_ROW_SECURITY):
         session.execute(f"""
             INSERT INTO {rows} ({columns}) SELECT {columns} FROM {live.source} l

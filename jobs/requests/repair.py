@@ -22,6 +22,7 @@ from jobs.repair import rules, selection_check, stored
 from jobs.repair.from_backup.selection import FLAGS, Condition, RepairSelection, parse_where
 from jobs.repair.order import RepairOrder, recorded_order, recorded_report
 from jobs.repair.permissions import require_job_rights
+from jobs.repair.rows.column_mapping import MAPPING, MAPPING_FORM
 from jobs.repair.rows.column_names import QUALIFIED
 from jobs.repair.rows.policy import CHOICES, Policy
 from jobs.repair.rows.report import KINDS, RepairReport
@@ -307,6 +308,8 @@ def _names(name: str, given: Sequence[str]) -> tuple[str, ...]:
             raise InvalidValue(
                 name, f"`{flag}` takes 1 to {MAX_TEXT_CHARS} characters, without control codes."
             )
+        if name == "map_columns" and not MAPPING.fullmatch(text):
+            raise InvalidValue(name, MAPPING_FORM)
         if name.endswith("tables") and (problem := pattern_problem(text, 1)):
             raise InvalidValue(name, f"`{flag}`: {text!r} {problem}.")
     return tuple(dict.fromkeys(given))

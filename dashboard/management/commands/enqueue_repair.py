@@ -101,6 +101,7 @@ class Command(RowsCommand):
                 "keep only later writes to this column, and still revert it elsewhere",
             ),
             ("--adjust-column", "[TABLE.]COLUMN", "take the mistake's difference back from this counter"),
+            ("--map-column", "[TABLE.]OLD=NEW", "this column was renamed since, or with OLD= dropped"),
         ):
             parser.add_argument(flag, action="append", metavar=metavar, help=f"{text} (repeatable)")
         parser.add_argument(

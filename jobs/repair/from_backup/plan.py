@@ -2,26 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 
 from jobs.repair.from_backup.dropped_columns import ColumnRecreation
 from jobs.repair.from_backup.dumped_tables import DumpedTables
 from jobs.repair.from_backup.narrowing import Narrowing, plan_narrowing
+from jobs.repair.from_backup.renames import OldColumns
 from jobs.repair.from_backup.selection import RepairSelection
 from jobs.repair.from_backup.unrelated_keys import refuse_unrelated_keys
 from jobs.repair.rows import catalog
 from jobs.repair.rows.catalog import Description
 from jobs.repair.rows.changes import ChangedColumn, TableChanges
-from jobs.repair.rows.column_names import find_column
-from jobs.repair.rows.column_types import holds
-from jobs.repair.rows.staging import TYPE_ADVICE
+from jobs.repair.rows.column_names import find_in_table, names_in_table
+from jobs.repair.rows.column_types import may_hold, shorter_length
+from jobs.repair.rows.fit import TYPE_ADVICE
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import ExistingObjects, Table
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import read_only_transaction
-from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn, columns_of
+from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name
@@ -29,6 +30,7 @@ from pgbr.util.text import format_names
 
 AS_TABLE_ADVICE = "Restore the table under another name (`--as-table NAME`), and copy the rows that you need."
 AS_TABLE_INSTEAD = "To keep the new type, restore the table under another name (`--as-table NAME`)."
+RENAMED_ADVICE = "Select a renamed column by its new name, with `--map-column OLD=NEW`."
 INHERITS = """
 SELECT FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid
 WHERE %s::oid IN (inhrelid, inhparent) AND NOT c.relispartition
@@ -40,7 +42,9 @@ class ComparedTable:
     """A live table that is no partition, with the TABLE and TABLE DATA entries of its old rows.
 
     `old` has the dump's columns. `types` has those with values in the dump, with the type as which they
-    are read. That is text if their own type was dropped, or if the live column has an unrelated one.
+    are read. That is text if their own type was dropped, or if the live column has an unrelated or shorter
+    one. Both use the live names, which `renamed` has by the dump's, and `later_renamed` by those at the end
+    of a period.
     """
 
     live: Description
@@ -48,6 +52,8 @@ class ComparedTable:
     old: list[DeclaredColumn]
     types: dict[str, ChangedColumn]
     changes: TableChanges
+    renamed: dict[str, str] = field(default_factory=dict)
+    later_renamed: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -68,15 +74,20 @@ class RepairPlan:
 
 
 def plan_repair(
-    session: Session, dump: DumpedTables, selection: RepairSelection, monetary: str = ""
+    session: Session,
+    dump: DumpedTables,
+    selection: RepairSelection,
+    map_columns: Sequence[str],
+    monetary: str = "",
 ) -> RepairPlan:
     """Plan a repair from the target's catalogs. `monetary` is the lc_monetary of the dump, if known.
 
     Raises `JobFailed` if it cannot be done safely, `InvalidFlags` or `QueryFailed`.
     """
     with read_only_transaction(session):
-        planner = _Planner(session, dump, selection)
-        tables = [planner.compared(table, keys) for table, keys in by_live_root(session, dump).items()]
+        roots = by_live_root(session, dump)
+        planner = _Planner(session, dump, selection, OldColumns(dump, roots, map_columns))
+        tables = [planner.compared(table, keys) for table, keys in roots.items()]
         require_known_columns(selection, tables)
         if planner.dropped:
             tables = planner.with_dropped_columns(tables, monetary)
@@ -101,9 +112,12 @@ def plan_repair(
 
 
 def require_known_columns(selection: RepairSelection, tables: list[ComparedTable]) -> None:
+    known = {}
+    for table in tables:
+        known[table.changes.key] = [column.name for column in table.old]
     for text in selection.columns:
-        if not any(find_column(text, [column.name for column in table.old]) for table in tables):
-            raise JobFailed(f"No selected table had the column {text!r} in the source.")
+        if not any(find_in_table(text, key, names) for key, names in known.items()):
+            raise JobFailed(f"No selected table had the column {text!r} in the source. {RENAMED_ADVICE}")
 
 
 def partition_root(session: Session, table: Table) -> Table:
@@ -125,7 +139,7 @@ def describe_with_key(session: Session, table: Table, columns: Collection[str]) 
 
 
 def refuse_key_columns(live: Description, columns: Collection[str]) -> None:
-    for name in filter(None, (find_column(text, live.key) for text in columns)):
+    for name in names_in_table(columns, live.table.key, live.key):
         raise JobFailed(
             f'The column "{name}" identifies the rows of {live.name}, so its old values cannot be restored. '
             "Omit `--column` to insert the rows whose keys are missing."
@@ -147,13 +161,21 @@ def column_type(session: Session, live: Description, old: DeclaredColumn, *, nee
         if session.execute("SELECT to_regtype(%s) IS NOT NULL", [old.type]).fetchone() == (True,):
             return ChangedColumn(old.name, old.type)
         problem = f"had the type {old.type}, which no longer exists. Create that type first."
-    elif holds(now.type, old.type):
+    elif shorter_length(now.type, old.type):  # A cast would cut the values that are too long.
+        return ChangedColumn(now.name, "text", now.number)
+    elif may_hold(now.type, old.type):
         return ChangedColumn(now.name, now.type, now.number)
     else:
         problem = f"has changed from {old.type} to {now.type}. {TYPE_ADVICE} {AS_TABLE_INSTEAD}"
     if needed:
         raise JobFailed(f'The column "{old.name}" of {live.name} {problem}')
     return ChangedColumn(old.name, "text")
+
+
+def with_old_types(columns: list[ChangedColumn], old: list[DeclaredColumn]) -> list[ChangedColumn]:
+    """Return the columns for `TableChanges`, whose types show later which of them have changed."""
+    types = {column.name: column.type for column in old}
+    return [replace(column, type=types[column.name]) for column in columns]
 
 
 def by_live_root(session: Session, dump: DumpedTables) -> dict[Table, list[RelationKey]]:
@@ -189,14 +211,17 @@ def _nearest_live(
 
 
 class _Planner:
-    def __init__(self, session: Session, dump: DumpedTables, selection: RepairSelection) -> None:
-        self.session, self.dump, self.selection = session, dump, selection
+    def __init__(
+        self, session: Session, dump: DumpedTables, selection: RepairSelection, old_columns: OldColumns
+    ) -> None:
+        self.session, self.dump, self.selection, self.old_columns = session, dump, selection, old_columns
         self.dropped: dict[RelationKey, list[DeclaredColumn]] = {}
         self.warnings: list[str] = []
 
     def compared(self, table: Table, keys: list[RelationKey]) -> ComparedTable:
         live = describe_with_key(self.session, table, self.selection.columns)
-        old = columns_of(self.dump.toc, self.dump.definitions[keys[0]])
+        self.old_columns.refuse_likely_renames(live, self.selection.columns)
+        old = self.old_columns.of(live)
         now = {column.name: column for column in live.columns}
         stored = {column.name: column for column in old if not column.generated}
         writable = [name for name in stored if name in now and not now[name].generated]
@@ -210,8 +235,10 @@ class _Planner:
             name: column_type(self.session, live, column, needed=name in names)
             for name, column in stored.items()
         }
-        changes = TableChanges(table.key, [types[name] for name in names], whole_rows=False)
-        return ComparedTable(live, self.dump.data(keys), old, types, changes)
+        changes = TableChanges(
+            table.key, with_old_types([types[name] for name in names], old), whole_rows=False
+        )
+        return ComparedTable(live, self.dump.data(keys), old, types, changes, self.old_columns.renamed(live))
 
     def with_dropped_columns(self, tables: list[ComparedTable], monetary: str) -> list[ComparedTable]:
         """Return the tables with the dropped columns to recreate added to their changes."""
@@ -248,12 +275,12 @@ class _Planner:
     def _find_selected(self, live: Description, old: list[DeclaredColumn]) -> list[DeclaredColumn]:
         """Return the source's columns that `--column` names, or raise `JobFailed` if there are none."""
         old_names = [column.name for column in old]
-        names = {find_column(text, old_names) for text in self.selection.columns}
+        names = names_in_table(self.selection.columns, live.table.key, old_names)
         selected = [column for column in old if column.name in names]
         if not selected:
             raise JobFailed(
                 f"{live.name} had no column {format_names(self.selection.columns)} in the source. Check the "
-                "name, or leave this table out."
+                f"name, or leave this table out. {RENAMED_ADVICE}"
             )
         return selected
 
@@ -304,7 +331,8 @@ def check_whole_rows(live: Description, stored: Collection[str]) -> Iterator[str
         )
     dropped = set(stored) - {column.name for column in live.columns}
     if dropped:
+        advice = " If a new column has replaced one, use `--map-column OLD=NEW`." if added else ""
         yield (
             f"Inserted rows of {live.name} lack the columns that were dropped or renamed: "
-            f"{format_names(dropped)}. To bring one back, repair it afterwards with `--column`."
+            f"{format_names(dropped)}. To bring one back, repair it afterwards with `--column`.{advice}"
         )

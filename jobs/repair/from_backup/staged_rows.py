@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from uuid import uuid4
 
 from jobs.repair.from_backup.plan import AS_TABLE_ADVICE, ComparedTable
 from jobs.repair.rows.catalog import qualified
+from jobs.repair.rows.column_mapping import rename_columns
 from jobs.repair.rows.errors import without_values
 from jobs.restore.tables.in_place_restore import ScriptSource, create_staging_table, load_rows
 from jobs.restore.tables.transaction import Transaction
@@ -44,15 +45,22 @@ class StagedRows:
         table: ComparedTable,
         data: Iterable[tuple[Entry, Entry]],
         scripts: ScriptSource,
+        renamed: Mapping[str, str] | None = None,
     ) -> None:
-        """Load all of a table's rows from the pairs of TABLE and TABLE DATA entries in `data`."""
+        """Load all of a table's rows from the pairs of TABLE and TABLE DATA entries in `data`.
+
+        `renamed` has the live names of their columns, unless those of the earlier state apply.
+        """
+        renamed = table.renamed if renamed is None else renamed
         data, staged = list(data), ("pg_temp", self.name(table))
-        columns = {column.name: column for column in table.old}
+        columns = {} if data else {column.name: column for column in table.old}
         for definition, _ in data:
             columns |= {column.name: column for column in columns_of(toc, definition)}
         with without_values(f"Loading the old rows of {table.live.name}"):
             create_staging_table(self.session, staged, columns.values())
             load_rows(transaction, toc, data, staged, scripts)
+            if data:
+                rename_columns(self.session, self.name(table), renamed)
 
     def typed(self, table: ComparedTable, *, located: bool = False) -> str:
         """Return a subquery with a table's rows. A value is converted only if a query uses it."""

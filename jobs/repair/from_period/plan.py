@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
 from jobs.repair.from_backup import plan
 from jobs.repair.from_backup.dumped_tables import DumpedTables
 from jobs.repair.from_backup.narrowing import plan_narrowing
 from jobs.repair.from_backup.plan import ComparedTable, RepairPlan
+from jobs.repair.from_backup.renames import OldColumns, with_names
 from jobs.repair.from_backup.selection import RepairSelection
 from jobs.repair.from_backup.unrelated_keys import refuse_unrelated_keys
 from jobs.repair.rows import catalog
 from jobs.repair.rows.catalog import Description
 from jobs.repair.rows.changes import TableChanges
-from jobs.repair.rows.column_names import find_column
+from jobs.repair.rows.column_names import names_in_table
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import Table
 from jobs.restore.target_server.sessions import Session
@@ -46,14 +47,20 @@ class PeriodPlan:
 
 
 def plan_period(
-    session: Session, earlier: DumpedTables, later: DumpedTables | None, selection: RepairSelection
+    session: Session,
+    earlier: DumpedTables,
+    later: DumpedTables | None,
+    selection: RepairSelection,
+    map_columns: Sequence[str],
 ) -> PeriodPlan:
     """Plan the repair of a period. Raises `JobFailed`, `InvalidFlags` or `QueryFailed`."""
     for dump in filter(None, (earlier, later)):
         _require_all_rows(dump)
     planner = _Planner(session, earlier, later, selection)
     with read_only_transaction(session):
-        tables = [planner.compared(*each) for each in plan.by_live_root(session, earlier).items()]
+        roots = plan.by_live_root(session, earlier)
+        old_columns = OldColumns(earlier, roots, map_columns)
+        tables = [planner.compared(table, keys, old_columns) for table, keys in roots.items()]
         references = catalog.references(session, [table.live.table for table in tables])
         refuse_unrelated_keys(session, selection, [table.live for table in tables])
     plan.require_known_columns(selection, tables)
@@ -89,7 +96,7 @@ class _Planner:
         self.reverted: dict[int, list[str]] = {}
         self.warnings: list[str] = []
 
-    def compared(self, table: Table, keys: list[RelationKey]) -> ComparedTable:
+    def compared(self, table: Table, keys: list[RelationKey], old_columns: OldColumns) -> ComparedTable:
         live, kinds = catalog.describe(self._session, table), self._selection.kinds
         plan.refuse_key_columns(live, self._selection.columns)
         if self._session.execute(HAS_UNLOGGED_ROWS, [table.oid]).rowcount:
@@ -98,8 +105,10 @@ class _Planner:
                 "can come back only from a backup of the database itself."
             )
         self.later_parts[table.oid] = self._find_later_parts(keys)
-        old = columns_of(self._earlier.toc, self._earlier.definitions[keys[0]])
-        shared = self._shared_columns(live, old, keys[0])
+        old_columns.refuse_likely_renames(live, self._selection.columns)
+        old, later = old_columns.of(live), self._later_columns(keys[0])
+        later_renamed = old_columns.renamed_in(later, live) if later else {}
+        shared = self._shared_columns(live, old, with_names(later, later_renamed))
         plan.require_key_among(live, shared)
         self.reverted[table.oid] = reverted = self._reverted_columns(live, old, shared)
         names = list(shared)
@@ -111,8 +120,16 @@ class _Planner:
             name: plan.column_type(self._session, live, column, needed=name in names)
             for name, column in shared.items()
         }
-        changes = TableChanges(table.key, [types[name] for name in names], whole_rows=not live.key)
-        return ComparedTable(live, self._earlier.data(keys), old, types, changes)
+        columns = plan.with_old_types([types[name] for name in names], old)
+        changes = TableChanges(table.key, columns, whole_rows=not live.key)
+        data = self._earlier.data(keys)
+        return ComparedTable(live, data, old, types, changes, old_columns.renamed(live), later_renamed)
+
+    def _later_columns(self, key: RelationKey) -> list[DeclaredColumn]:
+        """Return a table's columns in the later state, or [] if no dump has them."""
+        if self._later is None or key not in self._later.definitions:
+            return []
+        return columns_of(self._later.toc, self._later.definitions[key])
 
     def _find_later_parts(self, keys: list[RelationKey]) -> list[RelationKey]:
         """Return the later state's tables with the rows of `keys`, which are a table and its partitions."""
@@ -155,18 +172,18 @@ class _Planner:
             raise JobFailed(f"The backups may have left out {format_names(absent)}. {OTHER_TABLES}")
 
     def _shared_columns(
-        self, live: Description, old: list[DeclaredColumn], key: RelationKey
+        self, live: Description, old: list[DeclaredColumn], later: list[DeclaredColumn]
     ) -> dict[str, DeclaredColumn]:
         """Return the columns that have values in both states and in the live table."""
         names = {column.name for column in live.columns if not column.generated}
-        if self._later is not None and key in self._later.definitions:
-            later = columns_of(self._later.toc, self._later.definitions[key])
+        if later:
             names &= {column.name for column in later if not column.generated}
         stored = {column.name: column for column in old if not column.generated}
         if gone := stored.keys() - names:
             self.warnings.append(
                 f"These columns of {live.name} were dropped or renamed, and are not repaired: "
-                f"{format_names(gone)}. To bring one back, use `--column` without `--until`."
+                f"{format_names(gone)}. To bring one back, use `--column` without `--until`. If a new "
+                "column has replaced one, use `--map-column OLD=NEW`."
             )
         return {name: column for name, column in stored.items() if name in names}
 
@@ -176,7 +193,7 @@ class _Planner:
         if not self._selection.columns:
             return list(shared)
         known = [column.name for column in old]
-        names = list(filter(None, (find_column(text, known) for text in self._selection.columns)))
+        names = names_in_table(self._selection.columns, live.table.key, known)
         if unusable := set(names).difference(shared):
             raise JobFailed(
                 f"{format_names(unusable)} of {live.name} is generated or was dropped, so a period cannot "

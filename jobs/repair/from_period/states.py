@@ -75,11 +75,12 @@ class StateLoader:
             if self._later is None:
                 self._copy_in(table, new_path, new_text)
             else:
-                new_text.load(self._transaction, self._later.dump.toc, table, later_data, self._later.scripts)
+                toc, scripts = self._later.dump.toc, self._later.scripts
+                new_text.load(self._transaction, toc, table, later_data, scripts, table.later_renamed)
         else:
-            total = _spool_dump(self._earlier, table, table.data, old_path)
+            total = _spool_dump(self._earlier, table, table.data, table.renamed, old_path)
             if self._later is not None:
-                _spool_dump(self._later, table, later_data, new_path)
+                _spool_dump(self._later, table, later_data, table.later_renamed, new_path)
             cancel_equal_lines(old_path, new_path, self._control)
             equal = total - self._copy_in(table, old_path, old_text)
             self._copy_in(table, new_path, new_text)
@@ -130,11 +131,18 @@ class StateLoader:
         self._transaction.use_monetary(state.monetary)
 
 
-def _spool_dump(state: DumpedState, table: ComparedTable, data: list[tuple[Entry, Entry]], path: Path) -> int:
+def _spool_dump(
+    state: DumpedState,
+    table: ComparedTable,
+    data: list[tuple[Entry, Entry]],
+    renamed: dict[str, str],
+    path: Path,
+) -> int:
     """Write the compared columns of a dump's rows to a file, and return their number."""
     by_order = defaultdict(list)  # Partitions can order their columns differently.
     for _, rows in data:
-        by_order[_copied_columns(rows)].append(rows)
+        order = tuple(renamed.get(name, name) for name in _copied_columns(rows))
+        by_order[order].append(rows)
     with path.open("wb") as file:
         return sum(_spool_entries(state, entries, order, table, file) for order, entries in by_order.items())
 

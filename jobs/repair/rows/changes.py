@@ -93,7 +93,8 @@ class Changes:
 
     `sequences` are the positions in the source, and `restarted` those of them that the mistake set back (see
     `key_sequences`). In the `emptied` tables, new rows may have taken old keys (see `reused_keys`).
-    `referring` is as in a report. `notes` contain row values, and `warnings` do not.
+    `referring` is as in a report. `notes` contain row values, and `warnings` do not. `mapped` are the
+    values of `--map-column` that were applied when the rows were read.
     """
 
     folder: Path
@@ -105,6 +106,7 @@ class Changes:
     emptied: list[RelationKey] = field(default_factory=list)
     referring: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list, repr=False)
+    mapped: list[str] = field(default_factory=list)
 
     def save(self) -> None:
         """Write the description, with which the directory is complete."""
@@ -126,6 +128,7 @@ class Changes:
             emptied=[(schema, name) for schema, name in values.get("emptied", ())],
             referring=values.get("referring", []),
             notes=values.get("notes", []),
+            mapped=values.get("mapped", []),
         )
 
 

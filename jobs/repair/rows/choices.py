@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from jobs.repair.rows import groups, reused_keys, staying
 from jobs.repair.rows.changes import Changes, TableChanges, rows_file
 from jobs.repair.rows.column_names import find_qualified
+from jobs.repair.rows.fit import hints_by_table
+from jobs.repair.rows.fit_check import require_fit
 from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.report import CommonValue, Group
 from jobs.repair.rows.selecting import keep_nothing
@@ -34,12 +36,10 @@ class Chosen:
 
 def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_preview: bool) -> Chosen:
     """Stage the changes, and apply the selections and then the policy's groups. Raises `JobFailed`."""
-    known = {column.name for table in changes.tables for column in table.columns}
-    if unknown := set(policy.keep_columns) - known:
-        raise JobFailed(f"`--keep-column` names no column of this repair: {format_names(unknown)}.")
     chosen = Chosen()
     try:
         selected = _stage_tables(session, changes, policy, chosen)
+        _require_kept_columns(changes, selected, policy)
         _mark_adjusted(selected, policy.adjust_columns)
         if is_preview or policy.groups:  # This comes first, so that no selection changes a group's ID.
             chosen.groups = _find_groups(session, chosen.tables, policy.groups)
@@ -56,6 +56,8 @@ def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_previ
             groups.keep_groups(session, staged, policy.groups)
         if staged.is_cut:
             chosen.left_out.append(staged.live.name)
+    for staged in chosen.tables:
+        require_fit(session, staged)
         _refuse_second_time(staged, policy)
     return chosen
 
@@ -68,6 +70,7 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
     load, selected = file_loader(session, changes), []
     kept = _kept_tables(changes.tables, policy.keep_tables)
     named = policy.selector.tables(session, changes.tables) if policy.selector else changes.tables
+    hints = hints_by_table(changes, policy.map_columns, policy.named_tables)
     for index, table in enumerate(changes.tables):
         if table not in named:
             chosen.left_out.append(qualified_name(table.key))
@@ -75,7 +78,7 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
         was_emptied = reused_keys.was_emptied(session, table, changes.emptied)
         if not (is_selected or (was_emptied and reused_keys.has_children(session, table))):
             continue
-        staged = stage(session, index, table, load)
+        staged = stage(session, index, table, load, hints[index])
         staged.was_emptied = was_emptied
         chosen.tables.append(staged)
         if was_emptied and not policy.trust_keys:
@@ -110,6 +113,14 @@ def _kept_tables(tables: Sequence[TableChanges], texts: Sequence[str]) -> list[T
             raise JobFailed(f"`--keep-table` matches no table of this repair: {text}.")
         kept += matching
     return kept
+
+
+def _require_kept_columns(changes: Changes, tables: Sequence[Staged], policy: Policy) -> None:
+    known = {column.name for table in changes.tables for column in table.columns}
+    for staged in tables:  # These have the live names.
+        known.update(staged.names)
+    if unknown := set(policy.keep_columns) - known:
+        raise JobFailed(f"`--keep-column` names no column of this repair: {format_names(unknown)}.")
 
 
 def _mark_adjusted(tables: Sequence[Staged], texts: Sequence[str]) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Collection, Mapping
 
 from jobs.restore.tables.as_table import unquote
 from jobs.restore.tables.queries import Table
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.patterns import NamePattern
 from pgbr.util.text import quote_identifier
 
@@ -30,6 +31,21 @@ def name_argument(*parts: str) -> str:
 def find_column(text: str, names: Collection[str]) -> str | None:
     """Return the name that a user means: `text` itself, or else what it stands for in SQL."""
     return next((name for name in (text, unquote(text)) if name in names), None)
+
+
+def find_in_table(text: str, table: RelationKey, names: Collection[str]) -> str | None:
+    """Return the name that COLUMN or TABLE.COLUMN means in one table. Raises `InvalidFlags`."""
+    found, qualified = find_column(text, names), QUALIFIED.fullmatch(text)
+    if found or not qualified:
+        return found
+    found = find_column(qualified[2], names)
+    return found if found and NamePattern(qualified[1], 1).matches(*table) else None
+
+
+def names_in_table(texts: Collection[str], table: RelationKey, names: Collection[str]) -> list[str]:
+    """Return those of a table's `names` that one of the texts means."""
+    meant = {find_in_table(text, table, names) for text in texts}
+    return [name for name in names if name in meant]
 
 
 def tables_with(text: str, columns: Columns) -> dict[Table, str]:

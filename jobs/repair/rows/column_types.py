@@ -13,9 +13,28 @@ STRING = re.compile(r"text|character varying(?: \( ([0-9]+) \))?")
 NUMERIC = re.compile(r"numeric(?: ?\( ?([0-9]+) ?, ?(-?[0-9]+) ?\))?")
 
 
-def holds(new_type: str, old_type: str) -> bool:
+def may_hold(new_type: str, old_type: str) -> bool:
+    """Return whether a type holds a column's old values, provided that no text is too long."""
+    return _holds(new_type, old_type) or bool(shorter_length(new_type, old_type))
+
+
+def shorter_length(new_type: str, old_type: str) -> int:
+    """Return the limit of a text type that is shorter than the old text type, or else 0."""
+    before, now = STRING.fullmatch(_spelled(old_type)), STRING.fullmatch(_spelled(new_type))
+    return int(now[1]) if before and now and not _holds(new_type, old_type) else 0
+
+
+def is_same_type(one: str, other: str) -> bool:
+    return _spelled(one) == _spelled(other)
+
+
+def _spelled(type_name: str) -> str:
+    return " ".join(DeclaredColumn("", type_name).signature[0])
+
+
+def _holds(new_type: str, old_type: str) -> bool:
     """Return whether a type is a column's old type, or a wider one that has all of its values."""
-    before, now = (" ".join(DeclaredColumn("", text).signature[0]) for text in (old_type, new_type))
+    before, now = _spelled(old_type), _spelled(new_type)
     if before in INTEGER_BITS and now in INTEGER_BITS:
         return INTEGER_BITS[before] <= INTEGER_BITS[now]
     narrow, wide = STRING.fullmatch(before), STRING.fullmatch(now)

@@ -25,6 +25,8 @@ from jobs.repair.rows.changes import TEXT_SETTINGS, Changes, TableChanges
 from jobs.repair.rows.choices import Chosen, stage_chosen
 from jobs.repair.rows.conflicts import MAX_ROUNDS, find_conflicts
 from jobs.repair.rows.errors import ROLE_ADVICE, without_values
+from jobs.repair.rows.fit import Hints
+from jobs.repair.rows.fit_check import fit_warnings, require_fit, type_notes
 from jobs.repair.rows.key_sequences import advancing_statement, positions_to_reach
 from jobs.repair.rows.locks import lock_out_writers
 from jobs.repair.rows.matching import match_rows
@@ -34,7 +36,7 @@ from jobs.repair.rows.report import HasConflicts, RepairReport, Sample
 from jobs.repair.rows.skipped import with_skipped
 from jobs.repair.rows.staging import Staged, stage
 from jobs.repair.rows.unlocked import UNLOCKED_ROUNDS, NeedsLock, attempt_unlocked
-from jobs.repair.rows.writing import drop_undo_rows, load_undo_rows, write_rows
+from jobs.repair.rows.writing import drop_undo_rows, load_undo_rows, rename_skipped_columns, write_rows
 from jobs.restore.tables import journal as journals
 from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.journal import Journal
@@ -108,9 +110,15 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
     load = partial(load_undo_rows, session, journal, earlier)
     with without_values():
         session.execute(SETTINGS)
-        tables = [stage(session, index, table, load) for index, table in enumerate(earlier)]
+        tables = [
+            stage(session, index, table, load, Hints(is_undo=True)) for index, table in enumerate(earlier)
+        ]
         for staged, adjusted in zip(tables, state.get("adjusted", ()), strict=False):
-            staged.adjusted = adjusted
+            staged.adjusted = [staged.fit.renamed.get(name, name) for name in adjusted]
+        for staged in tables:
+            require_fit(session, staged)
+            renamed = [new for old, new in staged.fit.renamed.items() if old in policy.keep_columns]
+            policy = replace(policy, keep_columns=(*policy.keep_columns, *renamed))
         started = _lock(session, tables, flags)
         positions = sequences.furthest_positions(session, journal.sequences)
         following = replace(journal, sequences=positions, generation=journal.generation + 1)
@@ -121,6 +129,9 @@ def reverse_changes(session: Session, journal: Journal, flags: RestoreFlags, pol
             if not report.has_changes:  # Skipping all rows must not count as an Undo.
                 policy = replace(policy, skip_conflicts=False)
             report = _refuse_conflicts(session, tables, report, policy)
+            for staged in tables:
+                report.warnings.extend(fit_warnings(staged))
+                rename_skipped_columns(session, following, staged)
             kept = _write(session, tables, references, report, following, is_locked=True)
             if journal.is_restored:
                 for staged in tables:
@@ -226,6 +237,9 @@ def _completed(
     if policy.selector:
         warnings += policy.selector.warnings
         notes += policy.selector.notes
+    for staged in chosen.tables:
+        warnings += fit_warnings(staged)
+        notes += type_notes(session, staged)
     warnings += plan_cautions(session, chosen.tables, report, policy)
     report = replace(
         report, warnings=warnings, notes=notes, left_out=chosen.left_out, referring=changes.referring

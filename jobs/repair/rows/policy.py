@@ -33,7 +33,8 @@ class Policy:
     columns, such as updated_at, in which a later write is kept and is no conflict. `adjust_columns` name
     counters as [TABLE.]COLUMN, from whose current value the mistake's difference is taken back. `groups` are
     the IDs of the only groups and parts to revert, unless it is empty. With `trust_keys`, rows with the same
-    key are the same row even in a table that was emptied.
+    key are the same row even in a table that was emptied. `map_columns` have the form [TABLE.]OLD=NEW,
+    without NEW for a column that was dropped.
 
     The worker adds the fields that are no choices. `repaired_before` has, by table, a job that may have
     reverted some of the same changes. `named_tables` are the patterns of `--table`. `selector` applies the
@@ -45,6 +46,7 @@ class Policy:
     keep_tables: tuple[str, ...] = _choice("keep-table", "Tables to keep")
     keep_columns: tuple[str, ...] = _choice("keep-column", "Columns to keep")
     adjust_columns: tuple[str, ...] = _choice("adjust-column", "Counters to adjust")
+    map_columns: tuple[str, ...] = _choice("map-column", "Renamed columns")
     groups: tuple[str, ...] = _choice("group", "Groups")
     repaired_before: Mapping[str, str] = field(default_factory=dict)
     named_tables: tuple[str, ...] = ()

@@ -3,25 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 
-from psycopg import sql
+from psycopg import DataError, IntegrityError, ProgrammingError, sql
 
 from jobs.repair.rows import catalog
 from jobs.repair.rows.catalog import Description, LiveColumn, same_text
 from jobs.repair.rows.changes import Changes, DroppedColumn, Part, TableChanges, rows_file
-from jobs.repair.rows.column_types import holds, is_number
-from jobs.repair.rows.errors import ROLE_ADVICE, without_values
-from jobs.restore.tables import queries
-from jobs.restore.tables.queries import Table
+from jobs.repair.rows.column_types import is_number
+from jobs.repair.rows.errors import without_values
+from jobs.repair.rows.fit import Fit, Hints, find_table, fit_columns
 from jobs.restore.target_server.sessions import Session
-from jobs.runtime.interface import JobFailed
-from pgbr.postgres.dumpfiles.inventory import qualified_name
-from pgbr.util.text import format_names, quote_identifier
+from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
-TYPE_ADVICE = "Change the type back with ALTER TABLE, and then repeat this repair."
 COPY_BYTES = 1 << 18
 NO_CONFLICT = 2**31 - 1
 REPLACES = ", pgbr_replaces bool DEFAULT false"
@@ -44,6 +41,8 @@ class Staged:
     - `pgbr_conflict` and `pgbr_round`: the reason why it is skipped, and the round of checks that found it.
     - `pgbr_columns`: the columns of an update in which a later write conflicts.
 
+    Columns have their live names. Until `require_fit`, they include the old ones in `fit.unfit`.
+
     `missing` are the dropped columns to create, and `changed` the columns in which `old` and `new` differ.
     `adjusted` are the counters. The table `mixed` has the numbers of the file of that name. The table
     `groups` exists if there are `group_ids`, which has the ID for each of its numbers.
@@ -57,6 +56,7 @@ class Staged:
     changes: TableChanges
     live: Description
     missing: list[DroppedColumn]
+    fit: Fit = field(default_factory=Fit)
     changed: list[str] = field(default_factory=list)
     has_inserts: bool = False
     has_deletes: bool = False
@@ -111,7 +111,14 @@ class Staged:
             LiveColumn(one.name, one.type, collate=one.collation and f" COLLATE {one.collation}")
             for one in self.missing
         )
-        return [*self.live.columns, *added]
+        if not self.fit.unfit:
+            return [*self.live.columns, *added]
+        columns = [LiveColumn(name, one.column.type) for name, one in self.fit.unfit.items()]
+        for column in (*self.live.columns, *added):
+            must_wait = column.generated and column.name not in self.live.key  # It may read an unfit one.
+            if column.name not in self.fit.unfit and not must_wait:
+                columns.append(column)
+        return columns
 
     @property
     def stored(self) -> list[LiveColumn]:
@@ -160,16 +167,17 @@ def file_loader(session: Session, changes: Changes) -> Loader:
     return load
 
 
-def stage(session: Session, index: int, changes: TableChanges, load: Loader) -> Staged:
-    """Load one table's changes, or raise `JobFailed` if they do not fit the live table."""
-    table = _find_table(session, changes)
+def stage(session: Session, index: int, changes: TableChanges, load: Loader, hints: Hints) -> Staged:
+    """Load one table's changes, or raise `JobFailed`. Select among them, and then call `require_fit`."""
+    table = find_table(session, changes)
     # This keeps the columns as they are until the transaction ends.
     session.execute(sql.SQL("LOCK TABLE ONLY {} IN ACCESS SHARE MODE").format(table.identifier))
     live = catalog.describe(session, table)
     existing = {column.name for column in live.columns}
     staged = Staged(index, changes, live, [one for one in changes.dropped if one.name not in existing])
-    _require_columns(staged)
-    definitions = ", ".join(map(_definition, staged.columns))
+    staged.fit = fit_columns(changes, live, staged.stored, hints)
+    staged.changes = replace(changes, columns=staged.fit.columns)
+    definitions = ", ".join(column_definition(staged, column) for column in staged.columns)
     for name, more in ((staged.old, ""), (staged.new, REPLACES), (staged.plan, f", {PLAN_COLUMNS}")):
         session.execute(f"CREATE TEMPORARY TABLE {name} (pgbr_n bigint{more}, {definitions}) ON COMMIT DROP")
     session.execute(f"CREATE TEMPORARY TABLE {staged.mixed} (pgbr_n bigint) ON COMMIT DROP")
@@ -178,11 +186,11 @@ def stage(session: Session, index: int, changes: TableChanges, load: Loader) -> 
         load(index, "old", f"{staged.plan} ({columns})")
         load(index, "new", f"{staged.new} ({columns})")
         load(index, "mixed", staged.mixed)
+    _restore_old_types(session, staged)
     if _exists(session, staged.new):
         _analyze(session, staged)
         _separate_updates(session, staged, columns)
     describe_changes(session, staged)
-    _require_defaults(staged)
     return staged
 
 
@@ -202,73 +210,24 @@ def describe_changes(session: Session, staged: Staged) -> None:
         _analyze(session, staged)
 
 
-def _find_table(session: Session, changes: TableChanges) -> Table:
-    name = qualified_name(changes.key)
-    if changes.oid != 0:
-        found = queries.tables_by_oid(session, [changes.oid])
-        other_cause = "replaced"
-    else:
-        found = queries.find_tables(session, [changes.key])
-        other_cause = "renamed"
-    if not found or found[0].kind not in ("r", "p"):
-        raise JobFailed(
-            f"The table {name} was dropped or {other_cause}. To bring back the whole table, restore or "
-            "recover it with `--table`."
-        )
-    tree = queries.with_partitions(session, found)
-    has_all_partitions = {one.oid for one in tree}.issuperset(changes.partitions)
-    if not has_all_partitions or queries.with_ancestors(session, found) != found:
-        raise JobFailed(
-            f"A partition of {name} was detached or dropped, or the table itself was attached to another. "
-            "Repair the missing rows from a time instead (`--at`)."
-        )
-    if any(one.kind == "f" for one in tree):
-        raise JobFailed(f"{name} has a foreign table as a partition, so its rows cannot be repaired.")
-    for table in tree:
-        if not table.owned:
-            raise JobFailed(
-                f'The table {qualified_name(table.key)} belongs to "{table.owner}", and a repair needs that '
-                f"role, a member of it or a PostgreSQL superuser. {ROLE_ADVICE}"
-            )
-    return found[0]
-
-
-def _require_columns(staged: Staged) -> None:
-    live, table = {column.name: column for column in staged.stored}, staged.live.name
-    gone = []
-    for column in staged.changes.columns:
-        now = live.get(column.name)
-        if now is None or column.number not in (0, now.number):
-            gone.append(column.name)
-        elif not holds(now.type, column.type):
-            raise JobFailed(
-                f'The column "{column.name}" of {table} has changed from {column.type} to {now.type}, so its '
-                f"earlier values no longer fit. {TYPE_ADVICE}"
-            )
-    if gone:
-        raise JobFailed(
-            f"The columns of {table} have changed since ({format_names(gone)}), so its earlier rows no "
-            "longer fit. A repair of the period (`--at` with `--until`) compares the columns that remain."
-        )
-    key = staged.live.key
-    is_unknown = not set(key) & live.keys() <= set(staged.names)
-    if is_unknown or not (key or staged.changes.whole_rows):
-        raise JobFailed(f"{table} no longer has the primary key by which its rows were compared.")
-
-
-def _require_defaults(staged: Staged) -> None:
-    required = [column.name for column in staged.later_columns if column.not_null and not column.has_default]
-    if required and staged.has_inserts:
-        raise JobFailed(
-            f"{staged.live.name} has gained NOT NULL columns without a default: {format_names(required)}. "
-            "Give them a default, and repeat the repair."
-        )
-
-
-def _definition(column: LiveColumn) -> str:
+def column_definition(staged: Staged, column: LiveColumn) -> str:
     """Return a column of a temporary table. A domain would refuse the NULL of a column without values."""
     generated = f" GENERATED ALWAYS AS ({column.generated}) STORED" if column.generated else ""
-    return f"{quote_identifier(column.name)} {column.base_type or column.type}{column.collate}{generated}"
+    stored_type = column.base_type or column.type
+    if column.name in staged.fit.lengths or column.name in staged.fit.unfit:
+        stored_type = "text"  # The values that do not fit may turn out not to be needed.
+    return f"{quote_identifier(column.name)} {stored_type}{column.collate}{generated}"
+
+
+def _restore_old_types(session: Session, staged: Staged) -> None:
+    """Let conditions compare the unfit columns as what they were. They stay text if that type is unusable."""
+    for unfit in staged.fit.unfit.values():
+        name, old_type = quote_identifier(unfit.column.name), unfit.column.type
+        with suppress(DataError, IntegrityError, ProgrammingError), session.transaction():
+            # The plan's later rows are NULL here, which a domain may refuse.
+            session.execute(f"SELECT NULL::{old_type}")
+            for table in (staged.old, staged.new, staged.plan):
+                session.execute(f"ALTER TABLE {table} ALTER {name} TYPE {old_type} USING {name}::{old_type}")
 
 
 def _separate_updates(session: Session, staged: Staged, columns: str) -> None:

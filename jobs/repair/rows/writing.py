@@ -11,6 +11,7 @@ from psycopg import sql
 
 from jobs.repair.rows.catalog import Reference, qualified
 from jobs.repair.rows.changes import SIDES, ChangedColumn, Part, Side, TableChanges
+from jobs.repair.rows.column_mapping import rename_columns
 from jobs.repair.rows.report import RepairReport, TableReport
 from jobs.repair.rows.staging import Staged, column_list
 from jobs.restore.tables import foreign_keys, kept_access, queries
@@ -126,6 +127,13 @@ def load_undo_rows(
         session.execute(f"INSERT INTO {destination} {rows}")
 
 
+def rename_skipped_columns(session: Session, journal: Journal, staged: Staged) -> None:
+    """Give the live column names to the skipped rows that wait for the journal's generation."""
+    keys = [undo_key(journal, staged.index, side, skipped=True) for side in SIDES]
+    for table in queries.find_tables(session, keys):
+        rename_columns(session, quoted(table.key), staged.fit.renamed)
+
+
 def drop_undo_rows(session: Session, journal: Journal, count: int) -> None:
     """Drop the tables of the journal's generation."""
     for index, side, skipped in product(range(count), SIDES, (False, True)):
@@ -195,7 +203,11 @@ class _Writer:
 
     def description(self) -> TableChanges:
         table = self.staged.live.table
-        columns = [ChangedColumn(column.name, column.type) for column in self.kept]
+        # A column that Undo drops gets another number from Redo.
+        recreated = {column.name for column in self.staged.changes.dropped}
+        columns = [
+            ChangedColumn(one.name, one.type, 0 if one.name in recreated else one.number) for one in self.kept
+        ]
         return TableChanges(table.key, columns, self.whole_rows, table.oid, dropped=self.staged.missing)
 
     def _planned(self, *actions: str) -> str:

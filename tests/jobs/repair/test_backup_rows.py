@@ -169,14 +169,14 @@ def test_unsafe_selections_are_refused_before_a_job_is_enqueued(make_live):
     )
     live.run("""ALTER TABLE keyless DROP CONSTRAINT keyless_pkey; DROP TABLE dropped;
         ALTER TABLE nullable DROP CONSTRAINT nullable_pkey, ADD UNIQUE (note);
-        ALTER TABLE required ADD must int NOT NULL; ALTER TABLE retyped ALTER note TYPE varchar(3);
+        ALTER TABLE required ADD must int NOT NULL; ALTER TABLE retyped ALTER note TYPE char(3);
         ALTER TABLE rekeyed DROP CONSTRAINT rekeyed_pkey, ADD newer serial PRIMARY KEY""")
 
     for table, words in {
         "keyless": "public.keyless has no primary key",
         "nullable": "public.nullable has no primary key",
         "required": "NOT NULL columns without a default that the source lacks: must",
-        "retyped": "has changed from text to character varying(3)",
+        "retyped": "has changed from text to character(3)",
         "rekeyed": 'the column "newer", which is generated or was added later',
         "dropped": "The target has no table public.dropped",
         "excluded": "does not include the rows of public.excluded",
