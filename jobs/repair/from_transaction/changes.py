@@ -152,6 +152,8 @@ def _promotions(
     place, so that a killed job leaves at most one server, where a recovery would leave it.
     """
     replay.unpack_verified(server, route, progress, control)
+    if len(sides) > 1:  # The replay can take long. Whatever it adds is checked after it.
+        _require_space_for_copy(server.data)
     step = replay.start_feed(server, route, stop, progress, control)
     spare = server.folder / "spare"
     if len(sides) > 1:
@@ -173,13 +175,17 @@ def _copy_directory(source: Path, copy: Path, control: JobControl) -> None:
         control.check()
         _copy_sparse(path, destination)
 
+    _require_space_for_copy(source)
+    shutil.copytree(source, copy, copy_function=copy_file)
+
+
+def _require_space_for_copy(source: Path) -> None:
     try:
         require_space(source, sum(512 * path.stat().st_blocks for path in source.rglob("*")))
     except JobFailed as error:
         raise JobFailed(
             f"{error} This transaction needs that much for a second copy of the server."
         ) from error
-    shutil.copytree(source, copy, copy_function=copy_file)
 
 
 def _copy_sparse(path: str, destination: str) -> None:

@@ -56,6 +56,21 @@ def test_only_deleting_or_only_inserting_needs_no_copy_but_updating_needs_the_sp
         shop.find(updated)
 
 
+def test_space_for_the_copy_is_checked_before_the_replay(shop, monkeypatch):
+    updated, usage, unpack = shop.commit(UPDATE), shutil.disk_usage, replay.unpack_verified
+
+    def unpack_and_fill_disk(*arguments):
+        unpack(*arguments)
+        monkeypatch.setattr(
+            shutil, "disk_usage", lambda path: usage(path)._replace(free=scratch.RESERVE_BYTES + 9)
+        )
+
+    monkeypatch.setattr(replay, "unpack_verified", unpack_and_fill_disk)
+    monkeypatch.setattr(replay, "start_feed", lambda *_: pytest.fail("The replay has started."))
+    with pytest.raises(JobFailed, match=r"free disk space.*a second copy"):
+        shop.find(updated)
+
+
 def test_other_tables_are_neither_unpacked_nor_copied(
     transactional_db, source, superuser, tmp_path, monkeypatch
 ):
