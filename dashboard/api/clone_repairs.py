@@ -10,9 +10,10 @@ from pydantic import BaseModel, Field
 from dashboard.api import idempotency
 from dashboard.api.errors import value_of
 from dashboard.api.jobs import start_job
+from dashboard.api.repairs import RowOptions
 from dashboard.api.requests import caller
 from dashboard.api.restores import WRITE_ONLY
-from dashboard.api.schemas import Job, RequestBody, Time
+from dashboard.api.schemas import Job, Time
 from jobs import services
 from jobs.requests.build import MAX_KEY_CHARS
 from pgbr.crypto.age import parse_private_keys
@@ -23,7 +24,7 @@ from schedules.clones.steps import find_clone_repair, start_dumps
 router = Router(tags=["Repairs"])
 
 
-class CloneRepairRequest(RequestBody):
+class CloneRepairRequest(RowOptions):
     database: str = Field(description="The name in pgbr of the live database.")
     tables: list[str] = Field(description="Patterns of the tables to repair.")
     before_url: str = Field(
@@ -90,5 +91,6 @@ def _check(user: User, body: CloneRepairRequest) -> CloneOrder:
         is_order_confirmed=body.confirm_order,
         keys=keys,
         ca_certificate=body.ca_certificate,
+        choices=body.model_dump(include=set(RowOptions.model_fields)),
         by=user,
     )

@@ -35,17 +35,7 @@ CSV_RESPONSE = {"responses": {200: {"content": {"text/csv": {"schema": {"type": 
 ConnectionOptions: Any = options_schema("RepairConnectionOptions", REPAIR_FIELDS)
 
 
-class ApplyOptions(ConnectionOptions):  # type: ignore[misc]
-    keep_tables: list[str] = Field([], description="Patterns of tables to leave as they are.")
-    keep_columns: list[str] = Field(
-        [], description="Columns in which a later write is kept, and no conflict."
-    )
-    adjust_columns: list[str] = Field(
-        [], description="Counters, as [TABLE.]COLUMN, from which the mistake's difference is taken back."
-    )
-    groups: list[str] = Field([], description="The IDs of the only groups and parts of a preview to revert.")
-    trust_keys: bool = Field(False, description="Rows with one key are one row, even in an emptied table.")
-    tables: list[str] = Field([], description="Patterns of the tables. `backup` and `at` require them.")
+class RowOptions(RequestBody):
     map_columns: list[str] = Field(
         [], description="Renamed columns as [TABLE.]OLD=NEW, and dropped ones as [TABLE.]OLD=."
     )
@@ -62,6 +52,19 @@ class ApplyOptions(ConnectionOptions):  # type: ignore[misc]
     only: list[Literal["deleted", "updated", "inserted"]] = Field(
         [], description="The kinds of change to revert. Default in a period: deleted and updated."
     )
+
+
+class ApplyOptions(RowOptions, ConnectionOptions):  # type: ignore[misc]
+    keep_tables: list[str] = Field([], description="Patterns of tables to leave as they are.")
+    keep_columns: list[str] = Field(
+        [], description="Columns in which a later write is kept, and no conflict."
+    )
+    adjust_columns: list[str] = Field(
+        [], description="Counters, as [TABLE.]COLUMN, from which the mistake's difference is taken back."
+    )
+    groups: list[str] = Field([], description="The IDs of the only groups and parts of a preview to revert.")
+    trust_keys: bool = Field(False, description="Rows with one key are one row, even in an emptied table.")
+    tables: list[str] = Field([], description="Patterns of the tables. `backup` and `at` require them.")
 
 
 class RepairOptions(ApplyOptions):

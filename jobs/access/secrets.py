@@ -32,7 +32,7 @@ ENCRYPTED_COLUMNS: tuple[tuple[type[models.Model], tuple[str, ...]], ...] = (
     (MigrationJob, ("source_sealed_url", "target_sealed_url")),
     (SecondFactor, ("sealed_secret", "sealed_recovery_codes")),
     (RepairChunk, ("sealed_data",)),
-    (CloneRepair, ("sealed_key",)),
+    (CloneRepair, ("sealed_key", "sealed_choices")),
 )
 
 

@@ -22,6 +22,8 @@ class CloneRepair(UuidModel):
     clone_ids = ArrayField(models.UUIDField(), default=list)
     dump_ids = ArrayField(models.UUIDField(), default=list)
     sealed_key = models.TextField(default="")  # Private keys, until the preview is enqueued.
+    # The other arguments of `read_repair_choices` as JSON, also until then. Conditions contain row values.
+    sealed_choices = models.TextField(default="", db_default="")
     preview_id = models.UUIDField(null=True)
     error = models.TextField(default="")  # Why there is no preview.
     expires_at = models.DateTimeField(db_default=Now())

@@ -13,7 +13,7 @@ def require_valid(order: RepairOrder) -> None:
     """Raise `ServiceError` if the order is incomplete, contradicts itself or is too large."""
     source = order.source
     for selection in (order.selection, *order.added_selections):
-        _require_consistent(selection)
+        require_consistent(selection)
     if isinstance(source, OldState):
         _require_comparable(order)
     if order.policy.adjust_columns and not can_adjust(source):
@@ -66,7 +66,7 @@ def _require_comparable(order: RepairOrder) -> None:
             )
 
 
-def _require_consistent(selection: RepairSelection) -> None:
+def require_consistent(selection: RepairSelection) -> None:
     for flag, conditions in (("--where", selection.where), ("--where-new", selection.where_new)):
         if len(conditions) > MAX_CONDITIONS:
             raise ServiceError(f"`{flag}` can be given at most {MAX_CONDITIONS:,} times.")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from django.contrib.auth.models import User
 
@@ -17,6 +18,7 @@ from jobs.databases.registration import interactive_session
 from jobs.errors import InvalidValue, as_invalid_value
 from jobs.models import Database, Storage
 from jobs.pitr.points.recovery_points import table_pattern
+from jobs.repair.rules import require_consistent
 from jobs.requests.repair import read_repair_choices
 from jobs.restore.enqueue import refuse_protected, require_visible
 from jobs.restore.target_server.same_database import is_same_database
@@ -52,6 +54,7 @@ class CloneOrder:
     recipients: list[str]
     connections: list[dict[str, str]] = field(repr=False)
     keys: Sequence[str] = field(repr=False)
+    choices: Mapping[str, Any] = field(repr=False)
 
 
 def check_clones(
@@ -63,11 +66,13 @@ def check_clones(
     is_order_confirmed: bool = False,
     keys: Sequence[str] = (),
     ca_certificate: str = "",
+    choices: Mapping[str, Any] | None = None,
     by: User,
 ) -> CloneOrder:
     """Connect to the live database and its clones, and return the order. This changes nothing.
 
-    `ca_certificate` has the clones' CAs as PEM, if they differ from the live database's.
+    `ca_certificate` has the clones' CAs as PEM, if they differ from the live database's. `choices` are
+    further arguments of `read_repair_choices`, such as conditions.
 
     Raise `ServiceError`, or `PgToolsError` or `CannotDecrypt` if the live database cannot be read.
     """
@@ -78,7 +83,9 @@ def check_clones(
     refuse_protected(live, live.dbname)
     if not tables:
         raise InvalidValue("tables", "Select at least one table.")
-    patterns = read_repair_choices(preview=True, tables=tables).selection.tables
+    choices = choices or {}
+    selection = read_repair_choices(preview=True, tables=tables, **choices).selection
+    require_consistent(selection)
     if after_url and not is_order_confirmed:
         raise InvalidValue("confirm_order", "pgbr cannot tell which clone is earlier. Confirm their order.")
     if needs_key(database, keys):
@@ -96,7 +103,7 @@ def check_clones(
         urls["after_url"] = after_url
     connections, others = [], {LIVE_DATABASE: live}
     with inspection_limit.acquire(by):
-        selected = _find_tables(live, patterns)
+        selected = _find_tables(live, selection.tables)
         for name, url in urls.items():
             with as_invalid_value(name, PgToolsError):
                 connection = _connection(database, live, url, ca_certificate)
@@ -106,7 +113,7 @@ def check_clones(
             others[SAME_CLONE] = clone
     exact = [table_pattern(*key) for key in selected]
     storage, recipients = _destination(database)
-    return CloneOrder(database, exact, storage, recipients, connections, keys)
+    return CloneOrder(database, exact, storage, recipients, connections, keys, choices)
 
 
 def needs_key(database: Database, keys: Sequence[str] = ()) -> bool:

@@ -5,6 +5,7 @@ The dumps are ordinary backups of the clones' own entries, so they never count f
 
 from __future__ import annotations
 
+import json
 import logging
 import secrets
 from datetime import timedelta
@@ -67,6 +68,7 @@ def start_dumps(order: CloneOrder, *, by: User) -> CloneRepair:
         clone_ids=clone_ids,
         dump_ids=dump_ids,
         sealed_key=encrypt("\n".join(order.keys)),
+        sealed_choices=encrypt(json.dumps(order.choices)),
         expires_at=Now() + timedelta(days=KEEP_DAYS),
     )
     request.refresh_from_db()
@@ -99,7 +101,7 @@ def start_preview(request_id: UUID) -> None:
         request.preview_id = _enqueue_preview(request)
     except (ServiceError, PgToolsError, CannotDecrypt) as error:
         request.error = str(error)
-    request.sealed_key = ""
+    request.sealed_key = request.sealed_choices = ""
     request.save()
 
 
@@ -128,7 +130,8 @@ def _enqueue_preview(request: CloneRepair) -> UUID:
         raise ServiceError("The live database has been removed from pgbr.")
     earlier, *later = map(_completed_dump, request.dump_ids)
     keys = decrypt(request.sealed_key, "The private key").split()
-    choices = read_repair_choices(preview=True, tables=request.tables, keys=keys)
+    given = json.loads(decrypt(request.sealed_choices, "The selection") or "{}")
+    choices = read_repair_choices(preview=True, tables=request.tables, keys=keys, **given)
     order = until_state(build_backup_repair(earlier, live, choices), State(later[0]) if later else State())
     return enqueue_repair(order, by=_requester(request, live.user))
 

@@ -12,6 +12,7 @@ from django.core.management.base import CommandError, CommandParser
 from dashboard.management.arguments import read_file, read_keys, read_url, to_url
 from dashboard.management.base import Refused
 from dashboard.management.repair_rows import RowsCommand
+from dashboard.management.repair_selection import add_selection_options, given_selection
 from dashboard.management.secret_input import MAX_BYTES
 from dashboard.management.text import printable
 from jobs import services
@@ -30,6 +31,7 @@ class Command(RowsCommand):
         parser.add_argument(
             "--table", action="extend", nargs="+", required=True, metavar="PATTERN", help="tables to repair"
         )
+        add_selection_options(parser)
         parser.add_argument(
             "--two-clones",
             action="store_true",
@@ -62,6 +64,7 @@ class Command(RowsCommand):
             is_order_confirmed=options["confirm_order"],
             keys=keys,
             ca_certificate=ca_certificate,
+            choices=given_selection(options) | {"map_columns": options["map_column"] or ()},
             by=user,
         )
         request = start_dumps(order, by=user)

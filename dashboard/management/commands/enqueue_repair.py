@@ -23,6 +23,7 @@ from dashboard.management.arguments import (
 from dashboard.management.base import Refused, account_options, add_yes_option
 from dashboard.management.ids import resolve_id
 from dashboard.management.repair_rows import RowsCommand
+from dashboard.management.repair_selection import add_selection_options, given_selection
 from dashboard.management.text import printable
 from jobs import services
 from jobs.catalog.latest import LATEST_PREFIX
@@ -35,7 +36,6 @@ from jobs.pitr.servers import find_server
 from jobs.repair.order import REPAIR_FIELDS, RepairOrder
 from jobs.repair.permissions import find_repair
 from jobs.repair.rows.policy import CHOICES
-from jobs.repair.rows.report import KINDS
 from jobs.requests import repair
 from jobs.requests.approval import NotConfirmed, check_order
 from jobs.requests.repair_source import Lookups, NamedSource, build_repair
@@ -83,16 +83,8 @@ class Command(RowsCommand):
             metavar="PATTERN",
             help="only these tables (required with --from, --at and --before)",
         )
-        parser.add_argument(
-            "--only",
-            action="append",
-            choices=KINDS,
-            help="revert only this kind of change (repeatable; default in a period: deleted and updated)",
-        )
+        add_selection_options(parser)
         for flag, metavar, text in (
-            ("--column", "[TABLE.]COLUMN", "restore only this column's old values"),
-            ("--where", "COLUMN=VALUE", "only the rows that had this value; also <, > and 'COLUMN is null'"),
-            ("--where-new", "COLUMN=VALUE", "only the rows to which the mistake gave this value"),
             ("--group", "ID", "revert only this group of a preview"),
             ("--keep-table", "PATTERN", "leave this table as it is, such as an audit log"),
             (
@@ -101,14 +93,8 @@ class Command(RowsCommand):
                 "keep only later writes to this column, and still revert it elsewhere",
             ),
             ("--adjust-column", "[TABLE.]COLUMN", "take the mistake's difference back from this counter"),
-            ("--map-column", "[TABLE.]OLD=NEW", "this column was renamed since, or with OLD= dropped"),
         ):
             parser.add_argument(flag, action="append", metavar=metavar, help=f"{text} (repeatable)")
-        parser.add_argument(
-            "--exact-values",
-            action="store_true",
-            help="use the values of conditions even if they look mistyped",
-        )
         parser.add_argument("--preview", action="store_true", help="change nothing, and show counts and rows")
         parser.add_argument(
             "--skip-conflicts", action="store_true", help="repair the rows without a conflict"
@@ -138,11 +124,7 @@ class Command(RowsCommand):
         choices = repair.read_repair_choices(
             preview=options["preview"],
             tables=options["table"] or (),
-            columns=options["column"] or (),
-            where=options["where"] or (),
-            where_new=options["where_new"] or (),
-            only=options["only"] or (),
-            exact_values=options["exact_values"],
+            **given_selection(options),
             options=given_options(REPAIR_FIELDS, options),
             keys=parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else (),
             **{name: options[choice.flag.replace("-", "_")] for name, choice in CHOICES.items()},

@@ -98,6 +98,32 @@ def test_two_clones_revert_the_mistake_in_all_partitions_and_keep_later_edits(li
     assert before not in str([said, *(list(model.objects.values()) for model in models)])
 
 
+def test_command_selects_columns_and_rows_and_stores_no_condition_in_plain_text(live):
+    before = clone(live)
+    live.run("""UPDATE "Prices" SET cents = 0, note = CASE id WHEN 2 THEN 'other' ELSE 'hush-hush' END;
+        ALTER TABLE "Prices" RENAME cents TO amount""")
+    options = "--column=amount", "--map-column=cents=amount", "--where=id<4", "--where-new=note=hush-hush"
+    said = command(live, *options, urls=[before])
+    assert said.code == 0, said.err
+    models = (QueuedJob, BackupJob, ActivityEvent, CloneRepair)
+    assert "hush-hush" not in str([said, *(list(model.objects.values()) for model in models)])
+    assert run_dumps(live).sealed_choices == ""
+    apply_preview(live)
+    assert [row[1] for row in live.ask(ROWS)] == [100, 0, 300, 0]
+    assert "old" not in [row[2] for row in live.ask(ROWS)]
+
+
+def test_api_selects_kinds_and_insists_on_values(live):
+    body = {"database": live.database.name, "tables": [TABLE], "before_url": clone(live)}
+    live.run("""DELETE FROM "Prices" WHERE id = 1; INSERT INTO "Prices" VALUES (5, 0, 'old'), (6, 0, 'b')""")
+    body |= {"only": ["inserted"], "where": ["note=old", "note=B"], "exact_values": True}
+    response = client_for(live.database.user, "admin").post("/clone-repairs", body)
+    assert response.status_code == 202, response.text
+    run_dumps(live)
+    apply_preview(live)
+    assert [row[0] for row in live.ask(ROWS)] == [2, 3, 4, 6]
+
+
 def test_command_waits_for_the_dump_and_the_preview(live, start_worker):
     before = clone(live)
     live.run('DELETE FROM "Prices" WHERE id > 2')
@@ -138,6 +164,9 @@ def test_unusable_clones_are_refused_and_nothing_is_stored(live):
         ({"after_url": before}, "same clone"),
         ({"tables": ["newer"]}, "lacks public.newer"),
         ({"tables": ["absent"]}, "matches no table"),
+        ({"where": ["id"]}, "COLUMN=VALUE"),
+        ({"map_columns": ["note"]}, "OLD=NEW"),
+        ({"columns": ["note"], "only": ["deleted"]}, "narrows updates"),
         ({"tables": []}, "at least one table"),
         ({"before_url": "nonsense"}, "before_url"),
     ):

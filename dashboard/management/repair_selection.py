@@ -1,0 +1,40 @@
+"""The options for columns and rows that the repair commands share."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from django.core.management.base import CommandParser
+
+from jobs.repair.rows.report import KINDS
+
+
+def add_selection_options(parser: CommandParser) -> None:
+    parser.add_argument(
+        "--only",
+        action="append",
+        choices=KINDS,
+        help="revert only this kind of change (repeatable; default in a period: deleted and updated)",
+    )
+    for flag, metavar, text in (
+        ("--column", "[TABLE.]COLUMN", "restore only this column's old values"),
+        ("--where", "COLUMN=VALUE", "only the rows that had this value; also <, > and 'COLUMN is null'"),
+        ("--where-new", "COLUMN=VALUE", "only the rows to which the mistake gave this value"),
+        ("--map-column", "[TABLE.]OLD=NEW", "this column was renamed since; omit NEW if it was dropped"),
+    ):
+        parser.add_argument(flag, action="append", metavar=metavar, help=f"{text} (repeatable)")
+    parser.add_argument(
+        "--exact-values", action="store_true", help="use the values of conditions even if they look mistyped"
+    )
+
+
+def given_selection(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the selection as arguments of `read_repair_choices`. `--map-column` belongs to the policy."""
+    return {
+        "columns": options["column"] or (),
+        "where": options["where"] or (),
+        "where_new": options["where_new"] or (),
+        "only": options["only"] or (),
+        "exact_values": options["exact_values"],
+    }
