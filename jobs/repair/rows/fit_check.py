@@ -72,8 +72,11 @@ def _forget_unfit(session: Session, staged: Staged) -> None:
     fitting = [column for column in staged.changes.columns if column.name not in unfit]
     staged.changes = replace(staged.changes, columns=fitting)
     absent = [column for column in staged.columns if column not in present]
+    tables = [staged.old, staged.new, staged.plan]
+    if staged.distrusts_keys:
+        tables.append(staged.displaced)
     for column in sorted(absent, key=lambda column: bool(column.generated)):
-        for table in (staged.old, staged.new, staged.plan):
+        for table in tables:
             session.execute(
                 f"ALTER TABLE {table} DROP IF EXISTS {quote_identifier(column.name)}, "
                 f"ADD {column_definition(staged, column)}"

@@ -48,7 +48,7 @@ def remember_old_rows(session: Session, staged: Staged) -> None:
     """Create `staged.displaced` for an emptied table. Call this before any selection leaves rows out."""
     if not can_be_reused(staged.live):
         return
-    columns = column_list(["pgbr_n", *(column.name for column in staged.live.columns)])
+    columns = column_list(["pgbr_n", *(column.name for column in staged.columns)])
     paired_by_key = f"SELECT pgbr_n FROM {staged.new} WHERE pgbr_replaces OR {staged.changes.is_compared}"
     session.execute(f"""
         CREATE TEMPORARY TABLE {staged.displaced} ON COMMIT DROP AS SELECT {columns} FROM {staged.plan}

@@ -97,6 +97,31 @@ def test_other_rows_of_a_transaction_that_dropped_a_column_are_reverted_as_advis
     assert shop.run(ROWS) == before
 
 
+def test_later_rename_is_followed_by_a_stored_revert_and_mapped_for_a_time(repairs):
+    shop = repairs.start(SHOP)
+    users = "SELECT u::text FROM users u ORDER BY id"
+    before, (at,) = shop.run(users), shop.run("SELECT clock_timestamp()")
+    preview = repairs.repair(*each(shop.commit("UPDATE users SET name = '' WHERE id = 1")), "--preview")
+    shop.run("DELETE FROM users WHERE id = 9; ALTER TABLE users RENAME name TO login")
+    repairs.repair("--apply", preview.id)
+    assert "public.users.name=login" in repairs.attempt("--at", at, "--table=users").error
+    repairs.repair("--at", at, "--table=users", "--map-column=public.users.name=login")
+    assert shop.run(users) == before
+
+
+def test_table_that_was_swapped_later_is_refused_with_two_remedies_that_work(repairs):
+    shop = repairs.start(SHOP)
+    before, (at,) = shop.run(ROWS), shop.run("SELECT clock_timestamp()")
+    transaction = shop.commit("DELETE FROM users WHERE id = 9")
+    shop.run("""CREATE TABLE copy (LIKE users INCLUDING ALL); INSERT INTO copy TABLE users;
+        ALTER TABLE users RENAME TO users_old; ALTER TABLE copy RENAME TO users""")
+    assert "--table public.users_old" in repairs.attempt(*each(transaction), "--table=users").error
+    repairs.repair(*each(transaction), "--table=public.users_old")
+    assert shop.run("SELECT count(*) FROM users_old WHERE id = 9") == [1]
+    repairs.repair("--at", at, "--until=now", "--table=users")
+    assert shop.run(ROWS) == before
+
+
 def test_dropped_partition_is_never_reported_as_reverted(repairs):
     shop = repairs.start(SHOP)
     transaction = shop.commit("DELETE FROM orders WHERE id = 3; DROP TABLE early")

@@ -158,6 +158,16 @@ def test_undo_removes_returned_rows_after_a_column_was_dropped(shop):
     assert shop.ask(TITLES) == ALL_TITLES
 
 
+def test_emptied_table_with_a_generated_column_returns_without_a_dropped_one(shop):
+    alter(shop, "ADD twice int GENERATED ALWAYS AS (uid * 2) STORED UNIQUE")
+    shop.run("CREATE TABLE links (doc int REFERENCES docs (twice)); INSERT INTO links VALUES (2)")
+    changes = shop.mistake("TRUNCATE docs CASCADE")
+    changes.emptied.append(("public", "docs"))
+    alter(shop, "DROP note")
+    shop.repair(changes, map_columns=("note=",))
+    assert shop.ask("SELECT title FROM docs JOIN links ON doc = twice") == ["title 1"]
+
+
 def test_table_without_a_key_needs_all_its_columns(shop):
     changes = shop.mistake("UPDATE docs SET title = ''")
     alter(shop, "DROP uid")
