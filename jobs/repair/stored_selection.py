@@ -52,7 +52,7 @@ class StoredSelector:
         for selection in self.selections:
             for flag, conditions in (("--where", selection.where), ("--where-new", selection.where_new)):
                 if conditions:
-                    tested = _tested_tables(tables, affected, conditions, flag)
+                    tested = _tested_tables(session, tables, affected, conditions, flag)
                     matches += self._match(session, tested, selection, conditions, flag)
         for staged, numbers in matches:
             selecting.keep_rows(session, staged, numbers)
@@ -122,7 +122,11 @@ def _stored_columns(tables: Sequence[Staged]) -> dict[Table, list[str]]:
 
 
 def _tested_tables(
-    tables: Sequence[Staged], affected: list[Staged], conditions: Sequence[Condition], flag: str
+    session: Session,
+    tables: Sequence[Staged],
+    affected: list[Staged],
+    conditions: Sequence[Condition],
+    flag: str,
 ) -> list[Staged]:
     """Return the tables with selected changes, and the parents through which the conditions select those."""
     tested = {staged.live.table for staged in affected}
@@ -136,7 +140,25 @@ def _tested_tables(
                 )
         if not find_qualified(text, _stored_columns(affected)):
             tested.update(find_qualified(text, _stored_columns(tables)))
+        owners = tested.intersection(find_qualified(text, _stored_columns(tables)))
+        tested.update(_between(session, tables, owners, tested - owners))
     return [staged for staged in tables if staged.live.table in tested]
+
+
+def _between(
+    session: Session, tables: Sequence[Staged], parents: set[Table], children: set[Table]
+) -> list[Table]:
+    """Return those of `tables` through which foreign keys lead from `children` to `parents`."""
+    by_oid = {staged.live.table.oid: staged.live.table for staged in tables}
+    keys = catalog.references(session, by_oid.values())
+    below, above = {table.oid for table in parents}, {table.oid for table in children}
+    for _ in tables:  # No path is longer.
+        for key in keys:
+            if key.parent.root in below and key.child.root in by_oid:
+                below.add(key.child.root)
+            if key.child.root in above and key.parent.root in by_oid:
+                above.add(key.parent.root)
+    return [by_oid[oid] for oid in below & above]
 
 
 def _as_compared(staged: Staged) -> ComparedTable:

@@ -120,8 +120,11 @@ class _Comparer:
         same, different = self._count_pairs()
         # A filter selects too few rows to show what happened to the table.
         is_replaced = not is_narrowed and lost_most_rows(missing, same, different)
-        if different and (was_reset or is_replaced) and can_be_reused(self.live):
-            self._run(f"INSERT INTO {DIFFERENT} {select} {self.pairs} WHERE NOT ({self._has_old_values()})")
+        if (was_reset or is_replaced) and can_be_reused(self.live):
+            if different:
+                self._run(
+                    f"INSERT INTO {DIFFERENT} {select} {self.pairs} WHERE NOT ({self._has_old_values()})"
+                )
             self.changes.emptied.append(self.table.changes.key)
         elif different:
             self.warnings.append(

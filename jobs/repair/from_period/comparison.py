@@ -141,10 +141,10 @@ class _Difference:
             DROP TABLE {earlier}, {later}""")
 
     def check_keys(self, equal: int, kinds: Collection[str], changes: Changes, *, was_reset: bool) -> None:
-        """Record whether the updates may be new rows under old keys. `equal` rows were not loaded."""
+        """Record whether new rows may take old keys, now or later. `equal` rows were not loaded."""
         counts = self.count()
         unchanged = equal + counts["same"]
-        if not (counts["updated"] and can_be_reused(self.live)):
+        if not can_be_reused(self.live):
             return
         if not (was_reset or lost_most_rows(counts["deleted"], unchanged, counts["updated"])):
             if counts["updated"] > unchanged:

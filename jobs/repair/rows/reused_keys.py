@@ -76,7 +76,8 @@ def forget_present_rows(session: Session, staged: Staged) -> None:
     """Drop the rows that a comparison took for missing only because it did not trust their keys."""
     session.execute(f"""
         DELETE FROM {staged.plan} p USING {staged.rows} l
-        WHERE p.pgbr_action = 'insert' AND {staged.live.same_key("l", "p")}""")
+        WHERE p.pgbr_action = 'insert' AND {staged.live.same_key("l", "p")}
+        AND NOT EXISTS (SELECT FROM {staged.new} n WHERE {staged.live.same_key("n", "p")})""")
 
 
 def replacement_warnings(session: Session, staged: Staged) -> Iterator[str]:

@@ -102,3 +102,20 @@ def test_edits_come_back_after_a_stale_dump_was_restored_over_uuid_keys(make_liv
     assert "`--only updated` restores their old values" in warned(repair(live, "--table=notes"))
     repair(live, "--table=notes", "--only=updated")
     assert live.rows() == before
+
+
+@pytest.mark.parametrize("period", [[], ["--until=now"]], ids=["plain", "period"])
+def test_children_do_not_attach_to_a_row_that_took_a_key_after_the_preview(make_live, period):
+    live = make_live(SITE)
+    live.run("TRUNCATE users RESTART IDENTITY CASCADE")
+    preview = repair(live, *TABLES, *period, "--preview")
+    live.run("INSERT INTO users (name) VALUES ('new')")
+    narrow(live, preview, "--table=orders", "--skip-conflicts")
+    assert live.ask(OWNERS) == [("new", 0)]
+
+
+def test_trusted_key_keeps_its_row_if_an_identity_column_prevents_an_update(make_live):
+    live = make_live(f"{SITE}; ALTER TABLE users ADD number int GENERATED ALWAYS AS IDENTITY")
+    live.run("TRUNCATE users CASCADE; ALTER SEQUENCE users_id_seq RESTART; INSERT INTO users DEFAULT VALUES")
+    repair(live, "--table=users", "--until=now", "--only=deleted", "--only=inserted", "--trust-keys")
+    assert live.ask("SELECT name FROM users ORDER BY id") == ["ann", "bob", "cy"]

@@ -61,6 +61,15 @@ def test_selections_of_successive_previews_intersect_and_expire(site):
     assert "deleted after a day" in site.command("rerun_job", str(row.id), "--yes").err
 
 
+def test_condition_reaches_through_a_table_without_selected_changes(make_live):
+    live = make_live(f"""{SITE}; CREATE TABLE charges (id int PRIMARY KEY, card_id int REFERENCES cards);
+        INSERT INTO charges VALUES (1, 1), (2, 2)""")
+    live.run("DELETE FROM charges")
+    preview = repair(live, "--until=now", "--table", "users", "cards", "charges", "--preview")
+    row = narrow(live, preview, "--where=users.id=4")
+    assert live.ask("SELECT id FROM charges") == [2], row.error
+
+
 def test_parts_select_a_column_of_one_table_and_the_deletes_of_another(site):
     preview = repair(site, *PERIOD)
     ids = {"".join(part["columns"]) or part["kind"]: part["id"] for part in preview.repair["result"]["parts"]}
