@@ -37,38 +37,51 @@ ConnectionOptions: Any = options_schema("RepairConnectionOptions", REPAIR_FIELDS
 
 class RowOptions(RequestBody):
     map_columns: list[str] = Field(
-        [], description="Renamed columns as [TABLE.]OLD=NEW, and dropped ones as [TABLE.]OLD=."
+        default=[], description="Renamed columns as [TABLE.]OLD=NEW, and dropped ones as [TABLE.]OLD=."
     )
-    columns: list[str] = Field([], description="Restore only these columns' old values.")
+    columns: list[str] = Field(default=[], description="Restore only these columns' old values.")
     where: list[str] = Field(
-        [],
+        default=[],
         description="Only the rows that had these values, as COLUMN=VALUE, or with <, > or `is null`.",
         json_schema_extra=WRITE_ONLY,
     )
     where_new: list[str] = Field(
-        [], description="Only the rows to which the mistake gave these values.", json_schema_extra=WRITE_ONLY
+        default=[],
+        description="Only the rows to which the mistake gave these values.",
+        json_schema_extra=WRITE_ONLY,
     )
-    exact_values: bool = Field(False, description="Use the values of conditions even if they look mistyped.")
+    exact_values: bool = Field(
+        default=False, description="Use the values of conditions even if they look mistyped."
+    )
     only: list[Literal["deleted", "updated", "inserted"]] = Field(
-        [], description="The kinds of change to revert. Default in a period: deleted and updated."
+        default=[], description="The kinds of change to revert. Default in a period: deleted and updated."
     )
 
 
 class ApplyOptions(RowOptions, ConnectionOptions):  # type: ignore[misc]
-    keep_tables: list[str] = Field([], description="Patterns of tables to leave as they are.")
+    keep_tables: list[str] = Field(default=[], description="Patterns of tables to leave as they are.")
     keep_columns: list[str] = Field(
-        [], description="Columns in which a later write is kept, and no conflict."
+        default=[], description="Columns in which a later write is kept, and no conflict."
     )
     adjust_columns: list[str] = Field(
-        [], description="Counters, as [TABLE.]COLUMN, from which the mistake's difference is taken back."
+        default=[],
+        description="Counters, as [TABLE.]COLUMN, from which the mistake's difference is taken back.",
     )
-    groups: list[str] = Field([], description="The IDs of the only groups and parts of a preview to revert.")
-    trust_keys: bool = Field(False, description="Rows with one key are one row, even in an emptied table.")
-    tables: list[str] = Field([], description="Patterns of the tables. `backup` and `at` require them.")
+    groups: list[str] = Field(
+        default=[], description="The IDs of the only groups and parts of a preview to revert."
+    )
+    trust_keys: bool = Field(
+        default=False, description="Rows with one key are one row, even in an emptied table."
+    )
+    tables: list[str] = Field(
+        default=[], description="Patterns of the tables. `backup` and `at` require them."
+    )
 
 
 class RepairOptions(ApplyOptions):
-    source_database: str | None = Field(None, description="With `at`, the database to read on the server.")
+    source_database: str | None = Field(
+        default=None, description="With `at`, the database to read on the server."
+    )
 
 
 class ApplyRequest(RequestBody):
