@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from itertools import chain
 
 from jobs.repair.from_backup.dumped_tables import match_tables
-from jobs.repair.from_backup.narrowing import filtering_parents, plan_narrowing
+from jobs.repair.from_backup.narrowing import plan_narrowing
 from jobs.repair.from_backup.plan import ComparedTable
 from jobs.repair.from_backup.row_filter import RowFilter
 from jobs.repair.from_backup.selection import Condition, RepairSelection
 from jobs.repair.from_backup.staged_rows import StagedRows
 from jobs.repair.from_backup.unrelated_keys import refuse_unrelated_keys
 from jobs.repair.rows import catalog, selecting
+from jobs.repair.rows.catalog import Reference
 from jobs.repair.rows.changes import TEXT_SETTINGS, ChangedColumn, TableChanges
-from jobs.repair.rows.column_names import find_qualified
+from jobs.repair.rows.column_names import find_qualified, name_pattern
 from jobs.repair.rows.report import KINDS
 from jobs.repair.rows.staging import Staged, column_list
 from jobs.restore.tables import queries
@@ -22,6 +24,7 @@ from jobs.restore.tables.queries import Table
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
+from pgbr.util.text import format_names
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
@@ -38,9 +41,10 @@ class StoredSelector:
         """Return the tables that match by their old or their live name."""
         live = {one.oid: one.key for one in queries.tables_by_oid(session, [table.oid for table in tables])}
         names = {*live.values(), *(table.key for table in tables)}
+        place = f"these changes ({format_names(name_pattern(*key) for key in names)})"
         for selection in self.selections:
             if selection.tables:
-                keys = match_tables(selection.tables, names, "these changes")
+                keys = match_tables(selection.tables, names, place)
                 tables = [table for table in tables if table.key in keys or live.get(table.oid) in keys]
         return list(tables)
 
@@ -78,9 +82,11 @@ class StoredSelector:
             tested, untested = _states(staged) if flag == "--where" else reversed(_states(staged))
             session.execute(f"CREATE TEMPORARY VIEW {other.name(table)} AS {untested}")
             session.execute(f"CREATE TEMPORARY TABLE {rows.name(table)} AS {tested}")
-            if staged.live.table.oid in filtering_parents(narrowings):
-                _add_unchanged_rows(session, staged, rows.name(table))
             session.execute(f"ANALYZE {rows.name(table)}")
+        by_oid = {staged.live.table.oid: staged for staged in tables}
+        for narrowing in reversed(narrowings):
+            for link in chain(*narrowing.references):
+                _add_unchanged_parents(session, by_oid[link.parent.root], link, rows)
         session.execute("RESET lc_monetary")  # Users write money as their server does.
         row_filter = RowFilter(session, compared, narrowings, flag)
         if not selection.exact_values:
@@ -180,12 +186,14 @@ def _states(staged: Staged) -> tuple[str, str]:
     )
 
 
-def _add_unchanged_rows(session: Session, staged: Staged, rows: str) -> None:
-    """Add the live rows that the changes lack, because a changed row may have an unchanged parent."""
-    live = staged.live
-    fitting = set(staged.names).difference(staged.fit.unfit)
+def _add_unchanged_parents(session: Session, parent: Staged, link: Reference, rows: StagedRows) -> None:
+    """Add to `rows` the live parents that the changes lack, so that a condition can test them."""
+    live, parents, children = parent.live, rows.names[link.parent.root], rows.names[link.child.root]
+    fitting = set(parent.names).difference(parent.fit.unfit)
     columns = column_list(column.name for column in live.columns if column.name in fitting)
     with suspended(session, catalog.restricted_tables(session, [live.table]), FORCED_ROW_SECURITY):
         session.execute(f"""
-            INSERT INTO {rows} ({columns}) SELECT {columns} FROM {live.source} l
-            WHERE NOT EXISTS (SELECT FROM {rows} r WHERE {live.same_key("l", "r")})""")
+            INSERT INTO {parents} ({columns}) SELECT {columns} FROM {live.source} l
+            WHERE EXISTS (SELECT FROM {children} c WHERE {link.matches("l", "c")})
+            AND NOT EXISTS (SELECT FROM {parents} r WHERE {live.same_key("l", "r")});
+            ANALYZE {parents}""")
