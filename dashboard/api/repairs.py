@@ -138,6 +138,7 @@ class GroupValue(BaseModel):
 
 class Samples(BaseModel):
     samples: list[SampleRow]
+    staying_rows: list[SampleRow] = Field(description="Inserted rows that stay beside the returning ones.")
     common_values: list[GroupValue]
     sample_notes: list[str] = Field(description="Sentences about the rows that contain their values.")
     samples_expire_at: Time

@@ -65,7 +65,7 @@ def _format_samples(table: str, samples: list[Sample]) -> list[str]:
     rows = []
     for sample in samples:
         action = "no change" if sample.action == "none" else sample.action
-        if sample.action == "none" and sample.old is None:
+        if sample.stays:
             action = "inserted, stays"
         if sample.conflict:
             action += f" (conflict: {sample.conflict})"

@@ -38,7 +38,8 @@ class RowValues:
 
     def as_dict(self) -> dict[str, Any]:
         return {
-            "samples": list(map(asdict, self.samples)),
+            "samples": [asdict(sample) for sample in self.samples if not sample.stays],
+            "staying_rows": [asdict(sample) for sample in self.samples if sample.stays],
             "common_values": list(map(asdict, self.common_values)),
             "sample_notes": self.notes,
             "samples_expire_at": iso_time(self.expires_at),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from jobs.errors import InvalidValue, ServiceError
 from jobs.repair.from_backup.selection import MAX_CONDITIONS, RepairSelection
 from jobs.repair.order import RepairOrder
+from jobs.repair.rows.report import KINDS
 from jobs.repair.source import OldState, Period, Source, State
 from pgbr.util.text import join_names
 
@@ -59,6 +60,13 @@ def _require_comparable(order: RepairOrder) -> None:
         if "inserted" in kinds:
             raise ServiceError("Deleting inserted rows needs the end of a period. Add `--until`.")
         kinds = ("updated",) if selection.columns else ("deleted",)
+    # In an emptied table, a changed row is a deleted and an inserted one. Both halves must be selected.
+    splits_rows = kinds != KINDS or selection.where or selection.where_new
+    if order.policy.trust_keys and "inserted" in kinds and splits_rows:
+        raise ServiceError(
+            "With `--trust-keys`, a period can revert inserted rows only together with all other changes of "
+            "its tables."
+        )
     for added in order.added_selections:
         if not set(added.only) <= set(kinds) or (added.columns and "updated" not in kinds):
             raise ServiceError(

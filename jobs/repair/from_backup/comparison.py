@@ -74,6 +74,8 @@ def compare(
     changes = Changes(folder, tables, live_table.encoding(session), positions, warnings)
     where.explain_times(changes.notes, warnings)
     where_new.explain_times(changes.notes, warnings)
+    if not plan.restores_columns:
+        warnings += reuse.parent_warnings(plan.tables, plan.dump)
     folder.mkdir()
     for index, table in enumerate(plan.tables):
         comparer = _Comparer(session, table, old.typed(table), everything.typed(table), changes, index)
@@ -126,6 +128,7 @@ class _Comparer:
                     f"INSERT INTO {DIFFERENT} {select} {self.pairs} WHERE NOT ({self._has_old_values()})"
                 )
             self.changes.emptied.append(self.table.changes.key)
+            self._write_displaced_rows()
         elif different:
             self.warnings.append(
                 f"{self.live.name} has {pluralize(different, 'row')} with other values than in the source, "
@@ -183,6 +186,16 @@ class _Comparer:
             current = _in_order(names, present, now) if exists else None
             samples.append(Sample(self.live.name, "none", names, old, current, self.live.key))
         return samples
+
+    def _write_displaced_rows(self) -> None:
+        # The old values must be read before the settings for writing them take effect.
+        with self.session.transaction(force_rollback=True):
+            self._run(f"""
+                CREATE TEMPORARY TABLE pgbr_unselected AS
+                SELECT 0 AS pgbr_n, {", ".join(qualified("a", self.names))} FROM {self.all_old} AS a
+                WHERE NOT EXISTS (SELECT FROM {self.old} AS old WHERE {self.live.same_key("old", "a")})""")
+            path = rows_file(self.changes.folder, self.index, "displaced")
+            live_table.write_changes(self.session, "TABLE pgbr_unselected", path)
 
     def _write_staying_rows(self) -> None:
         query = f"""SELECT row_number() OVER (), {", ".join(qualified("live", self.names))}

@@ -5,14 +5,18 @@ Two states cannot tell such a row from an updated one. Its old children must not
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
+from jobs.repair.from_backup.dumped_tables import DumpedTables
 from jobs.repair.from_backup.plan import ComparedTable
+from jobs.repair.rows.catalog import references
 from jobs.repair.rows.column_types import INTEGER_BITS
 from jobs.repair.rows.key_sequences import sequence_columns
+from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.util.text import quote_identifier
 
 
@@ -51,6 +55,20 @@ class ReusedKeys:
                 if self._session.execute(query.encode()).rowcount:
                     return True
         return False
+
+    def parent_warnings(self, tables: Sequence[ComparedTable], dump: DumpedTables) -> Iterator[str]:
+        """Name the parents that were reset but are not selected. Only their old rows could show more."""
+        session, selected = self._session, [table.live.table for table in tables]
+        oids = {key.parent.root for key in references(session, selected)} - {one.oid for one in selected}
+        positions = sequences.positions_in(one for one in dump.toc.entries if one.kind == "SEQUENCE SET")
+        for parent in queries.tables_by_oid(session, list(oids)):
+            own = sequence_columns(session, parent.oid)
+            went_back = sequences.behind(session, [one for one in positions if one.key in own])
+            if parent.key in self._truncated or any(went_back):
+                yield (
+                    f"{qualified_name(parent.key)} was emptied or had its sequence set back. Unless it has "
+                    "been repaired, add it to `--table`, or its old children may attach to new rows."
+                )
 
 
 def lost_most_rows(missing: int, same: int, different: int) -> bool:

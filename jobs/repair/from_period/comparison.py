@@ -98,7 +98,11 @@ def compare_period(
                 )
                 warnings += live_table.skip_rows_without_partition(session, table.live, difference.old)
                 difference.write_staying_rows(rows_file(folder, index, "staying"))
+            if repair.narrowings and table.changes.key in changes.emptied:
+                difference.write_displaced_rows(rows_file(folder, index, "displaced"))
             difference.write(folder, index, reverted)
+    if "deleted" in plan.kinds:
+        warnings += reuse.parent_warnings(repair.tables, repair.dump)
     warnings += loader.warnings
     return changes
 
@@ -199,6 +203,14 @@ class _Difference:
         query = f"""SELECT pgbr_n, {", ".join(qualified("n", names))} FROM {self.new} n
             WHERE pgbr_n >= {UNPAIRED} AND NOT EXISTS (SELECT FROM {self.kinds} k WHERE k.pgbr_n = n.pgbr_n)
             LIMIT {staying.MAX_ROWS}"""
+        live_table.write_changes(self.session, query, path)
+
+    def write_displaced_rows(self, path: Path) -> None:
+        """Write the old rows that are gone or changed, but not selected."""
+        names = [column.name for column in self.table.changes.columns]
+        query = f"""SELECT 0, {", ".join(qualified("o", names))}
+            FROM {self.old} o LEFT JOIN {self.new} n USING (pgbr_n) WHERE NOT {same_text("o", "n", names)}
+            AND NOT EXISTS (SELECT FROM {self.kinds} k WHERE k.pgbr_n = o.pgbr_n)"""
         live_table.write_changes(self.session, query, path)
 
     def write(self, folder: Path, index: int, reverted: list[str]) -> None:

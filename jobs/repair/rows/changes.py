@@ -8,7 +8,8 @@ only in "new" an inserted row. A missing file has no rows.
 A third file, "mixed", can list the numbers of rows that were also changed on purpose between the two sides.
 These are conflicts, and may be in neither of the other files.
 
-A fourth, "staying", can have inserted rows that are not reverted. They are only shown.
+Two more can have rows that are not reverted: "staying" has inserted rows to show, and "displaced" has the
+old rows of an emptied table that a condition left out.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from jobs.restore.tables.journal import SequencePosition
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 
 Side = Literal["old", "new"]
-Part = Side | Literal["mixed", "staying"]
+Part = Side | Literal["mixed", "staying", "displaced"]
 SIDES: tuple[Side, ...] = ("old", "new")
 PARTS: tuple[Part, ...] = (*SIDES, "mixed")
 DESCRIPTION_FILE = "changes.json"

@@ -82,7 +82,7 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
         staged.was_emptied = was_emptied
         chosen.tables.append(staged)
         if was_emptied and not policy.trust_keys:
-            reused_keys.remember_old_rows(session, staged)
+            reused_keys.remember_old_rows(session, staged, load)
         if rows_file(changes.folder, index, "staying").exists():
             staying.load(session, staged, load)
         if is_selected:

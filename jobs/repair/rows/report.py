@@ -124,6 +124,11 @@ class Sample:
     changed: list[str] = field(default_factory=list)
     conflict: str = ""
 
+    @property
+    def stays(self) -> bool:
+        """Whether it is an inserted row that stays beside those which come back."""
+        return self.action == "none" and self.old is None
+
 
 @dataclass(frozen=True)
 class SkippedRows:

@@ -12,7 +12,8 @@ from jobs.repair.rows import reasons
 from jobs.repair.rows.catalog import Description, as_text, references, same_text
 from jobs.repair.rows.changes import TableChanges
 from jobs.repair.rows.column_types import is_number
-from jobs.repair.rows.staging import Staged, column_list
+from jobs.repair.rows.errors import without_values
+from jobs.repair.rows.staging import Loader, Staged, column_list
 from jobs.restore.tables import queries
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -44,7 +45,7 @@ def has_children(session: Session, table: TableChanges) -> bool:
     return any(key.parent.root == live[0].oid for key in references(session, live))
 
 
-def remember_old_rows(session: Session, staged: Staged) -> None:
+def remember_old_rows(session: Session, staged: Staged, load: Loader) -> None:
     """Create `staged.displaced` for an emptied table. Call this before any selection leaves rows out."""
     if not can_be_reused(staged.live):
         return
@@ -52,8 +53,10 @@ def remember_old_rows(session: Session, staged: Staged) -> None:
     paired_by_key = f"SELECT pgbr_n FROM {staged.new} WHERE pgbr_replaces OR {staged.changes.is_compared}"
     session.execute(f"""
         CREATE TEMPORARY TABLE {staged.displaced} ON COMMIT DROP AS SELECT {columns} FROM {staged.plan}
-        UNION ALL SELECT {columns} FROM {staged.old} WHERE pgbr_n IN ({paired_by_key});
-        ANALYZE {staged.displaced}""")
+        UNION ALL SELECT {columns} FROM {staged.old} WHERE pgbr_n IN ({paired_by_key})""")
+    with without_values(f"Loading the earlier rows of {staged.live.name}"):
+        load(staged.index, "displaced", f"{staged.displaced} (pgbr_n, {column_list(staged.names)})")
+    session.execute(f"ANALYZE {staged.displaced}")
     staged.distrusts_keys = True
 
 

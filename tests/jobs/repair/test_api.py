@@ -146,7 +146,7 @@ def test_rows_from_the_wal_are_only_for_superusers(streamed):
     row = finished(streamed.revert(mistake, preview=True))
     assert answers(client_for(root, "operator"), row, body) == [404, 404, 403]
     assert answers(client_for(root, databases=[streamed.database]), row, body) == [404, 404, 403]
-    assert refusal(api.post("/repairs", body | {"options": {"tables": ["visits"]}}))[2] == "options.tables"
+    assert refusal(api.post("/repairs", body | {"options": {"tables": [""]}}))[2] == "options.tables"
     assert api.post("/repairs", body | {"confirm": "shop"}).status_code == 202
     complete_queued()
     assert streamed.run(VISITS) == ["a", "a", "b"]

@@ -70,7 +70,7 @@ def test_period_keeps_later_writes_and_its_inserts_and_sends_only_differences(ma
     assert live.ask("SELECT page FROM visits ORDER BY 1") == ["a", "a", "a", "b", "c"]
     assert loaded == [4, 4, 2, 0]
     assert "1 inserted row in public.products" in warned(row)
-    assert "Intended changes of the same kind inside the period are reverted too" in warned(row)
+    assert "Intended changes inside the period are reverted too" in warned(row)
     live.undo(row)
     assert live.rows() == before
 
@@ -165,9 +165,9 @@ def test_contradicting_options_and_a_backward_period_are_refused(make_live):
     for options, message in (
         ([f"--until={earlier.id}"], "must end after it starts"),
         ([f"--until={later.id}"], "same backup"),
-        (["--only=deleted"], "Add `--until`"),
-        (["--adjust-column=price", "--column=price"], "only `--until` shows"),
-        (["--where-new=price=0"], "Add `--column` or `--until`"),
+        (["--only=inserted"], "Add `--until`"),
+        (["--adjust-column=price", "--column=price"], "needs the mistake's difference"),
+        (["--until=now", "--only=inserted", "--trust-keys"], "together with all other changes"),
         (["--until=now", "--until=latest"], "--until"),
     ):
         assert message in refusal(live, "--table=products", *options)

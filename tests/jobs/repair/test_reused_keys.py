@@ -119,3 +119,14 @@ def test_trusted_key_keeps_its_row_if_an_identity_column_prevents_an_update(make
     live.run("TRUNCATE users CASCADE; ALTER SEQUENCE users_id_seq RESTART; INSERT INTO users DEFAULT VALUES")
     repair(live, "--table=users", "--until=now", "--only=deleted", "--only=inserted", "--trust-keys")
     assert live.ask("SELECT name FROM users ORDER BY id") == ["ann", "bob", "cy"]
+
+
+@pytest.mark.parametrize("period", [[], ["--until=now"]], ids=["plain", "period"])
+def test_children_do_not_attach_to_a_stranger_if_their_parent_is_not_selected(make_live, period):
+    live = make_live(
+        f"{SITE}; ALTER TABLE users ADD year int DEFAULT 1; ALTER TABLE orders ADD year int DEFAULT 2"
+    )
+    live.run("TRUNCATE users RESTART IDENTITY CASCADE; INSERT INTO users (name) VALUES ('new')")
+    repair(live, *TABLES, *period, "--where=year=2", "--skip-conflicts")
+    assert live.ask(OWNERS) == [("new", 0)]
+    assert "public.users was emptied" in warned(repair(live, "--table=orders", *period, "--preview"))
