@@ -52,6 +52,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("admin/jobs/restore/<uuid:database_id>/clones/", guarded(clones_page), name="restore-clones"),
     path("admin/jobs/repair/", guarded(repair.preview_page), name="repair-new"),
     path("admin/jobs/repair/<uuid:job_id>/apply/", guarded(repair.apply_page), name="repair-apply"),
+    path("admin/jobs/repair/<uuid:job_id>/skipped/", guarded(repair.skipped_rows), name="repair-skipped"),
     path("admin/pitr/", include("dashboard.pages.pitr.urls")),
     path("admin/settings/", guarded(settings.settings_page), name="settings"),
     path("admin/settings/tokens/", guarded(token_pages.token_page), name="tokens"),

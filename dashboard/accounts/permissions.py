@@ -114,7 +114,7 @@ URL_RULES: dict[str, AccessRule] = {
     **_model_rules("jobs_migrationjob", ADMINISTER, "drop", "forget", "delete", "delete_many"),
     **_model_rules("jobs_restorejob", ADMINISTER, "drop_copy", "switch_over"),
     **_model_rules("jobs_migrationjob", ADMINISTER, "drop_copy", "switch_over"),
-    **dict.fromkeys(("repair-new", "repair-apply"), OPERATE),
+    **dict.fromkeys(("repair-new", "repair-apply", "repair-skipped"), OPERATE),
     # Uploads
     **_model_rules("jobs_upload", VIEW, *READ_VIEWS),
     **_model_rules("jobs_upload", OPERATE, "add", "keep", "restore", "contents", "delete", "delete_many"),

@@ -162,7 +162,7 @@ _OPERATORS_PAGES = [
     f"{DATABASE}/backup/", f"{DATABASE}/restore/", "/admin/jobs/database/backup/?ids={database}",
     f"{BACKUP}/restore/", f"{BACKUP}/contents/", "/admin/jobs/migrationjob/add/", "/admin/jobs/upload/add/",
     f"{UPLOAD}/restore/", f"{UPLOAD}/contents/", f"{RESTORE}/undo/", f"{RESTORE}/again/",
-    "/api/backups/{backup}/download", *REPAIRS, GUIDE,
+    "/api/backups/{backup}/download", *REPAIRS, GUIDE, "/admin/jobs/repair/{restore}/skipped/",
 ]  # fmt: skip
 _ADMINS_PAGES = [
     "/admin/jobs/database/add/", f"{DATABASE}/delete/", f"{DATABASE}/discover/", f"{DATABASE}/wipe/",

@@ -131,6 +131,17 @@ def see_queued(page: Page) -> None:
     page.wait_for_url("**/admin/jobs/{restorejob,migrationjob,queuedjob}/*/change/", timeout=PATIENCE)
 
 
+def see_preview(page: Page) -> None:
+    """Wait until a repair's preview shows its rows, without a manual reload."""
+    expect(page.get_by_role("heading", name="Sample rows")).to_be_visible(timeout=120_000)
+
+
+def preview_selection(page: Page) -> None:
+    with page.expect_navigation(timeout=PATIENCE):
+        page.get_by_role("button", name="Preview this selection").click()
+    see_preview(page)
+
+
 def see_completed(page: Page) -> None:
     """Wait until the job's page shows it as completed, without reloading.
 

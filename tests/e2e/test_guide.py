@@ -17,7 +17,7 @@ from jobs.models import RestoreJob
 from jobs.pitr.setup.enable import PitrSettings, enable
 from jobs.pitr.windows import windows_of
 from tests.e2e import axe
-from tests.e2e.flows import backed_up, clicks, counting, see_completed, shot
+from tests.e2e.flows import backed_up, clicks, counting, see_completed, see_preview, shot
 from tests.e2e.walking import LOOKS, PASSWORD, log_in, look
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.ledger import Ledger, ids
@@ -66,12 +66,12 @@ class Reader:
             self.type("URL of the new server", new_server)
             page.get_by_role("button", name="Add server").click()
         loss = page.locator(".recommended .loss").inner_text()
-        page.locator(".recommended").get_by_role("link", name="Review").click()
-        if "/repair/" in page.url:
-            page.get_by_role("button", name="Preview", exact=True).click()
-            see_completed(page)
-            page.get_by_role("link", name="Apply").click()
-        start = page.get_by_role("button", name=re.compile("^(Repair|Recover|Restore)$"))
+        page.locator(".recommended .button").first.click()
+        if "Rows" in answer:
+            see_preview(page)
+            for box in page.locator("#parts").get_by_label("deleted").all():
+                box.check()
+        start = page.get_by_role("button", name=re.compile("^(Apply|Recover|Restore)$"))
         expect(start).to_be_visible()
         if page.get_by_label("Type shop").count():
             self.type("Type shop", "shop")
@@ -156,7 +156,7 @@ def test_five_situations_take_at_most_eight_clicks_and_lose_no_more_than_announc
             assert announced >= reached
             for ledger in (orders, visits):
                 assert_kept(new_url, ledger, announced)
-        assert list(reader.clicks.values()) == [7, 5, 5, 4, 6]
+        assert list(reader.clicks.values()) == [5 if has_wal else 6, 5, 5, 4, 6]
 
         reader.inspect("afterwards")
         reader.page.get_by_role("link", name="Switch over").click()

@@ -8,7 +8,7 @@ from django.contrib.auth.models import User
 from playwright.sync_api import expect
 
 from jobs.databases.registration import register
-from tests.e2e.flows import PATIENCE, backed_up, clicks, counting, see_completed, shot
+from tests.e2e.flows import PATIENCE, backed_up, clicks, counting, preview_selection, see_completed, shot
 from tests.e2e.test_transaction_runs import MAX_CLICKS, PRODUCTS
 from tests.e2e.walking import LOOKS, PASSWORD, log_in
 from tests.jobs.pitr import sources
@@ -55,12 +55,12 @@ def test_script_is_reverted_in_ten_clicks_without_wal(open_page, start_worker, s
             page.keyboard.insert_text(source.url("clone"))
             shot(page, "clone-form")
             page.get_by_role("button", name="Dump and preview").click()
-        page.get_by_label("300 rows of public.products: price changed, most often to 0").check()
-        page.get_by_role("button", name="Apply selected").click()
-        expect(page.get_by_label("Type shop")).to_be_focused()
+        page.get_by_label("price changed (300 rows, most often to 0").check()
+        preview_selection(page)
+        page.get_by_label("Type shop").click()
         page.keyboard.type("shop")
         shot(page, "period-apply")
-        page.get_by_role("button", name="Repair", exact=True).click()
+        page.get_by_role("button", name="Apply", exact=True).click()
         see_completed(page)
 
         assert clicks(page) - before <= MAX_CLICKS

@@ -20,7 +20,7 @@ from jobs.pitr.windows import windows_of
 from tests.conftest import StartWorker
 from tests.e2e import axe
 from tests.e2e.conftest import OpenPage
-from tests.e2e.flows import PATIENCE, backed_up, real_server, registered, see_completed, shot
+from tests.e2e.flows import PATIENCE, backed_up, real_server, registered, see_completed, see_preview, shot
 from tests.e2e.test_pitr import enable
 from tests.e2e.walking import LOOKS, PASSWORD, log_in, look
 from tests.jobs.pitr import sources
@@ -106,13 +106,6 @@ def inspect(page: Page, name):
         assert axe.findings(page, preload=False) == [], name
 
 
-def preview(page: Page):
-    """Submit the form, and wait until the sample rows appear without a manual reload."""
-    page.get_by_role("button", name="Preview", exact=True).click(timeout=PATIENCE)
-    see_completed(page)
-    expect(page.get_by_role("heading", name="Sample rows")).to_be_visible()
-
-
 def counts(page: Page, table):
     """Return the cells for a table's inserts, updates, deletes and conflicts."""
     return page.locator("#result").get_by_role("row").filter(has_text=table).get_by_role("cell")
@@ -124,17 +117,17 @@ def confirm(page: Page, name, button):
 
 
 def apply(page: Page):
-    page.locator("#content .button").filter(has_text="Apply").click(timeout=PATIENCE)
-    confirm(page, "shop", "Repair")
+    confirm(page, "shop", "Apply")
     see_completed(page)
     expect(page.locator("h1")).to_contain_text("Repair of shop")
 
 
 def follow(page: Page, mistake, action):
     """Find a mistake on the server's page by its description, and click its button."""
-    link = page.get_by_role("row").filter(has_text=mistake).get_by_role("link", name=action)
-    expect(link).to_be_visible(timeout=WAL_PATIENCE)
-    link.click(timeout=PATIENCE)
+    page.get_by_role("row").filter(has_text=mistake).get_by_role("button", name=action).click(
+        timeout=WAL_PATIENCE
+    )
+    see_preview(page)
 
 
 @pytest.mark.parametrize("major", [18, 14])
@@ -162,9 +155,6 @@ def test_a_delete_an_update_and_a_dropped_column_are_repaired_without_losing_a_l
                 application.wait_for_writes()
 
             follow(page, "deleted 1,204 rows from orders and 3,310 from order_items", "Revert")
-            expect(page.locator("[data-step=source]")).to_contain_text("order_items")
-            shot(page, "repair-revert-form")
-            preview(page)
             expect(counts(page, "public.orders")).to_have_text(["1,204", "0", "0", "0"])
             expect(counts(page, "public.order_items")).to_have_text(["3,310", "0", "0", "0"])
             assert run(url, "SELECT count(*) FROM orders WHERE customer <> 1") == [(0,)]
@@ -173,15 +163,12 @@ def test_a_delete_an_update_and_a_dropped_column_are_repaired_without_losing_a_l
             page.get_by_role("link", name="shop").and_(page.locator("[href*='/pitr/']")).click()
             shot(page, "repair-server")
             follow(page, "updated 1,500 rows in products", "Revert")
-            preview(page)
             expect(page.locator("#samples .marked").first.locator(".value")).to_have_text([PRICE, "0"])
             shot(page, "repair-update-preview")
             apply(page)
 
             page.get_by_role("link", name="shop").and_(page.locator("[href*='/pitr/']")).click()
             follow(page, "dropped column email of customers", "Bring back")
-            shot(page, "repair-column-form")
-            preview(page)
             expect(page.locator("#samples")).to_contain_text("@example.com")
             shot(page, "repair-column-preview")
             apply(page)
@@ -205,7 +192,8 @@ def test_rows_are_repaired_from_a_backup_and_undone_despite_conflicts(
         page.get_by_role("link", name="Repair rows").click()
         page.get_by_label("Tables", exact=True).fill("notes")
         inspect(page, "form")
-        preview(page)
+        page.get_by_role("button", name="Preview", exact=True).click(timeout=PATIENCE)
+        see_preview(page)
 
         expect(counts(page, "public.notes")).to_have_text(["2", "0", "0", "1"])
         rows = page.locator("#samples tbody tr")
@@ -218,11 +206,9 @@ def test_rows_are_repaired_from_a_backup_and_undone_despite_conflicts(
         inspect(page, "preview")
         assert ActivityEvent.objects.filter(action="view rows").count() == 1
 
-        page.get_by_role("link", name="Apply").click(timeout=PATIENCE)
-        expect(page.get_by_text("cannot tell a mistake from an intended delete")).to_be_visible()
+        expect(page.locator(".method")).to_contain_text("compares")
         page.get_by_label("Skip conflicts").check()
-        inspect(page, "confirmation")
-        confirm(page, server.name, "Repair")
+        confirm(page, server.name, "Apply")
         see_completed(page)
         expect(page.get_by_role("heading", name="Skipped rows")).to_be_visible()
         expect(rows).to_contain_text(["taken"])

@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from jobs.models import RestoreJob
 from jobs.pitr.servers import addresses_of, join_addresses
-from tests.e2e.flows import PATIENCE, see_completed, shot
+from tests.e2e.flows import PATIENCE, see_completed, see_preview, shot
 from tests.e2e.test_repair import inspect
 from tests.e2e.walking import LOOKS, PASSWORD, log_in
 from tests.jobs.pitr import sources
@@ -61,27 +61,23 @@ def test_new_user_reverts_a_script_in_ten_clicks_without_knowing_its_time_or_sta
         target.click(timeout=PATIENCE)
 
     def run_job():
-        page.wait_for_url("**/restorejob/**")
+        expect(page.get_by_role("button", name="Cancel").first).to_be_visible(timeout=PATIENCE)
         run_queued()
-        see_completed(page)
 
     click(page.locator("#content").get_by_role("link", name="Restore").first)
     click(page.get_by_role("link", name="Rows were deleted or changed"))
     click(page.get_by_role("button", name="Find transactions"))
     click(page.get_by_label("300 transactions: each updated 1 row in products"))
     click(page.get_by_role("button", name="Revert selected"))
-    shot(page, "script-form")
-    click(page.get_by_role("button", name="Preview", exact=True))
     run_job()
-    expect(page.locator("#groups")).to_contain_text(
-        "300 rows of public.products: price changed, most often to 0"
-    )
+    see_preview(page)
+    expect(page.locator("#parts")).to_contain_text("price changed (300 rows, most often to 0")
     inspect(page, "script-preview")
-    click(page.get_by_role("link", name="Apply"))
-    expect(page.get_by_label("Type shop")).to_be_focused()
+    click(page.get_by_label("Type shop"))
     page.keyboard.type("shop")
-    click(page.get_by_role("button", name="Repair", exact=True))
+    click(page.get_by_role("button", name="Apply"))
     run_job()
+    see_completed(page)
 
     assert len(clicks) <= MAX_CLICKS
     assert shop.run("""
@@ -112,7 +108,7 @@ def test_script_is_selected_from_the_restore_button_and_one_transaction_is_left_
     shot(page, "run-opened")
     script.get_by_text("Show transactions").click()  # Checking 1,100 more inputs takes axe too long.
     inspect(page, "runs")
-    page.get_by_role("button", name="Revert selected").click(timeout=PATIENCE)
+    page.get_by_role("button", name="Review options").click(timeout=PATIENCE)
     expect(page.locator("h1")).to_have_text("Revert 1,099 transactions")
     assert page.url.endswith("/admin/jobs/repair/")
     page.get_by_role("button", name="Preview", exact=True).click(timeout=PATIENCE)

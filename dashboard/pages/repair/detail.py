@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections import Counter
+from collections.abc import Iterator
 from typing import Any
 
 from django.contrib.auth.models import User
@@ -11,19 +11,23 @@ from django.http import HttpRequest
 
 from dashboard.pages.common.base import current_user, visible_row
 from dashboard.pages.common.option_labels import REPAIR_LABELS
+from dashboard.pages.pitr.time_form import OptionalKeyForm, has_wal_without_key
+from dashboard.pages.repair.decision import Decision
 from dashboard.pages.repair.samples import sample_tables
 from dashboard.pages.restore.detail import describe_recovery
 from jobs.access.roles import visible_to
+from jobs.catalog.encryption import needs_private_key
 from jobs.errors import Conflict
 from jobs.models import RestoreJob
 from jobs.models.history import PREVIEW, REPAIR
 from jobs.repair import stored
-from jobs.repair.order import REPAIR_FIELDS, recorded_report
+from jobs.repair.order import REPAIR_FIELDS, recorded_order, recorded_report
 from jobs.repair.permissions import may_see_values, view_rows
 from jobs.repair.rows.policy import CHOICES
 from jobs.repair.rows.repeats import same_repairs, transactions_of
-from jobs.repair.rows.report import Group
-from jobs.repair.source import CANNOT_TELL, PERIOD_CANNOT_TELL
+from jobs.repair.rows.report import STOP_WRITERS, RepairReport
+from jobs.repair.source import method_of
+from pgbr.util.text import join_names, pluralize
 
 LIVE_HEADER = "X-Pgbr-Live"  # It marks a background refresh.
 LISTS = {
@@ -50,7 +54,6 @@ def repair_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
     applied_by = None
     if is_pending:
         applied_by = _applying_job(row, user)
-    groups = report.groups if report else []
     can_apply = is_pending and may_see and until is not None and applied_by is None
     context = {
         "repair": repair,
@@ -64,39 +67,49 @@ def repair_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         "applied_by": applied_by,
         "preview": visible_row(request, RestoreJob.objects.defer("log"), repair.get("preview_id") or ""),
         "transaction_count": len(transactions_of(repair)),
-        "caveat": PERIOD_CANNOT_TELL if repair.get("until") else CANNOT_TELL,
+        "method": method_of(repair),
+        "stop_writers": STOP_WRITERS,
         "choices": list(_describe_choices(row)),
-        "groups": [(group, None) for group in groups],
-        "selects_groups": can_apply and len(groups) > 1,
-        "needs_group_choice": needs_group_choice(row),
+        "conflict_rows": sum(conflict.rows for conflict in report.conflicts) if report else 0,
     }
-    if until and may_see and LIVE_HEADER not in request.headers:
-        with suppress(Conflict):  # They expired just now.
-            context |= _values_context(row, user, groups, is_pending=is_pending)
+    if not (report and until and may_see) or LIVE_HEADER in request.headers:
+        return context
+    try:
+        values = view_rows(row, by=user)
+    except Conflict:  # They expired just now.
+        return context | {"can_apply": False, "available_until": None}
+    # Once a repair is applied, only the skipped rows still look like their samples.
+    shown = [sample for sample in values.samples if is_pending or sample.conflict]
+    context |= {"values": values, "samples": sample_tables(shown)}
+    if can_apply:
+        decision = Decision(row, request.POST or None)
+        context |= {
+            "decision": decision,
+            "tables": decision.tables(values.common_values),
+            "effect": _describe_effect(report),
+            "asks_for_key": (report.referring or not stored.find_changes(row)) and _may_need_key(row),
+            "key_form": OptionalKeyForm(request),
+        }
     return context
 
 
-def _values_context(
-    row: RestoreJob, user: User, groups: Iterable[Group], *, is_pending: bool
-) -> dict[str, Any]:
-    """Return the sample rows and each group's common value, and record that the user saw them."""
-    values = view_rows(row, by=user)
-    # Once a repair is applied, only the skipped rows still look like their samples.
-    shown = [sample for sample in values.samples if is_pending or sample.conflict]
-    common = {value.group: value for value in values.common_values}
-    return {
-        "values": values,
-        "samples": sample_tables(shown),
-        "groups": [(group, common.get(group.id)) for group in groups],
-    }
+def _describe_effect(report: RepairReport) -> str:
+    """Return a phrase such as "inserts 2 rows and updates 1 row"."""
+    totals = Counter[tuple[str, str]]()
+    for table in report.tables:
+        totals["adds", "column"] += len(table.added_columns)
+        totals["inserts", "row"] += table.inserted
+        totals["updates", "row"] += table.updated
+        totals["deletes", "row"] += table.deleted
+    phrases = [f"{verb} {pluralize(count, noun)}" for (verb, noun), count in totals.items() if count]
+    return join_names(phrases) or "changes no rows"
 
 
-def needs_group_choice(row: RestoreJob) -> bool:
-    """Return whether the user has yet to say which of a period's groups are the mistake."""
-    repair, report = row.repair or {}, recorded_report(row.repair)
-    if report is None or repair.get("groups"):
-        return False
-    return bool(repair.get("until")) and len(report.groups) > 1
+def _may_need_key(row: RestoreJob) -> bool:
+    source = recorded_order(row).source
+    if any(map(needs_private_key, source.backups)):
+        return True
+    return source.server is not None and has_wal_without_key(source.server)
 
 
 def _applying_job(row: RestoreJob, user: User) -> RestoreJob | None:

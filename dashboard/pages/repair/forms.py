@@ -31,13 +31,14 @@ from jobs.requests import repair as orders
 from schedules.cron.zones import get_zone
 
 BACKUP, TIME, POINT, TRANSACTION = "backup", "time", "point", "transaction"
-ROW_FIELDS = {"until", "until_at", "only", "tables", "columns", "where", "where_new", "exact_values"}
+SELECTION_FIELDS = {"only", "tables", "columns", "where", "where_new", "exact_values"}
+ROW_FIELDS = {"until", "until_at", *SELECTION_FIELDS}
 # The fields that only some kinds of source have.
 SOURCE_FIELDS = {
     BACKUP: {"backup", *ROW_FIELDS},
     TIME: {"at", "timezone", "source_database", *ROW_FIELDS},
     POINT: ROW_FIELDS,
-    TRANSACTION: set(),
+    TRANSACTION: SELECTION_FIELDS,
 }
 # The choices that have a field of their name. Groups are selected on the preview's page.
 POLICY_FIELDS = [name for name in CHOICES if name != "groups"]
@@ -54,6 +55,11 @@ POLICY_HELP = {
     "map_columns": "One OLD=NEW per line for a renamed column, or OLD= for a dropped one.",
     "skip_conflicts": "Change only the rows without a conflict. You can also select this after the preview.",
     "trust_keys": "Rows with the same key are the same row, although the table was emptied.",
+}
+TRANSACTION_HELP = {
+    "tables": "Optional. One name or pattern per line, to revert only the changes of these tables.",
+    "columns": "Optional. One COLUMN or TABLE.COLUMN per line, to revert only the updates of these.",
+    "only": "Default: all kinds. Reverting an insert deletes the row.",
 }
 OPTION_HELP = {
     "role": "Change the rows as this role (SET ROLE). It must own the tables.",
@@ -161,8 +167,7 @@ class PreviewForm(PointInTimeForm):
     )
     where_new = LinesField(
         "where-new",
-        "One condition per line on the values that the mistake wrote, such as price=0. It needs a period or "
-        "a column.",
+        "One condition per line on the values that the mistake wrote, such as price=0.",
         strip=False,
     )
     exact_values = forms.BooleanField(
@@ -178,7 +183,7 @@ class PreviewForm(PointInTimeForm):
         "role, add the database to pgbr again with its credentials.",
     )
     same_groups = forms.BooleanField(
-        label="Only the groups that were selected before", required=False, initial=True
+        label="Only the changes that were selected before", required=False, initial=True
     )
 
     def __init__(self, request: HttpRequest, sources: Sources, *args: Any, **kwargs: Any) -> None:
@@ -200,6 +205,10 @@ class PreviewForm(PointInTimeForm):
             self.later_backups[str(sources.later_backup.pk)] = sources.later_backup
         self._offer_ends()
         self._remove_unused_fields()
+        if sources.transactions:
+            self.fields["tables"].required = False
+            for name, text in TRANSACTION_HELP.items():
+                self.fields[name].help_text = text
 
     def _remove_unused_fields(self) -> None:
         """Remove the fields that no offered source has, and the choice of source if there is only one."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import groupby
 
 from jobs.repair.rows.report import Sample
 
@@ -19,6 +18,7 @@ class Cell:
     A marked value is changed back or in conflict. A kept one has a later write that stays.
     """
 
+    column: str
     old: str | None
     current: str | None
     is_marked: bool = False
@@ -36,12 +36,15 @@ class SampleRow:
 class SampleTable:
     name: str
     columns: list[str]
+    key: list[str]
     rows: list[SampleRow]
 
 
 def sample_tables(samples: Sequence[Sample]) -> list[SampleTable]:
-    runs = groupby(samples, lambda sample: (sample.table, sample.columns))
-    return [_table(list(run)) for _, run in runs]
+    tables: dict[tuple[str, ...], list[Sample]] = {}
+    for sample in samples:
+        tables.setdefault((sample.table, *sample.columns), []).append(sample)
+    return [_table(rows) for rows in tables.values()]
 
 
 def _table(samples: list[Sample]) -> SampleTable:
@@ -52,21 +55,27 @@ def _table(samples: list[Sample]) -> SampleTable:
         marks.update(name for name, cell in row.items() if cell.is_marked)
     columns = sorted(first.columns, key=lambda name: (name not in first.key, -marks[name]))
     rows = [
-        SampleRow(ACTIONS[sample.action], sample.conflict, [row[name] for name in columns])
+        SampleRow(_action(sample), sample.conflict, [row[name] for name in columns])
         for sample, row in zip(samples, cells, strict=True)
     ]
-    return SampleTable(first.table, columns, rows)
+    return SampleTable(first.table, columns, first.key, rows)
+
+
+def _action(sample: Sample) -> str:
+    if sample.action == "none" and sample.old is None and sample.current and not sample.conflict:
+        return "Newer row, stays"
+    return ACTIONS[sample.action]
 
 
 def _cells(sample: Sample) -> dict[str, Cell]:
     if not (sample.old and sample.current):
         values = sample.old or sample.current or [None] * len(sample.columns)
-        return {name: Cell(value, value) for name, value in zip(sample.columns, values, strict=True)}
+        return {name: Cell(name, value, value) for name, value in zip(sample.columns, values, strict=True)}
     cells = {}
     for name, old, current in zip(sample.columns, sample.old, sample.current, strict=True):
         # Long values are cut, so they can differ although they look the same.
         if name in sample.changed or (old != current and sample.action != "update"):
-            cells[name] = Cell(old, current, is_marked=True)
+            cells[name] = Cell(name, old, current, is_marked=True)
         else:
-            cells[name] = Cell(old, current, is_kept=old != current)
+            cells[name] = Cell(name, old, current, is_kept=old != current)
     return cells

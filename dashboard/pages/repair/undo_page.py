@@ -55,12 +55,10 @@ class ConflictsForm(forms.Form):
         labels = {
             name: f"{name} (changed later in {pluralize(count, 'row')})" for name, count in rows.items()
         }
-        self.offer("keep_columns", {name: name for name in self["keep_columns"].value() or ()} | labels)
-
-    def offer(self, name: str, labels: dict[str, str]) -> None:
-        field = self.fields[name]
+        selected = {name: name for name in self["keep_columns"].value() or ()}
+        field = self.fields["keep_columns"]
         assert isinstance(field, NamesField)  # noqa: S101
-        field.choices = list(labels.items())
+        field.choices = list((selected | labels).items())
 
 
 def reverse_view(

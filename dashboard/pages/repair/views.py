@@ -1,32 +1,36 @@
-"""The page that starts a repair's preview, and the page that applies it."""
+"""The requests that start a repair's preview, apply it and download its skipped rows."""
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Sequence
+from itertools import chain
 from uuid import UUID
 
-from django.contrib import messages
-from django.http import Http404, HttpRequest, HttpResponseBase
+from django.contrib import admin, messages
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
 from django.shortcuts import redirect
+from django.views.decorators.http import require_GET
 
 from dashboard.pages.common import secret_inputs
-from dashboard.pages.common.base import current_user
+from dashboard.pages.common.base import OwnedAdmin, current_user
 from dashboard.pages.common.option_labels import with_labels
 from dashboard.pages.common.views import USER_ERRORS, render_site_page
-from dashboard.pages.pitr.time_form import has_wal_without_key
+from dashboard.pages.pitr.time_form import OptionalKeyForm
 from dashboard.pages.pitr.views import form_page
-from dashboard.pages.repair.apply_form import SELECT, ApplyForm, selected_groups
+from dashboard.pages.repair.decision import Decision
 from dashboard.pages.repair.forms import PreviewForm
-from dashboard.pages.repair.start import read_start
-from jobs.catalog.encryption import needs_private_key
+from dashboard.pages.repair.start import Start, read_start
 from jobs.errors import InvalidValue, NotFound
-from jobs.repair import stored
+from jobs.models import RestoreJob
 from jobs.repair.order import RepairOrder
-from jobs.repair.permissions import find_repair
-from jobs.requests.approval import Blocked, Checked, NotConfirmed, check_order
-from jobs.requests.repair import build_apply, read_repair_choices
-from jobs.runtime.summaries import warnings_of
+from jobs.repair.permissions import download_skipped, find_repair
+from jobs.requests.approval import Checked, NotConfirmed, check_order
+from jobs.requests.repair import build_apply, build_with_referring, read_repair_choices
 from pgbr.util.text import uuid_or_none
+
+# The step that another page posts. It starts the preview, unless there is something to enter or the user
+# has asked for the options.
+SELECT = "select"
 
 
 @form_page
@@ -39,8 +43,7 @@ def preview_page(request: HttpRequest) -> HttpResponseBase:
         if server_id and current_user(request).is_superuser:
             return redirect("pitr-transactions", server_id)
         return redirect("start-restore")
-    data = request.POST if request.method == "POST" and request.POST.get("step") != SELECT else None
-    form = PreviewForm(request, start.sources, data, initial=start.initial)
+    form = _preview_form(request, start)
     if all([form.is_valid(), form.options.is_valid()]):
         try:
             return _enqueue(request, check_order(form.order(), by=current_user(request)))
@@ -58,64 +61,71 @@ def preview_page(request: HttpRequest) -> HttpResponseBase:
     )
 
 
+def _preview_form(request: HttpRequest, start: Start) -> PreviewForm:
+    step = request.POST.get("step")
+    if request.method == "POST" and step != SELECT:
+        return PreviewForm(request, start.sources, request.POST, initial=start.initial)
+    blank = PreviewForm(request, start.sources, None, initial=start.initial)
+    if step != SELECT or "options" in request.POST or start.notice or blank.asks_for_key:
+        return blank
+    defaults = {bound.name: bound.value() for bound in chain(blank, blank.options)}
+    filled = PreviewForm(request, start.sources, defaults, initial=start.initial)
+    return filled if filled.is_valid() else blank
+
+
 @form_page
 def apply_page(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
-    """Confirm and enqueue the repair that a preview showed, or preview it again with other choices."""
+    """Enqueue what was decided on a preview's page, or show that page with the reason why not."""
+    row = _find_job(request, job_id)
+    form, wrong = OptionalKeyForm(request, request.POST or None), False
+    if form.is_valid():
+        try:
+            order = _decided_order(request, row, form.cleaned_data["private_key"])
+            return _enqueue(request, check_order(order, by=current_user(request)))
+        except NotConfirmed:
+            wrong = True
+        except USER_ERRORS as error:
+            messages.error(request, with_labels(str(error), "repair"))
+    jobs = admin.site.get_model_admin(RestoreJob)
+    assert isinstance(jobs, OwnedAdmin)  # noqa: S101
+    context = jobs.detail_context(request, row) | {"key_form": form, "wrong": wrong}
+    return render_site_page(request, "repair/job.html", invalid=form.is_bound, **context)
+
+
+def _decided_order(request: HttpRequest, row: RestoreJob, keys: Sequence[str]) -> RepairOrder:
+    """Return the repair only if the page has shown what is ticked. Otherwise return its preview."""
     by, step = current_user(request), request.POST.get("step")
+    if step == "referring":
+        return build_with_referring(row, keys=keys, by=by)
+    decision = Decision(row, request.POST)
+    applies = step == "go" and decision.is_shown
+    choices = read_repair_choices(preview=not applies, keys=keys, **decision.policy())
+    return build_apply(row, choices, by=by, replaces_policy=True)
+
+
+@require_GET
+def skipped_rows(request: HttpRequest, job_id: UUID) -> HttpResponseBase:
+    row = _find_job(request, job_id)
     try:
-        row = find_repair(by, job_id)
-    except NotFound as error:
-        raise Http404(str(error)) from error
-    try:
-        groups = selected_groups(request, row)
-        order = build_apply(row, read_repair_choices(preview=False, groups=groups), by=by)
+        content = download_skipped(row, by=current_user(request))
     except USER_ERRORS as error:
         messages.error(request, with_labels(str(error), "repair"))
         return redirect(row.kind.url(row.pk))
-    data = request.POST if step and step != SELECT else None
-    form = ApplyForm(request, order, data)
-    checked, wrong = None, False
+    headers = {"Content-Disposition": f'attachment; filename="skipped-rows-{row.pk}.csv"'}
+    return HttpResponse(content, content_type="text/csv; charset=utf-8", headers=headers)
+
+
+def _find_job(request: HttpRequest, job_id: UUID) -> RestoreJob:
     try:
-        chosen = (
-            build_apply(row, form.choices(preview=step == "preview"), by=by) if form.is_valid() else order
-        )
-        checked = check_order(chosen, by=by)
-        if form.is_valid():
-            with suppress(Blocked):  # The page shows the blockers.
-                return _enqueue(request, checked)
-    except NotConfirmed:
-        wrong = True
-    except USER_ERRORS as error:
-        messages.error(request, with_labels(str(error), "repair"))
-    return render_site_page(
-        request,
-        "repair/apply.html",
-        f"Confirm the repair of {order.target_name}",
-        invalid=form.is_bound,
-        row=row,
-        order=order,
-        groups=groups,
-        report=order.previewed,
-        warnings=[*filter(None, [order.source.caveat]), *warnings_of(row)],
-        check=checked and checked.result,
-        concerns=[each for each in checked.result.findings if each.level != "ok"] if checked else [],
-        asks_for_key=stored.find_changes(row) is None and _may_need_key(order),
-        form=form,
-        forms={"apply": form},
-        wrong=wrong,
-    )
+        return find_repair(current_user(request), job_id)
+    except NotFound as error:
+        raise Http404(str(error)) from error
 
 
 def _title(transactions: int) -> str:
     if transactions > 1:
         return f"Revert {transactions:,} transactions"
     return "Revert a transaction" if transactions else "Repair rows"
-
-
-def _may_need_key(order: RepairOrder) -> bool:
-    if any(map(needs_private_key, order.source.backups)):
-        return True
-    return order.source.server is not None and has_wal_without_key(order.source.server)
 
 
 def _enqueue(request: HttpRequest, checked: Checked[RepairOrder]) -> HttpResponseBase:

@@ -8,7 +8,7 @@ const updateTotal = () => {
   const ticked = [...form.querySelectorAll("input[name=transaction]")].filter((box) => box.checked);
   const total = ticked.reduce((sum, box) => sum + box.value.split(",").length, 0);
   form.querySelector("[role=status]").textContent = `${total.toLocaleString("en")} selected`;
-  form.querySelector("button[type=submit]").disabled = total === 0;
+  for (const button of form.querySelectorAll(".submit-bar button")) button.disabled = total === 0;
 };
 
 const memberItem = (id, description, checked) => {

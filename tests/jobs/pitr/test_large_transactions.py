@@ -52,7 +52,7 @@ def save(server, *transactions):
 
 
 def links(page, label):
-    found = re.findall(rf'href="([^"]+)" aria-label="{label}', page)
+    found = re.findall(rf'formaction="([^"]+)" aria-label="{label}', page)
     return [dict(parse_qsl(urlsplit(html.unescape(url)).query)) for url in found]
 
 

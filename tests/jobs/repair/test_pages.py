@@ -56,17 +56,41 @@ def preview(client, shop, **changes):
     return finish(client, submit(client, form, **{"tables": "orders"} | changes))
 
 
-def open_apply(client, page, **changes):
-    """Go on from a preview, with its Apply link or with the form that selects its groups."""
-    if address := link(page, "Apply"):
-        return client.get(address)
-    (form,) = (each for each in Page(page.text).forms if each.action.endswith("/apply/"))
-    return client.post(form.action, form.fields | changes)
+def decision(page):
+    """Return the form on a preview's page, or None."""
+    return next((each for each in Page(page.text).forms if each.action.endswith("/apply/")), None)
+
+
+def decide(client, page, step, **changes):
+    form = decision(page)
+    return client.post(form.action, form.fields | {"step": step} | changes)
+
+
+def choose(client, page, **changes):
+    """Preview other ticks, and return the new preview's page."""
+    return finish(client, decide(client, page, "preview", **changes))
 
 
 def apply(client, page, word, status="completed", **changes):
-    form = open_apply(client, page)
-    return finish(client, submit(client, form, **{"step": "go", "word": word} | changes), status)
+    done = finish(client, decide(client, page, "go", word=word, **changes), status)
+    assert done.context["row"].mode == "repair"
+    return done
+
+
+def boxes(page, name):
+    """Return the value of each checkbox with this name, and whether it is ticked, by its label."""
+    found = {}
+    for tag, label in re.findall(
+        rf'(<input type="checkbox" name="{name}"[^>]*>)(.*?)</label>', page.text, re.S
+    ):
+        ((_, attributes),) = Page(tag).tags
+        found[" ".join(re.sub("<[^>]*>", "", label).split())] = (attributes["value"], "checked" in attributes)
+    return found
+
+
+def values(page, name, *labels):
+    """Return the values of the checkboxes whose labels start with one of `labels`."""
+    return [value for label, (value, _) in boxes(page, name).items() if label.startswith(labels)]
 
 
 def views():
@@ -88,14 +112,14 @@ def test_preview_shows_values_only_to_operators_and_audits_each_view_but_no_refr
     set_role(backed_up.user, Role.VIEWER)
     seen = client.get(path)
     assert "public.orders 1 0 0" in text(seen)
-    assert (MARKER in text(seen), link(seen, "Apply"), views()) == (False, None, 1)
-    assert client.post(link(page, "Apply"), {"step": "go", "word": backed_up.name}).status_code == 403
+    assert (MARKER in text(seen), decision(seen), views()) == (False, None, 1)
+    assert client.post(decision(page).action, {"step": "go", "word": backed_up.name}).status_code == 403
     assert backed_up.run(IDS) == [1, 4, 5, 6]
 
 
 def test_another_account_cannot_open_a_preview_or_its_source(backed_up, other_user):
     page, eve = preview(browser(backed_up.user), backed_up), browser(other_user)
-    assert eve.get(link(page, "Apply")).status_code == 404
+    assert eve.get(decision(page).action).status_code == 404
     queries = (f"backup={backed_up.backup.pk}", f"database={backed_up.database.pk}")
     for address in (link(page, "Preview again"), *(f"{NEW}?{query}" for query in queries)):
         assert eve.get(address).status_code == 404
@@ -104,17 +128,16 @@ def test_another_account_cannot_open_a_preview_or_its_source(backed_up, other_us
 def test_repair_needs_the_typed_name_and_reads_as_a_repair_in_lists(backed_up):
     client = browser(backed_up.user)
     page = preview(client, backed_up)
-    form = client.get(link(page, "Apply"))
-    assert "required autofocus>" in form.text
-    assert "normally blocks no writer" in text(form)
-    refused = submit(client, form, step="go", word="other")
+    form = client.get(decision(page).action)
+    assert "This repair inserts 2 rows" in text(form)
+    refused = decide(client, form, "go", word="other")
     assert (refused.status_code, "The name does not match" in text(refused)) == (400, True)
     assert RestoreJob.objects.count() == 1
 
     done = apply(client, page, backed_up.name)
     assert backed_up.run(IDS) == [1, 2, 3, 4, 5, 6]
     assert "Repaired rows" in text(done)
-    assert "<dt>Writers blocked</dt><dd>No</dd>" in done.text
+    assert "No table was locked." in done.text
     name = f"{backed_up.name} (via shop)"
     for path in ("/admin/jobs/all/", "/admin/jobs/activityevent/"):
         listed = text(client.get(path))
@@ -123,7 +146,7 @@ def test_repair_needs_the_typed_name_and_reads_as_a_repair_in_lists(backed_up):
         assert "changed rows kept for Undo" in listed
     assert "viewed the sample rows of the repair preview of shop" in listed
     assert f"Repair preview: {name}" in text(client.get("/admin/"))
-    assert "has already applied this preview" in text(client.get(link(page, "Apply")))
+    assert "has already applied this preview" in text(decide(client, page, "go", word=backed_up.name))
 
     for step, word, ids in (
         ("Undo", backed_up.name, [1, 4, 5, 6]),
@@ -171,8 +194,8 @@ def test_expired_preview_says_so_and_can_be_previewed_again_only_with_its_filter
     RepairChunk.objects.update(expires_at=Now())
     expired = client.get(page.wsgi_request.path)
     assert "This preview has expired" in text(expired)
-    assert (MARKER in text(expired), link(expired, "Apply")) == (False, None)
-    assert client.get(link(page, "Apply")).url == page.wsgi_request.path
+    assert (MARKER in text(expired), decision(expired)) == (False, None)
+    assert "has no rows to apply" in text(decide(client, page, "go", word=backed_up.name))
 
     form = client.get(link(expired, "Preview again"))
     assert (fields(form)["tables"], fields(form)["lock_timeout"]) == (["orders"], ["7"])
@@ -231,17 +254,10 @@ def test_one_checkbox_each_keeps_a_later_column_value_and_an_audit_table(streame
     streamed.server.save(update_fields=["address"])
     previewed = finish(client, submit(client, form, database=owner.pk))
     assert fields(client.get(form.wsgi_request.get_full_path()))["database"] == [str(owner.pk)]
-    confirmation = open_apply(client, previewed)
-    assert "note (changed later in 1 row)" in text(confirmation)
-    assert "cannot tell a mistake" not in text(confirmation)
+    assert [ticked for _, ticked in boxes(previewed, "group").values()] == [True] * 3
 
-    boxes = {
-        tag["value"]: tag["name"]
-        for _, tag in Page(confirmation.content.decode()).tags
-        if "keep_" in (tag.get("name") or "")
-    }
-    chosen = {boxes[value]: value for value in ("note", '"public"."visits"')}
-    page = finish(client, submit(client, confirmation, step="preview", **chosen))
+    kept = values(previewed, "keep_columns", "Keep the later values of note")
+    page = choose(client, previewed, group=values(previewed, "group", "email", "note"), keep_columns=kept)
     assert "public.orders 0 5 0 0" in text(page)
     apply(client, page, "shop")
     assert streamed.run("SELECT note FROM orders WHERE email IS NOT NULL ORDER BY id") == [
@@ -296,8 +312,10 @@ def test_invalid_values_in_the_query_or_a_form_cause_no_server_error_or_markup(s
         {"server": server, "before": "1-0-3"},
     )
     forms = [client.get(NEW, query) for query in queries[:-1]]
-    forms.append(client.get(link(finish(client, submit(client, forms[0])), "Apply")))
-    forms.append(client.post(NEW, {"step": "select", "server": server, "transaction": transaction}))
+    forms.append(client.get(decision(finish(client, submit(client, forms[0]))).action))
+    forms.append(
+        client.post(NEW, {"step": "select", "options": "", "server": server, "transaction": transaction})
+    )
     for value in ("", "\0", "9" * 5000, "0001-01-01 00:00+23:00", "\u202e\r\n%s{}", TEXT):
         answers = [client.get(NEW, query | {name: value}) for query in queries for name in query]
         for form in forms:

@@ -1,34 +1,34 @@
 """The dashboard's pages for periods, several transactions, groups and counters."""
 
-import re
-
 from django.urls import reverse
 
 from jobs import services
 from jobs.access.roles import Role, set_role
 from jobs.models import RecoveryPoint, RestoreJob
 from jobs.pitr.recovery.times import format_time
-from tests.abuse.pages import Page
 from tests.dashboard.pages.conftest import browser, stored_backup
 from tests.jobs.pitr import base_backups
 from tests.jobs.repair.ordering import IDS, MARKER
 from tests.jobs.repair.ordering import backed_up as backed_up
 from tests.jobs.repair.ordering import source as source
 from tests.jobs.repair.ordering import streamed as streamed
-from tests.jobs.repair.test_pages import NEW, apply, fields, finish, link, open_apply, preview, submit, text
+from tests.jobs.repair.test_pages import (
+    NEW,
+    apply,
+    boxes,
+    choose,
+    decide,
+    decision,
+    fields,
+    finish,
+    link,
+    preview,
+    submit,
+    text,
+    values,
+)
 
 NOTES = "SELECT note FROM orders ORDER BY id"
-
-
-def boxes(page, name):
-    """Return the value of each checkbox with this name, and whether it is ticked, by its label."""
-    found = {}
-    for tag, label in re.findall(
-        rf'(<input type="checkbox" name="{name}"[^>]*>)(.*?)</label>', page.text, re.S
-    ):
-        ((_, attributes),) = Page(tag).tags
-        found[" ".join(re.sub("<[^>]*>", "", label).split())] = (attributes["value"], "checked" in attributes)
-    return found
 
 
 def preview_period(client, shop, until="now", **changes):
@@ -46,24 +46,21 @@ def test_period_reverts_only_the_ticked_group_and_shows_its_value_only_to_operat
     client = browser(backed_up.user)
     page = preview_period(client, backed_up)
     path, groups = page.wsgi_request.path, boxes(page, "group")
-    notes = f"3 rows of public.orders: note changed, most often to &lt;b&gt;{MARKER}"
+    notes = f"note changed (3 rows, most often to &lt;b&gt;{MARKER})"
     assert {label: ticked for label, (_, ticked) in groups.items()} == {
         notes: False,
-        "2 rows of public.orders: deleted": False,
+        "deleted (2 rows)": False,
     }
     assert f"Action id note email Update 1 old old current <b>{MARKER}" in text(page)
     assert MARKER not in client.get(path, headers={"X-Pgbr-Live": "1"}).text
 
-    address = reverse("repair-apply", args=[RestoreJob.objects.get().pk])
-    assert open_apply(client, page).url == path
-    assert "Select at least one group" in text(client.get(path))
-    assert client.post(address, {"step": "go", "word": backed_up.name}).url == path
-    assert client.post(address, {"step": "select", "group": "unknown"}).url == path
+    assert "Select at least one change" in text(decide(client, page, "go", word=backed_up.name))
+    assert decide(client, page, "go", word=backed_up.name, group="unknown").status_code == 400
+    assert RestoreJob.objects.count() == 1
 
-    form = open_apply(client, page, group=groups[notes][0])
-    assert re.search("public.orders 0 3 0 0.*inside the period are reverted too", text(form))
-    assert MARKER not in form.text
-    done = finish(client, submit(client, form, step="go", word=backed_up.name))
+    chosen = choose(client, page, group=groups[notes][0])
+    assert "public.orders 0 3 0 0" in text(chosen)
+    done = apply(client, chosen, backed_up.name)
     assert (backed_up.run(IDS), backed_up.run(NOTES)) == ([1, 4, 5, 6], ["old", "old", "old", "later"])
     assert "Period from shop" in text(done)
 
@@ -77,7 +74,7 @@ def test_period_reverts_only_the_ticked_group_and_shows_its_value_only_to_operat
     assert (MARKER in seen.text, boxes(seen, "group")) == (False, {})
 
 
-def test_apply_page_has_only_the_conflicts_and_counters_of_the_ticked_groups(backed_up):
+def test_preview_has_only_the_conflicts_and_counters_of_the_ticked_groups(backed_up):
     backed_up.run(
         "CREATE TABLE accounts (id int PRIMARY KEY, balance int, price int);"
         "INSERT INTO accounts SELECT n, 100, 5 FROM generate_series(1, 3) n"
@@ -92,12 +89,14 @@ def test_apply_page_has_only_the_conflicts_and_counters_of_the_ticked_groups(bac
     assert (again["until"], again["only"]) == ([str(later.pk)], ["updated"])
 
     (fee,) = (value for label, (value, _) in boxes(page, "group").items() if "balance" in label)
-    form = open_apply(client, page, group=fee)
+    form = choose(client, page, group=fee)
     assert "changed later in price" not in text(form)
     assert "right for a total that later writes added to" in text(form)
     counter = "public.accounts.balance"
-    assert boxes(form, "adjust_columns") == {f"Adjust {counter}": (counter, False)}
-    done = finish(client, submit(client, form, step="go", word=backed_up.name, adjust_columns=counter))
+    assert list(boxes(form, "adjust_columns").values()) == [(counter, False)]
+    adjusted = choose(client, form, adjust_columns=counter)
+    assert "changed later in balance" in text(choose(client, adjusted, adjust_columns=[]))
+    done = apply(client, adjusted, backed_up.name)
     assert backed_up.run("SELECT ARRAY[balance, price] FROM accounts ORDER BY id") == [
         [107, 5],
         [100, 5],
@@ -112,7 +111,7 @@ def test_applied_preview_links_to_its_repair_until_that_is_undone(backed_up):
     path = page.wsgi_request.path
     done = apply(client, page, backed_up.name)
     applied = client.get(path)
-    assert ("Nothing has been changed" in text(applied), link(applied, "Apply")) == (False, None)
+    assert ("Nothing has been changed" in text(applied), decision(applied)) == (False, None)
     assert (link(applied, "Open the repair"), link(done, "Open the preview")) == (
         done.wsgi_request.path,
         path,
@@ -131,7 +130,7 @@ def test_page_of_a_preview_from_release_1_1_opens_and_can_be_previewed_again(bac
     row = RestoreJob.objects.get()
     for key in ("transactions", "until", "period", "only", "where_new_columns", "adjust_columns", "groups"):
         del row.repair[key]
-    del row.repair["result"]["groups"], row.repair["result"]["counters"]
+    del row.repair["result"]["groups"], row.repair["result"]["counters"], row.repair["result"]["parts"]
     row.save()
     page = client.get(path)
     assert fields(client.get(link(page, "Preview again")))["tables"] == ["orders"]
@@ -143,7 +142,7 @@ def test_form_names_a_periods_options_by_their_labels_and_hides_other_accounts_b
     client = browser(backed_up.user)
     form = client.get(NEW, {"backup": backed_up.backup.pk, "table": "orders"})
     for changes, error in (
-        ({"only": "inserted"}, "“Kinds of change” needs the end of a period. Add “End of the period”."),
+        ({"only": "inserted"}, "needs the end of a period. Add “End of the period”."),
         ({"where_new": "note", "until": "now"}, "“Filter by new values” must have the form"),
         ({"adjust_columns": "id"}, "“Counters to adjust” needs the mistake's difference"),
         (
@@ -164,7 +163,7 @@ def test_posted_transactions_are_reverted_together_and_a_migration_table_is_kept
     ids = [streamed.mistake(f"UPDATE orders SET note = 'wrong' WHERE id = {row}") for row in (1, 2)]
     ids.append(streamed.mistake("DELETE FROM orders WHERE id = 3; INSERT INTO django_migrations VALUES (1)"))
     client, listing = browser(streamed.user), reverse("pitr-transactions", args=[streamed.server.pk])
-    selection = {"step": "select", "server": streamed.server.pk}
+    selection = {"step": "select", "options": "", "server": streamed.server.pk}
     for wrong in ([], ["x"], [",".join([ids[0]] * 10_001)]):
         assert client.post(NEW, selection | {"transaction": wrong}).url == listing
     form = client.post(NEW, selection | {"transaction": [",".join(ids[:2]), ids[2]]})
@@ -173,19 +172,8 @@ def test_posted_transactions_are_reverted_together_and_a_migration_table_is_kept
     assert "Transactions 3" in text(page)
     assert "Revert 3 transactions" in text(client.get(link(page, "Preview again")))
     groups = boxes(page, "group")
-    assert [ticked for _, ticked in groups.values()] == [True] * 3
-    assert open_apply(client, page, group=[]).url == page.wsgi_request.path
-
-    form = open_apply(
-        client, page, group=[value for label, (value, _) in groups.items() if "deleted" not in label]
-    )
-    tables = boxes(form, "keep_tables")
-    (migrations,) = (value for label, (value, _) in tables.items() if "the next deploy" in label)
-    refused = submit(
-        client, form, step="go", word="shop", keep_tables=[value for value, _ in tables.values()]
-    )
-    assert "Keep fewer tables" in text(refused)
-    done = finish(client, submit(client, form, step="go", word="shop", keep_tables=migrations))
+    assert [ticked for _, ticked in groups.values()] == [False] * 3
+    done = apply(client, choose(client, page, group=values(page, "group", "note")), "shop")
     assert (streamed.run(NOTES), streamed.run("TABLE django_migrations")) == (["old"] * 4, [1])
     assert link(client.post(listing, {"min_rows": "1"}), "Reverted") == done.wsgi_request.path
 
@@ -205,5 +193,5 @@ def test_period_from_a_recovery_point_to_a_time_is_previewed_again_with_both(str
     first, second = RestoreJob.objects.all()
     assert (first.repair["until"], first.recovery["before"]) == (second.repair["until"], point.public_id)
     assert second.recovery["before"] == point.public_id
-    apply(client, again, "shop")
+    apply(client, again, "shop", group=values(again, "group", "deleted"))
     assert streamed.run(IDS) == [1, 2, 3, 4, 5, 9]

@@ -1,0 +1,172 @@
+"""The checkboxes on a preview's page, which select the changes to revert and resolve conflicts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from django.http import QueryDict
+
+from dashboard.pages.repair.forms import ADJUST_HELP, POLICY_HELP
+from dashboard.pages.repair.undo_page import KEEP_COLUMNS_HELP
+from jobs.errors import ServiceError
+from jobs.models import RestoreJob
+from jobs.repair.order import recorded_report
+from jobs.repair.rows.cautions import MIGRATION_TABLES
+from jobs.repair.rows.policy import CHOICES, Policy
+from jobs.repair.rows.repeats import transactions_of
+from jobs.repair.rows.report import CommonValue, Conflict, Group, RepairReport
+from pgbr.util.text import join_names
+
+ON = "on"  # The value of a switch.
+# These choices change which rows are written, or how. Skipping conflicts only leaves out the listed rows.
+REMEDIES = [name for name in CHOICES if name not in ("groups", "skip_conflicts")]
+REMEDY_HELP = POLICY_HELP | {"keep_columns": KEEP_COLUMNS_HELP, "adjust_columns": ADJUST_HELP}
+REMEDY_LABELS = {"keep_columns": "Keep the later values of", "adjust_columns": "Adjust"}
+
+Remedy = tuple[str, str]  # A name in `REMEDIES`, and one of its values.
+
+
+@dataclass(frozen=True)
+class Box:
+    """A checkbox. `is_shown` says that the rows on the page were previewed with it ticked."""
+
+    name: str
+    value: str
+    label: str
+    is_ticked: bool = False
+    is_shown: bool = False
+    help: str = ""
+    rows: int = 0
+    common: CommonValue | None = None
+
+
+@dataclass(frozen=True)
+class TableBoxes:
+    name: str
+    boxes: list[Box]
+    records_migrations: bool
+
+
+class Decision:
+    """What a job has previewed, and what is ticked: in the posted `data`, or else at first."""
+
+    def __init__(self, row: RestoreJob, data: QueryDict | None = None) -> None:
+        self._repair = row.repair or {}
+        self._report = recorded_report(self._repair) or RepairReport([])
+        self._policy = Policy.from_dict(self._repair)
+        self.parts = _offered_parts(self._report, self._policy)
+        self._all_ids = {part.id for part in self.parts}
+        self._shown_ids = self._all_ids.intersection(self._policy.groups or self._all_ids)
+        self._shown_remedies = list(_remedies_in(self._policy))
+        self._ids = self._shown_ids if self._policy.groups else self._proposed_ids()
+        self._remedies = self._shown_remedies
+        self.skips_conflicts = self._policy.skip_conflicts
+        self.has_choice = len(self.parts) > 1 or self._ids != self._all_ids
+        if data is not None:
+            self._read(data)
+
+    @property
+    def is_shown(self) -> bool:
+        """Whether the job has previewed exactly what is ticked. Nothing else may be applied."""
+        return self._ids == self._shown_ids and set(self._remedies) == set(self._shown_remedies)
+
+    def policy(self) -> dict[str, Any]:
+        """Return the ticked fields of `Policy`. Raises `ServiceError` if no change is ticked."""
+        if self.parts and not self._ids:
+            raise ServiceError("Select at least one change to revert.")
+        values: dict[str, Any] = {"skip_conflicts": self.skips_conflicts, "groups": sorted(self._ids)}
+        if self.is_shown or not self.parts:
+            values["groups"] = self._policy.groups
+        elif self._ids == self._all_ids == self._proposed_ids() and self._report.parts:
+            values["groups"] = ()  # The job is then not recorded as a partial one.
+        for name, value in self._remedies:
+            values.setdefault(name, []).append(value)
+        return values
+
+    def tables(self, common_values: Sequence[CommonValue]) -> list[TableBoxes]:
+        common = {value.group: value for value in common_values}
+        boxes: dict[str, list[Box]] = {}
+        for part in self.parts:
+            box = Box("group", part.id, _label(part), part.id in self._ids, part.id in self._shown_ids)
+            boxes.setdefault(part.table, []).append(replace(box, rows=part.rows, common=common.get(part.id)))
+        for table, own in boxes.items():
+            if len(own) > 1 and not any(box.is_ticked for box in own):
+                own.append(Box("table", table, "all of these"))
+        return [TableBoxes(table, own, _records_migrations(table)) for table, own in boxes.items()]
+
+    def conflicts(self) -> list[tuple[Conflict, list[Box]]]:
+        """Return each conflict with its remedies. One that resolves several is beside the first."""
+        offered = set(self._shown_remedies)
+        found = []
+        for conflict in self._report.conflicts:
+            remedies = [remedy for remedy in self._remedies_for(conflict) if remedy not in offered]
+            offered.update(remedies)
+            found.append((conflict, [self._remedy_box(*remedy) for remedy in remedies]))
+        return found
+
+    def earlier_remedies(self) -> list[Box]:
+        """Return the remedies that the job has used, so that they can be cleared."""
+        return [replace(self._remedy_box(*remedy), help="") for remedy in self._shown_remedies]
+
+    def _read(self, data: QueryDict) -> None:
+        if self.has_choice:
+            self._ids = set(data.getlist("group"))
+            self._ids.update(part.id for part in self.parts if part.table in data.getlist("table"))
+        self._remedies = []
+        for name in REMEDIES:
+            self._remedies += [(name, value) for value in data.getlist(name)]
+        self.skips_conflicts = bool(data.get("skip_conflicts"))
+
+    def _proposed_ids(self) -> set[str]:
+        """Return the parts to tick at first, which are none if intended changes can be among them."""
+        is_mixed_set = len(transactions_of(self._repair)) > 1 and len(self.parts) > 1
+        if self._repair.get("until") or is_mixed_set:
+            return set()
+        return {part.id for part in self.parts if not _records_migrations(part.table)}
+
+    def _remedies_for(self, conflict: Conflict) -> Iterator[Remedy]:
+        for column in conflict.columns:
+            yield "keep_columns", column
+            for counter in self._report.counters:  # Unlike a conflict's names, these are quoted.
+                if counter.replace('"', "") == f"{conflict.table}.{column}".replace('"', ""):
+                    yield "adjust_columns", counter
+        for name in conflict.choices:
+            if CHOICES[name].is_switch:
+                yield name, ON
+
+    def _remedy_box(self, name: str, value: str) -> Box:
+        label = CHOICES[name].label
+        if not CHOICES[name].is_switch:
+            label = f"{REMEDY_LABELS.get(name, f'{label}:')} {value}"
+        is_ticked, is_shown = (name, value) in self._remedies, (name, value) in self._shown_remedies
+        return Box(name, value, label, is_ticked, is_shown, REMEDY_HELP.get(name, ""))
+
+
+def _offered_parts(report: RepairReport, policy: Policy) -> list[Group]:
+    """Return the parts, and any groups that a command has selected. Earlier releases stored only groups."""
+    parts = {part.id: part for part in report.parts}
+    for group in report.groups:
+        if group.id in policy.groups or not report.parts:
+            parts.setdefault(group.id, group)
+    return list(parts.values())
+
+
+def _remedies_in(policy: Policy) -> Iterator[Remedy]:
+    for name in REMEDIES:
+        chosen = getattr(policy, name)
+        if not CHOICES[name].is_switch:
+            yield from ((name, value) for value in chosen)
+        elif chosen:
+            yield name, ON
+
+
+def _label(part: Group) -> str:
+    if part.kind == "updated":
+        return f"{join_names(part.columns) or 'other columns'} changed"
+    return part.kind
+
+
+def _records_migrations(table: str) -> bool:
+    return table.partition(".")[2] in MIGRATION_TABLES
