@@ -135,8 +135,8 @@ class _Comparer:
                 "which the repair leaves alone. If they were changed by mistake, `--column` or `--only "
                 "updated` restores their old values."
             )
-            if different > same and can_be_reused(self.live):
-                self.warnings[-1] += " Their keys may have been reused, and old children then attach to them."
+            if different > same:
+                self._warn_of_strangers()
         self.warnings += live_table.skip_rows_without_partition(self.session, self.live, DIFFERENT)
         if self._count(DIFFERENT):
             add_referring(

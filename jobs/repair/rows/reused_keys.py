@@ -21,6 +21,7 @@ from pgbr.util.text import format_names
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
+MIN_PAIRS = 3  # Ordinary edits often change all of one or two rows.
 MAX_PAIRS_READ = 1000
 
 
@@ -88,10 +89,12 @@ def replacement_warnings(session: Session, staged: Staged) -> Iterator[str]:
     if staged.changed:
         planned = f"SELECT pgbr_n FROM {staged.plan} WHERE pgbr_action = 'update' AND pgbr_conflict IS NULL"
         pairs = f"{staged.pairs} WHERE n.pgbr_replaces AND pgbr_n IN ({planned})"
-        yield from doubts(session, staged.live, pairs, staged.names)
+        yield from doubts(session, staged.live, pairs, staged.names, min_pairs=1)
 
 
-def doubts(session: Session, live: Description, pairs: str, names: Sequence[str]) -> Iterator[str]:
+def doubts(
+    session: Session, live: Description, pairs: str, names: Sequence[str], min_pairs: int = MIN_PAIRS
+) -> Iterator[str]:
     """Yield a warning unless some column shows that the old rows o and the new rows n are the same.
 
     Such a column has mostly distinct values, and has kept them. `pairs` is a FROM clause.
@@ -104,15 +107,16 @@ def doubts(session: Session, live: Description, pairs: str, names: Sequence[str]
         SELECT 2 * count(DISTINCT value) > count(*)
         FROM (SELECT ARRAY[{", ".join(kept)}] AS kept FROM {pairs} LIMIT {MAX_PAIRS_READ}) AS pairs,
             unnest(kept) WITH ORDINALITY AS columns (value, place)
-        GROUP BY place"""
+        GROUP BY place HAVING count(*) >= {min_pairs}"""
     identifies = [found for (found,) in session.execute(query.encode())]
     if identifies and not any(identifies):
         keys = references(session, [live.table])
         children = {key.child.name for key in keys if key.parent.root == live.table.oid}
         yield (
             f"The keys of {live.name} may have been reused, because the old and the new rows have little "
-            "else in common. If they are different rows, this repair overwrites the new ones, and whatever "
-            f"refers to those then belongs to the old ones, so check {format_names(children) or 'them'}."
+            "else in common. If they are different rows, this repair mixes them up: what refers to a new "
+            "row then belongs to the old one, or the reverse. Compare some of them, and check "
+            f"{format_names(children) or 'what refers to them'}."
         )
 
 

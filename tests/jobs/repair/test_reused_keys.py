@@ -50,7 +50,7 @@ def test_period_that_also_reverts_inserts_names_the_tables_whose_rows_change_the
     live.run("TRUNCATE users RESTART IDENTITY CASCADE; INSERT INTO users (name) VALUES ('fixture')")
     row = repair(live, *TABLES, "--until=now", "--only=deleted", "--only=inserted")
     assert live.ask(OWNERS) == [("ann", 2), ("bob", 1), ("cy", 1)]
-    assert "belongs to the old ones, so check public.orders" in warned(row)
+    assert "Compare some of them, and check public.orders" in warned(row)
     assert "are conflicts" not in warned(row)
 
 
