@@ -61,7 +61,7 @@ def test_new_user_reverts_a_script_in_ten_clicks_without_knowing_its_time_or_sta
         target.click(timeout=PATIENCE)
 
     def run_job():
-        expect(page.get_by_role("button", name="Cancel").first).to_be_visible(timeout=PATIENCE)
+        expect(page.get_by_text("Cancel …")).to_be_visible(timeout=PATIENCE)
         run_queued()
 
     click(page.locator("#content").get_by_role("link", name="Restore").first)

@@ -127,9 +127,10 @@ def _applying_job(row: RestoreJob, user: User) -> RestoreJob | None:
 def _describe_choices(row: RestoreJob) -> Iterator[tuple[str, object]]:
     """Yield the label and value of each option that was set, with only the columns of a filter."""
     repair = row.repair or {}
-    for key, flag in LISTS.items():
-        if repair.get(key):
-            yield REPAIR_LABELS[flag], ", ".join(repair[key])
+    for selection in (repair, *repair.get("added_selections", ())):
+        for key, flag in LISTS.items():
+            if selection.get(key):
+                yield REPAIR_LABELS[flag], ", ".join(selection[key])
     for name, choice in CHOICES.items():
         if name == "groups" and repair.get(name):
             yield choice.label, f"only the {len(repair[name]):,} selected"

@@ -132,6 +132,9 @@ def _like(request: HttpRequest, earlier: RestoreJob) -> Start:
         start = _with_end(start, order.source.end)
     if lists["where"] or lists["where_new"]:
         start = replace(start, notice="The filter's values are not copied. Add =VALUE to each of its lines.")
+    if order.added_selections:
+        notice = "That job narrowed an earlier preview. This form has only the earlier preview's selection."
+        start = replace(start, notice=f"{notice} {start.notice}")
     return replace(start, sources=replace(start.sources, groups=order.policy.groups))
 
 

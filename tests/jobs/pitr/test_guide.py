@@ -161,7 +161,8 @@ def test_normal_traffic_is_not_recommended_and_the_tables_are_asked_for(shop, hi
     assert "Recommended" not in page.text
     assert ("Which tables were changed?" in shown, "went from" in shown) == (True, False)
     assert "public.orders went from" in folded
-    assert fields(page)["backup"] == [str(newest.pk)]
+    (tables_form,) = (form for form in Page(page.text).forms if form.action == reverse("repair-new"))
+    assert tables_form.fields["backup"] == [str(newest.pk)]
 
 
 def test_small_table_that_became_empty_selects_no_older_backup(shop):

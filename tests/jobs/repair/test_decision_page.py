@@ -8,6 +8,7 @@ from django.db.models.functions import Now
 from jobs.access.roles import Role, set_role
 from jobs.models import RepairChunk, RestoreJob
 from tests.dashboard.pages.conftest import browser
+from tests.jobs.repair import ordering
 from tests.jobs.repair.ordering import CONFLICT, IDS, MARKER
 from tests.jobs.repair.ordering import backed_up as backed_up
 from tests.jobs.repair.ordering import source as source
@@ -85,6 +86,16 @@ def test_form_narrows_a_transaction(streamed):
     form = client.get(NEW, {"server": streamed.server.pk, "transaction": found})
     apply(client, finish(client, submit(client, form, database=streamed.database.pk, where="id>3")), "shop")
     assert streamed.run(IDS) == [4, 5]
+
+
+def test_preview_that_a_command_has_narrowed_is_applied_as_shown(backed_up):
+    row = ordering.apply(backed_up.repair(preview=True), backed_up.user, preview=True, where=["id=3"])
+    client = browser(backed_up.user)
+    page = client.get(row.kind.url(row.pk))
+    assert "Filter id" in text(page)
+    assert "narrowed an earlier preview" in text(client.get(link(page, "Preview again")))
+    apply(client, page, backed_up.name)
+    assert backed_up.run(IDS) == [1, 3, 4, 5, 6]
 
 
 def test_button_includes_the_referring_tables(backed_up):
