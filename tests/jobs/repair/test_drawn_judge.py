@@ -1,5 +1,7 @@
 """The judge of the drawn reverts accepts a correct revert, which is written out in SQL, and no other."""
 
+from contextlib import nullcontext
+
 import pytest
 
 from jobs.repair.rows.report import RepairReport, TableReport
@@ -7,7 +9,7 @@ from tests import servers
 from tests.exact_values import session_at
 from tests.jobs.repair.drawn import tables
 from tests.jobs.repair.drawn.judge import Answer, judge
-from tests.jobs.repair.drawn.model import difference
+from tests.jobs.repair.drawn.model import Change, Task, difference
 
 BEFORE = """
 INSERT INTO things (uid, id, "a numeric", note) VALUES (1, 1, 1.0, NULL), (2, 2, 2, NULL);
@@ -49,7 +51,7 @@ def judge_attempts(database):
             database.execute(statements)
             return answer
 
-        return judge(database, changes, attempt)
+        return judge(database, Task(changes), attempt)
 
     with database.transaction(force_rollback=True):
         yield run
@@ -78,6 +80,9 @@ def test_judge_accepts_a_refusal_followed_by_a_revert_of_the_other_rows(judge_at
         pytest.param(
             LATER, REVERT + "ALTER TABLE nodes ENABLE TRIGGER audit", DONE, "Triggers", id="ALWAYS lost"
         ),
+        pytest.param(
+            LATER, REVERT + "SELECT nextval('members_id_seq')", DONE, "without need", id="sequence moved"
+        ),
         pytest.param(LATER, REVERT, MISCOUNTED, "report counts", id="wrong counts"),
         pytest.param(LATER, "", REFUSED, "was refused", id="needless refusal"),
         pytest.param(CONFLICTING, REVERT, DONE, "not refused", id="conflict missed"),
@@ -87,3 +92,20 @@ def test_judge_accepts_a_refusal_followed_by_a_revert_of_the_other_rows(judge_at
 def test_judge_rejects_a_faulty_revert(judge_attempts, later, statements, answer, complaint):
     with pytest.raises(AssertionError, match=complaint):
         judge_attempts(later, (statements, answer))
+
+
+@pytest.mark.parametrize(
+    ("next_key", "complaint"), [(2, "went back"), (3, "hand out 5 again"), (5, "hand out 5 again"), (6, "")]
+)
+def test_judge_requires_a_sequence_to_pass_the_keys_that_return(database, next_key, complaint):
+    deleted = Change("members", {"uid": "1", "id": "5", "points": None, "nickname": None}, None)
+
+    def attempt(_):
+        database.execute("INSERT INTO members (uid, id) VALUES (1, 5)")
+        database.execute(f"ALTER SEQUENCE members_id_seq RESTART {next_key}")
+        return DONE
+
+    with database.transaction(force_rollback=True):
+        database.execute("ALTER SEQUENCE members_id_seq RESTART 3")
+        with pytest.raises(AssertionError, match=complaint) if complaint else nullcontext():
+            judge(database, Task([deleted]), attempt)

@@ -56,13 +56,13 @@ CREATE TABLE events (
     region text,
     id int,
     "order" int REFERENCES orders ON DELETE SET NULL ON UPDATE CASCADE,
-    note text,
+    remark text,
     PRIMARY KEY (region, id)
 ) PARTITION BY LIST (region);
 CREATE TABLE events_east PARTITION OF events FOR VALUES IN ('east');
 CREATE TABLE events_other PARTITION OF events DEFAULT PARTITION BY LIST (region);
 CREATE TABLE events_north PARTITION OF events_other DEFAULT;
-CREATE TABLE events_west (note text, gone int, "order" int, id int NOT NULL, region text NOT NULL, uid uid);
+CREATE TABLE events_west (remark text, gone int, "order" int, id int NOT NULL, region text NOT NULL, uid uid);
 ALTER TABLE events_west DROP COLUMN gone;
 ALTER TABLE events ATTACH PARTITION events_west FOR VALUES IN ('west');
 
@@ -96,6 +96,20 @@ CREATE TABLE totals (
     note text
 );
 
+-- Cases restart this sequence, so that new members take the keys of old ones.
+CREATE TABLE members (uid uid, id serial PRIMARY KEY, points int, nickname text);
+CREATE TABLE wallets (
+    uid uid,
+    member int PRIMARY KEY REFERENCES members ON DELETE CASCADE ON UPDATE CASCADE,
+    coins int
+);
+CREATE TABLE cards (
+    uid uid,
+    id int PRIMARY KEY,
+    member int REFERENCES members ON DELETE CASCADE ON UPDATE CASCADE,
+    label text
+);
+
 CREATE TABLE audit (uid int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, action text);
 CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql
     AS 'BEGIN INSERT INTO public.audit (action) VALUES (TG_TABLE_NAME || TG_OP); RETURN NULL; END';
@@ -103,6 +117,7 @@ CREATE TRIGGER audit AFTER INSERT OR UPDATE OR DELETE ON orders FOR EACH ROW EXE
 CREATE TRIGGER audit AFTER INSERT OR UPDATE OR DELETE ON events FOR EACH ROW EXECUTE FUNCTION audit();
 CREATE TRIGGER audit AFTER DELETE ON nodes FOR EACH STATEMENT EXECUTE FUNCTION audit();
 CREATE TRIGGER audit AFTER INSERT ON tickets FOR EACH ROW EXECUTE FUNCTION audit();
+CREATE TRIGGER audit AFTER INSERT ON cards FOR EACH ROW EXECUTE FUNCTION audit();
 ALTER TABLE nodes ENABLE ALWAYS TRIGGER audit;
 ALTER TABLE tickets DISABLE TRIGGER audit;
 

@@ -20,6 +20,19 @@ ENDINGS = [
     "CREATE INDEX ON orders (low)",
     "CREATE TABLE made AS SELECT 1 AS one; DROP TABLE made",
 ]
+RESTART = "ALTER SEQUENCE members_id_seq RESTART"
+TRUNCATE = "TRUNCATE members RESTART IDENTITY CASCADE"
+DELETE_AND_RESTART = f"DELETE FROM members; {RESTART}"
+
+
+def reimport(random: Random, emptying: str) -> str:
+    """Return statements that empty the members, and import others under the first keys."""
+    return (
+        f"{emptying}; INSERT INTO members (points) SELECT generate_series(1, {random.randint(1, 6)}); "
+        f"INSERT INTO wallets (member) SELECT id FROM members WHERE id % 3 = {random.randrange(4)}; "
+        f"INSERT INTO cards (id, member) SELECT id * 2, id FROM members WHERE id % 2 = {random.randrange(3)} "
+        "ON CONFLICT DO NOTHING"
+    )
 
 
 @dataclass(frozen=True)
@@ -41,18 +54,26 @@ class Statement:
 class Statements:
     """Draws statements for the tables `live`. They mostly aim at the rows of `near`, if there are any.
 
-    If they are `counting`, many of them change totals.
+    If they are `counting`, many of them change totals. `values` are those of the columns that exist.
     """
 
     def __init__(
-        self, random: Random, live: Snapshot, near: Sequence[Change] = (), *, counting: bool = False
+        self,
+        random: Random,
+        live: Snapshot,
+        near: Sequence[Change] = (),
+        *,
+        counting: bool = False,
+        values: dict[str, dict[str, list]] = VALUES,
     ) -> None:
-        self.random, self.live, self.counting = random, live, counting
+        self.random, self.live, self.counting, self.values = random, live, counting, values
         self.near = [change for change in near if change.table in VALUES and (change.old or change.new)]
 
     def draw(self) -> Statement:
         if self.counting and self.live["totals"] and self.random.random() < 0.5:
             return self._count()
+        if self.counting and self.live["members"] and not self.near and self.random.random() < 0.3:
+            return self._charge()
         if self.near and self.random.random() < 0.8:
             return self._follow(self.random.choice(self.near))
         table = self.random.choice([*VALUES, "accounts", "orders", "nodes", "events", "things"])
@@ -79,6 +100,15 @@ class Statements:
             columns, where = [column], f"uid = {uid}"
         return Statement(self._set("totals", _pick(self._row("totals"), columns), where))
 
+    def _charge(self) -> Statement:
+        """Insert a card and change its member's totals, as a trigger would."""
+        member = self.random.choice(self.live["members"])["id"]
+        return Statement(
+            f"{_insert('cards', self._row('cards') | {'member': member})}; "
+            f"UPDATE members SET points = points - 1 WHERE id = {member}; "
+            f"UPDATE wallets SET coins = coins - 1 WHERE member = {member}"
+        )
+
     def empty(self, table: str) -> Statement:
         return Statement(f"DELETE FROM {quote(table)}")
 
@@ -104,11 +134,15 @@ class Statements:
         if new:
             options += [self._set(table, self._some_values(table), where) for _ in range(3)]
             options.append(f"DELETE FROM {quote(table)} WHERE {self._some_duplicates(table, where)}")
+        if new and SCHEMA[table].partitioned_by:
+            options += [self._set(table, _pick(self._row(table), SCHEMA[table].partitioned_by), where)] * 3
+        if new and not old and SCHEMA[table].key and SCHEMA[table].foreign_keys:  # Someone corrects a part.
+            options += [f"DELETE FROM {quote(table)} WHERE {where}"] * 3
         if old:
-            column = self.random.choice(list(VALUES[table]))
+            column = self.random.choice(list(self.values[table]))
             options += [_insert(table, self._row(table) | {column: old[column]}), _insert(table, old)]
             options.append(_insert(table, self._row(table) | _pick(old, SCHEMA[table].key)))
-        if old and new and (changed := [name for name in VALUES[table] if old[name] != new[name]]):
+        if old and new and (changed := [name for name in self.values[table] if old[name] != new[name]]):
             for columns in (changed, [self.random.choice(changed)]):
                 options.append(self._set(table, _pick(old, columns), where))
         return Statement(self.random.choice(options))
@@ -165,7 +199,7 @@ class Statements:
 
     def _swap(self, table: str) -> Statement:
         one, other = self.random.choices(self.live[table], k=2)
-        column = self.random.choice(list(VALUES[table]))
+        column = self.random.choice(list(self.values[table]))
         steps = [(one, self._row(table)), (other, one), (one, other)]
         updates = [self._set(table, _pick(source, [column]), f"uid = {row['uid']}") for row, source in steps]
         return Statement("; ".join(updates))
@@ -190,7 +224,7 @@ class Statements:
         return _pick(row, self.random.sample(list(row), self.random.randint(1, most)))
 
     def _row(self, table: str) -> Row:
-        row = {name: self.random.choice(values or [None]) for name, values in VALUES[table].items()}
+        row = {name: self.random.choice(values or [None]) for name, values in self.values[table].items()}
         for key in SCHEMA[table].foreign_keys:
             if self.live[key.parent] and self.random.random() < 0.8:
                 parent = self.random.choice(self.live[key.parent])

@@ -15,6 +15,9 @@ from tests.jobs.repair.drawn.model import Exclusion, ForeignKey, Number, Row, Sc
 
 LINES = "Order lines"
 GENERATED = "width"
+MEMBER_TABLES = ("members", "wallets", "cards")
+LAST_MEMBER = 8  # Their sequence starts here, as if it had handed out all the keys that statements draw.
+SERIALS = {"members": "id", "audit": "uid"}  # the keys that come from a sequence
 
 
 def _same(column: str, fold=str) -> Callable[[Row, Row], bool]:
@@ -55,10 +58,13 @@ COUNTERS = {
     (LINES, "place"): INTEGER,
     ("nodes", "rank"): INTEGER,
     ("bookings", "version"): INTEGER,
+    ("members", "points"): INTEGER,
+    ("wallets", "coins"): INTEGER,
 }
 NUMERIC_TYPES = ("int2", "int4", "int8", "numeric", "float4", "float8", "money", "price")
 TO_ACCOUNT = ForeignKey(("account",), "accounts", ("name",))
 TO_ORDER = ForeignKey(("order",), "orders", ("id",))
+TO_MEMBER = ForeignKey(("member",), "members", ("id",))
 SCHEMA = {
     "accounts": Table(
         ("name",),
@@ -73,6 +79,7 @@ SCHEMA = {
         folded=("account",),
         identity="number",
         numbers=("uid", "low", "high", "number"),
+        has_trigger=True,
     ),
     LINES: Table(
         ("line", "order"),
@@ -85,20 +92,25 @@ SCHEMA = {
         (Exclusion(_same("code")), Exclusion(_same_active_rank)),
         (ForeignKey(("parent",), "nodes", ("id",)),),
         numbers=("uid", "rank"),
+        has_trigger=True,
     ),
     "bookings": Table(
         ("id",),
         (Exclusion(_overlap),),
         (ForeignKey(("code",), "nodes", ("code",)), ForeignKey(("node",), "nodes", ("id",))),
         numbers=("uid", "version"),
+        has_trigger=True,
     ),
-    "events": Table(("region", "id"), foreign_keys=(TO_ORDER,)),
+    "events": Table(("region", "id"), foreign_keys=(TO_ORDER,), partitioned_by=("region",), has_trigger=True),
     "tickets": Table(("id",), foreign_keys=(ForeignKey(("region", "event"), "events", ("region", "id")),)),
     "visits": Table(foreign_keys=(TO_ACCOUNT,), folded=("account",)),
     "things": Table(("id",), numbers=("uid", *(f"a {name}" for name in NUMERIC_TYPES))),
     "totals": Table(
         ("id",), check=_is_valid_total, numbers=("uid", "hits", "balance", "credit", "cash", "share")
     ),
+    "members": Table(("id",), numbers=("uid", "points")),
+    "wallets": Table(("member",), foreign_keys=(TO_MEMBER,), numbers=("uid", "coins")),
+    "cards": Table(("id",), foreign_keys=(TO_MEMBER,), has_trigger=True),
     "audit": Table(("uid",), identity="uid", numbers=()),
 }
 
@@ -145,7 +157,7 @@ VALUES = {
         "node": [],
         "during": [None, *(f"[{start},{start + 3})" for start in range(0, 30, 2))],
     },
-    "events": {"region": ["east", "west", "north"], "id": IDS[:6], "order": [], "note": NOTES},
+    "events": {"region": ["east", "west", "north"], "id": IDS[:6], "order": [], "remark": NOTES},
     "tickets": {"id": IDS, "event": [], "region": []},
     "visits": {"account": [], "document": [None, *TYPES["json"]], "note": NOTES},
     "things": {"id": IDS, "note": NOTES} | {f"a {name}": [None, *values] for name, values in TYPES.items()},
@@ -158,6 +170,9 @@ VALUES = {
         "share": [None, "NaN", "3e38", "0.5", "-1.25", "2"],
         "note": NOTES,
     },
+    "members": {"id": IDS[:LAST_MEMBER], "points": [None, *IDS], "nickname": NOTES},
+    "wallets": {"member": [], "coins": IDS},
+    "cards": {"id": IDS, "member": [], "label": NOTES},
 }
 
 
@@ -180,6 +195,7 @@ def empty_tables(session: psycopg.Connection) -> None:
     """Delete all rows and reset the sequences, so that a case does not depend on earlier ones."""
     session.execute("".join(f"DELETE FROM {quote(name)};" for name in SCHEMA))
     session.execute("SELECT setval(oid, 1) FROM pg_class WHERE relkind = 'S'")
+    session.execute("SELECT setval('members_id_seq', %s)", [LAST_MEMBER])
     session.execute(f"VACUUM (TRUNCATE off) {', '.join(map(quote, SCHEMA))}")
 
 
@@ -199,6 +215,15 @@ def snapshot(session: psycopg.Connection) -> Snapshot:
     return tables
 
 
+def next_keys(session: psycopg.Connection) -> dict[str, int]:
+    """Return the key that each table's sequence will hand out next."""
+    queries = [
+        f"SELECT '{table}', last_value + is_called::int FROM {table}_{column}_seq"
+        for table, column in SERIALS.items()
+    ]
+    return dict(session.execute(" UNION ALL ".join(queries)).fetchall())
+
+
 def versions(session: psycopg.Connection) -> set[tuple[str, str, int, str]]:
     """Return each row's table, uid and position. Even an update that changes no value moves its row."""
     queries = [f"SELECT '{name}', uid::text, tableoid, ctid::text FROM {quote(name)}" for name in SCHEMA]
@@ -207,6 +232,11 @@ def versions(session: psycopg.Connection) -> set[tuple[str, str, int, str]]:
 
 def quote(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
+
+
+def unqualified(reported: str) -> str:
+    """Return the name in `SCHEMA` of a table in a report."""
+    return reported.removeprefix("public.").strip('"')
 
 
 def _text(value: bytes | None) -> str | None:

@@ -13,9 +13,10 @@ from random import Random
 import psycopg
 
 from tests.jobs.repair.drawn import tables
-from tests.jobs.repair.drawn.model import Change, Schema, Snapshot, difference, predict
+from tests.jobs.repair.drawn.model import Change, Schema, Snapshot, Task, difference
+from tests.jobs.repair.drawn.prediction import predict
 from tests.jobs.repair.drawn.statements import Statement, Statements
-from tests.jobs.repair.drawn.tables import SCHEMA, VALUES
+from tests.jobs.repair.drawn.tables import MEMBER_TABLES, SCHEMA, VALUES
 from tests.jobs.repair.streamed import current_xid
 
 CHECK_CONSTRAINTS = "SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED"
@@ -42,6 +43,7 @@ class Writer:
     ) -> None:
         self.counting = counting
         self.session, self.bystander, self.random = session, bystander, random
+        self.values = dict(VALUES)
         self.log: list[str] = []
         for each in (session, bystander):
             each.execute("SET lock_timeout = '10ms'")
@@ -54,6 +56,10 @@ class Writer:
                 _attempt(self.session, statements.insert(name))
         self.session.execute(CLOSE_CYCLES)
 
+    def execute(self, statement: str) -> None:
+        self.session.execute(statement)
+        self.log.append(statement)
+
     def transaction(self, *, calm: bool, ending: str = "") -> Committed:
         """Commit a transaction that changes at least one row, and ends with the statement `ending`."""
         self.log.append("-- the transaction")
@@ -63,10 +69,10 @@ class Writer:
             before = live = tables.snapshot(self.session)
 
             def accept(after: Snapshot) -> bool:
-                return not calm or not predict(SCHEMA, difference(before, after), after).conflicts
+                return not calm or not predict(SCHEMA, Task(difference(before, after)), after).conflicts
 
             remaining = self.random.choice([1, 3, 10, 20, 30])
-            while remaining > 0 or not predict(SCHEMA, difference(before, live), live).changes:
+            while remaining > 0 or not predict(SCHEMA, Task(difference(before, live)), live).changes:
                 statements = Statements(self.random, live, counting=self.counting)
                 if self.random.random() < 0.1:
                     self._insert_meanwhile(statements, calm=calm)
@@ -79,22 +85,26 @@ class Writer:
             xid = current_xid(self.session)
         return Committed(xid, difference(before, live))
 
-    def write_later(self, schema: Schema, changes: list[Change], *, calm: bool) -> None:
-        """Commit writes to the rows of `changes` and to others."""
+    def write_later(self, schema: Schema, task: Task, *, calm: bool) -> None:
+        """Commit writes to the task's rows and to others."""
         self.log.append("-- later writes")
 
         def accept(after: Snapshot) -> bool:
-            prediction = predict(schema, changes, after)
+            prediction = predict(schema, task, after)
             return not prediction.is_ambiguous and not (calm and prediction.conflicts)
 
         live = tables.snapshot(self.session)
         for _ in range(self.random.randint(4, 10)):
             with self.session.transaction():
-                statements = Statements(self.random, live, changes, counting=self.counting)
+                statements = Statements(
+                    self.random, live, task.changes, counting=self.counting, values=self.values
+                )
                 live = self.write(self.session, statements.draw(), accept)
 
     def _insert_meanwhile(self, statements: Statements, *, calm: bool) -> None:
-        statement = statements.insert("visits" if calm else self.random.choice(list(VALUES)))
+        # A TRUNCATE would remove rows that the transaction's snapshots do not show.
+        names = [name for name in VALUES if name not in MEMBER_TABLES]
+        statement = statements.insert("visits" if calm else self.random.choice(names))
         if _attempt(self.bystander, statement):
             self.log.append(f"{statement.text} -- by the bystander")
 
