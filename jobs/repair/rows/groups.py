@@ -142,4 +142,7 @@ def _count_by_column(session: Session, staged: Staged, condition: str) -> dict[s
 
 
 def _id(staged: Staged, kind: str, columns: list[str] | None) -> str:
+    if columns:  # An ID must select the same changes after a column was renamed.
+        stored_names = {new: old for old, new in staged.fit.renamed.items()}
+        columns = [stored_names.get(name, name) for name in columns]
     return hashlib.sha256(json.dumps([staged.changes.key, kind, columns]).encode()).hexdigest()[:8]

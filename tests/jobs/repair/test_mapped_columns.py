@@ -115,3 +115,14 @@ def test_column_can_name_its_table(make_live, end):
     repair(live, "--table", "docs", "drafts", "--column=docs.title", "--column=public.drafts.price", *end)
     assert live.ask("SELECT title, price FROM docs WHERE id = 1") == [("title 1", 0)]
     assert live.ask("SELECT title, price FROM drafts WHERE id = 1") == [("", 25)]
+
+
+@pytest.mark.parametrize("listed", ["groups", "parts"])
+def test_ids_of_a_preview_still_select_a_column_that_was_renamed(make_live, listed):
+    live = make_live(DOCS)
+    live.run("UPDATE docs SET private = false")
+    preview = repair(live, "--table=docs", "--until=now", "--preview")
+    live.run(RENAME)
+    (group,) = preview.repair["result"][listed]
+    row = apply(live, preview, "--group", group["id"], "--map-column=private=is_private")
+    assert live.ask(ROWS) == RIGHT, row.error
