@@ -16,6 +16,7 @@ from jobs.restore.target_server.sessions import Session
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
 NO_ROWS = "SELECT 0::bigint AS pgbr_n WHERE false"
+MAX_DEAD_ROWS = 1000
 
 
 class Selector(Protocol):
@@ -41,7 +42,7 @@ def numbers_of(staged: Staged, kind: str) -> str:
 def keep_rows(session: Session, staged: Staged, numbers: str) -> None:
     """Leave out the rows whose numbers the query does not return."""
     known = " UNION ALL ".join(numbers_of(staged, kind) for kind in KINDS)
-    session.execute(f"CREATE TEMPORARY TABLE pgbr_unwanted AS ({known}) EXCEPT ({numbers})")
+    unwanted = session.execute(f"CREATE TEMPORARY TABLE pgbr_unwanted AS ({known}) EXCEPT ({numbers})")
     session.execute("ANALYZE pgbr_unwanted")
     staying.add(session, staged, f"TABLE pgbr_unwanted INTERSECT {numbers_of(staged, 'inserted')}")
     for table in (staged.plan, staged.new, staged.mixed, staged.old):
@@ -49,6 +50,8 @@ def keep_rows(session: Session, staged: Staged, numbers: str) -> None:
         if deleted and table != staged.old:  # That also has the updates which changed nothing.
             staged.is_cut = True
     session.execute("DROP TABLE pgbr_unwanted")
+    if unwanted.rowcount > MAX_DEAD_ROWS:
+        _compact(session, staged)
     describe_changes(session, staged)
 
 
@@ -75,6 +78,17 @@ def keep_parts(
 def keep_nothing(session: Session, staged: Staged) -> None:
     keep_parts(session, staged, (), ())
     session.execute(f"DELETE FROM {staged.mixed}")
+
+
+def _compact(session: Session, staged: Staged) -> None:
+    """Free the pages of deleted rows. A join may read a nearly empty table once for each row of another."""
+    columns = column_list(["pgbr_n", *staged.names])
+    for table, more in ((staged.plan, ""), (staged.old, ""), (staged.new, ", pgbr_replaces")):
+        session.execute(f"""
+            CREATE TEMPORARY TABLE pgbr_wanted AS SELECT {columns}{more} FROM {table};
+            TRUNCATE {table};
+            INSERT INTO {table} ({columns}{more}) TABLE pgbr_wanted;
+            DROP TABLE pgbr_wanted""")
 
 
 def _mask_other_columns(session: Session, staged: Staged, columns: Collection[str], whole: str) -> None:

@@ -2,8 +2,12 @@
 
 import pytest
 
+from jobs.repair.from_backup.selection import RepairSelection, parse_where
 from jobs.repair.rows.changes import ChangedColumn, Changes, DroppedColumn, TableChanges, rows_file
+from jobs.repair.rows.choices import stage_chosen
+from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.report import MAX_VALUE_CHARS, HasConflicts
+from jobs.repair.stored_selection import StoredSelector
 from jobs.runtime.interface import JobFailed
 from tests.jobs.repair.rows import on_14_and_18, reasons
 from tests.jobs.repair.rows import shop as shop
@@ -391,3 +395,16 @@ def test_undo_keeps_a_recreated_column_that_has_later_values(shop):
     (warning,) = shop.reverse().warnings
     assert "was kept, because it has values that were written later" in warning
     assert shop.state() == {"t": ["(1,1,)", "(2,2,)", "(3,3,later)"]}
+
+
+def test_rows_that_are_left_out_leave_no_pages_for_joins_to_read(shop):
+    shop.run("""CREATE TABLE users (uid int PRIMARY KEY, n int, twice int GENERATED ALWAYS AS (2 * n) STORED);
+        INSERT INTO users SELECT generate_series(1, 2000), 0""")
+    changes = shop.mistake("UPDATE users SET n = 1")
+    selector = StoredSelector([RepairSelection((), where=(parse_where("uid=7"),))])
+    with shop.connect() as session, session.transaction():
+        (staged,) = stage_chosen(session, changes, Policy(selector=selector), is_preview=False).tables
+        for table in (staged.plan, staged.old, staged.new):
+            assert session.execute("SELECT pg_relation_size(%s)", [table]).fetchone()[0] <= 8192
+    shop.repair(changes, selector=selector)
+    assert shop.ask("SELECT uid FROM users WHERE twice = 0") == [7]
