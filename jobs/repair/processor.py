@@ -110,11 +110,12 @@ class _Run:
         named = [
             text for selection in (order.selection, *order.added_selections) for text in selection.tables
         ]
+        selector = StoredSelector(order.pending_selections, order.selection.columns)
         return replace(
             order.policy,
             repaired_before=earlier,
             named_tables=tuple(named),
-            selector=StoredSelector(order.pending_selections) if order.pending_selections else None,
+            selector=selector if order.pending_selections else None,
             can_adjust=rules.can_adjust(order.source),
         )
 

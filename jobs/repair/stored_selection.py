@@ -16,7 +16,7 @@ from jobs.repair.from_backup.unrelated_keys import refuse_unrelated_keys
 from jobs.repair.rows import catalog, selecting
 from jobs.repair.rows.catalog import Reference
 from jobs.repair.rows.changes import TEXT_SETTINGS, ChangedColumn, TableChanges
-from jobs.repair.rows.column_names import find_qualified, name_pattern
+from jobs.repair.rows.column_names import find_qualified, name_pattern, names_in_table
 from jobs.repair.rows.report import KINDS
 from jobs.repair.rows.staging import Staged, column_list
 from jobs.restore.tables import queries
@@ -31,9 +31,13 @@ from pgbr.util.text import format_names
 
 @dataclass
 class StoredSelector:
-    """A `selecting.Selector` that keeps the changes which meet all `selections`."""
+    """A `selecting.Selector` that keeps the changes which meet all `selections`.
+
+    `compared_columns` are the values of `--column` with which two states were compared.
+    """
 
     selections: Sequence[RepairSelection]
+    compared_columns: Sequence[str] = ()
     warnings: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
@@ -51,18 +55,34 @@ class StoredSelector:
     def apply(self, session: Session, tables: Sequence[Staged]) -> None:
         # Every condition must see the old values before a selection of columns masks them.
         parts = [_Parts.of(selection, tables) for selection in self.selections]
-        affected = [staged for staged in tables if all(part.affects(staged) for part in parts)]
+        affected = [staged for staged in tables if all(part.affects(session, staged) for part in parts)]
         matches: list[tuple[Staged, str]] = []
         for selection in self.selections:
             for flag, conditions in (("--where", selection.where), ("--where-new", selection.where_new)):
                 if conditions:
-                    tested = _tested_tables(session, tables, affected, conditions, flag)
+                    self._require_stored(tables, conditions, flag)
+                    tested = _tested_tables(session, tables, affected, conditions)
                     matches += self._match(session, tested, selection, conditions, flag)
         for staged, numbers in matches:
             selecting.keep_rows(session, staged, numbers)
         for part in parts:
             for staged in tables:
-                selecting.keep_parts(session, staged, part.kinds, part.columns[staged.live.table])
+                columns = part.columns[staged.live.table]
+                selecting.keep_parts(session, staged, part.kinds, columns, part.replaced(staged))
+
+    def _require_stored(self, tables: Sequence[Staged], conditions: Sequence[Condition], flag: str) -> None:
+        for staged in (one for one in tables if one.changes.is_compared):
+            live, stored = staged.live, staged.names
+            if self.compared_columns and staged.changed and flag == "--where":
+                # In the other columns, the old form of an updated row has the new values.
+                stored = [*live.key, *names_in_table(self.compared_columns, live.table.key, stored)]
+            unstored = {column.name for column in staged.stored}.difference(stored, staged.changed)
+            for text in {condition.column for condition in conditions}:
+                if find_qualified(text, {live.table: unstored}):
+                    raise JobFailed(
+                        f"`{flag}` names {text!r}, which the preview has not stored for {live.name}. "
+                        "Start another preview with this condition."
+                    )
 
     def _match(
         self,
@@ -117,7 +137,15 @@ class _Parts:
                 parts.columns[table].append(name)
         return replace(parts, kinds=set(selection.only) - {"updated"}) if selection.columns else parts
 
-    def affects(self, staged: Staged) -> bool:
+    def replaced(self, staged: Staged) -> str:
+        """Return a query for the selected updates that a period has found as a delete and an insert."""
+        if staged.changes.is_compared and {"deleted", "inserted"} <= self.kinds:
+            return f"SELECT pgbr_n FROM {staged.new} WHERE pgbr_replaces"
+        return selecting.NO_ROWS
+
+    def affects(self, session: Session, staged: Staged) -> bool:
+        if session.execute(f"{self.replaced(staged)} LIMIT 1").rowcount:
+            return True
         present = {"deleted": staged.has_inserts, "updated": staged.changed, "inserted": staged.has_deletes}
         has_column = not set(staged.changed).isdisjoint(self.columns[staged.live.table])
         return has_column or any(present[kind] for kind in self.kinds)
@@ -128,22 +156,11 @@ def _stored_columns(tables: Sequence[Staged]) -> dict[Table, list[str]]:
 
 
 def _tested_tables(
-    session: Session,
-    tables: Sequence[Staged],
-    affected: list[Staged],
-    conditions: Sequence[Condition],
-    flag: str,
+    session: Session, tables: Sequence[Staged], affected: list[Staged], conditions: Sequence[Condition]
 ) -> list[Staged]:
     """Return the tables with selected changes, and the parents through which the conditions select those."""
     tested = {staged.live.table for staged in affected}
     for text in {condition.column for condition in conditions}:
-        for staged in tables:
-            unstored = {column.name for column in staged.stored}.difference(staged.names)
-            if staged.changes.is_compared and find_qualified(text, {staged.live.table: unstored}):
-                raise JobFailed(
-                    f"`{flag}` names {text!r}, which the preview has not stored for {staged.live.name}. "
-                    "Start another preview with this condition."
-                )
         if not find_qualified(text, _stored_columns(affected)):
             tested.update(find_qualified(text, _stored_columns(tables)))
         owners = tested.intersection(find_qualified(text, _stored_columns(tables)))

@@ -128,3 +128,19 @@ def test_counter_is_not_adjusted_until_now_and_other_periods_show_its_difference
     assert (
         "changed by +2,460 in total. The most common differences are: -10 in 3 rows; +2,490 in 1 row" in text
     )
+
+
+def test_condition_does_not_take_new_values_for_old_ones(site):
+    before = site.rows()
+    preview = repair(site, *PERIOD, "--column=logins", "--only=updated", "--only=deleted")
+    row = narrow(site, preview, "--where=plan=free")
+    assert site.rows() == before
+    assert "has not stored" in row.error
+
+
+def test_deleted_and_inserted_rows_include_those_with_the_same_key(make_live):
+    live = make_live(SITE)
+    before, kinds = live.rows(), ("--only=deleted", "--only=inserted")
+    live.run("TRUNCATE users CASCADE; INSERT INTO users VALUES (1, 'fixture')")
+    narrow(live, repair(live, *PERIOD, *kinds), *kinds)
+    assert live.rows() == before
