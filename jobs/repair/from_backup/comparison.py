@@ -11,6 +11,7 @@ import psycopg
 
 from jobs.repair.from_backup import live_table
 from jobs.repair.from_backup.dropped_columns import not_null_advice
+from jobs.repair.from_backup.dumped_tables import DumpedTables
 from jobs.repair.from_backup.plan import ComparedTable, RepairPlan
 from jobs.repair.from_backup.referring import add_referring
 from jobs.repair.from_backup.reused_keys import ReusedKeys, lost_most_rows
@@ -23,7 +24,7 @@ from jobs.repair.rows.errors import without_values
 from jobs.repair.rows.report import MAX_SAMPLES, Sample
 from jobs.repair.rows.reused_keys import can_be_reused, doubts
 from jobs.repair.rows.summary import decode_values, sample_values
-from jobs.restore.tables import sequences
+from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.in_place_restore import ScriptSource
 from jobs.restore.tables.transaction import Transaction
 from jobs.restore.target_server.sessions import Session
@@ -78,7 +79,9 @@ def compare(
         warnings += reuse.parent_warnings(plan.tables, plan.dump)
     folder.mkdir()
     for index, table in enumerate(plan.tables):
-        comparer = _Comparer(session, table, old.typed(table), everything.typed(table), changes, index)
+        comparer = _Comparer(
+            session, table, old.typed(table), everything.typed(table), changes, index, plan.dump
+        )
         with without_values(f"Comparing {table.live.name}"), session.transaction(force_rollback=True):
             warnings += live_table.lift_row_security(session, table.live)
             if plan.narrowings:
@@ -104,6 +107,7 @@ class _Comparer:
     all_old: str
     changes: Changes
     index: int
+    dump: DumpedTables
 
     def __post_init__(self) -> None:
         self.live, self.warnings = self.table.live, self.changes.warnings
@@ -140,7 +144,14 @@ class _Comparer:
         self.warnings += live_table.skip_rows_without_partition(self.session, self.live, DIFFERENT)
         if self._count(DIFFERENT):
             add_referring(
-                self.session, self.live, selected, self.changes, is_narrowed=is_narrowed, has_updates=False
+                self.session,
+                self.live,
+                selected,
+                self.changes,
+                self.dump,
+                needs_keys=True,
+                is_narrowed=is_narrowed,
+                has_updates=False,
             )
             self._write_staying_rows()
         self._write("old", ["row_number() OVER ()", *map(quote_identifier, self.names)])
@@ -198,10 +209,14 @@ class _Comparer:
             live_table.write_changes(self.session, "TABLE pgbr_unselected", path)
 
     def _write_staying_rows(self) -> None:
+        selected = queries.with_partitions(
+            self.session, queries.find_tables(self.session, self.dump.selected)
+        )
+        oids = ", ".join(str(table.oid) for table in selected)  # The other partitions were not compared.
         query = f"""SELECT row_number() OVER (), {", ".join(qualified("live", self.names))}
             FROM {self.live.source} AS live
             WHERE NOT EXISTS (SELECT FROM {self.all_old} AS old WHERE {self.same_key})
-            LIMIT {staying.MAX_ROWS}"""
+            AND live.tableoid = ANY (ARRAY[{oids}]::oid[]) LIMIT {staying.MAX_ROWS}"""
         live_table.write_changes(self.session, query, rows_file(self.changes.folder, self.index, "staying"))
 
     def _warn_of_strangers(self) -> None:

@@ -78,7 +78,12 @@ class DumpedTables:
         self._parent = self.relations.parent | attached
         self.missing = MissingRows.from_manifest(stored.manifest)
         self.dumped_with: Mapping[str, Any] = stored.copy.backup.flags if stored.copy is not None else {}
+        self._is_backup = stored.copy is not None
         self._require_rows(self.missing)
+
+    def lacks(self, key: RelationKey) -> bool:
+        """Return whether the source is known to lack a table. The dump of a time has only selected ones."""
+        return self._is_backup and key not in self.definitions
 
     @property
     def may_lack_partitions(self) -> bool:

@@ -5,11 +5,14 @@ A cascade is not the only way, because many ORMs delete the children themselves.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection
 
-from jobs.repair.rows.catalog import ROOT, Description
+from jobs.repair.from_backup.dumped_tables import DumpedTables
+from jobs.repair.rows.catalog import ROOT, Description, describe
 from jobs.repair.rows.changes import Changes
 from jobs.repair.rows.column_names import name_pattern
+from jobs.restore.tables import queries
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.util.text import join_names
@@ -52,6 +55,14 @@ UNDECLARED = (
     "Judging by their columns' names, these tables refer to {table} without a foreign key: {names}. If their "
     "rows were deleted too, add them to `--table`."
 )
+ABSENT = (
+    "These tables refer to {table}, but the backup does not have them: {names}. If their rows were deleted "
+    "too, use a source that includes them."
+)
+KEYLESS = (
+    "These tables refer to {table}, but have no key: {names}. If their rows were deleted too, add them to "
+    "`--table`, and add `--until now --only deleted`."
+)
 ITSELF = (
     "{table} refers to itself, and `--where` does not select the rows that refer to the matching ones. To "
     "include them, omit it, or repeat the repair with a condition on the referring column."
@@ -63,7 +74,9 @@ def add_referring(
     live: Description,
     selected: Collection[int],
     changes: Changes,
+    dump: DumpedTables,
     *,
+    needs_keys: bool,
     is_narrowed: bool,
     has_updates: bool,
 ) -> None:
@@ -72,20 +85,29 @@ def add_referring(
     `selected` has the OIDs of the repair's tables. If it `has_updates`, it restores their references too.
     """
     parameters = {"oid": live.table.oid, "selected": list(selected)}
-    found: dict[str, list[str]] = {MISSING_ROWS: [], CLEARED: [], UNDECLARED: [], ITSELF: []}
+    found: dict[str, list[str]] = defaultdict(list)
+
+    def add(text: str, schema: str, name: str) -> None:
+        """Keep apart the tables for which the whole repair would be refused."""
+        tables = queries.find_tables(session, [(schema, name)]) if needs_keys else []
+        if dump.lacks((schema, name)):
+            text = ABSENT
+        elif not all(describe(session, table).key for table in tables):
+            text = KEYLESS
+        found[text].append(name_pattern(schema, name))
+
     for oid, schema, name, clears in session.execute(REFERRING, parameters):
         is_cut = is_narrowed and oid == live.table.oid
         if clears and (is_cut or oid not in selected or not has_updates):
             found[CLEARED].append(name_pattern(schema, name))
         elif oid not in selected:
-            found[MISSING_ROWS].append(name_pattern(schema, name))
+            add(MISSING_ROWS, schema, name)
         elif is_cut:
             found[ITSELF].append(name)
     for (name,) in session.execute(BY_NAME, parameters):
-        found[UNDECLARED].append(name_pattern(live.table.schema, name))
+        add(UNDECLARED, live.table.schema, name)
     for text, names in found.items():
-        if names:
-            changes.warnings.append(text.format(table=live.name, names=join_names(names, MAX_TABLES_NAMED)))
+        changes.warnings.append(text.format(table=live.name, names=join_names(names, MAX_TABLES_NAMED)))
     offered = found[MISSING_ROWS]
     if not is_narrowed:  # A condition reaches another table only through a foreign key.
         offered += found[UNDECLARED]

@@ -93,6 +93,8 @@ def compare_period(
                     table.live,
                     oids,
                     changes,
+                    repair.dump,
+                    needs_keys=False,
                     is_narrowed=bool(repair.narrowings),
                     has_updates="updated" in plan.kinds,
                 )

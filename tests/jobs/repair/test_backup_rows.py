@@ -272,5 +272,6 @@ def test_printed_table_name_gets_advice_that_works_and_unselected_cascades_are_n
     warnings = warned(repair(live, *advice))
 
     assert live.ask('SELECT id FROM "Sales"."Contacts"') == [1]
-    assert "but are not selected: public.bills and public.calls." in warnings
+    assert "but are not selected: public.calls." in warnings
+    assert "but have no key: public.bills." in warnings
     assert "SET DEFAULT: public.memos." in warnings

@@ -116,3 +116,28 @@ def test_second_method_names_the_repair_after_which_a_row_was_deleted_again(make
     assert f"Job {first.id} has already repaired public.votes" in warned(
         repair(live, "--table=votes", "--until=now", "--preview")
     )
+
+
+def test_referring_tables_that_cannot_be_compared_do_not_keep_the_others_out(make_live):
+    live = make_live(
+        f"{FORUM}; CREATE TABLE roles (user_id int REFERENCES users); INSERT INTO roles VALUES (1)"
+    )
+    live.run("""DELETE FROM roles; DELETE FROM votes; DELETE FROM posts; DELETE FROM users;
+        CREATE TABLE later (id int PRIMARY KEY, user_id int REFERENCES users)""")
+    preview = repair(live, "--table=users", "--preview")
+    repair(live, "--table", "users", *preview.repair["result"]["referring"])
+    assert live.ask("SELECT id FROM votes ORDER BY id") == [7, 8]
+    assert "have no key: public.roles" in warned(preview)
+    assert "does not have them: public.later" in warned(preview)
+    repair(live, "--table", "users", "roles", "--until=now", "--only=deleted")
+    assert live.ask("TABLE roles") == [1]
+
+
+def test_rows_of_unselected_partitions_do_not_count_as_inserted(make_live):
+    live = make_live("""
+        CREATE TABLE events (id int, year int, PRIMARY KEY (id, year)) PARTITION BY LIST (year);
+        CREATE TABLE events_1 PARTITION OF events FOR VALUES IN (1);
+        CREATE TABLE events_2 PARTITION OF events FOR VALUES IN (2);
+        INSERT INTO events VALUES (1, 1), (1, 2), (2, 2)""")
+    live.run("DELETE FROM events_1; INSERT INTO events VALUES (3, 1)")
+    assert printed(live, repair(live, "--table=events_1", "--preview")).count("inserted, stays") == 1
