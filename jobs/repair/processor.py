@@ -230,7 +230,7 @@ class _Run:
     def _result(self, report: RepairReport, warnings: list[str]) -> dict[str, Any]:
         """Return the history columns with the job's counts and warnings."""
         warnings = [*report.warnings, *warnings]
-        if isinstance(self.order.source, Transactions) and report.left_out and report.has_changes:
+        if isinstance(self.order.source, Transactions) and report.left_out:
             warnings.append(_split_warning(self.order.source, report))
         is_unseen = self.order.mode != PREVIEW and self.order.preview_id is None
         if is_unseen and self.order.source.caveat and report.has_changes:

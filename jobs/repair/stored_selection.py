@@ -24,7 +24,7 @@ from jobs.restore.tables.queries import Table
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
-from pgbr.util.text import format_names
+from pgbr.util.text import format_names, pluralize
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
@@ -106,7 +106,13 @@ class StoredSelector:
         by_oid = {staged.live.table.oid: staged for staged in tables}
         for narrowing in reversed(narrowings):
             for link in chain(*narrowing.references):
-                _add_unchanged_parents(session, by_oid[link.parent.root], link, rows)
+                parent = by_oid[link.parent.root]
+                added = _add_unchanged_parents(session, parent, link, rows)
+                if added and not _tests_only_key(conditions, parent):
+                    self.warnings.append(
+                        f"`{flag}` tests the live values of {pluralize(added, 'row')} of {parent.live.name}, "
+                        "which these changes lack. If those were edited since, select them by their keys."
+                    )
         session.execute("RESET lc_monetary")  # Users write money as their server does.
         row_filter = RowFilter(session, compared, narrowings, flag)
         if not selection.exact_values:
@@ -203,14 +209,19 @@ def _states(staged: Staged) -> tuple[str, str]:
     )
 
 
-def _add_unchanged_parents(session: Session, parent: Staged, link: Reference, rows: StagedRows) -> None:
-    """Add to `rows` the live parents that the changes lack, so that a condition can test them."""
+def _add_unchanged_parents(session: Session, parent: Staged, link: Reference, rows: StagedRows) -> int:
+    """Add to `rows` the live parents that the changes lack, for a condition to test. Return how many."""
     live, parents, children = parent.live, rows.names[link.parent.root], rows.names[link.child.root]
     fitting = set(parent.names).difference(parent.fit.unfit)
     columns = column_list(column.name for column in live.columns if column.name in fitting)
     with suspended(session, catalog.restricted_tables(session, [live.table]), FORCED_ROW_SECURITY):
-        session.execute(f"""
+        return session.execute(f"""
             INSERT INTO {parents} ({columns}) SELECT {columns} FROM {live.source} l
             WHERE EXISTS (SELECT FROM {children} c WHERE {link.matches("l", "c")})
             AND NOT EXISTS (SELECT FROM {parents} r WHERE {live.same_key("l", "r")});
-            ANALYZE {parents}""")
+            ANALYZE {parents}""").rowcount
+
+
+def _tests_only_key(conditions: Sequence[Condition], staged: Staged) -> bool:
+    texts = [condition.column for condition in conditions]
+    return set(names_in_table(texts, staged.live.table.key, staged.names)) <= set(staged.live.key)

@@ -62,7 +62,7 @@ def _table(samples: list[Sample]) -> SampleTable:
 
 
 def _action(sample: Sample) -> str:
-    if sample.action == "none" and sample.old is None and sample.current and not sample.conflict:
+    if sample.stays:
         return "Newer row, stays"
     return ACTIONS[sample.action]
 

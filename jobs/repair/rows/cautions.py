@@ -35,6 +35,11 @@ def plan_cautions(
     """Yield the warnings about the finished plans."""
     yield from mixed_cautions(report.conflicts)
     yield from counters.unrelated_warnings(tables, report)
+    if policy.adjust_columns and policy.keep_tables:
+        yield (
+            f"The rows of {format_names(policy.keep_tables)} were not checked. If someone has taken one back "
+            "and corrected its total, adjusting corrects that twice. Select with `--table` to check them."
+        )
     references = catalog.references(session, [staged.live.table for staged in tables])
     counted = list(zip(tables, report.tables, strict=True))
     with_conflicts = {staged.live.table.oid for staged, counts in counted if counts.conflicts}

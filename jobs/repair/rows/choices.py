@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from jobs.repair.rows import groups, reused_keys, staying
+from jobs.repair.rows import catalog, counters, groups, reused_keys, staying
 from jobs.repair.rows.changes import Changes, TableChanges, rows_file
 from jobs.repair.rows.column_names import find_qualified
 from jobs.repair.rows.fit import hints_by_table
@@ -14,6 +14,7 @@ from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.report import CommonValue, Group
 from jobs.repair.rows.selecting import keep_nothing
 from jobs.repair.rows.staging import Staged, file_loader, stage
+from jobs.restore.tables import queries
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 from pgbr.invocation import command
@@ -40,7 +41,7 @@ def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_previ
     try:
         selected = _stage_tables(session, changes, policy, chosen)
         _require_kept_columns(changes, selected, policy)
-        _mark_adjusted(selected, policy.adjust_columns)
+        _mark_adjusted(chosen.tables, policy.adjust_columns)
         if is_preview or policy.groups:  # This comes first, so that no selection changes a group's ID.
             chosen.groups = _find_groups(session, chosen.tables, policy.groups)
         if policy.selector:
@@ -65,7 +66,8 @@ def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_previ
 def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Chosen) -> list[Staged]:
     """Add tables to `chosen`, and return those that are selected.
 
-    An emptied table is staged in any case, because its old children must not attach to its new rows.
+    Other tables are staged only to be looked at. The old children of an emptied table must not attach to its
+    new rows, and a child that is already back shows that a counter may have been corrected.
     """
     load, selected = file_loader(session, changes), []
     kept = _kept_tables(changes.tables, policy.keep_tables)
@@ -76,13 +78,18 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
             chosen.left_out.append(qualified_name(table.key))
         is_selected = table in named and table not in kept
         was_emptied = reused_keys.was_emptied(session, table, changes.emptied)
-        if not (is_selected or (was_emptied and reused_keys.has_children(session, table))):
+        may_hide_rows = (
+            bool(policy.adjust_columns and (policy.selector or policy.groups)) and table not in kept
+        )
+        if not (is_selected or ((was_emptied or may_hide_rows) and _has_foreign_keys(session, table))):
             continue
         staged = stage(session, index, table, load, hints[index])
         staged.was_emptied = was_emptied
         chosen.tables.append(staged)
         if was_emptied and not policy.trust_keys:
             reused_keys.remember_old_rows(session, staged, load)
+        if may_hide_rows:
+            counters.remember_rows(session, staged)
         if rows_file(changes.folder, index, "staying").exists():
             staying.load(session, staged, load)
         if is_selected:
@@ -90,6 +97,11 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
         else:
             keep_nothing(session, staged)
     return selected
+
+
+def _has_foreign_keys(session: Session, table: TableChanges) -> bool:
+    live = queries.tables_by_oid(session, [table.oid]) or queries.find_tables(session, [table.key])
+    return bool(catalog.references(session, live))
 
 
 def _find_groups(session: Session, tables: Sequence[Staged], wanted: Sequence[str]) -> list[Group]:

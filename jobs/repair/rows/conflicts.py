@@ -10,7 +10,7 @@ from psycopg import sql
 
 from jobs.repair.rows import catalog, reasons
 from jobs.repair.rows.catalog import End, Reference, UniqueIndex, qualified, same_text
-from jobs.repair.rows.staging import NO_CONFLICT, Staged
+from jobs.repair.rows.staging import NO_CONFLICT, Staged, column_list
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 
@@ -47,11 +47,13 @@ def find_conflicts(
             session.execute(f"CREATE INDEX ON {staged.plan} {index.exclusion}")
     by_oid = {staged.live.table.oid: staged for staged in tables}
     for number in count(1):
-        marked = 0
-        for rule in _Round(number, by_oid).rules(indexes, references):
+        marked, checks = 0, _Round(number, by_oid)
+        for rule in checks.rules(indexes, references):
             marked += _mark(session, rule, number)
         if not marked:
             return
+        for key in references:
+            checks.delete_unreplaced(session, key)
         if number == max_rounds:
             raise TooManyRounds(
                 f"Rows have conflicts, which spread through a chain of more than {max_rounds} rows that "
@@ -177,8 +179,13 @@ class _Round:
         rows = f"""SELECT p.pgbr_n FROM {self.planned(parent, REPLACED)} p
             JOIN {key.parent.source} l ON {SAME_ROW.format("p", "l")}
             WHERE (p.pgbr_action = 'delete' OR NOT {same_text("p", "l", columns)})"""
-        for exists in self._exists_afterwards(key.child, key.matches("l", "x")):
-            yield parent, reasons.REFERRED_TO.format(key.child.name), f"{rows} AND {exists}"
+        untouched, *written = self._exists_afterwards(key.child, key.matches("l", "x"))
+        reason = reasons.REFERRED_TO.format(key.child.name)
+        yield parent, reason, f"{rows} AND {untouched}"
+        if parent.distrusts_keys:  # After `delete_unreplaced`, the old row's children are skipped instead.
+            rows += f" AND p.pgbr_n IN (SELECT pgbr_n FROM {parent.new})"
+        for exists in written:
+            yield parent, reason, f"{rows} AND {exists}"
 
     def reuse_rules(self, key: Reference) -> Iterator[Rule]:
         """Yield the rules that keep a child from passing to another parent with the same key."""
@@ -191,19 +198,43 @@ class _Round:
             JOIN {parent.displaced} USING (pgbr_n)
             JOIN {key.parent.source} l ON {SAME_ROW.format("p", "l")}"""
         yield parent, reasons.REUSED_KEY, f"{replaced} WHERE {has_child}"
-        if child is None:
+        if child is not None:
+            yield child, reasons.PARENT_SKIPPED.format(key.parent.name), self._orphans(key, parent, child)
+
+    def delete_unreplaced(self, session: Session, key: Reference) -> None:
+        """Plan to delete the mistake's rows whose place an old row cannot take, because its parent is lost.
+
+        If they stayed, their own parents would have to stay too, and the conflict would spread to strangers.
+        """
+        parent, child = self.tables.get(key.parent.root), self.tables.get(key.child.root)
+        if not (parent and child and parent.distrusts_keys and child.distrusts_keys):
             return
-        # An old child belongs to the old parent, so it returns only if that does.
+        tables = (child.plan, child.old, child.mixed, child.displaced)
+        last = ", ".join(f"(SELECT max(pgbr_n) FROM {table})" for table in tables)
+        added = session.execute(f"""
+            INSERT INTO {child.plan} (pgbr_n, pgbr_action, pgbr_leaf, pgbr_tid, {column_list(child.names)})
+            SELECT greatest({last}) + row_number() OVER (), 'delete', p.pgbr_leaf, p.pgbr_tid,
+                {", ".join(qualified("n", child.names))}
+            FROM {child.pairs} JOIN {child.plan} p USING (pgbr_n)
+            WHERE n.pgbr_replaces AND NOT {same_text("o", "n", key.child.columns)}
+            AND pgbr_n IN ({self._orphans(key, parent, child)})
+            AND NOT EXISTS (SELECT FROM {child.plan} x
+                WHERE x.pgbr_action = 'delete' AND (x.pgbr_leaf, x.pgbr_tid) = (p.pgbr_leaf, p.pgbr_tid))""")
+        if added.rowcount:
+            child.has_deletes = True
+            _analyze_conflicts(session, child)
+
+    def _orphans(self, key: Reference, parent: Staged, child: Staged) -> str:
+        """Return a query for the old children whose parent does not get its key back from another row."""
         names = [column.name for column in parent.live.columns if column.name in parent.names]
         lost = f"""(SELECT d.* FROM {parent.displaced} d
             JOIN {parent.live.source} l ON {parent.live.same_key("l", "d")}
             WHERE NOT {same_text("l", "d", names)}
             AND NOT EXISTS (SELECT FROM {self.planned(parent, WRITTEN)} p WHERE p.pgbr_n = d.pgbr_n))"""
         keeps_parent = f"NOT n.pgbr_replaces AND {same_text('o', 'n', key.child.columns)}"
-        orphans = f"""SELECT c.pgbr_n FROM {self.planned(child, f"{WRITTEN} AND {key.child.scope}")} c
+        return f"""SELECT c.pgbr_n FROM {self.planned(child, f"{WRITTEN} AND {key.child.scope}")} c
             WHERE EXISTS (SELECT FROM {lost} x WHERE {key.matches("x", "c")})
             AND NOT EXISTS (SELECT FROM {child.pairs} WHERE pgbr_n = c.pgbr_n AND {keeps_parent})"""
-        yield child, reasons.PARENT_SKIPPED.format(key.parent.name), orphans
 
     def _exists_afterwards(self, end: End, condition: str) -> list[str]:
         """Return the conditions that a row x meets `condition`: one that is not touched, or a written one."""

@@ -5,18 +5,23 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from jobs.repair.rows import reasons
-from jobs.repair.rows.catalog import Reference, same_text
+from jobs.repair.rows.catalog import Reference, qualified, same_text
 from jobs.repair.rows.column_names import name_pattern
 from jobs.repair.rows.column_types import FLOATS
 from jobs.repair.rows.report import RepairReport
+from jobs.repair.rows.selecting import numbers_of
 from jobs.repair.rows.staging import Staged, column_list
-from jobs.restore.tables.triggers import describe_triggers
 from jobs.restore.target_server.sessions import Session
 from pgbr.util.text import format_names, pluralize, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
 MAX_DIFFERENCES = 5
+# Type 19 is BEFORE UPDATE FOR EACH ROW. Such a trigger sets a column like updated_at, and keeps no total.
+TOTALLING_TRIGGERS = """
+SELECT FROM pg_trigger WHERE COALESCE(pg_partition_root(tgrelid), tgrelid) = %s::oid
+AND NOT tgisinternal AND tgenabled <> 'D' AND tgtype <> 19
+"""
 
 
 def changed_counters(staged: Staged, references: Sequence[Reference]) -> list[str]:
@@ -39,6 +44,18 @@ def contested(staged: Staged, references: Sequence[Reference], report: RepairRep
     return [name_pattern(*staged.live.table.key, name) for name in names]
 
 
+def remember_rows(session: Session, staged: Staged) -> None:
+    """Copy the inserted and deleted rows before a selection. Those that it leaves out may be back too."""
+    if staged.live.key and (staged.has_inserts or staged.has_deletes):
+        columns = column_list(["pgbr_n", *(column.name for column in staged.columns)])
+        session.execute(f"""
+            CREATE TEMPORARY TABLE {staged.unselected} ON COMMIT DROP AS
+            SELECT {columns}, false AS pgbr_inserted FROM {staged.plan} UNION ALL
+            SELECT {columns}, true FROM {staged.new} WHERE pgbr_n IN {numbers_of(staged, "inserted")};
+            ANALYZE {staged.unselected}""")
+        staged.has_unselected = True
+
+
 def mark_partly_back(session: Session, tables: Sequence[Staged], references: Sequence[Reference]) -> None:
     """Mark the updates of counters in the rows that are related to one that is already back.
 
@@ -50,9 +67,9 @@ def mark_partly_back(session: Session, tables: Sequence[Staged], references: Seq
         return
     has_rows_back = "SELECT FROM {} WHERE pgbr_action = 'none' LIMIT 1"
     pending = [
-        (one, bool(describe_triggers(session, one.live.table)))
+        (one, bool(session.execute(TOTALLING_TRIGGERS, [one.live.table.oid]).rowcount))
         for one in tables
-        if session.execute(has_rows_back.format(one.plan)).rowcount
+        if one.has_unselected or session.execute(has_rows_back.format(one.plan)).rowcount
     ]
     while pending:
         child, has_triggers = pending.pop()
@@ -95,7 +112,13 @@ def _rows_back(staged: Staged, columns: list[str]) -> str:
     forms = [
         f"SELECT pgbr_n, {column_list(columns)} FROM {one}" for one in (staged.plan, staged.old, staged.new)
     ]
-    return f"SELECT * FROM ({' UNION ALL '.join(forms)}) forms WHERE pgbr_n IN ({numbers})"
+    query = f"SELECT * FROM ({' UNION ALL '.join(forms)}) forms WHERE pgbr_n IN ({numbers})"
+    if staged.has_unselected and set(columns) <= set(staged.names):
+        query += f""" UNION ALL SELECT u.pgbr_n, {", ".join(qualified("u", columns))}
+            FROM {staged.unselected} u LEFT JOIN {staged.rows} r ON {staged.live.same_key("r", "u")}
+            WHERE u.pgbr_inserted = (r.pgbr_tid IS NULL)
+            AND NOT EXISTS (SELECT FROM {staged.plan} p WHERE p.pgbr_n = u.pgbr_n)"""
+    return query
 
 
 def unrelated_warnings(tables: Sequence[Staged], report: RepairReport) -> Iterator[str]:

@@ -75,7 +75,7 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
                 report.notes.extend(counters.describe_differences(session, staged, references))
         for position in positions_to_reach(session, tables, changes.sequences):
             report.sequence_statements.append(advancing_statement(session, position))
-        if report.conflicts and report.has_changes:
+        if report.has_changes and not all(conflict.columns for conflict in report.conflicts):
             report.warnings.append(SKIPPING_RISKS)
         session.execute("ROLLBACK")
     return report

@@ -37,15 +37,6 @@ def was_emptied(session: Session, table: TableChanges, emptied: Collection[Relat
     return table.key in emptied or any(part.key in emptied for part in tree)
 
 
-def has_children(session: Session, table: TableChanges) -> bool:
-    live = (
-        queries.tables_by_oid(session, [table.oid])
-        if table.oid
-        else queries.find_tables(session, [table.key])
-    )
-    return any(key.parent.root == live[0].oid for key in references(session, live))
-
-
 def remember_old_rows(session: Session, staged: Staged, load: Loader) -> None:
     """Create `staged.displaced` for an emptied table. Call this before any selection leaves rows out."""
     if not can_be_reused(staged.live):

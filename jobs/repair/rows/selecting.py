@@ -42,14 +42,16 @@ def numbers_of(staged: Staged, kind: str) -> str:
 def keep_rows(session: Session, staged: Staged, numbers: str) -> None:
     """Leave out the rows whose numbers the query does not return."""
     known = " UNION ALL ".join(numbers_of(staged, kind) for kind in KINDS)
-    unwanted = session.execute(f"CREATE TEMPORARY TABLE pgbr_unwanted AS ({known}) EXCEPT ({numbers})")
+    # One table serves all calls, because each new one takes slots in the server's lock table.
+    session.execute("CREATE TEMPORARY TABLE IF NOT EXISTS pgbr_unwanted (pgbr_n bigint) ON COMMIT DROP")
+    unwanted = session.execute(f"INSERT INTO pgbr_unwanted ({known}) EXCEPT ({numbers})")
     session.execute("ANALYZE pgbr_unwanted")
     staying.add(session, staged, f"TABLE pgbr_unwanted INTERSECT {numbers_of(staged, 'inserted')}")
     for table in (staged.plan, staged.new, staged.mixed, staged.old):
         deleted = session.execute(f"DELETE FROM {table} WHERE pgbr_n IN (TABLE pgbr_unwanted)").rowcount
         if deleted and table != staged.old:  # That also has the updates which changed nothing.
             staged.is_cut = True
-    session.execute("DROP TABLE pgbr_unwanted")
+    session.execute("TRUNCATE pgbr_unwanted")
     if unwanted.rowcount > MAX_DEAD_ROWS:
         _compact(session, staged)
     describe_changes(session, staged)

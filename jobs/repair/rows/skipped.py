@@ -37,7 +37,7 @@ def with_skipped(session: Session, tables: Sequence[Staged], report: RepairRepor
     if kept < total:
         warnings.append(
             f"The {total:,} rows with conflicts are too many to keep, so only {kept:,} can be downloaded. To "
-            "get the others, restore or recover their table under another name (`--as-table NAME`)."
+            "get the others, restore or recover their table under another name."
         )
     return replace(report, skipped=skipped, skipped_kept=kept, warnings=warnings)
 

@@ -50,6 +50,7 @@ class Staged:
     In `new`, `pgbr_replaces` marks an inserted row that was paired with a deleted one by its key. `is_cut`
     says that a selection has left changes out. The table `staying` exists if it `has_staying` rows. If it
     `distrusts_keys`, the table `displaced` has the old rows whose keys may have been reused.
+    `counters.remember_rows` creates the table `unselected`.
     """
 
     index: int
@@ -64,6 +65,7 @@ class Staged:
     group_ids: dict[int, str] = field(default_factory=dict)
     is_cut: bool = False
     has_staying: bool = False
+    has_unselected: bool = False
     was_emptied: bool = False
     distrusts_keys: bool = False
 
@@ -90,6 +92,10 @@ class Staged:
     @property
     def staying(self) -> str:
         return f"pg_temp.pgbr_staying_{self.index}"
+
+    @property
+    def unselected(self) -> str:
+        return f"pg_temp.pgbr_unselected_{self.index}"
 
     @property
     def displaced(self) -> str:

@@ -78,6 +78,12 @@ def test_parts_select_a_column_of_one_table_and_the_deletes_of_another(site):
     assert (site.ask(USERS), site.ask(CARDS)) == (["pro6", "pro7", "pro5", "pro5"], [1, 2])
 
 
+def test_preview_says_when_a_condition_tests_live_parents(site):
+    preview = repair(site, "--table", "users", "cards", "--preview")
+    assert "live values of 2 rows" in warned(narrow(site, preview, "--where=plan=pro", "--preview"))
+    assert "live values" not in warned(narrow(site, preview, "--where=users.id=1", "--preview"))
+
+
 def test_advice_for_a_period_never_applies_everything(site):
     (advised,) = re.findall(r"--apply [^`]*", printed(site, repair(site, *PERIOD)))
     assert advised.endswith("--group GROUP")

@@ -11,6 +11,7 @@ from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.recovering import shared_source
 from tests.jobs.repair.commands import each
 from tests.jobs.repair.commands import repairs as repairs
+from tests.jobs.repair.test_related_rows import BANK
 
 pytestmark = pytest.mark.slow
 SITE = """
@@ -103,3 +104,29 @@ def test_preview_of_a_period_replays_without_the_lock_and_then_waits_for_it(repa
         preview = repairs.repair(*period, "--table=cards", "--preview")
     assert was_free == [True, True]
     assert preview.repair["result"]["tables"][0]["inserted"] == 2
+
+
+def test_conflict_does_not_spread_through_imported_children_with_reused_keys(repairs):
+    shop = repairs.start("""CREATE TABLE users (id serial PRIMARY KEY, name text);
+        CREATE TABLE cards (n serial PRIMARY KEY, number text, user_id int REFERENCES users);
+        INSERT INTO users (name) VALUES ('ann'), ('bob');
+        INSERT INTO cards (number, user_id) VALUES ('ann 1', 1), ('bob 1', 2)""")
+    mistake = shop.commit("""TRUNCATE users RESTART IDENTITY CASCADE;
+        INSERT INTO users (name) VALUES ('x'), ('y');
+        INSERT INTO cards (number, user_id) VALUES ('y 1', 2)""")
+    shop.commit("INSERT INTO cards VALUES (9, 'x 1', 1)")
+    row = repairs.repair(*each(mistake), "--skip-conflicts")
+    assert shop.run(CARDS) == ["bob 1: bob", "x 1: x"]
+    operations.undo(row, by=shop.user)
+    assert shop.run(CARDS) == ["x 1: x", "y 1: y"]
+
+
+def test_refunded_charge_counts_even_if_the_selection_leaves_it_out(repairs):
+    shop = repairs.start(BANK)
+    mistake = shop.commit("INSERT INTO charges (account) VALUES (1), (2)")
+    shop.commit("DELETE FROM charges WHERE id = 1")
+    preview = repairs.repair(*each(mistake), "--adjust-column=balance", "--skip-conflicts", "--preview")
+    for selection in ("--column=balance", "--table=accounts"):
+        row = repairs.repair(f"--apply={preview.id}", selection)
+        assert shop.run("SELECT balance FROM accounts") == [100, 100]
+        operations.undo(row, by=shop.user)

@@ -31,6 +31,7 @@ class Step:
     final: Row | None = None
     conflict: str = ""
     adjusts: bool = False
+    is_half: bool = False  # It deletes a row whose place the old row with its key cannot take.
 
     @property
     def outcome(self) -> str:
@@ -70,7 +71,7 @@ def predict(schema: Schema, task: Task, live: Snapshot) -> Prediction:
     for step in steps:
         if step.change.is_mixed and step.outcome != "unchanged":
             step.conflict = "mixed"
-    _mark_partly_back(schema, steps, live)
+    _mark_partly_back(schema, steps, live, _unselected_and_back(schema, task, live))
     for step in steps:
         if step.final and not step.conflict and not schema[step.change.table].check(step.final):
             step.conflict = "check"
@@ -81,6 +82,8 @@ def predict(schema: Schema, task: Task, live: Snapshot) -> Prediction:
             break
         for step, reason in found:
             step.conflict = reason
+        for step in filter(plan.is_not_replaced, plan.steps):
+            steps.append(Step(Change(step.change.table, None, step.live), step.live, is_half=True))
     return Prediction(
         plan.rows,
         [Change(step.change.table, step.live, step.final) for step in plan.steps],
@@ -156,10 +159,24 @@ def _update(table: Table, change: Change, changed: list[str], row: Row) -> Step:
     return Step(change, row, row | pending, adjusts=adjusts) if pending else Step(change)
 
 
-def _mark_partly_back(schema: Schema, steps: list[Step], live: Snapshot) -> None:
+def _unselected_and_back(schema: Schema, task: Task, live: Snapshot) -> Iterator[Change]:
+    """Yield the deletes and inserts that are left out of a repair with counters, but already taken back."""
+    if task.reverses or not any(table.adjusted for table in schema.values()):
+        return
+    for name, table in schema.items():
+        keys = set(map(table.key_of, live[name]))
+        known = [change for change in task.known if change.table == name and table.key]
+        for change in join_replaced_rows(table, known):
+            row = change.old or change.new
+            is_left_out = row and change.kind != "updated" and change not in task.changes
+            if is_left_out and (table.key_of(row) in keys) == (change.kind == "deleted"):
+                yield change
+
+
+def _mark_partly_back(schema: Schema, steps: list[Step], live: Snapshot, unselected) -> None:
     """Whoever took a change back may also have corrected the totals above it, which must not happen twice."""
     back = [step.change for step in steps if step.outcome == "unchanged"]
-    causes = [(change, schema[change.table].has_trigger) for change in back]
+    causes = [(change, schema[change.table].has_trigger) for change in (*back, *unselected)]
     while causes:
         change, has_trigger = causes.pop()
         table = schema[change.table]
@@ -215,6 +232,13 @@ class _Plan:
             yield "replacement has children"
         if step.live and self._is_referenced(step):
             yield "referenced"
+
+    def is_not_replaced(self, step: Step) -> bool:
+        """Return whether the old row has lost its parent, and the mistake's row with its key has another."""
+        return step.change.reuse == REPLACED and any(
+            self._joins_stranger(step, key) and differ(step.change.old, step.change.new, key.columns)
+            for key in self.schema[step.change.table].foreign_keys
+        )
 
     def _is_taken(self, step: Step, exclusion: Exclusion) -> bool:
         name = step.change.table
@@ -280,4 +304,5 @@ class _Plan:
             if key.parent == name and differ(step.live, step.final, key.referenced)
             if (value := self.schema[name].value(step.live, key.referenced))
             for row in self.rows[child]
+            if not step.is_half or any(row is one for one in self.live[child])
         )

@@ -99,7 +99,6 @@ SCHEMA = {
         (Exclusion(_overlap),),
         (ForeignKey(("code",), "nodes", ("code",)), ForeignKey(("node",), "nodes", ("id",))),
         numbers=("uid", "version"),
-        has_trigger=True,
     ),
     "events": Table(("region", "id"), foreign_keys=(TO_ORDER,), partitioned_by=("region",), has_trigger=True),
     "tickets": Table(("id",), foreign_keys=(ForeignKey(("region", "event"), "events", ("region", "id")),)),
