@@ -108,4 +108,7 @@ class ColumnChange:
         return row and {name: value for name, value in row.items() if name != self.column}
 
     def _alter(self, action: str) -> None:
-        self.writer.session.execute(f"ALTER TABLE {quote(self.table)} {action}")
+        # A session that pgbr has closed keeps its locks until its process has exited.
+        self.writer.session.execute(
+            f"SET LOCAL lock_timeout = '1min'; ALTER TABLE {quote(self.table)} {action}"
+        )
