@@ -97,7 +97,7 @@ def _format_repair(view: JobView) -> list[str]:
     if report.sequence_statements:
         lines += [f"  {STOP_WRITERS}", *(f"    {escape_controls(one)}" for one in report.sequence_statements)]
     table_label = "preview" if is_preview else "changed"
-    for table in report.tables:
+    for table in report.shown_tables:
         lines += ["  " + printable(f"{table_label} {table.describe(is_preview=is_preview)}")]
     conflict_label = "skipped" if view.repair["skip_conflicts"] else "conflict:"
     for conflict in report.conflicts:

@@ -223,6 +223,9 @@ def _covers(job: RestoreJob, incident: Incident) -> bool:
     repair, changes = job.repair or {}, incident.transaction
     reverted = transactions_of(repair)
     if reverted:
+        left_out = (repair.get("result") or {}).get("left_out", ())
+        if any(".".join(table) in left_out for table in without_migrations(incident.tables)):
+            return False
         commits = {(each.timeline, each.commit_lsn) for each in map(TransactionId.parse, reverted)}
         return (incident.point.timeline, incident.point.stop_lsn) in commits
     lost_values = changes is not None and not any(each.deleted for each in changes.tables)

@@ -129,4 +129,4 @@ def recorded_report(repair: Mapping[str, Any] | None, key: str = "result") -> Re
 
 def format_counts(report: RepairReport) -> str:
     """Return a phrase such as "public.orders: 11 rows inserted"."""
-    return join_names([str(table) for table in report.tables]) or "no changes"
+    return join_names([str(table) for table in report.shown_tables]) or "no changes"

@@ -24,7 +24,7 @@ from jobs.repair.from_transaction.several import several_changes
 from jobs.repair.order import RepairOrder, format_counts, recorded_order
 from jobs.repair.rows.changes import Changes
 from jobs.repair.rows.policy import Policy
-from jobs.repair.rows.repeats import refuse_repeat, repaired_before
+from jobs.repair.rows.repeats import advice_for_rest, refuse_repeat, repaired_before
 from jobs.repair.rows.report import HasConflicts, RepairReport, Sample
 from jobs.repair.rows.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
 from jobs.repair.source import OldState, Period, Transactions
@@ -231,7 +231,7 @@ class _Run:
         """Return the history columns with the job's counts and warnings."""
         warnings = [*report.warnings, *warnings]
         if isinstance(self.order.source, Transactions) and report.left_out:
-            warnings.append(_split_warning(self.order.source, report))
+            warnings.append(f"{_describe_split(self.order.source, report)} {advice_for_rest(self.row)}")
         is_unseen = self.order.mode != PREVIEW and self.order.preview_id is None
         if is_unseen and self.order.source.caveat and report.has_changes:
             warnings.append(f"{self.order.source.caveat} Check the counts: {format_counts(report)}.")
@@ -240,9 +240,6 @@ class _Run:
         return {"repair": (self.row.repair or {}) | {"result": report.as_dict()}, "warnings": warnings}
 
 
-def _split_warning(source: Transactions, report: RepairReport) -> str:
+def _describe_split(source: Transactions, report: RepairReport) -> str:
     effect = "splits the transaction" if len(source.ids) == 1 else "may split transactions"
-    return (
-        f"The selection {effect}: other changes to {format_names(report.left_out)} stay. A transaction is "
-        "reverted only once, so to revert the rest later, undo this repair and repeat it with all of them."
-    )
+    return f"The selection {effect}: other changes to {format_names(report.left_out)} stay."

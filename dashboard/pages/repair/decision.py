@@ -50,7 +50,7 @@ class TableBoxes:
 
 
 class Decision:
-    """What a job has previewed, and what is ticked: in the posted `data`, or else at first."""
+    """A job's previewed selection, and the ticked one, which is the posted `data` or the proposal."""
 
     def __init__(self, row: RestoreJob, data: QueryDict | None = None) -> None:
         self._repair = row.repair or {}

@@ -116,7 +116,7 @@ def overlap_cautions(groups: Sequence[Group]) -> Iterator[str]:
         if group.table == other.table and group.columns and set(group.columns) < set(other.columns):
             yield (
                 f"In some rows of {group.table}, {format_names(group.columns)} changed together with other "
-                "columns. If only part of that was the mistake, select its columns with `--column`."
+                "columns. If only part of that was the mistake, select only its columns."
             )
             return
 

@@ -75,8 +75,7 @@ def preview_changes(session: Session, changes: Changes, flags: RestoreFlags, pol
                 report.notes.extend(counters.describe_differences(session, staged, references))
         for position in positions_to_reach(session, tables, changes.sequences):
             report.sequence_statements.append(advancing_statement(session, position))
-        if report.has_changes and not all(conflict.columns for conflict in report.conflicts):
-            report.warnings.append(SKIPPING_RISKS)
+        report.warnings.extend(_skipping_risks(report))
         session.execute("ROLLBACK")
     return report
 
@@ -267,13 +266,19 @@ def _with_samples(session: Session, tables: Sequence[Staged], report: RepairRepo
     return replace(report, samples=samples)
 
 
+def _skipping_risks(report: RepairReport) -> list[str]:
+    """Return a warning unless each skipped row merely keeps a later edit."""
+    only_edits = all(conflict.columns for conflict in report.conflicts)
+    return [SKIPPING_RISKS] if report.has_changes and not only_edits else []
+
+
 def _refuse_conflicts(
     session: Session, tables: Sequence[Staged], report: RepairReport, policy: Policy
 ) -> RepairReport:
     if not report.conflicts:
         return report
     if policy.skip_conflicts:
-        skipped = f"Skipped {report.conflict_text}. {SKIPPING_RISKS}"
+        skipped = " ".join([f"Skipped {report.conflict_text}.", *_skipping_risks(report)])
         return _with_samples(session, tables, replace(report, warnings=[*report.warnings, skipped]))
     advice = SKIP_ADVICE if report.has_changes else "No other row needs a change."
     if any(conflict.columns for conflict in report.conflicts):

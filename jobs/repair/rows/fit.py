@@ -23,7 +23,7 @@ TYPE_ADVICE = "Change the type back with ALTER TABLE, and then repeat this repai
 
 @dataclass(frozen=True)
 class Hints:
-    """What the user has said about a table: its `--map-column` values, and the patterns of `--table`.
+    """The user's options for a table: its `--map-column` values, and the patterns of `--table`.
 
     An Undo or Redo has neither option.
     """

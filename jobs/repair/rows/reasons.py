@@ -31,7 +31,7 @@ REMEDIES = {
     PARTLY_BACK: "Skip these rows, and recount their numbers after the repair.",
     REUSED_KEY: "Skip these rows. If each key still belongs to the same row, use `--trust-keys`.",
     VIOLATION: "Change the constraint, or skip these rows.",
-    TAKEN: "Change or delete the other row first, or skip these rows.",
+    TAKEN: "Skip these rows if they are already back. Otherwise, first give the other row another value.",
     PARENT_SKIPPED: "Select the parent too and resolve its conflict, or skip these rows.",
     PARENT_MISSING: "Select the parent too, or skip these rows.",
     REFERRED_TO: "Select or delete the referring rows too, or skip these rows.",

@@ -6,8 +6,9 @@ counter that is adjusted.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
 from django.db.models import Q, QuerySet
@@ -17,6 +18,7 @@ from jobs.databases.conninfo import conninfo_for
 from jobs.errors import Conflict
 from jobs.models import DeletedRepair, RestoreJob
 from jobs.models.history import PREVIEW, REPAIR
+from jobs.pitr.recovery.times import format_time
 from jobs.repair.rows.report import RepairReport
 from pgbr.invocation import command
 
@@ -66,7 +68,7 @@ def refuse_repeat(row: RestoreJob) -> list[RestoreJob]:
         if other.undone_at and _is_in_effect(other):
             raise Conflict(
                 f"Job {other.id} has made the same changes, and its Undo skipped some of them. Redo that job "
-                "instead."
+                f"instead. {advice_for_rest(other)}"
             )
         if _is_in_effect(other):
             refuse_applied(other, RepairReport.from_dict(repair["result"]))
@@ -84,12 +86,24 @@ def refuse_applied(other: RestoreJob, report: RepairReport) -> None:
         done = "reverted this transaction" if repair["transaction"] else "reverted some of these transactions"
     message = f"Job {other.id} has already {done}."
     is_partial = report.conflicts or report.left_out or repair.get("keep_tables") or repair.get("groups")
+    if is_partial:
+        message += f" It skipped some rows. {advice_for_rest(other)}"
     if is_partial and other.kept_name:
         undo = command(f"undo {other.id}")
-        message += f" It skipped some rows. To include them, first take it back with `{undo}`."
-    elif is_partial:
-        message += " It skipped some rows. To repair those, preview their period (`--at` with `--until`)."
+        message += f" If nobody has used its rows since, you can instead first take it back with `{undo}`."
     raise Conflict(message)
+
+
+def advice_for_rest(row: RestoreJob) -> str:
+    """Say how to revert the changes that a job leaves out. The period of one commit has only that commit."""
+    source = "start another preview"
+    if transactions_of(row.repair or {}):
+        first, last = period_of(row)
+        start, end = (shlex.quote(format_time(at)) for at in (first - timedelta(microseconds=1), last))
+        source = f"preview the period with `--at {start} --until {end}`"
+    return (
+        f"To revert the rest later, {source}, and select only the remaining tables, kinds, columns or rows."
+    )
 
 
 def repaired_before(row: RestoreJob) -> dict[str, str]:

@@ -12,6 +12,7 @@ from pgbr.util.text import MAX_NAMES_SHOWN, join_first, join_names, pluralize
 
 MAX_SAMPLES = 20  # of each table, for its conflicts and for its other rows
 MAX_VALUE_CHARS = 500  # A sample's longer values are cut, and end in "…".
+MAX_TABLES_SHOWN = 10
 KINDS = ("deleted", "updated", "inserted")  # what a mistake did to a row
 STOP_WRITERS = (
     "Stop the application's writers first, or run these statements now. A sequence was set back, so new rows "
@@ -174,6 +175,13 @@ class RepairReport:
     def has_changes(self) -> bool:
         return any(table.has_changes for table in self.tables)
 
+    @property
+    def shown_tables(self) -> list[TableReport]:
+        """The tables to list. If there are many, those with nothing to report would hide the others."""
+        if len(self.tables) <= MAX_TABLES_SHOWN:
+            return self.tables
+        return [table for table in self.tables if table != TableReport(table.name)]
+
     def of_groups(self, ids: Collection[str]) -> RepairReport:
         """Return the counts of only these groups. A conflict stays if it may be in one of them."""
         groups = [group for group in self.groups if group.id in ids]
@@ -194,9 +202,9 @@ class RepairReport:
     @property
     def locking_text(self) -> str:
         """A sentence that says whether the repair is expected to block writers."""
-        needs_lock = any(
-            one.updated or one.deleted or one.added_columns or one.conflicts for one in self.tables
-        )
+        needs_lock = any(one.updated or one.deleted or one.added_columns for one in self.tables)
+        if self.conflicts and {group.kind for group in self.groups} != {"deleted"}:
+            needs_lock = True  # Even a skipped update or delete is planned under the lock.
         if needs_lock or self.sequence_statements:
             return "The repair is expected to block writes to these tables and to those that they refer to."
         return (

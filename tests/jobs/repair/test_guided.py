@@ -147,3 +147,12 @@ def test_after_a_reset_the_alert_says_to_stop_writers_and_migrations_are_left_al
     assert streamed.run("SELECT name FROM _prisma_migrations") == ["init"]
     assert streamed.run("SELECT count(*) FROM products") == [200]
     assert open_incidents(streamed.server) == []
+
+
+def test_incident_stays_open_after_only_some_of_its_rows_were_reverted(streamed):
+    guided(streamed, TABLES)
+    large_mistake(streamed, "DELETE FROM products")
+    (incident,) = find_incidents([streamed.server])
+    streamed.revert(incident.id, where=["id=1"])
+    complete_queued()
+    assert [each.is_open for each in find_incidents([streamed.server])] == [True]

@@ -1,5 +1,8 @@
 """Parts of transactions, transactions that reuse keys, and the lock during a replay."""
 
+import re
+import shlex
+
 import pytest
 
 from jobs.pitr.recovery.times import format_time
@@ -130,3 +133,12 @@ def test_refunded_charge_counts_even_if_the_selection_leaves_it_out(repairs):
         row = repairs.repair(f"--apply={preview.id}", selection)
         assert shop.run("SELECT balance FROM accounts") == [100, 100]
         operations.undo(row, by=shop.user)
+
+
+def test_rest_is_reverted_as_advised_after_the_repaired_user_was_active(repairs):
+    shop = repairs.start(SITE)
+    part = repairs.repair(*each(shop.commit("DELETE FROM cards; DELETE FROM users")), "--where=users.id=1")
+    shop.commit("UPDATE users SET logins = 7; DELETE FROM cards")
+    period = shlex.split(re.search("`(--at .*)`", part.warnings[-1])[1])
+    repairs.repair(*period, "--table", "users", "cards", "--where=users.id<>1")
+    assert (shop.run(USERS), shop.run(CARDS)) == (["pro7", "pro0", "pro0"], ["cy 1: cy"])
