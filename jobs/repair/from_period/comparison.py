@@ -161,7 +161,8 @@ class _Difference:
         if replaces_rows or "updated" not in kinds:
             self._split_updates()
         # After a mere DELETE, the remaining rows have their old children, which must not count as new.
-        if was_reset or not replaces_rows:
+        # If not one row has remained as it was, the table was most likely emptied.
+        if was_reset or not replaces_rows or not unchanged:
             changes.emptied.append(self.table.changes.key)
 
     def _split_updates(self) -> None:

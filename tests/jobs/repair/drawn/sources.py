@@ -81,7 +81,8 @@ class States:
             own = self.differences(name, schema[name])
             is_reused = self.may_reuse_keys(name, own, selection)
             # After a mere DELETE, the remaining rows have their old children.
-            is_doubted = is_reused and (name in self.reset or not replaces)
+            has_unchanged = any(row in self.after[name] for row in self.before[name])
+            is_doubted = is_reused and (name in self.reset or not replaces or not has_unchanged)
             if is_doubted and trust_keys:  # A row whose key is there again is then not missing.
                 present = set(map(schema[name].key_of, live[name]))
                 own = [one for one in own if one.new or schema[name].key_of(one.old) not in present]
