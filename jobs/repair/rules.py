@@ -67,6 +67,8 @@ def _require_comparable(order: RepairOrder) -> None:
             "With `--trust-keys`, a period can revert inserted rows only together with all other changes of "
             "its tables."
         )
+    if {"deleted", "inserted"}.issubset(kinds):  # A preview shows both with one key as an update.
+        kinds = KINDS
     for added in order.added_selections:
         if not set(added.only) <= set(kinds) or (added.columns and "updated" not in kinds):
             raise ServiceError(

@@ -150,3 +150,11 @@ def test_deleted_and_inserted_rows_include_those_with_the_same_key(make_live):
     live.run("TRUNCATE users CASCADE; INSERT INTO users VALUES (1, 'fixture')")
     narrow(live, repair(live, *PERIOD, *kinds), *kinds)
     assert live.rows() == before
+
+
+def test_replaced_rows_can_be_selected_as_the_updates_that_the_preview_shows(make_live):
+    live = make_live(SITE)
+    live.run("TRUNCATE users CASCADE; INSERT INTO users VALUES (1, 'free', 9)")
+    preview = repair(live, *PERIOD, "--only=deleted", "--only=inserted")
+    narrow(live, preview, "--only=updated")
+    assert live.ask(USERS) == ["pro0"]
