@@ -117,7 +117,15 @@ def test_children_do_not_attach_to_a_row_that_took_a_key_after_the_preview(make_
 def test_trusted_key_keeps_its_row_if_an_identity_column_prevents_an_update(make_live):
     live = make_live(f"{SITE}; ALTER TABLE users ADD number int GENERATED ALWAYS AS IDENTITY")
     live.run("TRUNCATE users CASCADE; ALTER SEQUENCE users_id_seq RESTART; INSERT INTO users DEFAULT VALUES")
-    repair(live, "--table=users", "--until=now", "--only=deleted", "--only=inserted", "--trust-keys")
+    repair(
+        live,
+        "--table=users",
+        "--until=now",
+        "--only=deleted",
+        "--only=updated",
+        "--only=inserted",
+        "--trust-keys",
+    )
     assert live.ask("SELECT name FROM users ORDER BY id") == ["ann", "bob", "cy"]
 
 
