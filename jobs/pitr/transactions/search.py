@@ -37,6 +37,7 @@ from jobs.pitr.windows import Chain, chains_of, describe_windows, merged_windows
 from jobs.runtime.control import JobControl
 from pgbr.invocation import command
 from pgbr.postgres.wal.tables import MAX_FILES
+from pgbr.postgres.wal.walker import file_key
 from pgbr.util.text import format_bytes, format_limit
 
 DEFAULT_LIMIT, MAX_LIMIT = 200, 100_000
@@ -246,12 +247,13 @@ class _Search:
         self._since = query.since or self._default_start()
         self._lost_tables = _LostTables(server, self._since, self._until)
         self._unnamed: set[str] = set()  # databases
+        self._files: set[int] | None = None
         self.query = replace(query, since=self._since)
         self.notices = [f"Searched the WAL from {format_time(self._since)} to {format_time(self._until)}."]
 
     def run(self) -> Iterator[Transaction]:
         """Yield the newest matches of each run of WAL, with one more than the limit if there are more."""
-        self._check_table()
+        self._files = self._table_files()
         for chain, first, end in self._spans():
             starts = scan_starts(self._server, chain.run, first)
             for start in starts:
@@ -282,7 +284,8 @@ class _Search:
             raise InvalidValue(
                 "since",
                 f"This period has {format_bytes(size)} of WAL, but a search reads at most "
-                f"{format_limit(MAX_BYTES)}. Search a shorter period.",
+                f"{format_limit(MAX_BYTES)}. Search a shorter period, or read the history of the table's "
+                f"rows with `{command('history')}`, which runs on a worker and has no such limit.",
             )
         return spans
 
@@ -297,21 +300,27 @@ class _Search:
         starts += filter(None, too_old.values_list("last_commit_at", flat=True)[:1])
         return min(max(starts), self._until)
 
-    def _check_table(self) -> None:
-        """Refuse a name that no table has, because an empty answer would say that nothing changed it."""
+    def _table_files(self) -> set[int] | None:
+        """Return the files of the wanted table and its partitions, or None if all tables are wanted."""
         if not self.query.table:
-            return
+            return None
         oids = CatalogNames.objects.filter(server=self._server).values_list("database_oid", flat=True)
-        files = []
+        files: set[int] = set()
+        file_counts = []
         for namer in map(partial(Namer, self._server), oids):
             roots = {oid for oid in namer.known.tables if self.query.names(*namer.name_of(oid))}
-            files += [
-                len(each.files) for oid, each in namer.known.tables.items() if namer.root_of(oid) in roots
-            ]
-        if files and max(files) < MAX_FILES:
-            return
+            for oid, table in namer.known.tables.items():
+                if namer.root_of(oid) in roots:
+                    files.update(file_key(namer.database_oid, file) for file in table.files)
+                    file_counts.append(len(table.files))
+        if not file_counts or max(file_counts) >= MAX_FILES:
+            self._check_table(is_known=bool(file_counts))
+        return files
+
+    def _check_table(self, *, is_known: bool) -> None:
+        """Refuse a name that no table had, because an empty answer would say that nothing changed it."""
         stored = map(Transaction.from_row, large_transactions(self._server).iterator())
-        if not files and not any(map(Query(table=self.query.table).matches, stored)):
+        if not is_known and not any(map(Query(table=self.query.table).matches, stored)):
             raise InvalidValue(
                 "table",
                 f"pgbr knows no table {self.query.table!r} on {self._server.name!r}. Check the name. For a "
@@ -334,7 +343,7 @@ class _Search:
         found: deque[Transaction] = deque(maxlen=self.query.max_transactions + 1)
         timeline, first, partly_read = chain.run.timeline, _own_start(chain), 0
         with closing(
-            read_commits(self._server, timeline, start, end, self.query.keys, self._control)
+            read_commits(self._server, timeline, start, end, self.query.keys, self._control, self._files)
         ) as commits:
             for changes in commits:
                 if changes.lsn < first or not self._since <= changes.time <= self._until:

@@ -1,4 +1,4 @@
-"""The binary layout of WAL, for the little that pg_waldump does not print: record ends and catalog rows.
+"""The binary layout of WAL: where a record ends, and the parts that it consists of.
 
 The structures are those of xlogrecord.h and bufpage.h, in PostgreSQL 14 to 19.
 """
@@ -12,6 +12,7 @@ from pathlib import Path
 
 from pgbr.postgres.wal.lsn import segment_name
 from pgbr.postgres.wal.page_images import compression_of, decompress_image
+from pgbr.postgres.wal.rows import OMITTED_BYTES, data_of
 
 PAGE_BYTES = 8192
 PAGE_HEADER_BYTES = 24
@@ -26,7 +27,15 @@ HAS_IMAGE, SAME_RELATION = 0x10, 0x80
 HAS_HOLE = 0x01
 # The sizes of the headers that follow the block references: transaction, origin, long and short data.
 TRAILING_HEADERS = {252: 5, 253: 3, 254: 5, 255: 2}
-ROW_HEADER_BYTES = 23
+FIRST_DATA_HEADER = 254
+BLOCK_HEADER = struct.Struct("=xBH")  # flags, length of the data
+IMAGE_HEADER = struct.Struct("=HxxB")  # length, flags
+NUMBER = struct.Struct("=I")
+RELATION_BYTES = 12
+ITEMS_AT, ITEM_IS_NORMAL = 24, 1  # in a page
+
+# The page's number, the flags, the image, its compression, and the data. The image and the data may be empty.
+Block = tuple[int, int, bytes, int, bytes]
 
 
 @dataclass(frozen=True)
@@ -87,37 +96,58 @@ def written_row(record: bytes, offset: int, major: int, *, in_place: bool) -> by
     Return None if the record is malformed.
     """
     try:
-        image, compression, data = _first_block(record, major)
+        blocks, _ = split_record(record, major)
+        _, _, image, compression, data = blocks[0]
         if data:
-            return data if in_place else data[5 + data[4] - ROW_HEADER_BYTES :]
-        image = decompress_image(image, compression, PAGE_BYTES)
-        (lower,) = struct.unpack_from("=H", image, 12)
-        page = image[:lower] + bytes(PAGE_BYTES - len(image)) + image[lower:]  # The free space was left out.
-        (pointer,) = struct.unpack_from("=I", page, 20 + 4 * offset)
-        row = page[pointer & 0x7FFF :][: pointer >> 17]
-        return row[row[ROW_HEADER_BYTES - 1] :]
+            return data if in_place else data_of(data)
+        return data_of(row_in_image(decompress_image(image, compression, PAGE_BYTES), offset))
     except (struct.error, LookupError, ValueError):
         return None
 
 
-def _first_block(record: bytes, major: int) -> tuple[bytes, int, bytes]:
-    """Return the page image of a record's first block, its compression, and its data. Any may be empty."""
-    position, blocks = RECORD_HEADER_BYTES, []
-    while record[position] not in TRAILING_HEADERS:
-        flags, data_bytes = struct.unpack_from("=xBH", record, position)
+def split_record(record: bytes, major: int) -> tuple[list[Block], bytes]:
+    """Return a record's blocks and its main data. Raise `struct.error` or `ValueError` if it is malformed."""
+    position, payload_at, headers = RECORD_HEADER_BYTES, len(record), []
+    while position < payload_at:
+        if (tag := record[position]) in TRAILING_HEADERS:
+            position += TRAILING_HEADERS[tag]
+            if tag >= FIRST_DATA_HEADER:
+                break
+            continue
+        flags, data_bytes = BLOCK_HEADER.unpack_from(record, position)
         position += 4
         image_bytes = compression = 0
         if flags & HAS_IMAGE:
-            image_bytes, info = struct.unpack_from("=HxxB", record, position)
+            image_bytes, info = IMAGE_HEADER.unpack_from(record, position)
             compression = compression_of(info, major)
-            position += 7 if compression and info & HAS_HOLE else 5
-        position += 4 if flags & SAME_RELATION else 16
-        blocks.append((image_bytes, compression, data_bytes))
-    while record[position] in (252, 253):
-        position += TRAILING_HEADERS[record[position]]
-    payload = record[position + TRAILING_HEADERS[record[position]] :]
-    image_bytes, compression, data_bytes = blocks[0]
-    return payload[:image_bytes], compression, payload[image_bytes:][:data_bytes]
+            position += image_header_bytes(info, major)
+        if not flags & SAME_RELATION:
+            position += RELATION_BYTES
+        (number,) = NUMBER.unpack_from(record, position)
+        position += 4
+        payload_at -= image_bytes + data_bytes
+        headers.append((number, flags, image_bytes, compression, data_bytes))
+    if position > payload_at:
+        raise ValueError("the blocks end after their record")
+    blocks = []
+    for number, flags, image_bytes, compression, data_bytes in headers:
+        image_at, data_at = position, position + image_bytes
+        position = data_at + data_bytes
+        blocks.append((number, flags, record[image_at:data_at], compression, record[data_at:position]))
+    return blocks, record[position:]
+
+
+def image_header_bytes(info: int, major: int) -> int:
+    return 7 if info & HAS_HOLE and compression_of(info, major) else 5
+
+
+def row_in_image(image: bytes, number: int) -> bytes:
+    """Return a row of a page whose free space, which precedes all rows, may have been left out."""
+    (item,) = NUMBER.unpack_from(image, ITEMS_AT + 4 * (number - 1))
+    start = (item & 0x7FFF) - (PAGE_BYTES - len(image))
+    if item >> 15 & 3 != ITEM_IS_NORMAL or start < ITEMS_AT:
+        raise ValueError("the page has no such row")
+    return image[start + OMITTED_BYTES : start + (item >> 17)]
 
 
 def oid_and_name(row: bytes) -> tuple[int, str]:

@@ -110,32 +110,41 @@ class RowCounter:
         for (xid, action, batch, flags, file), records in Counter(found).items():
             if xid in small:
                 continue
-            if xid not in self.open and len(self.open) >= MAX_OPEN:
-                self._raise_exact_from(int(xid) + 1)
-                continue
             verb, rows = VERBS[action[-6:]], records * int(batch or 1)
             if action == "DELETE" and int(flags, 16) & SUPER_DELETE:
                 verb, rows = "inserted", -rows
-            counts, key = self.open.setdefault(xid, {}), f"{verb} {file}"
-            counts[key] = counts.get(key, 0) + rows
+            self.add(xid, verb, file, rows)
 
     def _follow(self, record: Record) -> RowChanges | None:
-        if record.manager == "Standby":
-            self._follow_running(record)
+        if record.manager == "Standby" and (found := RUNNING.match(record.description)):
+            self.follow_running(int(found[1]), int(found[2]))
         xids = ended_xids(record)
         if not xids:
             return None
+        invalidated = set(map(int, INVALIDATED.findall(record.description)))
+        return self.end(xids, record.lsn, commit_time(record), invalidated)
+
+    def add(self, xid: str, verb: str, file: str, rows: int) -> None:
+        """Count rows of an open transaction in the file "DATABASE/FILE"."""
+        if xid not in self.open and len(self.open) >= MAX_OPEN:
+            self._raise_exact_from(int(xid) + 1)
+            return
+        counts, key = self.open.setdefault(xid, {}), f"{verb} {file}"
+        counts[key] = counts.get(key, 0) + rows
+
+    def end(
+        self, xids: list[int], lsn: int, time: datetime | None, invalidated: set[int]
+    ) -> RowChanges | None:
+        """Forget a transaction, and return it if it is to be reported. A rollback has no `time`."""
         counts: list[tuple[str, int]] = []
         for xid in xids:
             counts += self.open.pop(str(xid), {}).items()
-        time = commit_time(record)
         if time is None:
             return None
-        is_exact = self.exact_from is not None and not _precedes(xids[0], self.exact_from)
-        invalidated = set(map(int, INVALIDATED.findall(record.description)))
+        is_exact = self.is_exact(xids[0])
         if is_exact and not invalidated and sum(rows for _, rows in counts) < self.min_rows:
             return None
-        changes = RowChanges(xids, record.lsn, time, is_exact, invalidated)
+        changes = RowChanges(xids, lsn, time, is_exact, invalidated)
         for key, rows in counts:
             verb, _, place = key.partition(" ")
             changes.database_oid, file = map(int, place.split("/"))
@@ -143,20 +152,19 @@ class RowCounter:
                 changes.files.setdefault(file, Counter())[verb] += rows
         return changes
 
-    def _follow_running(self, record: Record) -> None:
-        """Update `exact_from` and forget ended transactions, if the record lists the running ones."""
-        found = RUNNING.match(record.description)
-        if not found:
-            return
-        following, oldest = int(found[1]), int(found[2])
+    def is_exact(self, xid: int) -> bool:
+        return self.exact_from is not None and not precedes(xid, self.exact_from)
+
+    def follow_running(self, following: int, oldest: int) -> None:
+        """Update `exact_from` and forget ended transactions, given the next ID and the oldest running one."""
         if self.exact_from is None:
             self.exact_from = following
         self._raise_exact_from(oldest)  # This keeps it comparable when IDs wrap around.
         # Transactions that a crash ended have no ABORT record.
-        self.open = {xid: rows for xid, rows in self.open.items() if not _precedes(int(xid), oldest)}
+        self.open = {xid: rows for xid, rows in self.open.items() if not precedes(int(xid), oldest)}
 
     def _raise_exact_from(self, xid: int) -> None:
-        if self.exact_from is not None and _precedes(self.exact_from, xid):
+        if self.exact_from is not None and precedes(self.exact_from, xid):
             self.exact_from = xid % XIDS
 
 
@@ -169,5 +177,6 @@ def _blocks(lines: str) -> Iterator[tuple[int, int]]:
     yield start, len(lines)
 
 
-def _precedes(xid: int, other: int) -> bool:
+def precedes(xid: int, other: int) -> bool:
+    """Compare two transaction IDs, which wrap around."""
     return (xid - other) % XIDS >= XIDS // 2

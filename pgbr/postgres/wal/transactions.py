@@ -197,11 +197,7 @@ class TransactionTracker:
             return
         oid, name = oid_and_name(row)
         if file == PG_CLASS:
-            (schema_oid,) = struct.unpack_from("=I", row, 68)
-            # relpersistence and relkind follow relallfrozen, which version 18 added.
-            codes_at = 118 if self._major >= 18 else 114
-            codes = row[codes_at:].decode("latin-1")
-            relation = NewRelation(name, schema_oid, kind=codes[1:2], persistence=codes[:1])
+            relation = relation_in(row, self._major)
             self._note(record, _Step(record.lsn, "relation", database, oid, name, relation))
         else:
             self._note(record, _Step(record.lsn, "schema", database, oid, name))
@@ -211,6 +207,14 @@ class TransactionTracker:
             self._segments.read(record.lsn, record.length), offset, self._major, in_place=in_place
         )
         return row if row and len(row) >= min_bytes else None
+
+
+def relation_in(row: bytes, major: int) -> NewRelation:
+    """Return the relation that the column data of a row of pg_class defines."""
+    name, (schema_oid,) = oid_and_name(row)[1], struct.unpack_from("=I", row, 68)
+    # relpersistence and relkind follow relallfrozen, which version 18 added.
+    codes = row[118 if major >= 18 else 114 :].decode("latin-1")
+    return NewRelation(name, schema_oid, kind=codes[1:2], persistence=codes[:1])
 
 
 def ended_xids(record: Record) -> list[int]:

@@ -1,0 +1,55 @@
+"""Reading the records of stored WAL, with only a few segments on disk at a time."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Callable, Generator, Iterable
+from pathlib import Path
+
+from jobs.models.pitr import PitrServer, WalFile
+from jobs.pitr.wal.wal_files import segment_bytes_of
+from jobs.runtime.control import JobControl
+from pgbr.postgres.wal.lsn import segment_name, segment_start
+from pgbr.postgres.wal.walker import Batch, Walker, damaged
+
+DOWNLOAD_BYTES = 64 * 2**20  # on disk
+PIECE_BYTES = 2**18  # in memory. Larger pieces are slower, because they do not fit the processor's cache.
+
+Fetch = Callable[[list[WalFile], Path], object]
+
+
+def read_records(
+    server: PitrServer, files: Iterable[WalFile], span: range, fetch: Fetch, folder: Path, control: JobControl
+) -> Generator[Batch, None, None]:
+    """Yield the records within a span of LSNs, in batches that are not empty.
+
+    `files` are those of one line of timelines, and `fetch` assembles some of them in a directory. Raise its
+    errors, `UnreadableWal` or `Stopped`.
+    """
+    size = segment_bytes_of(server)
+    segments: dict[int, list[WalFile]] = {}
+    for file in files:
+        segments.setdefault(segment_start(file.start_lsn, size), []).append(file)
+    starts = range(segment_start(span.start, size), span.stop, size)
+    for start in starts:
+        if start not in segments:
+            raise damaged(start, "a segment is missing")
+    walker, count = Walker(span.start, size, server.major or 0), max(DOWNLOAD_BYTES // size, 1)
+    for first in range(0, len(starts), count):
+        group = starts[first : first + count]
+        with tempfile.TemporaryDirectory(dir=folder) as downloads:
+            fetch([file for start in group for file in segments[start]], Path(downloads))
+            for start in group:
+                control.check()
+                # A timeline's first segment begins with a copy of its parent's records.
+                timeline = max(file.timeline for file in segments[start])
+                path = Path(downloads, segment_name(timeline, start, size))
+                yield from _read_segment(path, start, min(start + size, span.stop), walker)
+
+
+def _read_segment(path: Path, start_lsn: int, end_lsn: int, walker: Walker) -> Generator[Batch, None, None]:
+    with path.open("rb") as segment:
+        for lsn in range(start_lsn, end_lsn, PIECE_BYTES):
+            batch = walker.read(lsn, segment.read(min(PIECE_BYTES, end_lsn - lsn)))
+            if batch.records:
+                yield batch

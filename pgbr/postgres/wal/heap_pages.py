@@ -1,0 +1,115 @@
+"""The rows on a table's pages, as far as the WAL has shown them.
+
+With full_page_writes, a page's first change after a checkpoint logs its image. That image and the rows
+written since are enough to find any row that a later record changes. Pruning can be ignored, because it keeps
+the numbers of the remaining rows, and a number that is reused is overwritten.
+"""
+
+from __future__ import annotations
+
+import marshal
+import os
+import tempfile
+from pathlib import Path
+from typing import IO
+
+from pgbr.postgres.wal.page_images import decompress_image
+from pgbr.postgres.wal.records import PAGE_BYTES, row_in_image
+
+MAX_HELD_BYTES = 64 * 2**20  # of rows in memory
+ROW_OVERHEAD = 100  # Python's bytes for each
+
+Place = tuple[IO[bytes], int, int]  # a file, a size and an offset
+
+
+class Page:
+    """`lsn` is that of the record that began it. `rows` is None if there are none, or they are `spilled`."""
+
+    __slots__ = ("compression", "image", "lsn", "rows", "spilled")
+
+    def __init__(self, lsn: int, image: Place | None, compression: int) -> None:
+        self.lsn, self.image, self.compression = lsn, image, compression
+        self.rows: dict[int, bytes | None] | None = None
+        self.spilled: Place | None = None
+
+
+class PageStore:
+    """Keeps images, and rows beyond `MAX_HELD_BYTES`, in nameless files in `folder`. It must be closed."""
+
+    def __init__(self, folder: Path) -> None:
+        self.pages: dict[int, Page] = {}
+        self._folder = folder
+        self._files: list[IO[bytes]] = []
+        self._held_bytes = 0
+        self._start_file()
+
+    def close(self) -> None:
+        for file in self._files:
+            file.close()
+
+    def begin(self, key: int, lsn: int, image: bytes, compression: int) -> Page:
+        """Replace a page with its image, or with an empty one."""
+        page = self.pages[key] = Page(lsn, self._write(image) if image else None, compression)
+        return page
+
+    def get(self, page: Page, number: int) -> bytes | None:
+        """Return a row, or None if the WAL has not shown it."""
+        if page.spilled:
+            self._load(page, page.spilled)
+        if page.rows and number in page.rows:
+            return page.rows[number]
+        if page.image is None:
+            return None
+        image = _read(page.image)
+        if page.compression:
+            image = decompress_image(image, page.compression, PAGE_BYTES)
+            page.image, page.compression = self._write(image), 0
+        return row_in_image(image, number)
+
+    def put(self, page: Page, number: int, row: bytes | None) -> None:
+        if page.spilled:
+            self._load(page, page.spilled)
+        if page.rows is None:
+            page.rows = {}
+        page.rows[number] = row
+        self._held_bytes += ROW_OVERHEAD + len(row or b"")
+        if self._held_bytes > MAX_HELD_BYTES:
+            self._spill()
+
+    def checkpoint(self, redo: int) -> None:
+        """Forget the pages whose next change will log an image."""
+        self.pages = {key: page for key, page in self.pages.items() if page.lsn >= redo}
+        self._start_file()
+
+    def _start_file(self) -> None:
+        """A redo point follows the previous checkpoint, so the file from before that is no longer used."""
+        self._files.append(tempfile.TemporaryFile(dir=self._folder))  # noqa: SIM115
+        self._size = 0
+        if len(self._files) > 2:
+            self._files.pop(0).close()
+
+    def _write(self, content: bytes) -> Place:
+        file = self._files[-1]
+        file.write(content)
+        file.flush()
+        self._size += len(content)
+        return file, len(content), self._size - len(content)
+
+    def _spill(self) -> None:
+        for page in self.pages.values():
+            if page.rows:
+                page.rows, page.spilled = None, self._write(marshal.dumps(page.rows))
+        self._held_bytes = 0
+
+    def _load(self, page: Page, place: Place) -> None:
+        if self._held_bytes > MAX_HELD_BYTES:
+            self._spill()
+        content = _read(place)
+        rows = marshal.loads(content)  # noqa: S302  # `_spill` wrote it.
+        page.rows, page.spilled = rows, None
+        self._held_bytes += len(content) + ROW_OVERHEAD * len(rows)
+
+
+def _read(place: Place) -> bytes:
+    file, size, offset = place
+    return os.pread(file.fileno(), size, offset)

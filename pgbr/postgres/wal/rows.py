@@ -1,0 +1,99 @@
+"""Splitting a table's row into the stored values of its columns, which PostgreSQL calls datums.
+
+A row is as the WAL logs it: a heap tuple from `t_infomask2` on. The layouts are those of htup_details.h and
+varatt.h on a little-endian server.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+OMITTED_BYTES = 18  # of a tuple's header
+FLAGS_AT, HEADER_SIZE_AT, NULLS_AT = 2, 4, 5
+HAS_NULLS, HAS_POINTERS = 0x01, 0x04
+POINTER_TAG, POINTER_BYTES = 0x01, 18
+IS_COMPRESSED = 0x02
+LONG_HEADER = struct.Struct("=I")
+
+Shape = tuple[int, int]  # a column's `attlen`, and its alignment in bytes
+CHUNK_SHAPES = ((4, 4), (4, 4), (-1, 4))
+
+
+class WrongLayout(ValueError):
+    """A row does not have the given columns."""
+
+
+class Pointer(NamedTuple):
+    """The place of a value in the TOAST table, with its size before and after compression."""
+
+    value_id: int
+    plain_bytes: int
+    stored_bytes: int
+
+
+def data_of(row: bytes) -> bytes:
+    return row[row[HEADER_SIZE_AT] - OMITTED_BYTES :]
+
+
+def split_row(row: bytes, shapes: Sequence[Shape]) -> list[bytes | None]:
+    """Return a row's datums, with None for NULL. It lacks any columns added after it was written."""
+    datums: list[bytes | None] = []
+    try:
+        count, has_nulls = row[0] | (row[1] & 0x07) << 8, row[FLAGS_AT] & HAS_NULLS
+        data, position = data_of(row), 0
+        for number in range(count):
+            if has_nulls and not row[NULLS_AT + number // 8] >> number % 8 & 1:
+                datums.append(None)
+                continue
+            length, alignment = shapes[number]
+            if length > 0 or not data[position]:  # Padding is zero, and a short header is not.
+                position += -position % alignment
+            if length < 0:
+                length = _variable_length(data, position)
+            datums.append(data[position : position + length])
+            position += length
+    except (IndexError, struct.error):
+        raise WrongLayout from None
+    if position != len(data):
+        raise WrongLayout
+    return datums
+
+
+def _variable_length(data: bytes, position: int) -> int:
+    first = data[position]
+    if first == POINTER_TAG:
+        return POINTER_BYTES
+    if first & 1:
+        return first >> 1
+    length: int = LONG_HEADER.unpack_from(data, position)[0] >> 2
+    if length < LONG_HEADER.size:
+        raise WrongLayout
+    return length
+
+
+def pointer_in(datum: bytes) -> Pointer | None:
+    """Return the pointer that a datum of variable length holds in place of its value, if any."""
+    if datum[0] != POINTER_TAG:
+        return None
+    size, stored, value_id = struct.unpack_from("=III", datum, 2)
+    return Pointer(value_id, size - LONG_HEADER.size, stored & 0x3FFFFFFF)
+
+
+def split_chunk(row: bytes) -> tuple[int, int, bytes]:
+    """Return the value's ID, the chunk's number and the content of a TOAST table's row."""
+    _, _, content = split_row(row, CHUNK_SHAPES)
+    if not content:
+        raise WrongLayout
+    value_id, number = struct.unpack_from("=II", data_of(row))
+    return value_id, number, content[1 if content[0] & 1 else LONG_HEADER.size :]
+
+
+def join_chunks(pointer: Pointer, chunks: Mapping[int, bytes]) -> bytes | None:
+    """Return the datum that has the value itself, or None if a chunk is missing."""
+    content = b"".join(chunks[number] for number in sorted(chunks))
+    if len(content) != pointer.stored_bytes:
+        return None
+    flags = IS_COMPRESSED if pointer.stored_bytes < pointer.plain_bytes else 0
+    return LONG_HEADER.pack((LONG_HEADER.size + len(content)) << 2 | flags) + content
