@@ -341,6 +341,11 @@ class RecoveryPoint(ServerRow):
     database_name = models.TextField(default="")
     schema_name = models.TextField(default="")
     table_name = models.TextField(default="")
+    oldest_partition_of = models.TextField(
+        default="", db_default="", help_text="The table whose earliest period a dropped partition had."
+    )
+    xid = models.BigIntegerField(null=True, help_text="The ID of its transaction, if known.")
+    streamed_at = models.DateTimeField(null=True, help_text="When streaming found it. NULL if imported.")
 
     class Meta:
         db_table = "pitr_recovery_points"
@@ -351,7 +356,10 @@ class RecoveryPoint(ServerRow):
                 name="pitr_recovery_points_once",
             ),
         ]
-        indexes = [models.Index(fields=["server", "-time"], name="pitr_recovery_points_time")]
+        indexes = [
+            models.Index(fields=["server", "-time"], name="pitr_recovery_points_time"),
+            models.Index(fields=["streamed_at"], name="pitr_recovery_points_streamed"),
+        ]
 
     def __str__(self) -> str:
         return f"{self.get_kind_display()} {self.object_name}"
@@ -411,6 +419,46 @@ class LargeTransaction(ServerRow):
     @property
     def public_id(self) -> str:
         return f"{self.timeline}-{self.commit_lsn:X}-{self.xid}"
+
+
+class ChangeKind(models.TextChoices):
+    DELETE = "delete", "DELETE from"
+    UPDATE = "update", "UPDATE of"
+    TRUNCATE = "truncate", "TRUNCATE"
+    DROP_TABLE = "drop_table", "DROP TABLE"
+    DROP_PARTITION = "drop_partition", "DROP of the oldest partitions of"
+    DROP_DATABASE = "drop_database", "DROP DATABASE"
+
+
+class RoutineRule(ServerRow):
+    """A change that a superuser marked as routine. Its sizes count rows or partitions, or are 1."""
+
+    database_name = models.TextField()
+    object_name = models.TextField()
+    kind = models.CharField(max_length=20, choices=ChangeKind.choices)
+    min_size = models.BigIntegerField()
+    max_size = models.BigIntegerField()
+
+    class Meta:
+        db_table = "pitr_routine_rules"
+        constraints = [
+            one_of("kind", ChangeKind, "pitr_routine_rules_kind"),
+            models.UniqueConstraint(
+                fields=["server", "database_name", "object_name", "kind", "min_size", "max_size"],
+                name="pitr_routine_rules_once",
+            ),
+        ]
+
+    def __str__(self) -> str:
+        change = f"{self.get_kind_display()} {self.object_name}"
+        if self.kind == ChangeKind.DROP_DATABASE:
+            return change
+        change += f" in {self.database_name}"
+        if self.kind in (ChangeKind.DELETE, ChangeKind.UPDATE):
+            return f"{change}, {self.min_size:,} to {self.max_size:,} rows"
+        if self.kind == ChangeKind.DROP_PARTITION:
+            return f"{change}, {self.max_size:,} at a time"
+        return change
 
 
 class CatalogNames(ServerRow):

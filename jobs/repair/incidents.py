@@ -18,13 +18,14 @@ from jobs.pitr.servers import server_covering
 from jobs.pitr.transactions.naming import Namer
 from jobs.pitr.transactions.summary import Transaction, TransactionId
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
+from jobs.repair.incident_sample import sample_points, sample_transactions
 from jobs.repair.rows.cautions import MIGRATION_TABLES
 from jobs.repair.rows.repeats import period_of, transactions_of
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.patterns import NamePattern
 from pgbr.util.text import join_first
 
-MAX_ROWS = 200  # of each kind, so that frequent truncations or batches hide no drop
+MAX_JOBS = 200
 ONE_ACCIDENT = timedelta(minutes=10)  # A script or a migration does its damage in several transactions.
 NAMED_TABLES = 3  # for each kind of statement
 ROUTINE_HOURS = 3  # A change is routine if it was made in this many different hours.
@@ -95,6 +96,8 @@ class Incident:
 
 def find_incidents(servers: Sequence[PitrServer], name: str | None = None) -> list[Incident]:
     """Return the latest incidents of some servers, or of their database `name`, newest first."""
+    if not servers:
+        return []
     wanted = Q() if name is None else Q(database_name=name)
     drops = _drops(servers, wanted)
     found = [*drops, *_beside_drops(_transactions(servers, wanted), drops)]
@@ -171,11 +174,8 @@ def _merged(incidents: list[Incident]) -> list[Incident]:
 
 
 def _drops(servers: Sequence[PitrServer], wanted: Q) -> list[Incident]:
-    points, truncated = user_points(*servers).filter(wanted), Q(kind=PointKind.TRUNCATE)
-    truncations = points.filter(truncated).values("pk")[:MAX_ROWS]
-    drops = points.filter(~truncated).values("pk")[:MAX_ROWS]
     found: dict[object, Incident] = {}
-    latest = RecoveryPoint.objects.filter(Q(pk__in=truncations) | Q(pk__in=drops)).order_by("pk")
+    latest = sample_points(user_points(*servers).filter(wanted)).order_by("pk")
     for point in sorted(latest, key=lambda each: each.kind == PointKind.TRUNCATE):
         incident = found.setdefault(_position(point), Incident(point, []))
         incident.points.append(point)
@@ -186,10 +186,8 @@ def _drops(servers: Sequence[PitrServer], wanted: Q) -> list[Incident]:
 
 def _transactions(servers: Sequence[PitrServer], wanted: Q) -> Iterator[Incident]:
     rows = LargeTransaction.objects.filter(wanted, server__in=servers, by_pgbr=False)
-    rows = rows.filter(~is_scrub()).order_by("-time")
-    drastic = rows.filter(is_drastic=True).values("pk")[:MAX_ROWS]
-    large = rows.filter(lost_rows__gte=LARGE_ROWS).values("pk")[:MAX_ROWS]
-    for row in LargeTransaction.objects.filter(Q(pk__in=drastic) | Q(pk__in=large)):
+    rows = rows.filter(~is_scrub(), Q(is_drastic=True) | Q(lost_rows__gte=LARGE_ROWS))
+    for row in sample_transactions(rows):
         found = Transaction.from_row(row)
         tables = [(each.schema, each.table) for each in found.dropped_columns]
         tables += [(each.schema, each.table) for each in found.tables if each.updated or each.deleted]
@@ -206,7 +204,7 @@ def _mark_restored(incidents: list[Incident], servers: Sequence[PitrServer]) -> 
         target_name__in={each.point.database_name for each in incidents},
     )
     newest = jobs.select_related("database__user").defer("log").order_by("-created_at")
-    for job in newest.annotate(dumped_at=F("backup__started_at"))[:MAX_ROWS]:
+    for job in newest.annotate(dumped_at=F("backup__started_at"))[:MAX_JOBS]:
         server = server_covering(job.database, servers) if job.database else None
         asked = job.recovery or {}
         state = datetime.fromisoformat(asked["at"]) if asked.get("at") else times.get(asked.get("before", ""))
