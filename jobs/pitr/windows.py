@@ -352,6 +352,11 @@ def plan_until_backup(server: PitrServer, chain: Chain, start: BaseBackup, end: 
     return _plan(server, chain, start, Q(records_end_lsn__gte=end.end_lsn))
 
 
+def plan_chain(server: PitrServer, chain: Chain, base: BaseBackup) -> RecoveryPlan:
+    """Return all of a chain's WAL, with one of its base backups."""
+    return _plan(server, chain, base, Q(pk=None), with_earlier=True)
+
+
 def _refuse_unsafe_position(chains: list[Chain], target: str, timeline: int, lsn: int) -> None:
     """Raise `ServiceError` if an unsafe incremental reaches a position that no window has."""
     for chain in chains:

@@ -34,18 +34,18 @@ def find_start(
     If that is too long ago, return a later one. `lsn` must not precede the route's base backup.
     """
     first_lsn = min(route.segments(0))
-    redo_points: list[int] = []
+    checkpoints: list[records.Checkpoint] = []
     for mark in _marks_before(route, lsn, folder, control):
         if isinstance(mark, records.Running):
             oldest_xid = oldest_xid or mark.oldest_xid
+        elif mark.redo >= first_lsn:
+            checkpoints.append(mark)
+        if not checkpoints:
             continue
-        if mark.redo < first_lsn:
+        is_early_enough = oldest_xid and not precedes(oldest_xid, checkpoints[-1].next_xid)
+        if is_early_enough or checkpoints[0].redo - checkpoints[-1].redo > LOOKBACK_BYTES:
             break
-        redo_points.append(mark.redo)
-        is_early_enough = oldest_xid and not precedes(oldest_xid, mark.next_xid)
-        if is_early_enough or redo_points[0] - mark.redo > LOOKBACK_BYTES:
-            break
-    return redo_points[-1] if redo_points else route.plan.base.start_lsn
+    return checkpoints[-1].redo if checkpoints else route.plan.base.start_lsn
 
 
 def _marks_before(route: Route, lsn: int, folder: Path, control: JobControl) -> Iterator[Mark]:

@@ -71,17 +71,10 @@ class RowFilter:
 
     def condition(self, table: ComparedTable, alias: str) -> str:
         """Return the table's own conditions on the row with this alias."""
-        required = []
-        for column, by_operator in self._values[table.live.table.oid].items():
-            alternatives = []
-            for operator, values in by_operator.items():
-                test = _test(f"{alias}.{quote_identifier(column)}", operator, values)
-                if operator in ALTERNATIVES:
-                    alternatives.append(test)
-                else:
-                    required.append(test)
-            if alternatives:
-                required.append(f"({' OR '.join(alternatives)})")
+        required = [
+            column_condition(f"{alias}.{quote_identifier(column)}", by_operator)
+            for column, by_operator in self._values[table.live.table.oid].items()
+        ]
         return " AND ".join(required) or "true"
 
     def apply(self, rows: StagedRows) -> StagedRows:
@@ -138,6 +131,19 @@ class RowFilter:
         except psycopg.errors.UndefinedFunction:
             raise JobFailed(f"`{self._flag}` cannot compare {subject}. Use another column.") from None
         return name
+
+
+def column_condition(column: str, by_operator: dict[str, str]) -> str:
+    """Return all conditions on a column, given the table with the values for each operator."""
+    required, alternatives = [], []
+    for operator, values in by_operator.items():
+        if operator in ALTERNATIVES:
+            alternatives.append(_test(column, operator, values))
+        else:
+            required.append(_test(column, operator, values))
+    if alternatives:
+        required.append(f"({' OR '.join(alternatives)})")
+    return " AND ".join(required)
 
 
 def _test(column: str, operator: str, values: str) -> str:

@@ -64,9 +64,9 @@ class ValueCheck:
         return [one for one in conditions if one not in found]
 
     def _refuse_near_misses(self, absent: list[Condition]) -> None:
-        found = self._find(absent, _readings, is_exact=False)
+        found = self._find(absent, readings_of, is_exact=False)
         for condition, reading in found.items():
-            advice = _readings(condition)[reading].format(flag=self.flag)
+            advice = readings_of(condition)[reading].format(flag=self.flag)
             raise JobFailed(NEAR_MISS.format(flag=self.flag, column=condition.column, advice=advice))
 
     def _text_columns(self) -> Iterator[tuple[ComparedTable, str, list[Condition]]]:
@@ -136,7 +136,7 @@ def _trimmed(narrowing: Narrowing, spaced: set[Condition]) -> Narrowing:
     return replace(narrowing, conditions=conditions)
 
 
-def _readings(condition: Condition) -> dict[str, str]:
+def readings_of(condition: Condition) -> dict[str, str]:
     """Return the values that the user may have meant, each with the advice on how to write it."""
     value, found = condition.value, {}
     if condition.operator in EQUALITIES:  # A bound such as name>=m need not occur.

@@ -15,6 +15,7 @@ FLAGS_AT, HEADER_SIZE_AT, NULLS_AT = 2, 4, 5
 HAS_NULLS, HAS_POINTERS = 0x01, 0x04
 POINTER_TAG, POINTER_BYTES = 0x01, 18
 IS_COMPRESSED = 0x02
+SIZE_BITS = 0x3FFFFFFF  # The other two name the compression.
 LONG_HEADER = struct.Struct("=I")
 
 Shape = tuple[int, int]  # a column's `attlen`, and its alignment in bytes
@@ -78,7 +79,14 @@ def pointer_in(datum: bytes) -> Pointer | None:
     if datum[0] != POINTER_TAG:
         return None
     size, stored, value_id = struct.unpack_from("=III", datum, 2)
-    return Pointer(value_id, size - LONG_HEADER.size, stored & 0x3FFFFFFF)
+    return Pointer(value_id, size - LONG_HEADER.size, stored & SIZE_BITS)
+
+
+def plain_size(datum: bytes) -> int:
+    """Return the size of a datum of variable length once it is decompressed."""
+    if datum[0] & 3 == IS_COMPRESSED:
+        return int(LONG_HEADER.unpack_from(datum, LONG_HEADER.size)[0] & SIZE_BITS)
+    return len(datum)
 
 
 def split_chunk(row: bytes) -> tuple[int, int, bytes]:

@@ -1,0 +1,171 @@
+"""A table's files and columns, as the live database or a base backup has them.
+
+The queries read only catalogs. They avoid functions such as pg_partition_tree, which lock the table.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from jobs.errors import InvalidValue
+from jobs.repair.rows.column_names import name_pattern
+from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
+from pgbr.postgres.client.errors import InvalidFlags
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.postgres.dumpfiles.patterns import NamePattern
+from pgbr.util.text import format_names
+
+# ruff: noqa: S608  the queries are built from constants
+
+ALIGNMENTS = {"c": 1, "s": 2, "i": 4, "d": 8}
+TABLES = f"""
+SELECT c.oid, {name_bytes("nspname")}, {name_bytes("relname")}
+FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+WHERE relkind IN ('r', 'p') AND relpersistence <> 't' AND c.oid >= 16384
+"""
+RELATIONS = """
+WITH RECURSIVE tree (oid) AS (
+    SELECT %s::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid
+)
+SELECT c.oid, c.relfilenode, c.reltoastrelid, coalesce(toast.relfilenode, 0),
+    c.relkind = 'p' OR (c.relkind = 'r' AND c.relpersistence = 'p'), c.xmin::text::bigint
+FROM tree JOIN pg_class c USING (oid) LEFT JOIN pg_class toast ON toast.oid = c.reltoastrelid
+"""
+# A virtual column is stored as NULL, so it is hidden like a dropped one.
+COLUMNS = f"""
+SELECT attrelid, {name_bytes("CASE WHEN attisdropped OR attgenerated = 'v' THEN '' ELSE attname END")},
+    attlen, attalign, atttypid, attcollation, {name_bytes("array_to_string(attmissingval, '')")},
+    xmin::text::bigint
+FROM pg_attribute WHERE attrelid = ANY (%s::oid[]) AND attnum > 0 ORDER BY attrelid, attnum
+"""
+KEY = """
+SELECT (indkey::int2[])[:indnkeyatts - 1] FROM pg_index
+WHERE indrelid = %s AND indisunique AND indpred IS NULL AND indexprs IS NULL
+ORDER BY indisprimary DESC, indisreplident DESC, indexrelid LIMIT 1
+"""
+DOMAINS = "SELECT oid, typbasetype FROM pg_type WHERE typtype = 'd'"
+# The number of fields of each composite type, and of the elements of its array.
+COMPOSITES = """
+SELECT unnest(ARRAY[t.oid, typarray]), relnatts FROM pg_type t JOIN pg_class c ON c.oid = typrelid
+WHERE relkind = 'c'
+"""
+LABELS = f"SELECT oid, enumtypid, enumsortorder, {name_bytes('enumlabel')} FROM pg_enum"
+DATABASE = """
+SELECT oid, pg_relation_filenode('pg_class'), pg_relation_filenode('pg_inherits'),
+    pg_relation_filenode('pg_database')
+FROM pg_database WHERE datname = current_database()
+"""
+SETTINGS = """
+SELECT name, setting FROM pg_settings
+WHERE name IN ('TimeZone', 'DateStyle', 'server_encoding', 'wal_compression')
+"""
+
+
+class ValueType(NamedTuple):
+    """A type that is not a domain, with a column's collation or 0."""
+
+    oid: int
+    collation: int
+
+
+class Column(NamedTuple):
+    """`name` is empty if it is hidden. Rows that are older than the column have the value `missing`.
+
+    `defined_by` is the transaction that last changed its definition.
+    """
+
+    name: str
+    shape: tuple[int, int]
+    type: ValueType
+    missing: str | None
+    defined_by: int
+
+
+class Relation(NamedTuple):
+    """The table, or one of its partitions or children. A partitioned one has the file 0."""
+
+    columns: list[Column]
+    file: int
+    toast_oid: int
+    toast_file: int
+    is_logged: bool
+    defined_by: int
+
+
+@dataclass(frozen=True)
+class Catalog:
+    """The facts about a database that do not depend on the table. The files are those of its catalogs."""
+
+    database_oid: int
+    class_file: int
+    inherits_file: int
+    database_file: int
+    tables: dict[RelationKey, int]
+    composites: dict[int, int]
+    labels: list[tuple[int, int, float, str]]
+    settings: dict[str, str]
+
+
+@dataclass(frozen=True)
+class Table:
+    """`relations` is empty if the table does not exist in this state of the database."""
+
+    catalog: Catalog
+    oid: int
+    relations: dict[int, Relation]
+    key: list[str]
+
+    @property
+    def name(self) -> RelationKey:
+        return next(name for name, oid in self.catalog.tables.items() if oid == self.oid)
+
+    @property
+    def columns(self) -> dict[str, Column]:
+        return {column.name: column for column in self.relations[self.oid].columns if column.name}
+
+
+def read_catalog(session: Session) -> Catalog:
+    ((oid, class_file, inherits_file, database_file),) = session.execute(DATABASE)
+    tables = {(decode_name(schema), decode_name(name)): oid for oid, schema, name in session.execute(TABLES)}
+    labels = [(oid, enum, order, decode_name(label)) for oid, enum, order, label in session.execute(LABELS)]
+    composites, settings = dict(session.execute(COMPOSITES)), dict(session.execute(SETTINGS))
+    return Catalog(oid, class_file, inherits_file, database_file, tables, composites, labels, settings)
+
+
+def find_table(catalog: Catalog, text: str) -> int:
+    """Return the OID of the table whose name is typed as it is, or as in SQL. Raise `InvalidValue`."""
+    text = text.strip()
+    found = [(schema, name) for schema, name in catalog.tables if text in (name, f"{schema}.{name}")]
+    if not found:
+        try:
+            pattern = NamePattern(text, 1)
+        except InvalidFlags as error:
+            raise InvalidValue("table", str(error)) from None
+        found = [name for name in catalog.tables if pattern.matches(*name)]
+    if not found:
+        raise InvalidValue(
+            "table",
+            f"The database has no table {text!r}. Check the name. A view or a dropped table has no history.",
+        )
+    if len(found) > 1:
+        names = format_names(name_pattern(*name) for name in found)
+        raise InvalidValue("table", f"{text!r} matches {names}. Name one of them, with its schema.")
+    return catalog.tables[found[0]]
+
+
+def read_table(session: Session, catalog: Catalog, oid: int) -> Table:
+    if oid not in catalog.tables.values():
+        return Table(catalog, oid, {}, [])
+    relations = {member: Relation([], *facts) for member, *facts in session.execute(RELATIONS, [oid])}
+    domains = dict(session.execute(DOMAINS))
+    for row in session.execute(COLUMNS, [list(relations)]):
+        member, name, length, alignment, type_oid, collation, missing, xid = row
+        while type_oid in domains:
+            type_oid = domains[type_oid]
+        shape, text = (length, ALIGNMENTS[alignment]), None if missing is None else decode_name(missing)
+        relations[member].columns.append(
+            Column(decode_name(name), shape, ValueType(type_oid, collation), text, xid)
+        )
+    (numbers,) = session.execute(KEY, [oid]).fetchone() or ([],)
+    return Table(catalog, oid, relations, [relations[oid].columns[number - 1].name for number in numbers])

@@ -1,0 +1,206 @@
+"""Following a table's files through the WAL, and noticing the transactions that change it as a whole."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Callable
+from typing import NamedTuple
+
+from jobs.restore.target_server.names import is_temporary_name
+from jobs.row_history.catalog import Table
+from jobs.row_history.decoder import Decoder
+from jobs.row_history.layouts import Layout, layout_of
+from pgbr.postgres.client.undo_names import TABLE_NAME
+from pgbr.postgres.wal import catalog_pages
+from pgbr.postgres.wal.control_records import Ending
+from pgbr.postgres.wal.records import oid_and_name
+from pgbr.postgres.wal.row_counts import precedes
+from pgbr.postgres.wal.rows import data_of
+from pgbr.postgres.wal.tables import KnownTables
+from pgbr.postgres.wal.transactions import relation_in
+from pgbr.postgres.wal.walker import file_key, split_file_key
+
+
+class Event(NamedTuple):
+    """Why a commit makes the history incomplete: at its own time, or also before or after it."""
+
+    reason: str
+    before: bool = False
+    after: bool = False
+
+
+TABLESPACE = slice(92, 96)  # in a row of pg_class
+TRUNCATED = Event("The table or a partition was truncated. The rows that it lost are not listed.")
+REWRITTEN = Event(
+    "The table or a partition was rewritten, as by ALTER TABLE or VACUUM FULL. Any values that this changed "
+    "are not listed."
+)
+REMOVED = Event("The table or a partition was truncated, rewritten or dropped. Its rows are not listed.")
+DETACHED = Event("A partition was dropped or detached. The rows that it took along are not listed.")
+ATTACHED = Event("A table was attached as a partition. The rows that it brought along are not listed.")
+COLUMN_DROPPED = Event("A column was dropped. Its values are not listed.")
+UNKNOWN_FILE = Event("The table was unlogged or in a file that pgbr had not recorded.", before=True)
+UNKNOWN_PARTITION = "The table had a partition that neither the base backup nor the live table has."
+OUTDATED = Event("The database has not yet replayed a rewrite of the table. Try again.", after=True)
+
+
+class Follower:
+    """`files` are all those to read. Each has one of the `layouts` or `catalogs`, or else is a TOAST table.
+
+    `copies` are the files that another table is filling, before it swaps them with this one's. While the
+    database `is_private`, a restore or a refresh prepares it under a temporary name. `unproven` are the
+    relations that may have been in an unknown file all along.
+    """
+
+    def __init__(
+        self,
+        live: Table,
+        base: Table,
+        recorded: KnownTables,
+        decoder: Decoder,
+        major: int,
+        *,
+        is_private: bool,
+    ) -> None:
+        self._live, self._base, self._decoder, self._major = live, base, decoder, major
+        self._relations = base.relations | live.relations
+        self.is_private = is_private
+        self.layouts: dict[int, Layout] = {}
+        self.catalogs: dict[int, Callable[[int, bytes, bytes], None]] = {}
+        self.copies: set[int] = set()
+        self.unproven: set[int] = set()
+        self.own_xids: set[int] = set()
+        self._owners: dict[int, int] = {}
+        self._toast_oids: set[int] = set()
+        self._creators: dict[int, int] = {}
+        self._renames: dict[int, str] = {}
+        self._events: dict[int, list[Event]] = defaultdict(list)
+        self._uncommitted = _defining_xids(live) - _defining_xids(base)
+        for catalog in (base.catalog, live.catalog):
+            self.catalogs[self._key(catalog.class_file)] = self._read_class
+            self.catalogs[self._key(catalog.inherits_file)] = self._read_inheritance
+            self.catalogs[file_key(0, catalog.database_file)] = self._read_database
+        self.files = set(self.catalogs)
+        self._add_known_files(recorded)
+        for column in live.relations[live.oid].columns:
+            if not column.type.oid and column.defined_by in self._uncommitted:
+                self._events[column.defined_by].append(COLUMN_DROPPED)
+
+    def read_catalog_row(self, file: int, xid: int, old: bytes, new: bytes) -> None:
+        self.catalogs[file](xid, old and data_of(old), new and data_of(new))
+
+    def commit(self, ending: Ending) -> list[Event]:
+        events: list[Event] = []
+        for xid in ending.xids:
+            events += self._events.pop(xid, ())
+            if xid in self._renames:
+                self.is_private = is_temporary_name(self._renames.pop(xid))
+        # The rows of a catalog that was itself rewritten may not have been read.
+        if not events and not self.layouts.keys().isdisjoint(ending.removed_files):
+            events.append(REMOVED)
+        self._mark_committed(self._uncommitted.intersection(ending.xids))
+        return events
+
+    def advance(self, oldest_running: int) -> None:
+        self._mark_committed({xid for xid in self._uncommitted if precedes(xid, oldest_running)})
+
+    def _mark_committed(self, xids: set[int]) -> None:
+        if not xids:
+            return
+        self._uncommitted -= xids
+        for key, oid in list(self._owners.items()):
+            relation, (_, file) = self._relations[oid], split_file_key(key)
+            if relation.defined_by in xids:  # It has had its live file since then.
+                self.unproven.discard(oid)
+            if file != relation.file:
+                self._add_file(oid, file)
+
+    def _add_known_files(self, recorded: KnownTables) -> None:
+        for table in (self._base, self._live):
+            for oid, relation in table.relations.items():
+                self._add_file(oid, relation.file)
+                self._add_toast(relation.toast_oid, relation.toast_file)
+        for oid, relation in self._live.relations.items():
+            files = recorded.tables[oid].files if oid in recorded.tables else []
+            then = self._base.relations.get(oid)
+            first = then.file if then else oid  # A table's first file has its OID as its number.
+            if relation.file in (0, first):
+                continue
+            for file in (first, *files):
+                self._add_file(oid, file)
+            if first not in files or (then and not then.is_logged):
+                self.unproven.add(oid)
+
+    def _add_file(self, oid: int, file: int) -> None:
+        if file:
+            key = self._key(file)
+            self.files.add(key)
+            self._owners[key] = oid
+            self.layouts[key] = layout_of(oid, file, self._live, self._base, self._uncommitted, self._decoder)
+
+    def _add_toast(self, oid: int, file: int) -> None:
+        if oid:
+            self._toast_oids.add(oid)
+            self.files.add(self._key(file))
+
+    def _key(self, file: int) -> int:
+        return file_key(self._live.catalog.database_oid, file)
+
+    def _read_class(self, xid: int, old: bytes, new: bytes) -> None:
+        if not new:
+            return
+        columns = catalog_pages.relations(self._major).columns
+        oid, _, _, file, toast_oid, _ = columns.unpack_from(new)
+        if oid in self._toast_oids:
+            self._add_toast(oid, file)
+        elif oid in self._relations and old:
+            _, _, _, old_file, _, _ = columns.unpack_from(old)
+            self._add_toast(toast_oid, toast_oid)
+            if old[TABLESPACE] != new[TABLESPACE]:
+                self.copies.add(self._key(file))
+            if file != old_file:
+                was_logged = relation_in(old, self._major).persistence == "p"
+                self._replace_file(xid, oid, old_file if was_logged else 0, file)
+        elif oid in self._relations:
+            self._creators[oid] = xid
+        elif not old:
+            self.copies.add(self._key(file))
+            if re.fullmatch(TABLE_NAME, oid_and_name(new)[1], re.DOTALL):
+                self.own_xids.add(xid)
+
+    def _replace_file(self, xid: int, oid: int, old_file: int, file: int) -> None:
+        events, key = self._events[xid], self._key(file)
+        events.append(REWRITTEN if key in self.copies else TRUNCATED)
+        self.copies.discard(key)
+        if self._key(old_file) not in self.layouts:
+            events.append(UNKNOWN_FILE)
+        if oid in self._live.relations and old_file == self._live.relations[oid].file:
+            events.append(OUTDATED)
+        else:
+            self._add_file(oid, file)
+
+    def _read_inheritance(self, xid: int, old: bytes, new: bytes) -> None:
+        child, parent = catalog_pages.INHERITANCE.columns.unpack_from(old or new)
+        if parent not in self._relations:
+            return
+        if child not in self._relations:
+            self._events[xid].append(Event(UNKNOWN_PARTITION, before=bool(old), after=not old))
+        elif old:
+            self._events[xid].append(DETACHED)
+        elif self._creators.get(child) != xid:
+            self._events[xid].append(ATTACHED)
+
+    def _read_database(self, xid: int, _old: bytes, new: bytes) -> None:
+        if new:
+            oid, name = oid_and_name(new)
+            if oid == self._live.catalog.database_oid:
+                self._renames[xid] = name
+
+
+def _defining_xids(table: Table) -> set[int]:
+    xids = set()
+    for relation in table.relations.values():
+        xids.add(relation.defined_by)
+        xids.update(column.defined_by for column in relation.columns)
+    return xids

@@ -1,0 +1,195 @@
+"""Collecting the changes that a query selects, until their transactions end. Memory stays bounded."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict, deque
+from dataclasses import dataclass, field
+from datetime import datetime
+from functools import reduce
+from typing import NamedTuple
+
+from jobs.row_history.layouts import Row, Unread
+from jobs.row_history.matching import RowTest, both, either
+from jobs.row_history.query import HistoryQuery
+from pgbr.postgres.wal.rows import Pointer, join_chunks, plain_size, pointer_in, split_chunk
+
+MAX_TRANSACTIONS = 10_000  # as many as one repair reverts
+MAX_VALUE_BYTES = 2**20
+MAX_BYTES = 32 * 2**20  # of the listed rows, and again of those of open transactions
+CHANGE_BYTES, DATUM_BYTES = 400, 40  # Python's overhead
+FLUSH_BYTES = 8 * 2**20
+UNTESTED = (
+    "Some changes could not be tested, because a value was stored outside its row (TOAST), or had a type or "
+    "a default that is no longer known. Try another column."
+)
+
+Chunks = dict[int, bytes]
+
+
+class Change(NamedTuple):
+    """`chunks` has the large values of a match by their IDs. A deleted row's arrive after the row."""
+
+    lsn: int
+    xid: int
+    kind: str
+    old: Row | None
+    new: Row | None
+    chunks: dict[int, Chunks]
+
+    def datum(self, row: Row, name: str) -> bytes | Unread | None:
+        value = row.value(name)
+        if isinstance(value, Pointer):
+            return join_chunks(value, self.chunks.get(value.value_id, {})) or Unread.VALUE
+        return value
+
+    def differs(self, name: str) -> bool | None:
+        """Return whether an update changed a column. Writing the same large value again moves it."""
+        if not (self.old and self.new):
+            return True
+        if self.old.value(name) == self.new.value(name):
+            return False
+        if self.old.value(name) is Unread.VALUE:
+            return None
+        old, new = self.datum(self.old, name), self.datum(self.new, name)
+        return old != new or old is Unread.VALUE
+
+
+class Commit(NamedTuple):
+    id: tuple[int, int, int]  # the fields of a `TransactionId`, which is slow to create
+    time: datetime
+    by_pgbr: bool
+
+
+@dataclass(slots=True)
+class Matches:
+    """A transaction's matches, some `kept` with their sizes. `faults` say why it may have more."""
+
+    counts: dict[str, int] = field(default_factory=dict)
+    kept: list[tuple[Change, int]] = field(default_factory=list)
+    faults: tuple[str, ...] = ()
+
+
+class Collector:
+    """Tests changes in batches, because each test asks the temporary server. Call `flush` at the end.
+
+    `found` has the newest transactions, oldest first. Older ones were left out up to `cut_at`. `faults` has
+    the time of the first and the last commit with each fault.
+    """
+
+    def __init__(self, query: HistoryQuery, where: RowTest, where_new: RowTest) -> None:
+        self.found: deque[tuple[Commit, Matches]] = deque(maxlen=MAX_TRANSACTIONS)
+        self.cut_at: datetime | None = None
+        self.faults: dict[str, tuple[datetime, datetime]] = {}
+        self._query, self._where, self._where_new = query, where, where_new
+        self._changes: list[Change] = []
+        self._endings: list[tuple[list[int], Commit | None]] = []
+        self._open: dict[int, Matches] = defaultdict(Matches)
+        self._with_rows: deque[Matches] = deque()
+        self._chunks: dict[int, Chunks] = {}
+        self._earlier_chunks: dict[int, Chunks] = {}
+        self._waiting_bytes = self._open_bytes = self._listed_bytes = self._listed = 0
+
+    def add(self, lsn: int, xid: int, old: Row | None, new: Row | None, size: int) -> None:
+        kind = "inserted"
+        if old:
+            kind = "updated" if new else "deleted"
+        if kind in self._query.kinds:
+            self._changes.append(Change(lsn, xid, kind, old, new, {}))
+        self._wait(size + CHANGE_BYTES)
+
+    def add_chunk(self, row: bytes) -> None:
+        value_id, number, content = split_chunk(row)
+        self._chunks_of(value_id)[number] = content
+        self._wait(len(row))
+
+    def add_fault(self, xid: int, reason: str) -> None:
+        if reason not in self._open[xid].faults:
+            self._open[xid].faults += (reason,)
+
+    def end(self, xids: list[int], commit: Commit | None) -> None:
+        """End a transaction. Without `commit`, it was rolled back or is outside the period."""
+        self._endings.append((xids, commit))
+        self._wait(CHANGE_BYTES)
+
+    def flush(self) -> None:
+        olds, news = [change.old for change in self._changes], [change.new for change in self._changes]
+        where = self._where.run(olds + news)
+        answers = map(both, map(either, where[: len(olds)], where[len(olds) :]), self._where_new.run(news))
+        for change, answer in zip(self._changes, answers, strict=True):
+            if answer is not False:
+                self._keep(change, answer)
+        for xids, commit in self._endings:
+            if not self._open.keys().isdisjoint(xids):
+                self._close(xids, commit)
+        self._changes, self._endings, self._waiting_bytes = [], [], 0
+        self._chunks, self._earlier_chunks = {}, self._chunks
+
+    def _wait(self, size: int) -> None:
+        self._waiting_bytes += size
+        if self._waiting_bytes > FLUSH_BYTES:
+            self.flush()
+
+    def _chunks_of(self, value_id: int) -> Chunks:
+        return self._chunks.setdefault(value_id, self._earlier_chunks.get(value_id, {}))
+
+    def _keep(self, change: Change, answer: bool | None) -> None:
+        size = self._attach_chunks(change)
+        if self._query.columns:
+            answer = both(answer, reduce(either, map(change.differs, self._query.columns)))
+        if answer is None:
+            self.add_fault(change.xid, UNTESTED)
+        elif answer:
+            matches = self._open[change.xid]
+            matches.counts[change.kind] = matches.counts.get(change.kind, 0) + 1
+            if len(matches.kept) < self._query.limit and self._open_bytes < MAX_BYTES:
+                matches.kept.append((change, size))
+                self._open_bytes += size
+
+    def _attach_chunks(self, change: Change) -> int:
+        """Give a change its large values, and return about how many bytes it takes when it is printed."""
+        size, pointers = CHANGE_BYTES, set[Pointer]()
+        for row in filter(None, (change.old, change.new)):
+            size += DATUM_BYTES * len(row.datums)
+            for datum, (length, _) in zip(row.datums, row.layout.shapes, strict=False):
+                if length < 0 and datum:
+                    size += plain_size(datum)
+                    if pointer := pointer_in(datum):
+                        pointers ^= {pointer}  # A value that both rows point to is not printed.
+        for pointer in pointers:
+            if pointer.plain_bytes <= MAX_VALUE_BYTES:
+                change.chunks[pointer.value_id] = self._chunks_of(pointer.value_id)
+                size += pointer.plain_bytes
+        return size
+
+    def _close(self, xids: list[int], commit: Commit | None) -> None:
+        matches, *savepoints = (self._open.pop(xid) for xid in xids if xid in self._open)
+        for other in savepoints:
+            matches.counts = dict(Counter(matches.counts) + Counter(other.counts))
+            matches.kept += other.kept
+            matches.faults = tuple({*matches.faults, *other.faults})
+        if savepoints:
+            matches.kept.sort(key=lambda pair: pair[0].lsn)
+        size = sum(size for _, size in matches.kept)
+        self._open_bytes -= size
+        if commit is None:
+            return
+        for reason in matches.faults:
+            times = (*self.faults.get(reason, ()), commit.time)
+            self.faults[reason] = min(times), max(times)
+        if matches.counts:
+            self._list(commit, matches, size)
+
+    def _list(self, commit: Commit, matches: Matches, size: int) -> None:
+        if len(self.found) == self.found.maxlen:
+            self.cut_at = self.found[0][0].time
+        self.found.append((commit, matches))
+        if matches.kept:
+            self._with_rows.append(matches)
+        self._listed += len(matches.kept)
+        self._listed_bytes += size
+        while self._listed > self._query.limit or self._listed_bytes > MAX_BYTES:
+            _, freed = self._with_rows[0].kept.pop()
+            self._listed -= 1
+            self._listed_bytes -= freed
+            if not self._with_rows[0].kept:
+                self._with_rows.popleft()

@@ -1,0 +1,139 @@
+"""Deciding which changes a query selects. An answer is None if it depends on a value that cannot be read."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+import psycopg
+
+from jobs.errors import InvalidValue
+from jobs.repair.from_backup.row_filter import INVALID_VALUE
+from jobs.repair.from_backup.selection import IS_NOT_NULL, IS_NULL, Condition
+from jobs.repair.from_backup.typed_values import readings_of
+from jobs.repair.rows.column_names import find_in_table
+from jobs.row_history.catalog import Table
+from jobs.row_history.decoder import Codec, Decoder
+from jobs.row_history.layouts import Row, Unread, Value
+from jobs.row_history.query import HistoryQuery
+from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.errors import InvalidFlags
+from pgbr.util.text import join_names
+
+MAX_COLUMNS_SHOWN = 30
+
+
+def with_column_names(query: HistoryQuery, table: Table) -> HistoryQuery:
+    """Return the query with the columns' own names in place of those typed. Raise `InvalidValue`."""
+
+    def find(text: str, field: str) -> str:
+        with suppress(InvalidFlags):
+            if name := find_in_table(text, table.name, table.columns):
+                return name
+        names = join_names(table.columns, MAX_COLUMNS_SHOWN)
+        raise InvalidValue(field, f"The table has no stored column {text!r}. Its columns are {names}.")
+
+    return replace(
+        query,
+        where=tuple(replace(one, column=find(one.column, "where")) for one in query.where),
+        where_new=tuple(replace(one, column=find(one.column, "where_new")) for one in query.where_new),
+        columns=tuple(find(text, "columns") for text in query.columns),
+    )
+
+
+class RowTest:
+    """The conditions of the option `flag`. Raises `JobFailed` if one does not fit its column."""
+
+    def __init__(self, conditions: Sequence[Condition], table: Table, decoder: Decoder, flag: str) -> None:
+        by_column = defaultdict(list)
+        for condition in conditions:
+            by_column[condition.column].append(condition)
+        self._tests = [
+            _ColumnTest(name, given, decoder.codec(table.columns[name].type), flag)
+            for name, given in by_column.items()
+        ]
+
+    def run(self, rows: Sequence[Row | None]) -> list[bool | None]:
+        """Return whether each row meets all conditions. No row meets any."""
+        answers: list[bool | None] = [True] * len(rows)
+        for test in self._tests:
+            answers = list(map(both, answers, test.run(rows)))
+        return answers
+
+    def notes(self) -> list[str]:
+        """Return advice about the values that occurred only in another spelling."""
+        return [note for test in self._tests for note in test.near_misses.values()]
+
+
+def both(one: bool | None, other: bool | None) -> bool | None:
+    return False if other is False else one and other
+
+
+def either(one: bool | None, other: bool | None) -> bool | None:
+    return other if one is False else other or one
+
+
+class _ColumnTest:
+    def __init__(self, name: str, conditions: list[Condition], codec: Codec | None, flag: str) -> None:
+        self._name, self._conditions, self._flag = name, conditions, flag
+        self._operators = {condition.operator for condition in conditions}
+        self.near_misses: dict[Condition, str] = {}
+        if codec is None:
+            raise JobFailed(
+                f'`{flag}` cannot test the column "{name}", whose type is newer than the base backup or '
+                "needs a library that this worker lacks. Use another column."
+            )
+        subject = f'the column "{name}", whose type is {codec.type_name}'
+        try:
+            self._statements = {codec: codec.prepare(conditions)}
+        except INVALID_VALUE:
+            raise JobFailed(f"A value of `{flag}` is not valid for {subject}.") from None
+        except psycopg.errors.UndefinedFunction:
+            raise JobFailed(f"`{flag}` cannot compare {subject}. Use another column.") from None
+        self._unseen = [one for one in conditions if codec.is_text and one.value]
+
+    def run(self, rows: Sequence[Row | None]) -> list[bool | None]:
+        name = self._name
+        values = [row and (row.layout.fields[name].codec, row.value(name)) for row in rows]
+        answers: dict[tuple[Codec | None, Value] | None, bool | None] = {None: False}
+        asked: dict[Codec, list[bytes | None]] = defaultdict(list)
+        for codec, value in set(filter(None, values)):
+            if codec and (value is None or isinstance(value, bytes)):
+                asked[codec].append(value)
+            elif value and value is not Unread.VALUE and self._operators <= {IS_NULL, IS_NOT_NULL}:
+                answers[codec, value] = IS_NULL not in self._operators
+        for codec, datums in asked.items():
+            if statement := self._statement(codec):
+                passing = codec.passing(statement, datums)
+                answers.update({(codec, datum): datum in passing for datum in datums})
+                self._check_spelling(codec, datums, passing)
+        return list(map(answers.get, values))
+
+    def _statement(self, codec: Codec) -> str:
+        """Return the test for a type of the column, or "" for a former one that the values do not fit."""
+        if codec not in self._statements:
+            self._statements[codec] = ""
+            with suppress(*INVALID_VALUE, psycopg.errors.UndefinedFunction):
+                self._statements[codec] = codec.prepare(self._conditions)
+        return self._statements[codec]
+
+    def _check_spelling(self, codec: Codec, datums: list[bytes | None], passing: set[bytes | None]) -> None:
+        if not self._unseen:
+            return
+        readings = [reading for condition in self._unseen for reading in readings_of(condition)]
+        texts = codec.texts(codec.resembling(readings, datums))
+        for condition in list(self._unseen):
+            advice = {reading.lower(): text for reading, text in reversed(readings_of(condition).items())}
+            for datum, text in texts.items():
+                if text.lower() not in advice:
+                    continue
+                if (datum in passing) == (condition.operator == "="):
+                    self._unseen.remove(condition)
+                    self.near_misses.pop(condition, None)
+                    break
+                self.near_misses[condition] = (
+                    f"No changed row has the value that `{self._flag}` gives for {self._name}, but some have "
+                    f"a similar one. {advice[text.lower()].format(flag=self._flag)}"
+                )

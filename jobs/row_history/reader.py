@@ -1,0 +1,217 @@
+"""Checking and reading a row history. Callers check the user's rights."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+
+import psycopg
+from psycopg import sql
+
+from jobs.errors import InvalidValue, ServiceError
+from jobs.models.pitr import PitrServer
+from jobs.pitr.points.catalog_names import DatabaseNames
+from jobs.pitr.recovery import replay
+from jobs.pitr.recovery.enqueue import require_keys
+from jobs.pitr.recovery.latest import wait_until_stored
+from jobs.pitr.recovery.partial_recovery import Part
+from jobs.pitr.recovery.reading import with_extensions
+from jobs.pitr.recovery.replay import Progress, Recovered
+from jobs.pitr.recovery.route_records import find_start, read_route
+from jobs.pitr.recovery.skipped_relations import Wanted
+from jobs.pitr.recovery.target import RecoveryTarget, Route, plan_route
+from jobs.pitr.source.source_facts import read_facts
+from jobs.repair.rows.errors import without_values
+from jobs.restore.target_server.names import is_temporary_name
+from jobs.row_history import limits
+from jobs.row_history.catalog import Table, find_table, read_catalog, read_table
+from jobs.row_history.decoder import MISSING_LIBRARY, Decoder, load_libraries
+from jobs.row_history.following import Follower
+from jobs.row_history.matches import MAX_TRANSACTIONS, Collector
+from jobs.row_history.matching import RowTest, with_column_names
+from jobs.row_history.period import Period, Stretch, plan_period
+from jobs.row_history.printing import Printer
+from jobs.row_history.query import HistoryQuery
+from jobs.row_history.result import Estimate, Gap, History
+from jobs.row_history.scan import Scan
+from jobs.runtime.control import JobControl
+from jobs.runtime.errors import as_job_failure
+from jobs.runtime.interface import JobFailed
+from pgbr.postgres.client.connection.conninfo import Conninfo
+from pgbr.postgres.client.connection.session import Session, read_only_transaction
+from pgbr.postgres.wal.heap import HeapReader
+from pgbr.util.text import format_bytes
+
+APPLICATION_NAME = "pgbr history"
+SLOW_COMPRESSION = (
+    "The server compresses its WAL with pglz, which can take 15 minutes per GB to read for a busy table. "
+    "From PostgreSQL 15 on, wal_compression=lz4 avoids that."
+)
+
+
+def check_history(
+    server: PitrServer, conninfo: Conninfo, query: HistoryQuery, keys: Sequence[str], folder: Path
+) -> Estimate:
+    """Return what a history would read, or raise `ServiceError` or `PgToolsError`. No WAL is downloaded."""
+    table = _live_table(server, conninfo, query.table, folder)
+    with_column_names(query, table)
+    period = _stored_period(server, query)
+    stored = plain = 0
+    for stretch in period.stretches:
+        require_keys(server, replace(stretch.plan, files=stretch.files), keys)
+        stored += sum(file.size for file in stretch.files)
+        plain += sum(file.end_lsn - file.start_lsn for file in stretch.files)
+    notices = [
+        f"The history downloads about {format_bytes(stored)} for the period's {format_bytes(plain)} of WAL, "
+        "and also the WAL since the checkpoint before it and a base backup's catalogs."
+    ]
+    if table.catalog.settings["wal_compression"] in ("on", "pglz"):
+        notices.append(SLOW_COMPRESSION)
+    return Estimate(period.since, period.until, stored, notices)
+
+
+def read_history(
+    server: PitrServer,
+    conninfo: Conninfo,
+    query: HistoryQuery,
+    keys: Sequence[str],
+    folder: Path,
+    control: JobControl,
+    progress: Progress,
+) -> History:
+    """Read a history in the job's directory `folder`. Raise `JobFailed`, `HandBack` or `Stopped`."""
+    try:
+        with as_job_failure(control, conninfo.secrets):
+            # The period comes first, so that the catalog is at least as new as its WAL.
+            period = _stored_period(server, query)
+            live = _live_table(server, conninfo, query.table, folder)
+            query = with_column_names(query, live)
+    except ServiceError as error:
+        raise JobFailed(str(error)) from error
+    history = History(".".join(live.name), period.since, period.until, [], period.gaps, period.notes)
+    reader = _Reader(server, live, query, keys, folder, control, progress, history)
+    with replay.as_recovery_failure(control, progress):
+        for stretch in period.stretches:
+            reader.read(stretch)
+    if older := history.entries[MAX_TRANSACTIONS:]:
+        history.gaps.append(Gap(period.since, older[0].time, limits.TOO_MANY))
+        del history.entries[MAX_TRANSACTIONS:]
+    gaps = limits.fold_gaps([*history.gaps, *limits.unlisted_rows(history.entries)])
+    notes = dict.fromkeys([*history.notes, *limits.value_notes(history.entries)])
+    return replace(history, gaps=gaps, notes=list(notes))
+
+
+def _stored_period(server: PitrServer, query: HistoryQuery) -> Period:
+    is_stored = bool(query.until and server.caught_up_at and query.until <= server.caught_up_at)
+    is_stored = is_stored or (server.enabled and wait_until_stored(server, is_running=False))
+    return plan_period(server, query, is_caught_up=is_stored)
+
+
+def _live_table(server: PitrServer, conninfo: Conninfo, name: str, folder: Path) -> Table:
+    with conninfo.connect(folder, APPLICATION_NAME) as session:
+        if read_facts(session).system_identifier != server.system_identifier:
+            raise ServiceError(
+                f'The database "{conninfo.dbname}" is not on the streamed server {server.name!r}.'
+            )
+        # In one snapshot, the files and the columns belong together.
+        session.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+        with read_only_transaction(session):
+            session.execute("SET LOCAL lc_monetary = 'C'")
+            catalog = read_catalog(session)
+            table = read_table(session, catalog, find_table(catalog, name))
+    if not table.relations[table.oid].is_logged:
+        raise InvalidValue("table", f"{name!r} is unlogged, so the WAL has none of its rows. Use a backup.")
+    return table
+
+
+@dataclass(frozen=True)
+class _Reader:
+    """Adds each stretch to `history`."""
+
+    server: PitrServer
+    live: Table
+    query: HistoryQuery
+    keys: Sequence[str] = field(repr=False)
+    folder: Path
+    control: JobControl
+    progress: Progress
+    history: History
+
+    def read(self, stretch: Stretch) -> None:
+        target = RecoveryTarget(self.server, at=stretch.plan.base.consistent_at, keys=self.keys)
+        route = self.control.retry_on_outage(partial(plan_route, target))
+        catalogs = Part(Wanted(oids=[self.live.catalog.database_oid], has_table=lambda _: False))
+        with (
+            replay.replayed(route, self.folder, self.control, self.progress, catalogs) as (temporary, stop),
+            replay.opened(temporary, route, stop) as recovered,
+            without_values("Decoding the rows"),
+            self._session(recovered) as session,
+        ):
+            decoder = Decoder(session, self.live.catalog)
+            base = read_table(session, read_catalog(session), self.live.oid)
+            name = recovered.databases.get(self.live.catalog.database_oid)
+            is_private = name is None or is_temporary_name(name)
+            self._scan(stretch, replace(route, plan=stretch.plan), base, decoder, is_private=is_private)
+        self.history.notes.extend([*limits.table_notes(stretch, self.live, base), *route.warnings])
+        gaps = self.control.retry_on_outage(
+            lambda: list(limits.table_gaps(self.server, stretch, self.live, base))
+        )
+        self.history.gaps.extend(gaps)
+
+    def _session(self, recovered: Recovered) -> Session:
+        """Connect to the table's database, on a server with the libraries of its types if there is one."""
+        name = recovered.databases.get(self.live.catalog.database_oid) or self._create_database(recovered)
+        connect = partial(recovered.login.replace_database(name).connect, self.folder, APPLICATION_NAME)
+        types = [column.type.oid for column in self.live.columns.values()]
+
+        def load() -> None:
+            with connect() as session:
+                load_libraries(session, types)
+
+        with suppress(*MISSING_LIBRARY):  # The other columns can still be read.
+            with_extensions(recovered, name, load)
+        return connect()
+
+    def _create_database(self, recovered: Recovered) -> str:
+        """Create a stand-in for a database that is newer than the base backup, and return its name."""
+        name, encoding = recovered.server.role, self.live.catalog.settings["server_encoding"]
+        statement = "CREATE DATABASE {} TEMPLATE template0 ENCODING {}"
+        with recovered.login.connect(self.folder, APPLICATION_NAME) as session:
+            if session.info.parameter_status("server_encoding") != encoding:
+                statement += (
+                    " LOCALE 'C'" if recovered.server.major == 14 else " LOCALE 'C' LOCALE_PROVIDER libc"
+                )
+            session.execute(sql.SQL(statement).format(sql.Identifier(name), encoding))
+        return name
+
+    def _scan(
+        self, stretch: Stretch, route: Route, base: Table, decoder: Decoder, *, is_private: bool
+    ) -> None:
+        live, history, major = self.live, self.history, self.server.major or 0
+        names = self.control.retry_on_outage(partial(DatabaseNames, self.server, live.catalog.database_oid))
+        follower = Follower(live, base, names.known, decoder, major, is_private=is_private)
+        where = RowTest(self.query.where, live, decoder, "--where")
+        where_new = RowTest(self.query.where_new, live, decoder, "--where-new")
+        listed = sum(len(entry.changes) for entry in history.entries)
+        collector = Collector(replace(self.query, limit=self.query.limit - listed), where, where_new)
+        # Only the WAL since the base backup proves that a newer database was not still being scrubbed.
+        first_lsn = stretch.plan.base.end_lsn if is_private else stretch.first_lsn
+        self.progress.begin("reading WAL")
+        start = find_start(route, first_lsn, self.folder, self.control)
+        self.progress.total = max(stretch.end_lsn - start, 0)
+        with (
+            HeapReader(self.folder, major) as heap,
+            closing(read_route(route, start, stretch.end_lsn, self.folder, self.control)) as batches,
+        ):
+            scan = Scan(stretch, follower, heap, collector, major)
+            for batch in batches:
+                scan.read(batch)
+                self.progress.advance(batch.records[-1][0] - start)
+        history.gaps.extend(scan.finish())
+        if collector.cut_at:
+            history.gaps.append(Gap(stretch.since, collector.cut_at, limits.TOO_MANY))
+        history.entries.extend(Printer(live).entries(collector.found))
+        history.notes.extend(where.notes() + where_new.notes())

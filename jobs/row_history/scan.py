@@ -1,0 +1,169 @@
+"""One pass over the WAL of a stretch, from a checkpoint's redo point on."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from jobs.pitr.transactions.summary import TransactionId
+from jobs.row_history.following import Event, Follower
+from jobs.row_history.layouts import Row
+from jobs.row_history.matches import Collector, Commit
+from jobs.row_history.period import Stretch
+from jobs.row_history.result import Gap
+from jobs.runtime.interface import JobFailed
+from pgbr.invocation import command
+from pgbr.postgres.wal import control_records as records
+from pgbr.postgres.wal.heap import Change, HeapReader
+from pgbr.postgres.wal.row_counts import precedes
+from pgbr.postgres.wal.rows import WrongLayout, split_row
+from pgbr.postgres.wal.walker import Batch, parsing
+
+CONTROL_KINDS = records.ENDINGS | {*records.CHECKPOINTS, records.RUNNING, records.FULL_PAGE_WRITES}
+BEGAN_EARLIER = "A transaction began before the WAL that was read, so its first changes may be missing."
+UNREADABLE = (
+    "Some changed rows cannot be read, because the table was rewritten or its partition is gone, and their "
+    "columns or pages are no longer known."
+)
+NO_IMAGES = (
+    "The server ran with full_page_writes=off, so its WAL lacks the old rows. A history needs that setting, "
+    "which is on by default."
+)
+PRIVATE = (
+    "The database did not exist yet, or a restore or a refresh was preparing it. Neither those changes nor "
+    "those of an earlier database with its name are listed."
+)
+UNPROVEN = "The table was truncated or rewritten, and pgbr has not recorded which file it had at this time."
+
+
+class Scan:
+    """Passes the table's changes to the collector, and finds the periods in which that misses some."""
+
+    def __init__(
+        self, stretch: Stretch, follower: Follower, heap: HeapReader, collector: Collector, major: int
+    ) -> None:
+        self._stretch, self._follower, self._heap, self._collector = stretch, follower, heap, collector
+        self._major = major
+        self._gaps: list[Gap] = []
+        self._writers: set[int] = set()  # the open transactions that the collector knows
+        self._moving: dict[int, tuple[int, Row]] = {}
+        self._whole_from: int | None = None  # Transactions from this ID on began within the scan.
+        self._has_older = True  # Others may still be running.
+        self._lacked_images = False
+
+    def read(self, batch: Batch) -> None:
+        data, files, writers = batch.data, self._follower.files, self._writers
+        with parsing(batch):
+            for lsn, start, length, xid, kind, file in batch.records:
+                if kind not in CONTROL_KINDS:
+                    if file in files:
+                        for change in self._heap.read(lsn, kind, file, data[start : start + length]):
+                            self._add(lsn, xid, file, change)
+                elif kind not in records.ENDINGS:
+                    self._read_state(kind, data[start : start + length])
+                elif xid in writers or self._began_earlier(xid) or not records.is_plain(data, start, kind):
+                    self._end(
+                        lsn, kind, records.read_ending(data[start : start + length], xid, kind, self._major)
+                    )
+
+    def finish(self) -> list[Gap]:
+        self._collector.flush()
+        if NO_IMAGES in self._collector.faults:
+            raise JobFailed(f"{NO_IMAGES} `{command('pitr transactions')}` still lists the transactions.")
+        for reason, (first, last) in self._collector.faults.items():
+            self._add_gap(first, last, reason)
+        if self._follower.is_private:
+            self._add_gap(self._stretch.since, self._stretch.until, PRIVATE)
+        elif self._follower.unproven:
+            self._add_gap(self._stretch.since, self._stretch.until, UNPROVEN)
+        return self._gaps
+
+    def _add(self, lsn: int, xid: int, file: int, change: Change) -> None:
+        (old, new, moves), follower = change, self._follower
+        layout = follower.layouts.get(file)
+        if layout is None:
+            if old is not None and new is not None:
+                self._add_other(xid, file, old, new)
+            return
+        if follower.is_private or file in follower.copies:
+            return
+        self._writers.add(xid)
+        if old is None or new is None:
+            self._collector.add_fault(xid, NO_IMAGES if self._lacked_images else UNREADABLE)
+            return
+        try:
+            before = Row(layout, split_row(old, layout.shapes)) if old else None
+            after = Row(layout, split_row(new, layout.shapes)) if new else None
+        except WrongLayout:
+            self._collector.add_fault(xid, UNREADABLE)
+            return
+        # A move to another partition is a delete and then an insert, unless a trigger skips the insert.
+        if xid in self._moving and before:
+            self._end_move(xid)
+        elif xid in self._moving:
+            _, before = self._moving.pop(xid)
+        if moves and before:
+            self._moving[xid] = lsn, before
+        else:
+            self._collector.add(lsn, xid, before, after, len(old) + len(new))
+
+    def _add_other(self, xid: int, file: int, old: bytes, new: bytes) -> None:
+        if file in self._follower.catalogs:
+            self._follower.read_catalog_row(file, xid, old, new)
+        else:
+            self._collector.add_chunk(old or new)
+
+    def _end_move(self, xid: int) -> None:
+        lsn, row = self._moving.pop(xid)
+        self._collector.add(lsn, xid, row, None, 0)
+
+    def _read_state(self, kind: int, record: bytes) -> None:
+        if kind == records.FULL_PAGE_WRITES:  # The setting is off, or has been until now.
+            self._lacked_images = True
+        elif kind == records.RUNNING:
+            running = records.read_running(record, self._major)
+            self._whole_from = self._whole_from or running.next_xid
+            self._has_older = self._began_earlier(running.oldest_xid)
+            self._follower.advance(running.oldest_xid)
+        else:
+            checkpoint = records.read_checkpoint(record, self._major)
+            self._lacked_images |= not checkpoint.has_page_images
+            self._heap.checkpoint(checkpoint.redo)
+            if self._began_earlier(checkpoint.next_xid):
+                self._whole_from = checkpoint.next_xid
+
+    def _began_earlier(self, xid: int) -> bool:
+        return self._has_older and (self._whole_from is None or precedes(xid, self._whole_from))
+
+    def _end(self, lsn: int, kind: int, ending: records.Ending) -> None:
+        xids, stretch, commit = ending.xids, self._stretch, None
+        self._writers.difference_update(xids)
+        if self._moving:
+            for xid in self._moving.keys() & xids:
+                self._end_move(xid)
+        if kind in records.COMMITS:
+            transaction = stretch.timeline_at(lsn), lsn, xids[0]
+            if kind & records.HAS_DETAILS:  # as every change of a definition has
+                self._follow(ending, TransactionId(*transaction))
+            if stretch.since <= ending.time <= stretch.until:
+                commit = Commit(transaction, ending.time, not self._follower.own_xids.isdisjoint(xids))
+                if self._began_earlier(xids[0]):
+                    self._collector.add_fault(xids[0], BEGAN_EARLIER)
+        self._collector.end(xids, commit)
+
+    def _follow(self, ending: records.Ending, transaction: TransactionId) -> None:
+        was_private, time = self._follower.is_private, ending.time
+        events = self._follower.commit(ending)
+        if was_private:
+            events = [] if self._follower.is_private else [Event(PRIVATE, before=True)]
+        for reason, before, after in dict.fromkeys(events):
+            if before:
+                self._add_gap(self._stretch.since, time, reason)
+            elif after:
+                self._add_gap(time, self._stretch.until, reason)
+            else:
+                self._add_gap(time, time, reason, str(transaction))
+
+    def _add_gap(self, start: datetime, end: datetime, reason: str, transaction: str | None = None) -> None:
+        start, end = max(start, self._stretch.since), min(end, self._stretch.until)
+        if start <= end:
+            self._gaps.append(Gap(start, end, reason, transaction))
