@@ -181,6 +181,7 @@ PITR = (
         "--since --until --table --only --min-rows",
     ),
     Entry("pitr points", "list_recovery_points", "List the drops and truncations found in the WAL", "shop"),
+    Entry("pitr routine", "routine_changes", "Mark a change as routine, or take that back", "shop"),
     Entry("pitr drill", "drill_pitr", "Test a recovery in a temporary instance", "shop", waits=True),
     Entry("pitr base-backup", "enqueue_base_backup", "Take a base backup now", "shop", waits=True),
     Entry(

@@ -75,7 +75,7 @@ READ_VIEWS = ("changelist", "change", "history")
 ADD_DELETE_VIEWS = ("add", "delete")
 PITR_VIEWS = (
     *("pitr-enable", "pitr-server", "pitr-transactions", "pitr-recover", "pitr-settings"),
-    *("pitr-base-backup", "pitr-resume", "pitr-drill", "pitr-disable", "pitr-delete"),
+    *("pitr-base-backup", "pitr-resume", "pitr-routine", "pitr-drill", "pitr-disable", "pitr-delete"),
 )
 
 URL_RULES: dict[str, AccessRule] = {

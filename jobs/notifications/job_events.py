@@ -25,7 +25,6 @@ from jobs.models.notification import EventKind
 from jobs.models.queue import QueueStatus
 from jobs.notifications.event_routing import Event, active_targets, enqueue_events
 from jobs.notifications.message import Message
-from jobs.notifications.transaction_events import transaction_events
 from jobs.notifications.watermark import Watermark
 from jobs.runtime.progress_state import cancel_advice
 from jobs.runtime.summaries import format_problems, shorten_error, subject_of, warnings_of
@@ -46,7 +45,7 @@ def enqueue_job_events(watermark: Watermark, targets: Sequence[NotificationTarge
     since = (watermark.last or watermark.now) - OVERLAP
     jobs = list(_finished_jobs(since, targets))
     events = [event for found in _with_history(jobs) for event in _events(*found)]
-    events += transaction_events(since, targets)
+    events += import_string(settings.TRANSACTION_EVENTS)(since, targets)
     watermark.advance()
     return enqueue_events(events, targets)
 

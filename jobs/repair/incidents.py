@@ -6,12 +6,13 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
+from functools import cached_property
 
 from django.db.models import F, Q
 
 from jobs.models import RestoreJob
 from jobs.models.history import DRILL, PREVIEW, Status
-from jobs.models.pitr import LargeTransaction, PitrServer, PointKind, RecoveryPoint
+from jobs.models.pitr import LargeTransaction, PitrServer, PointKind, RecoveryPoint, RoutineRule
 from jobs.pitr.points.own_points import user_points
 from jobs.pitr.points.scrubs import is_scrub
 from jobs.pitr.servers import server_covering
@@ -19,6 +20,7 @@ from jobs.pitr.transactions.naming import Namer
 from jobs.pitr.transactions.summary import Transaction, TransactionId
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
 from jobs.repair.incident_sample import sample_points, sample_transactions
+from jobs.repair.routine import Footprint, add_up_partitions, find_routine
 from jobs.repair.rows.cautions import MIGRATION_TABLES
 from jobs.repair.rows.repeats import period_of, transactions_of
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -26,9 +28,7 @@ from pgbr.postgres.dumpfiles.patterns import NamePattern
 from pgbr.util.text import join_first
 
 MAX_JOBS = 200
-ONE_ACCIDENT = timedelta(minutes=10)  # A script or a migration does its damage in several transactions.
 NAMED_TABLES = 3  # for each kind of statement
-ROUTINE_HOURS = 3  # A change is routine if it was made in this many different hours.
 STOP_WRITERS_FIRST = (
     "If a table was emptied or created again by mistake, first stop the applications that write to it. "
     "New rows can take the keys of the lost ones."
@@ -42,6 +42,7 @@ class Incident:
     `restored_at` is when a job brought back data from before it. `points` are its drops, then its
     truncations. If it has those and also changed many rows, `row_changes` is that part of the incident.
     `drops_table` says that the `transaction` also dropped a table, even if that was since brought back.
+    `is_repeat` says that a newer incident is like it, so short lists prefer others.
     """
 
     point: RecoveryPoint
@@ -52,6 +53,7 @@ class Incident:
     points: list[RecoveryPoint] = field(default_factory=list)
     row_changes: Incident | None = None
     drops_table: bool = False
+    is_repeat: bool = False
 
     def __str__(self) -> str:
         if self.transaction:
@@ -90,6 +92,21 @@ class Incident:
         return any(point.relation_oid for point in self.points)
 
     @property
+    def parts(self) -> list[Incident]:
+        return [self, self.row_changes] if self.row_changes else [self]
+
+    @cached_property
+    def footprint(self) -> Footprint:
+        """Its changes without its `row_changes`."""
+        if self.transaction:
+            return Footprint.of_transaction(self.point.server_id, self.transaction)
+        return Footprint.of_points(self.points)
+
+    @property
+    def can_be_routine(self) -> bool:
+        return all(part.footprint.sizes for part in self.parts)
+
+    @property
     def is_open(self) -> bool:
         return not (self.restored_at or self.is_routine)
 
@@ -103,8 +120,10 @@ def find_incidents(servers: Sequence[PitrServer], name: str | None = None) -> li
     found = [*drops, *_beside_drops(_transactions(servers, wanted), drops)]
     if found:
         _mark_restored(found, servers)
-        _mark_routine(found)
-    return sorted(_merged(found), key=lambda each: each.time, reverse=True)
+        _mark_routine(found, servers)
+    found = sorted(_merged(found), key=lambda each: each.time, reverse=True)
+    _mark_repeats(found)
+    return found
 
 
 def has_columns_again(server: PitrServer, transaction: Transaction) -> bool:
@@ -260,18 +279,23 @@ def _period_covers(job: RestoreJob, incident: Incident, verb: str) -> bool:
     return any(table["name"] in names and table[verb] for table in result.get("tables", ()))
 
 
-def _mark_routine(incidents: list[Incident]) -> None:
-    """Mark the repeated changes. Row counts must have as many digits, so a purge hides no larger delete."""
-    alike = defaultdict(list)
+def _mark_routine(incidents: list[Incident], servers: Sequence[PitrServer]) -> None:
+    add_up_partitions([each.footprint for each in incidents])
+    # A change that somebody took back was a mistake, so it makes no other one routine.
+    kept = [each.footprint for each in incidents if not each.restored_at]
+    routine = find_routine(kept, RoutineRule.objects.filter(server__in=servers))
     for each in incidents:
-        what: object = str(each)
-        if (changes := each.transaction) and not changes.dropped_columns:
-            what = tuple(
-                (one.name, one.most, bool(one.deleted), len(str(one.rows))) for one in changes.tables
-            )
-        if not each.restored_at:
-            alike[each.point.server_id, each.point.database_name, what].append(each)
-    for group in alike.values():
-        hours = {each.time.timestamp() // 3600 for each in group}
-        for each in group:
-            each.is_routine = len(hours) >= ROUTINE_HOURS
+        each.is_routine = each.footprint in routine
+
+
+def _mark_repeats(newest_first: list[Incident]) -> None:
+    distinct: dict[object, list[Footprint]] = defaultdict(list)
+    for each in newest_first:
+        if each.restored_at:
+            continue
+        shapes = tuple(part.footprint.shape for part in each.parts)
+        newer = distinct[shapes, each.is_routine]
+        footprint = each.parts[-1].footprint
+        each.is_repeat = any(map(footprint.has_sizes_like, newer))
+        if not each.is_repeat:
+            newer.append(footprint)

@@ -21,7 +21,8 @@ class OverviewState:
     def __init__(self, user: User) -> None:
         self.scope = Scope(user)
         self.servers = self.scope.load(servers_with_problems)
-        self.incidents = recent_incidents(user) if self.servers else []
+        self.changes = recent_incidents(user, with_routine=True) if self.servers else []
+        self.incidents = [(database, each) for database, each in self.changes if each.is_open]
         changed = {database.pk for database, _ in self.incidents}
         schedules = summarize_by_database(self.scope)
         stalled, unreachable = stalled_databases(self.scope), unreachable_databases(self.scope)

@@ -44,6 +44,8 @@ VERBS = {
     "recover server": "requested a data directory from",
     "resume incrementals": "resumed the incremental base backups of",
     "dismiss": "dismissed the warning about",
+    "mark routine": "marked a change as routine on",
+    "unmark routine": "removed a routine rule of",
     "run": "ran",
     "rerun": "re-ran",
     "cancel": "cancelled",

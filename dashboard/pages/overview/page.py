@@ -61,7 +61,7 @@ def overview_context(user: User, params: Mapping[str, str], *, show_checklist: b
         **current_jobs_context(user),
         **status,
         "workers": queries.workers_per_queue(scope.workers),
-        "changes": bool(state.incidents),
+        "changes": state.changes,
         # Streaming sends no events to the page.
         "polls": any(server.enabled for server in state.servers),
         "usage": stored,

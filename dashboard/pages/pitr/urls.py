@@ -18,6 +18,7 @@ urlpatterns = [
     path("<uuid:server_id>/settings/", guarded(views.settings_page), name="pitr-settings"),
     path("<uuid:server_id>/base-backup/", guarded(views.start_base_backup), name="pitr-base-backup"),
     path("<uuid:server_id>/resume-incrementals/", guarded(views.resume), name="pitr-resume"),
+    path("<uuid:server_id>/routine/", guarded(views.change_routine), name="pitr-routine"),
     path("<uuid:server_id>/drill/", guarded(views.start_drill), name="pitr-drill"),
     path("<uuid:server_id>/disable/", guarded(views.disable_page), name="pitr-disable"),
     path("<uuid:server_id>/delete/", guarded(views.delete_page), name="pitr-delete"),

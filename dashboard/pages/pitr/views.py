@@ -47,8 +47,10 @@ from jobs.pitr.source import slot
 from jobs.pitr.transactions.search import Query, list_transactions
 from jobs.pitr.wal import upload_interval
 from jobs.pitr.windows import chains_of
+from jobs.repair.routine_rules import mark_routine, remove_rule, rules_of
 from jobs.restore.preflight.finding import Finding
 from jobs.runtime.request_limits import inspection_limit
+from pgbr.util.text import join_first
 from schedules.pitr_schedules import enable_pitr
 
 MAX_POINTS = 25
@@ -98,6 +100,7 @@ def server_page(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
         points=found[:MAX_POINTS],
         more_points=len(found) > MAX_POINTS,
         transactions=transactions,
+        rules=rules_of(server),
         search_form=SearchForm(request, server),
         chart=view.chart(period, found[:MAX_POINTS], transactions),
         drop_sql=slot.drop_sql(server.slot_name) if server.slot_exists and not server.enabled else "",
@@ -160,6 +163,24 @@ def resume(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
     if resume_incrementals(server, by=current_user(request)):
         messages.success(request, f"Incremental base backups of {server.name} are resumed.")
     return redirect("pitr-server", server.pk)
+
+
+@require_POST
+def change_routine(request: HttpRequest, server_id: UUID) -> HttpResponseBase:
+    server, user = load_server(server_id), current_user(request)
+    try:
+        if "remove" in request.POST:
+            rule = remove_rule(server, request.POST["remove"], by=user)
+            messages.success(request, f"The rule is removed: {rule}.")
+            return redirect("pitr-server", server.pk)
+        rules = mark_routine(server, request.POST.get("mark", ""), by=user)
+    except USER_ERRORS as error:
+        return refuse(request, server, error)
+    marked = join_first(list(map(str, rules)), 3, "; ")
+    messages.success(
+        request, f"Marked as routine: {marked}. You can take that back on the recovery page of {server.name}."
+    )
+    return redirect("admin:index")
 
 
 @require_POST

@@ -36,12 +36,14 @@ class DatabaseNames:
         stored = self._row.relations
         self.known = KnownTables(
             {int(oid): Table(*values) for oid, values in stored.get("tables", {}).items()},
-            {int(oid): name for oid, name in stored.get("schemas", {}).items()},
+            _by_number(stored.get("schemas", {})),
             is_complete=self._row.read_at is not None,
             columns={
                 int(oid): [CatalogColumn(*each) for each in columns]
                 for oid, columns in stored.get("columns", {}).items()
             },
+            swaps=_by_number(stored.get("swaps", {})),
+            periods={int(oid): tuple(period) for oid, period in stored.get("periods", {}).items()},
         )
 
     def save(self) -> bool:
@@ -49,8 +51,10 @@ class DatabaseNames:
         row = self._row
         relations: dict[str, Any] = {
             "tables": {str(oid): list(vars(table).values()) for oid, table in self.known.tables.items()},
-            "schemas": {str(oid): name for oid, name in self.known.schemas.items()},
+            "schemas": _by_text(self.known.schemas),
             "columns": {str(oid): list(map(list, columns)) for oid, columns in self.known.columns.items()},
+            "swaps": _by_text(self.known.swaps),
+            "periods": {str(oid): list(period) for oid, period in self.known.periods.items()},
         }
         if self.known.is_all_logged:
             # The name is the key, because another database may have had it before a rename.
@@ -65,6 +69,14 @@ class DatabaseNames:
                 defaults={"database_name": self.name, "relations": relations, "read_at": read_at},
             )
         return has_changed
+
+
+def _by_number(stored: dict[str, Any]) -> dict[int, Any]:
+    return {int(key): value for key, value in stored.items()}
+
+
+def _by_text(known: dict[int, Any]) -> dict[str, Any]:
+    return {str(key): value for key, value in known.items()}
 
 
 def fully_logged_databases(server: PitrServer, at: datetime) -> set[str]:

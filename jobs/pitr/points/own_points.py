@@ -11,6 +11,7 @@ from jobs.models.pitr import PitrServer, RecoveryPoint
 from jobs.pitr.points.scrubs import is_scrub
 from jobs.restore.target_server.names import OWN_NAME, TEMPORARY_NAME, is_own_name
 from pgbr.postgres.client.undo_names import TABLE_NAME
+from pgbr.postgres.wal.tables import REPACK_NAME, REPACK_SCHEMA
 
 
 def is_own(point: RecoveryPoint) -> bool:
@@ -24,7 +25,7 @@ def is_own(point: RecoveryPoint) -> bool:
 
 
 def user_points(*servers: PitrServer) -> QuerySet[RecoveryPoint]:
-    """Return the points to list, newest first. Earlier releases also stored pgbr's own.
+    """Return the points to list, newest first. Earlier releases also stored pgbr's own and pg_repack's.
 
     Those of one transaction are in the order in which they were saved, with partitions last.
     """
@@ -34,6 +35,7 @@ def user_points(*servers: PitrServer) -> QuerySet[RecoveryPoint]:
         swapped = model.objects.filter(landed_oid=OuterRef("database_oid"), completed_at__lt=OuterRef("time"))
         in_temporary_database &= ~Q(Exists(swapped))
     own = Q(table_name__regex=f"^{TABLE_NAME}$") | Q(relation_oid=0, database_name__regex=OWN_NAME)
+    own |= Q(schema_name=REPACK_SCHEMA, table_name__regex=f"^{REPACK_NAME}$")
     points = RecoveryPoint.objects.filter(~is_scrub(), server__in=servers).exclude(
         own | in_temporary_database
     )

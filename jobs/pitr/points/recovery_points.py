@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from django.db.models import Q
+from django.db.models.functions import Now
 from django.utils import timezone
 
 from jobs.errors import NotFound
@@ -83,8 +84,10 @@ class PointFinder:
         points = [self._database_point(drop) for drop in drops]
         for database_oid, each in changes.items():
             points += self._table_points(database_oid, each, is_reachable and time.monotonic() < deadline)
+        xids = {each.lsn: each.xids[0] for each in index.transactions}
         for point in points:
             point.server, point.timeline = self.server, index.timeline
+            point.xid, point.streamed_at = xids.get(point.stop_lsn), Now()
         return self._without_inherited([point for point in points if not is_own(point)], index.timeline)
 
     def list_databases(self, *, now: bool) -> bool:
@@ -117,7 +120,9 @@ class PointFinder:
             restores = restore_periods(database_oid, names.name)
         points: list[RecoveryPoint] = []
         for change in changes:
-            for oid, kind in known.apply(change, files_now).items():
+            losses = known.apply(change, files_now)
+            parents = known.drop_periods(losses)
+            for oid, kind in losses.items():
                 if kind == PointKind.TRUNCATE and _is_loading(change, oid, restores):
                     continue
                 table = known.tables[oid]
@@ -131,6 +136,10 @@ class PointFinder:
                     schema_name=known.schemas.get(table.schema_oid, ""),
                     table_name=table.name,
                 )
+                if oid in parents:
+                    parent = known.tables[parents[oid]]
+                    schema = known.schemas.get(parent.schema_oid, "")
+                    point.oldest_partition_of = table_pattern(schema, parent.name)
                 points.append(point)
         partitions = {each.relation_oid for each in points if known.tables[each.relation_oid].parent_oid}
         points.sort(key=lambda each: (each.stop_lsn, each.relation_oid in partitions, each.object_name))

@@ -29,7 +29,8 @@ IS_METADATA_DATABASE = "SELECT oid FROM pg_database WHERE datname = current_data
 class Namer:
     """The user's tables in one database, as far as they were known when it was created.
 
-    A partition counts as its root table. TOAST tables, catalogs and pgbr's own tables are left out.
+    A partition counts as its root table. TOAST tables, catalogs, and the tables of pgbr and pg_repack are
+    left out.
     """
 
     def __init__(self, server: PitrServer, database_oid: int) -> None:
@@ -37,7 +38,10 @@ class Namer:
         self.database_oid, self.database_name, self.known = database_oid, names.name, names.known
         self._restores = restore_periods(database_oid, names.name)
         self._scrubs = list(refreshes_of(database_oid, names.name).values_list("created_at", "private_until"))
-        self._tables = {file: oid for oid, table in self.known.tables.items() for file in table.files}
+        self._tables: dict[int, int] = {}
+        for oid, table in self.known.tables.items():
+            if not self.known.repacked_oid(oid):  # After the swap, a copy shares its files with the table.
+                self._tables.update(dict.fromkeys(table.files, oid))
 
     def root_of(self, oid: int) -> int:
         seen = set()  # Tables are read at different times, so their parents may form a cycle.
@@ -56,6 +60,8 @@ class Namer:
         if self._is_loading(changes):
             return found
         for file, rows in changes.files.items():
+            if self.known.is_repack_write(file, changes.lsn):
+                continue
             oid = self._tables.get(file, 0)
             table = self.known.tables.get(oid)
             if table is None:
@@ -137,6 +143,8 @@ class Namer:
         return any(start <= changes.time <= end for start, end in self._scrubs)
 
     def _is_own(self, oid: int) -> bool:
+        if self.known.repacked_oid(oid):
+            return True
         return self._is_undo(oid) or self.known.tables[oid].name in self._metadata_tables
 
     def _is_undo(self, oid: int) -> bool:

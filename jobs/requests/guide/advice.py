@@ -36,8 +36,8 @@ class Advice:
 
     @property
     def recommended(self) -> Proposal | None:
-        """The best proposal, unless it is only a guess."""
-        if self.proposals and not self.proposals[0].is_guess:
+        """The best proposal, unless it is only a guess or one of several candidates."""
+        if self.proposals and not (self.proposals[0].is_guess or self.proposals[0].is_one_of_several):
             return self.proposals[0]
         return None
 
@@ -62,6 +62,8 @@ def advise(database: Database, situation: Situation, *, by: User, incident: str 
     proposals = list(plan(evidence, situation, incident))
     if proposals and proposals[0].may_reuse_keys and not proposals[0].is_guess:
         evidence.notes.insert(0, STOP_WRITERS_FIRST)
+    if proposals and proposals[0].is_one_of_several:
+        evidence.notes.append("Several changes could be the mistake. Select the one that matches it.")
     return Advice(
         proposals,
         evidence.notes,

@@ -112,7 +112,7 @@ class Evidence:
     def recoverable(self, selected: str) -> list[Incident]:
         """Return the incidents in a window: the one with the ID `selected`, the open ones, then the rest."""
         found = [each for each in self.incidents if is_recoverable(self.chains, each.point)]
-        return sorted(found, key=lambda each: (each.id != selected, not each.is_open))
+        return sorted(found, key=lambda each: (each.id != selected, not each.is_open, each.is_repeat))
 
     def backup_warnings(self, backup: BackupJob) -> list[str]:
         """Return the reasons why a backup may bring back less than everything up to its time."""
@@ -132,8 +132,13 @@ def is_plain(backup: BackupJob) -> bool:
     return isinstance(backup.flags, dict) and backup.flags.get("format") == "plain"
 
 
-def recent_incidents(by: User, database: Database | None = None) -> list[tuple[Database, Incident]]:
-    """Return the last day's open incidents of one or all databases, newest first, if `by` is a superuser."""
+def recent_incidents(
+    by: User, database: Database | None = None, *, with_routine: bool = False
+) -> list[tuple[Database, Incident]]:
+    """Return the last day's open incidents of one or all databases, newest first, if `by` is a superuser.
+
+    `with_routine` adds the routine ones.
+    """
     if not by.is_superuser:
         return []
     servers = list(PitrServer.objects.all())
@@ -141,7 +146,9 @@ def recent_incidents(by: User, database: Database | None = None) -> list[tuple[D
         return []
     name = name_on_server(database) if database else None
     incidents = find_incidents(servers, name)
-    recent = [each for each in incidents if each.is_open and each.time > timezone.now() - RECENT]
+    recent = [each for each in incidents if not each.restored_at and each.time > timezone.now() - RECENT]
+    if not with_routine:
+        recent = [each for each in recent if each.is_open]
     if not recent:
         return []
     databases = [database] if database else visible_to(by, Database.objects.select_related("user"))

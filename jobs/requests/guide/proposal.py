@@ -32,7 +32,8 @@ class Proposal:
     left to the pre-flight check. A "search" is no job, but finds the transaction to revert.
     `period_end` makes a repair that of a period, and is "now", a backup's ID or a time. `is_guess` says that
     normal use can explain the change that it takes back, so it must not be recommended. `may_reuse_keys` says
-    that new rows can take the keys of those that it brings back.
+    that new rows can take the keys of those that it brings back. `is_one_of_several` says that another
+    change is as likely to be the mistake.
     """
 
     job: Literal["repair", "recovery", "restore", "migration", "search"]
@@ -51,6 +52,7 @@ class Proposal:
     period_end: str | datetime = ""
     is_guess: bool = False
     may_reuse_keys: bool = False
+    is_one_of_several: bool = False
 
     @property
     def can_preview(self) -> bool:

@@ -9,15 +9,15 @@ from itertools import groupby
 from jobs.models import BackupJob
 from jobs.models.pitr import PointKind
 from jobs.pitr.points.recovery_points import table_pattern, tables_at
-from jobs.pitr.transactions.summary import Transaction
+from jobs.pitr.transactions.summary import Transaction, TransactionId
 from jobs.pitr.wal.large_transactions import LARGE_ROWS
 from jobs.repair.incidents import (
-    ONE_ACCIDENT,
     Incident,
     has_columns_again,
     refilling_transaction,
     without_migrations,
 )
+from jobs.repair.routine import ONE_ACCIDENT
 from jobs.repair.source import NOW
 from jobs.requests.guide.counts import Loss, taken_at
 from jobs.requests.guide.evidence import Evidence, is_plain
@@ -49,7 +49,9 @@ def for_tables(evidence: Evidence, situation: Situation, selected: str) -> Itera
     likely = [each for each in incidents if each.is_open or each.id == selected]
     for each in likely:
         if each is likely[0]:
-            yield from _for_incident(evidence, each, situation)
+            is_one_of_several = len(likely) > 1 and each.id != selected
+            for proposal in _for_incident(evidence, each, situation):
+                yield replace(proposal, is_one_of_several=is_one_of_several)
         else:
             yield next(_for_incident(evidence, each, situation))
     if evidence.is_streamed and situation == Situation.ROWS:
@@ -97,12 +99,15 @@ def _at_any_time(situation: Situation) -> Proposal:
 
 def _for_incident(evidence: Evidence, incident: Incident, situation: Situation) -> Iterator[Proposal]:
     """Yield at least one way to take back an incident, or a part of it, the best first."""
-    rows = incident.row_changes
+    rows, point = incident.row_changes, incident.point
     if rows is None or rows.transaction is None:
         proposals = list(_from_wal(evidence, incident))
         refill = refilling_transaction(incident)
         if refill and proposals[0].job == "repair":  # Only a revert also removes the rows that it wrote.
-            yield replace(_revert(refill, proposals[0]), warnings=_incident_warnings(evidence, incident))
+            yield replace(_revert(refill.id, proposals[0]), warnings=_incident_warnings(evidence, incident))
+        elif point.kind == PointKind.TRUNCATE and point.xid and proposals[0].job == "repair":
+            revert = _revert(TransactionId(point.timeline, point.stop_lsn, point.xid), proposals[0])
+            proposals.insert(1, replace(revert, warnings=_incident_warnings(evidence, incident)))
         yield from proposals
         return
     statements, changes = incident.statements, rows.transaction.summary
@@ -156,7 +161,7 @@ def _from_wal(evidence: Evidence, incident: Incident) -> Iterator[Proposal]:
 def _incident_warnings(evidence: Evidence, incident: Incident) -> list[str]:
     warnings: list[str] = []
     if incident.is_routine:
-        warnings.append("This change is made regularly, so it may be intended.")
+        warnings.append("This change is routine, so it may be intended.")
     if incident.restored_at:
         warnings.append(f"A job already brought back this data at {clock(incident.restored_at)}.")
     near = [each for each in evidence.incidents if abs(each.time - incident.time) <= ONE_ACCIDENT]
@@ -182,11 +187,9 @@ def _of_tables(repair: Proposal, tables: list[RelationKey]) -> Proposal:
     return replace(repair, tables=[table_pattern(*each) for each in wanted], warnings=warnings)
 
 
-def _revert(transaction: Transaction, repair: Proposal) -> Proposal:
+def _revert(transaction: TransactionId, repair: Proposal) -> Proposal:
     method = "Revert this transaction's rows in the live database. Later writes and definitions are kept."
-    return replace(
-        repair, method=method, loss=SEARCH.loss, transaction=str(transaction.id), time="", tables=()
-    )
+    return replace(repair, method=method, loss=SEARCH.loss, transaction=str(transaction), time="", tables=())
 
 
 def _for_columns(transaction: Transaction, repair: Proposal) -> Iterator[Proposal]:
@@ -208,7 +211,7 @@ def _for_transaction(
 ) -> Iterator[Proposal]:
     if transaction.dropped_columns:
         if evidence.server and not incident.drops_table and has_columns_again(evidence.server, transaction):
-            yield _revert(transaction, repair)
+            yield _revert(transaction.id, repair)
             repair = replace(repair, title=IF_REFUSED)
         yield from _for_columns(transaction, repair)
         return
@@ -217,7 +220,7 @@ def _for_transaction(
         method = f"Compare the tables just before and after this transaction. {COMPARES}"
         yield replace(period, method=method, loss=SEARCH.loss, period_end=transaction.time)
         return
-    yield _revert(transaction, repair)
+    yield _revert(transaction.id, repair)
     yield replace(
         period,
         title=IF_REFUSED,

@@ -13,7 +13,8 @@ from jobs.models.history import Proof
 from jobs.models.pitr import CatalogNames, PointKind
 from jobs.pitr.points.catalog_names import fully_logged_databases
 from jobs.pitr.windows import merged_windows
-from jobs.repair.incidents import ONE_ACCIDENT, Incident
+from jobs.repair.incidents import Incident
+from jobs.repair.routine import ONE_ACCIDENT
 from jobs.requests.guide.counts import NOTICED_WITHIN, taken_at
 from jobs.requests.guide.evidence import Evidence
 from jobs.requests.guide.proposal import Proposal, Situation, clock
@@ -55,6 +56,8 @@ class _Planner:
         if not (accident or (is_broken and self.evidence.is_streamed)):
             found += self._latest()
         found.sort(key=lambda each: _rank(each, limit), reverse=True)
+        if found and accident and accident.id != selected and self._has_earlier_candidate(accident):
+            found[0] = replace(found[0], is_one_of_several=True)
         if self.evidence.server:
             earliest = min(window.start for window in merged_windows(self.evidence.chains))
             loss = f"Everything that was written after that time.{self._unlogged(earliest)}"
@@ -83,6 +86,12 @@ class _Planner:
             return next((each for each in found[:1] if self._is_final_drop(each)), None)
         burst = (each for each in reversed(found) if found[0].time - each.time <= ONE_ACCIDENT)
         return next((each for each in self.evidence.incidents if each.id == selected), next(burst, None))
+
+    def _has_earlier_candidate(self, accident: Incident) -> bool:
+        """Return whether the mistake may be a change that a recovery to before `accident` keeps."""
+        if self._is_final_drop(accident):
+            return False
+        return any(each.is_open and each.time < accident.time for each in self.incidents)
 
     def _is_final_drop(self, incident: Incident) -> bool:
         """Return whether the incident dropped the database, and no other has taken its name."""

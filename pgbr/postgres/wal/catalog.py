@@ -37,10 +37,14 @@ FROM pg_database
 SCHEMAS = f"""
 SELECT oid, {name_bytes("nspname")} FROM pg_namespace WHERE nspname !~ '^pg_(toast_)?temp_'
 """  # noqa: S608
-# This locks no user table. OIDs below 16384 belong to PostgreSQL itself.
+PERIOD_START = "^FOR VALUES FROM [(]''([0-9]{4}-[0-9]{2}-[0-9]{2}[0-9 :.+-]*)''"
+# This locks no user table, which is why pg_get_expr is given none.
+# OIDs below 16384 belong to PostgreSQL itself.
 TABLES = f"""
 SELECT c.oid, c.relnamespace, {name_bytes("c.relname")},
-    CASE c.relpersistence WHEN 'u' THEN 'u' ELSE c.relkind::text END, c.relfilenode, coalesce(i.inhparent, 0)
+    CASE c.relpersistence WHEN 'u' THEN 'u' ELSE c.relkind::text END, c.relfilenode,
+    coalesce(i.inhparent, 0),
+    coalesce(substring(pg_get_expr(c.relpartbound, 0) FROM '{PERIOD_START}'), '')
 FROM pg_class c LEFT JOIN pg_inherits i ON c.relispartition AND i.inhrelid = c.oid
 WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND c.oid >= 16384
     AND (%(all)s OR c.oid = ANY (%(oids)s::oid[]))
@@ -66,13 +70,17 @@ class DatabaseRow(NamedTuple):
 
 
 class TableRow(NamedTuple):
-    """`kind` is "r" (ordinary), "p" (partitioned) or "u" (unlogged). Only partitions have parents."""
+    """`kind` is "r" (ordinary), "p" (partitioned) or "u" (unlogged). Only partitions have parents.
+
+    `period_start` is the lower bound of a partition by date or time, in ISO format.
+    """
 
     schema_oid: int
     name: str
     kind: str
     file: int
     parent_oid: int
+    period_start: str = ""
 
 
 class CatalogColumn(NamedTuple):

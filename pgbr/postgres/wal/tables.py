@@ -17,6 +17,8 @@ ORDINARY, PARTITIONED, UNLOGGED, UNKNOWN = "r", "p", "u", "?"
 DROPPED, TRUNCATED = "drop_table", "truncate"
 # VACUUM FULL, REPACK and ALTER TABLE copy a table into one with this name, whose OID is its new file.
 REWRITE_NAME = re.compile(r"pg_temp_(\d+)")
+# pg_repack fills a copy of the table with this OID in several transactions, and then swaps their files.
+REPACK_SCHEMA, REPACK_NAME = "repack", r"(table|log)_([0-9]+)"
 MAX_FILES = 8
 
 
@@ -51,6 +53,9 @@ class KnownTables:
         default_factory=dict
     )  # A dropped one keeps its name, if known.
     saw_unlogged: bool = False  # The WAL had an unlogged relation, which may be logged by now.
+    swaps: dict[int, int] = field(default_factory=dict)  # the LSN at which pg_repack swapped each file in
+    # The parent and the lower bound of each partition by time. They are kept when it is detached.
+    periods: dict[int, tuple[int, str]] = field(default_factory=dict)
 
     @property
     def is_all_logged(self) -> bool:
@@ -89,6 +94,8 @@ class KnownTables:
             files = self.tables[oid].files if oid in self.tables else []
             self.tables[oid] = Table(row.schema_oid, row.name, row.kind, files, row.parent_oid)
             self.tables[oid].add_file(row.file)
+            if row.period_start:
+                self.periods[oid] = row.parent_oid, row.period_start
         for oid, columns in catalog.columns.items():
             self.columns[oid] = _with_dropped_names(columns, self.columns.get(oid, []))
         if catalog.lsn <= changed_lsn:
@@ -106,6 +113,40 @@ class KnownTables:
     def forget_gone(self, indexed_lsn: int) -> None:
         self.tables = {oid: each for oid, each in self.tables.items() if not 0 < each.gone_lsn < indexed_lsn}
         self.columns = {oid: columns for oid, columns in self.columns.items() if oid in self.tables}
+        self.periods = {oid: period for oid, period in self.periods.items() if oid in self.tables}
+        if self.swaps:
+            files: set[int] = set()
+            for table in self.tables.values():
+                files.update(table.files)
+            self.swaps = {file: lsn for file, lsn in self.swaps.items() if file in files}
+
+    def repacked_oid(self, oid: int) -> int:
+        """Return the OID of the table for which pg_repack created this one, or 0 if it is no work table."""
+        table = self.tables.get(oid)
+        if table is None or self.schemas.get(table.schema_oid) != REPACK_SCHEMA:
+            return 0
+        found = re.fullmatch(REPACK_NAME, table.name)
+        return int(found[2]) if found else 0
+
+    def is_repack_write(self, file: int, commit_lsn: int) -> bool:
+        """Return whether a file was a work table of pg_repack at a commit. Its number is that table's OID."""
+        if file in self.swaps:
+            return commit_lsn <= self.swaps[file]
+        return bool(self.repacked_oid(file))
+
+    def drop_periods(self, losses: Mapping[int, str]) -> dict[int, int]:
+        """Forget the dropped partitions, and return the parents of those older than all that remain."""
+        dropped = {}
+        for oid, kind in losses.items():
+            if kind == DROPPED and oid in self.periods:
+                dropped[oid] = self.periods.pop(oid)
+        if not dropped:
+            return {}
+        earliest: dict[int, str] = {}
+        for oid, (parent_oid, start) in self.periods.items():
+            if self.tables[oid].parent_oid == parent_oid and parent_oid in self.tables:
+                earliest[parent_oid] = min(start, earliest.get(parent_oid, start))
+        return {oid: parent for oid, (parent, start) in dropped.items() if start < earliest.get(parent, "")}
 
     def may_concern(self, change: SchemaChange) -> bool:
         """Return whether the catalog is worth reading after this change, unlike for temporary tables."""
@@ -116,6 +157,7 @@ class KnownTables:
 
         `files_now` has the files of the tables that were seen in the catalog after the commit.
         """
+        self._follow_swaps(change)
         removed, created, involved = set(change.removed_files), _created(change), touched(change)
         copies = {row.name: oid for oid, row in change.new_relations.items() if oid not in removed}
         # Every replacement removes one file, so the numbers are equal exactly if nothing was dropped.
@@ -128,7 +170,7 @@ class KnownTables:
         for oid in sorted(involved & self.tables.keys()):
             table = self.tables[oid]
             file = _first_removed_file(table, removed)
-            if file is None:
+            if file is None or self.repacked_oid(oid):
                 continue
             copy = copies.get(f"pg_temp_{oid}") or _known_copy(oid, table, involved, removed)
             if copy:
@@ -147,6 +189,20 @@ class KnownTables:
             if is_table and oid not in created:
                 losses[oid] = TRUNCATED if survived else DROPPED
         return losses | self._partitioned_losses(change, losses, files_now)
+
+    def _follow_swaps(self, change: SchemaChange) -> None:
+        """Give a table the file of pg_repack's copy, if this transaction swapped them.
+
+        A swap creates and removes no file, but locks the table and updates both rows of pg_class. If it was
+        missed, the copy's drop reveals it, because that leaves the copy's first file in place.
+        """
+        for copy in change.invalidated - _created(change) - set(change.removed_files):
+            oid = self.repacked_oid(copy)
+            if oid not in self.tables or not self.tables[copy].name.startswith("table"):
+                continue
+            if oid in change.locked or _first_removed_file(self.tables[oid], set(change.removed_files)):
+                self.swaps.setdefault(copy, change.lsn)
+                self.tables[oid].add_file(copy)
 
     def _partitioned_losses(
         self, change: SchemaChange, losses: Mapping[int, str], files_now: Mapping[int, int]

@@ -5,17 +5,21 @@ import re
 import pytest
 from django.urls import reverse
 
-from jobs.models import LargeTransaction
+from jobs.models import ActivityEvent, LargeTransaction, RoutineRule
 from jobs.requests.guide.advice import advise
 from jobs.requests.guide.proposal import Situation
+from tests.abuse.pages import Page
+from tests.dashboard.management.conftest import call as call
+from tests.dashboard.pages.conftest import browser
 from tests.jobs.pitr.recorded import SEGMENT
-from tests.jobs.pitr.test_guide import NAME, ago, delete, drop
+from tests.jobs.pitr.test_guide import NAME, ago, delete, drop, guide
 from tests.jobs.pitr.test_guide import root as root
 from tests.jobs.pitr.test_guide import server as server
 from tests.jobs.pitr.test_guide import shop as shop
 from tests.jobs.pitr.test_guide import url as url
 
 pytestmark = pytest.mark.django_db
+DAY = 24 * 60
 
 
 def change(server, minutes, table, **counts):
@@ -46,3 +50,84 @@ def test_frequent_truncation_does_not_displace_another(server, root):
     for minutes in range(1, 210):
         drop(server, "staging", minutes, kind="truncate")
     assert alarms(root) == ["TRUNCATE public.orders"]
+
+
+def test_cleaner_that_is_not_yet_routine_leaves_room_for_the_accident(shop, server, root):
+    accident = delete(server, 30, 2000)
+    LargeTransaction.objects.bulk_create(change(server, n, "jobs", deleted=150) for n in range(1, 20))
+    assert "deleted 2,000 rows from orders" in alarms(root)
+    assert accident.public_id in root.get(guide(shop, "rows")).text
+
+
+def test_nightly_purge_of_varying_size_is_folded_away_but_a_larger_delete_is_not(server, root):
+    for night, rows in enumerate((1500, 800, 1100)):
+        change(server, night * DAY + 5, "sessions", deleted=rows).save()
+    assert alarms(root) == []
+    assert "deleted 1,500 rows from sessions" in root.get(reverse("admin:index")).text
+    change(server, 1, "sessions", deleted=9000).save()
+    assert alarms(root) == ["deleted 9,000 rows from sessions"]
+
+
+def test_only_the_usual_number_of_oldest_partitions_is_dropped_routinely(server, root):
+    for night in range(3):
+        drop(server, f"events_{night}", night * DAY + 50, oldest_partition_of="public.events")
+        drop(server, "tenant_17", night * DAY + 51)
+    assert alarms(root) == ["DROP TABLE public.tenant_17"]
+    for minutes in (1, 2):
+        drop(server, f"events_new_{minutes}", minutes, oldest_partition_of="public.events")
+    assert len(alarms(root)) == 3
+
+
+def click(client, path, field):
+    form = next(each for each in Page(client.get(path).text).forms if field in each.fields)
+    return client.post(form.action, form.fields, follow=True)
+
+
+def test_rule_covers_one_table_kind_and_size_and_can_be_removed(server, root, user):
+    change(server, 9, "sessions", deleted=1000).save()
+    assert "500 to 2,000 rows" in click(root, reverse("admin:index"), "mark").text
+    change(server, 8, "sessions", deleted=1500).save()
+    assert alarms(root) == []
+
+    change(server, 7, "sessions", deleted=2001).save()
+    change(server, 6, "sessions", updated=1000).save()
+    change(server, 5, "orders", deleted=1000).save()
+    drop(server, "sessions", 4, kind="truncate")
+    cascade = change(server, 3, "sessions", deleted=1000)
+    cascade.tables.append({"schema": "public", "table": "users", "deleted": 1})
+    cascade.save()
+    assert len(alarms(root)) == 5
+
+    path = reverse("pitr-routine", args=[server.pk])
+    assert browser(user).post(path, {"remove": RoutineRule.objects.get().pk}).status_code == 403
+    LargeTransaction.objects.exclude(rows=1500).delete()
+    click(root, reverse("pitr-server", args=[server.pk]), "remove")
+    assert "deleted 1,500 rows from sessions" in alarms(root)
+    audited = ActivityEvent.objects.filter(action__endswith="routine", user=server.user)
+    assert sorted(each.action for each in audited) == ["mark routine", "unmark routine"]
+
+
+def test_command_marks_lists_and_removes_rules(server, root, user, call):
+    def routine(*arguments, by=server.user):
+        return call("routine_changes", server.name, *arguments, "--user", by.username)
+
+    point = drop(server, "report")
+    assert routine("--mark", point.public_id, by=user).code == 2
+    assert "DROP TABLE public.report" in routine("--mark", point.public_id).out
+    assert alarms(root) == []
+    (rule,) = routine("--json").objects
+    assert routine("--remove", str(rule["id"])).code == 0
+    assert alarms(root) == ["DROP TABLE public.report"]
+    column = delete(server, 1, dropped_columns=[{"schema": "public", "table": "orders", "column": "a"}])
+    for bad in (("--mark", "x"), ("--mark", column.public_id), ("--remove", "9" * 30), ("--remove", "x")):
+        assert routine(*bad).code == 2, bad
+
+
+@pytest.mark.parametrize("what", ["rows", "database"])
+def test_nothing_is_recommended_among_several_changes_until_one_is_selected(shop, server, root, what):
+    harmful = delete(server, 50)
+    change(server, 30, "users", updated=300).save()
+    change(server, 5, "products", updated=300).save()
+    assert "Recommended" not in root.get(guide(shop, what)).text
+    advice = advise(shop, Situation(what), by=server.user, incident=harmful.public_id)
+    assert "deleted 500 rows from orders" in advice.recommended.title

@@ -7,8 +7,8 @@ import pytest
 from jobs.databases.registration import register
 from jobs.models import LargeTransaction, NotificationTarget, RestoreJob
 from jobs.models.notification import EventKind
-from jobs.notifications.transaction_events import transaction_events
 from jobs.pitr.transactions.naming import Namer
+from jobs.repair.incident_events import transaction_events
 from jobs.repair.incidents import find_incidents
 from jobs.undo import operations
 from schedules import services

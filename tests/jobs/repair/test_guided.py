@@ -11,6 +11,8 @@ from jobs.models import RecoveryPoint
 from jobs.pitr.servers import addresses_of, join_addresses
 from jobs.pitr.transactions.search import find_transaction
 from jobs.repair.incidents import find_incidents
+from jobs.requests.guide.advice import advise
+from jobs.requests.guide.proposal import Situation
 from tests.dashboard.management.conftest import call as call
 from tests.dashboard.pages.conftest import browser
 from tests.jobs.pitr import base_backups
@@ -130,6 +132,13 @@ def test_revert_is_proposed_for_a_table_that_was_truncated_and_filled_again(stre
     large_mistake(streamed, "TRUNCATE products; INSERT INTO products SELECT generate_series(101, 400), 0")
     accept_proposal(streamed, root, "table")
     assert streamed.run("SELECT price FROM products ORDER BY id") == list(range(1, 201))
+
+
+def test_revert_is_offered_for_a_plain_truncation(streamed):
+    guided(streamed, TABLES)
+    found = streamed.mistake("TRUNCATE visits")
+    proposals = advise(streamed.database, Situation.TABLE, by=streamed.user).proposals
+    assert str(found) in [each.transaction for each in proposals]
 
 
 def test_after_a_reset_the_alert_says_to_stop_writers_and_migrations_are_left_alone(streamed, call):

@@ -1,0 +1,75 @@
+"""Notification events for drops, truncations and changes to most of a table. They have no row values."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Any
+from uuid import uuid5
+
+from jobs.models import LargeTransaction, NotificationTarget, PitrServer, RecoveryPoint
+from jobs.models.notification import EventKind
+from jobs.notifications.event_routing import Event
+from jobs.notifications.message import Message
+from jobs.pitr.transactions.summary import Transaction
+from jobs.repair.incidents import Incident, find_incidents
+from pgbr.util.text import first_of, format_names
+
+MAX_TABLES = 20
+
+
+def transaction_events(since: datetime, targets: Sequence[NotificationTarget]) -> list[Event]:
+    """Return the events of the changes that streaming found after `since`, except routine ones."""
+    if not any(EventKind.MASS_CHANGE in target.kinds for target in targets):
+        return []
+    rows = LargeTransaction.objects.filter(
+        is_drastic=True, streamed_at__gt=since, tables__contains=[{"most": True}]
+    )
+    points = RecoveryPoint.objects.filter(streamed_at__gt=since)
+    new: set[tuple[Any, int, int]] = set(rows.values_list("server_id", "timeline", "commit_lsn"))
+    new.update(points.values_list("server_id", "timeline", "stop_lsn"))
+    events = []
+    for server in PitrServer.objects.filter(pk__in={server_id for server_id, _, _ in new}):
+        for incident in reversed(find_incidents([server])):
+            if incident.position in new and not incident.is_routine:
+                events.append(_event(server, incident))
+    return events
+
+
+def _event(server: PitrServer, incident: Incident) -> Event:
+    if incident.transaction:
+        database_oid = incident.transaction.database_oid
+        title, lines = _describe_rows(incident.transaction)
+        remedy = f"revert the transaction {incident.id}"
+    else:
+        database_oid = incident.point.database_oid
+        title, lines = f"A transaction ran {incident.statements}", list(map(str, incident.points))
+        if incident.row_changes and incident.row_changes.transaction:
+            lines.insert(0, f"It also {incident.row_changes.transaction.summary}.")
+        remedy = f"recover from before the recovery point {incident.id}"
+    advice = f"If this was a mistake, {remedy} of the server {server.name}."
+    message = Message(
+        title=title,
+        detail="\n".join([*first_of(lines, MAX_TABLES), advice]),
+        path=f"/admin/pitr/{server.pk}/",
+        database=incident.point.database_name or None,
+    )
+    # A job that rewrites the same tables all the time causes one message an hour, until it is routine.
+    thread = uuid5(server.pk, f"{database_oid} {title} {int(incident.time.timestamp()) // 3600}")
+    # Without an owner, it goes only to superusers, who alone may know about point-in-time recovery.
+    return Event(uuid5(server.pk, incident.id), thread, EventKind.MASS_CHANGE, incident.time, None, message)
+
+
+def _describe_rows(transaction: Transaction) -> tuple[str, list[str]]:
+    """Return the title of a message, and a line for each table of which most was changed."""
+    tables = {f"{each.schema}.{each.table}": each for each in transaction.tables if each.most}
+    if not tables:  # Its drop was reported, and has been restored.
+        return f"A transaction {transaction.summary}", []
+    is_deletion = all(each.deleted > each.updated for each in tables.values())
+    title = f"A transaction {'deleted' if is_deletion else 'rewrote'} most of {format_names(tables)}"
+    bound = "" if transaction.is_exact else "at least "
+    lines = [
+        f"{name}: {bound}{each.deleted:,} rows deleted, {bound}{each.updated:,} updated"
+        for name, each in tables.items()
+    ]
+    return title, lines

@@ -1,0 +1,141 @@
+"""Telling routine changes from possible accidents, by repetition and by the rules that superusers made."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from functools import cached_property
+from typing import NamedTuple
+
+from jobs.models.pitr import ChangeKind, RecoveryPoint, RoutineRule
+from jobs.pitr.points.recovery_points import table_pattern
+from jobs.pitr.transactions.summary import Transaction
+
+ROUTINE_HOURS = 3  # A change is routine if it was made in this many different hours.
+SIZE_FACTOR = 2  # Row counts are alike if they differ by at most this factor.
+ONE_ACCIDENT = timedelta(minutes=10)  # A script or a migration does its damage in several transactions.
+NEVER_AUTOMATIC = (ChangeKind.DROP_TABLE, ChangeKind.DROP_DATABASE)
+
+
+class Change(NamedTuple):
+    kind: str
+    object_name: str
+
+    def sizes_like(self, size: int) -> tuple[int, int]:
+        """Return the smallest and the largest size that count as the same change."""
+        if self.kind in (ChangeKind.DELETE, ChangeKind.UPDATE):
+            return math.ceil(size / SIZE_FACTOR), size * SIZE_FACTOR
+        return size, size
+
+
+@dataclass(eq=False)
+class Footprint:
+    """The size of each change with which a transaction destroyed data.
+
+    `sizes` is empty if it cannot be routine. `details` must also be equal in a repetition.
+    """
+
+    database: tuple[object, str]
+    time: datetime
+    sizes: Counter[Change]
+    details: frozenset[object] = frozenset()
+
+    @classmethod
+    def of_points(cls, points: Sequence[RecoveryPoint]) -> Footprint:
+        found = cls((points[0].server_id, points[0].database_name), points[0].time, Counter())
+        for point in points:
+            if point.oldest_partition_of:
+                change = Change(ChangeKind.DROP_PARTITION, point.oldest_partition_of)
+            elif point.table_name:
+                change = Change(point.kind, table_pattern(point.schema_name, point.table_name))
+            else:
+                change = Change(point.kind, point.object_name)
+            found.sizes[change] += 1
+        return found
+
+    @classmethod
+    def of_transaction(cls, server_id: object, transaction: Transaction) -> Footprint:
+        # A job that empties and refills a table does not explain a delete without the inserts.
+        details = frozenset((each.name, each.most, bool(each.inserted)) for each in transaction.tables)
+        found = cls((server_id, transaction.database_name), transaction.time, Counter(), details)
+        if transaction.altered_tables or not transaction.is_exact:
+            return found
+        for table in transaction.tables:
+            name = table_pattern(table.schema, table.table)
+            if table.deleted:
+                found.sizes[Change(ChangeKind.DELETE, name)] = table.deleted
+            if table.updated:
+                found.sizes[Change(ChangeKind.UPDATE, name)] = table.updated
+        return found
+
+    @cached_property
+    def hour(self) -> float:
+        return self.time.timestamp() // 3600
+
+    @property
+    def shape(self) -> object:
+        """A key that is equal for transactions that differ only in size."""
+        return self.database, frozenset(self.sizes), self.details
+
+    def has_sizes_like(self, other: Footprint) -> bool:
+        for change, size in self.sizes.items():
+            smallest, largest = change.sizes_like(other.sizes[change])
+            if not smallest <= size <= largest:
+                return False
+        return bool(self.sizes)
+
+
+def add_up_partitions(footprints: Sequence[Footprint]) -> None:
+    """Count the partitions that were dropped at about the same time as the size of each of these drops.
+
+    If a script drops all partitions in order, each is the oldest when its turn comes.
+    """
+    drops = defaultdict(list)
+    for each in footprints:
+        for change, size in each.sizes.items():
+            if change.kind == ChangeKind.DROP_PARTITION:
+                drops[each.database, change].append((each, size))
+    for (_, change), group in drops.items():
+        for each, _ in group:
+            near = [size for other, size in group if abs(other.time - each.time) <= ONE_ACCIDENT]
+            each.sizes[change] = sum(near)
+
+
+def find_routine(footprints: Sequence[Footprint], rules: Iterable[RoutineRule]) -> set[Footprint]:
+    """Return the footprints that are repeated, or all of whose changes a rule covers."""
+    allowed: dict[object, list[range]] = defaultdict(list)
+    for rule in rules:
+        key = (rule.server_id, rule.database_name), Change(rule.kind, rule.object_name)
+        allowed[key].append(range(rule.min_size, rule.max_size + 1))
+    by_shape = defaultdict(list)
+    for each in footprints:
+        if each.sizes:
+            by_shape[each.shape].append(each)
+    found = set()
+    for group in by_shape.values():
+        for each in group:
+            if _is_allowed(each, allowed) or _is_repeated(each, group):
+                found.add(each)
+    return found
+
+
+def _is_allowed(footprint: Footprint, allowed: dict[object, list[range]]) -> bool:
+    for change, size in footprint.sizes.items():
+        if not any(size in sizes for sizes in allowed.get((footprint.database, change), ())):
+            return False
+    return True
+
+
+def _is_repeated(footprint: Footprint, same_shape: Sequence[Footprint]) -> bool:
+    if any(change.kind in NEVER_AUTOMATIC for change in footprint.sizes):
+        return False
+    hours: set[float] = set()
+    for other in same_shape:
+        if other.hour not in hours and footprint.has_sizes_like(other):
+            hours.add(other.hour)
+            if len(hours) >= ROUTINE_HOURS:
+                return True
+    return False
