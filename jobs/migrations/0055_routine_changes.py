@@ -94,5 +94,23 @@ class Migration(migrations.Migration):
                 name="pitr_routine_rules_once",
             ),
         ),
+        migrations.AlterField(
+            model_name="notification",
+            name="kind",
+            field=models.CharField(
+                choices=[
+                    ("failed", "a backup, restore, migration or drill fails"),
+                    ("shrunk", "a backup contains much less data than earlier ones"),
+                    ("overdue", "a schedule is overdue or cannot run"),
+                    ("recovered", "a problem is resolved"),
+                    ("no_worker", "no worker is online to run jobs or schedules"),
+                    ("storage", "a storage is unhealthy or copies to it are delayed"),
+                    ("destructive", "a user permanently deletes backups or reduces their protection"),
+                    ("success", "a backup, restore or migration succeeds"),
+                    ("mass_change", "a table is dropped, or mostly deleted or rewritten (superusers only)"),
+                ],
+                max_length=20,
+            ),
+        ),
         on_delete("pitr_routine_rules", "server_id", "pitr_servers", "CASCADE"),
     ]

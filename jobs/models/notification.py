@@ -29,7 +29,7 @@ class EventKind(models.TextChoices):
     STORAGE = "storage", "a storage is unhealthy or copies to it are delayed"
     DESTRUCTIVE = "destructive", "a user permanently deletes backups or reduces their protection"
     SUCCESS = "success", "a backup, restore or migration succeeds"
-    MASS_CHANGE = "mass_change", "a transaction deletes or rewrites most of a table (superusers only)"
+    MASS_CHANGE = "mass_change", "a table is dropped, or mostly deleted or rewritten (superusers only)"
 
 
 def usual_kinds() -> list[str]:
