@@ -12,6 +12,7 @@ from dashboard.pages.repair import views as repair
 from dashboard.pages.report import report_page
 from dashboard.pages.restore_guide import views as restore
 from dashboard.pages.restore_guide.clones import clones_page
+from dashboard.pages.row_history import views as row_history
 from dashboard.pages.teams import views as teams
 from dashboard.pages.teams.move_page import move_database
 from dashboard.pages.uploads import views as uploads
@@ -53,6 +54,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("admin/jobs/repair/", guarded(repair.preview_page), name="repair-new"),
     path("admin/jobs/repair/<uuid:job_id>/apply/", guarded(repair.apply_page), name="repair-apply"),
     path("admin/jobs/repair/<uuid:job_id>/skipped/", guarded(repair.skipped_rows), name="repair-skipped"),
+    path("admin/jobs/row-history/", guarded(row_history.start_page), name="history-new"),
     path("admin/pitr/", include("dashboard.pages.pitr.urls")),
     path("admin/settings/", guarded(settings.settings_page), name="settings"),
     path("admin/settings/tokens/", guarded(token_pages.token_page), name="tokens"),

@@ -13,6 +13,7 @@ from django.urls import reverse
 
 PITR_KEY = "pitr_server_id"  # Only the payloads of PITR jobs have this key.
 REFRESH = "refresh"  # the mode of a schedule's refresh
+ROW_HISTORY = "history"  # the mode of a row history
 
 
 @dataclass(frozen=True)
@@ -42,6 +43,8 @@ class JobKind:
 
     @property
     def plural_title(self) -> str:
+        if self.title.endswith("y"):
+            return self.title.removesuffix("y") + "ies"
         return self.title + ("es" if self.title.endswith("sh") else "s")
 
     @property
@@ -145,6 +148,16 @@ KINDS = (
         mode=REFRESH,
         writes=True,
         phases=("reading", "restoring", "scrubbing"),
+    ),
+    JobKind(
+        name="history",
+        label="row history",
+        queue="restore",
+        processor="jobs.row_history.processor.HistoryProcessor",
+        rerun="jobs.row_history.enqueue.rerun_history",
+        mode=ROW_HISTORY,
+        pitr=True,
+        phases=("unpacking", "replaying", "reading WAL"),
     ),
 )
 # The first kind with each name, which stands for the others in filters.

@@ -52,6 +52,14 @@ EVERYDAY = (
         waits=True,
     ),
     Entry(
+        "history",
+        "row_history",
+        "Show how rows changed, and in which transactions",
+        "shop --table orders --where id=47",
+        "--table --where --where-new --column --only --since --until --ids",
+        waits=True,
+    ),
+    Entry(
         "repair",
         "enqueue_repair",
         "Revert a mistake in place, and keep everything written since",

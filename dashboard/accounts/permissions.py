@@ -150,6 +150,7 @@ URL_RULES: dict[str, AccessRule] = {
     "move-database": ADMINISTER,
     # Point-in-time recovery
     **dict.fromkeys(("pitr-list", "pitr-dismiss", "pitr-dismiss-job", *PITR_VIEWS), SUPERUSER_ONLY),
+    "history-new": SUPERUSER_ONLY,
     # The instance
     "self-backup": SUPERUSER_ONLY,
     # Health checks and monitoring
@@ -192,6 +193,8 @@ URL_RULES: dict[str, AccessRule] = {
     **_api_rules("POST", "superuser", "start-pitr-drill", "check-recovery", "start-recovery"),
     **_api_rules("GET", "superuser", "list-transactions"),
     **_api_rules("POST", "superuser", "search-transactions"),
+    **_api_rules("POST", "superuser", "start-row-history"),
+    **_api_rules("GET", "superuser", "get-row-history"),
     **_api_rules("POST", "superuser", "resume-incrementals"),
     **_api_rules("PATCH", "superuser", "update-pitr-server"),
     **_api_rules("DELETE", "superuser", "delete-pitr-server"),

@@ -45,6 +45,8 @@ REQUESTS = {
     "list_transactions": "GET pitr/servers/{}/transactions",
     "pitr_status": "GET pitr/servers",
     "resume_incrementals": "POST pitr/servers/{}/resume-incrementals",
+    "row_history": "POST row-histories",
+    "row_history --table": "POST row-histories table",
     "undo_restore --drop": "POST jobs/{}/drop-previous",
     "wait_job": "GET repairs/{}/samples",  # Services recommend it only for viewing a repair's rows.
 }

@@ -147,7 +147,7 @@ class Samples(BaseModel):
 @router.post("/repairs", response={202: Job}, url_name="start-repair")
 def start_repair(request: HttpRequest, body: RepairRequest) -> JsonResponse:
     """Run the pre-flight check, and queue a repair or its preview. The counts will be in `repair.result`."""
-    with _in_options():
+    with in_options():
         return start_checked(request, body.confirm, partial(_check_repair, caller(request), body))
 
 
@@ -160,7 +160,7 @@ def apply_repair(request: HttpRequest, id: UUID, body: ApplyRequest) -> JsonResp
         order = repair.build_apply(find_repair(user, id), _choices(body), by=user)
         return check_order(order, by=user), []
 
-    with _in_options():
+    with in_options():
         return start_checked(request, body.confirm, check)
 
 
@@ -181,7 +181,7 @@ def get_skipped_rows(request: HttpRequest, id: UUID) -> HttpResponse:
 
 
 @contextmanager
-def _in_options() -> Iterator[None]:
+def in_options() -> Iterator[None]:
     """Attribute an invalid choice in the block to its field in `options`, if it is one of those."""
     try:
         yield

@@ -25,6 +25,7 @@ ROUTERS = [
     "dashboard.api.pitr.router",
     "dashboard.api.repairs.router",
     "dashboard.api.clone_repairs.router",
+    "dashboard.api.row_histories.router",
     "dashboard.api.resources.router",
     "dashboard.api.lost.router",
     "dashboard.api.teams.router",

@@ -1,4 +1,4 @@
-"""The sample rows of a repair or its preview, for the commands that wait for one."""
+"""The rows of a repair, its preview or a row history, for the commands that wait for one."""
 
 from __future__ import annotations
 
@@ -8,12 +8,16 @@ from itertools import groupby
 from typing import Any
 
 from dashboard.management.base import JobCommand
+from dashboard.management.history_text import format_history
 from dashboard.management.text import format_table, printable
 from jobs.errors import ServiceError
 from jobs.history.listing import JobView
+from jobs.kinds import ROW_HISTORY
+from jobs.models.history import Status
 from jobs.repair.order import recorded_report
 from jobs.repair.permissions import RowValues, find_repair, view_rows
 from jobs.repair.rows.report import CommonValue, Group, Sample
+from jobs.row_history.stored import StoredHistory, find_history, view_history
 from pgbr.logs import escape_controls
 
 
@@ -21,6 +25,7 @@ class RowsCommand(JobCommand):
     """A command that adds a finished job's sample rows to its result, if the user may see them."""
 
     _values: RowValues | None = None
+    _history: StoredHistory | None = None
 
     def shows_rows(self, options: Mapping[str, Any]) -> bool:
         return bool(options["wait"])
@@ -30,12 +35,19 @@ class RowsCommand(JobCommand):
             user = self.acting_user(options)
             with suppress(ServiceError):  # The job has no rows, or the user may see only its counts.
                 self._values = view_rows(find_repair(user, view.id), by=user)
+        if view.subject.kind.mode == ROW_HISTORY and view.status == Status.COMPLETED:
+            user = self.acting_user(options)
+            self._history = view_history(find_history(user, view.id), by=user)
         super().report(view, options)
 
     def job_as_dict(self, view: JobView) -> dict[str, Any]:
+        if self._history:
+            return super().job_as_dict(view) | {"history": self._history.as_dict()}
         return super().job_as_dict(view) | (self._values.as_dict() if self._values else {})
 
     def format_result(self, view: JobView) -> str:
+        if self._history:
+            return "\n".join(format_history(self._history))
         lines = [super().format_result(view)]
         report, values = recorded_report(view.repair), self._values
         if values:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from django.core.management.base import CommandParser
 
 from jobs.repair.rows.report import KINDS
+
+IDS_PER_ARGUMENT = 1000  # Linux limits one argument to 128 KiB.
 
 
 def add_selection_options(parser: CommandParser) -> None:
@@ -38,3 +40,9 @@ def given_selection(options: Mapping[str, Any]) -> dict[str, Any]:
         "only": options["only"] or (),
         "exact_values": options["exact_values"],
     }
+
+
+def transaction_options(ids: Sequence[str]) -> Iterator[str]:
+    """Yield the options with which `repair` reverts these transactions."""
+    for start in range(0, len(ids), IDS_PER_ARGUMENT):
+        yield f"--transaction={','.join(ids[start : start + IDS_PER_ARGUMENT])}"

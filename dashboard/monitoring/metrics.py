@@ -31,12 +31,14 @@ from jobs.catalog.disk_space import last_space
 from jobs.health.problem_kinds import PITR_KINDS
 from jobs.health.problems import Problem, Scope, find_problems, is_usable
 from jobs.health.storage_forecast import sas_expiry_of
+from jobs.kinds import ROW_HISTORY
 from jobs.models import (
     BackupJob,
     Database,
     NotificationTarget,
     PitrServer,
     QueuedJob,
+    RestoreJob,
     TimelineLine,
     UsageSample,
 )
@@ -72,7 +74,7 @@ SELECT status, count(*) AS jobs,
         ORDER BY extract(epoch FROM completed_at - started_at)::double precision
     ) AS seconds
 FROM {table}
-WHERE created_at >= now() - interval '1 day' AND status = ANY(%(ended)s)
+WHERE created_at >= now() - interval '1 day' AND status = ANY(%(ended)s) {condition}
 GROUP BY status
 """
 
@@ -233,8 +235,10 @@ def _last_day_stats(table: str) -> dict[str, tuple[int, list[float]]]:
     """Return the number of jobs and the duration quantiles per final status, for the last 24 hours."""
     ended = [status.value for status in FINAL_STATUSES]
     params: dict[str, Any] = {"quantiles": list(QUANTILES.values()), "ended": ended}
+    # A row history only shares the queue and the table of restores.
+    condition = f"AND mode <> '{ROW_HISTORY}'" if table == RestoreJob._meta.db_table else ""
     with connection.cursor() as cursor:
-        cursor.execute(LAST_DAY_SQL.format(table=table), params)
+        cursor.execute(LAST_DAY_SQL.format(table=table, condition=condition), params)
         return {status: (number, seconds) for status, number, seconds in cursor.fetchall()}
 
 

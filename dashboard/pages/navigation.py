@@ -44,7 +44,7 @@ SECTIONS: dict[Page, tuple[Page, ...]] = {
     Page(
         "Databases",
         "admin:jobs_database_changelist",
-        related=("move-database", "restore-guide", "restore-clones"),
+        related=("move-database", "restore-guide", "restore-clones", "history-new"),
     ): (),
     _model_list("Backups", "jobs_backupjob"): (
         _model_list("Uploads", "jobs_upload"),

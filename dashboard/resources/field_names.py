@@ -15,7 +15,7 @@ REQUEST_FIELDS = {"as": "target_name", "key-file": "private_key"} | {
     "from": "backup",
     **{
         flag: flag.replace("-", "_")
-        for flag in ("transaction", "before", "until", "preview", "skip-conflicts")
+        for flag in ("transaction", "before", "since", "until", "limit", "preview", "skip-conflicts")
     },
     **{
         flag: flag.replace("-", "_")

@@ -17,7 +17,7 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from jobs.access.audit import payload_name
-from jobs.kinds import PITR_KEY, is_pitr
+from jobs.kinds import PITR_KEY, ROW_HISTORY, is_pitr
 from jobs.models import BackupJob, HistoryRow, MigrationJob, NotificationTarget, QueuedJob
 from jobs.models.base import Queue
 from jobs.models.history import HISTORY, PREVIEW, REPAIR, Proof, Status
@@ -124,7 +124,7 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
         return
     if job.schedule_id:
         yield event(EventKind.RECOVERED, thread, f"{description} succeeded again")
-    if job.kind.mode != PREVIEW:
+    if job.kind.mode not in (PREVIEW, ROW_HISTORY):
         yield event(EventKind.SUCCESS, job.id, f"{description} completed{_caveat(facts)}")
 
 

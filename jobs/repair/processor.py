@@ -53,9 +53,9 @@ NOT_STORED = "The rows are too many to store, so applying them reads the source 
 class RepairProcessor:
     @contextmanager
     def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
-        with _as_failure(control):
+        with as_failure(control):
             row, order, conninfo = control.retry_on_outage(partial(_load_request, job))
-        with _as_failure(control, conninfo.secrets), job_directory(job) as folder:
+        with as_failure(control, conninfo.secrets), job_directory(job) as folder:
             run = _Run(job, control, row, order, folder)
             if order.replays_unlocked:
                 with run.locked(conninfo) as lock:
@@ -67,7 +67,7 @@ class RepairProcessor:
 
 
 @contextmanager
-def _as_failure(control: JobControl, secrets: tuple[str, ...] = ()) -> Iterator[None]:
+def as_failure(control: JobControl, secrets: tuple[str, ...] = ()) -> Iterator[None]:
     try:
         with as_job_failure(control, secrets):
             yield

@@ -1,4 +1,4 @@
-"""The row values that a repair or its preview keeps in the metadata database.
+"""The row values that a repair, its preview or a row history keeps in the metadata database.
 
 A job's parts expire together: the values of its filter, its samples, its groups' common values, its notes,
 its skipped rows, and the directory of its changes. Each is split into compressed and encrypted chunks.
@@ -70,7 +70,7 @@ def put_filter(job_id: UUID, order: RepairOrder) -> None:
 
 def load_filter(row: RestoreJob) -> Filter:
     """Return the job's conditions. Raise `Conflict` if they have expired."""
-    texts, repair = _load_json(row.id, FILTER), row.repair or {}
+    texts, repair = load_document(row.id, FILTER), row.repair or {}
     selections = [repair, *repair.get("added_selections", ())]
     if texts is None and any(one.get("where_columns") or one.get("where_new_columns") for one in selections):
         raise Conflict(f"The `--where` values of job {row.id} were deleted after a day. Start a new repair.")
@@ -109,7 +109,7 @@ def put_samples(job_id: UUID, samples: list[Sample], common_values: Sequence[Com
 
 
 def load_notes(row: RestoreJob) -> list[str]:
-    return _load_json(row.id, NOTES) or []
+    return load_document(row.id, NOTES) or []
 
 
 def load_skipped(row: RestoreJob) -> bytes | None:
@@ -119,18 +119,32 @@ def load_skipped(row: RestoreJob) -> bytes | None:
 
 def load_common_values(row: RestoreJob) -> list[CommonValue]:
     """Return the most common values of the job's groups. They are as confidential as its samples."""
-    return [CommonValue(**value) for value in _load_json(row.id, COMMON_VALUES) or ()]
+    return [CommonValue(**value) for value in load_document(row.id, COMMON_VALUES) or ()]
 
 
 def load_samples(row: RestoreJob) -> list[Sample] | None:
     """Return the job's samples, or None. Show them only through `jobs.repair.permissions.view_rows`."""
-    samples = _load_json(row.id, SAMPLES)
+    samples = load_document(row.id, SAMPLES)
     return None if samples is None else [Sample(**sample) for sample in samples]
 
 
-def available_until(row: RestoreJob) -> datetime | None:
-    """Return until when the job's samples can be viewed, or None if it has none."""
-    return _unexpired().filter(job=row, part=SAMPLES).values_list("expires_at", flat=True).first()
+def available_until(row: RestoreJob, part: str = SAMPLES) -> datetime | None:
+    """Return until when a part of the job can be viewed, or None if it lacks that part."""
+    return _unexpired().filter(job=row, part=part).values_list("expires_at", flat=True).first()
+
+
+def put_document(job_id: UUID, part: str, value: object) -> None:
+    """Store JSON of any size as a new part. Call this in a transaction, so that nobody reads half of it."""
+    data = json.dumps(value).encode()
+    for number, start in enumerate(range(0, len(data), CHUNK_BYTES)):
+        _put(job_id, part, number, _seal(data[start : start + CHUNK_BYTES]))
+
+
+def load_document(job_id: UUID, part: str) -> Any:
+    """Return a part's JSON, or None if it is missing or has expired."""
+    chunks = _unexpired().filter(job_id=job_id, part=part).order_by("number")
+    data = b"".join(map(_unseal, chunks))
+    return json.loads(data) if data else None
 
 
 def save_changes(job: Job, changes: Changes, control: JobControl) -> bool:
@@ -187,7 +201,7 @@ def _is_reliable(row: RestoreJob) -> bool:
 
 def load_changes(job_id: UUID, folder: Path, control: JobControl) -> Changes | None:
     """Write a job's changes to the new directory `folder`. Return None if any have been deleted meanwhile."""
-    files = control.retry_on_outage(partial(_load_json, job_id, FILES))
+    files = control.retry_on_outage(partial(load_document, job_id, FILES))
     if files is None:
         return None
     folder.mkdir()
@@ -241,11 +255,8 @@ def _discard_changes(job_id: UUID) -> None:
 
 def _load(job_id: UUID, part: str, number: int = 0) -> bytes | None:
     chunk = _unexpired().filter(job_id=job_id, part=part, number=number).first()
-    return (
-        zlib.decompress(b64decode(decrypt(chunk.sealed_data, f"The data of job {job_id}"))) if chunk else None
-    )
+    return _unseal(chunk) if chunk else None
 
 
-def _load_json(job_id: UUID, part: str) -> Any:
-    data = _load(job_id, part)
-    return None if data is None else json.loads(data)
+def _unseal(chunk: RepairChunk) -> bytes:
+    return zlib.decompress(b64decode(decrypt(chunk.sealed_data, f"The data of job {chunk.job_id}")))

@@ -13,6 +13,7 @@ from django.core.management.base import CommandParser
 
 from dashboard.management.arguments import read_keys, read_moment
 from dashboard.management.base import Refused, UserCommand
+from dashboard.management.repair_selection import transaction_options
 from dashboard.management.text import format_table, format_time, printable
 from jobs.models import PitrServer
 from jobs.pitr.recovery import times
@@ -27,7 +28,6 @@ from jobs.requests.repair import bring_back_options
 from pgbr.crypto.age import parse_private_keys
 
 HEADERS = ("ID", "TIME", "DATABASE", "CHANGES")
-IDS_PER_ARGUMENT = 1000  # Linux limits one argument to 128 KiB.
 
 
 class Command(UserCommand):
@@ -110,9 +110,7 @@ class Command(UserCommand):
                 f"This search does not find {wanted}. Use the options of the search that listed it."
             )
         if options["ids"]:
-            ids = [str(each.id) for each in run.transactions]
-            for start in range(0, len(ids), IDS_PER_ARGUMENT):
-                self.print_line(f"--transaction={','.join(ids[start : start + IDS_PER_ARGUMENT])}")
+            self.print_lines(transaction_options([str(each.id) for each in run.transactions]))
         else:
             self._print_runs(server, [TransactionRun([each]) for each in reversed(run.transactions)], options)
         for notice in (*listing.notices, *run.warnings):

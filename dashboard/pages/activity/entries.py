@@ -39,6 +39,8 @@ VERBS = {
     "drill": "requested a drill of",
     "repair": "requested a repair of",
     "preview repair": "requested a repair preview of",
+    "row history": "requested a row history from",
+    "view history": "viewed",
     "view rows": "viewed the sample rows of",
     "download rows": "downloaded the skipped rows of",
     "recover server": "requested a data directory from",

@@ -41,6 +41,8 @@ CONTROLS = {
     "pitr_status": ("Point-in-time recovery", ""),
     "rerun_job --yes": ("Re-run", "job"),
     "resume_incrementals": ("Resume incrementals", "server"),
+    "row_history": ("Show history", ""),
+    "row_history --table": ("Show history", ""),
     "undo_restore": ("Undo", "job"),
     "undo_restore --drop": ("Drop", "job"),
     "wait_job": ("Rows to repair", "job"),

@@ -67,6 +67,13 @@ REPAIR_LABELS = {
     "only": "Kinds of change",
     **{choice.flag: choice.label for choice in CHOICES.values()},
 }
+HISTORY_LABELS = REPAIR_LABELS | {
+    "table": "Table",
+    "column": "Changed columns",
+    "since": "From",
+    "until": "To",
+    "limit": "Limit",
+}
 
 
 @dataclass(frozen=True)
@@ -97,6 +104,8 @@ def with_labels(message: str | None, form: str = "") -> str:
     controls = _controls(dump_first=form == "backup")
     if form.startswith("repair"):
         controls = controls | {"table": _Control(REPAIR_LABELS["table"]), "at": _Control("Time")}
+    elif form == "row history":
+        controls = controls | {name: _Control(label) for name, label in HISTORY_LABELS.items()}
 
     def describe(reference: Reference) -> str | None:
         if reference.text == "--allow-unlimited-wal":  # It is in parentheses after the label's words.
@@ -136,7 +145,7 @@ def _controls(*, dump_first: bool) -> dict[str, _Control]:
         "reset-recovery-setting": _Control(RECOVERY_SETTINGS_LABEL),
         "staged": _Control(TRANSFER_LABEL, TRANSFER_METHODS, STAGED),
     }
-    repair = {name: _Control(label) for name, label in REPAIR_LABELS.items()}
+    repair = {name: _Control(label) for name, label in (HISTORY_LABELS | REPAIR_LABELS).items()}
     return repair | migration | target | (restore | dump if dump_first else dump | restore)
 
 

@@ -15,7 +15,9 @@ from dashboard.pages.repair.undo_page import reverse_view
 from dashboard.pages.restore import detail
 from dashboard.pages.restore.base_admin import TargetJobAdmin
 from dashboard.pages.restore.selected_tables import job_title
+from dashboard.pages.row_history.views import history_context
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
+from jobs.kinds import ROW_HISTORY
 from jobs.models import RestoreJob
 from jobs.models.history import PREVIEW, REPAIR
 from jobs.requests.guide.replacement import move_of
@@ -43,7 +45,12 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
     def detail_context(self, request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
         about = self.about(row)
         title = job_title(row.kind, row.flags, about) if row.kind.writes else about
-        own = repair_context(request, row) if row.mode in (REPAIR, PREVIEW) else detail.restore_context(row)
+        if row.mode in (REPAIR, PREVIEW):
+            own = repair_context(request, row)
+        elif row.mode == ROW_HISTORY:
+            own = history_context(request, row)
+        else:
+            own = detail.restore_context(row)
         move = move_of(row, current_user(request))
         return super().detail_context(request, row) | own | {"title": title, "move": move}
 
@@ -53,6 +60,8 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
         response = super().render_change_form(request, context, *args, **kwargs)
         if context["original"].mode in (REPAIR, PREVIEW):
             response.template_name = "repair/job.html"
+        elif context["original"].mode == ROW_HISTORY:
+            response.template_name = "row_history/job.html"
         return response
 
     def undo_view(self, request: HttpRequest, row: RestoreJob) -> HttpResponseBase:

@@ -16,6 +16,7 @@ from dashboard.pages.common import formats
 from dashboard.pages.pitr.chart import Event, WindowChart, window_chart
 from dashboard.pages.pitr.transactions import TransactionRow
 from dashboard.pages.restore.selected_tables import job_title
+from jobs.kinds import ROW_HISTORY
 from jobs.models import BackupJob, PitrServer, QueuedJob, RecoveryPoint, RestoreJob
 from jobs.models.base import Queue
 from jobs.models.history import BASE_BACKUPS
@@ -179,7 +180,7 @@ class ServerView:
     def _recoveries(self) -> Iterator[JobRow]:
         rows = RestoreJob.objects.filter(
             created_at__gte=self.server.created_at, recovery__server_id=str(self.server.pk)
-        )
+        ).exclude(mode=ROW_HISTORY)
         for row in rows.defer("log").order_by("-created_at")[:MAX_JOBS]:
             badge = formats.proof(row.proof) if row.proof else formats.outcome(row)
             title = job_title(row.kind, row.flags, row.target_name) if row.kind.writes else row.kind.title

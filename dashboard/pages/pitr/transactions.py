@@ -27,7 +27,7 @@ from jobs.models.history import REPAIR, Status
 from jobs.pitr.points.recovery_points import table_pattern
 from jobs.pitr.recovery.times import parse_time
 from jobs.pitr.transactions.runs import TransactionRun
-from jobs.pitr.transactions.search import Listing, Query, list_transactions
+from jobs.pitr.transactions.search import DEFAULT_LIMIT, MAX_LIMIT, Listing, Query, list_transactions
 from jobs.pitr.transactions.summary import (
     DEFINITIONS_STAY,
     REWRITE_REMEDY,
@@ -195,6 +195,15 @@ def _single_row(server: PitrServer, run: TransactionRun) -> TransactionRow:
     return TransactionRow(run, [each], url(transaction=each.id), columns, rewritten)
 
 
+def _of_database(listing: Listing, name: str) -> Listing:
+    """Return the newest runs that may be in the database `name`, or in any database if that is blank."""
+    runs = [run for run in listing.runs if not name or run.first.database_name in (name, "")]
+    if len(runs) <= DEFAULT_LIMIT:
+        return Listing(runs, listing.notices, listing.has_more)
+    notice = f"Only the newest {DEFAULT_LIMIT} lines are listed. End the period earlier for older ones."
+    return Listing(runs[:DEFAULT_LIMIT], [*listing.notices, notice], has_more=True)
+
+
 def _text_field(label: str, example: str) -> forms.CharField:
     widget = forms.TextInput(NO_AUTOFILL_ATTRS | {"placeholder": example})
     return forms.CharField(label=label, required=False, widget=widget)
@@ -205,8 +214,9 @@ class SearchForm(PointInTimeForm):
 
     server: PitrServer
 
+    source_database = _text_field("Database", "All databases")  # type: ignore[assignment]
     table = _text_field("Table", "All tables")
-    since = _text_field("From", "2 hours ago")
+    since = _text_field("From", "24 hours ago")
     until = _text_field("To", "now")
     min_rows = forms.IntegerField(label="Minimum rows", required=False, initial=1, min_value=1)
     only = forms.MultipleChoiceField(
@@ -216,16 +226,23 @@ class SearchForm(PointInTimeForm):
         widget=forms.CheckboxSelectMultiple,
     )
 
-    def __init__(self, request: HttpRequest, server: PitrServer, *args: Any) -> None:
-        super().__init__(request, server, *args)
-        del self.fields["at"], self.fields["timezone"], self.fields["source_database"]
+    def __init__(self, request: HttpRequest, server: PitrServer, *args: Any, **kwargs: Any) -> None:
+        super().__init__(request, server, *args, **kwargs)
+        del self.fields["at"], self.fields["timezone"]
         self.fields["private_key"].help_text = (
             "The WAL is encrypted with a key that pgbr does not store. It is needed to search by table, or "
             f"for fewer than {LARGE_ROWS} rows."
         )
 
     def criteria(self) -> list[forms.BoundField]:
-        return [self[name] for name in CRITERIA]
+        return [self[name] for name in ("source_database", *CRITERIA)]
+
+    def clean_source_database(self) -> str:
+        name: str = self.cleaned_data["source_database"]
+        known = self.known_databases()
+        if name and known and name not in known:
+            raise ValidationError("The server has no database with this name. Leave it blank to search all.")
+        return name
 
     def clean_min_rows(self) -> int:
         return self.cleaned_data["min_rows"] or 1
@@ -242,9 +259,10 @@ class SearchForm(PointInTimeForm):
             return None
         values = {name: self.cleaned_data[name] for name in (*CRITERIA, "only")}
         try:
-            query = Query(**values, keys=self.cleaned_data["private_key"], fold=True)
+            query = Query(**values, keys=self.cleaned_data["private_key"], fold=True, limit=MAX_LIMIT)
             with interactive_call(current_user(self.request), "The search") as control:
-                return list_transactions(self.server, query, control)
+                listing = list_transactions(self.server, query, control)
+            return _of_database(listing, self.cleaned_data["source_database"])
         except USER_ERRORS as error:
             self.add_error(error.field if isinstance(error, InvalidValue) else None, with_labels(str(error)))
             return None

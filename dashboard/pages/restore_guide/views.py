@@ -17,6 +17,7 @@ from dashboard.pages.databases.forms import EXAMPLE_URL, ConnectionFields
 from dashboard.pages.pitr.transactions import SearchForm
 from dashboard.pages.pitr.views import form_page
 from dashboard.pages.restore_guide.links import form_url
+from dashboard.pages.row_history.forms import HistoryForm
 from jobs.access.roles import Role, has_role, visible_to
 from jobs.models import Database
 from jobs.pitr.servers import name_on_server
@@ -96,6 +97,16 @@ def _render_proposals(
         (each, form_url(each, database, advice.server, target, creates_roles=is_lost) if target else "")
         for each in advice.proposals
     ]
+    recommended = advice.recommended
+    if advice.server:
+        initial = {"source_database": name_on_server(database)}
+        context["search_form"] = SearchForm(request, advice.server, initial=initial)
+    if advice.server and situation == Situation.ROWS:
+        context["history_form"] = form = HistoryForm(request, advice.server, database)
+        # Unless pgbr has noticed the mistake, the page starts with the question about a row.
+        if recommended is None or recommended.job == "search":
+            recommended = None
+            form.fields["table"].widget.attrs["autofocus"] = True
     return render_site_page(
         request,
         "restore_guide/proposals.html",
@@ -104,12 +115,11 @@ def _render_proposals(
         situation=situation,
         target=target,
         proposals=proposals,
-        recommended=advice.recommended,
+        recommended=recommended,
         notes=advice.notes,
         server=advice.server,
         major=advice.major,
         tables=advice.tables,
         backups=advice.backups,
-        search_form=advice.server and SearchForm(request, advice.server),
         **context,
     )

@@ -122,6 +122,8 @@ CASES: dict[str, list[Case]] = {
             "resume_incrementals",
         )
     },
+    "start_row_history": [Case(NOBODY, 403, body={"database": "<database>", "table": "orders"})],
+    "get_row_history": [Case(NOBODY, 403, "<preview>")],
     "get_report": [Case(VIEWERS, 200)],
     "list_teams": [Case(VIEWERS, 200)],
     "get_team": [Case(VIEWERS, 200, "<team>", limited=404)],

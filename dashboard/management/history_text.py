@@ -1,0 +1,85 @@
+"""The result of a row history as text for a terminal."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator
+
+from dashboard.management.text import format_time, printable
+from jobs.pitr.recovery.times import format_time as format_exact_time
+from jobs.pitr.servers import default_targets, name_on_server
+from jobs.row_history.display import Excerpt, changed_values, describe_counts, excerpt
+from jobs.row_history.result import Entry, History
+from jobs.row_history.stored import StoredHistory
+from pgbr.invocation import command
+from pgbr.logs import escape_controls
+from pgbr.util.text import pluralize
+
+NUMBER = re.compile(r"-?[0-9]+(\.[0-9]+)?")
+
+
+def format_history(result: StoredHistory) -> Iterator[str]:
+    """Yield the changes first, so that the lines about what is missing stay on the screen."""
+    for entry in result.history.entries:
+        yield from _format_entry(entry)
+    yield from format_coverage(result.history)
+    ids = result.revertible
+    if len(ids) == 1:
+        yield f"To preview a revert of the whole transaction, run `{_preview_command(result, ids[0])}`."
+    elif ids or any(gap.transaction for gap in result.history.gaps):
+        yield f"To preview a revert of a whole transaction, run `{_preview_command(result, 'ID')}`."
+    if len(ids) > 1:
+        yield f"With `--ids`, `{command('history')}` prints the options that select all of them."
+
+
+def format_coverage(history: History) -> Iterator[str]:
+    """Yield the lines that say which period was read, and what is missing from it."""
+    period = f"from {format_time(history.since)} to {format_time(history.until)}"
+    table = printable(history.table)
+    if history.entries:
+        yield f"Found {pluralize(len(history.entries), 'transaction')} in {table} {period}."
+    else:
+        yield f"Found no matching change in {table} {period}."
+        yield "Other times were not read. To look further back, use an earlier `--since`, such as '3 days ago'."
+    if history.gaps:
+        yield "This history is incomplete:"
+    for gap in history.gaps:
+        when = " to ".join(dict.fromkeys(map(format_exact_time, (gap.start, gap.end))))
+        if gap.transaction:
+            when += f", transaction {gap.transaction}"
+        yield f"  {when}: {printable(gap.reason)}"
+    for note in history.notes:
+        yield f"note: {printable(note)}"
+
+
+def _format_entry(entry: Entry) -> Iterator[str]:
+    author = " (by pgbr)" if entry.by_pgbr else ""
+    yield f"{format_time(entry.time)}  {entry.transaction}  {describe_counts(entry)}{author}"
+    for change in entry.changes:
+        key = ", ".join(f"{name}={_literal(excerpt(value))}" for name, value in change.key.items())
+        yield escape_controls(f"  {change.kind} {key or 'a row'}")
+        for name, values in changed_values(change):
+            yield escape_controls(f"    {name}: {' -> '.join(map(_literal, values))}")
+    if unlisted := sum(entry.counts.values()) - len(entry.changes):
+        yield f"  {pluralize(unlisted, 'row')} not shown"
+    yield ""
+
+
+def _literal(value: Excerpt) -> str:
+    """Quote a value as in SQL, so that no text looks like NULL or like two values."""
+    if value.text is None:
+        return "(not read)" if value.is_unread else "NULL"
+    text = value.text
+    if not NUMBER.fullmatch(text):
+        # A backslash is doubled to tell it from an escaped control character.
+        text = "'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
+    return f"{'…' if value.is_cut_before else ''}{text}{'…' if value.is_cut_after else ''}"
+
+
+def _preview_command(result: StoredHistory, transaction: str) -> str:
+    names = [result.database.name]
+    if result.server.is_standby:  # The WAL is the standby's, and the repair writes to its primary.
+        targets = default_targets(result.server, name_on_server(result.database))
+        names = [result.server.name, "--into", targets[0].name if targets else "PRIMARY"]
+    return printable(f"{command('repair')} {shlex.join(names)} --transaction {transaction} --preview")

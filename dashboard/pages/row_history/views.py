@@ -1,0 +1,121 @@
+"""The page that starts a row history, and the template context of its job's page."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.contrib import messages
+from django.core.paginator import Paginator
+from django.http import Http404, HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+
+from dashboard.pages.common import formats, secret_inputs
+from dashboard.pages.common.base import current_user, requested_row
+from dashboard.pages.common.option_labels import with_labels
+from dashboard.pages.common.views import USER_ERRORS, render_site_page
+from dashboard.pages.pitr.views import form_page
+from dashboard.pages.repair.detail import LIVE_HEADER
+from dashboard.pages.row_history.forms import HistoryForm
+from jobs.kinds import ROW_HISTORY
+from jobs.metadata.sql import sanitize_text
+from jobs.models import Database, RestoreJob
+from jobs.models.history import Status
+from jobs.requests.row_history import history_server
+from jobs.row_history.display import changed_values, describe_counts, excerpt
+from jobs.row_history.enqueue import check_order, enqueue_history
+from jobs.row_history.query import HistoryQuery
+from jobs.row_history.result import Entry
+from jobs.row_history.stored import view_history, view_query
+
+# Each ticked transaction is a field of the request, and Django accepts at most 1,000.
+PAGE_ENTRIES = 200
+MAX_SHOWN_ROWS = 100  # of one transaction
+
+
+@form_page
+def start_page(request: HttpRequest) -> HttpResponseBase:
+    by, database = current_user(request), requested_row(request, "database", Database)
+    if database is None:
+        if "database" in request.GET:
+            raise Http404("There is no such database.")
+        return redirect("start-restore")
+    try:
+        server = history_server(database, by=by)
+    except USER_ERRORS as error:
+        messages.error(request, with_labels(str(error)))
+        return redirect("restore-guide", database.pk)
+    data = request.POST if request.method == "POST" else None
+    form = HistoryForm(request, server, database, data, initial=_initial(request))
+    if form.is_valid():
+        try:
+            order = form.order()
+            job_id = enqueue_history(order, check_order(order, by=by), by=by)
+            secret_inputs.clear_secrets(request)
+            return redirect("admin:jobs_restorejob_change", job_id)
+        except USER_ERRORS as error:
+            form.add_error(form.field_of(error), with_labels(str(error), "row history"))
+    return render_site_page(
+        request,
+        "row_history/start.html",
+        f"Row history of {database.name}",
+        invalid=form.is_bound,
+        database=database,
+        server=server,
+        history_form=form,
+        forms={"history": form},
+    )
+
+
+def _initial(request: HttpRequest) -> dict[str, Any]:
+    """Return the values in the link, or those of the job `like`, which keeps conditions out of URLs."""
+    earlier = requested_row(request, "like", RestoreJob)
+    if earlier and earlier.mode == ROW_HISTORY:
+        try:
+            return _as_typed(view_query(earlier, by=current_user(request)))
+        except USER_ERRORS as error:
+            messages.warning(request, with_labels(str(error)))
+            return {"table": earlier.source_name}
+    initial: dict[str, Any] = {"only": request.GET.getlist("only")}
+    for name in ("table", "where", "where_new", "column", "since", "until"):
+        initial[name] = sanitize_text("\n".join(request.GET.getlist(name)))
+    initial["columns"] = initial.pop("column")
+    return initial
+
+
+def _as_typed(query: HistoryQuery) -> dict[str, Any]:
+    typed = vars(query) | {
+        "where": "\n".join(condition.text for condition in query.where),
+        "where_new": "\n".join(condition.text for condition in query.where_new),
+        "columns": "\n".join(query.columns),
+    }
+    for name in ("since", "until"):
+        if typed[name]:
+            typed[name] = formats.to_local_time(typed[name]).isoformat(sep=" ")
+    return typed
+
+
+def history_context(request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
+    """Return one page of a job's timeline. Each view is audited, so a background refresh has none."""
+    if row.status != Status.COMPLETED or LIVE_HEADER in request.headers:
+        return {}
+    try:
+        result = view_history(row, by=current_user(request))
+    except USER_ERRORS as error:
+        return {"unavailable": str(error)}
+    page = Paginator(result.history.entries, PAGE_ENTRIES).get_page(request.GET.get("page"))
+    return {
+        "result": result,
+        "history": result.history,
+        "page": page,
+        "entries": list(map(_entry_context, page)),
+        "can_revert": bool(result.revertible) or any(gap.transaction for gap in result.history.gaps),
+    }
+
+
+def _entry_context(entry: Entry) -> dict[str, Any]:
+    rows = []
+    for change in entry.changes[:MAX_SHOWN_ROWS]:
+        key = [(name, excerpt(value)) for name, value in change.key.items()]
+        rows.append({"kind": change.kind, "key": key, "columns": changed_values(change)})
+    unlisted = sum(entry.counts.values()) - len(rows)
+    return vars(entry) | {"summary": describe_counts(entry), "rows": rows, "unlisted": unlisted}

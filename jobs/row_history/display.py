@@ -1,0 +1,52 @@
+"""The parts of a row history that the command and the page show in the same way."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from os.path import commonprefix
+
+from jobs.row_history.result import Entry, RowChange
+from pgbr.util.text import join_names, pluralize
+
+MAX_CHARS, CONTEXT_CHARS = 120, 20
+
+
+@dataclass(frozen=True)
+class Excerpt:
+    """A value, or the part of it that is shown. `text` is None for NULL, and if the value `is_unread`."""
+
+    text: str | None = field(repr=False)
+    is_cut_before: bool = False
+    is_cut_after: bool = False
+    is_unread: bool = False
+
+
+def excerpt(value: str | None, difference: int = 0) -> Excerpt:
+    """Cut a long value so that the character at the position `difference` is shown."""
+    if value is None or len(value) <= MAX_CHARS:
+        return Excerpt(value)
+    start = max(0, difference - CONTEXT_CHARS)
+    end = start + MAX_CHARS
+    return Excerpt(value[start:end], is_cut_before=start > 0, is_cut_after=end < len(value))
+
+
+def changed_values(change: RowChange) -> list[tuple[str, list[Excerpt]]]:
+    """Return each column with its old and new value, or with its only value if the row came or went."""
+    sides = [side for side in (change.old, change.new) if side is not None]
+    found = []
+    for name in dict.fromkeys([*(change.old or ()), *(change.new or ()), *change.unread]):
+        difference = 0
+        if change.kind == "updated":
+            difference = len(commonprefix([side.get(name) or "" for side in sides]))
+        elif name in change.key:
+            continue
+        values = []
+        for side in sides:
+            values.append(excerpt(side[name], difference) if name in side else Excerpt(None, is_unread=True))
+        found.append((name, values))
+    return found
+
+
+def describe_counts(entry: Entry) -> str:
+    """Return a phrase such as "deleted 2 rows and updated 1 row"."""
+    return join_names([f"{kind} {pluralize(count, 'row')}" for kind, count in entry.counts.items() if count])

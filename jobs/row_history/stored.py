@@ -1,0 +1,152 @@
+"""The query and the result of a row history, which are stored and guarded like the rows of a preview."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from django.contrib.auth.models import User
+
+from jobs.access.audit import record_action
+from jobs.access.roles import Role, require_role, visible_to
+from jobs.errors import Conflict, NotFound, ServiceError
+from jobs.kinds import ROW_HISTORY
+from jobs.models import Database, PitrServer, RestoreJob
+from jobs.models.history import Status
+from jobs.pitr.recovery.record import recorded_target
+from jobs.pitr.servers import require_superuser
+from jobs.repair import stored
+from jobs.repair.from_backup.selection import parse_where
+from jobs.restore.enqueue import require_visible
+from jobs.row_history.query import HistoryQuery
+from jobs.row_history.result import Entry, Gap, History, RowChange
+from pgbr.util.text import iso_time
+
+QUERY, RESULT = "history query", "history"
+
+
+@dataclass(frozen=True)
+class StoredHistory:
+    """A job's query and result, which are deleted at `expires_at`."""
+
+    server: PitrServer
+    database: Database
+    query: HistoryQuery
+    history: History
+    expires_at: datetime
+
+    @property
+    def revertible(self) -> list[str]:
+        """The IDs of the listed transactions, oldest first. Those of pgbr have their job's Undo instead."""
+        return [entry.transaction for entry in reversed(self.history.entries) if not entry.by_pgbr]
+
+    def as_dict(self) -> dict[str, Any]:
+        return _as_dict(self.history) | {"expires_at": iso_time(self.expires_at)}
+
+
+def require_rights(database: Database, by: User) -> None:
+    """Raise `ServiceError` unless the user may start and view the row histories of a database."""
+    require_role(by, Role.OPERATOR)
+    require_superuser(by)
+    require_visible(database, by)
+
+
+def find_history(user: User, job_id: UUID) -> RestoreJob:
+    """Return the job of a row history that the user may see. Raises `NotFound`."""
+    row = visible_to(user, RestoreJob.objects.filter(id=job_id, mode=ROW_HISTORY)).first()
+    if row is None:
+        raise NotFound(f"Row history {job_id} was not found.")
+    return row
+
+
+def recorded_source(row: RestoreJob) -> tuple[PitrServer, Database]:
+    """Return a job's server and database. Raise `ServiceError` if one is gone."""
+    if row.database is None:
+        raise ServiceError(f"The database {row.database_name!r} has been removed from pgbr.")
+    return recorded_target(row.recovery)[0], row.database
+
+
+def view_query(row: RestoreJob, *, by: User) -> HistoryQuery:
+    """Return a job's query, and record the view, because conditions have values. Raises `ServiceError`."""
+    _, database = recorded_source(row)
+    require_rights(database, by)
+    require_visible(row, by)
+    query = load_query(row)
+    record_action(by, "view history", row)
+    return query
+
+
+def view_history(row: RestoreJob, *, by: User) -> StoredHistory:
+    """Return a job's result, and record the view. Raises `ServiceError`, or `Conflict` if it has none."""
+    if row.status != Status.COMPLETED:
+        raise Conflict(f"Job {row.id} has no result, because it has not completed.")
+    query = view_query(row, by=by)
+    expires_at, result = stored.available_until(row, RESULT), stored.load_document(row.id, RESULT)
+    if expires_at is None or result is None:
+        raise _expired(row)
+    return StoredHistory(*recorded_source(row), query, _from_dict(result), expires_at)
+
+
+def put_query(job_id: UUID, query: HistoryQuery) -> None:
+    texts = {
+        "where": [condition.text for condition in query.where],
+        "where_new": [condition.text for condition in query.where_new],
+        "since": iso_time(query.since),
+        "until": iso_time(query.until),
+    }
+    stored.put_document(job_id, QUERY, vars(query) | texts)
+
+
+def load_query(row: RestoreJob) -> HistoryQuery:
+    """Return a job's query. Raise `Conflict` if it has expired."""
+    values = stored.load_document(row.id, QUERY)
+    if values is None:
+        raise _expired(row)
+    for name in ("where", "where_new"):
+        values[name] = tuple(map(parse_where, values[name]))
+    for name in ("columns", "only"):
+        values[name] = tuple(values[name])
+    return HistoryQuery(**_with_times(values, "since", "until"))
+
+
+def put_history(job_id: UUID, history: History) -> None:
+    stored.put_document(job_id, RESULT, _as_dict(history))
+
+
+def _expired(row: RestoreJob) -> Conflict:
+    return Conflict(f"The rows and conditions of job {row.id} were deleted after a day. Start a new history.")
+
+
+def _as_dict(history: History) -> dict[str, Any]:
+    """Return a result as JSON. Its keys are public, because the command and the API print it."""
+    entries = []
+    for entry in history.entries:
+        entries.append(
+            vars(entry) | {"time": iso_time(entry.time), "changes": list(map(vars, entry.changes))}
+        )
+    gaps = [vars(gap) | {"start": iso_time(gap.start), "end": iso_time(gap.end)} for gap in history.gaps]
+    return {
+        "table": history.table,
+        "since": iso_time(history.since),
+        "until": iso_time(history.until),
+        "complete": history.is_complete,
+        "gaps": gaps,
+        "notes": history.notes,
+        "entries": entries,
+    }
+
+
+def _from_dict(values: dict[str, Any]) -> History:
+    entries = []
+    for entry in values["entries"]:
+        changes = [RowChange(**change) for change in entry["changes"]]
+        entries.append(Entry(**_with_times(entry | {"changes": changes}, "time")))
+    gaps = [Gap(**_with_times(gap, "start", "end")) for gap in values["gaps"]]
+    values = _with_times(values, "since", "until")
+    return History(values["table"], values["since"], values["until"], entries, gaps, values["notes"])
+
+
+def _with_times(values: dict[str, Any], *names: str) -> dict[str, Any]:
+    return values | {name: datetime.fromisoformat(values[name]) for name in names if values[name]}
