@@ -41,7 +41,7 @@ def format_coverage(history: History) -> Iterator[str]:
         yield f"Found {pluralize(len(history.entries), 'transaction')} in {table} {period}."
     else:
         yield f"Found no matching change in {table} {period}."
-        yield "Other times were not read. To look further back, use an earlier `--since`, such as '3 days ago'."
+        yield "Other times were not read. To look further back, use an earlier `--since`."
     if history.gaps:
         yield "This history is incomplete:"
     for gap in history.gaps:

@@ -18,7 +18,7 @@ from pgbr.invocation import command
 
 
 def history_server(database: Database, *, by: User) -> PitrServer:
-    """Return the server whose WAL has a database's history, if the user may read it. Raises `ServiceError`."""
+    """Return the server with a database's WAL, if the user may read it. Raises `ServiceError`."""
     require_rights(database, by)
     server = server_covering(database)
     if server is None:

@@ -37,7 +37,7 @@ def changed_values(change: RowChange) -> list[tuple[str, list[Excerpt]]]:
     for name in dict.fromkeys([*(change.old or ()), *(change.new or ()), *change.unread]):
         difference = 0
         if change.kind == "updated":
-            difference = len(commonprefix([side.get(name) or "" for side in sides]))
+            difference = len(commonprefix([side.get(name) or "" for side in sides]))  # noqa: RUF071  # not paths
         elif name in change.key:
             continue
         values = []

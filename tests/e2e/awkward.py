@@ -241,6 +241,7 @@ def urls_of(full: Belongings) -> dict[str, str]:
         "restore": f"{restore}/change/",
         "restore-undo": f"{restore}/undo/",
         "restore-drop": f"{restore}/drop/",
+        "history-new": f"{jobs}/row-history/?database={full.database.pk}",
         "repair-new": f"{jobs}/repair/?backup={full.backup.pk}",
         "repair-revert": f"{jobs}/repair/?server={PitrServer.objects.get().pk}&transaction=1-0-3",
         "repair-apply": f"{jobs}/repair/{preview}/apply/",

@@ -45,6 +45,7 @@ from tests.dashboard.api.conftest import client_for
 from tests.dashboard.pages.conftest import MakeBelongings, belongings_of
 from tests.fuzz.profile import LONG, examples
 from tests.jobs.pitr.recorded import record_drop, recorded_server
+from tests.jobs.row_history.recorded import recorded_history, update
 
 __all__ = ["belongings_of"]
 
@@ -78,7 +79,9 @@ def connection_stays_open() -> Iterator[None]:
 def objects(superuser: User, belongings_of: MakeBelongings) -> OwnedObjects:
     """Return one object of each kind. Their owner is a superuser, to whom no setting is forbidden."""
     made = owned_objects(belongings_of(superuser))
-    record_drop(recorded_server(superuser, "pg-main", database=made.ada.database), "orders")
+    server = recorded_server(superuser, "pg-main", database=made.ada.database)
+    record_drop(server, "orders")
+    recorded_history(server, made.ada.database, superuser, [update(1, {"note": "a"}, {"note": None})])
     team = teams.create(superuser.get_username(), by=superuser)  # Both path parameters get the same value.
     teams.set_member(team, superuser, "viewer", by=superuser)
     source = OldState(name="shop", start=State(made.ada.backup))
@@ -132,6 +135,7 @@ def real_targets(objects: OwnedObjects) -> dict[str, list[Any]]:
         "pitr": ["pg-main"],
         "repairs/samples": [RestoreJob.objects.get(mode="preview").pk],
         "repairs/skipped-rows": [RestoreJob.objects.get(mode="preview").pk],
+        "row-histories": [RestoreJob.objects.get(mode="history").pk],
         "clone-repairs": [CloneRepair.objects.create(database_id=ada.database.pk).pk],
         "teams": [ada.user.get_username()],
         "jobs/cancel": [ada.waiting.pk],
@@ -178,6 +182,7 @@ def valid_body(objects: OwnedObjects, path: str) -> dict[str, Any]:
         "channels": {"name": "new", "type": "webhook", "address": values["address"]},
         "restores": {"backup": values["backup"], "into": database},
         "pitr": {"database": database},
+        "row-histories": {"database": database, "table": "orders"},
         "recoveries": {"server": database, "at": "10 minutes ago", "into": database},
         "migrations": {"source": database, "target": database, "target_name": "copy"},
     }
