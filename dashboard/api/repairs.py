@@ -63,6 +63,9 @@ class ApplyOptions(RowOptions, ConnectionOptions):  # type: ignore[misc]
     keep_columns: list[str] = Field(
         default=[], description="Columns in which a later write is kept, and no conflict."
     )
+    discard_edits: list[str] = Field(
+        default=[], description="Columns whose edits by other transactions are lost when deleted rows return."
+    )
     adjust_columns: list[str] = Field(
         default=[],
         description="Counters, as [TABLE.]COLUMN, from which the mistake's difference is taken back.",

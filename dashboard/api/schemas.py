@@ -77,6 +77,17 @@ class RepairUntil(BaseModel):
     name: str
 
 
+class UnselectedChanges(BaseModel):
+    """Changes like those of the selected transactions, which others made at about the same time."""
+
+    table: str
+    kind: Literal["deleted", "updated", "inserted"]
+    rows: int
+    since: Time
+    until: Time
+    columns: list[str] = Field(description="The columns that the selected transactions updated.")
+
+
 class RepairCounts(BaseModel):
     """The rows that are changed, without those that have conflicts."""
 
@@ -90,6 +101,8 @@ class RepairCounts(BaseModel):
     referring: list[str] = Field([], description="Other tables that refer to the returning rows.")
     sequence_statements: list[str] = Field([], description="SQL that keeps new rows from taking old keys.")
     skipped_kept: int = Field(0, description="How many of the rows with conflicts can be downloaded.")
+    edited_columns: dict[str, list[str]] = Field({}, description="By table, the columns for `discard_edits`.")
+    unselected: list[UnselectedChanges] = []
 
 
 class UndoCounts(RepairCounts):
@@ -124,6 +137,7 @@ class JobRepair(RepairSelection):
     skip_conflicts: bool
     keep_tables: list[str]
     keep_columns: list[str]
+    discard_edits: list[str] = []
     adjust_columns: list[str] = []
     map_columns: list[str] = []
     groups: list[str] = []

@@ -108,6 +108,11 @@ def _format_repair(view: JobView) -> list[str]:
         lines += ["  no changes"]
     if report.skipped_kept:
         lines += [f"  `{command('job skipped-rows')} {view.id}` saves the rows with conflicts."]
+    if is_preview and report.edited_columns:
+        lines += [
+            f"  To bring deleted rows back without their edits, add `{printable(report.discard_options)}`."
+        ]
+    lines += _format_unselected(view, report)
     if is_preview and report.has_changes:
         lines += [f"  {method_of(view.repair)}", f"  {report.locking_text}", *_apply_advice(view, report)]
     elif report.blocked_seconds:
@@ -117,6 +122,18 @@ def _format_repair(view: JobView) -> list[str]:
     if is_preview and report.counters:
         options = " ".join(f"--adjust-column {shlex.quote(name)}" for name in report.counters)
         lines += [f"  If these are totals that later writes added to, add `{printable(options)}`."]
+    return lines
+
+
+def _format_unselected(view: JobView, report: RepairReport) -> list[str]:
+    lines = []
+    for one in report.unselected:
+        options = " ".join(f"--{name} {shlex.quote(value)}" for name, value in one.history_options)
+        history = escape_controls(f"{command('history')} {shlex.quote(view.database)} {options}")
+        lines += [
+            f"  {printable(str(one))}",
+            f"    If you may have missed some, list {one.purpose} with `{history}`.",
+        ]
     return lines
 
 

@@ -176,7 +176,7 @@ class _Run:
         except HasConflicts as failure:
             values = failure.values | self._result(failure.report, self._keep(changes, failure.report))
             values["repair"]["stopped_by_conflicts"] = True
-            shown = f"To see the rows, open the job's page, or run `{command('job wait')} {self.job.id}`."
+            shown = f"Check the job's sample rows, or run `{command('job wait')} {self.job.id}`."
             raise FailedAtTarget(f"{failure} {shown}", **values) from None
         keep_skipped = partial(stored.put_values, self.job.id, report) if report.conflicts else None
         return Outcome(columns | self._result(report, []), keep_skipped)

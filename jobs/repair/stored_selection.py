@@ -203,8 +203,12 @@ def _states(staged: Staged) -> tuple[str, str]:
     """Return queries for the old and the new rows. An inserted row has one form, which is in both."""
     select = f"SELECT pgbr_n, {column_list(staged.names)} FROM"
     inserted = f"{select} {staged.new} WHERE pgbr_n IN {selecting.numbers_of(staged, 'inserted')}"
+    updated = f"{select} {staged.old} o"
+    if staged.has_edits:
+        updated += f""" WHERE NOT EXISTS (SELECT FROM {staged.unedited} u WHERE u.pgbr_n = o.pgbr_n)
+            UNION ALL {select} {staged.unedited}"""
     return (
-        f"{select} {staged.plan} UNION ALL {select} {staged.old} UNION ALL {inserted}",
+        f"{select} {staged.plan} UNION ALL {updated} UNION ALL {inserted}",
         f"{select} {staged.new}",
     )
 

@@ -92,6 +92,7 @@ class Command(RowsCommand):
                 "COLUMN",
                 "keep only later writes to this column, and still revert it elsewhere",
             ),
+            ("--discard-edit", "COLUMN", "bring deleted rows back although this column's last edit is lost"),
             ("--adjust-column", "[TABLE.]COLUMN", "take the mistake's difference back from this counter"),
         ):
             parser.add_argument(flag, action="append", metavar=metavar, help=f"{text} (repeatable)")

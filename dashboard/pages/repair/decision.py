@@ -8,7 +8,7 @@ from typing import Any
 
 from django.http import QueryDict
 
-from dashboard.pages.repair.forms import ADJUST_HELP, POLICY_HELP
+from dashboard.pages.repair.forms import ADJUST_HELP, DISCARD_HELP, POLICY_HELP
 from dashboard.pages.repair.undo_page import KEEP_COLUMNS_HELP
 from jobs.errors import ServiceError
 from jobs.models import RestoreJob
@@ -22,8 +22,16 @@ from pgbr.util.text import join_names
 ON = "on"  # The value of a switch.
 # These choices change which rows are written, or how. Skipping conflicts only leaves out the listed rows.
 REMEDIES = [name for name in CHOICES if name not in ("groups", "skip_conflicts")]
-REMEDY_HELP = POLICY_HELP | {"keep_columns": KEEP_COLUMNS_HELP, "adjust_columns": ADJUST_HELP}
-REMEDY_LABELS = {"keep_columns": "Keep the later values of", "adjust_columns": "Adjust"}
+REMEDY_HELP = POLICY_HELP | {
+    "keep_columns": KEEP_COLUMNS_HELP,
+    "adjust_columns": ADJUST_HELP,
+    "discard_edits": DISCARD_HELP,
+}
+REMEDY_LABELS = {
+    "keep_columns": "Keep the later values of",
+    "adjust_columns": "Adjust",
+    "discard_edits": "Discard the edits of",
+}
 
 Remedy = tuple[str, str]  # A name in `REMEDIES`, and one of its values.
 
@@ -135,6 +143,9 @@ class Decision:
         for name in conflict.choices:
             if CHOICES[name].is_switch:
                 yield name, ON
+            elif name == "discard_edits":
+                for column in self._report.edited_columns[conflict.table]:
+                    yield name, column
 
     def _remedy_box(self, name: str, value: str) -> Box:
         label = CHOICES[name].label

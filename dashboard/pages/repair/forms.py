@@ -48,9 +48,11 @@ ADJUST_HELP = (
     "that later writes added to. It is wrong for a price or a version that was set on purpose, and if a "
     "trigger recounts the total."
 )
+DISCARD_HELP = "Deleted rows come back with the value that they had before the first selected transaction."
 POLICY_HELP = {
     "keep_tables": "Tables that are not changed, such as an audit log. One name or pattern per line.",
     "keep_columns": f"One column per line, such as updated_at. {KEEP_COLUMNS_HELP}",
+    "discard_edits": f"One column per line, as a preview of several transactions names them. {DISCARD_HELP}",
     "adjust_columns": f"One COLUMN or TABLE.COLUMN per line, for transactions or a period. {ADJUST_HELP}",
     "map_columns": "One OLD=NEW per line for a renamed column, or OLD= for a dropped one.",
     "skip_conflicts": "Change only the rows without a conflict. You can also select this after the preview.",

@@ -2,7 +2,7 @@
 
 A chain is the steps of one row. The table "chains" has those with a selected transaction's step, each with
 its first and last. A position is reused once its version is gone, so a step continues the one that created
-a version at its position most recently.
+a version at its position most recently. The table "members" has the first step of each step's chain.
 """
 
 from __future__ import annotations
@@ -35,13 +35,14 @@ CREATE UNLOGGED TABLE links AS SELECT previous, lsn FROM (
 ) AS ordered WHERE follows_creation AND NOT creates;
 CREATE UNIQUE INDEX ON links (previous);
 ANALYZE links;
-CREATE UNLOGGED TABLE chains AS WITH RECURSIVE members (head, lsn) AS (
+CREATE UNLOGGED TABLE members AS WITH RECURSIVE members (head, lsn) AS (
     SELECT lsn, lsn FROM steps WHERE NOT EXISTS (SELECT FROM links WHERE links.lsn = steps.lsn)
     UNION ALL
     SELECT head, next.lsn FROM members,
         LATERAL (SELECT lsn FROM links WHERE previous = members.lsn LIMIT 1) next
-)
-SELECT head, max(lsn) AS tail, NOT bool_and(is_selected) AS is_mixed
+) TABLE members;
+ANALYZE members;
+CREATE UNLOGGED TABLE chains AS SELECT head, max(lsn) AS tail, NOT bool_and(is_selected) AS is_mixed
 FROM members JOIN steps USING (lsn) JOIN commits USING (xid) GROUP BY head HAVING bool_or(is_selected);
 ANALYZE chains
 """

@@ -13,6 +13,7 @@ from psycopg import sql
 from jobs.pitr.recovery.reading import APPLICATION_NAME, roll_back_prepared
 from jobs.pitr.recovery.temporary_server import TemporaryServer
 from jobs.repair.from_transaction import catalogs, chains, copying, positions, whole_tables
+from jobs.repair.from_transaction.edited_columns import EditedColumns
 from jobs.repair.from_transaction.refusals import LARGE_OBJECTS, PARTITIONS, REWRITTEN, Irreversible
 from jobs.repair.from_transaction.whole_tables import WholeTable
 from jobs.repair.rows.changes import TEXT_SETTINGS, Part, Side, TableChanges
@@ -25,6 +26,7 @@ from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.postgres.dump.flags import DumpFlags
 from pgbr.postgres.dump.missing_rows import find_missing_rows
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.postgres.wal.walker import file_key
 from pgbr.util.text import format_names, join_names, pluralize
 
 MAX_DEFINITIONS_SHOWN = 30
@@ -52,6 +54,11 @@ FROM files LEFT JOIN pg_class c ON c.oid = relation LEFT JOIN pg_class r ON r.oi
 WHERE c.relkind IS DISTINCT FROM 't' ORDER BY root, relation
 """  # noqa: S608
 TABLE_OIDS = "SELECT oid::bigint FROM pg_class WHERE relkind IN ('r', 'p')"
+TREE_FILES = """
+SELECT d.oid::bigint, c.relfilenode::bigint, root::bigint
+FROM pg_database d, pg_class c, coalesce(pg_partition_root(c.oid)::oid, c.oid) AS root
+WHERE d.datname = current_database() AND c.relkind = 'r' AND root = ANY (%s::oid[])
+"""
 NUMBERS = "SELECT (lsn - '0/0')::bigint FROM positions WHERE file = %s"
 LAST_VALUES = f"""SELECT {name_bytes("n.nspname")}, {name_bytes("s.relname")}, pg_sequence_last_value(s.oid),
     COALESCE(pg_partition_root(a.attrelid), a.attrelid)::oid::bigint
@@ -79,7 +86,8 @@ class RowReader:
     The server's directory has the output of `Steps`, which wrote to `files`. `touches_files` says that the
     transaction created or removed one. With `is_several`, the steps are those of `chains`. `tables` has those
     with rows on either side, by the OID that they had first. `last_values` are those of sequences on the
-    first side that was read, and `restarted` are the sequences that the transaction altered.
+    first side that was read, and `restarted` are the sequences that the transaction altered. For several
+    transactions, `tree_files` has the table's OID for the file of each partition, changed or not.
     """
 
     files: Collection[str]
@@ -93,6 +101,8 @@ class RowReader:
     encoding: str = ""
 
     def __post_init__(self) -> None:
+        self.edited_columns = EditedColumns(self.folder.parent / "updates")
+        self.tree_files: dict[int, int] = {}
         self._digests: dict[Side, Counter[str]] = {"old": Counter(), "new": Counter()}
         self._whole: dict[int, WholeTable] = {}
         self._earlier_tables: set[int] | None = None
@@ -186,6 +196,10 @@ class RowReader:
                 self._copy_positions(session, relation, side, counts[relation.file], spool)
         if self.is_several:
             self._note_mixed(session, {each.file: each for each in tables})
+        if self.is_several and side == "new":
+            self.edited_columns.prepare(session, {each.file: each.root for each in tables}, spool)
+            for database_oid, filenode, root in session.execute(TREE_FILES, [list(self.tables)]):
+                self.tree_files[file_key(database_oid, filenode)] = root
 
     def _find_relations(self, session: Session) -> list[Relation]:
         """Return the changed relations that exist on this side, or raise `Irreversible`."""

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from jobs.errors import ServiceError
 from jobs.models.pitr import PitrServer
 from jobs.pitr.recovery import replay
 from jobs.pitr.recovery.partial_recovery import Part, from_part
@@ -21,12 +22,16 @@ from jobs.queue.job import Job
 from jobs.repair.from_transaction import changes, refusals
 from jobs.repair.from_transaction.row_versions import RowReader
 from jobs.repair.from_transaction.steps import Steps, files_of
+from jobs.repair.from_transaction.unselected import count_unselected
 from jobs.repair.from_transaction.wal import Commit, StartNotStored, TransactionWal
 from jobs.repair.rows.changes import SIDES, Changes, Side
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
 from jobs.runtime.progress_writer import report_progress
+from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
+from pgbr.postgres.client.errors import PgToolsError
+from pgbr.storage.base import StoreError
 
 
 def several_changes(
@@ -52,7 +57,9 @@ def several_changes(
         try:
             for side in SIDES:
                 from_part(Wanted(), partial(search.read_side, side), control, search.progress.log_tail.add)
-            return changes.save(search.reader, list(dict.fromkeys(first.warnings + last.warnings)), control)
+            search.read_edits()
+            found = changes.save(search.reader, list(dict.fromkeys(first.warnings + last.warnings)), control)
+            return search.with_unselected(found)
         except refusals.Irreversible as reason:
             raise refusals.refusal_of_several(str(reason)) from None
         except StartNotStored:
@@ -75,6 +82,7 @@ class _Search:
         self._ids, self._routes, self._folder, self._control = ids, routes, folder, control
         self.progress = progress
         self._commits: dict[Side, Commit] = {}
+        self._selected: list[Commit] = []
 
     def read_side(self, side: Side, part: Part | None) -> None:
         route, control = self._routes[side], self._control
@@ -91,6 +99,26 @@ class _Search:
             replay.promote(server, stop, step, inclusive=side == "new")
             with replay.opened(server, route, stop) as recovered:
                 changes.read_side(self.reader, recovered, database_oid, side, control)
+
+    def read_edits(self) -> None:
+        """Write the files that say who changed which columns of the mixed rows."""
+        end_lsn = self._commits["new"].stop.lsn
+        for oid, lines in self.reader.edited_columns.read(
+            self._routes["new"], end_lsn, self._control
+        ).items():
+            self.reader.path(oid, "edits").write_text("".join(lines))
+
+    def with_unselected(self, found: Changes) -> Changes:
+        target, control = self._routes["new"].target, self._control
+        count = partial(count_unselected, target, self._selected, self.reader.tree_files, control)
+        try:
+            found.others.extend(control.retry_on_outage(count))
+        except (ServiceError, PgToolsError, StoreError, CannotDecrypt) as error:
+            control.check()
+            # The count also reads WAL that the revert does not need.
+            found.warnings.append(f"pgbr could not look for similar changes that are not selected. {error}")
+        found.save()
+        return found
 
     def _read_wal(self, server: TemporaryServer) -> None:
         """Write the steps of all transactions, and the list of those that committed in between."""
@@ -128,3 +156,4 @@ class _Search:
         (self._folder / "changes").mkdir(mode=0o700)
         self.reader = RowReader(files, (), self._folder / "changes", is_several=True)
         self._commits = {"old": first, "new": last}
+        self._selected = selected

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from itertools import permutations
 
-from jobs.repair.rows import catalog, counters, reused_keys, staying
+from jobs.repair.rows import catalog, counters, edits, reused_keys, staying
 from jobs.repair.rows.catalog import Reference, as_text
 from jobs.repair.rows.column_names import name_argument
 from jobs.repair.rows.column_types import FLOATS
 from jobs.repair.rows.policy import Policy
-from jobs.repair.rows.reasons import MIXED
 from jobs.repair.rows.report import Conflict, Group, RepairReport, TableReport
 from jobs.repair.rows.staging import Staged
 from jobs.restore.tables.triggers import check_repack, describe_triggers
@@ -46,6 +45,8 @@ def plan_cautions(
     for staged, counts in counted:
         yield from _table_cautions(session, staged, counts)
         yield from _identity_cautions(session, staged, counts, policy)
+        if staged.has_edits:
+            yield from edits.loss_warnings(session, staged)
         if numbers := counters.changed_counters(staged, references):
             yield from _number_cautions(session, staged, numbers, references, with_conflicts)
 
@@ -102,7 +103,7 @@ def _table_cautions(session: Session, staged: Staged, counts: TableReport) -> It
 
 
 def mixed_cautions(conflicts: Sequence[Conflict]) -> Iterator[str]:
-    if tables := {conflict.table for conflict in conflicts if conflict.reason == MIXED}:
+    if tables := {conflict.table for conflict in conflicts if conflict.is_mixed}:
         yield (
             f"Other transactions changed some of the same rows of {format_names(tables)} in between. If you "
             "skip those rows, their transactions are reverted only in part. To avoid such conflicts, revert "

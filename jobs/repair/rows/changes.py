@@ -6,7 +6,9 @@ rows that replaced them. A number in both files is an updated row, one only in "
 only in "new" an inserted row. A missing file has no rows.
 
 A third file, "mixed", can list the numbers of rows that were also changed on purpose between the two sides.
-These are conflicts, and may be in neither of the other files.
+These are conflicts, and may be in neither of the other files. A fourth, "edits", has for some of them the
+numbers of the columns that the mistake changed, and of those that the others changed, as two arrays. An
+earlier release ignores it, and so treats them all as conflicts.
 
 Two more can have rows that are not reverted: "staying" has inserted rows to show, and "displaced" has the
 old rows of an emptied table that a condition left out.
@@ -23,9 +25,9 @@ from jobs.restore.tables.journal import SequencePosition
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 
 Side = Literal["old", "new"]
-Part = Side | Literal["mixed", "staying", "displaced"]
+Part = Side | Literal["mixed", "edits", "staying", "displaced"]
 SIDES: tuple[Side, ...] = ("old", "new")
-PARTS: tuple[Part, ...] = (*SIDES, "mixed")
+PARTS: tuple[Part, ...] = (*SIDES, "mixed", "edits")
 DESCRIPTION_FILE = "changes.json"
 TEXT_SETTINGS = """
 SET search_path = ''; SET row_security = off; SET extra_float_digits = 3; SET DateStyle = ISO;
@@ -88,6 +90,17 @@ class TableChanges:
         return cls(**values | parsed)
 
 
+@dataclass
+class OtherChanges:
+    """The rows of one kind that unselected transactions changed in the table `oid`, between two ISO times."""
+
+    oid: int
+    kind: str
+    rows: int
+    since: str
+    until: str
+
+
 @dataclass(frozen=True)
 class Changes:
     """The files in `folder`, whose text is in the PostgreSQL encoding `encoding`.
@@ -108,6 +121,7 @@ class Changes:
     referring: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list, repr=False)
     mapped: list[str] = field(default_factory=list)
+    others: list[OtherChanges] = field(default_factory=list)
 
     def save(self) -> None:
         """Write the description, with which the directory is complete."""
@@ -130,6 +144,7 @@ class Changes:
             referring=values.get("referring", []),
             notes=values.get("notes", []),
             mapped=values.get("mapped", []),
+            others=[OtherChanges(**one) for one in values.get("others", ())],
         )
 
 

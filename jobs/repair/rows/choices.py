@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from jobs.repair.rows import catalog, counters, groups, reused_keys, staying
+from jobs.repair.rows import catalog, counters, edits, groups, reused_keys, staying
 from jobs.repair.rows.changes import Changes, TableChanges, rows_file
 from jobs.repair.rows.column_names import find_qualified
 from jobs.repair.rows.fit import hints_by_table
@@ -40,7 +40,7 @@ def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_previ
     chosen = Chosen()
     try:
         selected = _stage_tables(session, changes, policy, chosen)
-        _require_kept_columns(changes, selected, policy)
+        _require_named_columns(changes, selected, policy)
         _mark_adjusted(chosen.tables, policy.adjust_columns)
         if is_preview or policy.groups:  # This comes first, so that no selection changes a group's ID.
             chosen.groups = _find_groups(session, chosen.tables, policy.groups)
@@ -55,6 +55,8 @@ def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_previ
             chosen.common_values += groups.common_values(session, staged, parts)
         if policy.groups:
             groups.keep_groups(session, staged, policy.groups)
+        if staged.has_edits:
+            edits.resolve(session, staged, policy.keep_columns, policy.discard_edits)
         if staged.is_cut:
             chosen.left_out.append(staged.live.name)
     for staged in chosen.tables:
@@ -86,6 +88,8 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
         staged = stage(session, index, table, load, hints[index])
         staged.was_emptied = was_emptied
         chosen.tables.append(staged)
+        if rows_file(changes.folder, index, "edits").exists():
+            edits.load_edits(session, staged, load)
         if was_emptied and not policy.trust_keys:
             reused_keys.remember_old_rows(session, staged, load)
         if may_hide_rows:
@@ -127,12 +131,16 @@ def _kept_tables(tables: Sequence[TableChanges], texts: Sequence[str]) -> list[T
     return kept
 
 
-def _require_kept_columns(changes: Changes, tables: Sequence[Staged], policy: Policy) -> None:
+def _require_named_columns(changes: Changes, tables: Sequence[Staged], policy: Policy) -> None:
     known = {column.name for table in changes.tables for column in table.columns}
     for staged in tables:  # These have the live names.
         known.update(staged.names)
     if unknown := set(policy.keep_columns) - known:
         raise JobFailed(f"`--keep-column` names no column of this repair: {format_names(unknown)}.")
+    for staged in tables:  # An edited column may have been added between the commits.
+        known.update(column.name for column in staged.later_columns)
+    if unknown := set(policy.discard_edits) - known:
+        raise JobFailed(f"`--discard-edit` names no column of this repair: {format_names(unknown)}.")
 
 
 def _mark_adjusted(tables: Sequence[Staged], texts: Sequence[str]) -> None:

@@ -37,7 +37,7 @@ def contested(staged: Staged, references: Sequence[Reference], report: RepairRep
     """Return the counters whose conflicts adjusting might resolve, as SCHEMA.TABLE.COLUMN."""
     clashing = set()
     for conflict in report.conflicts:
-        if conflict.table == staged.live.name:
+        if conflict.table == staged.live.name and not conflict.is_mixed:
             clashing.update(conflict.columns)
     clashing -= set(staged.adjusted)
     names = [name for name in changed_counters(staged, references) if name in clashing]

@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
 from functools import partial
 
-from jobs.repair.rows import catalog, columns, counters, groups, reused_keys, staying, summary
+from jobs.repair.rows import catalog, columns, counters, edits, groups, reused_keys, staying, summary
 from jobs.repair.rows.catalog import Reference
 from jobs.repair.rows.cautions import (
     mixed_cautions,
@@ -48,7 +48,7 @@ from pgbr.postgres.restore.flags import RestoreFlags
 
 # Compiling the large generated expressions takes longer than it saves.
 SETTINGS = f"{TEXT_SETTINGS}; SET jit = off; SET work_mem = '32MB'; SET default_statistics_target = 10"
-KEEP_ADVICE = "To keep the later values of a column and revert the rest of those rows, use `--keep-column`."
+KEEP_ADVICE = "To revert those rows except for such a column, use `--keep-column`."
 ADJUST_ADVICE = (
     "If a number is a total that later writes added to, take back only the mistake's difference with "
     "`--adjust-column {}`. If it was corrected or set on purpose, keep it."
@@ -239,6 +239,9 @@ def _completed(
     for staged in chosen.tables:
         warnings += fit_warnings(staged)
         notes += type_notes(session, staged)
+        report.unselected.extend(summary.similar_changes(staged, changes.others))
+        if staged.has_edits and (names := edits.blocking_columns(session, staged)):
+            report.edited_columns[staged.live.name] = names
     warnings += plan_cautions(session, chosen.tables, report, policy)
     report = replace(
         report, warnings=warnings, notes=notes, left_out=chosen.left_out, referring=changes.referring
@@ -283,6 +286,8 @@ def _refuse_conflicts(
     advice = SKIP_ADVICE if report.has_changes else "No other row needs a change."
     if any(conflict.columns for conflict in report.conflicts):
         advice = f"{KEEP_ADVICE} {advice}"
+    if report.edited_columns:
+        advice = f"To bring deleted rows back without their edits, use `{report.discard_options}`. {advice}"
     if report.counters:
         advice = f"{ADJUST_ADVICE.format(shlex.quote(report.counters[0]))} {advice}"
     advice = " ".join([advice, *mixed_cautions(report.conflicts)])

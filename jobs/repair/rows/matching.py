@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 from psycopg import sql
 
+from jobs.repair.rows import edits
 from jobs.repair.rows.catalog import as_text, same_text
 from jobs.repair.rows.column_types import adjusted_value
 from jobs.repair.rows.reasons import DELETED_LATER, MIXED, NOT_FOUND, REWRITTEN
@@ -33,6 +34,8 @@ def match_rows(
     session.execute(f"""
         UPDATE {staged.plan} SET pgbr_conflict = '{MIXED}', pgbr_round = 0, pgbr_columns = NULL
         WHERE pgbr_n IN (TABLE {staged.mixed}) AND pgbr_action <> 'none'""")
+    if staged.has_edits:
+        edits.name_columns(session, staged)
 
 
 def _match(

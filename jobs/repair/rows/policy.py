@@ -34,7 +34,8 @@ class Policy:
     counters as [TABLE.]COLUMN, from whose current value the mistake's difference is taken back. `groups` are
     the IDs of the only groups and parts to revert, unless it is empty. With `trust_keys`, rows with the same
     key are the same row even in a table that was emptied. `map_columns` have the form [TABLE.]OLD=NEW,
-    without NEW for a column that was dropped.
+    without NEW for a column that was dropped. A row that several transactions deleted after another had
+    edited it comes back, without those edits, if `discard_edits` names all edited columns.
 
     The worker adds the fields that are no choices. `repaired_before` has, by table, a job that may have
     reverted some of the same changes. `named_tables` are the patterns of `--table`. `selector` applies the
@@ -44,7 +45,8 @@ class Policy:
     skip_conflicts: bool = _choice("skip-conflicts", "Skip conflicts", is_switch=True)
     trust_keys: bool = _choice("trust-keys", "Same key, same row", is_switch=True)
     keep_tables: tuple[str, ...] = _choice("keep-table", "Tables to keep")
-    keep_columns: tuple[str, ...] = _choice("keep-column", "Columns to keep")
+    keep_columns: tuple[str, ...] = _choice("keep-column", "Keep the later values")
+    discard_edits: tuple[str, ...] = _choice("discard-edit", "Discard the edits")
     adjust_columns: tuple[str, ...] = _choice("adjust-column", "Counters to adjust")
     map_columns: tuple[str, ...] = _choice("map-column", "Renamed columns")
     groups: tuple[str, ...] = _choice("group", "Groups")

@@ -8,6 +8,8 @@ from __future__ import annotations
 import re
 
 MIXED = "also changed by another transaction between the selected ones"
+BOTH_CHANGED = MIXED + ", in {}"
+EDITED_AND_DELETED = MIXED + ", so bringing it back loses the edit of {}"
 DELETED_LATER = "deleted later"
 NOT_FOUND = "changed or deleted later"
 REWRITTEN = "inserted, and changed later in {}"
@@ -25,6 +27,7 @@ CORRECT = "Skip these rows, and correct them manually."
 DELETE = "Skip these rows, and delete those that you do not need."
 REMEDIES = {
     MIXED: "Revert fewer transactions at a time, or select the columns in a period.",
+    EDITED_AND_DELETED: "Bring these rows back with `--discard-edit` for each column, or skip them.",
     DELETED_LATER: "Skip these rows. If that delete was a mistake too, revert it first.",
     REWRITTEN: DELETE,
     MOVED: DELETE,

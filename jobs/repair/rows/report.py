@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Collection
 from dataclasses import asdict, dataclass, field, replace
+from itertools import chain
 from typing import Any
 
 from jobs.repair.rows import reasons
@@ -96,6 +98,10 @@ class Conflict:
         return f"{pluralize(self.rows, 'row')} of {self.table}: {self.reason}"
 
     @property
+    def is_mixed(self) -> bool:
+        return self.reason.startswith(reasons.MIXED)
+
+    @property
     def remedy(self) -> str:
         return reasons.KEEP if self.columns else reasons.remedy_for(self.reason)
 
@@ -104,7 +110,44 @@ class Conflict:
         """The fields of `Policy` that can resolve the conflict, besides skipping it."""
         if self.reason == reasons.REUSED_KEY:
             return ["trust_keys"]
+        if self.reason.startswith(reasons.EDITED_AND_DELETED.format("")):
+            return ["discard_edits"]
         return ["keep_columns"] if self.columns else []
+
+
+@dataclass(frozen=True)
+class Unselected:
+    """Changes like those of a set of transactions, which others made in one table at about the same time.
+
+    The fields besides `rows` are a query for the row history. `columns` are those that the set updated.
+    """
+
+    table: str
+    kind: str
+    rows: int
+    since: str
+    until: str
+    columns: list[str]
+
+    def __str__(self) -> str:
+        rows = pluralize(self.rows, "row")
+        return f"Transactions that are not selected also {self.kind} {rows} of {self.table} around that time."
+
+    @property
+    def purpose(self) -> str:
+        """What the history shows, as the object of "list". It includes the selected changes."""
+        return "all updates of the same columns" if self.columns else f"all {self.kind} rows"
+
+    @property
+    def history_options(self) -> list[tuple[str, str]]:
+        columns = [("column", name) for name in self.columns]
+        return [
+            ("table", self.table),
+            ("only", self.kind),
+            *columns,
+            ("since", self.since),
+            ("until", self.until),
+        ]
 
 
 @dataclass(frozen=True)
@@ -146,7 +189,8 @@ class RepairReport:
 
     `counters` are the numeric columns in conflict, as SCHEMA.TABLE.COLUMN. `left_out` are the tables with
     changes that are not selected, and `referring` has patterns of other tables that refer to returning rows.
-    `skipped_kept` counts the rows in `skipped`.
+    `skipped_kept` counts the rows in `skipped`. `edited_columns` has, by table, the columns that
+    `Policy.discard_edits` would have to name for all deleted rows to come back.
 
     Only a preview has `groups`, `parts` and `sequence_statements`. A part has a table's deleted rows, its
     inserted rows, or the updates of one column. Unlike groups, parts are listed even if `Policy.groups`
@@ -170,6 +214,8 @@ class RepairReport:
     notes: list[str] = field(default_factory=list, repr=False)
     skipped: list[SkippedRows] = field(default_factory=list, repr=False)
     skipped_kept: int = 0
+    edited_columns: dict[str, list[str]] = field(default_factory=dict)
+    unselected: list[Unselected] = field(default_factory=list)
 
     @property
     def has_changes(self) -> bool:
@@ -200,6 +246,12 @@ class RepairReport:
         return f"{total} with conflicts ({join_first(list(map(str, self.conflicts)), MAX_NAMES_SHOWN, '; ')})"
 
     @property
+    def discard_options(self) -> str:
+        """The options that bring back the rows which were edited and then deleted, or ""."""
+        names = sorted(set(chain(*self.edited_columns.values())))
+        return " ".join(f"--discard-edit {shlex.quote(name)}" for name in names)
+
+    @property
     def locking_text(self) -> str:
         """A sentence that says whether the repair is expected to block writers."""
         needs_lock = any(one.updated or one.deleted or one.added_columns for one in self.tables)
@@ -225,6 +277,8 @@ class RepairReport:
             "referring": self.referring,
             "sequence_statements": self.sequence_statements,
             "skipped_kept": self.skipped_kept,
+            "edited_columns": self.edited_columns,
+            "unselected": [asdict(one) for one in self.unselected],
         }
 
     @classmethod
@@ -242,6 +296,8 @@ class RepairReport:
             referring=values.get("referring", []),
             sequence_statements=values.get("sequence_statements", []),
             skipped_kept=values.get("skipped_kept", 0),
+            edited_columns=values.get("edited_columns", {}),
+            unselected=[Unselected(**one) for one in values.get("unselected", [])],
         )
 
 

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Protocol
 
-from jobs.repair.rows import staying
+from jobs.repair.rows import edits, staying
 from jobs.repair.rows.catalog import qualified, same_text
 from jobs.repair.rows.changes import TableChanges
 from jobs.repair.rows.report import KINDS
@@ -63,6 +63,8 @@ def keep_parts(
     """Keep the rows of these kinds or in the query `whole`, and of other updates only these columns."""
     whole = " UNION ALL ".join([whole, *(numbers_of(staged, kind) for kind in kinds)])
     kept, names = [whole], sorted(columns)
+    if staged.has_edits:
+        edits.keep_selected(session, staged, names, whole)
     if names:
         _mask_other_columns(session, staged, names, whole)
         kept.append(f"SELECT pgbr_n FROM {staged.pairs} WHERE NOT {same_text('o', 'n', names)}")

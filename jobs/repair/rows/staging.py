@@ -50,7 +50,8 @@ class Staged:
     In `new`, `pgbr_replaces` marks an inserted row that was paired with a deleted one by its key. `is_cut`
     says that a selection has left changes out. The table `staying` exists if it `has_staying` rows. If it
     `distrusts_keys`, the table `displaced` has the old rows whose keys may have been reused.
-    `counters.remember_rows` creates the table `unselected`.
+    `counters.remember_rows` creates the table `unselected`. If it `has_edits`, there is the table `edits`,
+    and `unedited` has those rows of `old` as they were before they got the other transactions' values.
     """
 
     index: int
@@ -66,6 +67,7 @@ class Staged:
     is_cut: bool = False
     has_staying: bool = False
     has_unselected: bool = False
+    has_edits: bool = False
     was_emptied: bool = False
     distrusts_keys: bool = False
 
@@ -84,6 +86,14 @@ class Staged:
     @property
     def mixed(self) -> str:
         return f"pg_temp.pgbr_mixed_{self.index}"
+
+    @property
+    def edits(self) -> str:
+        return f"pg_temp.pgbr_edits_{self.index}"
+
+    @property
+    def unedited(self) -> str:
+        return f"pg_temp.pgbr_unedited_{self.index}"
 
     @property
     def groups(self) -> str:

@@ -6,8 +6,18 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from jobs.repair.rows.catalog import qualified, same_text
+from jobs.repair.rows.changes import OtherChanges
+from jobs.repair.rows.column_names import name_pattern
 from jobs.repair.rows.reasons import MIXED
-from jobs.repair.rows.report import MAX_SAMPLES, MAX_VALUE_CHARS, Conflict, RepairReport, Sample, TableReport
+from jobs.repair.rows.report import (
+    MAX_SAMPLES,
+    MAX_VALUE_CHARS,
+    Conflict,
+    RepairReport,
+    Sample,
+    TableReport,
+    Unselected,
+)
 from jobs.repair.rows.staging import Staged
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.client.connection.session import decode_name, name_bytes
@@ -36,6 +46,16 @@ def count_rows(session: Session, tables: Sequence[Staged]) -> RepairReport:
         added = [column.name for column in staged.missing]
         reports.append(TableReport(name, inserted, updated, deleted, unchanged, skipped, added))
     return RepairReport(reports, conflicts)
+
+
+def similar_changes(staged: Staged, others: Sequence[OtherChanges]) -> Iterator[Unselected]:
+    """Yield the other transactions' changes to a table that are of a kind which the repair reverts there."""
+    reverts = {"deleted": staged.has_inserts, "updated": staged.changed, "inserted": staged.has_deletes}
+    table = name_pattern(*staged.live.table.key)
+    for one in others:
+        if one.oid == staged.changes.oid and reverts[one.kind]:
+            columns = list(map(name_pattern, staged.changed)) if one.kind == "updated" else []
+            yield Unselected(table, one.kind, one.rows, one.since, one.until, columns)
 
 
 def _merge_reasons(found: list[Conflict]) -> list[Conflict]:

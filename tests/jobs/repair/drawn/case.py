@@ -196,6 +196,8 @@ class Case:
         }
         task = self._task()
         skipped = []  # by the first Undo
+        if any(change.columns and change.is_mixed and not change.loses_write for change in task.changes):
+            self._record("another transaction's edit is no conflict")
         for name, attempt in attempts.items():
             if name == "second undo":
                 if not skipped:

@@ -8,8 +8,8 @@ from functools import partial
 
 import psycopg
 
-from tests.jobs.repair.drawn import tables
-from tests.jobs.repair.drawn.model import Change, RowId, Snapshot, set_changes
+from tests.jobs.repair.drawn import tables, updates
+from tests.jobs.repair.drawn.model import Change, Edits, RowId, Snapshot, separate_edits, set_changes
 from tests.jobs.repair.drawn.statements import Statements
 from tests.jobs.repair.drawn.writer import Writer
 from tests.jobs.repair.streamed import current_xid
@@ -37,11 +37,18 @@ class Interleaving:
         self.writer, self.random, self.is_calm = writer, writer.random, calm
         self.xids: list[int] = []
         self.writers: dict[RowId, list[bool]] = defaultdict(list)
+        self.edits: dict[RowId, Edits] = defaultdict(Edits)
         self.before = self.after = tables.snapshot(writer.session)
         self.open: dict[str, Open] = {}
 
     def run(self) -> list[Change]:
         """Commit the set, whose IDs are then in `xids`, and return its changes."""
+        with updates.watching(self.writer.session):
+            self._interleave()
+        changes = set_changes(self.before, self.after, self.writers)
+        return separate_edits(tables.SCHEMA, changes, self.writers, self.edits)
+
+    def _interleave(self) -> None:
         sessions = {"A": self.writer.session, "B": self.writer.bystander}
         size = self.random.choice([2, 3, 5, 8])
         try:
@@ -61,7 +68,6 @@ class Interleaving:
         finally:
             for session in sessions.values():
                 session.rollback()
-        return set_changes(self.before, self.after, self.writers)
 
     def _begin(self, name: str, session: psycopg.Connection) -> None:
         if self.random.random() < 0.4:  # Later row versions then reuse the positions of dead ones.
@@ -101,6 +107,7 @@ class Interleaving:
             return
         if role == SELECTED:
             self.xids.append(current_xid(session))
+        updated = updates.updated_columns(session)
         self._execute(name, session, "COMMIT")
         self.after = tables.snapshot(session)
         if not self.xids:
@@ -108,6 +115,8 @@ class Interleaving:
             return
         for row_id in sorted(written):
             self.writers[row_id].append(role == SELECTED)
+            edits = self.edits[row_id]
+            (edits.selected if role == SELECTED else edits.others).update(updated[row_id])
 
     def _execute(self, name: str, session: psycopg.Connection, statement: str) -> None:
         session.execute(statement)

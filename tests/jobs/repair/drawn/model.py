@@ -96,7 +96,9 @@ class Change:
     """`is_mixed` means that a transaction which is not reverted has a share in the change.
 
     An update that `is_joined` was a delete and an insert. `reuse` is set if there is evidence that its new
-    row is another one, which took the old row's key.
+    row is another one, which took the old row's key. `contested` are the columns in which a revert would lose
+    the other transaction's edit, or None if more than columns are at stake. `unedited` is the old row without
+    any such edit.
     """
 
     table: str
@@ -105,6 +107,12 @@ class Change:
     is_mixed: bool = False
     is_joined: bool = False
     reuse: str = ""
+    contested: frozenset[str] | None = None
+    unedited: Row | None = None
+
+    @property
+    def loses_write(self) -> bool:
+        return self.is_mixed and self.contested != frozenset()
 
     @property
     def kind(self) -> str:
@@ -166,6 +174,39 @@ def set_changes(before: Snapshot, after: Snapshot, writers: dict[RowId, list[boo
         if row or not in_set[0]:
             changes.append(Change(table, row, row, is_mixed=True))
     return changes
+
+
+@dataclass
+class Edits:
+    """The columns of one row that any update of the set changed, and those of the other transactions."""
+
+    selected: set[str] = field(default_factory=set)
+    others: set[str] = field(default_factory=set)
+
+
+def separate_edits(
+    schema: Schema, changes: list[Change], writers: dict[RowId, list[bool]], edits: dict[RowId, Edits]
+) -> list[Change]:
+    """Another's update is a conflict only if it touched the key or a reverted column, and is not reverted."""
+    separated = []
+    for change in changes:
+        if change.is_mixed and change.old:
+            row_id = change.table, change.old["uid"]
+            if change.new or writers[row_id][-1]:  # Otherwise, another transaction deleted it.
+                separated.append(_separate(schema[change.table], change, edits[row_id]))
+                continue
+        separated.append(change)
+    return separated
+
+
+def _separate(table: Table, change: Change, edits: Edits) -> Change:
+    if edits.others.intersection(table.key) or edits.selected.intersection(table.partitioned_by):
+        return change
+    if change.new is None:
+        return replace(change, contested=frozenset(edits.others))
+    staying = {name: change.new[name] for name in edits.others - edits.selected}
+    contested = frozenset(edits.others & edits.selected)
+    return replace(change, old=change.old | staying, contested=contested, unedited=change.old)
 
 
 def without(rows: list[Row], others: list[Row]) -> list[Row]:

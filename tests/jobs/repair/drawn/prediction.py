@@ -69,7 +69,7 @@ def predict(schema: Schema, task: Task, live: Snapshot) -> Prediction:
         own = [change for change in task.changes if change.table == name]
         steps += _steps_by_key(table, own, live[name]) if table.key else _steps_by_row(own, live[name])
     for step in steps:
-        if step.change.is_mixed and step.outcome != "unchanged":
+        if step.change.loses_write and step.outcome != "unchanged":
             step.conflict = "mixed"
     _mark_partly_back(schema, steps, live, _unselected_and_back(schema, task, live))
     for step in steps:
@@ -112,7 +112,7 @@ def _steps_by_key(table: Table, changes: list[Change], live: list[Row]) -> Itera
         old, new = change.old, change.new
         row = by_key.get(table.key_of(new))
         earlier = None if table.key_of(old) in new_keys else by_key.get(table.key_of(old))
-        if change.is_mixed and old == new:
+        if change.loses_write and old == new:
             yield Step(change, conflict="mixed")
         elif new is None:
             yield Step(change, final=None if earlier == old else old)

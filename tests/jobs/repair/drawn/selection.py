@@ -73,7 +73,7 @@ class Selection:
         return ("updated", "inserted") if self.where_new else KINDS
 
     def meets_conditions(self, schema: Schema, change: Change, before: Snapshot, after: Snapshot) -> bool:
-        row, state = (change.old, before) if change.old else (change.new, after)
+        row, state = (change.unedited or change.old, before) if change.old else (change.new, after)
         if self.where and row and not self.where.selects(schema, change.table, row, state):
             return False
         if self.where_new and row:
@@ -85,7 +85,7 @@ def parts_of(changes: list[Change]) -> list[Part]:
     """Return the parts that a preview of these changes must offer."""
     parts = set()
     for change in changes:
-        if not change.is_mixed:
+        if not change.loses_write:
             columns = change.columns if change.kind == "updated" else [""]
             parts.update((change.table, change.kind, column) for column in columns)
     return sorted(parts)
@@ -104,7 +104,11 @@ def narrow(schema: Schema, task: Task, selection: Selection, live: Snapshot) -> 
     """Apply a selection to changes that are already known. Their other parents are taken as they are now."""
     tested = {}
     for name, table in schema.items():
-        forms = [one.old or one.new for one in task.known if one.table == name and (one.old or one.new)]
+        forms = [
+            one.unedited or one.old or one.new
+            for one in task.known
+            if one.table == name and (one.old or one.new)
+        ]
         keys = set(map(table.key_of, forms))
         tested[name] = forms + [row for row in live[name] if table.key_of(row) not in keys]
     return replace(task, changes=select(schema, task.changes, selection, tested, tested))
@@ -125,7 +129,7 @@ def select(
         cut = _cut(change, selection)
         # Another transaction may have cancelled what the set added to a number.
         has_number = any(selection.has_column(change.table, name) for name in schema[change.table].numbers)
-        if cut.columns or (change.is_mixed and has_number):
+        if cut.columns or (cut.loses_write and has_number):
             selected.append(cut)
     return selected
 
@@ -143,6 +147,9 @@ def _may_hide(change: Change, selection: Selection) -> bool:
 
 def _cut(change: Change, selection: Selection) -> Change:
     """Return an update with only the selected columns. A part of a replacement would blend two rows."""
+    if change.contested:
+        reverted = [name for name in change.contested if selection.has_column(change.table, name)]
+        change = replace(change, contested=frozenset(reverted))
     staying = {
         name: change.new[name] for name in change.columns if not selection.has_column(change.table, name)
     }
