@@ -42,7 +42,8 @@ class Layout:
     fields: dict[str, Field]
 
 
-class Row(NamedTuple):
+@dataclass(slots=True)
+class Row:
     layout: Layout
     datums: list[bytes | None]
 

@@ -6,7 +6,6 @@ from collections import Counter, defaultdict, deque
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import reduce
-from typing import NamedTuple
 
 from jobs.row_history.layouts import Row, Unread
 from jobs.row_history.matching import RowTest, both, either
@@ -17,7 +16,7 @@ MAX_TRANSACTIONS = 10_000  # as many as one repair reverts
 MAX_VALUE_BYTES = 2**20
 MAX_BYTES = 32 * 2**20  # of the listed rows, and again of those of open transactions
 CHANGE_BYTES, DATUM_BYTES = 400, 40  # Python's overhead
-FLUSH_BYTES = 8 * 2**20
+FLUSH_BYTES = 4 * 2**20
 UNTESTED = (
     "Some changes could not be tested, because a value was stored outside its row (TOAST), or had a type or "
     "a default that is no longer known. Try another column."
@@ -26,7 +25,8 @@ UNTESTED = (
 Chunks = dict[int, bytes]
 
 
-class Change(NamedTuple):
+@dataclass(slots=True)
+class Change:
     """`chunks` has the large values of a match by their IDs. A deleted row's arrive after the row."""
 
     lsn: int
@@ -54,7 +54,8 @@ class Change(NamedTuple):
         return old != new or old is Unread.VALUE
 
 
-class Commit(NamedTuple):
+@dataclass(slots=True)
+class Commit:
     id: tuple[int, int, int]  # the fields of a `TransactionId`, which is slow to create
     time: datetime
     by_pgbr: bool

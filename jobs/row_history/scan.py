@@ -18,15 +18,15 @@ from pgbr.postgres.wal.row_counts import precedes
 from pgbr.postgres.wal.rows import WrongLayout, split_row
 from pgbr.postgres.wal.walker import Batch, parsing
 
-CONTROL_KINDS = records.ENDINGS | {*records.CHECKPOINTS, records.RUNNING, records.FULL_PAGE_WRITES}
+CONTROL_KINDS = records.ENDINGS | {*records.CHECKPOINTS, records.RUNNING}
 BEGAN_EARLIER = "A transaction began before the WAL that was read, so its first changes may be missing."
 UNREADABLE = (
     "Some changed rows cannot be read, because the table was rewritten or its partition is gone, and their "
     "columns or pages are no longer known."
 )
 NO_IMAGES = (
-    "The server ran with full_page_writes=off, so its WAL lacks the old rows. A history needs that setting, "
-    "which is on by default."
+    "The WAL lacks old rows of this table, as it does if the server ran with full_page_writes=off. A "
+    "history needs that setting, which is on by default."
 )
 PRIVATE = (
     "The database did not exist yet, or a restore or a refresh was preparing it. Neither those changes nor "
@@ -48,7 +48,7 @@ class Scan:
         self._moving: dict[int, tuple[int, Row]] = {}
         self._whole_from: int | None = None  # Transactions from this ID on began within the scan.
         self._has_older = True  # Others may still be running.
-        self._lacked_images = False
+        self._first_files = set(follower.files)  # The pages of others may have passed unnoticed.
 
     def read(self, batch: Batch) -> None:
         data, files, writers = batch.data, self._follower.files, self._writers
@@ -88,7 +88,7 @@ class Scan:
             return
         self._writers.add(xid)
         if old is None or new is None:
-            self._collector.add_fault(xid, NO_IMAGES if self._lacked_images else UNREADABLE)
+            self._collector.add_fault(xid, NO_IMAGES if file in self._first_files else UNREADABLE)
             return
         try:
             before = Row(layout, split_row(old, layout.shapes)) if old else None
@@ -117,16 +117,13 @@ class Scan:
         self._collector.add(lsn, xid, row, None, 0)
 
     def _read_state(self, kind: int, record: bytes) -> None:
-        if kind == records.FULL_PAGE_WRITES:  # The setting is off, or has been until now.
-            self._lacked_images = True
-        elif kind == records.RUNNING:
+        if kind == records.RUNNING:
             running = records.read_running(record, self._major)
             self._whole_from = self._whole_from or running.next_xid
             self._has_older = self._began_earlier(running.oldest_xid)
             self._follower.advance(running.oldest_xid)
         else:
             checkpoint = records.read_checkpoint(record, self._major)
-            self._lacked_images |= not checkpoint.has_page_images
             self._heap.checkpoint(checkpoint.redo)
             if self._began_earlier(checkpoint.next_xid):
                 self._whole_from = checkpoint.next_xid

@@ -6,6 +6,7 @@ Call the functions inside `pgbr.postgres.wal.walker.parsing`.
 from __future__ import annotations
 
 import struct
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
@@ -14,7 +15,7 @@ from pgbr.postgres.wal.replication import EPOCH
 from pgbr.postgres.wal.walker import file_key
 
 # The kinds of `pgbr.postgres.wal.walker.Header`.
-SHUTDOWN_CHECKPOINT, ONLINE_CHECKPOINT, FULL_PAGE_WRITES = 0x0000, 0x0010, 0x0080
+SHUTDOWN_CHECKPOINT, ONLINE_CHECKPOINT = 0x0000, 0x0010
 CHECKPOINTS = (SHUTDOWN_CHECKPOINT, ONLINE_CHECKPOINT)
 LOCK, RUNNING = 0x0800, 0x0810
 HAS_DETAILS = 0x80
@@ -25,11 +26,13 @@ ENDINGS = COMMITS | {0x0120, 0x01A0, 0x01C0}
 DATABASE, SAVEPOINTS, FILES, STATISTICS, INVALIDATIONS, PREPARED = 0x01, 0x02, 0x04, 0x100, 0x08, 0x10
 RELATION_CACHE = -2  # a kind of invalidation
 NUMBER, TIME = struct.Struct("=I"), struct.Struct("=q")
+MICROSECOND = timedelta(microseconds=1)
 SHORT_DATA = 255  # The record's data follows at once.
 ONLY_DATABASE = NUMBER.pack(DATABASE)  # With wal_level=logical, every commit has this detail.
 
 
-class Ending(NamedTuple):
+@dataclass(slots=True)
+class Ending:
     """A commit or a rollback. `xids` has the transaction's ID, and then those of the savepoints that it kept.
 
     `invalidated` has the OIDs of the relations whose definition changed.
@@ -45,7 +48,6 @@ class Checkpoint(NamedTuple):
     """No transaction from `next_xid` on wrote before `redo`."""
 
     redo: int
-    has_page_images: bool
     next_xid: int
 
 
@@ -55,10 +57,10 @@ class Running(NamedTuple):
 
 
 def read_ending(record: bytes, xid: int, kind: int, major: int) -> Ending:
+    if not kind & HAS_DETAILS:  # Its time is all its data.
+        return Ending([xid], EPOCH + MICROSECOND * TIME.unpack_from(record, -TIME.size)[0], [], set())
     _, main = split_record(record, major)
-    time = EPOCH + timedelta(microseconds=TIME.unpack_from(main)[0])
-    if not kind & HAS_DETAILS:
-        return Ending([xid], time, [], set())
+    time = EPOCH + MICROSECOND * TIME.unpack_from(main)[0]
     (details,) = NUMBER.unpack_from(main, 8)
     position = 20 if details & DATABASE else 12
     widths = {SAVEPOINTS: 4, FILES: 12, STATISTICS: 16 if major >= 18 else 12, INVALIDATIONS: 16}
@@ -93,7 +95,7 @@ def is_plain(data: bytes, start: int, kind: int) -> bool:
 
 def read_checkpoint(record: bytes, major: int) -> Checkpoint:
     _, main = split_record(record, major)
-    return Checkpoint._make(struct.unpack_from("=Q8x?15xI" if major >= 19 else "=Q8x?7xI", main))
+    return Checkpoint._make(struct.unpack_from("=Q24xI" if major >= 19 else "=Q16xI", main))
 
 
 def read_running(record: bytes, major: int) -> Running:

@@ -16,7 +16,7 @@ from typing import IO
 from pgbr.postgres.wal.page_images import decompress_image
 from pgbr.postgres.wal.records import PAGE_BYTES, row_in_image
 
-MAX_HELD_BYTES = 64 * 2**20  # of rows in memory
+MAX_HELD_BYTES = 128 * 2**20  # of images and rows in memory
 ROW_OVERHEAD = 100  # Python's bytes for each
 
 Place = tuple[IO[bytes], int, int]  # a file, a size and an offset
@@ -27,14 +27,14 @@ class Page:
 
     __slots__ = ("compression", "image", "lsn", "rows", "spilled")
 
-    def __init__(self, lsn: int, image: Place | None, compression: int) -> None:
+    def __init__(self, lsn: int, image: bytes | Place, compression: int) -> None:
         self.lsn, self.image, self.compression = lsn, image, compression
         self.rows: dict[int, bytes | None] | None = None
         self.spilled: Place | None = None
 
 
 class PageStore:
-    """Keeps images, and rows beyond `MAX_HELD_BYTES`, in nameless files in `folder`. It must be closed."""
+    """Moves what exceeds `MAX_HELD_BYTES` to nameless files in `folder`. It must be closed."""
 
     def __init__(self, folder: Path) -> None:
         self.pages: dict[int, Page] = {}
@@ -49,7 +49,8 @@ class PageStore:
 
     def begin(self, key: int, lsn: int, image: bytes, compression: int) -> Page:
         """Replace a page with its image, or with an empty one."""
-        page = self.pages[key] = Page(lsn, self._write(image) if image else None, compression)
+        page = self.pages[key] = Page(lsn, image, compression)
+        self._hold(len(image))
         return page
 
     def get(self, page: Page, number: int) -> bytes | None:
@@ -58,12 +59,13 @@ class PageStore:
             self._load(page, page.spilled)
         if page.rows and number in page.rows:
             return page.rows[number]
-        if page.image is None:
+        if not page.image:
             return None
-        image = _read(page.image)
+        image = page.image if isinstance(page.image, bytes) else _read(page.image)
         if page.compression:
             image = decompress_image(image, page.compression, PAGE_BYTES)
-            page.image, page.compression = self._write(image), 0
+            page.image, page.compression = image, 0
+            self._hold(len(image))
         return row_in_image(image, number)
 
     def put(self, page: Page, number: int, row: bytes | None) -> None:
@@ -72,9 +74,7 @@ class PageStore:
         if page.rows is None:
             page.rows = {}
         page.rows[number] = row
-        self._held_bytes += ROW_OVERHEAD + len(row or b"")
-        if self._held_bytes > MAX_HELD_BYTES:
-            self._spill()
+        self._hold(ROW_OVERHEAD + len(row or b""))
 
     def checkpoint(self, redo: int) -> None:
         """Forget the pages whose next change will log an image."""
@@ -83,7 +83,7 @@ class PageStore:
 
     def _start_file(self) -> None:
         """A redo point follows the previous checkpoint, so the file from before that is no longer used."""
-        self._files.append(tempfile.TemporaryFile(dir=self._folder))  # noqa: SIM115
+        self._files.append(tempfile.TemporaryFile(dir=self._folder, buffering=2**20))  # noqa: SIM115
         self._size = 0
         if len(self._files) > 2:
             self._files.pop(0).close()
@@ -91,23 +91,28 @@ class PageStore:
     def _write(self, content: bytes) -> Place:
         file = self._files[-1]
         file.write(content)
-        file.flush()
         self._size += len(content)
         return file, len(content), self._size - len(content)
 
+    def _hold(self, size: int) -> None:
+        self._held_bytes += size
+        if self._held_bytes > MAX_HELD_BYTES:
+            self._spill()
+
     def _spill(self) -> None:
         for page in self.pages.values():
+            if page.image and isinstance(page.image, bytes):
+                page.image = self._write(page.image)
             if page.rows:
                 page.rows, page.spilled = None, self._write(marshal.dumps(page.rows))
+        self._files[-1].flush()
         self._held_bytes = 0
 
     def _load(self, page: Page, place: Place) -> None:
-        if self._held_bytes > MAX_HELD_BYTES:
-            self._spill()
         content = _read(place)
         rows = marshal.loads(content)  # noqa: S302  # `_spill` wrote it.
+        self._hold(len(content) + ROW_OVERHEAD * len(rows))
         page.rows, page.spilled = rows, None
-        self._held_bytes += len(content) + ROW_OVERHEAD * len(rows)
 
 
 def _read(place: Place) -> bytes:

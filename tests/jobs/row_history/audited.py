@@ -119,9 +119,12 @@ def assert_lists(history, audited):
         for change in entry.changes:
             sides = (_some(side, side) for side in (change.key, change.old, change.new))
             listed[int(entry.transaction.split("-")[2]), entry.time, *sides] += 1
-    assert history.gaps == []
+    assert history.is_complete, history.gaps
     assert expected
-    assert (list(expected - listed)[:2], list(listed - expected)[:2]) == ([], [])
+    missing, extra = sorted(map(str, expected - listed)), sorted(map(str, listed - expected))
+    assert expected == listed, "\n".join(
+        [f"{len(missing)} missing", *missing[:3], f"{len(extra)} extra", *extra[:3]]
+    )
 
 
 def _some(row, names):

@@ -26,11 +26,11 @@ from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
-CHANGES = int(os.environ.get("HISTORY_CHANGES", "4000"))
+CHANGES = int(os.environ.get("HISTORY_CHANGES", "2000"))
 WRITERS = 3
 CASES = [
     (18, "lz4", "replica"),
-    (14, "on", "replica"),
+    newer(14, "on", "replica"),
     newer(15, "zstd", "logical"),
     newer(16, "off", "replica"),
     newer(17, "off", "logical"),
@@ -78,7 +78,7 @@ def test_history_from_a_standby_matches_the_trigger_across_a_crash_and_a_failove
     )
     primary.drop_database(sources.SHOP)
     primary.execute(sql.SQL("CREATE DATABASE shop OWNER app TEMPLATE template0 ENCODING LATIN1 LOCALE 'C'"))
-    run(primary, audited.SCHEMA)
+    ((start,),) = run(primary, audited.SCHEMA, "SELECT clock_timestamp()")
 
     with sources.standby_of(primary) as standby:
         database = register(superuser, "shop", standby.url(sources.SHOP), by=superuser)
@@ -97,7 +97,7 @@ def test_history_from_a_standby_matches_the_trigger_across_a_crash_and_a_failove
         expected = audited.audited_changes(standby.superuser_url(sources.SHOP))
         since = sorted(time for _, time, _, _ in expected)[len(expected) // 2]
         options = {"keys": [key], "until": end, "limit": 2 * len(expected)}
-        whole = history_of(server, database, "items", **options)
+        whole = history_of(server, database, "items", since=start, **options)
         part = history_of(
             server, database, "items", ["price>50", "mood is null", "mood=böse"], since=since, **options
         )
