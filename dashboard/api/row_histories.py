@@ -20,6 +20,7 @@ from dashboard.api.requests import caller
 from dashboard.api.restores import WRITE_ONLY
 from dashboard.api.schemas import Job, RequestBody, Time
 from jobs import services
+from jobs.errors import ServiceError, as_invalid_value
 from jobs.pitr.recovery.latest import resolve_time
 from jobs.requests.build import MAX_KEY_CHARS
 from jobs.requests.row_history import history_server, read_query
@@ -133,6 +134,6 @@ def _order(user: User, body: HistoryRequest) -> HistoryOrder:
     given: dict[str, Any] = body.options.model_dump()
     for name, text in (("since", body.since), ("until", body.until)):
         if text is not None:
-            with value_of(name):
+            with as_invalid_value(name, ServiceError):
                 given[name] = resolve_time(server, text).at
     return HistoryOrder(server, database, read_query(body.table, limit=body.limit, **given), keys)
