@@ -101,7 +101,7 @@ def _render_proposals(
     if advice.server:
         initial = {"source_database": name_on_server(database)}
         context["search_form"] = SearchForm(request, advice.server, initial=initial)
-    if advice.server and situation == Situation.ROWS:
+    if advice.server and situation == Situation.ROWS and not advice.tables:
         context["history_form"] = form = HistoryForm(request, advice.server, database)
         # Unless pgbr has noticed the mistake, the page starts with the question about a row.
         if recommended is None or recommended.job == "search":

@@ -11,6 +11,10 @@ from jobs.access import teams
 from jobs.databases.registration import register
 from jobs.models import ActivityEvent, RepairChunk, RestoreJob
 from jobs.pitr.base_backup.suspect_jobs import suspect_jobs
+from jobs.pitr.recovery.processor import RecoveryProcessor
+from jobs.queue.claim import claim
+from jobs.runtime.control import JobControl
+from jobs.runtime.interface import JobFailed
 from tests.dashboard.api.conftest import client_for, refusal
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.recorded import recorded_server
@@ -105,6 +109,13 @@ def test_a_history_is_not_a_restore(row, server, client, call):
     assert str(row.id) not in client.get(reverse("pitr-server", args=[server.pk])).text
     assert str(row.id) not in client.get("/admin/jobs/all/?type=restore").text
     assert call("undo", str(row.id), "--yes").code == 2
+
+
+def test_an_older_worker_that_takes_it_for_a_recovery_fails_it_before_connecting(row, call):
+    assert call("rerun_job", str(row.id)).code == 0
+    (job,) = claim("restore", 1, "tests")
+    with pytest.raises(JobFailed, match="no valid mode"):
+        RecoveryProcessor().work(job, JobControl())
 
 
 def test_invalid_requests_name_their_field(server, superuser):
