@@ -10,9 +10,11 @@ from django.conf import settings
 from django.urls import reverse
 
 from dashboard.management.base import JobCommand
+from jobs.catalog.encryption import set_encryption
 from jobs.models import QueuedJob, RepairChunk, RestoreJob
 from jobs.pitr.recovery.replay import Progress
 from jobs.runtime.control import Stop
+from pgbr.crypto import age
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.recovering import complete_queued, start_queued
@@ -69,11 +71,16 @@ def test_one_wrong_write_among_similar_ones_is_found_and_reverted_as_advised(rep
     assert said.out == f"--transaction={mistake}\n"
 
 
-def test_short_lived_rows_are_found_and_ids_are_printed_only_if_none_is_missing(repairs, history):
+def test_short_lived_rows_are_found_and_ids_are_printed_only_if_none_is_missing(repairs, history, tmp_path):
+    key, key_file = age.generate_key(), tmp_path / "key"
+    key_file.write_text(key)
+    set_encryption(repairs.shop.server.storage, [age.public_key(key)], by=repairs.shop.user)
+    repairs.shop.server.storage.refresh_from_db()
     shop = repairs.start(TABLES)
     shop.run("INSERT INTO notes VALUES (1, 'a'), (2, 'b'), (3, NULL)")
     deletions = [str(shop.commit(f"DELETE FROM notes WHERE id = {number}")) for number in (1, 2, 3)]
-    search = "--table=notes", "--only=deleted"
+    assert "--key-file" in history("--table=notes").err
+    search = "--table=notes", "--only=deleted", f"--key-file={key_file}"
     assert history(*search, "--ids", "--limit=1").out == f"--transaction={','.join(deletions)}\n"
 
     truncation = shop.commit("TRUNCATE notes")
