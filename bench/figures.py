@@ -259,6 +259,26 @@ def repair(result: Result) -> list[str]:
     ]
 
 
+def row_history(result: Result) -> list[str]:
+    reading = [
+        [f"{row['size']:,} MB", row["way"], f"{row['cpu']:.1f} s", f"{row['ratio']:.2f}", row["memory"] or ""]
+        for row in _rows(result, "Reading")
+    ]
+    reverts = [
+        [f"{row['size']:,} MB", f"{row['seconds']:.0f} s", f"{row['scratch']:,} MB"]
+        for row in _rows(result, "Reverting")
+    ]
+    return [
+        f"pgbench wrote the WAL at scale {result['facts']['scale']}, and a quiet table had one update per "
+        "10 MB. Each method ran once. `pg_waldump` printed uncompressed files to `/dev/null`. pgbr's time "
+        "includes the command, the worker, the temporary server, and reading from a local storage. Both "
+        "histories had a condition. Memory leaves out the temporary server.",
+        markdown(["WAL", "Method", "CPU time", "Ratio", "Worker's growth (MB)"], reading),
+        "Reverting the quiet table's last update replays all WAL since the base backup.",
+        markdown(["WAL", "Time", "Scratch space"], reverts),
+    ]
+
+
 def period(result: Result) -> list[str]:
     facts = result["facts"]
     rows = [
@@ -438,6 +458,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
     "large": ("Large servers", large),
     "pgbackrest": ("Base backups compared with pgBackRest", pgbackrest),
     "indexing": ("Finding transactions", indexing),
+    "row_history": ("Row history", row_history),
     "repair": ("Reverting a transaction", repair),
     "period": ("Reverting a period", period),
     "storages": ("Azure and SFTP", storages),

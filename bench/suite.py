@@ -58,6 +58,7 @@ SUITE = (
     Bench("large", "bench.large", "Large servers", quick=("--sizes", "150", "1500")),
     Bench("pgbackrest", "bench.pgbackrest", "pgBackRest", full=(*NINE_ROUNDS, "--size", "5000")),
     Bench("indexing", "bench.indexing", "Counting rows", full=("--transactions", "500000")),
+    Bench("row_history", "bench.row_history", "Row history", quick=("--sizes", "500", "1000")),
     Bench("repair", "bench.repair", "Reverting a transaction", full=NINE_ROUNDS),
     Bench(
         "period", "bench.period", "Reverting a period", quick=("--rows", "500000", "1000000", "--rounds", "1")
