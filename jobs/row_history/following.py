@@ -66,6 +66,7 @@ class Follower:
         self._live, self._base, self._decoder, self._major = live, base, decoder, major
         self._relations = base.relations | live.relations
         self.is_private = is_private
+        self._swaps = recorded.swaps
         self.layouts: dict[int, Layout] = {}
         self.catalogs: dict[int, Callable[[int, bytes, bytes], None]] = {}
         self.copies: set[int] = set()
@@ -86,6 +87,10 @@ class Follower:
         for column in live.relations[live.oid].columns:
             if not column.type.oid and column.defined_by in self._uncommitted:
                 self._events[column.defined_by].append(COLUMN_DROPPED)
+
+    def start_at(self, lsn: int) -> None:
+        """Note the copies of a pg_repack that is already running where the scan starts."""
+        self.copies.update(self._key(file) for file, swap_lsn in self._swaps.items() if swap_lsn > lsn)
 
     def read_catalog_row(self, file: int, xid: int, old: bytes, new: bytes) -> None:
         self.catalogs[file](xid, old and data_of(old), new and data_of(new))

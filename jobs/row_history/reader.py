@@ -201,6 +201,7 @@ class _Reader:
         first_lsn = stretch.plan.base.end_lsn if is_private else stretch.first_lsn
         self.progress.begin("reading WAL")
         start = find_start(route, first_lsn, self.folder, self.control)
+        follower.start_at(start)
         self.progress.total = max(stretch.end_lsn - start, 0)
         with (
             HeapReader(self.folder, major) as heap,

@@ -8,6 +8,8 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from django.db import DatabaseError
+
 from jobs.errors import ServiceError
 from jobs.models.pitr import PitrServer
 from jobs.pitr.recovery import replay
@@ -103,17 +105,16 @@ class _Search:
     def read_edits(self) -> None:
         """Write the files that say who changed which columns of the mixed rows."""
         end_lsn = self._commits["new"].stop.lsn
-        for oid, lines in self.reader.edited_columns.read(
-            self._routes["new"], end_lsn, self._control
-        ).items():
+        edits = self.reader.edited_columns.read(self._routes["new"], end_lsn, self._control)
+        for oid, lines in edits.items():
             self.reader.path(oid, "edits").write_text("".join(lines))
 
     def with_unselected(self, found: Changes) -> Changes:
         target, control = self._routes["new"].target, self._control
-        count = partial(count_unselected, target, self._selected, self.reader.tree_files, control)
         try:
-            found.others.extend(control.retry_on_outage(count))
-        except (ServiceError, PgToolsError, StoreError, CannotDecrypt) as error:
+            # The jobs' shared connection is not used, because it would be held during the download.
+            found.others.extend(count_unselected(target, self._selected, self.reader.tree_files, control))
+        except (ServiceError, PgToolsError, StoreError, CannotDecrypt, DatabaseError) as error:
             control.check()
             # The count also reads WAL that the revert does not need.
             found.warnings.append(f"pgbr could not look for similar changes that are not selected. {error}")

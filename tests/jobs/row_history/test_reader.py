@@ -15,6 +15,7 @@ from jobs.row_history.query import HistoryQuery
 from jobs.row_history.reader import check_history
 from jobs.runtime.interface import JobFailed
 from tests.jobs.pitr import base_backups, sources
+from tests.jobs.pitr import test_maintenance as repack
 from tests.jobs.pitr.recovering import shared_source
 from tests.jobs.row_history.reading import Shop, changes_in
 
@@ -103,6 +104,20 @@ def test_added_renamed_and_dropped_columns_are_followed_through_a_rewrite(start)
     ]
     assert history.gaps[0].transaction == str(drop)
     assert "dropped" in history.notes[0]
+
+
+def test_rows_that_pg_repack_copies_are_not_listed(start):
+    shop = start("CREATE TABLE items AS SELECT generate_series(1, 200) AS id")
+    (oid,) = shop.run("SELECT 'items'::regclass::oid")
+    *copy, catch_up = repack.COPY
+    for step in copy:
+        shop.admin(step.format(oid=oid))
+    since = shop.pass_checkpoint()
+    for step in (catch_up, repack.SWAP, repack.DROP, "DELETE FROM items WHERE id = 200"):
+        shop.admin(step.format(oid=oid))
+
+    assert [entry.counts for entry in shop.history("items").entries] == [{"deleted": 1}, {"deleted": 100}]
+    assert changes_in(shop.history("items", since=since)) == [({"id": "200"}, None)]
 
 
 def test_period_in_a_file_that_was_not_recorded_is_incomplete(start):
