@@ -96,7 +96,7 @@ class _ColumnTest:
 
     def run(self, rows: Sequence[Row | None]) -> list[bool | None]:
         name = self._name
-        values = [row and (row.layout.fields[name].codec, row.value(name)) for row in rows]
+        values = [(row.layout.fields[name].codec, row.value(name)) if row else None for row in rows]
         answers: dict[tuple[Codec | None, Value] | None, bool | None] = {None: False}
         asked: dict[Codec, list[bytes | None]] = defaultdict(list)
         for codec, value in set(filter(None, values)):

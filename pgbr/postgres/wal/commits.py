@@ -20,6 +20,9 @@ VERBS = {
     heap.DELETE: "deleted",
 }
 
+# The LSN and OID of a relation that a transaction locked, or created with this definition.
+Step = tuple[int, int, NewRelation | None]
+
 
 class CommitReader:
     """Reports the commits that wrote to `files`, or all if that is None.
@@ -30,8 +33,7 @@ class CommitReader:
     def __init__(self, files: Container[int] | None, timeline: int, major: int) -> None:
         self._files, self._timeline, self._major = files, timeline, major
         self._counter = RowCounter(min_rows=0)
-        # The LSN and OID of each relation that an open transaction locked, or created with this definition.
-        self._relations: dict[int, list[tuple[int, int, NewRelation | None]]] = {}
+        self._relations: dict[int, list[Step]] = {}
 
     def read(self, batch: Batch) -> RangeIndex:
         """Return the `transactions` and `events` of a batch with records. Raise `UnreadableWal`."""
@@ -91,7 +93,7 @@ class CommitReader:
         return split_record(record, self._major)[1]
 
     def _end(self, lsn: int, kind: int, ending: control.Ending, index: RangeIndex) -> None:
-        relations = []
+        relations: list[Step] = []
         for xid in ending.xids:
             relations += self._relations.pop(xid, ())
         time = ending.time if kind in control.COMMITS else None
