@@ -1,6 +1,7 @@
 """Folding similar transactions into runs, such as those of a script that commits row by row.
 
-WAL does not show who wrote, so only shape, size and pace distinguish a script from an application.
+A search reads no values, so only shape, size and pace distinguish a script from an application.
+Without the separation of bursts, `--run ID --ids` would also select all similar traffic around a script.
 """
 
 from __future__ import annotations
@@ -64,8 +65,8 @@ class TransactionRun:
             )
         if self.is_burst:
             found.append(
-                "This is a burst among slower writes of the same shape. It may include some of them, and "
-                "their line may have its first or last transactions."
+                "These transactions were grouped only by their speed, so the run may include writes of "
+                "your application and miss some of a script's. The table's row history shows what each wrote."
             )
         return found
 

@@ -43,6 +43,7 @@ def test_script_with_stalls_is_separated_from_random_traffic_of_the_same_shape(s
     script = commits(paced(1000, 5, 0.002) + paced(1001, 500, 0.002) + paced(1003.5, 477, 0.002))
     steady, burst = fold(application + script)
     assert (steady.is_burst, burst.is_burst) == (False, True)
+    assert "row history" in burst.warnings[0]
     assert set(script) <= set(burst.transactions)
     assert len(burst.transactions) < len(script) + 15
 
