@@ -1,8 +1,9 @@
-"""The demo's second part: a wrong DELETE is reverted with the commands that a user would type."""
+"""The demo's second part: a user's commands trace a missing order to a wrong DELETE, and revert that."""
 
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Callable
 
@@ -32,6 +33,7 @@ INSERT INTO order_lines (order_id, price)
 SELECT id, id * line %% 90 + 0.95 FROM added, generate_series(1, 2) AS line
 """
 MISTAKE_SQL = "DELETE FROM orders WHERE state = 'paid'"
+MISSING_ORDER = 45  # one of the paid ones
 EARLIER_ORDERS, LATER_ORDERS = 5000, 100
 IS_STREAMING_SQL = "SELECT 1 FROM pitr_servers WHERE caught_up_at IS NOT NULL"
 
@@ -79,14 +81,16 @@ def _enable_pitr(instance: TemporaryInstance, print_line: PrintLine) -> None:
 
 
 def _find_transaction(instance: TemporaryInstance, print_line: PrintLine) -> str:
-    arguments = f"pitr transactions {SHOP} --table orders --only deleted"
+    print_line(f"symptom   a customer reports that order {MISSING_ORDER} is gone")
+    arguments = f"history {SHOP} --table orders --where id={MISSING_ORDER}"
     print_line(f"find      $ {command(arguments)}")
-    lines = instance.run(*arguments.split()).splitlines()
-    for line in lines:
-        print_line(f"          {line}")
-    if len(lines) != 2:  # The heading and one transaction.
-        raise DemoFailed("The search of the WAL did not find exactly one transaction. See above.")
-    return lines[1].split()[0]
+    output = instance.run(*arguments.split())
+    for line in output.splitlines():
+        print_line(f"          {line}".rstrip())
+    found = re.search(r"--transaction ([0-9A-F-]+) ", output)
+    if found is None:
+        raise DemoFailed("The order's history does not have exactly one transaction. See above.")
+    return found[1]
 
 
 def _revert(instance: TemporaryInstance, transaction: str, print_line: PrintLine) -> None:

@@ -58,7 +58,8 @@ def test_demo_backs_up_restores_and_compares(
 
     assert RestoreJob.objects.get().status == "completed"
 
-    assert re.search(r"deleted 1,250 rows from orders and 2,500 from order_lines", said.out)
+    assert re.search(r"deleted id=45\s+customer: 'customer45@example.org'", said.out)
+    assert "public.order_lines: 2,500 rows inserted" in said.out
     assert re.search(r"manage.py repair shop --transaction \S+ --yes", said.out)
     assert compared_rows(said.out) == [
         ("deleted by mistake", "3,750", "3,750", "same"),
@@ -86,6 +87,7 @@ def test_signal_during_the_revert_leaves_nothing(
     number: int, transactional_db: None, own_server: None, tmp_path: Path
 ) -> None:
     with running_demo(tmp_path) as (demo, output):
+        wait_for(demo, lambda: "\nrevert" in output())  # The history also starts a temporary server.
         wait_for(demo, is_replaying)
         assert temporary_processes()
         assert any(STATE.glob("scratch/demo-*/server/data/pg_replslot/pgbr*"))
