@@ -11,9 +11,8 @@ from django.contrib.auth.models import User
 from playwright.sync_api import Browser, expect
 
 from jobs.pitr.servers import addresses_of, join_addresses
-from jobs.pitr.transactions.search import Query, list_transactions
-from jobs.requests.approval import check_order
-from jobs.requests.repair import build_revert, read_repair_choices
+from jobs.requests.row_history import read_query
+from jobs.row_history.enqueue import HistoryOrder, enqueue_history
 from tests.e2e.conftest import OpenPage, Site
 from tests.e2e.story import Story
 from tests.e2e.story.people import PASSWORD
@@ -21,6 +20,7 @@ from tests.e2e.story.present import stay_alive
 from tests.e2e.story.shop import create_demo_with_real_shop, shop_database
 from tests.e2e.walking import log_in
 from tests.jobs.pitr.recovering import Protected, complete_queued, shared_source
+from tests.jobs.row_history.recorded import mark_caught_up
 from tests.workers import CHECKOUT
 
 IMAGES = CHECKOUT / "docs" / "images"
@@ -28,13 +28,11 @@ SCHEMES = ("light", "dark")
 VIEWPORT = {"width": 1280, "height": 1280}
 MOST_BYTES = 3_000_000
 # The README shows this picture 640 pixels wide, so a wider page would be hard to read.
-REPAIR_WIDTH = 800
-ORDERS = """
-CREATE TABLE orders (id int PRIMARY KEY, customer text, total numeric(10, 2));
-INSERT INTO orders
-SELECT n, (ARRAY['ada', 'grace', 'linus', 'mei', 'omar', 'sofia', 'tom'])[1 + n % 7] || '@example.com',
-    n * 37 % 400 + 0.95
-FROM generate_series(1001, 2204) n
+HISTORY_WIDTH = 800
+CUSTOMERS = """
+CREATE TABLE customers (id int PRIMARY KEY, email text, plan text, seats int, city text);
+INSERT INTO customers VALUES
+    (47, 'ada@example.com', 'trial', 1, 'London'), (48, 'mei@example.com', 'pro', 5, 'Taipei')
 """
 
 
@@ -52,33 +50,30 @@ def pages(told: Story) -> dict[str, str]:
     }
 
 
-def test_repair_preview_is_generated(open_page: OpenPage, site: Site, tmp_path: Path) -> None:
-    """Run a wrong UPDATE, write more orders, find its transaction in the WAL, and preview the revert."""
+def test_row_history_is_generated(open_page: OpenPage, site: Site, tmp_path: Path) -> None:
+    """Run a wrong UPDATE between two intended ones, and read one customer's history from the WAL."""
     with shared_source(17) as source:
         shop = Protected(source, User.objects.create_superuser("mara", password=PASSWORD), tmp_path)
         shop.server.address = join_addresses(addresses_of(shop.database))
         shop.server.save(update_fields=["address"])
-        shop.run(ORDERS)
+        shop.run(CUSTOMERS)
         shop.back_up()
-        shop.run("UPDATE orders SET total = 0")
-        shop.run("INSERT INTO orders VALUES (9000, 'new@example.com', 19.95)")
+        shop.run("UPDATE customers SET plan = 'pro', seats = 25 WHERE id = 47")
+        shop.run("UPDATE customers SET plan = 'free'")
+        shop.run("UPDATE customers SET city = 'Oxford' WHERE id = 47")
         shop.store()
-        (mistake,) = list_transactions(
-            shop.server, Query(table="orders", only=["updated"]), wait=False
-        ).transactions
-        order = build_revert(
-            shop.server, shop.database, read_repair_choices(preview=True), [str(mistake.id)], by=shop.user
-        )
-        check_order(order, by=shop.user).enqueue(None)
-        preview = complete_queued()
-        page = open_page(REPAIR_WIDTH, "light", reduced_motion="reduce", device_scale_factor=1.6)
+        mark_caught_up(shop.server)
+        query = read_query("customers", where=["email=ada@example.com"])
+        enqueue_history(HistoryOrder(shop.server, shop.database, query), (), by=shop.user)
+        job = complete_queued()
+        page = open_page(HISTORY_WIDTH, "light", reduced_motion="reduce", device_scale_factor=1.6)
+        page.set_viewport_size(VIEWPORT | {"width": HISTORY_WIDTH})
         log_in(page, "mara", PASSWORD)
-        page.goto(f"/admin/jobs/restorejob/{preview.pk}/change/")
-        rows = page.locator("#samples tbody tr")
-        expect(rows.first).to_contain_text("old 237.95 current 0.00")
-        top, bottom = page.locator("h1").bounding_box()["y"] - 12, rows.nth(5).bounding_box()["y"]
-        clip = {"x": 0, "y": top, "width": REPAIR_WIDTH, "height": bottom - top}
-        page.screenshot(path=IMAGES / "repair.png", animations="disabled", full_page=True, clip=clip)
+        page.goto(job.kind.url(job.id))
+        expect(page.locator("ins")).to_have_text(["Oxford", "free", "pro", "25"])
+        page.get_by_label("Updated 1 row").nth(1).check()
+        timeline = page.get_by_role("region", name="Changes to public.customers")
+        timeline.screenshot(path=IMAGES / "history.png", animations="disabled")
 
 
 def test_manual_screenshots_are_generated_within_the_size_limit(

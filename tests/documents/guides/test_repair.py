@@ -1,4 +1,4 @@
-"""Follow docs/repair.md: revert a transaction that has a conflict, and one group of a period."""
+"""Follow docs/repair.md: trace a wrong row, revert its transaction, and revert one group of a period."""
 
 import re
 
@@ -33,9 +33,10 @@ def test_repair_guide_reverts_mistakes_and_keeps_later_writes(guide, shop, sourc
 
         session.execute("UPDATE orders SET total = 0")
         write("UPDATE {} SET total = 25 WHERE id = 2")
+        write("UPDATE {} SET status = 'shipped' WHERE id = 47")
         write("INSERT INTO {} VALUES (1001, 1, 'open', 5)")
         wait_until_stored(server)
-        page.values["TRANSACTION_ID"] = re.search(r"^(\S+) .*1,000 rows", page.step(), re.MULTILINE)[1]
+        page.values["TRANSACTION_ID"] = re.search(r"(\S+)  updated 1 row\n.*\n +total:", page.step())[1]
         page.run(until="--from latest")
         assert_equals_twin()
 

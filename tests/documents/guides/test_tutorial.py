@@ -106,9 +106,9 @@ def log_in(page, process):
 
 
 def repeat_until(page, pattern):
-    """Repeat the next command, as the reader is told to, until it prints the pattern. Return the match."""
+    """Repeat the next command, as the reader is told to, until it prints the pattern."""
     command = page.remaining[0].command
-    return until(lambda: re.search(pattern, follow(command, page.folder, page.environment)), pattern)
+    until(lambda: re.search(pattern, follow(command, page.folder, page.environment)), pattern)
 
 
 def orders(url):
@@ -127,12 +127,12 @@ def test_tutorial_reverts_a_delete_keeps_later_orders_and_leaves_nothing(page, f
     page.run(until="pitr status")
     assert orders(f"{url}_copy") == original
     repeat_until(page, r"(?s)state +streaming.*window +\d[^\n]* to \d")
-    page.run(until="pitr transactions")
+    page.run(until="pgbr history")
     damaged = orders(url)
     new = [row for row in damaged if row not in original]
     assert (len(original), len(damaged), len(new)) == (1000, 992, 2)
 
-    page.values["TRANSACTION_ID"] = repeat_until(page, r"(?m)^ID .*\n(\S+)")[1]
+    page.values["TRANSACTION_ID"] = re.search(r"--transaction (\S+)", page.step())[1]
     page.run(until="--yes")
     assert orders(url) == damaged
     page.run(until="practice.py stop")
