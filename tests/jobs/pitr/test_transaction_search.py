@@ -116,6 +116,24 @@ def test_small_transactions_are_found_by_table_and_time_in_encrypted_wal(
     assert "Search a shorter period" in listed("--table", "orders").err
 
 
+def test_search_by_table_names_only_its_transactions_and_points_to_the_history(
+    source, shop, superuser, call, monkeypatch
+):
+    with streaming(protect(shop, superuser)) as streamer:
+        run(source, *(f"UPDATE orders SET note = 'x' WHERE id = {n}" for n in range(1, 300)))
+        run(source, "DELETE FROM orders WHERE id = 1; INSERT INTO quiet VALUES (1)")
+        streamer.catch_up()
+    named, describe = [], search.Namer.describe
+    monkeypatch.setattr(search.Namer, "describe", lambda *given: named.append(1) or describe(*given))
+
+    said = call("list_transactions", "shop", "--table", "quiet", "--json")
+
+    assert changes(said) == [[("public.orders", 0, 0, 1), ("public.quiet", 1, 0, 0)]]
+    assert len(named) < 30
+    monkeypatch.setattr(search, "MAX_BYTES", 1)
+    assert "history`, which runs on a worker" in call("list_transactions", "shop", "--table", "quiet").err
+
+
 def test_transactions_that_span_segments_and_a_restart_of_streaming_are_counted_exactly(
     source, shop, superuser, call, monkeypatch
 ):

@@ -28,6 +28,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 CHANGES = int(os.environ.get("HISTORY_CHANGES", "2000"))
 WRITERS = 3
+COUNT = "SELECT count(*) FROM audit WHERE old IS NOT NULL OR verb <> 'UPDATE'"
 CASES = [
     (18, "lz4", "replica"),
     newer(14, "on", "replica"),
@@ -41,22 +42,25 @@ CASES = [
 def write_until(server, streamer, changes, then=lambda: None):
     def has_enough():
         streamer.claim.renew()
-        streamer.step()
-        return (
-            run(server, "SELECT count(*) FROM audit WHERE old IS NOT NULL OR verb <> 'UPDATE'")[0][0]
-            >= changes
-        )
+        if run(server, "SELECT last_value FROM audit_number_seq")[0][0] < changes:  # This is quicker.
+            return False
+        return run(server, COUNT)[0][0] >= changes
 
     done, url = Event(), server.superuser_url(sources.SHOP)
     with ThreadPoolExecutor(WRITERS) as pool:
         writers = [pool.submit(audited.write, url, f"{SEED} {changes} {n}", done) for n in range(WRITERS)]
         try:
-            until(lambda: any(one.done() for one in writers) or has_enough(), "all is written", seconds=900)
+            until(
+                lambda: any(one.done() for one in writers) or has_enough(),
+                "all is written",
+                seconds=900,
+            )
             then()
         finally:
             done.set()
     for writer in writers:
         writer.result()
+    streamer.step()
 
 
 def commit_prepared(server):
