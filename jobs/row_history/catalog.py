@@ -29,7 +29,7 @@ WITH RECURSIVE tree (oid) AS (
     SELECT %s::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid
 )
 SELECT c.oid, c.relfilenode, c.reltoastrelid, coalesce(toast.relfilenode, 0),
-    c.relkind = 'p' OR (c.relkind = 'r' AND c.relpersistence = 'p'), c.xmin::text::bigint
+    c.relkind = 'p' OR (c.relkind = 'r' AND c.relpersistence = 'p'), c.relispartition, c.xmin::text::bigint
 FROM tree JOIN pg_class c USING (oid) LEFT JOIN pg_class toast ON toast.oid = c.reltoastrelid
 """
 # A virtual column is stored as NULL, so it is hidden like a dropped one.
@@ -90,6 +90,7 @@ class Relation(NamedTuple):
     toast_oid: int
     toast_file: int
     is_logged: bool
+    is_partition: bool
     defined_by: int
 
 

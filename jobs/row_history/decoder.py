@@ -8,7 +8,7 @@ bytes can crash the server, so it must never be the user's.
 from __future__ import annotations
 
 import struct
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -76,9 +76,15 @@ class Codec:
     header: bytes
     type_name: str
     is_text: bool
+    lacks_collation: bool
 
-    def texts(self, datums: Collection[bytes]) -> dict[bytes, str]:
-        rows = self._select(name_bytes("concat(value)"), "true", list(datums))
+    def texts(self, datums: Sequence[bytes]) -> dict[bytes, str]:
+        """Leave out the values with an enum's label that was added after the base backup, and is gone."""
+        try:
+            rows = self._select(name_bytes("concat(value)"), "true", datums)
+        except psycopg.errors.InvalidBinaryRepresentation:
+            half = len(datums) // 2
+            return self.texts(datums[:half]) | self.texts(datums[half:]) if half else {}
         return dict(zip(datums, (decode_name(text) for (text,) in rows), strict=True))
 
     def datum(self, text: str) -> bytes:
@@ -167,7 +173,8 @@ class Decoder:
         load_libraries(self._session, [oid])
         self._session.execute(WRAP.format(name=name, type=f"{type_name} {collation}"))
         header = HEADER.pack(-1, self._oid_of(name), 1, 0x02, HEADER.size + 4)
-        return Codec(self._session, name, header, type_name, is_text=category == "S")
+        is_text, lacks_collation = category == "S", bool(value_type.collation and not collation)
+        return Codec(self._session, name, header, type_name, is_text, lacks_collation)
 
     def _oid_of(self, name: str) -> int:
         ((oid,),) = self._session.execute("SELECT %s::regtype::oid", [name])

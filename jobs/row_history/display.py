@@ -48,5 +48,7 @@ def changed_values(change: RowChange) -> list[tuple[str, list[Excerpt]]]:
 
 
 def describe_counts(entry: Entry) -> str:
-    """Return a phrase such as "deleted 2 rows and updated 1 row"."""
-    return join_names([f"{kind} {pluralize(count, 'row')}" for kind, count in entry.counts.items() if count])
+    """Return a phrase such as "deleted 2 matching rows". The transaction may have changed others."""
+    return join_names(
+        [f"{kind} {pluralize(count, 'matching row')}" for kind, count in entry.counts.items() if count]
+    )

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from jobs.restore.target_server.names import is_temporary_name
 from jobs.row_history.catalog import Table
 from jobs.row_history.decoder import Decoder
-from jobs.row_history.layouts import Layout, layout_of
+from jobs.row_history.layouts import Layout, added_columns, layout_of
 from pgbr.postgres.client.undo_names import TABLE_NAME
 from pgbr.postgres.wal import catalog_pages
 from pgbr.postgres.wal.control_records import Ending
@@ -30,7 +30,7 @@ class Event(NamedTuple):
     after: bool = False
 
 
-TABLESPACE = slice(92, 96)  # in a row of pg_class
+NAME, TABLESPACE = slice(4, 72), slice(92, 96)  # in a row of pg_class. The name includes the schema.
 TRUNCATED = Event("The table or a partition was truncated. The rows that it lost are not listed.")
 REWRITTEN = Event(
     "The table or a partition was rewritten, as by ALTER TABLE or VACUUM FULL. Any values that this changed "
@@ -41,6 +41,10 @@ DETACHED = Event("A partition was dropped or detached. The rows that it took alo
 ATTACHED = Event("A table was attached as a partition. The rows that it brought along are not listed.")
 COLUMN_DROPPED = Event("A column was dropped. Its values are not listed.")
 UNKNOWN_FILE = Event("The table was unlogged or in a file that pgbr had not recorded.", before=True)
+RENAMED = Event(
+    "The table had another name. Changes to any table that it replaced are not listed.", before=True
+)
+UNLOGGED = Event("The table or a partition was made unlogged.", after=True)
 UNKNOWN_PARTITION = "The table had a partition that neither the base backup nor the live table has."
 OUTDATED = Event("The database has not yet replayed a rewrite of the table. Try again.", after=True)
 
@@ -50,7 +54,7 @@ class Follower:
 
     `copies` are the files that another table is filling, before it swaps them with this one's. While the
     database `is_private`, a restore or a refresh prepares it under a temporary name. `unproven` are the
-    relations that may have been in an unknown file all along.
+    relations that may have been unlogged or in an unknown file all along.
     """
 
     def __init__(
@@ -66,6 +70,7 @@ class Follower:
         self._live, self._base, self._decoder, self._major = live, base, decoder, major
         self._relations = base.relations | live.relations
         self.is_private = is_private
+        self.is_partition = live.relations[live.oid].is_partition
         self._swaps = recorded.swaps
         self.layouts: dict[int, Layout] = {}
         self.catalogs: dict[int, Callable[[int, bytes, bytes], None]] = {}
@@ -91,6 +96,15 @@ class Follower:
     def start_at(self, lsn: int) -> None:
         """Note the copies of a pg_repack that is already running where the scan starts."""
         self.copies.update(self._key(file) for file, swap_lsn in self._swaps.items() if swap_lsn > lsn)
+
+    def saw_write(self, file: int) -> None:
+        self.unproven.discard(self._owners[file])
+
+    def replaced_columns(self) -> set[str]:
+        """Return the new columns, if one that may have had their name is yet to be dropped."""
+        if not any(COLUMN_DROPPED in events for events in self._events.values()):
+            return set()
+        return {column.name for column in added_columns(self._live, self._base)}
 
     def read_catalog_row(self, file: int, xid: int, old: bytes, new: bytes) -> None:
         self.catalogs[file](xid, old and data_of(old), new and data_of(new))
@@ -118,8 +132,7 @@ class Follower:
             relation, (_, file) = self._relations[oid], split_file_key(key)
             if relation.defined_by in xids:  # It has had its live file since then.
                 self.unproven.discard(oid)
-            if file != relation.file:
-                self._add_file(oid, file)
+            self._add_file(oid, file)
 
     def _add_known_files(self, recorded: KnownTables) -> None:
         for table in (self._base, self._live):
@@ -134,7 +147,7 @@ class Follower:
                 continue
             for file in (first, *files):
                 self._add_file(oid, file)
-            if first not in files or (then and not then.is_logged):
+            if files[-2:] != [first, relation.file] or (then and not then.is_logged):
                 self.unproven.add(oid)
 
     def _add_file(self, oid: int, file: int) -> None:
@@ -162,11 +175,15 @@ class Follower:
         elif oid in self._relations and old:
             _, _, _, old_file, _, _ = columns.unpack_from(old)
             self._add_toast(toast_oid, toast_oid)
+            if oid == self._live.oid and not self._base.relations and old[NAME] != new[NAME]:
+                self._events[xid].append(RENAMED)
             if old[TABLESPACE] != new[TABLESPACE]:
                 self.copies.add(self._key(file))
             if file != old_file:
                 was_logged = relation_in(old, self._major).persistence == "p"
                 self._replace_file(xid, oid, old_file if was_logged else 0, file)
+                if relation_in(new, self._major).persistence != "p":
+                    self._events[xid].append(UNLOGGED)
         elif oid in self._relations:
             self._creators[oid] = xid
         elif not old:

@@ -36,10 +36,14 @@ class Field(NamedTuple):
 
 @dataclass(frozen=True)
 class Layout:
-    """`fields` has an entry for each of the live table's columns, by its live name."""
+    """`fields` has an entry for each of the live table's columns, by its live name.
+
+    The columns in `later` may not exist yet.
+    """
 
     shapes: list[Shape]
     fields: dict[str, Field]
+    later: set[str]
 
 
 @dataclass(slots=True)
@@ -49,6 +53,13 @@ class Row:
 
     def has(self, name: str) -> bool:
         return self.layout.fields[name].place < len(self.datums)
+
+    def is_certain(self, name: str) -> bool:
+        """Return whether the column is known to have existed, so that its default applies."""
+        return name not in self.layout.later or self.has(name)
+
+    def is_variable(self, name: str) -> bool:
+        return self.layout.shapes[self.layout.fields[name].place][0] < 0
 
     def value(self, name: str) -> Value:
         place, _, missing = self.layout.fields[name]
@@ -79,7 +90,13 @@ def layout_of(
         if name in fields:
             codec, missing = decoder.codec(column.type), _missing_value(column, decoder)
             fields[name] = Field(place, codec, missing)
-    return Layout([column.shape for column in columns], fields)
+    later = {column.name for column in added_columns(live, base) if column.defined_by in uncommitted}
+    return Layout([column.shape for column in columns], fields, later)
+
+
+def added_columns(live: Table, base: Table) -> list[Column]:
+    earlier = base.relations[base.oid].columns if base.relations else []
+    return live.relations[live.oid].columns[len(earlier) :]
 
 
 def _missing_value(column: Column, decoder: Decoder) -> Value:

@@ -13,12 +13,13 @@ from jobs.pitr.recovery.times import format_time
 from jobs.row_history.catalog import Table
 from jobs.row_history.matches import MAX_BYTES, MAX_TRANSACTIONS, MAX_VALUE_BYTES
 from jobs.row_history.period import Stretch
-from jobs.row_history.query import MAX_LIMIT
+from jobs.row_history.query import MAX_LIMIT, HistoryQuery
 from jobs.row_history.result import Entry, Gap
 from pgbr.util.text import format_limit, format_names
 
 MAX_GAPS = 20  # with one reason
 TOO_MANY = f"Only the newest {MAX_TRANSACTIONS:,} transactions are listed. End the period earlier."
+REPLACED_COLUMN = "A column was dropped after this period, and may have had a name that the search uses."
 TOO_MANY_ROWS = (
     f"These transactions are all listed, but not all of their rows. `--limit` allows up to {MAX_LIMIT:,} "
     f"rows, within {format_limit(MAX_BYTES)}."
@@ -44,14 +45,18 @@ def table_gaps(server: PitrServer, stretch: Stretch, live: Table, base: Table) -
         yield Gap(since, until, "A table that was dropped after this period may have been a partition.")
 
 
-def table_notes(stretch: Stretch, live: Table, base: Table) -> Iterator[str]:
+def table_notes(stretch: Stretch, query: HistoryQuery, live: Table, base: Table) -> Iterator[str]:
     backup = f"the base backup of {format_time(stretch.plan.base.consistent_at)}"
     if not base.relations:
         yield f"The table is newer than {backup}. Changes to any earlier table with its name are not listed."
     if _hidden_columns(live) > _hidden_columns(base):
         yield "Columns that have been dropped, and virtual ones, are not shown."
-    if (base.relations.keys() - live.relations.keys()) & set(live.catalog.tables.values()):
-        yield f"The list includes the partitions that were detached after {backup}."
+    detached = (base.relations.keys() - live.relations.keys()) & set(live.catalog.tables.values())
+    if detached or (query.until and not live.relations[live.oid].file):
+        yield (
+            f"The list covers the partitions of {backup} and the current ones, even if some were attached or "
+            "detached outside this period."
+        )
 
 
 def _hidden_columns(table: Table) -> int:

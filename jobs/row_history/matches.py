@@ -10,7 +10,7 @@ from functools import reduce
 from jobs.row_history.layouts import Row, Unread
 from jobs.row_history.matching import RowTest, both, either
 from jobs.row_history.query import HistoryQuery
-from pgbr.postgres.wal.rows import Pointer, join_chunks, plain_size, pointer_in, split_chunk
+from pgbr.postgres.wal.rows import Pointer, join_chunks, plain_size, pointer_in, same_content, split_chunk
 
 MAX_TRANSACTIONS = 10_000  # as many as one repair reverts
 MAX_VALUE_BYTES = 2**20
@@ -18,8 +18,8 @@ MAX_BYTES = 32 * 2**20  # of the listed rows, and again of those of open transac
 CHANGE_BYTES, DATUM_BYTES = 400, 40  # Python's overhead
 FLUSH_BYTES = 4 * 2**20
 UNTESTED = (
-    "Some changes could not be tested, because a value was stored outside its row (TOAST), or had a type or "
-    "a default that is no longer known. Try another column."
+    "Some changes could not be tested, because a value was stored outside its row (TOAST), or its column was "
+    "added or altered later. Try another column."
 )
 
 Chunks = dict[int, bytes]
@@ -43,7 +43,7 @@ class Change:
         return value
 
     def differs(self, name: str) -> bool | None:
-        """Return whether an update changed a column. Writing the same large value again moves it."""
+        """Return whether an update changed a column. An equal value may have been moved or compressed."""
         if not (self.old and self.new):
             return True
         if self.old.value(name) == self.new.value(name):
@@ -51,7 +51,9 @@ class Change:
         if self.old.value(name) is Unread.VALUE:
             return None
         old, new = self.datum(self.old, name), self.datum(self.new, name)
-        return old != new or old is Unread.VALUE
+        if isinstance(old, bytes) and isinstance(new, bytes) and self.new.is_variable(name):
+            return not same_content(old, new)
+        return True
 
 
 @dataclass(slots=True)

@@ -80,10 +80,10 @@ class _ColumnTest:
         self._name, self._conditions, self._flag = name, conditions, flag
         self._operators = {condition.operator for condition in conditions}
         self.near_misses: dict[Condition, str] = {}
-        if codec is None:
+        if codec is None or codec.lacks_collation:
             raise JobFailed(
-                f'`{flag}` cannot test the column "{name}", whose type is newer than the base backup or '
-                "needs a library that this worker lacks. Use another column."
+                f'`{flag}` cannot test the column "{name}", whose type or collation is newer than the base '
+                "backup, or needs a library that this worker lacks. Use another column."
             )
         subject = f'the column "{name}", whose type is {codec.type_name}'
         try:
@@ -109,7 +109,11 @@ class _ColumnTest:
                 passing = codec.passing(statement, datums)
                 answers.update({(codec, datum): datum in passing for datum in datums})
                 self._check_spelling(codec, datums, passing)
-        return list(map(answers.get, values))
+        found = list(map(answers.get, values))
+        for place, row in enumerate(rows):
+            if found[place] and row and not row.is_certain(name):
+                found[place] = None
+        return found
 
     def _statement(self, codec: Codec) -> str:
         """Return the test for a type of the column, or "" for a former one that the values do not fit."""

@@ -38,21 +38,20 @@ class Printer:
                     codec, datum = row.layout.fields[name].codec, change.datum(row, name)
                     if codec and isinstance(datum, bytes):
                         wanted[codec].add(datum)
-        self._texts = {codec: codec.texts(datums) for codec, datums in wanted.items()}
+        self._texts = {codec: codec.texts(list(datums)) for codec, datums in wanted.items()}
 
     def _changed_columns(self, change: Change) -> list[str]:
-        """A new row has every column that existed when it was written."""
-        existing = filter(change.new.has, self._names) if change.new else self._names
+        existing = self._names
+        if change.new:  # It has every column that existed when it was written.
+            existing = list(filter(change.new.has, existing))
+        elif change.old:
+            existing = list(filter(change.old.is_certain, existing))
         return [name for name in existing if change.differs(name) is not False]
 
     def _print(self, change: Change) -> RowChange:
         names = self._changed_columns(change)
         old, new = self._values(change, change.old, names), self._values(change, change.new, names)
         read = set(names).intersection(*(side for side in (old, new) if side is not None))
-        if old and new:
-            for name in read:
-                if old[name] == new[name]:  # Only its compression has changed.
-                    del old[name], new[name]
         key = self._values(change, change.old or change.new, self._key) or {}
         return RowChange(change.kind, key, old, new, [name for name in names if name not in read])
 
@@ -64,6 +63,6 @@ class Printer:
             codec, datum = row.layout.fields[name].codec, change.datum(row, name)
             if datum is None:
                 values[name] = None
-            elif codec and isinstance(datum, bytes):
+            elif codec and isinstance(datum, bytes) and datum in self._texts[codec]:
                 values[name] = self._texts[codec][datum]
         return values

@@ -33,3 +33,7 @@ class HistoryQuery:
         if self.only:
             return self.only
         return ("updated",) if self.columns else ("deleted", "updated", "inserted")
+
+    @property
+    def named_columns(self) -> set[str]:
+        return {*self.columns, *(condition.column for condition in self.where + self.where_new)}

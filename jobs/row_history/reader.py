@@ -155,7 +155,9 @@ class _Reader:
             name = recovered.databases.get(self.live.catalog.database_oid)
             is_private = name is None or is_temporary_name(name)
             self._scan(stretch, replace(route, plan=stretch.plan), base, decoder, is_private=is_private)
-        self.history.notes.extend([*limits.table_notes(stretch, self.live, base), *route.warnings])
+        self.history.notes.extend(
+            [*limits.table_notes(stretch, self.query, self.live, base), *route.warnings]
+        )
         gaps = self.control.retry_on_outage(
             lambda: list(limits.table_gaps(self.server, stretch, self.live, base))
         )
@@ -212,6 +214,8 @@ class _Reader:
                 scan.read(batch)
                 self.progress.advance(batch.records[-1][0] - start)
         history.gaps.extend(scan.finish())
+        if follower.replaced_columns() & self.query.named_columns:
+            history.gaps.append(Gap(stretch.since, stretch.until, limits.REPLACED_COLUMN))
         if collector.cut_at:
             history.gaps.append(Gap(stretch.since, collector.cut_at, limits.TOO_MANY))
         history.entries.extend(Printer(live).entries(collector.found))

@@ -32,7 +32,7 @@ PRIVATE = (
     "The database did not exist yet, or a restore or a refresh was preparing it. Neither those changes nor "
     "those of an earlier database with its name are listed."
 )
-UNPROVEN = "The table was truncated or rewritten, and pgbr has not recorded which file it had at this time."
+UNPROVEN = "The table was rewritten later. It may have been unlogged, or in a file that was not recorded."
 
 
 class Scan:
@@ -87,6 +87,8 @@ class Scan:
         if follower.is_private or file in follower.copies:
             return
         self._writers.add(xid)
+        if follower.unproven:
+            follower.saw_write(file)
         if old is None or new is None:
             self._collector.add_fault(xid, NO_IMAGES if file in self._first_files else UNREADABLE)
             return
@@ -101,7 +103,7 @@ class Scan:
             self._end_move(xid)
         elif xid in self._moving:
             _, before = self._moving.pop(xid)
-        if moves and before:
+        if moves and before and not follower.is_partition:  # Otherwise it may leave the table.
             self._moving[xid] = lsn, before
         else:
             self._collector.add(lsn, xid, before, after, len(old) + len(new))

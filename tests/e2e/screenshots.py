@@ -71,7 +71,7 @@ def test_row_history_is_generated(open_page: OpenPage, site: Site, tmp_path: Pat
         log_in(page, "mara", PASSWORD)
         page.goto(job.kind.url(job.id))
         expect(page.locator("ins")).to_have_text(["Oxford", "free", "pro", "25"])
-        page.get_by_label("Updated 1 row").nth(1).check()
+        page.get_by_label("Updated 1 matching row").nth(1).check()
         timeline = page.get_by_role("region", name="Changes to public.customers")
         timeline.screenshot(path=IMAGES / "history.png", animations="disabled")
 

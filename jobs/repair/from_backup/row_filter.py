@@ -151,6 +151,7 @@ def _test(column: str, operator: str, values: str) -> str:
     if operator in (IS_NULL, IS_NOT_NULL):
         return f"num_nulls({column}) = {int(operator == IS_NULL)}"
     if operator == "=":
-        return f"ARRAY[{column}] IN (SELECT ARRAY[value] FROM {values})"
+        # ARRAY[] makes the same of a NULL array as of an empty one.
+        return f"(num_nulls({column}) = 0 AND ARRAY[{column}] IN (SELECT ARRAY[value] FROM {values}))"
     failing = f"SELECT FROM {values} WHERE NOT ARRAY[{column}] {operator} ARRAY[{values}.value]"
     return f"num_nulls({column}) = 0 AND NOT EXISTS ({failing})"

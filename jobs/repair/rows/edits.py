@@ -31,11 +31,12 @@ def load_edits(session: Session, staged: Staged, load: Loader) -> None:
     key += [one.number for one in staged.changes.columns if one.name in staged.live.key]
     # The old rows lack a column that was added between the commits, so its changes cannot be reverted.
     added = [one.number for one in staged.later_columns]
+    replacement = f"SELECT FROM {staged.new} n WHERE {staged.live.same_key('n', 'p')}"
     edited = f"SELECT name FROM {_numbered_columns(staged)} WHERE number = ANY (others)"
     session.execute(f"""
         ANALYZE {staged.edits};
         UPDATE {staged.edits} SET is_deleted = true, contested = ARRAY({edited})
-        WHERE pgbr_n IN (SELECT pgbr_n FROM {staged.plan});
+        WHERE pgbr_n IN (SELECT pgbr_n FROM {staged.plan} p WHERE NOT EXISTS ({replacement}));
         UPDATE {staged.edits} SET is_deleted = false, contested = ARRAY({edited} AND number = ANY (selected)),
             unshared = ARRAY({edited} AND number <> ALL (selected))
         WHERE pgbr_n IN (SELECT pgbr_n FROM {staged.old}) AND NOT selected && ARRAY{added}::int[];

@@ -258,6 +258,14 @@ def _separate_updates(session: Session, staged: Staged, columns: str) -> None:
         AND NOT EXISTS (SELECT FROM {new} x WHERE x.pgbr_n = p.pgbr_n)
         AND NOT EXISTS (SELECT FROM {staged.mixed} x WHERE x.pgbr_n = n.pgbr_n)
         AND NOT EXISTS (SELECT FROM {staged.mixed} x WHERE x.pgbr_n = p.pgbr_n)""")
+    # If the old row of such a pair is skipped, deleting the new one would leave neither.
+    session.execute(f"""
+        INSERT INTO {staged.mixed}
+        SELECT n.pgbr_n FROM {staged.mixed} JOIN {plan} p USING (pgbr_n)
+        JOIN {new} n ON {staged.live.same_key("n", "p")}
+        WHERE NOT EXISTS (SELECT FROM {plan} x WHERE x.pgbr_n = n.pgbr_n)
+        AND NOT EXISTS (SELECT FROM {new} x WHERE x.pgbr_n = p.pgbr_n)
+        EXCEPT TABLE {staged.mixed}""")
     session.execute(f"""
         WITH moved AS (DELETE FROM {plan} WHERE pgbr_n IN (SELECT pgbr_n FROM {new}) RETURNING {columns})
         INSERT INTO {old} ({columns}) SELECT * FROM moved""")

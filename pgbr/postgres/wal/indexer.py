@@ -57,16 +57,13 @@ class WalIndexer:
     `folder` is a private directory, in which it keeps a copy of the segments that it still needs.
     """
 
-    def __init__(
-        self, tools: ServerTools, folder: Path, segment_bytes: int, min_rows: int = MIN_ROWS
-    ) -> None:
+    def __init__(self, tools: ServerTools, folder: Path, segment_bytes: int) -> None:
         folder.mkdir(mode=0o700, exist_ok=True)
         self._tools = tools
         self._major = tools.version[0] if tools.version else 0
         self._segments = Segments(folder, segment_bytes)
         # The next record and the open transactions, by the timeline and LSN at which a range may start.
         self._states: dict[tuple[int, int], tuple[int, TransactionTracker, RowCounter]] = {}
-        self._min_rows = min_rows
         self._resumed: dict[tuple[int, int], RowCounter] = {}
 
     def resume(self, timeline: int, lsn: int, counter: RowCounter) -> None:
@@ -90,7 +87,7 @@ class WalIndexer:
         state = state or (
             first_lsn,
             TransactionTracker(self._segments, self._major),
-            RowCounter(self._min_rows),
+            RowCounter(MIN_ROWS),
         )
         self._states = {(timeline, start_lsn): state}
 

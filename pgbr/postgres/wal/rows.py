@@ -10,9 +10,11 @@ import struct
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from pgbr.postgres.wal.page_images import LZ4, PGLZ, decompress_image
+
 OMITTED_BYTES = 18  # of a tuple's header
 FLAGS_AT, HEADER_SIZE_AT, NULLS_AT = 2, 4, 5
-HAS_NULLS, HAS_POINTERS = 0x01, 0x04
+HAS_NULLS = 0x01
 POINTER_TAG, POINTER_BYTES = 0x01, 18
 IS_COMPRESSED = 0x02
 SIZE_BITS = 0x3FFFFFFF  # The other two name the compression.
@@ -83,10 +85,24 @@ def pointer_in(datum: bytes) -> Pointer | None:
 
 
 def plain_size(datum: bytes) -> int:
-    """Return the size of a datum of variable length once it is decompressed."""
+    """Return the size of a datum of variable length, without its header and once it is decompressed."""
     if datum[0] & 3 == IS_COMPRESSED:
         return int(LONG_HEADER.unpack_from(datum, LONG_HEADER.size)[0] & SIZE_BITS)
-    return len(datum)
+    return len(datum) - (1 if datum[0] & 1 else LONG_HEADER.size)
+
+
+def same_content(one: bytes, other: bytes) -> bool:
+    """Compare two datums of variable length, whatever their headers and compression."""
+    if plain_size(one) != plain_size(other):
+        return False
+    return one == other or _content(one) == _content(other)
+
+
+def _content(datum: bytes) -> bytes:
+    size = plain_size(datum)
+    if datum[0] & 3 != IS_COMPRESSED:
+        return datum[len(datum) - size :]
+    return decompress_image(datum[8:], LZ4 if datum[7] >> 6 else PGLZ, size)
 
 
 def split_chunk(row: bytes) -> tuple[int, int, bytes]:
@@ -95,7 +111,7 @@ def split_chunk(row: bytes) -> tuple[int, int, bytes]:
     if not content:
         raise WrongLayout
     value_id, number = struct.unpack_from("=II", data_of(row))
-    return value_id, number, content[1 if content[0] & 1 else LONG_HEADER.size :]
+    return value_id, number, _content(content)
 
 
 def join_chunks(pointer: Pointer, chunks: Mapping[int, bytes]) -> bytes | None:

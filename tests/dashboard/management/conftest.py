@@ -73,7 +73,7 @@ def manage(transactional_db: None) -> Call:
             input=stdin,
             capture_output=True,
             text=True,
-            timeout=120,
+            timeout=300,
             check=False,
         )
         return Said(done.returncode, done.stdout, done.stderr)

@@ -36,7 +36,9 @@ def test_repair_guide_reverts_mistakes_and_keeps_later_writes(guide, shop, sourc
         write("UPDATE {} SET status = 'shipped' WHERE id = 47")
         write("INSERT INTO {} VALUES (1001, 1, 'open', 5)")
         wait_until_stored(server)
-        page.values["TRANSACTION_ID"] = re.search(r"(\S+)  updated 1 row\n.*\n +total:", page.step())[1]
+        page.values["TRANSACTION_ID"] = re.search(
+            r"(\S+)  updated 1 matching row\n.*\n +total:", page.step()
+        )[1]
         page.run(until="--from latest")
         assert_equals_twin()
 

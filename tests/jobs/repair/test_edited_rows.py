@@ -191,3 +191,14 @@ def test_preview_leads_to_the_deletes_of_a_script_that_are_not_selected(repairs)
 
     repairs.repair(*each(*selected, *missed))
     assert shop.run("SELECT id FROM orders ORDER BY id") == list(range(1, 11))
+
+
+def test_row_that_was_edited_and_then_replaced_does_not_vanish(repairs):
+    shop = repairs.start(OTHER_TABLES)
+    first = shop.commit("UPDATE codes SET a = 1 WHERE code = 2")
+    shop.run("UPDATE codes SET b = 2 WHERE code = 1")
+    last = shop.commit("DELETE FROM codes WHERE code = 1; INSERT INTO codes VALUES (1, 9, 9)")
+
+    repairs.repair(*each(first, last), "--skip-conflicts")
+
+    assert rows(shop, "codes") == ["(1,9,9)", "(2,0,0)"]

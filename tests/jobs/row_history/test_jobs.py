@@ -58,7 +58,9 @@ def test_one_wrong_write_among_similar_ones_is_found_and_reverted_as_advised(rep
                 mistake = shop.commit("UPDATE users SET plan = 'free' WHERE id = 47")
 
     said = history("--table=users", "--where=id=47", "--column=plan")
-    assert f"{mistake}  updated 1 row\n  updated id=47\n    plan: 'pro' -> 'free'\n" in said.out, said.err
+    assert f"{mistake}  updated 1 matching row\n  updated id=47\n    plan: 'pro' -> 'free'\n" in said.out, (
+        said.err
+    )
     assert "Found 1 transaction in public.users from" in said.out
     assert "incomplete" not in said.out
     assert "WAL" in said.err

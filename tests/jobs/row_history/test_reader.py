@@ -131,7 +131,7 @@ def test_period_in_a_file_that_was_not_recorded_is_incomplete(start):
     CatalogNames.objects.all().delete()
 
     assert "not recorded" in reasons_at(shop.history("users", since=since, until=until), since)
-    assert "not recorded" in reasons_at(shop.history("users", since=since), since)
+    assert "had not recorded" in reasons_at(shop.history("users", since=since), since)
 
 
 def test_transaction_that_began_checkpoints_earlier_is_listed_or_reported(start, monkeypatch):
@@ -302,3 +302,58 @@ def test_requests_that_cannot_be_answered_are_refused(start, tmp_path):
     for query, message in refusals.items():
         with pytest.raises(InvalidValue, match=message):
             check_history(shop.server, conninfo_for(shop.database), query, (), tmp_path)
+
+
+def test_compressed_value_is_unchanged_and_null_is_no_empty_array(start):
+    shop = start("""
+        CREATE TABLE pages (body text, note text, tags text[]);
+        INSERT INTO pages VALUES (repeat('hello ', 300), '', '{}'), ('a', '', NULL), ('b', '', '{}')
+    """)
+    shop.run("UPDATE pages SET note = repeat('x', 400); UPDATE pages SET body = 'c' WHERE length(body) = 1")
+
+    assert changes_in(shop.history("pages", "tags={}", columns=("body",))) == [({"body": "b"}, {"body": "c"})]
+
+
+def test_row_that_leaves_a_partition_is_deleted_from_it(start):
+    shop = start("""
+        CREATE TABLE events (day int) PARTITION BY LIST (day); CREATE TABLE rest PARTITION OF events DEFAULT;
+        CREATE TABLE early PARTITION OF events FOR VALUES IN (1, 2); INSERT INTO events VALUES (1)
+    """)
+    shop.run("UPDATE events SET day = 9; INSERT INTO events VALUES (2)")
+
+    assert changes_in(shop.history("early")) == [({"day": "1"}, None), (None, {"day": "2"})]
+
+
+def test_label_of_a_dropped_enum_is_not_read(start):
+    shop = start("CREATE TYPE mood AS ENUM ('calm'); CREATE TABLE users AS SELECT 'calm'::mood")
+    shop.run("ALTER TYPE mood ADD VALUE 'angry'")
+    shop.run("UPDATE users SET mood = 'angry'")
+    shop.run("ALTER TABLE users ALTER mood TYPE text; DROP TYPE mood")
+
+    assert changes_in(shop.history("users")) == [({"mood": "calm"}, {})]
+
+
+def test_rows_do_not_get_the_default_of_a_later_column(start):
+    shop = start()
+    shop.run("DELETE FROM users WHERE id = 2")
+    until = shop.store()
+    shop.run("ALTER TABLE users DROP score, ADD score int DEFAULT 7")
+
+    selected = shop.history("users", "score=7", until=until)
+
+    assert selected.entries == []
+    assert "dropped after this period" in reasons_at(selected, until)
+    assert changes_in(shop.history("users")) == [({"id": "2"}, None)]
+
+
+def test_time_as_an_unlogged_or_another_table_is_incomplete(start):
+    shop = start()
+    shop.run("ALTER TABLE users SET UNLOGGED; CREATE TABLE notes AS TABLE users")
+    since = shop.pass_checkpoint()
+    shop.run("DELETE FROM users; DELETE FROM notes")
+    until = shop.store()
+    shop.run("ALTER TABLE users SET LOGGED")
+    shop.run("CREATE TABLE next (); ALTER TABLE notes RENAME TO old; ALTER TABLE next RENAME TO notes")
+
+    assert "unlogged" in reasons_at(shop.history("users", since=since, until=until), until)
+    assert "another name" in reasons_at(shop.history("notes"), until)
