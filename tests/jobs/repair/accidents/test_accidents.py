@@ -17,8 +17,10 @@ from tests.dashboard.management.conftest import call as call
 from tests.jobs.pitr.recovering import Protected
 from tests.jobs.repair.accidents import judge
 from tests.jobs.repair.accidents.shop import Writer
+from tests.jobs.repair.accidents.symptoms import SYMPTOMS
 from tests.jobs.repair.accidents.table import ACCIDENTS, Accident
-from tests.jobs.repair.accidents.user import Period, User
+from tests.jobs.repair.accidents.traffic import FAST, SLOW, BusyWriter
+from tests.jobs.repair.accidents.user import CloneUser, HistoryUser, Period, User
 from tests.jobs.repair.ordering import source as source
 from tests.setups.judges import Place
 
@@ -26,6 +28,21 @@ from tests.setups.judges import Place
 BEFORE, MARGIN, AFTER = 100, 20, 400
 TARGET_SHARE = 0.85
 SIGN_UP = [(servers.APP, "INSERT INTO customers (login) VALUES ('bystander')")]
+# The most rows that may stay wrong after a repair from a symptom. All other accidents must end with none.
+MISSES = {
+    "script-row-by-row": 2,
+    "long-bug-blanks-a-column": 1,
+    "long-bug-deletes-rows": 192,
+    "ban-with-shared-totals": 3,
+    "truncate-then-sign-ups": 94,
+    "test-suite-on-production": 93,
+    "json-replaced-not-merged": 10,
+    "lossy-type-change": 1000,
+    "cleanup-with-an-unlogged-table": 329,
+    "wrong-prices-copied-to-orders": 145,
+}
+# This bug runs the application's own DELETE, so a user who does not know its period reverts intended ones.
+LOOKS_INTENDED = "long-bug-deletes-rows"
 every_accident = pytest.mark.parametrize("accident", ACCIDENTS, ids=lambda accident: accident.name)
 
 
@@ -35,6 +52,11 @@ class Result:
     damaged: int
     reported: int
     verdict: judge.Verdict
+    extra: set[judge.Key]  # rows that the twin lacks
+
+    @property
+    def wrong(self) -> set[judge.Key]:
+        return self.verdict.contested | self.verdict.touched | self.verdict.other
 
     def __str__(self) -> str:
         wrong = (self.verdict.contested, self.verdict.touched, self.verdict.other)
@@ -48,8 +70,8 @@ def tables():
     results = defaultdict(list)
     yield results
     for title, rows in results.items():
-        equal = sum(not row.verdict.other for row in rows)
-        print(f"\n\n{title}: {equal} of {len(rows)} equal the twin ({equal / len(rows):.0%}).\n")
+        exact = sum(not row.wrong for row in rows)
+        print(f"\n\n{title}: {exact} of {len(rows)} end with no wrong row.\n")
         print("| Accident | Damaged | Reported conflicts | Wrong: conflict | Wrong: touched | Wrong: other |")
         print("|---|--:|--:|--:|--:|--:|", *rows, sep="\n")
 
@@ -83,12 +105,17 @@ def happen(accident: Accident, writer: Writer, mark: Callable[[str], None]) -> t
     return (start, end), judge.count_rows(judge.differences(live, twin), live, twin)
 
 
-def assess(user: User, writer: Writer, before: judge.State, period: Period, damaged: int) -> Result:
-    if user.accident.until == "now":
-        period = period[0], datetime.now(UTC)
+def overlap(period: Period, selected: Period) -> Period:
+    """Return the time in which a good write excuses a row. Blaming more transactions must not extend it."""
+    return max(period[0], selected[0]), min(period[1], selected[1])
+
+
+def assess(
+    name: str, user: User, writer: Writer, before: judge.State, period: Period, damaged: int
+) -> Result:
     after, twin = judge.read_state(writer.live), judge.read_state(writer.twin)
     verdict = judge.judge(before, after, twin, judge.read_log(writer.twin, period), user.conflicts)
-    return Result(user.accident.name, damaged, sum(user.conflicts.values()), verdict)
+    return Result(name, damaged, sum(user.conflicts.values()), verdict, after.keys() - twin.keys())
 
 
 def check_bystanders(bystanders: Bystanders, user: User, writer: Writer) -> None:
@@ -96,38 +123,76 @@ def check_bystanders(bystanders: Bystanders, user: User, writer: Writer) -> None
     own = [writer.live.info.backend_pid]
     assert {kind for kind, _ in bystanders.actions} == {"insert", "key", "alter", "dump"}
     assert bystanders.faults(own) == []
-    if user.repair_id:
+    if user.repairs:
         user.undo()
         assert bystanders.faults(own) == []
 
 
-def check(result: Result, user: User) -> None:
+def check(accident: Accident, result: Result, user: User) -> None:
     """Require the twin's rows, or for a known limit a warning that names it and each wrong table."""
     wrong = Counter(table for table, _ in result.verdict.other)
     assert result.damaged
-    if not user.accident.limit:
+    if not accident.limit:
         assert not wrong, (str(result), sorted(result.verdict.other)[:5], user.conflicts, user.warnings)
         return
     assert wrong, "The accident is repaired now, so remove its limit."
-    said = " ".join(warning for warning in user.warnings if user.accident.limit in warning)
+    said = " ".join(warning for warning in user.warnings if accident.limit in warning)
     for table in wrong:
         assert re.search(rf"\b{table}\b", said), (str(result), user.warnings)
 
 
+def check_from_symptom(accident: Accident, result: Result, user: User) -> None:
+    if accident.name == LOOKS_INTENDED:
+        assert result.verdict.other <= result.extra
+        assert {table for table, _ in result.wrong} == {"orders", "order_items"}
+    else:
+        check(accident, result, user)
+
+
 @every_accident
 def test_with_point_in_time_recovery(accident, source, twin_url, superuser, tmp_path, call, tables):
-    shop = Protected(source, superuser, tmp_path)
+    shop, symptom = Protected(source, superuser, tmp_path), SYMPTOMS[accident.name]
     with closing(Writer(source.url("shop"), twin_url, accident.schema, accident.writes)) as writer:
         shop.back_up()
         period, damaged = happen(accident, writer, lambda _name: shop.store())
         shop.store()
-        user, before = User(call, accident), judge.read_state(writer.live)
+        assert symptom.is_real(writer.live, writer.twin)
+        user, before = HistoryUser(call), judge.read_state(writer.live)
         bystanders = Bystanders(Place(source, "shop"), SIGN_UP)
-        selected = user.repair_with_wal(period)
-        result = assess(user, writer, before, selected, damaged)
+        selected = overlap(period, user.repair(symptom))
+        result = assess(accident.name, user, writer, before, selected, damaged)
         check_bystanders(bystanders, user, writer)
     tables["With point-in-time recovery"].append(result)
-    check(result, user)
+    check_from_symptom(accident, result, user)
+    assert len(result.wrong) <= MISSES.get(accident.name, 0), str(result)
+
+
+@every_accident
+def test_with_writes_during_the_repair(accident, source, twin_url, superuser, tmp_path, call, tables):
+    shop = Protected(source, superuser, tmp_path)
+
+    def call_under_load(*words: str, stdin: str = ""):
+        writer.pause = SLOW
+        shop.store()  # as streaming would
+        if "--apply" in words:
+            writer.pause = FAST
+        return call(*words, stdin=stdin)
+
+    with closing(BusyWriter(source.url("shop"), twin_url, accident.schema, accident.writes)) as writer:
+        shop.back_up()
+        period, damaged = happen(accident, writer, lambda _name: shop.store())
+        writer.keep_unrepaired_copy(source)
+        user = HistoryUser(call_under_load)
+        with writer.writing():
+            selected = overlap(period, user.repair(SYMPTOMS[accident.name]))
+        result = assess(accident.name, user, writer, judge.read_state(writer.unrepaired), selected, damaged)
+        for repair in user.repairs:
+            written, _ = judge.read_log(writer.twin, (repair.started_at, repair.completed_at))
+            assert written, "No write overlapped the repair."
+    tables["With writes during the repair"].append(result)
+    check_from_symptom(accident, result, user)
+    # The number of writes depends on the machine, and so does the size of a miss.
+    assert accident.name in MISSES or not result.wrong, str(result)
 
 
 @every_accident
@@ -148,13 +213,15 @@ def test_with_dumps_of_clones(accident, source, twin_url, superuser, call, table
 
     with closing(Writer(url, twin_url, accident.schema, accident.writes)) as writer:
         period, damaged = happen(accident, writer, clone)
-        user, before = User(call, accident), judge.read_state(writer.live)
+        user, before = CloneUser(call), judge.read_state(writer.live)
         bystanders = Bystanders(Place(source, "shop"), SIGN_UP)
-        user.repair_from_clones(source.url("earlier"), source.url("later"))
-        result = assess(user, writer, before, period, damaged)
+        user.repair(accident, source.url("earlier"), source.url("later"))
+        if accident.until == "now":
+            period = period[0], datetime.now(UTC)
+        result = assess(accident.name, user, writer, before, period, damaged)
         check_bystanders(bystanders, user, writer)
     tables["With dumps of clones"].append(result)
-    check(result, user)
+    check(accident, result, user)
 
 
 def test_judge_counts_what_no_good_write_and_no_reported_conflict_explains(source, twin_url):
