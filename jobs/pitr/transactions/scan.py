@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Container, Generator, Sequence
 from contextlib import closing
+from datetime import datetime
 from functools import partial
+
+from django.db.models import Max, Min, QuerySet
 
 from jobs.catalog.storages import is_reachable_here, store_for
 from jobs.errors import Conflict, ServiceError
-from jobs.models.pitr import PitrServer
+from jobs.models.pitr import PitrServer, WalFile
 from jobs.pitr.transactions.naming import user_changes
 from jobs.pitr.wal.stored_records import read_records
 from jobs.pitr.wal.wal_files import fetch_wal, live_files, segment_bytes_of
@@ -22,6 +25,17 @@ from pgbr.postgres.wal.row_counts import RowChanges
 
 # A transaction may begin long before its commit. Reading is repeated from further back until none has.
 LOOKBACK_BYTES = (16 * 2**20, 128 * 2**20, 2**30)
+
+
+def files_of(server: PitrServer, run: Run) -> QuerySet[WalFile]:
+    return live_files(server).filter(timeline=run.timeline, start_lsn__range=(run.start_lsn, run.end_lsn - 1))
+
+
+def span_of(server: PitrServer, run: Run, since: datetime, until: datetime) -> tuple[int, int] | None:
+    """Return the part of a run that has a period's commits, if any."""
+    files = files_of(server, run).filter(last_commit_at__gte=since, first_commit_at__lte=until)
+    found = files.aggregate(start=Min("start_lsn"), end=Max("end_lsn"))
+    return None if found["end"] is None else (found["start"], found["end"])
 
 
 def scan_starts(server: PitrServer, run: Run, lsn: int) -> list[int]:

@@ -10,19 +10,19 @@ from datetime import UTC, datetime, timedelta
 from functools import cache, partial
 from itertools import islice
 
-from django.db.models import Count, F, Max, Min, QuerySet, Sum, Window
+from django.db.models import Count, F, QuerySet, Sum, Window
 from django.db.models.functions import TruncHour
 from django.utils import timezone
 
 from jobs.errors import InvalidValue, NotFound
 from jobs.metadata.sql import sanitize_text
-from jobs.models.pitr import CatalogNames, LargeTransaction, PitrServer, PointKind, WalFile
+from jobs.models.pitr import CatalogNames, LargeTransaction, PitrServer, PointKind
 from jobs.pitr.points.own_points import user_points
 from jobs.pitr.recovery.latest import wait_until_stored
 from jobs.pitr.recovery.times import format_time
 from jobs.pitr.transactions.naming import Namer
 from jobs.pitr.transactions.runs import TransactionRun, fold
-from jobs.pitr.transactions.scan import read_commits, scan_starts
+from jobs.pitr.transactions.scan import files_of, read_commits, scan_starts, span_of
 from jobs.pitr.transactions.summary import (
     VERBS,
     DroppedColumn,
@@ -219,7 +219,7 @@ def _read_transaction(server: PitrServer, wanted: TransactionId, keys: Sequence[
         run = chain.run
         if run.timeline != wanted.timeline or not _own_start(chain) <= lsn < run.records_end_lsn:
             continue
-        last = _files_of(server, chain).filter(records_end_lsn__gt=lsn).order_by("end_lsn")[0]
+        last = files_of(server, run).filter(records_end_lsn__gt=lsn).order_by("end_lsn")[0]
         starts = scan_starts(server, run, lsn)
         for start in starts:
             with closing(
@@ -275,7 +275,7 @@ class _Search:
         spans: list[tuple[Chain, int, int]] = []
         size = 0
         for chain in self._chains:
-            span = self._span(chain)
+            span = span_of(self._server, chain.run, self._since, self._until)
             if span is not None:
                 start, end = span
                 spans.append((chain, start, end))
@@ -330,14 +330,6 @@ class _Search:
             "The table was dropped, renamed or often rewritten, so older small transactions may be missing."
         )
 
-    def _span(self, chain: Chain) -> tuple[int, int] | None:
-        """Return the part of a run that has the period's commits, if any."""
-        files = _files_of(self._server, chain)
-        found = files.filter(last_commit_at__gte=self._since, first_commit_at__lte=self._until).aggregate(
-            start=Min("start_lsn"), end=Max("end_lsn")
-        )
-        return None if found["end"] is None else (found["start"], found["end"])
-
     def _read(self, chain: Chain, start: int, end: int, *, is_last: bool) -> deque[Transaction] | None:
         """Return the newest matches, or None if a transaction began before `start` and can be read again."""
         found: deque[Transaction] = deque(maxlen=self.query.max_transactions + 1)
@@ -364,11 +356,6 @@ class _Search:
                 "read. They may be missing, or have counts that are too low."
             )
         return found
-
-
-def _files_of(server: PitrServer, chain: Chain) -> QuerySet[WalFile]:
-    run = chain.run
-    return live_files(server).filter(timeline=run.timeline, start_lsn__range=(run.start_lsn, run.end_lsn - 1))
 
 
 def _own_start(chain: Chain) -> int:

@@ -6,11 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from itertools import pairwise
 
-from django.db.models import Max, Min
-
 from jobs.pitr.recovery.target import RecoveryTarget
-from jobs.pitr.transactions.scan import read_commits, scan_starts
-from jobs.pitr.wal.wal_files import live_files
+from jobs.pitr.transactions.scan import read_commits, scan_starts, span_of
 from jobs.pitr.windows import chains_of
 from jobs.repair.from_transaction.wal import Commit
 from jobs.repair.rows.changes import OtherChanges
@@ -56,17 +53,12 @@ def _commits_around(
         if window is None:
             continue
         since, until = max(times[0] - margin, window.start), times[-1] + margin
-        files = live_files(server).filter(
-            timeline=run.timeline,
-            start_lsn__range=(run.start_lsn, run.end_lsn - 1),
-            last_commit_at__gte=since,
-            first_commit_at__lte=until,
-        )
-        span = files.aggregate(start=Min("start_lsn"), end=Max("end_lsn"))
-        if span["end"] is None:
+        span = span_of(server, run, since, until)
+        if span is None:
             continue
-        start = scan_starts(server, run, span["start"])[0]
-        for commit in read_commits(server, run.timeline, start, span["end"], target.keys, control, roots):
+        first, end = span
+        start = scan_starts(server, run, first)[0]
+        for commit in read_commits(server, run.timeline, start, end, target.keys, control, roots):
             if since < commit.time <= until:
                 yield commit
 
