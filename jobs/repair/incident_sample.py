@@ -45,14 +45,14 @@ SELECT key FROM by_shape WHERE turn <= %s OR loaded <= %s ORDER BY turn, time DE
 
 
 def sample_transactions(rows: QuerySet[LargeTransaction]) -> QuerySet[LargeTransaction]:
-    shape = RawSQL(TRANSACTION_SHAPE, (), BigIntegerField())  # noqa: S611
+    shape = RawSQL(TRANSACTION_SHAPE, (), BigIntegerField())  # noqa: S611  # nosec B611
     changes = rows.values("time", key=F("pk"), shape=shape, weight=Value(1))
     return LargeTransaction.objects.filter(pk__in=_sample(changes))
 
 
 def sample_points(points: QuerySet[RecoveryPoint]) -> QuerySet[RecoveryPoint]:
     """Return all the points of some transactions."""
-    shape = RawSQL(POINT_SHAPE, (), BigIntegerField())  # noqa: S611
+    shape = RawSQL(POINT_SHAPE, (), BigIntegerField())  # noqa: S611  # nosec B611
     changes = points.values("server", "time", key=F("stop_lsn")).annotate(
         shape=Sum(shape), weight=Count("pk")
     )

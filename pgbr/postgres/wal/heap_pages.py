@@ -110,7 +110,7 @@ class PageStore:
 
     def _load(self, page: Page, place: Place) -> None:
         content = _read(place)
-        rows = marshal.loads(content)  # noqa: S302  # `_spill` wrote it.
+        rows = marshal.loads(content)  # noqa: S302  # nosec B302  # `_spill` wrote it.
         self._hold(len(content) + ROW_OVERHEAD * len(rows))
         page.rows, page.spilled = rows, None
 

@@ -32,9 +32,9 @@ COUNT = "SELECT count(*) FROM audit WHERE old IS NOT NULL OR verb <> 'UPDATE'"
 CASES = [
     (18, "lz4", "replica"),
     newer(14, "on", "replica"),
-    newer(15, "zstd", "logical"),
+    newer(15, "pglz", "logical"),
     newer(16, "off", "replica"),
-    newer(17, "off", "logical"),
+    newer(17, "zstd", "logical"),
     newer(19, "lz4", "replica"),
 ]
 
