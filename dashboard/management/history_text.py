@@ -29,8 +29,14 @@ def format_history(result: StoredHistory) -> Iterator[str]:
         yield f"To preview a revert of the whole transaction, run `{_preview_command(result, ids[0])}`."
     elif ids or any(gap.transaction for gap in result.history.gaps):
         yield f"To preview a revert of a whole transaction, run `{_preview_command(result, 'ID')}`."
-    if len(ids) > 1:
+    query = result.query
+    if len(ids) > 1 and (query.columns or query.only):
         yield f"With `--ids`, `{command('history')}` prints the options that select all of them."
+    elif ids and query.where:
+        yield (
+            "A script may have changed other rows in other transactions. To find those, replace `--where` "
+            "with `--column` and `--where-new`, or with `--only`."
+        )
 
 
 def format_coverage(history: History) -> Iterator[str]:
@@ -41,7 +47,8 @@ def format_coverage(history: History) -> Iterator[str]:
         yield f"Found {pluralize(len(history.entries), 'transaction')} in {table} {period}."
     else:
         yield f"Found no matching change in {table} {period}."
-        yield "Other times were not read. To look further back, use an earlier `--since`."
+        yield "A value must match exactly. Without `--where`, the changes to all rows are listed."
+        yield "Other times were not read. An earlier `--since` can reach the start of the recovery window."
     if history.gaps:
         yield "This history is incomplete:"
     for gap in history.gaps:

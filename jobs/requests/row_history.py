@@ -43,6 +43,8 @@ def read_query(
     """Validate a query without contacting a server. Raises `InvalidValue` with the argument's name."""
     if not 1 <= limit <= MAX_LIMIT:
         raise InvalidValue("limit", f"`--limit` must be between 1 and {MAX_LIMIT:,}.")
+    if until and not until.microsecond:  # Times are shown in seconds, and users copy them.
+        until = until.replace(microsecond=999_999)
     if since and until and since > until:
         raise InvalidValue("since", "The start of the period is after its end.")
     if len(where) + len(where_new) > MAX_CONDITIONS:

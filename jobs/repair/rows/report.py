@@ -131,7 +131,8 @@ class Unselected:
 
     def __str__(self) -> str:
         rows = pluralize(self.rows, "row")
-        return f"Transactions that are not selected also {self.kind} {rows} of {self.table} around that time."
+        text = f"Transactions that are not selected also {self.kind} {rows} of {self.table} around that time"
+        return f"{text}, possibly only in other columns." if self.columns else f"{text}."
 
     @property
     def purpose(self) -> str:

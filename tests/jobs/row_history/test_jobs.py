@@ -56,8 +56,9 @@ def test_one_wrong_write_among_similar_ones_is_found_and_reverted_as_advised(rep
             conn.execute("UPDATE users SET visits = 1 WHERE id = %s", [number])
             if number == 150:
                 mistake = shop.commit("UPDATE users SET plan = 'free' WHERE id = 47")
+                (second,) = shop.run("SELECT date_trunc('second', now())")
 
-    said = history("--table=users", "--where=id=47", "--column=plan")
+    said = history("--table=users", "--where=id=47", "--column=plan", f"--until={second}")
     assert f"{mistake}  updated 1 matching row\n  updated id=47\n    plan: 'pro' -> 'free'\n" in said.out, (
         said.err
     )
