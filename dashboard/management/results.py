@@ -132,7 +132,7 @@ def _format_unselected(view: JobView, report: RepairReport) -> list[str]:
         history = escape_controls(f"{command('history')} {shlex.quote(view.database)} {options}")
         lines += [
             f"  {printable(str(one))}",
-            f"    If you may have missed some, list {one.purpose} with `{history}`.",
+            f"    If you may have missed some, list {one.history_label} with `{history}`.",
         ]
     return lines
 

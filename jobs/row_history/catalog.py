@@ -25,12 +25,22 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 WHERE relkind IN ('r', 'p') AND relpersistence <> 't' AND c.oid >= 16384
 """
 RELATIONS = """
-WITH RECURSIVE tree (oid) AS (
-    SELECT %s::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid
+WITH RECURSIVE tree (oid, attached_by) AS (
+    SELECT %s::oid, 0::bigint
+    UNION SELECT inhrelid, i.xmin::text::bigint FROM pg_inherits i JOIN tree ON inhparent = tree.oid
 )
 SELECT c.oid, c.relfilenode, c.reltoastrelid, coalesce(toast.relfilenode, 0),
-    c.relkind = 'p' OR (c.relkind = 'r' AND c.relpersistence = 'p'), c.relispartition, c.xmin::text::bigint
+    c.relkind = 'p' OR (c.relkind = 'r' AND c.relpersistence = 'p'), c.relispartition,
+    c.xmin::text::bigint, attached_by
 FROM tree JOIN pg_class c USING (oid) LEFT JOIN pg_class toast ON toast.oid = c.reltoastrelid
+"""
+# Only a table with the same columns can have been a partition. Detaching it changed its row in pg_class.
+SIMILAR_TABLES = """
+SELECT oid, xmin::text::bigint FROM pg_class c
+WHERE relkind IN ('r', 'p') AND oid <> ALL (%(members)s::oid[]) AND NOT EXISTS (
+    SELECT attname FROM pg_attribute WHERE attrelid = %(oid)s AND attnum > 0 AND NOT attisdropped
+    EXCEPT SELECT attname FROM pg_attribute WHERE attrelid = c.oid
+)
 """
 # A virtual column is stored as NULL, so it is hidden like a dropped one.
 COLUMNS = f"""
@@ -92,6 +102,7 @@ class Relation(NamedTuple):
     is_logged: bool
     is_partition: bool
     defined_by: int
+    attached_by: int
 
 
 @dataclass(frozen=True)
@@ -110,12 +121,16 @@ class Catalog:
 
 @dataclass(frozen=True)
 class Table:
-    """`relations` is empty if the table does not exist in this state of the database."""
+    """`relations` is empty if the table does not exist in this state of the database.
+
+    `similar` has the other tables with a partitioned one's columns, and the last transaction to alter each.
+    """
 
     catalog: Catalog
     oid: int
     relations: dict[int, Relation]
     key: list[str]
+    similar: dict[int, int]
 
     @property
     def name(self) -> RelationKey:
@@ -157,7 +172,7 @@ def find_table(catalog: Catalog, text: str) -> int:
 
 def read_table(session: Session, catalog: Catalog, oid: int) -> Table:
     if oid not in catalog.tables.values():
-        return Table(catalog, oid, {}, [])
+        return Table(catalog, oid, {}, [], {})
     relations = {member: Relation([], *facts) for member, *facts in session.execute(RELATIONS, [oid])}
     domains = dict(session.execute(DOMAINS))
     for row in session.execute(COLUMNS, [list(relations)]):
@@ -169,4 +184,8 @@ def read_table(session: Session, catalog: Catalog, oid: int) -> Table:
             Column(decode_name(name), shape, ValueType(type_oid, collation), text, xid)
         )
     (numbers,) = session.execute(KEY, [oid]).fetchone() or ([],)
-    return Table(catalog, oid, relations, [relations[oid].columns[number - 1].name for number in numbers])
+    key = [relations[oid].columns[number - 1].name for number in numbers]
+    similar = {}
+    if not relations[oid].file:
+        similar = dict(session.execute(SIMILAR_TABLES, {"oid": oid, "members": list(relations)}))
+    return Table(catalog, oid, relations, key, similar)

@@ -41,7 +41,7 @@ def check_order(order: HistoryOrder, *, by: User) -> list[str]:
     stored.require_rights(order.database, by)
     conninfo = conninfo_for(order.database).with_connect_timeout(CONNECT_SECONDS)
     with interactive_call(by, "The check of the table"), work_directory("history") as folder:
-        return check_history(order.server, conninfo, order.query, order.keys, folder).notices
+        return check_history(order.server, conninfo, order.query, order.keys, folder)
 
 
 @transaction.atomic

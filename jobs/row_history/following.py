@@ -37,8 +37,8 @@ REWRITTEN = Event(
     "are not listed."
 )
 REMOVED = Event("The table or a partition was truncated, rewritten or dropped. Its rows are not listed.")
-DETACHED = Event("A partition was dropped or detached. The rows that it took along are not listed.")
-ATTACHED = Event("A table was attached as a partition. The rows that it brought along are not listed.")
+DETACHED = Event("A partition was dropped or detached. Its rows are not listed as deleted.")
+ATTACHED = Event("A table was attached as a partition. Its rows are not listed as inserted.")
 COLUMN_DROPPED = Event("A column was dropped. Its values are not listed.")
 UNKNOWN_FILE = Event("The table was unlogged or in a file that pgbr had not recorded.", before=True)
 RENAMED = Event(
@@ -50,7 +50,9 @@ OUTDATED = Event("The database has not yet replayed a rewrite of the table. Try 
 
 
 class Follower:
-    """`files` are all those to read. Each has one of the `layouts` or `catalogs`, or else is a TOAST table.
+    """Tracks which files hold a table's rows at the current position in the WAL.
+
+    `files` are all those to read. Each has one of the `layouts` or `catalogs`, or else is a TOAST table.
 
     `copies` are the files that another table is filling, before it swaps them with this one's. While the
     database `is_private`, a restore or a refresh prepares it under a temporary name. `unproven` are the
@@ -99,6 +101,18 @@ class Follower:
 
     def saw_write(self, file: int) -> None:
         self.unproven.discard(self._owners[file])
+
+    def is_attached(self, file: int, xid: int) -> bool:
+        """Return whether a file certainly belongs to the table when a transaction writes to it."""
+        relation = self._live.relations.get(self._owners[file])
+        if relation is None:
+            return False
+        return relation.attached_by not in self._uncommitted or relation.attached_by == xid
+
+    def may_lack_partition(self) -> bool:
+        """Return whether a table that is not followed may be detached after the WAL that was read."""
+        others = self._live.similar.keys() - self._relations.keys()
+        return any(self._live.similar[oid] in self._uncommitted for oid in others)
 
     def replaced_columns(self) -> set[str]:
         """Return the new columns, if one that may have had their name is yet to be dropped."""
@@ -221,8 +235,8 @@ class Follower:
 
 
 def _defining_xids(table: Table) -> set[int]:
-    xids = set()
+    xids = set(table.similar.values())
     for relation in table.relations.values():
-        xids.add(relation.defined_by)
+        xids.update((relation.defined_by, relation.attached_by))
         xids.update(column.defined_by for column in relation.columns)
-    return xids
+    return xids - {0}  # The table itself is not attached to anything.

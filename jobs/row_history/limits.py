@@ -13,7 +13,7 @@ from jobs.pitr.recovery.times import format_time
 from jobs.row_history.catalog import Table
 from jobs.row_history.matches import MAX_BYTES, MAX_TRANSACTIONS, MAX_VALUE_BYTES
 from jobs.row_history.period import Stretch
-from jobs.row_history.query import MAX_LIMIT, HistoryQuery
+from jobs.row_history.query import MAX_LIMIT
 from jobs.row_history.result import Entry, Gap
 from pgbr.util.text import format_limit, format_names
 
@@ -45,18 +45,12 @@ def table_gaps(server: PitrServer, stretch: Stretch, live: Table, base: Table) -
         yield Gap(since, until, "A table that was dropped after this period may have been a partition.")
 
 
-def table_notes(stretch: Stretch, query: HistoryQuery, live: Table, base: Table) -> Iterator[str]:
+def table_notes(stretch: Stretch, live: Table, base: Table) -> Iterator[str]:
     backup = f"the base backup of {format_time(stretch.plan.base.consistent_at)}"
     if not base.relations:
         yield f"The table is newer than {backup}. Changes to any earlier table with its name are not listed."
     if _hidden_columns(live) > _hidden_columns(base):
         yield "Columns that have been dropped, and virtual ones, are not shown."
-    detached = (base.relations.keys() - live.relations.keys()) & set(live.catalog.tables.values())
-    if detached or (query.until and not live.relations[live.oid].file):
-        yield (
-            f"The list covers the partitions of {backup} and the current ones, even if some were attached or "
-            "detached outside this period."
-        )
 
 
 def _hidden_columns(table: Table) -> int:

@@ -22,7 +22,7 @@ NOT_STORED = "Streaming has not stored this WAL."
 
 @dataclass(frozen=True)
 class Stretch:
-    """`files` are those of the `plan` from the first to the last that has a commit of the stretch."""
+    """A part of the period without a gap. `files` run from its first commit to its last."""
 
     since: datetime
     until: datetime
@@ -84,8 +84,6 @@ def _bounds(server: PitrServer, chains: list[Chain], query: HistoryQuery, *, is_
     windows = merged_windows(chains)
     if not windows:
         raise ServiceError(f"{server.name!r} has no recovery window yet. Wait for its first base backup.")
-    if query.since and query.until and query.since > query.until:
-        raise InvalidValue("since", "The start of the period is after its end.")
     latest = windows[-1].end
     if not is_caught_up or chains[-1].end is None:
         latest = max(latest, timezone.now())

@@ -35,7 +35,7 @@ from jobs.row_history.matching import RowTest, with_column_names
 from jobs.row_history.period import Period, Stretch, plan_period
 from jobs.row_history.printing import Printer
 from jobs.row_history.query import HistoryQuery
-from jobs.row_history.result import Estimate, Gap, History
+from jobs.row_history.result import Gap, History
 from jobs.row_history.scan import Scan
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
@@ -54,8 +54,8 @@ SLOW_COMPRESSION = (
 
 def check_history(
     server: PitrServer, conninfo: Conninfo, query: HistoryQuery, keys: Sequence[str], folder: Path
-) -> Estimate:
-    """Return what a history would read, or raise `ServiceError` or `PgToolsError`. No WAL is downloaded."""
+) -> list[str]:
+    """Return notices about the cost of a history, or raise `ServiceError` or `PgToolsError`."""
     table = _live_table(server, conninfo, query.table, folder)
     with_column_names(query, table)
     period = _stored_period(server, query)
@@ -70,7 +70,7 @@ def check_history(
     ]
     if table.catalog.settings["wal_compression"] in ("on", "pglz"):
         notices.append(SLOW_COMPRESSION)
-    return Estimate(period.since, period.until, stored, notices)
+    return notices
 
 
 def read_history(
@@ -155,9 +155,7 @@ class _Reader:
             name = recovered.databases.get(self.live.catalog.database_oid)
             is_private = name is None or is_temporary_name(name)
             self._scan(stretch, replace(route, plan=stretch.plan), base, decoder, is_private=is_private)
-        self.history.notes.extend(
-            [*limits.table_notes(stretch, self.query, self.live, base), *route.warnings]
-        )
+        self.history.notes.extend([*limits.table_notes(stretch, self.live, base), *route.warnings])
         gaps = self.control.retry_on_outage(
             lambda: list(limits.table_gaps(self.server, stretch, self.live, base))
         )

@@ -70,13 +70,3 @@ class History:
     @property
     def is_complete(self) -> bool:
         return not self.gaps
-
-
-@dataclass(frozen=True)
-class Estimate:
-    """What a history is about to read. `notices` are sentences, of which the first has the sizes."""
-
-    since: datetime
-    until: datetime
-    download_bytes: int
-    notices: list[str]

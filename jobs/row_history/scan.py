@@ -32,6 +32,8 @@ PRIVATE = (
     "The database did not exist yet, or a restore or a refresh was preparing it. Neither those changes nor "
     "those of an earlier database with its name are listed."
 )
+NOT_ATTACHED = "Some changes were made to a partition that may not have been attached at that time."
+DETACHED_LATER = "A table with the same columns may have been a partition until after this period."
 UNPROVEN = "The table was rewritten later. It may have been unlogged, or in a file that was not recorded."
 
 
@@ -75,6 +77,8 @@ class Scan:
             self._add_gap(self._stretch.since, self._stretch.until, PRIVATE)
         elif self._follower.unproven:
             self._add_gap(self._stretch.since, self._stretch.until, UNPROVEN)
+        if self._follower.may_lack_partition():
+            self._add_gap(self._stretch.since, self._stretch.until, DETACHED_LATER)
         return self._gaps
 
     def _add(self, lsn: int, xid: int, file: int, change: Change) -> None:
@@ -89,6 +93,8 @@ class Scan:
         self._writers.add(xid)
         if follower.unproven:
             follower.saw_write(file)
+        if not follower.is_attached(file, xid):
+            self._collector.add_fault(xid, NOT_ATTACHED)
         if old is None or new is None:
             self._collector.add_fault(xid, NO_IMAGES if file in self._first_files else UNREADABLE)
             return

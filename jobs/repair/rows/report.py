@@ -135,8 +135,8 @@ class Unselected:
         return f"{text}, possibly only in other columns." if self.columns else f"{text}."
 
     @property
-    def purpose(self) -> str:
-        """What the history shows, as the object of "list". It includes the selected changes."""
+    def history_label(self) -> str:
+        """A phrase for the history's result, which also includes the selected changes."""
         return "all updates of the same columns" if self.columns else f"all {self.kind} rows"
 
     @property

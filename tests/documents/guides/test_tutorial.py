@@ -106,7 +106,7 @@ def log_in(page, process):
 
 
 def repeat_until(page, pattern):
-    """Repeat the next command, as the reader is told to, until it prints the pattern."""
+    """Repeat the next command, as the tutorial instructs, until it prints the pattern."""
     command = page.remaining[0].command
     until(lambda: re.search(pattern, follow(command, page.folder, page.environment)), pattern)
 

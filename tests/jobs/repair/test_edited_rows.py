@@ -134,6 +134,7 @@ def test_edited_rows_that_were_then_deleted_come_back_only_by_choice(repairs):
 
 def test_rows_whose_edits_cannot_be_read_stay_conflicts(repairs):
     shop = repairs.start(USERS + "CREATE TABLE early AS SELECT 1 AS a, 0 AS b")
+    shop.run("VACUUM FREEZE users")  # Otherwise, setting its hint bits may log the page's image.
     shop.admin("BEGIN; UPDATE early SET b = 2; PREPARE TRANSACTION 'slow'")
     shop.admin("SELECT pg_switch_wal()")  # That update is before the WAL that the revert reads.
     sources.configure(shop.source, full_page_writes="off")

@@ -1,5 +1,6 @@
 """A history lists what it can read exactly, and says where it cannot."""
 
+import re
 from datetime import timedelta
 
 import pytest
@@ -157,13 +158,11 @@ def test_missing_page_images_fail_and_pglz_is_announced(start, source, tmp_path)
         score(shop, 1)
         with pytest.raises(JobFailed, match="full_page_writes=off"):
             shop.history("users")
-        estimate = check_history(
-            shop.server, conninfo_for(shop.database), HistoryQuery("users"), (), tmp_path
-        )
+        notices = check_history(shop.server, conninfo_for(shop.database), HistoryQuery("users"), (), tmp_path)
     finally:
         sources.configure(source, full_page_writes="on", wal_compression="off")
-    assert 0 < estimate.download_bytes <= sum(WalFile.objects.values_list("size", flat=True))
-    assert "pglz" in estimate.notices[1]
+    assert re.search(r"downloads about [1-9][\d.]* k?B", notices[0])
+    assert "pglz" in notices[1]
 
 
 def test_functions_of_the_source_do_not_run_and_its_table_is_not_locked(start):
@@ -357,3 +356,33 @@ def test_time_as_an_unlogged_or_another_table_is_incomplete(start):
 
     assert "unlogged" in reasons_at(shop.history("users", since=since, until=until), until)
     assert "another name" in reasons_at(shop.history("notes"), until)
+
+
+ATTACH = "ALTER TABLE events ATTACH PARTITION other FOR VALUES IN (2)"
+
+
+@pytest.mark.parametrize(
+    ("before", "write", "after", "is_complete"),
+    [
+        (ATTACH, "INSERT INTO events VALUES (2)", "ALTER TABLE events DETACH PARTITION other", False),
+        ("SELECT 1", "INSERT INTO other VALUES (2)", ATTACH, False),
+        ("ALTER TABLE events DETACH PARTITION early", "INSERT INTO early VALUES (1)", "SELECT 1", False),
+        (ATTACH, "INSERT INTO events VALUES (2)", "CREATE TABLE rest PARTITION OF events DEFAULT", True),
+    ],
+    ids=["detached later", "attached later", "detached earlier", "attached earlier"],
+)
+def test_partition_that_came_or_went_outside_the_period_is_reported(start, before, write, after, is_complete):
+    shop = start("""
+        CREATE TABLE events (day int) PARTITION BY LIST (day);
+        CREATE TABLE early PARTITION OF events FOR VALUES IN (1)
+    """)
+    shop.run(f"CREATE TABLE other (LIKE events); {before}")
+    since = shop.pass_checkpoint()
+    shop.run(write)
+    until = shop.store()
+    shop.run(after)
+
+    history = shop.history("events", since=since, until=until)
+
+    assert history.is_complete == is_complete
+    assert all("partition" in gap.reason for gap in history.gaps)

@@ -225,19 +225,16 @@ def join_replaced_rows(table: Table, changes: list[Change]) -> list[Change]:
     """
     columns = (*table.key, table.identity) if table.identity else table.key
     skipped = {table.value(one.old, table.key) for one in changes if one.is_mixed and one.old and not one.new}
-    changes = [
-        replace(one, is_mixed=True)
-        if one.new and not one.old and table.value(one.new, table.key) in skipped
-        else one
-        for one in changes
-    ]
     taken = {table.value(one.new, table.key) for one in changes if one.new}
-    changes = [
-        replace(one, contested=None)
-        if one.old and not one.new and table.value(one.old, table.key) in taken
-        else one
-        for one in changes
-    ]
+
+    def with_conflict(one: Change) -> Change:
+        if one.new and not one.old and table.value(one.new, table.key) in skipped:
+            return replace(one, is_mixed=True)
+        if one.old and not one.new and table.value(one.old, table.key) in taken:
+            return replace(one, contested=None)
+        return one
+
+    changes = list(map(with_conflict, changes))
     joined = [change for change in changes if change.is_mixed]
     changes = [change for change in changes if not change.is_mixed]
     deleted = {table.value(change.old, columns): change for change in changes if change.new is None}
