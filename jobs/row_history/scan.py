@@ -18,7 +18,7 @@ from pgbr.postgres.wal.row_counts import precedes
 from pgbr.postgres.wal.rows import WrongLayout, split_row
 from pgbr.postgres.wal.walker import Batch, parsing
 
-CONTROL_KINDS = records.ENDINGS | {*records.CHECKPOINTS, records.RUNNING}
+CONTROL_KINDS = records.ENDINGS | {*records.CHECKPOINTS, records.RUNNING, records.PROMOTION}
 BEGAN_EARLIER = "A transaction began before the WAL that was read, so its first changes may be missing."
 UNREADABLE = (
     "Some changed rows cannot be read, because the table was rewritten or its partition is gone, and their "
@@ -28,6 +28,7 @@ NO_IMAGES = (
     "The WAL lacks old rows of this table, as it does if the server ran with full_page_writes=off. A "
     "history needs that setting, which is on by default."
 )
+AFTER_FAILOVER = "Until the first checkpoint after a failover, the WAL lacks some old rows and values."
 PRIVATE = (
     "The database did not exist yet, or a restore or a refresh was preparing it. Neither those changes nor "
     "those of an earlier database with its name are listed."
@@ -51,6 +52,9 @@ class Scan:
         self._whole_from: int | None = None  # Transactions from this ID on began within the scan.
         self._has_older = True  # Others may still be running.
         self._first_files = set(follower.files)  # The pages of others may have passed unnoticed.
+        # A promoted standby logs images only for pages that are older than its last restartpoint, which can
+        # precede the checkpoints that were read. Its own first checkpoint ends that.
+        self._is_newly_promoted = False
 
     def read(self, batch: Batch) -> None:
         data, files, writers = batch.data, self._follower.files, self._writers
@@ -83,6 +87,10 @@ class Scan:
 
     def _add(self, lsn: int, xid: int, file: int, change: Change) -> None:
         (old, new, moves), follower = change, self._follower
+        if self._is_newly_promoted and (old is None or new is None):
+            self._writers.add(xid)
+            self._collector.add_fault(xid, AFTER_FAILOVER)
+            return
         layout = follower.layouts.get(file)
         if layout is None:
             if old is not None and new is not None:
@@ -125,13 +133,16 @@ class Scan:
         self._collector.add(lsn, xid, row, None, 0)
 
     def _read_state(self, kind: int, record: bytes) -> None:
-        if kind == records.RUNNING:
+        if kind == records.PROMOTION:
+            self._is_newly_promoted = True
+        elif kind == records.RUNNING:
             running = records.read_running(record, self._major)
             self._whole_from = self._whole_from or running.next_xid
             self._has_older = self._began_earlier(running.oldest_xid)
             self._follower.advance(running.oldest_xid)
         else:
             checkpoint = records.read_checkpoint(record, self._major)
+            self._is_newly_promoted = False
             self._heap.checkpoint(checkpoint.redo)
             if self._began_earlier(checkpoint.next_xid):
                 self._whole_from = checkpoint.next_xid

@@ -17,6 +17,7 @@ from pgbr.postgres.wal.walker import file_key
 # The kinds of `pgbr.postgres.wal.walker.Header`.
 SHUTDOWN_CHECKPOINT, ONLINE_CHECKPOINT = 0x0000, 0x0010
 CHECKPOINTS = (SHUTDOWN_CHECKPOINT, ONLINE_CHECKPOINT)
+PROMOTION = 0x0090  # END_OF_RECOVERY
 LOCK, RUNNING = 0x0800, 0x0810
 HAS_DETAILS = 0x80
 COMMITS = frozenset({0x0100, 0x0180, 0x01B0})  # The last is COMMIT PREPARED.

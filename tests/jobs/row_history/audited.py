@@ -119,7 +119,13 @@ def assert_lists(history, audited):
         for change in entry.changes:
             sides = (_some(side, side) for side in (change.key, change.old, change.new))
             listed[int(entry.transaction.split("-")[2]), entry.time, *sides] += 1
-    assert history.is_complete, history.gaps
+    for gap in history.gaps:  # Only the moments after the promotion may be incomplete.
+        assert "failover" in gap.reason, gap
+        print(f"Incomplete for {gap.end - gap.start} after the failover")
+        for changes in (expected, listed):
+            for change in list(changes):
+                if gap.start <= change[1] <= gap.end:
+                    del changes[change]
     assert expected
     missing, extra = sorted(map(str, expected - listed)), sorted(map(str, listed - expected))
     assert expected == listed, "\n".join(

@@ -1,6 +1,7 @@
 """A history agrees with an audit trigger. HISTORY_CHANGES sets the number of changes."""
 
 import os
+import signal
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
@@ -118,3 +119,26 @@ def test_history_from_a_standby_matches_the_trigger_across_a_crash_and_a_failove
     for entry, timeline in ((whole.entries[-1], 1), (whole.entries[0], 2)):
         found = find_transaction(server, entry.transaction, [key])
         assert (found.id.timeline, found.time) == (timeline, entry.time)
+
+
+def test_old_rows_that_a_promoted_standby_did_not_log_are_reported(make_source, superuser):
+    primary = make_source(18)
+    sources.configure(primary, wal_keep_size="1GB", autovacuum="off")
+    run(primary, "CREATE TABLE notes (id int)", "CREATE TABLE pages (id int, body text STORAGE EXTERNAL)")
+    with sources.standby_of(primary) as standby:
+        database = register(superuser, "shop", standby.url(sources.SHOP), by=superuser)
+        server = protect(database, superuser)
+        ((pid,),) = run(standby, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
+        with streaming(server) as streamer:
+            os.kill(pid, signal.SIGSTOP)  # as if it were busy
+            try:
+                run(primary, "INSERT INTO notes VALUES (1); INSERT INTO pages VALUES (1, repeat('a', 5000))")
+                run(primary, "CHECKPOINT", "UPDATE pages SET id = 2")
+                until(lambda: run(standby, "SELECT id FROM pages") == [(2,)], "the standby has replayed it")
+                run(standby, "SELECT pg_promote()", "DELETE FROM notes; UPDATE pages SET body = NULL")
+            finally:
+                os.kill(pid, signal.SIGCONT)
+            end = streamer.catch_up()
+        for table in ("pages", "notes"):
+            history = history_of(server, database, table, until=end)
+            assert ["failover" in gap.reason for gap in history.gaps] == [True], history.notes
