@@ -45,22 +45,21 @@ def replace_between_markers(text: str, new: str) -> str:
 
 
 def rendered(found: Sequence[Mapping[str, Any]]) -> str:
-    """Return Markdown with the hardware, followed by the figures, method and date of each benchmark.
-
-    Hardware that all results share is stated once. Otherwise each section states its own.
-    """
+    """Return Markdown with each benchmark's method and figures, followed by the machines and dates."""
     by_name = {result["bench"]: result for result in found}
-    machines = {_hardware(result) for result in found}
-    shared = len(machines) == 1
-    parts = [f"All figures were measured on {machines.pop()}."] if shared else []
+    parts: list[str] = []
+    runs: dict[str, list[str]] = {}
     for name, (title, render) in SECTIONS.items():
         if result := by_name.get(name):
-            where = "" if shared else f" on {_hardware(result)}"
-            source = (
-                f"Measured on {result['at'][:10]} with `python -m bench.{name}`{where} "
-                f"(initial load average {result['machine']['load']})."
-            )
-            parts += [f"## {title}", *render(result), source]
+            parts += [f"## {title}", *render(result)]
+            caption = f"Measured on {result['at'][:10]} on {_hardware(result)}:"
+            runs.setdefault(caption, []).append(f"- {title} (`{name}`, {result['machine']['load']})")
+    parts += [
+        "## Machines and dates",
+        "Each section is listed with its name for `python -m bench.NAME`, and the load average at its start.",
+    ]
+    for caption, lines in runs.items():
+        parts += [caption, "\n".join(lines)]
     return "\n\n".join(parts)
 
 

@@ -88,7 +88,8 @@ def test_benchmark_results_replace_only_the_text_between_the_page_markers(tmp_pa
         assert "| 12.00 s | 0.80 (0.70 to 0.90) |" in text
         assert "| only small | 3.00 s | 2.00 (2.00 to 2.00) |  |  |" in text
         assert "3 MB and 30 MB" in text
-        assert f"Measured on {result['at'][:10]} with `python -m bench.speed`" in text
+        assert f"Measured on {result['at'][:10]} on " in text
+        assert f"(`speed`, {result['machine']['load']})" in text
 
 
 def test_published_benchmark_page_matches_the_stored_results() -> None:
@@ -99,14 +100,17 @@ def test_published_benchmark_page_matches_the_stored_results() -> None:
     assert set(SECTIONS) == {bench.name for bench in SUITE}
 
 
-def test_results_from_different_machines_each_state_their_hardware() -> None:
-    idle, live = stored("idle"), stored("live")
-    live["machine"] = idle["machine"] | {"cores": 96}
-    idle["machine"]["cores"] = 3
-    text = page.rendered([idle, live])
-    assert "All figures" not in text
-    assert "bench.idle` on 3 " in text
-    assert "bench.live` on 96 " in text
+def test_each_machine_and_date_is_stated_once_with_its_benchmarks() -> None:
+    machine = stored("idle")["machine"]
+    runs = [("idle", 1, 3), ("tick", 1, 96), ("live", 1, 3), ("api", 2, 3)]
+    results = [
+        stored(name) | {"at": f"2026-03-0{day}", "machine": machine | {"cores": cores}}
+        for name, day, cores in runs
+    ]
+    groups = page.rendered(results).split("Measured on ")[1:]
+    assert [group.split()[0] for group in groups] == ["2026-03-01", "2026-03-01", "2026-03-02"]
+    assert [group.split()[2] for group in groups] == ["3", "96", "3"]
+    assert [group.split("`")[1::2] for group in groups] == [["idle", "live"], ["tick"], ["api"]]
 
 
 def test_benchmark_page_without_markers_is_refused_and_left_unchanged(tmp_path: Path) -> None:
