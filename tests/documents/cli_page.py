@@ -15,7 +15,7 @@ from dashboard.management.resource_command import SETTING_PREFIX
 from dashboard.management.target_command import TargetCommand
 from pgbr import help_text, paths
 from pgbr.command_parsers import load_command
-from pgbr.command_table import GROUPS, Entry
+from pgbr.command_table import ENTRIES, GROUPS, Entry
 from pgbr.postgres.dump.options import FIELDS
 from pgbr.postgres.options import Field
 from pgbr.postgres.restore.options import RESTORE_FIELDS
@@ -32,6 +32,18 @@ DESCRIBED = (
     "skip_superuser_objects",
     "source_database",
 )
+# The page's introduction says that a command has these options, unless its section says otherwise.
+USUAL = ("--json", "--user", "--team")
+# A command on the left refers to the one on the right for the options that both have.
+SHARES_OPTIONS = {
+    "database edit": "database add",
+    "database repair-from-clone": "repair",
+    "schedule edit": "schedule add",
+    "storage edit": "storage add",
+    "channel edit": "channel add",
+}
+# The help of an argument that says no more than the command's example and the introduction.
+OBVIOUS = re.compile(r"the \w+'s name( in pgbr)?|(job|backup) ID or a unique prefix")
 # Text that Markdown could misread, or that is typed literally: a code span, URL, flag or wildcard.
 LITERAL = re.compile(
     r'`[^`]+`|"[^"]*\*[^"]*"|(?:\w+=)?\w+://[^\s,]*[^\s,.]|(?<![\w-])--[a-z][\w-]*|latest:NAME|\*'
@@ -51,6 +63,8 @@ def reference() -> str:
             _tool_options("pg_dump", _dump(), FIELDS),
             "## Restore options",
             _tool_options("pg_restore", _restore(), RESTORE_FIELDS),
+            "## Second names",
+            _second_names(),
         ]
     )
 
@@ -99,7 +113,6 @@ def _command(entry: Entry) -> str:
     if name == "backups list":
         return f"### {name}\n\nThe same as [`backups`](#backups)."
     heading = f"### {name}\n\n    {f'pgbr {name} {entry.example}'.rstrip()}"
-    other_name = f" Also named `{entry.module}`." if entry.module != name else ""
     if name == "web":  # Gunicorn parses its arguments.
         rows = re.findall(r"^  (-.+?)  +(.+)$", help_text.web_help(), re.MULTILINE)
         table = _table((f"`{flags}`", _sentence(text)) for flags, text in rows)
@@ -108,17 +121,58 @@ def _command(entry: Entry) -> str:
     actions = visible_actions(parser)
     if entry.module in THIRD_PARTY:
         arguments = f" Django's arguments: {_names(actions)}." if actions else ""
-        return f"{heading}\n\n{summary}.{arguments}{other_name}"
+        return f"{heading}\n\n{summary}.{arguments}"
     own, shared = _split_shared(actions)
-    description = _sentence(parser.description or summary) + (f" Accepts {shared}." if shared else "")
-    rows = [row for action in own for row in _rows(action)]
-    return "\n\n".join([heading, description + other_name, *([_table(rows)] if rows else [])])
+    sentences = [_sentence(parser.description or summary)]
+    if shared:
+        sentences.append(f"Accepts {shared}.")
+    if name in SHARES_OPTIONS:
+        own, sentence = _split_repeated(own, SHARES_OPTIONS[name])
+        sentences.append(sentence)
+    lacking = [f"`{flag}`" for flag in USUAL if flag not in parser._option_string_actions]
+    if entry in GROUPS["Users"] or entry in GROUPS["Installation"]:
+        if "--json" in parser._option_string_actions:
+            sentences.append("Accepts `--json`.")
+    elif lacking:
+        sentences.append(f"Has no {' or '.join(lacking)}.")
+    rows = [row for action in _without_obvious(own) for row in _rows(action)]
+    return "\n\n".join([heading, " ".join(sentences), *([_table(rows)] if rows else [])])
+
+
+def _second_names() -> str:
+    rows = [f"|`{entry.name}`|`{entry.module}`|" for entry in ENTRIES if entry.module != entry.name]
+    return "\n".join(["|Command|Second name|", "|---|---|", *rows])
+
+
+def _without_obvious(actions: list[Action]) -> list[Action]:
+    """Leave out a command's only positional argument if it is required and needs no description."""
+    positionals = [action for action in actions if not action.option_strings]
+    if len(positionals) == 1 and positionals[0].required and OBVIOUS.fullmatch(positionals[0].help or ""):
+        return _without(actions, positionals)
+    return actions
+
+
+def _split_repeated(actions: list[Action], other: str) -> tuple[list[Action], str]:
+    """Return the arguments that `other` does not describe, and a sentence that refers to it for the rest."""
+    arguments, _ = _split_shared(visible_actions(parser_of(other)))
+    options = [action for action in arguments if action.option_strings]
+    described = {(_usage(action), action.help) for action in options}
+    repeated = [action for action in actions if (_usage(action), action.help) in described]
+    own = _without(actions, repeated)
+    flags = {flag for action in actions for flag in action.option_strings}
+    missing = [action for action in options if action.option_strings[0] not in flags]
+    link = f"[`{other}`](#{other.replace(' ', '-')})"
+    if len(missing) > len(repeated):
+        return own, f"It shares these options with {link}: {_names(repeated)}."
+    exceptions = f" except {_names(missing)}" if missing else ""
+    return own, f"It also has the options of {link}{exceptions}."
 
 
 def _split_shared(actions: list[Action]) -> tuple[list[Action], str]:
-    """Return a command's own arguments, and a phrase that refers to the shared ones."""
+    """Return a command's own arguments, and a phrase that refers to the shared ones besides `USUAL`."""
     own = _without(actions, _common())
-    phrases = [_names(sorted(_without(actions, own), key=lambda action: action.dest))]
+    common = [action for action in _without(actions, own) if action.option_strings[0] not in USUAL]
+    phrases = [_names(sorted(common, key=lambda action: action.dest))]
     for title, shared in (("restore", _restore()), ("dump", _dump())):
         missing = _without(shared, own)
         if len(missing) < len(shared) / 2:
