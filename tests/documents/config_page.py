@@ -18,6 +18,8 @@ PAGE = paths.ROOT / "docs" / "config-file.md"
 DESCRIPTIONS = {
     "databases.url": "The connection: a `postgresql://` URL, a JDBC or .NET string, or a psql command.",
     "storages.secret_access_key": "The secret access key.",
+    "storages.extend_locks": "Keep [extending the object locks](storage-reference.md#extending-locks) of "
+    "retained files. Read about the cost and the risks first.",
     "schedules.enabled": "Whether the schedule runs.",
     "schedules.options": f"A table of [dump options](backups.md#options): `{'`, `'.join(BY_NAME)}`.",
     "schedules.storages": "Backups are written to the first and copied to the others. Each is a name, or a "
