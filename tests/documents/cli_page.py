@@ -43,7 +43,10 @@ SHARES_OPTIONS = {
     "channel edit": "channel add",
 }
 # The help of an argument that says no more than the command's example and the introduction.
-OBVIOUS = re.compile(r"the \w+'s name( in pgbr)?|(job|backup) ID or a unique prefix")
+OBVIOUS = re.compile(
+    r"the \w+'s name( in pgbr)?|name of the (new )?schedule|storage name|(job|backup) ID or a unique prefix"
+    r"|a server, or any database on it|the name of the server, or of .*"
+)
 # Text that Markdown could misread, or that is typed literally: a code span, URL, flag or wildcard.
 LITERAL = re.compile(
     r'`[^`]+`|"[^"]*\*[^"]*"|(?:\w+=)?\w+://[^\s,]*[^\s,.]|(?<![\w-])--[a-z][\w-]*|latest:NAME|\*'
