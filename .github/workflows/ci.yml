@@ -63,7 +63,8 @@ jobs:
       - name: Check the servers and extensions
         if: matrix.variant == 'full'
         run: |
-          for major in $(sed -n 's/^ARG PG_MAJORS="\(.*\)"/\1/p' Dockerfile); do
+          majors=$(sed -n 's/^ARG PG_MAJORS="\(.*\)"/\1/p' Dockerfile)
+          for major in $majors; do
             docker exec pgbr "/usr/lib/postgresql/$major/bin/postgres" --version
             docker exec pgbr ls -L "/usr/share/postgresql/$major/extension/"{vector,postgis}.control
           done
