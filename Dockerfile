@@ -40,8 +40,9 @@ RUN case "$VARIANT" in full | slim) ;; *) echo "VARIANT must be full or slim." >
 
 WORKDIR /app
 # The dependencies have their own layer, which stays cached when only the code changes.
-COPY requirements.txt requirements-extra.txt ./
-RUN pip install --no-cache-dir -r requirements.txt -r requirements-extra.txt
+# Building one from source would download build tools that have no hashes.
+COPY requirements-lock.txt ./
+RUN pip install --no-cache-dir --require-hashes --only-binary :all: -r requirements-lock.txt
 
 COPY --from=build /dist /dist
 # With these two, `python manage.py` and `gunicorn --config gunicorn.conf.py` run the installed package.

@@ -8,6 +8,7 @@
 #   make e2e          Run the browser tests
 #   make check        Check style, types, imports, migrations and security
 #   make audit        Check the dependencies for known vulnerabilities (needs network access)
+#   make lock         Update the image's requirements-lock.txt (LOCK_ARGS=--upgrade for the newest versions)
 #   make docs         Generate the references in docs/cli.md and docs/configuration.md
 #   make site         Build the manual as a site with search in var/site/html, and check its links
 #   make screenshots  Regenerate the screenshots in docs/images
@@ -22,6 +23,7 @@
 #   make accidents    Repair realistic accidents under writes, and compare with a twin database (30 minutes)
 #   make matrix       Restore every format, codec and mode into the same and newer major versions
 #   make test-major   Run the set-ups, recoveries and reverts on one PostgreSQL version (MAJOR=19)
+#   make test-locked  Run the quick tests with the image's Python version and locked packages
 
 PYTHON ?= python3
 PYTEST_ARGS ?=
@@ -30,6 +32,8 @@ PY := $(VENV)/bin/python
 PIP := $(PY) -m pip install --quiet --disable-pip-version-check
 SOURCES := pgbr jobs schedules dashboard tests bench manage.py gunicorn.conf.py hatch_build.py docs/practice.py docs/site/build.py
 SITE := var/site
+IMAGE_PYTHON_VERSION = $(shell sed -n 's/^FROM python:\([0-9.]*\).*/\1/p' Dockerfile | tail -n 1)
+LOCKED_VENV := var/locked-venv
 # Tests also wait for servers and workers. On two cores, more than four processes are no faster.
 TEST_PROCESSES ?= 4
 E2E_PROCESSES ?= 3
@@ -46,7 +50,7 @@ export TEST_SEED = $(SEED)
 # Otherwise every test process compiles the tests again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup setup-dev run demo docs site test test-all test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries repairs accidents matrix test-major chaos chaos-more soak fuzz bench bench-full bench-guard clean
+.PHONY: help setup setup-dev lock run demo docs site test test-all test-locked test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries repairs accidents matrix test-major chaos chaos-more soak fuzz bench bench-full bench-guard clean
 .DEFAULT_GOAL := help
 
 help:
@@ -82,9 +86,21 @@ $(SITE)/venv/installed: docs/site/requirements.txt
 	@$(SITE)/venv/bin/python -m pip install --quiet --disable-pip-version-check -r $<
 	@touch $@
 
+# This Python is downloaded from conda-forge, as PostgreSQL is.
+$(LOCKED_VENV)/locked: requirements-lock.txt Dockerfile | $(VENV)/installed-dev
+	@echo "Installing Python $(IMAGE_PYTHON_VERSION) and the locked packages"
+	@python=$$($(PY) -m tests.package.conda_python $(IMAGE_PYTHON_VERSION)) && "$$python" -m venv --clear $(@D)
+	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes --only-binary :all: -r $<
+	@touch $@
+
 setup: $(VENV)/installed
 
 setup-dev: $(VENV)/installed-dev
+
+# uv records the hashes of every platform's files, so one lock file serves amd64 and arm64.
+lock: setup-dev
+	$(VENV)/bin/uv pip compile --quiet --generate-hashes --python-version $(IMAGE_PYTHON_VERSION) --python-platform linux \
+	  --custom-compile-command "make lock" --output-file requirements-lock.txt $(LOCK_ARGS) requirements.txt requirements-extra.txt
 
 # Use ----------------------------------------------------------------------------------------------
 
@@ -102,6 +118,9 @@ test: setup-dev
 
 test-all:
 	$(MAKE) test TIER=all SEED=$(SEED)
+
+test-locked: $(LOCKED_VENV)/locked
+	$(MAKE) test VENV=$(LOCKED_VENV)
 
 # Slow tests run many jobs, kill workers and servers, measure memory, and simulate years of schedules.
 test-slow: setup-dev
@@ -146,6 +165,7 @@ security: setup-dev
 audit: setup-dev
 	$(PY) -m pip list --outdated --disable-pip-version-check
 	$(PY) -m pip_audit --strict --progress-spinner off --desc on -r requirements.txt -r requirements-dev.txt
+	$(PY) -m pip_audit --strict --progress-spinner off --desc on --disable-pip -r requirements-lock.txt
 
 # Files are limited to 500 lines, except for the generated benchmark page and command reference.
 lengths:

@@ -54,6 +54,7 @@ def listed_in(name):
 def test_the_wheel_has_every_source_file_and_nothing_else(wheel):
     expected = {name for package in PACKAGES for name in source_files(package)}
     expected |= {f"pgbr/{name}" for name in source_files("templates")}
+    expected |= {f"pgbr/{name}" for name in source_files("docs") - source_files("docs/site")}
 
     assert {name for name in contents(wheel) if not name.startswith(DIST_INFO)} == expected
 
