@@ -52,6 +52,10 @@ def test_developer_readmes_have_no_broken_links(directory: str) -> None:
     assert _broken(CHECKOUT / directory / "README.md") == []
 
 
+def test_no_page_has_a_diagram_that_the_site_cannot_draw() -> None:
+    assert [page.name for page in pages() if "```mermaid" in page.read_text()] == []
+
+
 def test_the_contents_have_one_row_for_every_page() -> None:
     contents = CHECKOUT / "docs" / "README.md"
     rows = re.findall(r"^\| \[[^]]+\]\(([^)/]+)\)", contents.read_text(), re.MULTILINE)
