@@ -167,9 +167,10 @@ audit: setup-dev
 	$(PY) -m pip_audit --strict --progress-spinner off --desc on -r requirements.txt -r requirements-dev.txt
 	$(PY) -m pip_audit --strict --progress-spinner off --desc on --disable-pip -r requirements-lock.txt
 
-# Files are limited to 500 lines, except for the generated benchmark page and command reference.
+# Files are limited to 500 lines, except for the generated benchmark page, command reference and squashed migrations.
 lengths:
 	@find $(wildcard $(SOURCES) templates docs .ci Makefile README.md) -type f -not -path docs/benchmarks.md -not -path docs/cli.md \
+	  -not -path '*/migrations/*_squashed_*' \
 	  \( -name '*.py' -o -name '*.html' -o -name '*.css' -o -name '*.js' -o -name '*.sql' -o -name '*.md' \
 	     -o -name '*.sh' -o -name run -o -name Makefile \) -exec awk \
 	  'END { if (FNR > 500) { print FILENAME ": " FNR " lines, at most 500 are allowed"; exit 1 } }' {} \;  \

@@ -19,7 +19,7 @@ def day(number: int) -> datetime:
 
 
 def test_migration_fills_in_the_owners_of_skips_and_the_restore_time_of_the_last_conclusive_drill() -> None:
-    loader = MigrationLoader(connection)
+    loader = MigrationLoader(connection, replace_migrations=False)
     migration, state = loader.get_migration(*MIGRATION), loader.project_state(MIGRATION, at_end=False)
     users, databases = (state.apps.get_model(name).objects for name in ("auth.User", "jobs.Database"))
     backups, restores = (state.apps.get_model("jobs", name).objects for name in ("BackupJob", "RestoreJob"))

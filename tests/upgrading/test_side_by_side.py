@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import uuid
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -15,10 +14,11 @@ import pytest
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.migrations.executor import MigrationExecutor
+from django.db.migrations.loader import MigrationLoader
 
 from tests.upgrading.first import MIGRATIONS, FirstWorker
 from tests.waiting import PATIENCE, until
-from tests.workers import CHECKOUT, database_url, process_environment
+from tests.workers import CHECKOUT, process_environment
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -32,21 +32,16 @@ RETURNING id
 
 
 @pytest.fixture
-def first_version() -> Iterator[str]:
+def first_version(empty_database: Callable[[], str]) -> str:
     """The URL of a database with the tables of the first version."""
-    name = f"first_{uuid.uuid4().hex[:8]}"
-    server, _, _ = database_url().rpartition("/")
-    with psycopg.connect(f"{server}/postgres", autocommit=True) as session:
-        session.execute(f'CREATE DATABASE "{name}"'.encode())
-        try:
-            with connected_to(name) as first:
-                executor = MigrationExecutor(first)
-                ours = {app for app, _ in MIGRATIONS}
-                others = [leaf for leaf in executor.loader.graph.leaf_nodes() if leaf[0] not in ours]
-                executor.migrate([*others, *MIGRATIONS])
-            yield f"{server}/{name}"
-        finally:
-            session.execute(f'DROP DATABASE "{name}" WITH (FORCE)'.encode())
+    url = empty_database()
+    with connected_to(url.rpartition("/")[2]) as first:
+        executor = MigrationExecutor(first)
+        executor.loader = MigrationLoader(first, replace_migrations=False)
+        ours = {app for app, _ in MIGRATIONS}
+        others = [leaf for leaf in executor.loader.graph.leaf_nodes() if leaf[0] not in ours]
+        executor.migrate([*others, *MIGRATIONS])
+    return url
 
 
 @contextmanager

@@ -26,20 +26,10 @@ RELEASE = "5bba745a"
 ORDERS = "SELECT id FROM orders ORDER BY id"
 
 
-@pytest.fixture
-def old_checkout(tmp_path):
-    argv = ["git", "archive", RELEASE, ":!tests", ":!docs"]
-    archive = subprocess.run(argv, cwd=workers.CHECKOUT, capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip(f"This checkout lacks the commit {RELEASE}.")
-    (folder := tmp_path / "old").mkdir()
-    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=folder, check=True)
-    return folder
-
-
 def test_old_and_new_files_recover_in_one_window(
-    old_checkout, source, superuser, call, start_worker, tmp_path, monkeypatch
+    check_out, source, superuser, call, start_worker, tmp_path, monkeypatch
 ):
+    old_checkout = check_out(RELEASE)
     first = stored.folder_storage(tmp_path / "first", "first")
     second = stored.folder_storage(tmp_path / "second", "second")
     run(source, "CREATE TABLE orders AS SELECT 1 AS id")

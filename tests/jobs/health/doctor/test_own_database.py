@@ -24,7 +24,7 @@ from tests.dashboard.management.conftest import Call, call
 
 __all__ = ["call"]
 
-LAST = MigrationLoader(None).graph.leaf_nodes("jobs")[0]
+LAST = max(key for key in MigrationLoader(None).disk_migrations if key[0] == "jobs")
 
 pytestmark = pytest.mark.django_db
 
