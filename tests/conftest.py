@@ -103,6 +103,15 @@ def storage_warnings_are_logged() -> None:
     logging.getLogger("pgbr.storage").setLevel(logging.NOTSET)
 
 
+@pytest.fixture
+def long_rounds(settings: Any) -> None:
+    """Let one call of the scheduler tick or the reaper finish its work, even on a slow machine.
+
+    Both stop after a third of the heartbeat interval.
+    """
+    settings.HEARTBEAT_SECONDS = 3 * waiting.PATIENCE
+
+
 FAILED = pytest.StashKey[bool]()
 
 

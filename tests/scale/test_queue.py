@@ -22,7 +22,7 @@ from schedules import tick as tick_sql
 from schedules.models import Schedule
 from schedules.tick import tick
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db, pytest.mark.usefixtures("long_rounds")]
 
 WAITING, RUNNING, FINISHED, DUE = 10_000, 1000, 20_000, 20
 

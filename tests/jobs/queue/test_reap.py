@@ -18,7 +18,7 @@ from tests.conftest import Enqueue
 from tests.processors_for_tests import STORED
 from tests.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("long_rounds")]
 
 
 @pytest.fixture(autouse=True)

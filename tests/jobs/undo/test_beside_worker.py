@@ -25,7 +25,7 @@ from tests.jobs.restore.tables.conftest import call as call
 from tests.jobs.restore.tables.conftest import make_live as make_live
 from tests.jobs.restore.tables.conftest import restores as restores
 from tests.servers import SUPERUSER
-from tests.waiting import until
+from tests.waiting import PATIENCE, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -37,7 +37,10 @@ class Maintenance:
 
     def __init__(self, start_worker):
         self.worker = start_worker(
-            "--queue=migration", DJANGO_SETTINGS_MODULE="tests.settings_eager", LOG_LEVEL="debug"
+            "--queue=migration",
+            DJANGO_SETTINGS_MODULE="tests.settings_eager",
+            LOG_LEVEL="debug",
+            STALE_SECONDS=PATIENCE,  # The jobs that the test runs itself send no heartbeats.
         )
 
     @contextmanager

@@ -19,7 +19,7 @@ from schedules.models import Schedule, ScheduleStorage, SkippedSlot
 from schedules.tick import tick
 from tests.schedules.conftest import RARELY, MakeSchedule, ago, clock, fresh, next_of
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("long_rounds")]
 
 
 def create_schedules_like(number: int, like: Schedule, **columns: object) -> None:

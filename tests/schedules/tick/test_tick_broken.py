@@ -14,7 +14,7 @@ from schedules.models import Schedule, ScheduleStorage
 from schedules.tick import tick
 from tests.schedules.conftest import RARELY, MakeSchedule, ago, fresh, next_of
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("long_rounds")]
 
 
 def set_column_with_sql(schedule: Schedule, column: str, value: str) -> None:

@@ -21,7 +21,7 @@ from schedules.tick import TickDecision, tick
 from tests.schedules.conftest import MakeSchedule, ago, clock, fresh, next_of
 from tests.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("long_rounds")]
 
 
 def run_and_close_connection(work: Callable[[], object]) -> object:
