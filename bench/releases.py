@@ -10,8 +10,10 @@ from __future__ import annotations
 import argparse
 import json
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from secrets import token_hex
 
 import bench.disk  # noqa: F401
 from bench import data, fleet
@@ -21,6 +23,7 @@ from bench.installation import Installation, house
 from bench.instance import Instance, job_seconds, running_instance
 from bench.repair import CHECKSUM, CREATE, query, writing
 from bench.report import Section, add_json_option, conclude
+from bench.startup import cpu_seconds
 
 # These run in an instance's shell, because a command for each of 100 databases would take minutes.
 REGISTER = """
@@ -52,6 +55,16 @@ def large_backup(instance: Instance) -> float:
 
 def small_backups(instance: Instance) -> float:
     return float(instance.run("shell", "-c", BACK_UP_SMALL).split()[-1])
+
+
+def first_migrate(place: Installation, instance: Instance) -> float:
+    """Return the CPU seconds of a `migrate` process that creates the tables in an empty database."""
+    variables = {"DATABASE_URL": place.server.create_database("metadata")}
+    variables |= {"SECRET_KEY": token_hex(32), "ENCRYPTION_KEY": token_hex(32)}
+    try:
+        return cpu_seconds(partial(replace(instance, variables=variables).run, "migrate"))
+    finally:
+        place.server.drop_database("metadata")
 
 
 def longest_write(place: Installation, command: tuple[str, ...], instance: Instance) -> float:
@@ -93,6 +106,7 @@ def main() -> None:
         query(place, CREATE.format(rows=given.rows))
         names = ["source"]
         measures: dict[str, Callable[[Instance], float]] = {
+            "creating tables (CPU)": partial(first_migrate, place),
             "repair's lock": partial(longest_write, place, REPAIR),
             "table restore's lock": partial(longest_write, place, RESTORE),
         }
