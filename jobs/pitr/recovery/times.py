@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from datetime import UTC, datetime, time, timedelta, tzinfo
+from datetime import UTC, datetime, time, timedelta, timezone, tzinfo
 from zoneinfo import ZoneInfo, available_timezones
 
 from jobs.errors import ServiceError
@@ -12,14 +12,18 @@ from jobs.errors import ServiceError
 MAX_LENGTH = 100
 EXAMPLES = '"14:30", "2025-03-01 14:30:05", "2025-03-01T14:30:05.250+01:00" or "10 minutes ago"'
 ABSOLUTE = re.compile(
-    r"(?:(?P<date>\d{4}-\d\d-\d\d)[T _])?"
-    r"(?P<hour>\d\d?)(?P<rest>:\d\d(?::\d\d(?:[.,]\d+)?)?) ?(?P<zone>.*)",
+    r"(?:(?P<date>\d{4}-\d\d-\d\d)[T _]|(?P<day>today|yesterday) (?:at )?)?"
+    r"(?P<hour>\d\d?)(?P<rest>:\d\d(?::\d\d(?:[.,]\d+)?)?)(?: ?(?P<half>[ap])\.?m\b\.?)? ?(?P<zone>.*)",
     re.ASCII | re.IGNORECASE,
 )
 OFFSET = re.compile(r"(?:UTC|GMT)?([+-])(\d\d?)(?::?([0-5]\d))?(?: UTC)?", re.ASCII | re.IGNORECASE)
 RELATIVE = re.compile(
     r"(\d{1,5}) ?(s|secs?|seconds?|m|mins?|minutes?|h|hours?|d|days?) ago", re.ASCII | re.IGNORECASE
 )
+WHOLE_DAY = re.compile(r"\d{4}-\d\d-\d\d|today|yesterday", re.ASCII | re.IGNORECASE)
+PERIOD_END = re.compile(r"- ?(\d\d?:\d\d)", re.ASCII)
+OFFSET_MINUTES = range(-12 * 60, 14 * 60 + 1, 15)  # No time zone has any other offset.
+DAYS_AGO = {"today": 0, "yesterday": 1}
 UNIT_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 FIRST_YEAR, LAST_YEAR = 1970, 9998
 
@@ -29,7 +33,7 @@ def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
 
     ISO 8601, PostgreSQL's output, zone names such as Europe/Berlin, "now" and "5 minutes ago" are accepted.
     So is the abbreviation that `zone` has at that time, because the pages show times with it.
-    A time without a date means the most recent such time in its zone.
+    A time without a date, "today" or "yesterday" means the most recent such time in its zone.
     """
     text = " ".join(text.split())
     if text.lower() == "now":
@@ -39,17 +43,23 @@ def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
         amount, unit = ago.groups()
         seconds = int(amount) * UNIT_SECONDS[unit[0].lower()]
         return datetime.now(UTC) - timedelta(seconds=seconds)
+    # Neither is guessed: as the end of a repair's period, "20m" could count from its start or from now.
+    if RELATIVE.fullmatch(f"{text} ago"):
+        raise ServiceError(f'{text!r} is a duration. For that long before now, write "{text} ago".')
+    if WHOLE_DAY.fullmatch(text):
+        raise ServiceError(f'{text!r} is a whole day. Add a time, as in "{text} 00:00" or "{text} 23:59:59".')
     invalid = ServiceError(f"{text[:MAX_LENGTH]!r} is not a date with a time. Examples: {EXAMPLES}.")
     found = ABSOLUTE.fullmatch(text) if len(text) <= MAX_LENGTH else None
     if found is None:
         raise invalid
+    _refuse_period(found)
     given = found["zone"]
     try:
-        clock, offset = f"{found['hour']:0>2}{found['rest']}", _parse_offset(given)
+        clock, offset = _read_clock(found), _parse_offset(given)
         if found["date"]:
             naive = datetime.fromisoformat(f"{found['date']}T{clock}")
         else:
-            naive = _most_recent(time.fromisoformat(clock), offset or _zone_or_default(given, zone))
+            naive = _add_date(clock, found["day"], offset or _zone_or_default(given, zone))
         if not FIRST_YEAR <= naive.year <= LAST_YEAR:
             raise invalid
         if offset:
@@ -74,16 +84,50 @@ def format_time(moment: datetime, zone: tzinfo = UTC) -> str:
     return f"{local.replace(tzinfo=None).isoformat(' ')} {local:%Z}"
 
 
+def _refuse_period(found: re.Match[str]) -> None:
+    """Refuse a period such as 09:00-10:00, whose end would be read as an offset from UTC."""
+    end = PERIOD_END.match(found["zone"])
+    if end is None or end[1].zfill(5) <= found["hour"].zfill(2) + found["rest"]:
+        return
+    start = found.string[: found.start("zone")].strip()
+    message = f'{found.string!r} looks like a period. Give a single time, such as "{start}".'
+    with suppress(ValueError):
+        if _parse_offset(found["zone"]):
+            has_seconds = found["rest"].count(":") == 2
+            if found["date"] or has_seconds:  # This is ISO 8601, as programs write it.
+                return
+            message += f' For an offset, write "{start} UTC{found["zone"]}".'
+    raise ServiceError(message)
+
+
+def _read_clock(found: re.Match[str]) -> time:
+    """Return the time of day in a match of `ABSOLUTE`. Raise `ValueError` if there is no such time."""
+    hour = int(found["hour"])
+    if found["half"]:
+        if not 1 <= hour <= 12 or found["zone"].startswith("-"):  # "11:00 AM-1:00" is a period.
+            raise ValueError(found.string)
+        hour = hour % 12 + (12 if found["half"].lower() == "p" else 0)
+    return time.fromisoformat(f"{hour:02}{found['rest']}")
+
+
 def _parse_offset(text: str) -> tzinfo | None:
     """Return the zone of an offset such as +01:00, or None. Raise `ValueError` if it is out of range."""
     found = OFFSET.fullmatch(text)
-    return found and time.fromisoformat(f"00:00{found[1]}{found[2]:0>2}:{found[3] or '00'}").tzinfo
+    if found is None:
+        return None
+    sign = -1 if found[1] == "-" else 1
+    minutes = sign * (int(found[2]) * 60 + int(found[3] or 0))
+    if minutes not in OFFSET_MINUTES:
+        raise ValueError(text)
+    return timezone(timedelta(minutes=minutes))
 
 
-def _most_recent(clock: time, zone: tzinfo) -> datetime:
-    """Return the naive date and time at which the clocks in `zone` last showed `clock`."""
+def _add_date(clock: time, day: str | None, zone: tzinfo) -> datetime:
+    """Return the naive time on a day of `DAYS_AGO`, or when the clocks in `zone` last showed `clock`."""
     now = datetime.now(UTC)
     today = datetime.combine(now.astimezone(zone).date(), clock)
+    if day:
+        return today - timedelta(days=DAYS_AGO[day.lower()])
     return today if today.replace(tzinfo=zone) <= now else today - timedelta(days=1)
 
 

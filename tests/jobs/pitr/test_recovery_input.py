@@ -29,6 +29,8 @@ BERLIN = ZoneInfo("Europe/Berlin")
         "2025-03-01 09:30:05.25 UTC+1",
         "2025-03-01 09:30:05.25 Europe/Berlin",
         "2025-03-01 09:30:05.25 europe/berlin",
+        "2025-03-01 03:30:05.25-05:00",
+        "2025-03-01 8:30:05.25 AM",
         format_time(MOMENT),
     ],
 )
@@ -64,6 +66,15 @@ def test_a_time_without_a_date_is_the_most_recent_one_in_its_zone(monkeypatch):
         ("23:31 UTC", "2025-10-25 23:31:00"),
         ("08:00 Asia/Tokyo", "2025-10-26 23:00:00"),
         ("20:00-05", "2025-10-26 01:00:00"),
+        ("20:00-05:00", "2025-10-26 01:00:00"),
+        ("09:00 UTC-10:00", "2025-10-26 19:00:00"),
+        ("08:00 America/Lima", "2025-10-26 13:00:00"),
+        ("2:30 PM", "2025-10-26 13:30:00"),
+        ("12:10am", "2025-10-26 23:10:00"),
+        ("12:10 p.m. UTC", "2025-10-26 12:10:00"),
+        ("Yesterday 14:30", "2025-10-26 13:30:00"),
+        ("yesterday at 2:30 pm UTC", "2025-10-25 14:30:00"),
+        ("today 14:30", "2025-10-27 13:30:00"),
     ]:
         assert format_time(parse_time(text, BERLIN)) == f"{expected} UTC", text
     with pytest.raises(ServiceError, match="clocks change"):
@@ -81,15 +92,24 @@ def test_relative_times_such_as_2_hours_ago_are_parsed(text, seconds):
     [
         *(
             (text, "not a date with a time")
-            for text in ("", "2025-03-01", "14", "25:30", "1/3/2025 14:30", "\0")
+            for text in ("", "14:30 PM", "0:30 AM", "14", "25:30", "1/3/2025 14:30", "\0")
         ),
         ("2025-02-30 10:00", "not a date with a time"),
         ("0001-01-01 00:00+05", "not a date with a time"),
         ("2025-03-01 10:00+25", "not a date with a time"),
         ("10:00+25", "not a date with a time"),
-        ("02:30 PM", "not a known time zone"),
+        ("10:00+14:30", "not a date with a time"),
+        ("2025-03-01 10:00-13", "not a date with a time"),
+        ("23:50-00:10", "not a date with a time"),
+        ("14:00-14:20", 'period.*"14:00"'),
+        ("2025-03-01 09:00-09:20", 'period.*"2025-03-01 09:00"'),
+        ("9:00-10:00", 'period.*"9:00 UTC-10:00"'),
+        ("yesterday 09:00 - 10:00", "period"),
+        ("2:00 PM-3:00", "period"),
+        ("1h", '"1h ago"'),
+        ("2025-03-01", '"2025-03-01 00:00"'),
+        ("yesterday", '"yesterday 00:00"'),
         ("2025-03-01 10:00 CST", "not a known time zone"),
-        ("2025-03-01 02:30 PM", "not a known time zone"),
         ("2025-03-01 10:00 ../x", "not a known time zone"),
         ("2025-03-01 10:00 America/Indiana", "not a known time zone"),
         ("2025-10-26 02:30 Europe/Berlin", r"\+0200 or \+0100"),
