@@ -23,6 +23,7 @@ from jobs.models.pitr import PitrServer
 from jobs.models.queue import IN_QUEUE
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.invocation import command
+from pgbr.postgres.client.connection.conninfo import Conninfo
 from pgbr.postgres.client.errors import InvalidConninfo
 from pgbr.util.text import format_names
 
@@ -152,12 +153,15 @@ def addresses_of(database: Database) -> set[str]:
     A tunnel adds " via " and its SSH server.
     """
     try:
-        addresses = conninfo_for(database).server
+        return addresses_in(conninfo_for(database))
     except (CannotDecrypt, InvalidConninfo):
         return set()
+
+
+def addresses_in(conninfo: Conninfo) -> set[str]:
     return {
         " via ".join([f"[{host}]:{port}" if ":" in host else f"{host}:{port}", *via])
-        for host, port, *via in addresses
+        for host, port, *via in conninfo.server
     }
 
 

@@ -36,6 +36,7 @@ from jobs.pitr.setup.options import (
     parse_recovery_settings,
     save_recovery_settings,
 )
+from jobs.pitr.source.source_settings import WAL_LIMIT
 from jobs.pitr.wal import upload_interval
 from jobs.restore.preflight.finding import Finding
 from jobs.services import find_database
@@ -160,8 +161,10 @@ class Command(UserCommand):
         settings = normalize(_changed(PitrSettings.defaults_for(known), given, options))
         settings.validate()
         was_enabled = known is not None and known.enabled
+        inspection = preflight.Inspection([])
         if options["check"] or not was_enabled:
-            self._check(preflight.check(database, settings), options)
+            inspection = preflight.inspect(database, settings, known)
+            self._check(inspection.findings, options)
         if options["check"]:
             for line in grace.pending_deletions(known, settings) if known else ():
                 self.print_notice(printable(f"With these settings: {line}"))
@@ -170,7 +173,7 @@ class Command(UserCommand):
         # The server may have been enabled already, under another address.
         if server != known and (given or options["recovery_setting"] or options["reset_recovery_setting"]):
             server = self._save(database, _changed(PitrSettings.of(server), given, options), user, options)
-        self._report(server, options)
+        self._report(server, inspection, options)
 
     def _save(
         self, database: Database, settings: PitrSettings, user: User, options: Mapping[str, Any]
@@ -208,6 +211,8 @@ class Command(UserCommand):
                 self.print_json(vars(finding))
             elif options["check"]:
                 self.print_line(f"{finding.level:<4}  {printable(finding.text)}")
+            elif isinstance(finding, preflight.SkippedIncrementals) and not options["incremental_cron"]:
+                continue  # Nothing is at risk, and the user did not ask for them. The report has a line.
             elif finding.level == "warn":
                 self.print_notice(printable(finding.text))
         if stops and options["check"]:
@@ -215,7 +220,9 @@ class Command(UserCommand):
         if stops:
             raise preflight.PreflightFailed(stops)
 
-    def _report(self, server: PitrServer, options: Mapping[str, Any]) -> None:
+    def _report(
+        self, server: PitrServer, inspection: preflight.Inspection, options: Mapping[str, Any]
+    ) -> None:
         job_id = unfinished_base_backup(server)
         second = server.second_storage.name if server.second_storage else None
         if options["json"]:
@@ -226,18 +233,24 @@ class Command(UserCommand):
             self.print_json(identity | state | values)
             return
         self.print_line(printable(f"Point-in-time recovery is enabled for {server.name} ({server.address})."))
+        is_only_full = any(isinstance(each, preflight.SkippedIncrementals) for each in inspection.findings)
         for label, value in (
             ("storage", f"{server.storage.name}, for {pluralize(server.keep_days, 'day')}"),
             ("second storage", second or "none"),
             ("WAL uploads", upload_interval.describe(server.upload_seconds)),
-            ("slot", f"{server.slot_name}, given up above {format_limit(server.max_retained_bytes)} of WAL"),
+            (
+                "slot",
+                f"{server.slot_name}, given up above {format_limit(_slot_limit(server, inspection))} of WAL",
+            ),
+            ("base backups", "only full ones with this release of PostgreSQL" if is_only_full else ""),
             (
                 "next base backup",
                 f"now, job {job_id}" if job_id else format_time(server.next_base_backup_at),
             ),
             ("next drill", format_time(server.next_drill_at)),
         ):
-            self.print_line(f"  {label}: {printable(value)}")
+            if value:
+                self.print_line(f"  {label}: {printable(value)}")
         for line in format_recovery_settings(server.recovery_settings):
             self.print_line(f"  recovery setting: {printable(line)}")
         if job_id:
@@ -250,6 +263,15 @@ class Command(UserCommand):
         if server.managed_by:
             notice = f"Applying {server.managed_by} will overwrite changes, so make the same ones there."
             self.print_notice(printable(notice))
+
+
+def _slot_limit(server: PitrServer, inspection: preflight.Inspection) -> int:
+    """Return the lower of pgbr's and the server's limit on the WAL that the slot keeps, in bytes."""
+    settings = inspection.facts.settings if inspection.facts else server.source_settings
+    megabytes = settings.get(WAL_LIMIT, "")
+    if not megabytes.isdecimal():  # It is unknown or unlimited.
+        return server.max_retained_bytes
+    return min(server.max_retained_bytes, int(megabytes) * 2**20)
 
 
 def _find_database(user: User, name: str) -> Database:

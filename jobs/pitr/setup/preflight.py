@@ -45,6 +45,10 @@ POOLER = Finding(
 )
 
 
+class SkippedIncrementals(Finding):
+    """The finding that pgbr avoids a bug of the server's release by taking only full base backups."""
+
+
 class PreflightFailed(Conflict):
     """The server cannot be used as it is. `findings` has the reasons, each with its fix."""
 
@@ -160,7 +164,9 @@ def _incrementals(facts: SourceFacts, settings: PitrSettings) -> Iterator[Findin
     if not settings.incremental_cron or "summarize_wal" not in facts.settings:
         return
     if update := update_needed(facts.version):
-        yield Finding("warn", "Scheduled incremental base backups are skipped", update.detail, update.remedy)
+        yield SkippedIncrementals(
+            "warn", "Scheduled incremental base backups are skipped", update.detail, update.remedy
+        )
         return
     if facts.settings["summarize_wal"] == "off":
         yield Finding(

@@ -33,9 +33,10 @@ from jobs.pitr.base_backup.suspect_jobs import save_assessments
 from jobs.pitr.copies import second_copy
 from jobs.pitr.recovery.drill_state import automatic_drills, cancel_automatic_drills
 from jobs.pitr.recovery.latest import store_held_wal
-from jobs.pitr.servers import databases_on, require_superuser, unfinished_jobs
+from jobs.pitr.servers import addresses_in, databases_on, known_addresses, require_superuser, unfinished_jobs
 from jobs.pitr.setup.other_hosts import OTHER_CLUSTER, WAS_STREAMED, slot_address
 from jobs.pitr.source import slot
+from jobs.pitr.source.source_facts import SourceFacts, read_facts
 from jobs.pitr.wal import layout
 from jobs.queue.cancel import cancel
 from pgbr.crypto.fernet import CannotDecrypt
@@ -135,12 +136,26 @@ def _drop_on_host(server: PitrServer, host: Conninfo) -> str:
             identifier = system_identifier(conn)
             is_same_cluster = server.system_identifier in ("", identifier)
             if identifier and not is_same_cluster:
-                return OTHER_CLUSTER
+                return "" if _was_upgraded(server, host, read_facts(conn)) else OTHER_CLUSTER
             is_gone = slot.drop(conn, server.slot_name) or is_same_cluster
     except PgToolsError as error:
         log.info("could not drop the slot of %s: %s", server.name, error)
         return sanitize_text(str(error))
     return "" if is_gone else "Its system identifier cannot be read."
+
+
+def _was_upgraded(server: PitrServer, host: Conninfo, facts: SourceFacts) -> bool:
+    """Return whether another cluster looks like the result of pg_upgrade, which copies no physical slot.
+
+    It has the same address, a newer major version, and WAL that continues after the old cluster's. Any other
+    cluster may only have taken over the address, while the old one runs elsewhere with the slot.
+    """
+    return (
+        addresses_in(host) <= known_addresses(server)
+        and facts.major > (server.major or facts.major)
+        and server.slot_name not in facts.slots
+        and not WalFile.objects.filter(server=server, end_lsn__gt=facts.lsn).exists()
+    )
 
 
 def forget(server: PitrServer, *, by: User) -> None:

@@ -18,13 +18,14 @@ from jobs.models.pitr import PitrServer, WalFile
 from jobs.pitr.importing.importer import import_servers
 from jobs.pitr.retention import effective_keep_days
 from jobs.pitr.servers import databases_on, find_server, server_for
-from jobs.pitr.setup import teardown
+from jobs.pitr.setup import preflight, teardown
 from jobs.pitr.setup.enable import PitrSettings, activate, disable, forget
 from jobs.pitr.setup.preflight import PreflightFailed
 from jobs.pitr.source import slot
 from jobs.pitr.windows import windows_of
 from pgbr.postgres.client.errors import QueryFailed
 from pgbr.storage.base import StoreError
+from pgbr.util.text import format_limit
 from schedules.pitr_schedules import enable_pitr, fire_due
 from tests import stored_files
 from tests.dashboard.config.conftest import apply
@@ -354,3 +355,36 @@ def test_wal_receiver_activates_pitr_and_windows_survive_disabling_and_an_import
 def test_config_file_applied_by_a_non_superuser_cannot_enable_pitr(user, superuser, apply):
     said = apply(FILE + "[pitr.shop]\n", "--user", user.username)
     assert (said.code, "requires a pgbr superuser" in said.err) == (2, True)
+
+
+@pytest.mark.parametrize(
+    ("majors_ago", "stored_lsn", "is_gone"), [(1, 1, True), (0, 1, False), (1, 2**50, False)]
+)
+def test_only_an_upgraded_cluster_ends_the_warning_about_the_slot(
+    server, source, call, majors_ago, stored_lsn, is_gone
+):
+    run(source, slot.drop_sql(server.slot_name))
+    PitrServer.objects.update(system_identifier="1", major=source.major - majors_ago)
+    stored.put_days(server, 16, 16)
+    WalFile.objects.update(start_lsn=0, end_lsn=stored_lsn)
+
+    said = call("disable_pitr", "shop")
+
+    assert ("could not be dropped" not in said.out) == is_gone
+    assert PitrServer.objects.get().slot_exists != is_gone
+
+
+def test_enabling_shows_the_lower_slot_limit_and_warns_only_of_requested_incrementals(
+    shop, source, storage, call, monkeypatch
+):
+    skipped = preflight.SkippedIncrementals("warn", "Incrementals can lose rows")
+    monkeypatch.setattr(preflight, "_incrementals", lambda *_: [skipped])
+    (limit,) = run(source, "SELECT pg_size_bytes(current_setting('max_slot_wal_keep_size'))")
+
+    said = call("enable_pitr", "shop", "--max-retained-wal=1TB")
+
+    assert f"given up above {format_limit(limit)} of WAL" in said.out
+    assert "lose rows" not in said.out + said.err
+    assert "only full ones" in said.out
+    call("disable_pitr", "shop")
+    assert "lose rows" in call("enable_pitr", "shop", "--incremental-cron=0 3 * * *").err

@@ -177,6 +177,7 @@ def test_old_and_new_history_recover_exactly_after_pg_upgrade(transactional_db, 
     for words in (("disable_pitr", "shop", "--yes"), ("enable_pitr", "shop")):
         said = call(*words)
         assert said.code == 0, said.err
+        assert "could not be dropped" not in said.out
     with streaming(PitrServer.objects.get(major=19, name="shop")) as streamer:
         streamer.back_up()
         write_and_record(streamer, 100)
