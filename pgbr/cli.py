@@ -91,8 +91,13 @@ def _run_management_command(name: str, arguments: list[str], flags: set[str]) ->
         if name in ("help", "completion") or flags & HELP_FLAGS:
             os.environ["DATABASE_URL"] = help_text.UNUSED_DATABASE_URL
         elif module_of(name) not in WITHOUT_DATABASE and not name.startswith("-"):
-            from pgbr.embedded import server
+            import logging
 
+            from pgbr.embedded import server
+            from pgbr.logs import notice
+
+            if name == "run" and server.connection(env.home()) is None:
+                notice(f"Setting up pgbr's own PostgreSQL server in {env.home()}.", logging.INFO)
             server.ensure(env.home())
 
     from pgbr.command_parsers import Commands

@@ -260,5 +260,8 @@ def add_yes_option(parser: CommandParser) -> None:
 def _metadata_db_error(error: Exception) -> Refused:
     reason = str(error).strip().splitlines()[0] if str(error).strip() else type(error).__name__
     if getattr(error.__cause__, "sqlstate", None) in NOT_MIGRATED:
-        return Refused(f"The metadata database lacks tables or columns. Run `{command('migrate')}` first.")
+        return Refused(
+            f"The metadata database lacks tables or columns. Run `{command('migrate')}` first, "
+            f"or wait if `{command('run')}` is still starting."
+        )
     return Refused(f"Metadata database error: {reason}. Run `{command('doctor')}` for details.")

@@ -16,7 +16,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -27,14 +26,13 @@ import django
 from django.conf import settings
 
 from jobs.worker.signals import WakePipe
-from pgbr import cli
+from pgbr import cli, env
 from pgbr.embedded import server
 from pgbr.invocation import SUPERVISE, child_argv, command
 from pgbr.logs import notice
 from pgbr.postgres.servers.os_user import LocalServerError
 
 DEFAULT_ADDRESS = ("127.0.0.1", 8000)
-START_SECONDS = 30.0
 POLL_SECONDS = 0.2
 CHECK_SECONDS = 5.0
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -67,6 +65,9 @@ class ChildProcesses:
 
     def __init__(self, bind: str) -> None:
         self._commands = {"web server": ["web", "--bind", bind], "worker": ["runworker"]}
+        if env.log_level() == "info":
+            # Gunicorn would announce its address before anyone can log in.
+            self._commands["web server"] += ["--log-level", "warning"]
         self._running: dict[str, int] = {}
         self._exited: list[str] = []
         self._stopping = False
@@ -90,9 +91,8 @@ class ChildProcesses:
             signal.signal(number, signal.SIG_IGN)
 
     def wait_until_listening(self, host: str, port: int) -> bool:
-        """Wait until the web server accepts connections. Return False if it does not start in time."""
-        deadline = time.monotonic() + START_SECONDS
-        while time.monotonic() < deadline and not self._stopping and not self._exited:
+        """Wait until the web server accepts connections. Return False if pgbr stops before that."""
+        while not self._stopping and not self._exited:
             try:
                 socket.create_connection((host, port), timeout=1).close()
             except OSError:

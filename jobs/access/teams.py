@@ -86,7 +86,8 @@ def acting_user(name: str | None, team: str | None = None) -> User:
     if first := User.objects.filter(is_superuser=True, is_active=True).order_by("pk").first():
         return first
     raise ServiceError(
-        f"There is no superuser yet. Create one with `{command('user login-link')}`, or pass --user."
+        f"There is no superuser yet. If `{command('run')}` is still starting, wait until it has created one. "
+        f"Otherwise create one with `{command('user login-link')}`, or pass --user."
     )
 
 

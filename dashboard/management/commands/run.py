@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import logging
 import signal
 import sys
 from argparse import ArgumentParser, ArgumentTypeError
@@ -11,10 +12,13 @@ from typing import Any
 
 from django.conf import settings
 from django.core.management import call_command
+from django.db import connection
+from django.db.migrations.executor import MigrationExecutor
 
 from dashboard.management.base import PgbrCommand, Refused
 from dashboard.management.launcher import exec_launcher, listen_address
 from pgbr.embedded import server
+from pgbr.logs import notice
 from pgbr.postgres.servers.free_port import port_is_free
 
 
@@ -55,9 +59,18 @@ class Command(PgbrCommand):
         if stop_database:
             signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
         try:
+            _announce_migrations()
             call_command("migrate", verbosity=0, interactive=False)
         except BaseException:
             if home and stop_database:
                 server.stop(home)
             raise
+        notice("Starting the dashboard and a worker.", logging.INFO)
         exec_launcher(settings.BASE_URL, f"{host}:{port}", home, stop_database=stop_database)
+
+
+def _announce_migrations() -> None:
+    executor = MigrationExecutor(connection)
+    if executor.migration_plan(executor.loader.graph.leaf_nodes()):
+        verb = "Updating" if executor.loader.applied_migrations else "Creating"
+        notice(f"{verb} pgbr's tables. This can take a minute.", logging.INFO)

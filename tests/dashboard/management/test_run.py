@@ -75,6 +75,9 @@ def test_run_command_serves_pages_prints_a_login_link_and_leaves_no_process_on_s
         assert answer.status == 200
     assert f"Dashboard: {running.url}" in running.said()
     assert f"{running.url}/login/" in running.said()
+    assert "Starting the dashboard" in running.said()
+    assert "Listening at" not in running.said()
+    assert "tables" not in running.said()
     assert len(pids) > 4
     health = [CHECKOUT / "deploy/container/healthy", "worker"]
     environment = process_environment()
