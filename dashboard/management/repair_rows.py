@@ -56,6 +56,8 @@ class RowsCommand(JobCommand):
             lines += ["", *_format_groups(report.groups, values.common_values if values else [])]
         for table, samples in groupby(values.samples if values else [], lambda sample: sample.table):
             lines += ["", *_format_samples(table, list(samples))]
+        if values and any(sample.changed for sample in values.samples):
+            lines.append("* marks the values that the repair sets back.")
         return "\n".join(lines)
 
 

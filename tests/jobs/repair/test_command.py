@@ -87,6 +87,7 @@ def test_transaction_is_previewed_stopped_by_a_conflict_reverted_and_undone(stre
     assert "conflict: 1 row of public.orders: changed later in note" in preview.out
     assert "is expected to block writes" in preview.out
     assert re.search(r"\*old -> \\x1b\[2Jwrong", preview.out)
+    assert "* marks" in preview.out
     assert "\x1b" not in preview.out
 
     stopped = call(*revert, "--yes", "--wait", "--json")
