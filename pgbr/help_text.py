@@ -99,4 +99,6 @@ def unknown_command_message(words: Sequence[str]) -> str:
         message += f" Did you mean {' or '.join(f'`{command(name)}`' for name in similar)}?"
     if subject:
         return f"{message}\n\n{subject_help(subject)}"
+    if similar and (entry := entry_of(similar[0])) and entry.example:
+        message += f"\nExample: {command(entry.name)} {entry.example}"
     return f"{message}\nRun `{command('--help')}` for the list of commands."

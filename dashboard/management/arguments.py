@@ -18,11 +18,12 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
 from dashboard.management.base import PgbrCommand, Refused
-from dashboard.management.ids import resolve_id
+from dashboard.management.ids import MIN_PREFIX, resolve_id
 from jobs.catalog.expired_runs import refuse_expired
 from jobs.catalog.latest import LATEST_PREFIX, choose_backup, newest_backup
+from jobs.history.feed.filters import id_prefix_range
 from jobs.history.listing import unstarted_jobs
-from jobs.models import BackupJob, PitrServer, Storage
+from jobs.models import BackupJob, Database, PitrServer, Storage
 from jobs.pitr.recovery.times import format_time, lacks_date, parse_time
 from jobs.services import NotFound, visible_to
 from pgbr.invocation import command
@@ -62,6 +63,17 @@ def find_backup(user: User, reference: str) -> BackupJob:
         )
     refuse_expired(user, backup_id)
     raise NotFound(f"Backup {reference} was not found. `{command('backups')}` lists recent backups.")
+
+
+def names_database(user: User, reference: str) -> bool:
+    """Return whether a database's name was given in place of a backup. Whatever can be an ID is one."""
+    if (
+        reference.startswith(LATEST_PREFIX)
+        or UNSTORABLE.search(reference)
+        or id_prefix_range(reference, MIN_PREFIX)
+    ):
+        return False
+    return visible_to(user, Database.objects.filter(name=reference)).exists()
 
 
 def require_text(value: str, what: str) -> str:

@@ -7,6 +7,7 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
+from dashboard.management.repeated_options import CommaSeparated
 from jobs.repair.rows.report import KINDS
 
 IDS_PER_ARGUMENT = 1000  # Linux limits one argument to 128 KiB.
@@ -15,7 +16,7 @@ IDS_PER_ARGUMENT = 1000  # Linux limits one argument to 128 KiB.
 def add_selection_options(parser: CommandParser) -> None:
     parser.add_argument(
         "--only",
-        action="append",
+        action=CommaSeparated,
         choices=KINDS,
         help="revert only this kind of change (repeatable; default in a period: deleted and updated)",
     )

@@ -1,4 +1,4 @@
-"""The base of pgbr's commands that notices a repeated option, of which argparse keeps only the last value."""
+"""Options with several values, and repeats of other options, of which argparse keeps only the last value."""
 
 from __future__ import annotations
 
@@ -22,6 +22,30 @@ class _StoreAndRecord(argparse._StoreAction):
         given = vars(namespace).setdefault(GIVEN, {})
         given.setdefault(self.dest, []).append(values)
         super().__call__(parser, namespace, values, option_string)
+
+
+class CommaSeparated(argparse.Action):
+    """A repeatable option that also takes several values with commas between them."""
+
+    def __init__(self, *arguments: Any, **kwargs: Any) -> None:
+        super().__init__(*arguments, **kwargs)
+        if self.choices:
+            self.choices = _EachChoice(self.choices)
+
+    def __call__(self, _: Any, namespace: argparse.Namespace, values: Any, __: Any = None) -> None:
+        earlier = getattr(namespace, self.dest) or []
+        setattr(namespace, self.dest, earlier + _split(values))
+
+
+class _EachChoice(list[str]):
+    """The choices of a `CommaSeparated` option. argparse checks them before the action splits the value."""
+
+    def __contains__(self, text: object) -> bool:
+        return set(_split(str(text))) <= set(self)
+
+
+def _split(text: str) -> list[str]:
+    return [part.strip() for part in text.split(",")]
 
 
 class RepeatCheckingCommand(BaseCommand):

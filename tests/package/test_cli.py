@@ -178,3 +178,7 @@ def test_refused_command_prints_its_error_with_the_prefix_refused(capsys, transa
     with pytest.raises(SystemExit):
         Command().run_from_argv(["pgbr", "example"])
     assert capsys.readouterr().err == "Refused: No.\n"
+
+
+def test_a_suggestion_comes_with_a_whole_command(manage):
+    assert "Example: python manage.py repair shop --" in manage("revert", "shop").stderr

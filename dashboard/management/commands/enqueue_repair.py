@@ -24,6 +24,7 @@ from dashboard.management.base import Refused, account_options, add_yes_option
 from dashboard.management.ids import resolve_id
 from dashboard.management.repair_rows import RowsCommand
 from dashboard.management.repair_selection import add_selection_options, given_selection
+from dashboard.management.repeated_options import CommaSeparated
 from dashboard.management.text import printable
 from jobs import services
 from jobs.catalog.latest import LATEST_PREFIX
@@ -84,8 +85,13 @@ class Command(RowsCommand):
             help="only these tables (required with --from, --at and --before)",
         )
         add_selection_options(parser)
+        parser.add_argument(
+            "--group",
+            action=CommaSeparated,
+            metavar="ID",
+            help="revert only this group of a preview (repeatable)",
+        )
         for flag, metavar, text in (
-            ("--group", "ID", "revert only this group of a preview"),
             ("--keep-table", "PATTERN", "leave this table as it is, such as an audit log"),
             (
                 "--keep-column",

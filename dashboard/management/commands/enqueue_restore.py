@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -11,14 +12,16 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
-from dashboard.management.arguments import FULL_BACKUP_HELP, backup_to_restore
-from dashboard.management.base import Refused, acting_user
+from dashboard.management.arguments import FULL_BACKUP_HELP, backup_to_restore, names_database
+from dashboard.management.base import Refused, account_options, acting_user
 from dashboard.management.target_command import TargetCommand
 from dashboard.management.text import format_size, printable
 from jobs import services
+from jobs.catalog.latest import LATEST_PREFIX
 from jobs.catalog.uploads.store import delete_upload, receive_upload
 from jobs.models import BackupJob, Upload
 from jobs.requests.build import build_restore
+from pgbr.invocation import command
 
 CHUNK_BYTES = 1 << 20
 
@@ -41,7 +44,7 @@ class Command(TargetCommand):
             help="upload and restore a local dump file",
         )
         parser.add_argument(
-            "--into", required=True, metavar="NAME", help="the database whose server and credentials are used"
+            "--into", metavar="NAME", help="the database whose server and credentials are used (required)"
         )
         parser.add_argument(
             "--key-file",
@@ -52,6 +55,7 @@ class Command(TargetCommand):
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"], options["team"])
+        _require_backup_and_target(user, options)
         into = services.find_database(user, options["into"])
         choices = self.choices(options)  # An invalid request must not upload a file.
         with self._source(user, into.user, options) as source:
@@ -83,3 +87,18 @@ class Command(TargetCommand):
                 return receive_upload(owner, path.name, iter(partial(file.read, CHUNK_BYTES), b""), expected)
         except OSError as error:
             raise Refused(f"{path} cannot be read: {error.strerror or error}") from error
+
+
+def _require_backup_and_target(user: User, options: dict[str, Any]) -> None:
+    """Refuse to guess either one. After a mistake, the newest backup may already contain that mistake."""
+    source, into = options["source"] or "", options["into"]
+    name = source.removeprefix(LATEST_PREFIX)
+    if (name == source or into is None) and names_database(user, name):
+        words = [LATEST_PREFIX + name, "--into", into or name, "--as", options["as_name"] or f"{name}_copy"]
+        raise Refused(
+            "A restore needs a backup and --into. To restore the newest backup as a new database, run "
+            f"`{command('restore')} {shlex.join(words)}{account_options(options)}`. "
+            f"`{command('backups')}` lists the other backups."
+        )
+    if into is None:
+        raise Refused("Add --into NAME for the target's server, and --as DBNAME for a new database there.")

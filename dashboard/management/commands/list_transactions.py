@@ -14,6 +14,7 @@ from django.core.management.base import CommandParser
 from dashboard.management.arguments import read_keys, read_moment
 from dashboard.management.base import Refused, UserCommand
 from dashboard.management.repair_selection import transaction_options
+from dashboard.management.repeated_options import CommaSeparated
 from dashboard.management.text import format_table, format_time, printable
 from jobs.models import PitrServer
 from jobs.pitr.recovery import times
@@ -51,7 +52,7 @@ class Command(UserCommand):
         )
         parser.add_argument(
             "--only",
-            action="append",
+            action=CommaSeparated,
             choices=list(VERBS),
             help="search the WAL for this kind of change (repeatable)",
         )

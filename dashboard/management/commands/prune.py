@@ -30,15 +30,18 @@ class Command(UserCommand):
         parser.add_argument(
             "--dry-run", action="store_true", help="show which backups would be deleted or kept, and why"
         )
-        parser.add_argument("--schedule", metavar="NAME", help="prune only this schedule (default: all)")
+        which = parser.add_mutually_exclusive_group()
+        which.add_argument("name", nargs="?", metavar="NAME", help="prune only this schedule (default: all)")
+        which.add_argument("--schedule", metavar="NAME", help="the same as NAME")
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
         user = self.acting_user(options)
         if not options["dry_run"]:
             require_role(user, Role.ADMIN)
-        if options["schedule"]:
-            selected = [services.find(user, options["schedule"])]
+        name = options["schedule"] or options["name"]
+        if name is not None:
+            selected = [services.find(user, name)]
         else:
             selected = list(visible_to(user, Schedule.objects.order_by("name")))
         act = self._preview if options["dry_run"] else partial(self._prune, by=user)

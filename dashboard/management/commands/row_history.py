@@ -14,6 +14,7 @@ from dashboard.management.base import Refused
 from dashboard.management.history_text import format_coverage
 from dashboard.management.repair_rows import RowsCommand
 from dashboard.management.repair_selection import transaction_options
+from dashboard.management.repeated_options import CommaSeparated
 from dashboard.management.text import printable
 from jobs import services
 from jobs.models.history import Status
@@ -42,7 +43,7 @@ class Command(RowsCommand):
         ):
             parser.add_argument(flag, action="append", metavar=metavar, help=f"{text} (repeatable)")
         parser.add_argument(
-            "--only", action="append", choices=KINDS, help="only this kind of change (repeatable)"
+            "--only", action=CommaSeparated, choices=KINDS, help="only this kind of change (repeatable)"
         )
         parser.add_argument(
             "--since", metavar="TIME", help='the start, such as "3 days ago" (default: a day before the end)'

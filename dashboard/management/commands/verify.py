@@ -8,7 +8,7 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
-from dashboard.management.arguments import ANY_BACKUP_HELP, find_backup
+from dashboard.management.arguments import ANY_BACKUP_HELP, find_backup, names_database
 from dashboard.management.base import Refused, UserCommand
 from dashboard.management.text import format_size, printable
 from jobs.catalog.storages import is_reachable_here
@@ -19,7 +19,7 @@ from jobs.models.history import Status
 from jobs.models.pitr import BaseBackup, PitrServer
 from jobs.models.storage import CopyState
 from jobs.pitr.wal_verification import WalResult, verify_wal
-from jobs.services import visible_to
+from jobs.services import find_database, visible_to
 from pgbr.util.text import pluralize
 
 MAX_LISTED = 3
@@ -38,7 +38,7 @@ class Command(UserCommand):
             "backups",
             nargs="*",
             metavar="BACKUP_ID",
-            help=ANY_BACKUP_HELP,
+            help=f"{ANY_BACKUP_HELP}, or NAME for all its dumps",
         )
         parser.add_argument(
             "--all", action="store_true", help="verify all backups, newest first, and all WAL"
@@ -53,7 +53,7 @@ class Command(UserCommand):
         if options["all"]:
             backups = _completed_backups(user)
         else:
-            backups = [find_backup(user, reference) for reference in options["backups"]]
+            backups = list(_named_backups(user, options["backups"]))
         total = failed = 0
         for copy in _copies_to_verify(backups):
             total += 1
@@ -136,9 +136,20 @@ class Command(UserCommand):
             self.print_line(f"       repaired {printable(key)}")
 
 
-def _completed_backups(user: User) -> Iterator[BackupJob]:
+def _named_backups(user: User, references: Iterable[str]) -> Iterator[BackupJob]:
+    for reference in references:
+        if names_database(user, reference):
+            backups = list(_completed_backups(user, database=find_database(user, reference)))
+            if not backups:
+                raise Refused(f"{reference} has no dumps to verify. --all also verifies base backups.")
+            yield from backups
+        else:
+            yield find_backup(user, reference)
+
+
+def _completed_backups(user: User, **filters: object) -> Iterator[BackupJob]:
     """Yield the completed backups that the user can see and that are not in the trash, newest first."""
-    completed = BackupJob.objects.filter(status=Status.COMPLETED, trashed_at=None)
+    completed = BackupJob.objects.filter(status=Status.COMPLETED, trashed_at=None, **filters)
     ids = list(visible_to(user, completed).order_by("-completed_at").values_list("id", flat=True))
     # Fetch one at a time: verification can take hours, no connection stays open during that time, and some
     # backups may be deleted.

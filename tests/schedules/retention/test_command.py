@@ -58,6 +58,9 @@ def test_prune_command_is_limited_to_the_given_user_or_schedule(
         backup(other, ago(days=days))
     assert "There are no schedules" in call("prune", "--user", other_user.username).out
     assert call("prune", "--schedule", "nightly").out == "nightly: 2 deleted.\n"
+    assert call("schedule", "prune", "nightly").out == "nightly: 0 deleted.\n"
+    assert call("schedule", "prune", "").code == 2
+    assert "not allowed with" in call("schedule", "prune", "nightly", "--schedule", "other").err
     assert json.loads(call("prune", "--json").out.splitlines()[-1]) == {
         "schedule": "other",
         "deleted": 1,

@@ -21,6 +21,7 @@ def test_verify_command_passes_an_intact_backup_and_fails_a_corrupt_one(copy: Ba
     assert "checksum OK, data for 1 table\n1 of 1 passed" in said.out
 
     flip(copy)
+    assert "checksum mismatch" in call("backups", "verify", "shop", *by).out
     said = call("verify", "--all", "--json", *by)
     assert (said.code, len(said.objects), said.objects[0]["ok"]) == (1, 1, False)
     assert "checksum mismatch" in said.objects[0]["problem"]
