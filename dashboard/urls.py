@@ -4,7 +4,7 @@ from django.urls.resolvers import RoutePattern
 
 from dashboard.events import views as events
 from dashboard.monitoring import endpoints
-from dashboard.pages import settings
+from dashboard.pages import manual, settings
 from dashboard.pages.backups import downloads
 from dashboard.pages.jobs import job_list, job_summary
 from dashboard.pages.overview import views as overview
@@ -55,6 +55,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("admin/jobs/repair/<uuid:job_id>/apply/", guarded(repair.apply_page), name="repair-apply"),
     path("admin/jobs/repair/<uuid:job_id>/skipped/", guarded(repair.skipped_rows), name="repair-skipped"),
     path("admin/jobs/row-history/", guarded(row_history.start_page), name="history-new"),
+    path("admin/manual/<path:name>", guarded(manual.manual_page), name="manual"),
     path("admin/pitr/", include("dashboard.pages.pitr.urls")),
     path("admin/settings/", guarded(settings.settings_page), name="settings"),
     path("admin/settings/tokens/", guarded(token_pages.token_page), name="tokens"),

@@ -11,6 +11,7 @@ ROOT = PACKAGE.parent
 # Only the wheel has the templates inside the package, so an editable install counts as a checkout.
 INSTALLED = (PACKAGE / "templates").is_dir()
 TEMPLATES = (PACKAGE if INSTALLED else ROOT) / "templates"
+MANUAL = (PACKAGE if INSTALLED else ROOT) / "docs"
 
 
 def user_data() -> Path:

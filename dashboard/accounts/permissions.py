@@ -92,6 +92,7 @@ URL_RULES: dict[str, AccessRule] = {
     **dict.fromkeys(("job-list", "report", "settings"), VIEW),
     **dict.fromkeys(("start-restore", "restore-guide"), OPERATE),
     "restore-clones": ADMINISTER,
+    "manual": VIEW,
     "dismiss-checklist": ANYBODY,
     # Databases
     **_model_rules("jobs_database", VIEW, *READ_VIEWS, "overview", "backups", "schedules"),

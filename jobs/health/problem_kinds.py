@@ -238,7 +238,7 @@ NO_URL = ProblemKind(
     "Enter the URL on the database's page. Databases imported from a storage have none.",
 )  # fmt: skip
 NO_GOOD_BACKUP = ProblemKind(
-    "no_good_backup", Severity.WARN, "has no successful backup", "databases have no successful backup",
+    "no_good_backup", Severity.WARN, "has no successful dump", "databases have no successful dump",
     "Run a backup now.",
 )  # fmt: skip
 SCHEMA_ONLY_BACKUPS = ProblemKind(

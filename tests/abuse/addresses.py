@@ -83,6 +83,8 @@ def arguments(
         return [({"app_label": "jobs"},) * 2]
     if keys == {"uidb64", "token"}:
         return [({"uidb64": "MQ", "token": "x-y"},) * 2]
+    if name == "manual":
+        return [({"name": "README.md"},) * 2]
     if name == "job":
         return [
             ({"queue": queue, "job_id": job}, {"queue": queue, "job_id": UNUSED_UUID})

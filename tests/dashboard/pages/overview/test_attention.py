@@ -312,7 +312,7 @@ def test_overview_summarizes_many_problems_of_one_kind_in_one_line(
     for number in range(5):
         new_database(f"empty {number}")
     page = client.get("/admin/").content.decode()
-    assert "5 databases have no successful backup" in page
+    assert "5 databases have no successful dump" in page
     assert "5 of 6 databases need attention." in page
 
 

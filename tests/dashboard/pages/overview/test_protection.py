@@ -87,6 +87,13 @@ def test_stalled_streaming_counts_from_the_windows_end_and_only_for_superusers(
     assert "recovery" not in cell(shop.user)
     new_run(shop, at=ago(days=1))
     assert cell(server.user).startswith("1d of changes Backup")
+    assert f'/admin/pitr/{server.pk}/#window"' in browser(server.user).get("/admin/").text
+
+
+def test_a_database_with_a_base_backup_lacks_only_a_dump(shop: Database, server: PitrServer) -> None:
+    BackupJob.objects.filter(database=shop).update(trashed_at=ago(days=1))
+    assert "No dump" in cell(server.user, "Status")
+    assert "has no successful dumpadded " in strip_tags(browser(server.user).get("/admin/").text)
 
 
 def test_wal_after_a_gap_or_from_a_fast_clock_does_not_reduce_the_loss(server: PitrServer) -> None:
@@ -145,7 +152,7 @@ def test_a_database_that_was_restored_or_migrated_into_still_needs_backups(shop:
     done = {"user": shop.user, "status": "completed", "mode": "replace", "target_name": "shop"}
     RestoreJob.objects.create(database=shop, **done)
     MigrationJob.objects.create(target_database=shop, **done)
-    assert "has no successful backup" in browser(shop.user).get("/admin/").text
+    assert "has no successful dump" in browser(shop.user).get("/admin/").text
 
 
 def test_a_refreshed_database_needs_no_backups_while_the_schedule_is_enabled(
@@ -156,7 +163,7 @@ def test_a_refreshed_database_needs_no_backups_while_the_schedule_is_enabled(
     new_plan(shop, refresh_target=staging)
     page = client.get("/admin/").text
     assert "shop is backed up." in page
-    assert "no successful backup" not in page
+    assert "no successful dump" not in page
     assert "each new backup of shop" in client.get(f"/admin/jobs/database/{staging.pk}/schedules/").text
     Schedule.objects.update(enabled=False)
     assert state_of(staging) == "never"
