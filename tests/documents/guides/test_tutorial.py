@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
+from urllib.parse import urljoin
 
 import psycopg
 import pytest
@@ -18,7 +19,7 @@ from pgbr.embedded import server
 from pgbr.postgres.servers.free_port import free_port
 from tests.documents.pages import blocks, follow
 from tests.documents.transcripts import Transcript
-from tests.waiting import until
+from tests.waiting import PATIENCE, until
 from tests.workers import CHECKOUT, INHERITED
 
 pytestmark = pytest.mark.slow
@@ -27,6 +28,8 @@ PAGE = CHECKOUT / "docs" / "tutorial.md"
 DIRECTORY = "/tmp/pgbr-tutorial"
 ADDRESS = "http://127.0.0.1:8000"
 PASSWORD = "a-long-passphrase"
+# The first start creates a server and all tables, while other tests compete for the processors.
+SLOW_STEP_SECONDS = 5 * PATIENCE
 
 
 @pytest.fixture
@@ -71,6 +74,14 @@ def first_terminal(page, tmp_path):
         press_ctrl_c(process)
 
 
+@pytest.fixture
+def browser():
+    with requests.Session() as session:
+        session.trust_env = False
+        session.headers["Connection"] = "close"  # The server may close an idle one just as it is reused.
+        yield session
+
+
 def install(programs):
     """Make the checkout's code stand in for the installed package, which tests/package covers."""
     programs.mkdir(parents=True)
@@ -84,31 +95,57 @@ def press_ctrl_c(process):
     return process.wait(120)
 
 
-def log_in(page, process):
-    """Wait for the lines that the tutorial announces, and set a password through their link."""
+def log_in(page, process, browser):
+    """Wait for the lines that the tutorial announces, and set a password through their link.
+
+    Return the address of the Overview.
+    """
 
     def printed():
         text = (page.folder / "run.log").read_text()
         assert process.poll() is None, text
         return text if "Press Ctrl-C" in text else None
 
-    text = until(printed, "pgbr run is ready")
+    text = until(printed, "pgbr run is ready", seconds=SLOW_STEP_SECONDS)
     shown = re.search(r"```text\n(.*?)```", PAGE.read_text(), re.DOTALL)[1]
     for line in shown.replace(ADDRESS, page.environment["BASE_URL"]).splitlines():
         assert line.removesuffix("...") in text
-    with requests.Session() as browser:
-        browser.trust_env = False
-        form = browser.get(re.search(r"http://\S+/login/\S+", text)[0], timeout=60)
-        assert "Set password and log in" in form.text
-        token = re.search(r'name="csrfmiddlewaretoken" value="([^"]+)"', form.text)[1]
-        fields = {"new_password1": PASSWORD, "new_password2": PASSWORD, "csrfmiddlewaretoken": token}
-        assert "Add database" in browser.post(form.url, data=fields, timeout=60).text
+    form = browser.get(re.search(r"http://\S+/login/\S+", text)[0], timeout=PATIENCE)
+    assert "Set password and log in" in form.text
+    overview = submit(browser, form, form.url, new_password1=PASSWORD, new_password2=PASSWORD)
+    assert "Add database" in overview.text
+    return overview.url
 
 
-def repeat_until(page, pattern):
-    """Repeat the next command, as the tutorial instructs, until it prints the pattern."""
-    command = page.remaining[0].command
-    until(lambda: re.search(pattern, follow(command, page.folder, page.environment)), pattern)
+def submit(browser, form, action, **fields):
+    fields["csrfmiddlewaretoken"] = re.search(r'name="csrfmiddlewaretoken" value="([^"]+)"', form.text)[1]
+    return browser.post(urljoin(form.url, action), data=fields, timeout=PATIENCE)
+
+
+def wait_for(browser, url, label):
+    """Reload a page until it has a label that the tutorial names, and return the response."""
+    assert f"**{label}**" in PAGE.read_text()
+
+    def shown():
+        response = browser.get(url, timeout=PATIENCE)
+        return response if label in response.text else None
+
+    return until(shown, f"the page shows {label}", seconds=SLOW_STEP_SECONDS)
+
+
+def click(browser, url, label):
+    """Wait for a link on a page, and return its address."""
+    return urljoin(url, re.search(rf'href="([^"]+)"[^>]*>{label}', wait_for(browser, url, label).text)[1])
+
+
+def apply_preview(browser, overview):
+    jobs = click(browser, overview, "Jobs")
+    preview = wait_for(browser, click(browser, jobs, "Repair preview"), "Apply")
+    action = re.search(r'action="([^"]+/apply/)"', preview.text)[1]
+    repair = submit(browser, preview, action, word="shop", step="go")
+    assert "Reverted changes" in wait_for(browser, repair.url, "Repaired rows").text
+    wait_for(browser, repair.url, "Undo …")
+    wait_for(browser, overview, "Needs attention")
 
 
 def orders(url):
@@ -116,25 +153,29 @@ def orders(url):
         return session.execute("SELECT * FROM orders ORDER BY id").fetchall()
 
 
-def test_tutorial_reverts_a_delete_keeps_later_orders_and_leaves_nothing(page, first_terminal, directory):
-    log_in(page, first_terminal)
+def test_tutorial_reverts_a_delete_keeps_later_orders_and_leaves_nothing(
+    page, first_terminal, directory, browser
+):
+    overview = log_in(page, first_terminal, browser)
     page.run(until="pgbr backup")
     url = follow("python docs/practice.py url", page.folder, page.environment).strip()
     metadata_server = server.status(directory / "home")
     assert f":{metadata_server.port}/" not in url
     original = orders(url)
 
-    page.run(until="pitr status")
+    page.run(until="DELETE")
     assert orders(f"{url}_copy") == original
-    repeat_until(page, r"(?s)state +streaming.*window +\d[^\n]* to \d")
+    chart = wait_for(browser, click(browser, overview, "Recovery chart"), "Recovery window")
+    assert 'class="window-chart"' in chart.text
     page.run(until="pgbr history")
     damaged = orders(url)
     new = [row for row in damaged if row not in original]
     assert (len(original), len(damaged), len(new)) == (1000, 992, 2)
 
     page.values["TRANSACTION_ID"] = re.search(r"--transaction (\S+)", page.step())[1]
-    page.run(until="--yes")
+    page.step()
     assert orders(url) == damaged
+    apply_preview(browser, overview)
     page.run(until="practice.py stop")
     assert orders(url) == original + new
 
