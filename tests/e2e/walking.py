@@ -11,7 +11,7 @@ from playwright.sync_api import Page
 MOST = 150  # The maximum kinds of pages. More would mean that `kind` distinguishes URLs of the same kind.
 LINKS = """Array.from(document.querySelectorAll("a[href]:not([download])"),
   (link) => new URL(link.getAttribute("href"), location).href)"""
-ID = re.compile(r"/(?:[0-9a-f]{8}-[0-9a-f-]{27}|\d+)(?=/|$)")
+ID = re.compile(r"/(?:[0-9a-f]{8}-[0-9a-f-]{27}|\d+|[\w-]+\.md)(?=/|$)")
 SENT_AS_FILE = re.compile(r"/(?:download|openapi\.json)$")
 # Query parameters that only sort or paginate a list, or lead back to it.
 IGNORED_PARAMETERS = {"o", "p", "_facets", "_changelist_filters", "_popup", "_to_field"}
