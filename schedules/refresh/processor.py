@@ -139,7 +139,7 @@ def _may_be_source(lock: TargetLock, source: Conninfo, stored: BackupFile) -> bo
     try:  # The source may have moved to the target's server since the backup.
         return is_same_database(source, lock.inside, lock.folder)
     except ConnectionFailed:
-        return not known
+        return not known or rules.shares_address(source, lock.conninfo)
 
 
 def _drop_older_copies(row: RestoreJob, control: JobControl) -> Iterator[str]:

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from django.contrib.auth.models import User
 
 from jobs.access.roles import Role, is_database_limited, require_all_databases, require_role, visible_to
-from jobs.databases.conninfo import conninfo_for
+from jobs.databases.conninfo import conninfo_for, server_facts
 from jobs.errors import InvalidValue, ServiceError, as_invalid_value
 from jobs.models import Database
 from jobs.restore.refresh.script import clean_script, script_warnings
@@ -53,7 +53,7 @@ def validate_refresh(plan: Plan, source: Database, saved: Schedule | None = None
     target, address = plan.refresh_target, ""
     if target is not None:
         try:
-            address = _address(_check_target(source, target))
+            _, address = _check_target(source, target)
         except ServiceError as error:
             if saved is None or saved.refresh_target_id != target.pk:
                 raise InvalidValue("refresh", str(error)) from error
@@ -76,8 +76,8 @@ def require_refreshable(schedule: Schedule) -> Conninfo:
         removed = f"The refresh target was removed from pgbr. {EDIT}"
         raise ServiceError(removed if schedule.refresh_address else "The schedule no longer has a target.")
     require_role(schedule.user, Role.OPERATOR)
-    conninfo = _check_target(schedule.database, target)
-    if _address(conninfo) != schedule.refresh_address:
+    conninfo, address = _check_target(schedule.database, target)
+    if address != schedule.refresh_address:
         raise ServiceError(
             f"The URL of {target.name!r} no longer leads to {schedule.refresh_address}. To refresh its new "
             "database, save the schedule with this target again."
@@ -126,21 +126,39 @@ def confirmation(before: Schedule | None, saved: Schedule) -> Confirmation | Non
     return Confirmation(consequence + ("" if saved.refresh_sql else ", without scrubbing"), target.name)
 
 
-def _check_target(source: Database, target: Database) -> Conninfo:
+def shares_address(source: Conninfo, target: Conninfo) -> bool:
+    return source.dbname == target.dbname and bool(source.server & target.server)
+
+
+def _check_target(source: Database, target: Database) -> tuple[Conninfo, str]:
+    """Return the target's connection settings, and the address that the user confirms."""
     if target.user_id != source.user_id:
         raise ServiceError(f"The refresh target belongs to another user or team than {source.name!r}. {EDIT}")
     try:
         conninfo = conninfo_for(target)
     except (CannotDecrypt, InvalidConninfo) as error:
         raise ServiceError(str(error)) from error
+    address = f"{conninfo.host_label}/{conninfo.dbname}"
     with suppress(CannotDecrypt, InvalidConninfo):  # The worker also compares their identities.
         own = conninfo_for(source)
-        if own.dbname == conninfo.dbname and own.server & conninfo.server:
-            raise ServiceError(f"{target.name!r} is the schedule's source, so it cannot be refreshed.")
+        if shares_address(own, conninfo):
+            if own.user == conninfo.user:
+                raise ServiceError(f"{target.name!r} is the schedule's source, so it cannot be refreshed.")
+            # A pooler such as Supabase's chooses the server by the user name, so that is part of the address.
+            _require_different_servers(source, target)
+            address = f"{conninfo.user}@{address}"
     if protected_by_address(conninfo, conninfo.dbname):
         raise ServiceError(f"{target.name!r} is protected, so it cannot be refreshed.")
-    return conninfo
+    return conninfo, address
 
 
-def _address(conninfo: Conninfo) -> str:
-    return f"{conninfo.host_label}/{conninfo.dbname}"
+def _require_different_servers(source: Database, target: Database) -> None:
+    """Refuse unless the last connections to the two databases found different system identifiers."""
+    ours = server_facts(source).get("system_identifier")
+    theirs = server_facts(target).get("system_identifier")
+    if not ours or not theirs or ours == theirs:
+        raise ServiceError(
+            f"{target.name!r} is the schedule's source, or cannot be told from it. If a pooler routes them "
+            "to different servers, test the connection of both and try again. Each role must be allowed to "
+            "call pg_control_system(), and the servers must have different system identifiers."
+        )

@@ -9,6 +9,8 @@ import psycopg
 import pytest
 
 from jobs.access.secrets import encrypt
+from jobs.databases.registration import check_connection
+from jobs.errors import InvalidValue
 from jobs.history.rerun import Unconfirmed, rerun_job
 from jobs.models import Database, QueuedJob, RestoreJob, Storage
 from jobs.queue.reap import reap_dead_worker
@@ -18,6 +20,7 @@ from jobs.restore.target_server import private
 from jobs.undo import operations
 from pgbr.crypto.age import generate_key, public_key
 from schedules.models import Schedule
+from schedules.refresh import rules
 from schedules.refresh.enqueue import enqueue_due_refreshes
 from schedules.tick import tick
 from tests import servers
@@ -26,8 +29,9 @@ from tests.jobs.restore.conftest import completed
 from tests.jobs.restore.helpers import again
 from tests.proxy import Proxy
 from tests.schedules.conftest import ago, fresh
-from tests.schedules.refresh.conftest import GATE, SCRUB, Site
+from tests.schedules.refresh.conftest import GATE, SCRUB, Site, query
 from tests.schedules.refresh.poller import polling
+from tests.schedules.refresh.router import routing
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -221,6 +225,40 @@ def test_the_source_under_another_address_is_refused(site: Site) -> None:
         site.edit(refresh_target=site.restores.backups.register(url))
         assert "is the schedule's source" in str(site.refresh().error)
     assert ("secret1",) in site.sql(EMAILS, "shop")
+
+
+def test_projects_behind_one_pooler_are_refreshed_only_while_they_differ(site: Site) -> None:
+    production = servers.get(16)
+    name = site.restores.target(production, "CREATE TABLE people AS SELECT 'secret' AS email")
+    site.server.create_database(name)
+    ports = {"a": production.port, "alias": production.port, "b": site.server.port}
+    with routing(ports) as port:
+
+        def url(project: str) -> str:
+            direct = production.superuser_url(name).partition("?")[0]
+            pooled = direct.replace(f":{production.port}/", f":{port}/") + "?sslmode=disable"
+            return pooled.replace(f"//{servers.SUPERUSER}:", f"//{servers.SUPERUSER}.{project}:")
+
+        source, alias, target = (site.restores.backups.register(url(each), each) for each in ports)
+        Schedule.objects.update(database=source, refresh_sql="UPDATE people SET email = 'nobody';")
+        check_connection(source)
+        check_connection(alias)
+        for same_or_untested in (alias, target):
+            with pytest.raises(InvalidValue, match="source"):
+                site.edit(refresh_target=Database.objects.get(pk=same_or_untested.pk))
+        check_connection(target)
+        site.edit(refresh_target=Database.objects.get(pk=target.pk))
+        completed(site.refresh())
+        assert site.sql(EMAILS, name) == [("nobody",)]
+
+        job_id = site.enqueue()
+        del ports["a"]
+        assert "cannot be told from it" in str(site.restores.finish(job_id).error)
+        ports.update(a=production.port, b=production.port)
+        assert "is the schedule's source" in str(site.refresh().error)
+        Database.objects.filter(pk=target.pk).update(sealed_url=encrypt(url("c")))
+        assert "no longer leads to" in rules.blocker(fresh(site.schedule))
+    assert query(production.superuser_url(name), EMAILS) == [("secret",)]
 
 
 def test_a_target_that_is_protected_during_the_job_is_not_replaced(site: Site) -> None:
