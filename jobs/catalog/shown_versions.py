@@ -45,7 +45,7 @@ def check_versions(storage: Storage, previous_as_of: datetime | None) -> ShownVe
         shown = _count_before(times, storage.as_of)
         # A lifecycle rule may have removed the original since, which makes a forgery the first version.
         is_new = shown > _count_before(times, previous_as_of)
-        if (shown > 1 or is_new) and not _matches(store, key, size, sha256):
+        if (shown > 1 or is_new) and not matches_checksum(store, key, size, sha256):
             found.corrupt.add(key)
         elif len(times) > 1 or is_new:
             found.intact.add(key)
@@ -70,7 +70,7 @@ def _recorded_files(storage: Storage) -> Iterator[tuple[str, int | None, str | N
     yield from seconds.values_list("storage_key", "file__size", "file__sha256")
 
 
-def _matches(store: Store, key: str, size: int | None, sha256: str | None) -> bool:
+def matches_checksum(store: Store, key: str, size: int | None, sha256: str | None) -> bool:
     if store.stat(key).size != size:
         return False
     digest = Digest()

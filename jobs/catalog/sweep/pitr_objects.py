@@ -10,9 +10,10 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from itertools import islice
+from typing import NamedTuple
 from uuid import UUID
 
-from django.db.models import Min, QuerySet
+from django.db.models import F, Min, QuerySet
 from django.utils import timezone
 
 from jobs.catalog.lost_wal import MISSING_FAULT, mark_copies_lost, mark_lost, missing_wal
@@ -32,6 +33,23 @@ WAL_NAME = re.compile(r"wal/([0-9A-F]{24})\.(\d{1,10})-(\d{1,10})\.[0-9a-f]{8}\.
 BATCH_SIZE = 1000
 IMPORT_HINT = f"a pgbr superuser can import it with `{command('storage import')}`"
 MISSING_REASON = "It was deleted or modified outside pgbr, or the disk is not mounted."
+
+
+class WalName(NamedTuple):
+    """What a WAL file's key says: its segment's name, and whether it has all of it or only a piece."""
+
+    segment: str = ""
+    is_whole: bool = False
+    is_piece: bool = False
+
+
+def parse_wal_key(server: PitrServer, key: str) -> WalName:
+    """Return what the key says. The key of another kind of file is neither a whole segment nor a piece."""
+    name = WAL_NAME.fullmatch(key.removeprefix(server.folder))
+    if name is None:
+        return WalName()
+    is_whole = (int(name[2]), int(name[3])) == (0, server.segment_bytes)
+    return WalName(name[1], is_whole=is_whole, is_piece=not is_whole)
 
 
 class PitrScanner:
@@ -75,6 +93,8 @@ class PitrScanner:
             files = {key: (pk, size) for key, pk, size in rows.values_list("storage_key", "pk", "size")}
             copies = BackupCopy.objects.filter(storage__in=self._storage_ids, storage_key__in=keys)
             known = {*files, *copies.values_list("storage_key", flat=True)}
+            if self._storage.as_of:  # Its import leaves these out on purpose.
+                known |= _replaced_pieces(server, keys - known)
         for info in infos:
             key, name = backup_file_key(info.key), split_pitr_key(info.key)[1]
             if info.key in files and files[key][1] == info.size:
@@ -182,6 +202,21 @@ class PitrScanner:
         if timezone.now() - info.modified < MIN_ORPHAN_AGE:
             return "it is less than a day old"
         return "" if _is_redundant(server, key) else f"no other file has this WAL; {IMPORT_HINT}"
+
+
+def _replaced_pieces(server: PitrServer, keys: set[str]) -> set[str]:
+    """Return the keys that are pieces of a segment which is also recorded as a whole."""
+    if (size := server.segment_bytes) is None:
+        return set()
+    segments = {}
+    for key in keys:
+        name = parse_wal_key(server, key)
+        if name.is_piece:
+            segments[key] = parse_segment_name(name.segment, size)
+    rows = WalFile.objects.filter(server=server, delete_after=None, end_lsn=F("start_lsn") + size)
+    rows = rows.filter(start_lsn__in={start for _, start in segments.values()})
+    whole = set(rows.values_list("timeline", "start_lsn"))
+    return {key for key, segment in segments.items() if segment in whole}
 
 
 def _is_redundant(server: PitrServer, key: str) -> bool:

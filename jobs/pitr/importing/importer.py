@@ -29,8 +29,10 @@ from jobs.catalog.importing.importer import (
 )
 from jobs.catalog.importing.manifest_record import InvalidManifest, ManifestRecord
 from jobs.catalog.manifest import read_manifest
+from jobs.catalog.shown_versions import matches_checksum
 from jobs.catalog.storages import store_for
 from jobs.catalog.sweep.orphans import same_location_ids
+from jobs.catalog.sweep.pitr_objects import parse_wal_key
 from jobs.catalog.sweep.task import request_sweep
 from jobs.errors import Conflict
 from jobs.metadata.sql import execute, sanitize_text
@@ -55,7 +57,8 @@ from jobs.pitr.importing.stored_metadata import (
 from jobs.pitr.servers import require_superuser
 from jobs.pitr.wal import layout
 from jobs.pitr.wal.large_transactions import save_transactions
-from jobs.pitr.wal.wal_files import DELETE_DELAY
+from jobs.pitr.wal.wal_files import DELETE_DELAY, segment_bytes_of
+from pgbr.postgres.wal.lsn import segment_name
 from pgbr.storage.base import ObjectInfo, Store, StoreError, limit_chunks
 from pgbr.storage.object_names import (
     PITR_DIRECTORY,
@@ -65,6 +68,7 @@ from pgbr.storage.object_names import (
     normalize_prefix,
     split_pitr_key,
 )
+from pgbr.storage.s3.past import PastS3Store
 
 Parsed = TypeVar("Parsed")
 
@@ -242,6 +246,9 @@ class _Importer:
     def _import_wal(self) -> None:
         rows = WalFile.objects.filter(server_id=self._server.pk)
         keys = self._new_keys(layout.WAL, set(rows.values_list("storage_key", flat=True)))
+        # In a writable storage, a piece needs its row so that pgbr can delete it.
+        if isinstance(self._store, PastS3Store):
+            keys = self._without_replaced_pieces(keys)
         for batch in self._parse_all(keys, self._parse_wal_manifest):
             self._found.wal_files += len(batch)
             if not self._dry_run:
@@ -252,6 +259,45 @@ class _Importer:
                     save_transactions(self._server, [row for _, _, rows in batch for row in rows])
         if self._found.wal_files and not self._dry_run:
             execute(SUPERSEDE_SQL, {"server": self._server.pk, "delay": DELETE_DELAY})
+
+    def _without_replaced_pieces(self, keys: list[str]) -> list[str]:
+        """Leave out the pieces of each segment whose whole file passes its checksum.
+
+        A locked bucket keeps every piece for its lock period, which can make hundreds of thousands. A whole
+        file that fails is left out instead, because it would supersede the pieces.
+        """
+        segments = {parse_wal_key(self._server, key).segment for key in keys}
+        pieces, candidates = defaultdict(list), {}
+        for key in self._objects:  # An earlier import may have recorded the pieces, or the whole file.
+            name = parse_wal_key(self._server, key)
+            if name.is_piece:
+                pieces[name.segment].append(key)
+            elif name.is_whole and name.segment in segments:
+                candidates[key] = name.segment
+        whole = [key for key, segment in candidates.items() if segment in pieces]
+        left_out = set(whole)
+        for key, segment in chain.from_iterable(self._parse_all(whole, self._verify_segment)):
+            left_out.remove(key)
+            left_out.update(pieces[segment])
+        return [key for key in keys if key not in left_out]
+
+    def _verify_segment(self, content: Mapping[str, Any], key: str, size: int) -> tuple[str, str]:
+        """Read a whole segment's file, and return its key and the segment's name. Raise `InvalidManifest`."""
+        file, _ = parse_wal_manifest(self._server, content, key, size)
+        segment_bytes = segment_bytes_of(self._server)
+        segment = segment_name(file.timeline, file.start_lsn, segment_bytes)
+        is_whole = file.end_lsn - file.start_lsn == segment_bytes
+        if not is_whole or segment != parse_wal_key(self._server, key).segment:
+            raise InvalidManifest("its manifest describes a different file")
+        try:
+            is_intact = matches_checksum(self._store, key, size, file.sha256)
+        except StoreError as error:
+            if error.transient:
+                raise
+            raise InvalidManifest(f"it cannot be read: {error}") from error
+        if not is_intact:
+            raise InvalidManifest("its checksum differs from the manifest's, so it may have been overwritten")
+        return key, segment
 
     def _parse_wal_manifest(
         self, content: Mapping[str, Any], key: str, size: int

@@ -12,6 +12,8 @@ from jobs.catalog.sweep.task import sweep_storage
 from jobs.catalog.verify import verify_copy
 from jobs.errors import Conflict
 from jobs.models import BackupCopy, BackupJob, PitrServer, Storage, WalFile
+from jobs.pitr.setup.enable import write_description
+from jobs.pitr.wal.wal_files import fetch_wal, live_files
 from jobs.pitr.wal.wal_reader import WalReader
 from pgbr.storage.base import ObjectMissing, StoreError, never_stop
 from pgbr.storage.s3 import client
@@ -159,6 +161,29 @@ def test_a_manifest_without_its_file_is_reported(locked, backups, shop, root, ca
     for key in keys:
         assert f"Skipped: {key}: only its manifest was found." in said.err
     assert "reserved" not in said.err
+
+
+def test_pieces_are_skipped_only_if_their_whole_segment_was_intact(locked, root, call, tmp_path):
+    server = stored.make_server(root, locked)
+    write_description(server)
+    pieces = [stored.put_wal(server, start, start + 0.5, start + 0.5) for start in (1, 1.5, 2, 2.5, 3)]
+    whole = stored.put_days(server, 1, 2)
+    overwrite(locked, whole[2].storage_key)
+    before = next_second()
+    overwrite(locked, whole[1].storage_key)
+    PitrServer.objects.all().delete()
+
+    for _ in range(2):
+        said = call("import_storage", locked.name, "--as-of", before.isoformat())
+        imported = set(WalFile.objects.values_list("storage_key", flat=True))
+        assert imported == {file.storage_key for file in (whole[1], *pieces[2:])}
+        assert f"Skipped: {whole[2].storage_key}" in said.err
+
+    server = PitrServer.objects.get()
+    fetch_wal(server, live_files(server), tmp_path / "wal")
+    for number in (1, 2):
+        assert (tmp_path / "wal" / f"00000001{number:016}").read_bytes() == stored.content(1, number)
+    assert sweep_storage(server.storage).strays.count == 1  # the corrupt segment
 
 
 def test_overwritten_wal_names_its_earlier_version_and_returns_to_the_window(locked, root, call, tmp_path):
