@@ -58,7 +58,9 @@ NO_DELETE = Identity("pgbr-no-delete", "secret-of-no-delete")
 NO_CREATE = Identity("pgbr-no-create", "secret-of-no-create")  # may do everything except create buckets
 PUT_ONLY = Identity("pgbr-put-only", "secret-of-put-only")
 READ_ONLY = Identity("pgbr-read-only", "secret-of-read-only")
+NO_EXTEND = Identity("pgbr-no-extend", "secret-of-no-extend")  # may read object locks, but not set them
 _POLICIES = {
+    NO_EXTEND: [*_PUT, "s3:Get*", "s3:List*", "s3:DeleteObject"],
     READ_ONLY: ["s3:GetObject", "s3:GetObjectVersion", "s3:ListBucket", "s3:ListBucketVersions"],
     NO_DELETE: [*_PUT, "s3:GetObject", "s3:ListBucket"],
     NO_CREATE: [*_PUT, "s3:GetObject", "s3:ListBucket", "s3:DeleteObject"],

@@ -15,7 +15,7 @@ from dashboard.management.secret_input import read_secret, read_text
 from dashboard.management.ssh_options import print_generated_key
 from dashboard.management.text import printable
 from jobs.catalog.download import probe_storage
-from jobs.catalog.storage_checks import operation_results
+from jobs.catalog.storage_checks import LOCK, operation_results
 from jobs.catalog.storage_types.base import StorageType
 from jobs.catalog.storage_types.registry import TYPES, type_of, types_with
 from jobs.catalog.storage_types.s3 import EXTEND_LOCKS_WARNING
@@ -158,13 +158,16 @@ def print_public_key(caller: SettingsCommand, row: Storage, options: Mapping[str
         print_generated_key(caller, row.ssh, public_key_line(row))
 
 
-def check_storage(caller: SettingsCommand, row: Storage, user: User) -> None:
-    """Test a storage. Raise `Refused` if it is unusable, and warn about its other problems."""
+def check_storage(caller: SettingsCommand, row: Storage, user: User, *, needs_locks: bool) -> None:
+    """Test a storage. Raise `Refused` if it is unusable, and warn about its other problems.
+
+    With `needs_locks`, a storage whose locks cannot be extended is refused too.
+    """
     probe_storage(row, by=user)
     row.refresh_from_db()
     for result in operation_results(row, readable=True):
         problem = f"pgbr cannot {result.name} files in {row.name}: {result.error.rstrip('.')}."
-        if result.is_blocking:
+        if result.is_blocking or (needs_locks and result.name == LOCK and not result.works):
             raise Refused(f"{problem} Nothing was saved. Fix the cause, or pass --no-check to skip the test.")
         if not result.works:
             caller.print_notice(printable(f"warning: {problem} {result.remedy}"))

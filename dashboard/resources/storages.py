@@ -116,7 +116,9 @@ class StorageTest(BaseModel):
     ok: bool = Field(description="Backups can be written and read. Listing or deleting may still fail.")
     at: str | None
     error: str | None = Field(description="The first error and its fix.")
-    operations: dict[str, bool] = Field(description="Whether write, read, list and delete work.")
+    operations: dict[str, bool] = Field(
+        description="Whether write, read, list and delete work, and with `extend_locks` also lock."
+    )
     warnings: list[str] = Field(description="Limits that do not stop backups, each with advice.")
 
 

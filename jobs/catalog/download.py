@@ -101,8 +101,7 @@ def probe_storage(storage: Storage, *, by: User) -> dict[str, Any]:
         store.prepare()
         require_visible_to_workers(storage)
         result: dict[str, Any] = asdict(store.probe(storage.prefix))
-        found = {"keeps_deleted": store.keeps_deleted, "overwrites": store.overwrites}
-        notes = {name: True for name, applies in found.items() if applies}
+        notes = store.probe_notes()
     except (StoreError, CannotDecrypt) as error:
         result = dict.fromkeys(("put", "get", "list", "delete"), str(error))
     storage.test_result = result | notes

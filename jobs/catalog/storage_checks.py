@@ -7,8 +7,10 @@ from dataclasses import dataclass
 from jobs.catalog.storage_types.registry import type_of
 from jobs.models import Storage
 
+LOCK = "lock"
+LOCKS_WILL_END = "Backups still work, but pgbr cannot keep them locked."
 # Each operation's name, its purpose and the consequence of its failure. They are keyed as in
-# `Storage.test_result`, in the order in which they are tested.
+# `Storage.test_result`, in the order in which they are shown.
 OPERATIONS = {
     "put": ("write", "store backups", "Backups cannot be stored until this is fixed."),
     "get": (
@@ -22,6 +24,7 @@ OPERATIONS = {
         "remove expired backups",
         "Backups still work, but retention and the trash cannot free space.",
     ),
+    "extend": (LOCK, "extend object locks", LOCKS_WILL_END),
 }
 REQUIRED_OPERATIONS = ("put", "get")  # A storage is unusable without these.
 
@@ -52,6 +55,8 @@ def operation_results(storage: Storage, *, readable: bool) -> list[OperationResu
         return []
     found = []
     for key, (name, purpose, consequence) in OPERATIONS.items():
+        if name == LOCK and key not in result:  # It is tested only where locks are extended.
+            continue
         error = str(result.get(key) or "")
         remedy = f"{consequence} {type_of(storage).advice(storage, name)}".strip()
         found.append(

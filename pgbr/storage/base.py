@@ -180,6 +180,8 @@ class Store(ABC):
     keeps_deleted = False  # Becomes true when a `delete` has only added a delete marker.
     uses_if_none_match = False  # Whether only that header keeps a write from replacing an object.
     overwrites = False  # Becomes true when `probe` finds that the storage ignores the header.
+    extends_locks = False  # Whether `probe` also extends the lock of its object.
+    extension_error: str | None = None  # Why `probe` could not do that.
 
     @abstractmethod
     def writer(
@@ -297,12 +299,28 @@ class Store(ABC):
             # One accepted write proves nothing, because a simultaneous test may have deleted the object.
             writes = (_capture_error(lambda: self.put_bytes(key, PROBE_BYTES)) for _ in range(2))
             self.overwrites = not any(writes)
+        if put is None and self.extends_locks:
+            self.extension_error = _capture_error(lambda: self._probe_extension(key))
         return ProbeResult(
             put=put,
             get=_capture_error(lambda: self._probe_get(key, expected=put is None)),
             list=_capture_error(lambda: self._probe_list(key, expected=put is None)),
             delete=_capture_error(lambda: self.delete(key)),
         )
+
+    def probe_notes(self) -> dict[str, bool | str | None]:
+        """Return the other findings of `probe`, which are saved with its result."""
+        notes: dict[str, bool | str | None] = {}
+        if self.keeps_deleted:
+            notes["keeps_deleted"] = True
+        if self.overwrites:
+            notes["overwrites"] = True
+        if self.extends_locks:
+            notes["extend"] = self.extension_error
+        return notes
+
+    def _probe_extension(self, key: str) -> None:  # noqa: B027
+        """Extend the object's lock, if the backend has locks."""
 
     def _probe_get(self, key: str, *, expected: bool) -> None:
         try:

@@ -15,7 +15,7 @@ from django.utils import timezone
 from jobs.catalog.manifest import MAX_MANIFEST_BYTES, MAX_STORED_GLOBALS_BYTES
 from jobs.models import StoredVersion
 from pgbr.storage.base import ObjectMissing, StoreError, limit_chunks
-from pgbr.storage.s3.locks import ObjectLocks
+from pgbr.storage.s3.locks import NOT_APPLIED, ObjectLocks
 from pgbr.storage.s3.retention import COMPLIANCE, DefaultRetention, Retention
 from schedules.locks.files import KeptFile
 
@@ -76,7 +76,7 @@ class Renewal:
             # Some services accept requests that they do not implement.
             _set_lock(row, self.locks.retention(file.key, row.version_id))
             if row.locked_until is None or row.locked_until < end:
-                raise StoreError(f"The service accepted a longer lock for {file.key}, but did not apply it.")
+                raise StoreError(NOT_APPLIED.format(key=file.key))
 
     def _establish_version(self, file: KeptFile, row: StoredVersion) -> None:
         """Find the oldest version with the recorded content.

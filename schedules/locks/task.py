@@ -18,7 +18,7 @@ from jobs.models import Storage, StoredVersion
 from jobs.models.storage import StorageKind
 from pgbr.crypto.fernet import CannotDecrypt
 from pgbr.storage.base import StoreError, StoreInterrupted
-from pgbr.storage.s3.locks import ObjectLocks
+from pgbr.storage.s3.locks import NO_DEFAULT, ObjectLocks
 from pgbr.storage.s3.retention import LockConfiguration
 from pgbr.storage.s3.store import S3Store
 from pgbr.util import shutdown
@@ -35,10 +35,6 @@ RECORD_GRACE = timedelta(hours=1)  # A version is recorded before the row of its
 MAX_FAILURES = 20  # in a row, after which the cause is unlikely to be a single file
 BATCH_SIZE = 5000
 LONG_AGO = datetime(1970, 1, 1, tzinfo=UTC)
-NO_DEFAULT = (
-    "The bucket has no default retention, from which pgbr takes the mode and period. Enable Object Lock and "
-    "set one at the provider, or stop extending locks."
-)
 BEHIND = "pgbr cannot renew them fast enough. Check the storage's latency, or use a longer period."
 
 log = logging.getLogger(__name__)

@@ -55,7 +55,7 @@ class Command(SettingsCommand):
         with transaction.atomic():
             row = STORAGES.create(values, by=user)
             if not untested:
-                check_storage(self, row, user)
+                check_storage(self, row, user, needs_locks=row.extend_locks)
         tested = "It was not tested." if untested else "It can store backups."
         self.report(row, f"Added the storage {row.name}. {tested}", options)
         print_public_key(self, row, options)

@@ -22,6 +22,10 @@ from dashboard.resources.storages import SECRETS, STORAGES
 from jobs.catalog.storage_types.registry import TYPES, type_of
 
 UNTESTED_SETTINGS = {"name", "encrypt_to"}  # These do not affect access to the storage.
+NOT_EXTENDED = (
+    "pgbr no longer extends the locks in this storage. Each backup loses its protection when its current "
+    "lock ends. To extend them again, pass --extend-locks."
+)
 
 
 class Command(EditCommand):
@@ -40,6 +44,7 @@ class Command(EditCommand):
 
     def run(self, user: User, given: dict[str, Any], options: Mapping[str, Any]) -> None:
         row = STORAGES.find(user, options["name"])
+        extended_locks = row.extend_locks
         kind = selected_type(given, options["provider"], row)
         changes = self.changes(row, storage_values(self, given, options, kind), options)
         if kind is not type_of(row):
@@ -50,7 +55,9 @@ class Command(EditCommand):
         with transaction.atomic():
             row = STORAGES.update(row, changes, by=user)
             if tested := not untested and bool(changes.keys() - UNTESTED_SETTINGS):
-                check_storage(self, row, user)
+                check_storage(self, row, user, needs_locks=bool(given.get("extend_locks")))
+        if extended_locks and not row.extend_locks:
+            self.print_notice(f"warning: {NOT_EXTENDED}")
         self.report(
             row, f"Saved the storage {row.name}." + (" It can store backups." if tested else ""), options
         )

@@ -45,6 +45,7 @@ ADVICE = {
     "list": "The access key needs s3:ListBucket on the bucket itself.",
     "delete": "The access key needs s3:DeleteObject. Omit that permission if pgbr must not be able to delete "
     "backups.",
+    "lock": "See docs/ransomware.md for the bucket's settings and the policy.",
 }
 
 
@@ -108,6 +109,7 @@ class S3(StorageType):
             kms_key_id=row.kms_key_id,
             refusal=NOT_SUPERUSER if refused else "",
             on_stored=partial(record_version, row.pk),
+            extends_locks=row.extend_locks,
         )
 
     def advice(self, row: Storage, operation: str) -> str:

@@ -124,8 +124,7 @@ def _test_again(storage: Storage, saved: dict[str, Any]) -> dict[str, Any] | Non
         return saved
     if probe.put or probe.get:
         return saved
-    notes = {"keeps_deleted": store.keeps_deleted, "overwrites": store.overwrites}
-    result = asdict(probe) | {name: True for name, applies in notes.items() if applies}
+    result = asdict(probe) | store.probe_notes()
     _replace(storage, "test_result", saved, result, tested_at=Now())
     return None
 

@@ -14,6 +14,7 @@ from django.conf import settings
 from jobs.catalog.directory_reports import directory_error
 from jobs.catalog.disk_space import measure
 from jobs.catalog.encryption import exposed_hashes_warning, lapsed_encryption_warning
+from jobs.catalog.storage_checks import LOCKS_WILL_END
 from jobs.catalog.storage_rules import usage_blockers
 from jobs.catalog.storage_warnings import OVERWRITES, OVERWRITES_ADVICE
 from jobs.catalog.storages import (
@@ -159,6 +160,8 @@ def _check_storage(subject: str, store: Store, prefix: str, advice: Advice, dire
     if not probe.usable:
         message = f"{probe.put or probe.get}"
         return failed(subject, message, advice(message))
+    if store.extension_error:
+        return warning(subject, store.extension_error, LOCKS_WILL_END)
     errors = {"list": probe.list, "delete": probe.delete}
     if denied := "; cannot ".join(f"{name}: {reason}" for name, reason in errors.items() if reason):
         allow = "Unless this is intended, allow list and delete. Retention and deleting backups need both."

@@ -6,10 +6,12 @@ clients of the same session are cheap. Clients are thread-safe, sessions are not
 
 from __future__ import annotations
 
+import hashlib
 import importlib
 import os
 import ssl
 import threading
+from base64 import b64encode
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import urlsplit
@@ -130,6 +132,7 @@ def _create(parameters: ClientParameters) -> S3Client:
     if parameters.instance_credentials:  # Set on the client, so that the shared session never holds them.
         client._request_signer._credentials = InstanceCredentials(parameters.region or "us-east-1")
     client.meta.events.register("before-send.s3", _refuse_metadata)
+    client.meta.events.register("before-call.s3.PutObjectRetention", _add_content_md5)
     install_metadata_guard(client)
     return cast("S3Client", client)
 
@@ -146,6 +149,12 @@ def _extend_trust(client: Any, ca_certificate: str) -> None:
         context.load_verify_locations(cadata=ca_certificate)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # An intermediate CA is enough.
     session._get_ssl_context = lambda: context  # for connections through HTTPS_PROXY
+
+
+def _add_content_md5(params: dict[str, Any], **_: Any) -> None:
+    """Add the checksum that some services require. Since version 1.36, botocore sends only a CRC32."""
+    digest = hashlib.md5(params["body"], usedforsecurity=False).digest()
+    params["headers"]["Content-MD5"] = b64encode(digest).decode()
 
 
 def _refuse_metadata(request: Any, **_: Any) -> None:

@@ -6,11 +6,11 @@ Every request about a file names a version, because the newest version of a key 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from pgbr.storage.base import CHUNK_BYTES, ObjectMissing
+from pgbr.storage.base import CHUNK_BYTES, ObjectMissing, StoreError
 from pgbr.storage.s3.bucket import Bucket
 from pgbr.storage.s3.errors import AccessDenied
 from pgbr.storage.s3.retention import COMPLIANCE, GOVERNANCE, DefaultRetention, LockConfiguration, Retention
@@ -20,6 +20,12 @@ if TYPE_CHECKING:
 
 NOT_CONFIGURED = ("ObjectLockConfigurationNotFoundError", "NoSuchObjectLockConfiguration")
 NO_VERSION = ("NoSuchVersion", "NoSuchKey")
+NO_DEFAULT = (
+    "The bucket has no default retention, from which pgbr takes the mode and period. Enable Object Lock and "
+    "set one at the provider, or stop extending locks."
+)
+NOT_APPLIED = "The service accepted a longer lock for {key}, but did not apply it."
+PROBE_EXTENSION = timedelta(seconds=10)  # An extension cannot be undone, and a policy may limit it.
 
 
 class ObjectLocks:
@@ -60,6 +66,20 @@ class ObjectLocks:
                 "extend the lock", "s3:PutObjectRetention", key, lambda s3: s3.put_object_retention(**params)
             )
         )
+
+    def probe(self, key: str) -> None:
+        """Extend the lock of the storage test's object by a few seconds, with the requests of a renewal."""
+        default = self.configuration().default
+        if default is None:
+            raise StoreError(NO_DEFAULT)
+        version = self._bucket.retry_briefly(lambda: self._bucket.head(key)).version
+        now = datetime.now(UTC)
+        before = self.retention(key, version) or Retention(default.mode, now)
+        end = max(before.until, now).replace(microsecond=0) + PROBE_EXTENSION
+        self.extend(key, version, Retention(before.mode, end))
+        after = self.retention(key, version)
+        if after is None or after.until < end:
+            raise StoreError(NOT_APPLIED.format(key=key))
 
     def versions(self, key: str) -> list[tuple[str, int]]:
         """Return the ID and size of each version of a key, oldest first."""

@@ -69,6 +69,7 @@ class S3Store(Store):
         kms_key_id: str = "",
         refusal: str = "",
         on_stored: StoredCallback | None = None,
+        extends_locks: bool = False,
     ) -> None:
         timeout = READ_SECONDS if retry_seconds > INTERACTIVE_READ_SECONDS else INTERACTIVE_READ_SECONDS
         parameters = ClientParameters(
@@ -92,6 +93,7 @@ class S3Store(Store):
         )
         self._bucket.on_stored = on_stored
         self.locks = ObjectLocks(self._bucket)
+        self.extends_locks = extends_locks
         self.name = self._bucket.name
         self._max_parts = max_parts or default_max_parts(parameters.endpoint)
         self._finds_hidden = False
@@ -242,6 +244,9 @@ class S3Store(Store):
             # A rejected HEAD has no body and so gives no reason, but a rejected listing raises with one.
             with suppress(AccessDenied):
                 self._list_page("", {}, size=1)
+
+    def _probe_extension(self, key: str) -> None:
+        self.locks.probe(key)
 
     def _list_page(self, prefix: str, after: dict[str, Any], size: int = 1000) -> Any:
         return self._bucket.call_with_retries(

@@ -303,3 +303,4 @@ def test_the_form_asks_for_a_confirmation_and_the_command_warns(s3_storage, user
         call_command("edit_storage", s3_storage.name, flag, "--no-check", user=user.username, stderr=notices)
         assert Storage.objects.get(pk=s3_storage.pk).extend_locks == is_on
         assert ("s3:PutObjectRetention" in notices.getvalue()) == is_on
+        assert ("no longer extends" in notices.getvalue()) != is_on
