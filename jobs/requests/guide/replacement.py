@@ -107,7 +107,8 @@ def move_of(job: RestoreJob, by: User) -> Move | None:
     if not (addresses_of(target) and visible.filter(pk=target.pk, refreshed_by=None).exists()):
         return None
     source = _left_behind(job, target)
-    if source is None or not visible.filter(pk=source.pk).exists():
+    # An imported entry has no URL to switch. It is reported as lacking one.
+    if source is None or not source.sealed_url or not visible.filter(pk=source.pk).exists():
         return None
     return Move(job, source, target)
 

@@ -24,6 +24,7 @@ from tests.jobs.pitr.conftest import shop as shop
 from tests.jobs.pitr.conftest import source as source
 from tests.jobs.pitr.streamed import run
 from tests.jobs.pitr.streaming import protect, run_base_backups, streaming
+from tests.waiting import until
 from tests.workers import CHECKOUT
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -76,6 +77,7 @@ def test_a_new_instance_with_a_read_only_key_restores_and_recovers_after_an_atta
     assert s3server.shared().keys(storage.bucket) == []
 
     spare = make_source(17)
+    spare.drop_database("shop")
     (tmp_path / "secret.txt").write_text(s3server.READ_ONLY.secret_key)
     (tmp_path / "key.txt").write_text(key)
     fresh = {
@@ -95,13 +97,37 @@ def test_a_new_instance_with_a_read_only_key_restores_and_recovers_after_an_atta
     }
     follow("python manage.py migrate && python manage.py login_link", CHECKOUT, typed)
     add = step("storage add attacked").replace("--bucket backups", f"--bucket {storage.bucket}")
+    add = add.replace("--provider aws", '--endpoint "$ENDPOINT"')
     follow(add.replace("secret.txt", str(tmp_path / "secret.txt")), CHECKOUT, typed)
     imported = follow(step("--as-of"), CHECKOUT, typed)
     assert "Imported 1 backup" in imported
     start_worker(**fresh)
     into = f"--key-file {tmp_path / 'key.txt'} --into" if encrypted else "--into"
+    follow(step("add new-server"), CHECKOUT, typed)
+    restore = step("pgbr restore").replace("--as shop", "--as shop_from_dump")
+    # The imported entry has no URL that could be switched, and this copy is the older one.
+    assert "switch-over" not in follow(restore.replace("--into", into), CHECKOUT, typed)
     follow(step("pgbr recover").replace("--into", into), CHECKOUT, typed)
 
     assert checksum(spare, "shop_from_dump") == dumped
-    assert checksum(spare, "shop_recovered") == recovered
+    assert checksum(spare, "shop") == recovered
     assert (dumped[0], recovered[0]) == (5000, 6000)
+    if not encrypted:
+        return_to_normal(
+            lock_bucket(storage).bucket, typed | {"SHOP_URL": spare.superuser_url("shop")}, tmp_path
+        )
+
+
+def return_to_normal(bucket, typed, tmp_path):
+    """Follow the page to its end, after which the new bucket has a dump, a base backup and WAL."""
+    (tmp_path / "secret.txt").write_text(s3server.FULL.secret_key)
+    add = step("storage add vault").replace("--bucket backups", f"--bucket {bucket}")
+    add = add.replace("--provider aws", '--endpoint "$ENDPOINT"').replace("$KEY_ID", s3server.FULL.access_key)
+    follow(add.replace("secret.txt", str(tmp_path / "secret.txt")), CHECKOUT, typed)
+    follow(step("$SHOP_URL"), CHECKOUT, typed)
+
+    def has_everything():
+        keys = " ".join(s3server.shared().keys(bucket))
+        return all(part in keys for part in (".dump.json", ".tar.zst.json", "/wal/"))
+
+    until(has_everything, "the new bucket has backups and WAL")
