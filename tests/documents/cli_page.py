@@ -45,8 +45,13 @@ SHARES_OPTIONS = {
 # The help of an argument that says no more than the command's example and the introduction.
 OBVIOUS = re.compile(
     r"the \w+'s name( in pgbr)?|name of the (new )?schedule|storage name|(job|backup) ID or a unique prefix"
-    r"|a server, or any database on it|the name of the server, or of .*"
+    r"|a server, or any database on it|the name of the server, or of .*|backup ID .* of any scope"
 )
+# The help of these restore options repeats a section of the manual, so the page links to that section.
+EXPLAINED = {
+    "mode": "See [Restore modes](reference.md#restore-modes).",
+    "missing_roles": "See [Roles on another server](roles.md#create-the-missing-roles).",
+}
 # Text that Markdown could misread, or that is typed literally: a code span, URL, flag or wildcard.
 LITERAL = re.compile(
     r'`[^`]+`|"[^"]*\*[^"]*"|(?:\w+=)?\w+://[^\s,]*[^\s,.]|(?<![\w-])--[a-z][\w-]*|latest:NAME|\*'
@@ -115,7 +120,9 @@ def _command(entry: Entry) -> str:
     name, summary = entry.name, entry.summary
     if name == "backups list":
         return f"### {name}\n\nThe same as [`backups`](#backups)."
-    heading = f"### {name}\n\n    {f'pgbr {name} {entry.example}'.rstrip()}"
+    heading = f"### {name}"
+    if entry.example:
+        heading += f"\n\n    pgbr {name} {entry.example}"
     if name == "web":  # Gunicorn parses its arguments.
         rows = re.findall(r"^  (-.+?)  +(.+)$", help_text.web_help(), re.MULTILINE)
         table = _table((f"`{flags}`", _sentence(text)) for flags, text in rows)
@@ -212,6 +219,8 @@ def _tool_options(tool: str, actions: Sequence[Action], fields: Sequence[Field])
 
 
 def _row(action: Action) -> tuple[str, str]:
+    if action.dest in EXPLAINED:
+        return f"`{_usage(action)}`", EXPLAINED[action.dest]
     required = " Required." if action.required and action.option_strings else ""
     return f"`{_usage(action)}`", _sentence((action.help or "") % vars(action), action.choices) + required
 
