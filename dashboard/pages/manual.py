@@ -5,20 +5,23 @@ from __future__ import annotations
 import mimetypes
 import re
 from itertools import pairwise
+from urllib.parse import urljoin
 
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
+from django.urls import reverse
 from django.views.decorators.http import require_safe
 
 from dashboard.pages.common.views import render_site_page
 from pgbr.paths import MANUAL
 
+LINK_TARGET = re.compile(r'(?<=<a href=")[^"]+')
 # The rest of the repository is not installed.
 OUTSIDE_LINK = re.compile(r'<a href="(?:\.\./|site/)[^"]*">(.*?)</a>', re.DOTALL)
 
 
 @require_safe
 def manual_page(request: HttpRequest, name: str) -> HttpResponseBase:
-    """Serve a file under its name in docs/, so that the pages' relative links work unchanged."""
+    """Serve a file under its name in docs/, so that the pages' relative links lead to it."""
     file = MANUAL / name
     if file not in (*MANUAL.glob("*.*"), *MANUAL.glob("images/*")):
         raise Http404
@@ -26,7 +29,9 @@ def manual_page(request: HttpRequest, name: str) -> HttpResponseBase:
         return HttpResponse(file.read_bytes(), content_type=mimetypes.guess_type(name)[0])
     text = file.read_text(encoding="utf-8")
     title = text.partition("\n")[0].removeprefix("# ")
-    return render_site_page(request, "manual.html", title, html=_render(text))
+    address = reverse("manual", args=[file.name])
+    html = LINK_TARGET.sub(lambda target: urljoin(address, target[0]), _render(text))
+    return render_site_page(request, "manual.html", title, html=html)
 
 
 def _render(text: str) -> str:

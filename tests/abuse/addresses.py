@@ -84,7 +84,7 @@ def arguments(
     if keys == {"uidb64", "token"}:
         return [({"uidb64": "MQ", "token": "x-y"},) * 2]
     if name == "manual":
-        return [({"name": "README.md"},) * 2]
+        return [({"name": "tutorial.md"},) * 2]  # It has no images and no links to other sites.
     if name == "job":
         return [
             ({"queue": queue, "job_id": job}, {"queue": queue, "job_id": UNUSED_UUID})
