@@ -3,7 +3,7 @@
 #   make demo         Back up and restore a sample database, and revert a wrong DELETE
 #   make run          Run the web server and one worker at http://127.0.0.1:8000
 #   make test         Run the quick tests (TIER=ci runs the tests of CI)
-#   make test-all     Run every tier, including the exhaustive sweeps and long runs (over an hour)
+#   make test-all     Run every tier, including the exhaustive sweeps and long runs (several hours)
 #   make test-slow    Run the slow tests
 #   make e2e          Run the browser tests
 #   make check        Check style, types, imports, migrations and security

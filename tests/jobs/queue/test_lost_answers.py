@@ -67,7 +67,8 @@ def test_worker_gets_claim_lost_when_it_completes_a_job_that_the_reaper_failed(
     assert TimelineLine.objects.filter(job_id=job.id, event="completed").count() == 0
 
 
-@pytest.mark.parametrize("payload", ['{"n": 1' + "0" * 5000 + "}", "[" * 5000 + "]" * 5000])
+# Python 3.13 parses 10,000 levels.
+@pytest.mark.parametrize("payload", ['{"n": 1' + "0" * 5000 + "}", "[" * 11_000 + "]" * 11_000])
 def test_unparsable_job_payload_does_not_break_claiming_reaping_or_cancelling(
     enqueue: Enqueue, payload: str
 ) -> None:
