@@ -65,8 +65,8 @@ def check_history(
         stored += sum(file.size for file in stretch.files)
         plain += sum(file.end_lsn - file.start_lsn for file in stretch.files)
     notices = [
-        f"The history downloads about {format_bytes(stored)} for the period's {format_bytes(plain)} of WAL, "
-        "and also the WAL since the checkpoint before it and a base backup's catalogs."
+        f"The history downloads about {format_bytes(stored)} for the period's {format_bytes(plain)} of WAL. "
+        "It also needs some earlier WAL, and the catalogs of a base backup."
     ]
     if table.catalog.settings["wal_compression"] in ("on", "pglz"):
         notices.append(SLOW_COMPRESSION)

@@ -36,7 +36,7 @@ NOT_SUPERUSER = (
 EXTEND_LOCKS_WARNING = (
     "Each extension is a billed request, and a locked file is billed until its lock ends, even if it expires "
     "earlier. In compliance mode, nobody can shorten a lock. The access key needs s3:PutObjectRetention, "
-    "with which a thief could lock files for decades. Cap that in the bucket's policy with "
+    "with which a thief could lock files for decades. Cap that in the key's policy with "
     "s3:object-lock-remaining-retention-days. Some services have no such cap."
 )
 ADVICE = {
