@@ -177,7 +177,10 @@ def running_demo(folder: Path) -> Iterator[tuple[subprocess.Popen[bytes], Callab
 
 
 def wait_for(demo: subprocess.Popen[bytes], condition: Callable[[], bool]) -> None:
-    until(lambda: demo.poll() is not None or condition(), "the demo has come far enough")
+    # The demo runs several jobs before its revert.
+    until(
+        lambda: demo.poll() is not None or condition(), "the demo has come far enough", seconds=3 * PATIENCE
+    )
     assert demo.returncode is None
 
 
