@@ -40,7 +40,9 @@ class Migration(migrations.Migration):
     initial = True
 
     dependencies = [
-        ('jobs', '0001_squashed_0055'),
+        # Django resolves this to the squashed migration. Naming that one would make the history
+        # inconsistent whenever only some migrations of jobs are applied.
+        ('jobs', '0001_tables'),
         migrations.swappable_dependency(settings.AUTH_USER_MODEL),
     ]
 

@@ -8,6 +8,9 @@ from pathlib import Path
 import psycopg
 import pytest
 from django.conf import settings
+from django.db import connection
+from django.db.migrations.executor import MigrationExecutor
+from django.db.migrations.recorder import MigrationRecorder
 
 from tests.workers import CHECKOUT, process_environment
 
@@ -54,3 +57,13 @@ def test_new_and_upgraded_installations_have_the_same_tables_and_rows(release, c
     assert definitions(new) == definitions(upgraded)
     assert initial_rows(new) == initial_rows(upgraded)
     assert "No migrations to apply" in migrate(old_code, new)  # as after a rollback
+
+
+def test_a_reversed_migration_can_be_applied_again():
+    last = ("jobs", "0055_routine_changes")
+    MigrationRecorder(connection).migration_qs.filter(app="jobs", name__gte=last[1]).delete()
+
+    executor = MigrationExecutor(connection)
+    executor.loader.check_consistent_history(connection)
+
+    assert [(step.app_label, step.name) for step, _ in executor.migration_plan([last])] == [last]
