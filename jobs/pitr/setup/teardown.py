@@ -148,10 +148,11 @@ def _was_upgraded(server: PitrServer, host: Conninfo, facts: SourceFacts) -> boo
     """Return whether another cluster looks like the result of pg_upgrade, which copies no physical slot.
 
     It has the same address, a newer major version, and WAL that continues after the old cluster's. Any other
-    cluster may only have taken over the address, while the old one runs elsewhere with the slot.
+    cluster may only have taken over the address, while the old one runs elsewhere with the slot. If the
+    server has several addresses, as after a change of its URL, the old cluster may run at another of them.
     """
     return (
-        addresses_in(host) <= known_addresses(server)
+        addresses_in(host) == known_addresses(server)
         and facts.major > (server.major or facts.major)
         and server.slot_name not in facts.slots
         and not WalFile.objects.filter(server=server, end_lsn__gt=facts.lsn).exists()

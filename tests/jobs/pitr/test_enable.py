@@ -358,13 +358,15 @@ def test_config_file_applied_by_a_non_superuser_cannot_enable_pitr(user, superus
 
 
 @pytest.mark.parametrize(
-    ("majors_ago", "stored_lsn", "is_gone"), [(1, 1, True), (0, 1, False), (1, 2**50, False)]
+    ("majors_ago", "stored_lsn", "earlier_address", "is_gone"),
+    [(1, 1, "", True), (0, 1, "", False), (1, 2**50, "", False), (1, 1, ",old.invalid:5432", False)],
 )
 def test_only_an_upgraded_cluster_ends_the_warning_about_the_slot(
-    server, source, call, majors_ago, stored_lsn, is_gone
+    server, source, call, majors_ago, stored_lsn, earlier_address, is_gone
 ):
     run(source, slot.drop_sql(server.slot_name))
     PitrServer.objects.update(system_identifier="1", major=source.major - majors_ago)
+    PitrServer.objects.update(address=server.address + earlier_address)
     stored.put_days(server, 16, 16)
     WalFile.objects.update(start_lsn=0, end_lsn=stored_lsn)
 
