@@ -87,7 +87,10 @@ def format_time(moment: datetime, zone: tzinfo = UTC) -> str:
 def _refuse_period(found: re.Match[str]) -> None:
     """Refuse a period such as 09:00-10:00, whose end would be read as an offset from UTC."""
     end = PERIOD_END.match(found["zone"])
-    if end is None or end[1].zfill(5) <= found["hour"].zfill(2) + found["rest"]:
+    if end is None:
+        return
+    # "20:00-05:00" is ISO 8601, but "yesterday 23:00-01:00" is not.
+    if not found["day"] and end[1].zfill(5) <= found["hour"].zfill(2) + found["rest"]:
         return
     start = found.string[: found.start("zone")].strip()
     message = f'{found.string!r} looks like a period. Give a single time, such as "{start}".'

@@ -105,6 +105,8 @@ def test_relative_times_such_as_2_hours_ago_are_parsed(text, seconds):
         ("2025-03-01 09:00-09:20", 'period.*"2025-03-01 09:00"'),
         ("9:00-10:00", 'period.*"9:00 UTC-10:00"'),
         ("yesterday 09:00 - 10:00", "period"),
+        ("yesterday 23:00-01:00", "period"),
+        ("yesterday 11:30-1:00", "period"),
         ("2:00 PM-3:00", "period"),
         ("1h", '"1h ago"'),
         ("2025-03-01", '"2025-03-01 00:00"'),
