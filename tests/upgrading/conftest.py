@@ -8,6 +8,11 @@ import pytest
 
 from tests.workers import CHECKOUT, database_url
 
+# DROP DATABASE ... WITH (FORCE) fails during an autovacuum, which this role may not terminate.
+END_OWN_SESSIONS = (
+    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = %s AND usename = user"
+)
+
 
 @pytest.fixture
 def check_out(tmp_path):
@@ -38,4 +43,5 @@ def empty_database():
 
         yield create
         for name in names:
-            session.execute(f"DROP DATABASE {name} WITH (FORCE)")
+            session.execute(END_OWN_SESSIONS, [name])
+            session.execute(f"DROP DATABASE {name}")
