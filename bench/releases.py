@@ -15,6 +15,8 @@ from functools import partial
 from pathlib import Path
 from secrets import token_hex
 
+from cryptography.fernet import Fernet
+
 import bench.disk  # noqa: F401
 from bench import data, fleet
 from bench.backup_methods import Run
@@ -60,7 +62,7 @@ def small_backups(instance: Instance) -> float:
 def first_migrate(place: Installation, instance: Instance) -> float:
     """Return the CPU seconds of a `migrate` process that creates the tables in an empty database."""
     variables = {"DATABASE_URL": place.server.create_database("metadata")}
-    variables |= {"SECRET_KEY": token_hex(32), "ENCRYPTION_KEY": token_hex(32)}
+    variables |= {"SECRET_KEY": token_hex(32), "ENCRYPTION_KEY": Fernet.generate_key().decode()}
     try:
         return cpu_seconds(partial(replace(instance, variables=variables).run, "migrate"))
     finally:
