@@ -250,7 +250,7 @@ def test_enqueue_restore_with_an_invalid_backup_id_explains_the_latest_syntax(
 ) -> None:
     make_target("shop")
 
-    said = call("enqueue_restore", "shop", "--into", "shop")
+    said = call("enqueue_restore", "newest", "--into", "shop")
 
     assert said.code == 2
     assert "latest:NAME" in said.err
