@@ -74,8 +74,8 @@ class RefreshProcessor:
                 source = open_source(request.storages, request.open, control)
                 if _may_be_source(lock, refresh.source, source.stored):
                     raise JobFailed(
-                        f'"{lock.name}" on {lock.conninfo.host_label} is the schedule\'s source, or cannot '
-                        "be told from it. On a copy of the source's server, give the target another name."
+                        f'"{lock.name}" on {lock.conninfo.host_label} is the schedule\'s source, or '
+                        "appears to be. On a copy of the source's server, give the target another name."
                     )
                 return source
 

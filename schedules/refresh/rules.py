@@ -158,7 +158,7 @@ def _require_different_servers(source: Database, target: Database) -> None:
     theirs = server_facts(target).get("system_identifier")
     if not ours or not theirs or ours == theirs:
         raise ServiceError(
-            f"{target.name!r} is the schedule's source, or cannot be told from it. If a pooler routes them "
+            f"{target.name!r} is the schedule's source, or appears to be. If a pooler routes them "
             "to different servers, test the connection of both and try again. Each role must be allowed to "
             "call pg_control_system(), and the servers must have different system identifiers."
         )

@@ -36,7 +36,7 @@ MISSING_REASON = "It was deleted or modified outside pgbr, or the disk is not mo
 
 
 class WalName(NamedTuple):
-    """What a WAL file's key says: its segment's name, and whether it has all of it or only a piece."""
+    """The name of a WAL file's segment, and whether the file has the whole segment or only a piece."""
 
     segment: str = ""
     is_whole: bool = False
@@ -44,7 +44,7 @@ class WalName(NamedTuple):
 
 
 def parse_wal_key(server: PitrServer, key: str) -> WalName:
-    """Return what the key says. The key of another kind of file is neither a whole segment nor a piece."""
+    """Parse a WAL file's object path. Any other file is neither a whole segment nor a piece."""
     name = WAL_NAME.fullmatch(key.removeprefix(server.folder))
     if name is None:
         return WalName()

@@ -253,7 +253,7 @@ def test_projects_behind_one_pooler_are_refreshed_only_while_they_differ(site: S
 
         job_id = site.enqueue()
         del ports["a"]
-        assert "cannot be told from it" in str(site.restores.finish(job_id).error)
+        assert "source, or appears to be" in str(site.restores.finish(job_id).error)
         ports.update(a=production.port, b=production.port)
         assert "is the schedule's source" in str(site.refresh().error)
         Database.objects.filter(pk=target.pk).update(sealed_url=encrypt(url("c")))
