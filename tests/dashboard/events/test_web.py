@@ -18,7 +18,7 @@ from django.db import connection
 
 from dashboard.events.hub import ACCOUNTS_CHANNEL
 from jobs.queue.notify import EVENTS
-from pgbr.database.base import READ_ONLY
+from pgbr.database.base import MAY_BE_READ_ONLY, READ_ONLY
 from tests.conftest import Enqueue, StartWorker
 from tests.dashboard.events.conftest import send_job_event
 from tests.listeners import Listeners
@@ -36,7 +36,7 @@ def listeners() -> list[int]:
         cursor.execute(
             "SELECT pid FROM pg_stat_activity"
             " WHERE datname = current_database() AND state = 'idle' AND query = ANY(%s)",
-            [[f'LISTEN "{ACCOUNTS_CHANNEL}"', READ_ONLY]],
+            [[f'LISTEN "{ACCOUNTS_CHANNEL}"', MAY_BE_READ_ONLY, READ_ONLY]],
         )
         return [pid for (pid,) in cursor.fetchall()]
 

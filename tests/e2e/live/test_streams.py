@@ -10,7 +10,7 @@ import pytest
 from django.db import connection
 from playwright.sync_api import Page, Request, Response, expect
 
-from pgbr.database.base import READ_ONLY
+from pgbr.database.base import MAY_BE_READ_ONLY, READ_ONLY
 from tests.e2e.conftest import Site
 from tests.e2e.live.conftest import (
     LIVE_INDICATOR,
@@ -35,7 +35,7 @@ HIDE = """(state) => {
 
 
 LISTENING = 'LISTEN "pgbr_accounts"'  # The listener's last statement when it starts.
-PROBED = READ_ONLY  # Its periodic probe afterwards, which workers also send.
+PROBES = (MAY_BE_READ_ONLY, READ_ONLY)  # Its periodic probes afterwards, which workers also send.
 
 
 def sessions(*queries: str) -> set[int]:
@@ -167,11 +167,11 @@ def test_open_page_misses_no_update_when_the_listen_connection_is_terminated(
     page.goto(LIST)
     mark_page(page)
     expect(page.locator("#result_list .badge-running")).to_contain_text("%")
-    before = until(lambda: sessions(LISTENING, PROBED), "the web server listens") or set()
+    before = until(lambda: sessions(LISTENING, *PROBES), "the web server listens") or set()
     with connection.cursor() as cursor:
         cursor.execute("SELECT pg_terminate_backend(pid) FROM unnest(%s) AS pid", [list(before)])
     ada.cancel(job)
-    until(lambda: sessions(LISTENING, PROBED) - before, "it listens again")
+    until(lambda: sessions(LISTENING, *PROBES) - before, "it listens again")
     expect(page.locator("#result_list .badge-cancelled")).to_have_count(1, timeout=WAIT)
     assert was_not_reloaded(page)
 
