@@ -28,6 +28,7 @@ from prometheus_client.registry import Collector
 from jobs.catalog.backup_queries import drilled_backups, finished_backups, good_backups
 from jobs.catalog.directory_reports import reporting_workers, reports_of
 from jobs.catalog.disk_space import last_space
+from jobs.health.pitr_detectors import servers_with_problems
 from jobs.health.problem_kinds import PITR_KINDS
 from jobs.health.problems import Problem, Scope, find_problems, is_usable
 from jobs.health.storage_forecast import sas_expiry_of
@@ -36,7 +37,6 @@ from jobs.models import (
     BackupJob,
     Database,
     NotificationTarget,
-    PitrServer,
     QueuedJob,
     RestoreJob,
     TimelineLine,
@@ -376,8 +376,8 @@ def _problem_metrics(found: Iterable[Problem]) -> Iterable[Metric]:
     return gauges
 
 
-def _pitr_metrics(found: Sequence[Problem]) -> Iterable[Metric]:
-    """Return the metrics of point-in-time recovery, using one query if no server has it."""
+def _pitr_metrics(scope: Scope, found: Sequence[Problem]) -> Iterable[Metric]:
+    """Return the metrics of point-in-time recovery, using no query if no server has it."""
     gauges = Gauges(
         ["server"],
         pitr_enabled="1 if point-in-time recovery is enabled, otherwise 0.",
@@ -392,7 +392,7 @@ def _pitr_metrics(found: Sequence[Problem]) -> Iterable[Metric]:
         pitr_drill_duration_seconds="Duration of the last recovery drill, unless it failed.",
     )
     problems = Gauges(["server", "kind"], pitr_problem="1 if the server has this problem, otherwise 0.")
-    for server in PitrServer.objects.all():
+    for server in scope.load(servers_with_problems):
         windows, base = windows_of(server), usable_bases(server).last()
         gauges.add(
             [server.name],
@@ -435,7 +435,7 @@ def collect_metrics() -> Iterator[Metric]:
     yield from _worker_metrics(scope)
     yield from _storage_metrics(scope)
     yield from _notification_metrics()
-    yield from _pitr_metrics(found)
+    yield from _pitr_metrics(scope, found)
 
 
 def render_metrics() -> bytes:

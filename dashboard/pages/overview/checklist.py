@@ -19,7 +19,7 @@ from jobs.catalog.offsite import is_remote
 from jobs.catalog.storages import lacks_default
 from jobs.databases import metadata_database
 from jobs.health.problems import is_usable, visible_storages
-from jobs.models import Database, NotificationTarget, PitrServer, Storage
+from jobs.models import Database, NotificationTarget, Storage
 from jobs.pitr.setup.role_sql import setup_sql
 from pgbr.postgres.versions import OLDEST_MAJOR
 from schedules.models import ScheduleStorage
@@ -64,7 +64,7 @@ def dismissal_cookie(user: User) -> str:
     return f"pgbr_checklist_{user.pk}"
 
 
-def build_checklist(user: User, rows: Sequence[DatabaseRow]) -> Checklist | None:
+def build_checklist(user: User, rows: Sequence[DatabaseRow], *, has_recovery: bool) -> Checklist | None:
     """Return the checklist, or None if it is complete, the account is not new, or its role cannot act.
 
     `rows` are the databases that the user can see. Backing up the metadata database completes no step.
@@ -86,7 +86,7 @@ def build_checklist(user: User, rows: Sequence[DatabaseRow]) -> Checklist | None
     steps.insert(1 if needs_storage else len(steps), _storage_step(user, added, first))
     steps.append(_notification_step(user))
     # Only superusers may enable it. It comes last, because not every server allows it.
-    if user.is_superuser and (recovery := _recovery_step(first)):
+    if user.is_superuser and (recovery := _recovery_step(first, done=has_recovery)):
         steps.append(recovery)
     checklist = Checklist(steps)
     return checklist if checklist.current else None
@@ -180,9 +180,9 @@ def _notification_step(user: User) -> Step:
     return Step(title, done, text, "Send test message", url, is_post=True)
 
 
-def _recovery_step(first: DatabaseRow | None) -> Step | None:
+def _recovery_step(first: DatabaseRow | None, *, done: bool) -> Step | None:
     """Return the step for point-in-time recovery, or None if the server is too old for it."""
-    title, done = "Enable point-in-time recovery", PitrServer.objects.filter(enabled=True).exists()
+    title = "Enable point-in-time recovery"
     text = (
         "Go back to any second, or revert one wrong transaction and keep all later writes. Most managed "
         "services do not allow it."
