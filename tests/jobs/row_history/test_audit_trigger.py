@@ -83,11 +83,12 @@ def test_history_from_a_standby_matches_the_trigger_across_a_crash_and_a_failove
     )
     primary.drop_database(sources.SHOP)
     primary.execute(sql.SQL("CREATE DATABASE shop OWNER app TEMPLATE template0 ENCODING LATIN1 LOCALE 'C'"))
-    ((start,),) = run(primary, audited.SCHEMA, "SELECT clock_timestamp()")
+    run(primary, audited.SCHEMA)
 
     with sources.standby_of(primary) as standby:
         database = register(superuser, "shop", standby.url(sources.SHOP), by=superuser)
         server = protect(database, superuser)
+        ((start,),) = run(primary, "SELECT clock_timestamp()")
         with streaming(server) as streamer:
             write_until(primary, streamer, CHANGES // 3, then=primary.stop)
             primary.start()
