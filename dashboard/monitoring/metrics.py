@@ -377,7 +377,7 @@ def _problem_metrics(found: Iterable[Problem]) -> Iterable[Metric]:
 
 
 def _pitr_metrics(scope: Scope, found: Sequence[Problem]) -> Iterable[Metric]:
-    """Return the metrics of point-in-time recovery, using no query if no server has it."""
+    """Return the metrics of point-in-time recovery for every server, with or without problems."""
     gauges = Gauges(
         ["server"],
         pitr_enabled="1 if point-in-time recovery is enabled, otherwise 0.",

@@ -64,7 +64,7 @@ def dismissal_cookie(user: User) -> str:
     return f"pgbr_checklist_{user.pk}"
 
 
-def build_checklist(user: User, rows: Sequence[DatabaseRow], *, has_recovery: bool) -> Checklist | None:
+def build_checklist(user: User, rows: Sequence[DatabaseRow], *, pitr_enabled: bool) -> Checklist | None:
     """Return the checklist, or None if it is complete, the account is not new, or its role cannot act.
 
     `rows` are the databases that the user can see. Backing up the metadata database completes no step.
@@ -86,7 +86,7 @@ def build_checklist(user: User, rows: Sequence[DatabaseRow], *, has_recovery: bo
     steps.insert(1 if needs_storage else len(steps), _storage_step(user, added, first))
     steps.append(_notification_step(user))
     # Only superusers may enable it. It comes last, because not every server allows it.
-    if user.is_superuser and (recovery := _recovery_step(first, done=has_recovery)):
+    if user.is_superuser and (recovery := _recovery_step(first, done=pitr_enabled)):
         steps.append(recovery)
     checklist = Checklist(steps)
     return checklist if checklist.current else None

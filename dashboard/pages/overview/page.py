@@ -57,21 +57,21 @@ def overview_context(user: User, params: Mapping[str, str], *, show_checklist: b
     filters = _read_filters(params)
     stored = storage_usage(user, filters["days"])
     status = _status_context(rows, state.groups)
-    has_recovery = any(server.enabled for server in state.servers)
+    pitr_enabled = any(server.enabled for server in state.servers)
     context: dict[str, Any] = {
         **current_jobs_context(user),
         **status,
         "workers": queries.workers_per_queue(scope.workers),
         "changes": state.changes,
         # Streaming sends no events to the page.
-        "polls": has_recovery,
+        "polls": pitr_enabled,
         "usage": stored,
         "periods": _period_filters(filters, stored.period),
         "checklist": None,
         "config_errors": [],
     }
     if show_checklist:
-        context["checklist"] = build_checklist(user, rows, has_recovery=has_recovery)
+        context["checklist"] = build_checklist(user, rows, pitr_enabled=pitr_enabled)
     if user.is_superuser:
         context["config_errors"] = startup_errors(startup_name())
     context |= _table_context(scope, rows, filters, params.get("page"))
