@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from django.contrib.auth.models import User
+from django.core.management import call_command
 from django.utils.html import strip_tags
 
 from jobs.models import BackupJob, Database, MigrationJob, PitrServer, RestoreJob, Storage
@@ -90,10 +91,14 @@ def test_stalled_streaming_counts_from_the_windows_end_and_only_for_superusers(
     assert f'/admin/pitr/{server.pk}/#window"' in browser(server.user).get("/admin/").text
 
 
-def test_a_database_with_a_base_backup_lacks_only_a_dump(shop: Database, server: PitrServer) -> None:
+def test_a_database_with_a_base_backup_lacks_only_a_dump(
+    shop: Database, server: PitrServer, capsys: pytest.CaptureFixture[str]
+) -> None:
     BackupJob.objects.filter(database=shop).update(trashed_at=ago(days=1))
     assert "No dump" in cell(server.user, "Status")
     assert "has no successful dumpadded " in strip_tags(browser(server.user).get("/admin/").text)
+    call_command("status", "--user", server.user.username)
+    assert " No dump " in capsys.readouterr().out
 
 
 def test_wal_after_a_gap_or_from_a_fast_clock_does_not_reduce_the_loss(server: PitrServer) -> None:
