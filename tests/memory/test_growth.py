@@ -14,7 +14,7 @@ from jobs import services
 from jobs.catalog.storages import default_storage
 from jobs.models import BackupJob, Database, Storage, WorkerProcess
 from tests.conftest import StartWorker
-from tests.waiting import until
+from tests.waiting import PATIENCE, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -53,7 +53,8 @@ def test_worker_memory_grows_by_at_most_60_mb_during_a_backup(
     idle = stable_memory(pids)
     with watched(pids) as watch:
         job_id = services.enqueue_backup(database, {}, by=user, storage=storage)
-        until(lambda: BackupJob.objects.filter(id=job_id, completed_at__isnull=False), "it ends", seconds=120)
+        finished = BackupJob.objects.filter(id=job_id, completed_at__isnull=False)
+        until(finished.exists, "it ends", seconds=3 * PATIENCE)  # A busy machine slows this large dump down.
     row = BackupJob.objects.get(id=job_id)
     assert row.status == "completed", row.error
     assert (row.size or 0) > GROWTH_LIMIT * MB, "too small to show anything"
