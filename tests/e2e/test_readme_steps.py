@@ -20,6 +20,7 @@ from playwright.sync_api import Browser, Page, expect
 
 from pgbr.postgres.servers.free_port import free_port
 from tests import sample, servers
+from tests.processes import mentioning
 from tests.waiting import until
 from tests.workers import CHECKOUT, descendants
 
@@ -74,16 +75,7 @@ class Newcomer:
 
     def running(self) -> list[str]:
         """Command lines of whatever still uses their folder."""
-        found = []
-        for entry in Path("/proc").iterdir():
-            try:
-                command = (entry / "cmdline").read_bytes() if entry.name.isdigit() else b""
-                environment = (entry / "environ").read_bytes() if command else b""
-            except OSError:
-                continue
-            if os.fsencode(self.home) in command + environment:
-                found.append(command.replace(b"\0", b" ").decode())
-        return found
+        return [command.replace("\0", " ") for command in mentioning(str(self.home)).values()]
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from django.test import override_settings
 from jobs.runtime import scratch
 from tests import s3server, servers
 from tests.chaos.flows.scene import Scene
-from tests.jobs.drill.conftest import process_directories
+from tests.processes import mentioning, program, working_directories
 from tests.waiting import until
 
 TOOLS = ("pg_dump", "pg_dumpall", "pg_restore", "psql")
@@ -82,21 +82,18 @@ def scratch_files(scene: Scene) -> Iterator[str]:
 
 
 def tools(folders: Iterable[Path]) -> Iterator[str]:
-    """Yield the running client tools whose environment refers to one of these scratch directories."""
-    marks = [str(folder).encode() for folder in folders]
-    for entry in Path("/proc").iterdir():
-        if not entry.name.isdigit():
-            continue
-        with suppress(OSError):
-            name = (entry / "comm").read_text().strip()
-            if name in TOOLS and any(mark in (entry / "environ").read_bytes() for mark in marks):
-                yield f"{name}, pid {entry.name}"
+    """Yield the running client tools that refer to one of these scratch directories."""
+    for folder in folders:
+        for pid in mentioning(str(folder)):
+            name = program(pid)
+            if name in TOOLS:
+                yield f"{name}, pid {pid}"
 
 
 def scratch_servers(folder: Path) -> Iterator[str]:
-    return (
-        f"pid {pid} in {where}" for pid, where in process_directories() if Path(where).is_relative_to(folder)
-    )
+    for pid, where in working_directories().items():
+        if Path(where).is_relative_to(folder):
+            yield f"pid {pid} in {where}"
 
 
 def query_all_servers(scene: Scene, query: str) -> Iterator[str]:

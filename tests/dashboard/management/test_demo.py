@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from glob import glob
 from pathlib import Path
 
@@ -23,6 +23,7 @@ from pgbr.embedded import server as embedded
 from pgbr.postgres.servers.free_port import free_port
 from tests.dashboard.management.conftest import Call
 from tests.environment import STATE
+from tests.processes import mentioning, read_proc, working_directories
 from tests.waiting import PATIENCE, until
 from tests.workers import CHECKOUT, database_url, process_environment
 
@@ -197,14 +198,12 @@ def is_replaying() -> bool:
 
 def temporary_processes() -> list[str]:
     """Return the command lines of the processes that refer to the demo's temporary instance."""
-    found = []
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):
-            line = (process / "cmdline").read_text(errors="replace")
-            others = (process / "environ").read_text(errors="replace") + os.readlink(process / "cwd")
-            if f"{STATE}/scratch/demo-" in line + others:
-                found.append(line)
-    return found
+    prefix = f"{STATE}/scratch/demo-"
+    found = mentioning(prefix)
+    for pid, where in working_directories().items():
+        if prefix in where:
+            found[pid] = read_proc(pid, "cmdline")
+    return list(found.values())
 
 
 def assert_nothing_is_left() -> None:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import tempfile
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -28,6 +26,7 @@ from tests.jobs.restore.conftest import restores as restores
 from tests.jobs.restore.conftest import samples as samples
 from tests.jobs.restore.conftest import shop as shop
 from tests.jobs.restore.conftest import tool_folders as tool_folders
+from tests.processes import working_directories
 
 
 @dataclass
@@ -58,7 +57,7 @@ class Drills:
 
     def servers(self) -> list[int]:
         """Return the PIDs of processes whose working directory is inside the scratch directory."""
-        return [pid for pid, where in process_directories() if where.startswith(str(self.scratch))]
+        return [pid for pid, where in working_directories().items() if where.startswith(str(self.scratch))]
 
 
 def as_superuser(source: Source, statements: str) -> Source:
@@ -67,13 +66,6 @@ def as_superuser(source: Source, statements: str) -> Source:
     with psycopg.connect(url) as session:
         session.execute(statements.encode())
     return Source(source.server, source.name, url)
-
-
-def process_directories() -> Iterator[tuple[int, str]]:
-    """Yield the PID and working directory of each process that this user may inspect."""
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):
-            yield int(process.name), os.readlink(process / "cwd")
 
 
 @pytest.fixture

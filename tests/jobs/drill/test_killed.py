@@ -13,8 +13,7 @@ from jobs.models import BackupJob, QueuedJob, RestoreJob
 from jobs.services import cancel_job
 from tests.conftest import StartWorker
 from tests.jobs.backup.conftest import Backups, MakeSource, Source
-from tests.jobs.drill.conftest import process_directories
-from tests.processes import program, read_proc
+from tests.processes import program, read_proc, working_directories
 from tests.waiting import until
 from tests.workers import descendants
 
@@ -43,7 +42,9 @@ def backup(backups: Backups, endless: Source, tool_folders: list[str]) -> Backup
 
 
 def scratch_servers() -> list[int]:
-    return [pid for pid, where in process_directories() if where.startswith(str(settings.SCRATCH_FOLDER))]
+    return [
+        pid for pid, where in working_directories().items() if where.startswith(str(settings.SCRATCH_FOLDER))
+    ]
 
 
 def drill_leftovers() -> list[object]:

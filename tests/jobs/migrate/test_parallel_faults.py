@@ -6,8 +6,6 @@ import os
 import signal
 import uuid
 from collections.abc import Iterator
-from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -26,6 +24,7 @@ from tests.jobs.backup.conftest import MakeSource, Source
 from tests.jobs.migrate.moves import PARALLEL, TABLES, before, connect, execute
 from tests.jobs.restore import overtaking
 from tests.jobs.restore.conftest import Restores, completed, number, stray
+from tests.processes import mentioning
 from tests.waiting import until
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.slow]
@@ -62,14 +61,9 @@ def paused(source: Source, step: str) -> Iterator[None]:
     execute(source, f'DROP ROLE "{step} {MARK}"')
 
 
-def tools(job: uuid.UUID) -> dict[int, bytes]:
+def tools(job: uuid.UUID) -> dict[int, str]:
     """Return the command line of each of the job's processes."""
-    found = {}
-    for folder in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):
-            if f"PGAPPNAME=pgbr/{job}".encode() in (folder / "environ").read_bytes():
-                found[int(folder.name)] = (folder / "cmdline").read_bytes()
-    return found
+    return mentioning(f"PGAPPNAME=pgbr/{job}")
 
 
 def require_nothing_running(server: servers.TestServer, job: uuid.UUID) -> None:
@@ -115,7 +109,7 @@ def test_interrupted_parallel_migration_leaves_the_target_unchanged_and_cleans_u
         holder = f"datname = '{source.name}' AND query NOT LIKE 'COPY%'"
         assert number(server, "postgres", SESSIONS.format("pg_terminate_backend(pid)", job, holder)) == 1
     else:
-        os.kill(min(pid for pid, line in tools(job).items() if victim.encode() in line), signal.SIGKILL)
+        os.kill(min(pid for pid, line in tools(job).items() if victim in line), signal.SIGKILL)
     thread.join(60)
 
     row = MigrationJob.objects.get(id=job)

@@ -8,6 +8,7 @@ from pathlib import Path
 from django.conf import settings
 
 from tests.jobs.worker.paused import BEFORE, Shop
+from tests.processes import mentioning
 
 QUEUES = ["--queue", "restore", "--queue", "migration", "--concurrency", "8"]
 CLEAN_FLAGS = {"clean": True, "if_exists": True}
@@ -20,19 +21,11 @@ def scratch() -> list[str]:
 
 def dumps(job_id: object) -> list[int]:
     """Return the PIDs of a job's pg_dump processes, found by the application name in their environment."""
-    return tools(job_id, b"pg_dump")
+    return tools(job_id, "pg_dump")
 
 
-def tools(job_id: object, name: bytes = b"pg_") -> list[int]:
-    found = []
-    for entry in Path("/proc").iterdir():
-        try:
-            is_tool = entry.name.isdigit() and name in (entry / "cmdline").read_bytes()
-            if is_tool and f"pgbr/{job_id}".encode() in (entry / "environ").read_bytes():
-                found.append(int(entry.name))
-        except OSError:
-            continue
-    return found
+def tools(job_id: object, name: str = "pg_") -> list[int]:
+    return [pid for pid, command in mentioning(f"pgbr/{job_id}").items() if name in command]
 
 
 def assert_restored(shop: Shop, job: uuid.UUID) -> None:

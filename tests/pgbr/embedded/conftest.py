@@ -19,7 +19,7 @@ from pgbr.embedded import server
 from pgbr.embedded.home import Connection
 from pgbr.postgres.servers import postmaster
 from pgbr.postgres.servers.os_user import Account, find_account
-from tests.processes import alive, kill
+from tests.processes import alive, kill, working_directories
 from tests.workers import CHECKOUT
 
 # These tests cover behavior that only occurs when running as root.
@@ -93,15 +93,8 @@ def end_server(data: Path) -> None:
 
 
 def working_in(data: Path) -> list[int]:
-    found = []
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdigit():
-            try:
-                if os.readlink(entry / "cwd") == str(data.resolve()):
-                    found.append(int(entry.name))
-            except OSError:
-                continue
-    return found
+    folder = str(data.resolve())
+    return [pid for pid, where in working_directories().items() if where == folder]
 
 
 def kill_all(pids: list[int]) -> None:
