@@ -2,8 +2,10 @@
 #
 #   make demo         Back up and restore a sample database, and revert a wrong DELETE
 #   make run          Run the web server and one worker at http://127.0.0.1:8000
-#   make test         Run the quick tests (TIER=ci runs the tests of CI)
-#   make test-all     Run every tier, including the exhaustive sweeps and long runs (several hours)
+#   make test         Run the cheap tests, and one real backup, restore, migration, history and revert
+#   make test-changed Also run the tests of the files changed since a commit (SINCE=HEAD, MINUTES=15)
+#   make test-all     Run every test, which takes several hours, or one of eight parts (PART=1)
+#   make test-costs   Measure the tests, and update tests/costs.txt
 #   make test-slow    Run the slow tests
 #   make e2e          Run the browser tests
 #   make check        Check style, types, imports, migrations and security
@@ -37,11 +39,12 @@ LOCKED_VENV := var/locked-venv
 # Tests also wait for servers and workers. On two cores, more than four processes are no faster.
 TEST_PROCESSES ?= 4
 E2E_PROCESSES ?= 3
-# The marker expression of each tier. See tests/README.md.
+# quick, changed, merge, ci or all. See tests/README.md.
 TIER = quick
-MARKERS_quick := not exhaustive and not slow and not e2e
-MARKERS_ci := not exhaustive
-MARKERS_all := not chaos
+# PART=3 is the third of these parts, and PART=3/4 is the third of four.
+PARTS := 8
+SELECTION = --tier $(TIER) $(if $(SINCE),--since "$(SINCE)") $(if $(MINUTES),--minutes $(MINUTES)) \
+  $(if $(PART),--part $(PART)$(if $(findstring /,$(PART)),,/$(PARTS)))
 # A test that runs longer than this prints every thread's traceback and fails.
 TEST_TIMEOUT_SECONDS ?= $(if $(filter all,$(TIER)),1500,600)
 # A number, or "random". The targets for a release draw a seed, and the others use a fixed one.
@@ -50,7 +53,7 @@ export TEST_SEED = $(SEED)
 # Otherwise every test process compiles the tests again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup setup-dev lock run demo docs site test test-all test-locked test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries repairs accidents matrix test-major chaos chaos-more soak fuzz bench bench-full bench-guard clean
+.PHONY: help setup setup-dev lock run demo docs site test test-changed test-all test-costs test-locked test-slow e2e screenshots check style types imports migrations lengths security audit drills recoveries repairs accidents matrix test-major chaos chaos-more soak fuzz bench bench-full bench-guard clean
 .DEFAULT_GOAL := help
 
 help:
@@ -89,7 +92,7 @@ $(SITE)/venv/installed: docs/site/requirements.txt
 # This Python is downloaded from conda-forge, as PostgreSQL is.
 $(LOCKED_VENV)/locked: requirements-lock.txt Dockerfile | $(VENV)/installed-dev
 	@echo "Installing Python $(IMAGE_PYTHON_VERSION) and the locked packages"
-	@python=$$($(PY) -m tests.package.conda_python $(IMAGE_PYTHON_VERSION)) && "$$python" -m venv --clear $(@D)
+	@bin=$$($(PY) -m tests.conda_programs python $(IMAGE_PYTHON_VERSION)) && "$$bin/python" -m venv --clear $(@D)
 	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes --only-binary :all: -r $<
 	@touch $@
 
@@ -112,12 +115,20 @@ demo: setup
 
 # Development --------------------------------------------------------------------------------------
 
-test: setup-dev
-	$(PY) -m pytest -n $(TEST_PROCESSES) --dist loadfile -m "$(or $(MARKERS_$(TIER)),$(error TIER must be quick, ci or all))" \
+test-changed: TIER = changed
+test-costs: TIER = ci
+test-costs: SELECTION += --record-costs
+# .ci/run unpacks some programs there.
+test test-changed test-costs: export PATH := $(CURDIR)/var/programs/usr/bin:$(CURDIR)/var/programs/usr/sbin:$(PATH)
+test test-changed test-costs: setup-dev
+	$(PY) -m pytest -n $(TEST_PROCESSES) --dist loadfile $(strip $(SELECTION)) \
 	  -o faulthandler_timeout=$(TEST_TIMEOUT_SECONDS) -o faulthandler_exit_on_timeout=true $(PYTEST_ARGS)
 
 test-all:
-	$(MAKE) test TIER=all SEED=$(SEED)
+	@failed=; for part in $(or $(PART),$$(seq $(PARTS))); do \
+	  $(MAKE) test TIER=all PART=$$part SEED=$(SEED) || failed="$$failed $$part"; \
+	done; \
+	[ -z "$$failed" ] || { echo "Failed parts:$$failed" >&2; exit 1; }
 
 test-locked: $(LOCKED_VENV)/locked
 	$(MAKE) test VENV=$(LOCKED_VENV)

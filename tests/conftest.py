@@ -22,7 +22,7 @@ from jobs.access.secrets import encrypt
 from jobs.models import Database, QueuedJob, Storage
 from jobs.models.activity import TimelineEvent
 from jobs.queue.history import record_event
-from tests import forked, s3server, scheduling, tiers, waiting
+from tests import forked, s3server, scheduling, waiting
 from tests import servers as test_servers
 from tests.database import django_db_setup as django_db_setup
 from tests.environment import STATE
@@ -56,14 +56,6 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> scheduling.GroupScheduling | None:
     config.option.loadscopereorder = False
     return scheduling.GroupScheduling(config, log) if config.getvalue("dist") == "loadfile" else None
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Iterator[None]:
-    """Set the markers before `-m` is applied, and sort after pytest-django has sorted by database access."""
-    tiers.mark(config, items)
-    yield
-    scheduling.sort_longest_first(items)
 
 
 def pytest_collection_finish() -> None:

@@ -1,31 +1,38 @@
-"""Distributes test files over the processes of pytest-xdist, the longest first.
-
-`durations.json` has the seconds that the long files took in one CI run. It only affects the order, so it
-need not be exact. `python -m tests.report --record` rewrites it.
-"""
+"""Distributes test files over the processes of pytest-xdist, the longest first."""
 
 from __future__ import annotations
 
-import json
-from pathlib import Path
+from collections import Counter
 
 import pytest
 from xdist.scheduler import LoadFileScheduling
 from xdist.workermanage import WorkerController
 
-DURATIONS = Path(__file__).with_name("durations.json")
+from tests.selection.costs import Case
+
 SHARED_FIXTURES = ["tests/scale"]  # Folders whose fixtures are too expensive to build in several processes.
+# Files that would take one process longer than a whole part of `make test-all`.
+SPLIT_BY_FUNCTION = ["tests/jobs/repair/accidents/test_accidents.py"]
 
 
 def group(node_id: str) -> str:
-    """Return the file or folder whose tests run in the same process as this test."""
+    """Return the folder, file or function whose tests run in the same process as this test."""
     file = node_id.partition("::")[0]
+    if file in SPLIT_BY_FUNCTION:
+        return node_id.partition("[")[0]
     return next((folder for folder in SHARED_FIXTURES if file.startswith(f"{folder}/")), file)
 
 
-def sort_longest_first(items: list[pytest.Item]) -> None:
-    seconds = json.loads(DURATIONS.read_text())
-    items.sort(key=lambda item: (-seconds.get(group(item.nodeid), 0), group(item.nodeid)))
+def sort_longest_first(items: list[pytest.Item], cases: list[Case]) -> None:
+    costs = {case.node_id: case.cost for case in cases}
+    seconds: Counter[str] = Counter()
+    fixtures: Counter[str] = Counter()
+    for item in items:
+        name = group(item.nodeid)
+        seconds[name] += costs[item.nodeid].seconds
+        fixtures[name] = max(fixtures[name], costs[item.nodeid].fixtures)
+    totals = seconds + fixtures
+    items.sort(key=lambda item: (-totals[group(item.nodeid)], group(item.nodeid)))
 
 
 class GroupScheduling(LoadFileScheduling):
