@@ -19,11 +19,17 @@ defaults:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [1, 2, 3, 4]
     # .ci/run needs root and Debian's packages. The tests kill processes, whose children an init must reap.
+    # They inspect other accounts' processes (SYS_PTRACE), and mount small disks (SYS_ADMIN), which Docker's
+    # AppArmor profile also forbids.
     container:
       image: debian:bookworm
-      options: --init --shm-size 2g
+      options: --init --shm-size 2g --cap-add SYS_PTRACE --cap-add SYS_ADMIN --security-opt apparmor=unconfined
     steps:
       - name: Install Git
         run: |
@@ -34,7 +40,7 @@ jobs:
         with:
           fetch-depth: 0 # The upgrade tests run released commits.
           persist-credentials: false
-      - run: .ci/run
+      - run: .ci/run --ci ${{ matrix.part }}/${{ strategy.job-total }}
 
   image:
     runs-on: ubuntu-24.04
