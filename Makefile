@@ -124,8 +124,9 @@ test test-changed test-costs: setup-dev
 	$(PY) -m pytest -n $(TEST_PROCESSES) --dist loadfile $(strip $(SELECTION)) \
 	  -o faulthandler_timeout=$(TEST_TIMEOUT_SECONDS) -o faulthandler_exit_on_timeout=true $(PYTEST_ARGS)
 
+# PYTEST_ARGS could leave a part empty, which pytest treats as an error, so such a run is not divided.
 test-all:
-	@failed=; for part in $(or $(PART),$$(seq $(PARTS))); do \
+	@failed=; for part in $(or $(PART),$(if $(PYTEST_ARGS),1/1),$$(seq $(PARTS))); do \
 	  $(MAKE) test TIER=all PART=$$part SEED=$(SEED) || failed="$$failed $$part"; \
 	done; \
 	[ -z "$$failed" ] || { echo "Failed parts:$$failed" >&2; exit 1; }

@@ -40,7 +40,8 @@ FILES = {
         def test_sweep(): ...
         """,
     "tests/jobs/backup/test_dumps.py": """
-        LIMIT = 1
+        import pytest
+        START, LIMIT = 0, 1
         def helper(): return LIMIT
         def test_compression(): helper()
 
@@ -181,7 +182,13 @@ def test_changed_tier_adds_only_the_tests_of_files_changed_since_the_commit(proj
     ("old", "new", "edited"),
     [
         ("...", "assert LIMIT", {"encryption"}),
-        ("LIMIT = 1", "LIMIT = 2", {"compression"}),
+        ("0, 1", "0, 2", {"compression"}),
+        (
+            "def helper",
+            "@pytest.fixture(autouse=True)\ndef clean(): ...\ndef helper",
+            {"compression", "encryption"},
+        ),
+        ("def test_encryption()", "class TestKeys:\n    def test_method(self)", {"method"}),
         ("test_encryption", "test_keys", {"keys"}),
         ("...", "...  # A comment", set()),
     ],
@@ -241,7 +248,8 @@ def test_parts_have_each_test_once_even_if_tests_are_added_between_them(project,
 @pytest.mark.parametrize("processes", [0, 2])
 def test_recording_separates_shared_fixtures_and_keeps_what_it_did_not_measure(project, processes):
     (project.root / "tests/web/test_pages.py").unlink()
-    project.replace(DUMPS, "...", "assert False")
+    half_failing = "@pytest.mark.parametrize('n', [0, 1])\ndef test_encryption(n): assert n"
+    project.replace(DUMPS, "def test_encryption(): ...", half_failing)
     source = """
         import pytest, time
         @pytest.fixture(scope="module")
@@ -258,7 +266,7 @@ def test_recording_separates_shared_fixtures_and_keeps_what_it_did_not_measure(p
     assert 0.1 <= timed.seconds < 2 <= timed.fixtures
     assert (timed.ci_cases, timed.cases, timed.estimated) == (1, 2, False)
     assert table[DUMPS]["test_compression"].seconds < MINUTE.seconds
-    assert table[DUMPS]["test_encryption"] == MINUTE
+    assert table[DUMPS]["test_encryption"].seconds == MINUTE.seconds
     assert "tests/web/test_pages.py" not in table
 
 
@@ -276,8 +284,17 @@ def test_recording_on_a_faster_machine_keeps_the_tables_scale(project):
     [
         ("--tier merge --since missing", "cannot find the commit 'missing'"),
         ("--tier all --part 9/8", "there is no part 9/8"),
+        (f"--record-costs {DUMPS}::test_encryption[1]", "recorded for whole functions"),
     ],
 )
 def test_an_invalid_selection_is_refused_before_any_test_runs(project, options, message):
     assert project.run(options, status=pytest.ExitCode.USAGE_ERROR) == set()
     assert message in project.output
+
+
+@pytest.mark.parametrize("path", ["tests/costs.txt", "tests/always.txt"])
+def test_a_merge_conflict_is_refused_with_its_line(project, path):
+    (project.root / path).write_text("# A comment\n<<<<<<< HEAD\n")
+
+    assert project.run("--tier quick", status=pytest.ExitCode.USAGE_ERROR) == set()
+    assert f"{path}:2" in project.output

@@ -70,6 +70,11 @@ def test_every_line_of_a_list_names_an_existing_test(cases, path):
     assert [name for name, file in files.items() if file in collected and name not in collected] == []
 
 
+def test_every_file_with_costs_exists():
+    missing = [file for file in costs.read(CHECKOUT) if not (CHECKOUT / file).is_file()]
+    assert missing == [], f"Rename these files in {costs.TABLE} too, or delete their rows."
+
+
 def test_no_function_that_should_always_run_is_exhaustive(cases):
     in_ci = {name for case in cases if case.tier != "all" for name in tiers.enclosing(case.node_id)}
     exhaustive = {name for case in cases for name in (case.node_id, case.function)} - in_ci
@@ -95,6 +100,13 @@ def test_every_guarantee_has_a_test_that_is_listed_to_run_always(guarantees):
 def test_every_case_of_the_access_tests_always_runs(cases):
     assert [path for path in ACCESS_TESTS if not (CHECKOUT / path).exists()] == []
     assert [case for case in cases if case.file.startswith(ACCESS_TESTS) and case.tier not in ALWAYS] == []
+
+
+def test_the_ci_tiers_tests_in_the_table_of_attacks_always_run(cases):
+    named = set(re.findall(r"test_\w+", (CHECKOUT / "tests" / "abuse" / "README.md").read_text()))
+    optional = {case.function.partition("::")[2] for case in cases if case.tier == "ci"}
+    assert named
+    assert named & optional == set()
 
 
 def test_the_ci_tiers_tests_of_the_queue_and_of_compatibility_always_run(cases):

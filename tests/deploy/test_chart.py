@@ -12,6 +12,8 @@ from pgbr import __version__, gunicorn_config
 from tests.deploy.chart import CHART, Manifest, every_option, helm, pod_spec, render, variables
 from tests.servers import CHECKOUT
 
+pytestmark = pytest.mark.slow  # It downloads Helm.
+
 SECRETS = {"pgbr": dict.fromkeys(["DATABASE_URL", "SECRET_KEY", "ENCRYPTION_KEY"], "secret")}
 WEB, WORKER, HOOK = "Deployment/pgbr-web", "Deployment/pgbr-worker", "Job/pgbr-migrate"
 

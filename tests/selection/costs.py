@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import mean
+
+import pytest
 
 TABLE = Path("tests/costs.txt")
 HEADER = """\
 # The cost of each test function. `make test-costs` writes this file. See "Costs" in tests/README.md.
 # Columns: seconds per case (~ if estimated), seconds of shared fixtures, cases in the ci tier, all cases.
 """
+ROW = re.compile(r"(~?)(\d+\.?\d*)\s+(\d+\.?\d*)\s+(\d+)\s+(\d+)\s+(\w+)")  # ~4.20 0.5 1 3 test_example
 # Costs are elapsed times in a run with this many processes on two 2 GHz cores.
 PROCESSES = 4
 # The same run can take this much longer on such cores if their host is busy. Budgets must hold there too.
@@ -53,12 +57,17 @@ class Case:
 
     @property
     def function(self) -> str:
-        return self.node_id.partition("[")[0]
+        return function_of(self.node_id)
+
+
+def function_of(node_id: str) -> str:
+    """Return the node id of a test's function. The methods of a class count as cases of one function."""
+    return "::".join(node_id.partition("[")[0].split("::")[:2])
 
 
 def look_up(table: Table, node_id: str, *, slow: bool) -> Cost:
     """Return a test's recorded cost, or the average of its file, or a typical cost if the file is new."""
-    file, _, name = node_id.partition("[")[0].partition("::")
+    file, _, name = function_of(node_id).partition("::")
     if file not in table:
         return Cost(5 if slow else 0.2, estimated=True)
     if name in table[file]:
@@ -70,15 +79,18 @@ def look_up(table: Table, node_id: str, *, slow: bool) -> Cost:
 def read(root: Path) -> Table:
     table: Table = {}
     functions: dict[str, Cost] = {}
-    for line in (root / TABLE).read_text(encoding="utf-8").splitlines():
+    lines = (root / TABLE).read_text(encoding="utf-8-sig").splitlines()
+    for number, line in enumerate(map(str.strip, lines), 1):
         if line.startswith("tests/"):
             functions = table.setdefault(line, {})
+        elif row := ROW.fullmatch(line):
+            tilde, seconds, fixtures, ci_cases, cases, name = row.groups()
+            functions[name] = Cost(float(seconds), float(fixtures), int(ci_cases), int(cases), bool(tilde))
         elif line and not line.startswith("#"):
-            seconds, fixtures, ci_cases, cases, name = line.split()  # ~4.20 0.5 1 3 test_example
-            functions[name] = Cost(
-                float(seconds.lstrip("~")), float(fixtures), int(ci_cases), int(cases), "~" in seconds
+            raise pytest.UsageError(
+                f"{TABLE}:{number} is not a row. After a merge conflict, keep either side."
             )
-    return table
+    return {file: functions for file, functions in table.items() if functions}
 
 
 def write(root: Path, table: Table) -> None:

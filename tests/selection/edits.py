@@ -10,6 +10,16 @@ from tests.selection.changes import Change
 from tests.selection.nearness import Sources
 
 
+def defined_names(statement: ast.stmt) -> set[str]:
+    """Return the names that a statement sets. Imports are ignored, so moving a module edits no test."""
+    if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+        return {statement.name}
+    targets = getattr(statement, "targets", [])  # A, B = 1, 2
+    if isinstance(statement, ast.AnnAssign | ast.AugAssign):
+        targets = [statement.target]
+    return set(re.findall(r"\w+", " ".join(map(ast.unparse, targets))))
+
+
 @cache
 def definitions(source: str) -> dict[str, str]:
     """Return the code of each top-level name, without comments and formatting."""
@@ -20,8 +30,7 @@ def definitions(source: str) -> dict[str, str]:
     found: dict[str, str] = {}
     for statement in statements:
         code = ast.unparse(statement)
-        if not isinstance(statement, ast.Import | ast.ImportFrom):
-            name = getattr(statement, "name", None) or re.match(r"\w*", code)[0]
+        for name in defined_names(statement):
             found[name] = found.get(name, "") + code
     return found
 
@@ -31,6 +40,8 @@ def with_users(names: set[str], module: dict[str, str]) -> set[str]:
     uses = {name: set(re.findall(r"\w+", code)) for name, code in module.items()}
     while users := {name for name in module.keys() - names if uses[name] & names}:
         names = names | users
+    if any(name == "pytestmark" or "autouse=True" in module[name] for name in names):
+        return set(module)
     return names
 
 

@@ -56,6 +56,8 @@ class TierPlugin:
         self.left_out: list[str] = []
         self.recorder = recording.Recorder()
         if config.option.record_costs:
+            if any("[" in argument for argument in config.args):
+                raise pytest.UsageError("Costs are recorded for whole functions. Leave out the [case].")
             config.pluginmanager.register(self.recorder)
         # An invalid commit or list is refused here, before the workers start.
         if self.tier in budget.MINUTES:

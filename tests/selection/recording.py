@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections import defaultdict
 from collections.abc import Generator
@@ -82,9 +83,9 @@ def update(root: Path, collected: list[Case], measured: dict[str, tuple[float, f
     """Write the measured costs, keep or estimate the others, and drop the rows of deleted tests."""
     table: costs.Table = defaultdict(dict)
     for file, recorded in costs.read(root).items():
-        source = read(root / file)
+        defined = re.findall(r"(?:def|class) (\w+)", read(root / file))
         for name, cost in recorded.items():
-            if f"def {name}(" in source:
+            if name in defined:
                 table[file][name] = cost
     factor = speed(collected, measured)
     functions = defaultdict(list)
@@ -93,7 +94,9 @@ def update(root: Path, collected: list[Case], measured: dict[str, tuple[float, f
     for function, cases in functions.items():
         cost = replace(cases[0].cost, ci_cases=sum(case.tier != "all" for case in cases), cases=len(cases))
         times = [measured[case.node_id] for case in cases if case.node_id in measured]
-        if times:
+        # If only some cases passed or were selected, they may be the short ones.
+        needed = [case for case in cases if case.tier != "all"] or cases
+        if all(case.node_id in measured for case in needed):
             seconds, fixtures = zip(*times, strict=True)
             # A parametrized fixture is set up several times, and each set-up has its own duration.
             cost = replace(
