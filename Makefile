@@ -3,7 +3,7 @@
 #   make demo         Back up and restore a sample database, and revert a wrong DELETE
 #   make run          Run the web server and one worker at http://127.0.0.1:8000
 #   make test         Run the cheap tests, and one real backup, restore, migration, history and revert
-#   make test-changed Also run the tests of the files changed since a commit (SINCE=HEAD, MINUTES=15)
+#   make test-changed Also run the tests of the files changed since tests/base.txt (or SINCE=COMMIT)
 #   make test-all     Run every test, which takes several hours, or one of eight parts (PART=1)
 #   make test-costs   Measure the tests, and update tests/costs.txt
 #   make test-slow    Run the slow tests

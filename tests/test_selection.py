@@ -114,6 +114,8 @@ def project(tmp_path):
         made.append(path, text)
     costs.write(made.root, COSTS)
     made.git("init", "--quiet")
+    made.git("add", "tests")  # No test comes with a line of the product.
+    made.git("commit", "--quiet", "--message=Add tests")
     made.commit()
     made.append("tests/base.txt", made.git("rev-parse", "HEAD"))
     return made
@@ -144,6 +146,18 @@ def test_a_budget_for_one_expensive_test_goes_to_the_nearest(project, path, text
     project.append(path, text)
 
     assert project.run("--tier merge --minutes 1.5") == ALWAYS | {nearest}
+
+
+@pytest.mark.parametrize("edit", ["LEVEL = 1\n", "", "LEVEL = 2\nX = 1"])
+def test_the_test_that_came_with_a_changed_line_is_nearest_even_after_a_move(project, edit):
+    project.replace("jobs/backup/dump.py", "1", "2")
+    project.replace("tests/jobs/repair/test_reverts.py", "...", "pass")
+    project.commit()
+    project.git("mv", "jobs/backup/dump.py", "jobs/backup/moved.py")
+    project.commit()
+    (project.root / "jobs/backup/moved.py").write_text(edit)
+
+    assert project.run("--tier merge --minutes 1.5 --since HEAD") == ALWAYS | {"revert"}
 
 
 def test_a_large_change_does_not_crowd_out_a_small_one(project):
@@ -298,3 +312,14 @@ def test_a_merge_conflict_is_refused_with_its_line(project, path):
 
     assert project.run("--tier quick", status=pytest.ExitCode.USAGE_ERROR) == set()
     assert f"{path}:2" in project.output
+
+
+@pytest.mark.parametrize("path", ["tests/base.txt", "tests/always.txt"])
+def test_a_file_from_windows_is_read_or_its_encoding_is_named(project, path):
+    text = (project.root / path).read_text()
+    (project.root / path).write_text(text, encoding="utf-8-sig", newline="\r\n")
+    assert project.run("--tier merge --minutes 0") == ALWAYS
+
+    (project.root / path).write_text(text, encoding="utf-16")
+    project.run("--tier merge", status=pytest.ExitCode.USAGE_ERROR)
+    assert f"{path} is in UTF-16" in project.output

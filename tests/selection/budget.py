@@ -57,7 +57,7 @@ def choose(
         minutes = min(maximum, max(minutes, selection.minutes + RESERVED_SHARE * minutes))
     selection.fill((case for case in nearest if case.node_id in belonging or tier == "merge"), minutes)
 
-    groups = defaultdict(list, {(True, "always"): fixed})
+    groups = defaultdict(list, {(True, "for any change"): fixed})
     for case in nearest + [case for case in cases if case.tier == "all"]:
         if case.tier == "all":
             relation = "exhaustive and edited" if case.function in edited else "exhaustive"

@@ -2,7 +2,8 @@
 
 Imports alone cannot tell: nearly every test reaches nearly every module through a worker or a page. So a test
 is near a changed file if it shares rare words with the file's path and changed lines (TF-IDF), and nearer
-still if it belongs to the file by its directory or a direct import.
+still if it belongs to the file by its directory or a direct import. Nearest of all are the tests that
+were committed together with the lines that have now changed.
 """
 
 from __future__ import annotations
@@ -10,16 +11,14 @@ from __future__ import annotations
 import math
 import re
 from collections import Counter, defaultdict
-from difflib import SequenceMatcher
 from pathlib import Path, PurePosixPath
 
-from tests.selection.changes import Change, list_files, read
+from tests.selection.changes import PRODUCT, Change, list_files, read
 from tests.selection.costs import Case
 
 # from jobs.queue import claim, reap
 IMPORT = re.compile(r"^ *(?:from|import) ([\w.]+)(?: import (\([^)]*\)|.*))?", re.MULTILINE)
 DEFINITION = re.compile(r"^(?: *def|class) (\w+)", re.MULTILINE)
-PRODUCT = ("pgbr/", "jobs/", "schedules/", "dashboard/", "templates/")
 CONTEXT_LINES = 3
 OWN_FILE_BONUS = 0.1  # It is added to a similarity, which is rarely above 0.3.
 SIMILAR_SHARE = 0.01  # This share of the tests belongs to a file of the product by similarity alone.
@@ -67,9 +66,8 @@ class Sources:
             users = self.users(file)
             found |= ({file} | users) & self.test_files
             if file.endswith("/conftest.py"):
-                found |= {
-                    test for test in self.test_files if test.startswith(file.removesuffix("conftest.py"))
-                }
+                folder = file.removesuffix("conftest.py")
+                found |= {test for test in self.test_files if test.startswith(folder)}
             elif file not in self.test_files:
                 found |= self.matching_directory(file)
             # A template, an SQL file or a test helper takes effect through the files that use it.
@@ -81,20 +79,18 @@ class Sources:
 
 def words(text: str) -> Counter[str]:
     """Count the words of prose and code. Only their beginnings count, so "deleted" equals "deletes"."""
-    return Counter(
-        word.lower().removesuffix("s")[:5] for word in re.findall(r"[A-Z]{3,}|[A-Za-z][a-z]{2,}", text)
-    )
+    found = re.findall(r"[A-Z]{3,}|[A-Za-z][a-z]{2,}", text)  # MAX_ROWS, RowLimit, row_limit
+    return Counter(word.lower().removesuffix("s")[:5] for word in found)
 
 
 def changed_text(change: Change) -> str:
     """Return the removed and added lines, those around them, and the names of their functions."""
-    old = change.old.splitlines()
-    new = change.new.splitlines()
+    old = change.old.split("\n")
+    new = change.new.split("\n")
     lines = []
-    for kind, old_start, old_end, start, end in SequenceMatcher(None, old, new).get_opcodes():
-        if kind != "equal":
-            lines += old[old_start:old_end] + new[max(0, start - CONTEXT_LINES) : end + CONTEXT_LINES]
-            lines += DEFINITION.findall("\n".join(new[:start]))[-1:]
+    for old_start, old_end, start, end in change.hunks():
+        lines += old[old_start:old_end] + new[max(0, start - CONTEXT_LINES) : end + CONTEXT_LINES]
+        lines += DEFINITION.findall("\n".join(new[:start]))[-1:]
     return "\n".join(lines)
 
 
@@ -107,6 +103,7 @@ class Index:
         for case in cases:
             name = re.escape(case.function.rpartition("::")[2])
             code = re.findall(rf"def {name}\(.*?(?:\n\n\n|\Z)", sources.texts.get(case.file, ""), re.DOTALL)
+            # Its path and name say more about a test than its code.
             documents.append(words(" ".join([case.node_id] * 3 + code)))
         frequencies = Counter(word for document in documents for word in document)
         self.rarity = {word: math.log(1 + len(cases) / count) for word, count in frequencies.items()}
@@ -127,11 +124,17 @@ class Index:
             for word, weight in self._weigh(words(text)).items():
                 for node_id, other_weight in self.postings[word].items():
                     similarity[node_id] += share * weight * other_weight
+        companions = {}
+        for names in sorted(change.companions, key=len, reverse=True):  # A small commit says the most.
+            for name in names:
+                companions[name] = 1 / math.sqrt(len(names))
         scores = {}
         seen: Counter[str] = Counter()
         for case in sorted(self.cases, key=lambda case: -similarity[case.node_id]):
             seen[case.function] += 1  # Each further case of a function is less likely to find anything new.
             nearness = similarity[case.node_id] + (OWN_FILE_BONUS if case.file in own_files else 0)
+            nearness += companions.get(case.function.rpartition("::")[2], 0)
+            # The fourth root lets cost decide only between tests that are about equally near.
             scores[case.node_id] = nearness / (seen[case.function] * (1 + case.cost.seconds)) ** 0.25
         return sorted(self.cases, key=lambda case: -scores[case.node_id])
 

@@ -29,7 +29,7 @@ LEFT_OUT = Path("var/left-out.txt")
 def parse_part(text: str) -> tuple[int, int]:
     match = re.fullmatch(r"(\d+)/(\d+)", text)
     if not match or not 1 <= int(match[1]) <= int(match[2]):
-        raise ArgumentTypeError(f"there is no part {text}; the second of four parts is 2/4")
+        raise ArgumentTypeError(f"there is no part {text}: the first number must be from 1 to the second")
     return int(match[1]), int(match[2])
 
 
@@ -109,7 +109,10 @@ class TierPlugin:
         if minutes is None:
             minutes = budget.MINUTES[self.tier]
         groups = budget.choose(self.tier, cases, Sources(self.root), changed, minutes)
-        self.summary.append(f"Files changed since {self.base[:8]}: {len(changed):,}.")
+        product = sum(change.path.startswith(changes.PRODUCT) for change in changed)
+        self.summary.append(
+            f"Files changed since {self.base[:8]}: {len(changed)} ({product} in the product)."
+        )
         selected = set()
         for (runs, reason), group in sorted(groups.items(), key=lambda pair: (not pair[0][0], pair[0][1])):
             self.summary.append(f"{'Selected' if runs else 'Left out'}, {reason}: {describe(group)}.")
@@ -117,7 +120,8 @@ class TierPlugin:
                 selected |= {case.node_id for case in group}
             else:
                 self.left_out += [f"{reason}: {case.node_id}\n" for case in group]
-        self.summary.append(f"{LEFT_OUT} lists the tests that were left out.")
+        if self.left_out:
+            self.summary.append(f"{LEFT_OUT} lists what was left out. The budget is MINUTES={minutes:g}.")
         return selected
 
     def pytest_testnodedown(self, node: WorkerController) -> None:
@@ -135,6 +139,7 @@ class TierPlugin:
             return
         if to_record:
             recording.update(self.root, to_record, self.recorder.measured)
+            self.summary.append(f"Updated {costs.TABLE}. Review the differences before you commit it.")
         if self.tier in budget.MINUTES:
             (self.root / LEFT_OUT).parent.mkdir(exist_ok=True)
             (self.root / LEFT_OUT).write_text("".join(self.left_out), encoding="utf-8")

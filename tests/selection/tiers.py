@@ -18,7 +18,10 @@ def read_list(root: Path, path: Path) -> dict[str, str]:
     """Return the keyword of each listed directory, file, function and parametrized case, by node id."""
     keywords = {}
     file = ""
-    for number, line in enumerate((root / path).read_text(encoding="utf-8-sig").splitlines(), 1):
+    text = (root / path).read_text(encoding="utf-8-sig", errors="replace")
+    if "\0" in text:
+        raise pytest.UsageError(f"{path} is in UTF-16. Save it as UTF-8.")
+    for number, line in enumerate(text.splitlines(), 1):
         fields = line.strip().split(maxsplit=1)
         if not fields or fields[0].startswith("#"):
             continue
