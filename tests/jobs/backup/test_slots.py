@@ -17,6 +17,7 @@ from jobs.backup import concurrency_limit
 from jobs.models import BackupJob, QueuedJob, TimelineLine
 from pgbr.util import backoff
 from pgbr.util.backoff import blocked_job_delay
+from tests import sample, servers
 from tests.jobs.backup.conftest import Backups, Source
 from tests.servers import TestServer
 from tests.waiting import PATIENCE, until
@@ -29,13 +30,16 @@ HOLDERS = "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND classid::big
 
 
 @pytest.fixture(scope="module")
-def one(make_source: Callable[..., Source]) -> Source:
-    return make_source(17, DDL)
+def one() -> Iterator[Source]:
+    """The slots belong to the whole server, so on a shared one the tests of other files would take them."""
+    server = servers.private(17)
+    yield Source(server, "one", sample.make(server, "one", DDL))
+    servers.discard(server)
 
 
 @pytest.fixture(scope="module")
-def another(make_source: Callable[..., Source]) -> Source:
-    return make_source(17, DDL)
+def another(one: Source) -> Source:
+    return Source(one.server, "another", sample.make(one.server, "another", DDL))
 
 
 @pytest.fixture
