@@ -24,7 +24,7 @@ from jobs.repair.from_transaction.several import several_changes
 from jobs.repair.order import RepairOrder, format_counts, recorded_order
 from jobs.repair.rows.changes import Changes
 from jobs.repair.rows.policy import Policy
-from jobs.repair.rows.repeats import advice_for_rest, refuse_repeat, repaired_before
+from jobs.repair.rows.repeats import advice_for_rest, refuse_repeat, repaired_before, transactions_of
 from jobs.repair.rows.report import HasConflicts, RepairReport, Sample
 from jobs.repair.rows.running import apply_repair, committed_repair, preview_repair, refuse_unrecorded
 from jobs.repair.source import OldState, Period, Transactions
@@ -45,6 +45,10 @@ from pgbr.util.text import format_names
 
 COMMITTED_BEFORE = (
     "The worker stopped right after the repair was committed. Another worker completed the job."
+)
+OLDER_PREVIEW = (
+    "An earlier release stored the rows of job {} without saying which transaction changed what, so applying "
+    "them could write wrong rows. Start a new preview."
 )
 LOCK_RETRY_SECONDS = 1.0
 NOT_STORED = "The rows are too many to store, so applying them reads the source again."
@@ -213,6 +217,10 @@ class _Run:
             return None
         folder = self.folder / "stored"
         changes = stored.load_changes(holder.id, folder, self.control)
+        if changes and len(transactions_of(self.row.repair or {})) > 1 and not changes.is_set:
+            if holder.id == self.order.preview_id:
+                raise JobFailed(OLDER_PREVIEW.format(holder.id))
+            changes = None
         if changes is None:
             shutil.rmtree(folder, ignore_errors=True)
         elif holder.recovery and (backup_id := holder.recovery["base_backup_id"]):

@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain
 
 from jobs.repair.from_backup.dumped_tables import match_tables
-from jobs.repair.from_backup.narrowing import plan_narrowing
+from jobs.repair.from_backup.narrowing import Narrowing, plan_narrowing
 from jobs.repair.from_backup.plan import ComparedTable
 from jobs.repair.from_backup.row_filter import RowFilter
 from jobs.repair.from_backup.selection import Condition, RepairSelection
 from jobs.repair.from_backup.staged_rows import StagedRows
 from jobs.repair.from_backup.unrelated_keys import refuse_unrelated_keys
-from jobs.repair.rows import catalog, selecting
-from jobs.repair.rows.catalog import Reference
+from jobs.repair.rows import catalog, selecting, sets
+from jobs.repair.rows.catalog import Reference, column_list, qualified
 from jobs.repair.rows.changes import TEXT_SETTINGS, ChangedColumn, TableChanges
 from jobs.repair.rows.column_names import find_qualified, name_pattern, names_in_table
 from jobs.repair.rows.report import KINDS
-from jobs.repair.rows.staging import Staged, column_list
+from jobs.repair.rows.staging import Staged
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import Table
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
@@ -27,6 +28,8 @@ from jobs.runtime.interface import JobFailed
 from pgbr.util.text import format_names, pluralize
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
+
+COMMIT = "pgbr_commit"
 
 
 @dataclass
@@ -56,15 +59,18 @@ class StoredSelector:
         # Every condition must see the old values before a selection of columns masks them.
         parts = [_Parts.of(selection, tables) for selection in self.selections]
         affected = [staged for staged in tables if all(part.affects(session, staged) for part in parts)]
-        matches: list[tuple[Staged, str]] = []
+        matches: dict[tuple[int, str], list[str]] = defaultdict(list)
         for selection in self.selections:
             for flag, conditions in (("--where", selection.where), ("--where-new", selection.where_new)):
                 if conditions:
                     self._require_stored(tables, conditions, flag)
                     tested = _tested_tables(session, tables, affected, conditions)
-                    matches += self._match(session, tested, selection, conditions, flag)
-        for staged, numbers in matches:
-            selecting.keep_rows(session, staged, numbers)
+                    for staged, numbers in self._match(session, tested, selection, conditions, flag):
+                        matches[staged.index, flag].append(numbers)
+        for staged in tables:
+            _keep_matches(
+                session, staged, matches[staged.index, "--where"], matches[staged.index, "--where-new"]
+            )
         for part in parts:
             for staged in tables:
                 columns = part.columns[staged.live.table]
@@ -107,6 +113,8 @@ class StoredSelector:
         for narrowing in reversed(narrowings):
             for link in chain(*narrowing.references):
                 parent = by_oid[link.parent.root]
+                if parent.is_set:
+                    _add_parents_of_other_commits(session, parent, link, rows, flag)
                 added = _add_unchanged_parents(session, parent, link, rows)
                 if added and not _tests_only_key(conditions, parent):
                     self.warnings.append(
@@ -114,6 +122,7 @@ class StoredSelector:
                         "which these changes lack. If those were edited since, select them by their keys."
                     )
         session.execute("RESET lc_monetary")  # Users write money as their server does.
+        narrowings = [_within_commits(narrowing) for narrowing in narrowings]
         row_filter = RowFilter(session, compared, narrowings, flag)
         if not selection.exact_values:
             self.warnings += row_filter.check_values(rows, other)
@@ -157,6 +166,17 @@ class _Parts:
         return has_column or any(present[kind] for kind in self.kinds)
 
 
+def _keep_matches(session: Session, staged: Staged, by_old: list[str], by_new: list[str]) -> None:
+    """Keep the changes that all the queries return, which are those of `--where` and of `--where-new`."""
+    if not (by_old or by_new):
+        return
+    numbers = " INTERSECT ".join([*by_old, *by_new])
+    if staged.is_set:
+        sets.doubt_unread(session, staged)
+        numbers += f" UNION ALL {sets.mark_ambiguous(session, staged, by_old, by_new)}"
+    selecting.keep_rows(session, staged, numbers)
+
+
 def _stored_columns(tables: Sequence[Staged]) -> dict[Table, list[str]]:
     return {staged.live.table: staged.names for staged in tables}
 
@@ -196,34 +216,83 @@ def _as_compared(staged: Staged) -> ComparedTable:
     }
     for name in staged.fit.lengths:  # A cast to the live type would cut the longer old values.
         types[name] = replace(types[name], type="text")
-    return ComparedTable(staged.live, [], [], {name: types[name] for name in staged.names}, staged.changes)
+    types = {name: types[name] for name in staged.names}
+    types[COMMIT] = ChangedColumn(COMMIT, "bigint")
+    return ComparedTable(staged.live, [], [], types, staged.changes)
 
 
 def _states(staged: Staged) -> tuple[str, str]:
     """Return queries for the old and the new rows. An inserted row has one form, which is in both."""
     select = f"SELECT pgbr_n, {column_list(staged.names)} FROM"
     inserted = f"{select} {staged.new} WHERE pgbr_n IN {selecting.numbers_of(staged, 'inserted')}"
-    updated = f"{select} {staged.old} o"
-    if staged.has_edits:
-        updated += f""" WHERE NOT EXISTS (SELECT FROM {staged.unedited} u WHERE u.pgbr_n = o.pgbr_n)
-            UNION ALL {select} {staged.unedited}"""
-    return (
-        f"{select} {staged.plan} UNION ALL {updated} UNION ALL {inserted}",
-        f"{select} {staged.new}",
+    old = staged.with_commits(
+        f"({select} {staged.plan} UNION ALL {select} {staged.old} UNION ALL {inserted})"
     )
+    return old, staged.with_commits(f"({select} {staged.new})")
+
+
+def _within_commits(narrowing: Narrowing) -> Narrowing:
+    """Let a child match through only that form of its parent which belongs to its own transaction."""
+
+    def with_commit(link: Reference) -> Reference:
+        child = replace(link.child, columns=[*link.child.columns, COMMIT])
+        parent = replace(link.parent, columns=[*link.parent.columns, COMMIT])
+        return Reference(link.name, [*link.operators, "="], [*link.collations, ""], child, parent)
+
+    return replace(narrowing, references=[list(map(with_commit, links)) for links in narrowing.references])
+
+
+def _add_parents_of_other_commits(
+    session: Session, parent: Staged, link: Reference, rows: StagedRows, flag: str
+) -> None:
+    """Add to `rows` the parents that another transaction of the set changed than their children."""
+    old, new = _states(parent)
+    # A transaction that left the parents' table alone could not be selected like this by itself. Its
+    # children are tested with the parent's first old form, or its last new one.
+    is_separate = f"c.{COMMIT} NOT IN (SELECT DISTINCT {COMMIT} FROM {parent.commits})"
+    forms, order = (old, f"l.{COMMIT}") if flag == "--where" else (new, f"l.{COMMIT} DESC")
+    _add_parents(session, link, rows, forms, parent.names, is_separate, order)
+    # Otherwise, its revert would find the parent as the revert of the next transaction has left it.
+    _add_parents(session, link, rows, old, parent.names, f"l.{COMMIT} > c.{COMMIT}", f"l.{COMMIT}")
 
 
 def _add_unchanged_parents(session: Session, parent: Staged, link: Reference, rows: StagedRows) -> int:
     """Add to `rows` the live parents that the changes lack, for a condition to test. Return how many."""
-    live, parents, children = parent.live, rows.names[link.parent.root], rows.names[link.child.root]
+    live = parent.live
     fitting = set(parent.names).difference(parent.fit.unfit)
-    columns = column_list(column.name for column in live.columns if column.name in fitting)
+    names = [column.name for column in live.columns if column.name in fitting]
     with suspended(session, catalog.restricted_tables(session, [live.table]), FORCED_ROW_SECURITY):
-        return session.execute(f"""
-            INSERT INTO {parents} ({columns}) SELECT {columns} FROM {live.source} l
-            WHERE EXISTS (SELECT FROM {children} c WHERE {link.matches("l", "c")})
-            AND NOT EXISTS (SELECT FROM {parents} r WHERE {live.same_key("l", "r")});
-            ANALYZE {parents}""").rowcount
+        return _add_parents(session, link, rows, live.source, names)
+
+
+def _add_parents(
+    session: Session,
+    link: Reference,
+    rows: StagedRows,
+    source: str,
+    names: list[str],
+    condition: str = "true",
+    order: str = "1",
+) -> int:
+    """Give each child c that has no parent in its commit the first row l of `source` that meets `condition`.
+
+    Return the number of parents that were added.
+    """
+    parents = rows.names[link.parent.root]
+    children = rows.names[link.child.root]
+    has_parent = f"SELECT FROM {parents} r WHERE r.{COMMIT} = c.{COMMIT} AND {link.matches('r', 'c')}"
+    each = ", ".join(qualified("c", [COMMIT, *link.child.columns]))
+    orphans = f"SELECT DISTINCT {each} FROM {children} c WHERE NOT EXISTS ({has_parent})"
+    ((added,),) = session.execute(f"""
+        WITH added AS (
+            INSERT INTO {parents} ({COMMIT}, {column_list(names)})
+            SELECT DISTINCT ON ({each}) c.{COMMIT}, {", ".join(qualified("l", names))}
+            FROM ({orphans}) c JOIN {source} l ON {link.matches("l", "c")} AND {condition}
+            ORDER BY {each}, {order} RETURNING {column_list(link.parent.columns)}
+        )
+        SELECT count(*) FROM (SELECT DISTINCT * FROM added) AS parents;
+        ANALYZE {parents}""")
+    return int(added)
 
 
 def _tests_only_key(conditions: Sequence[Condition], staged: Staged) -> bool:

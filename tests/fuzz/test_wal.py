@@ -8,7 +8,7 @@ from hypothesis import event, given
 from hypothesis import strategies as st
 
 from pgbr.postgres.wal.commits import CommitReader
-from pgbr.postgres.wal.heap import updates_in
+from pgbr.postgres.wal.heap import changes_in
 from pgbr.postgres.wal.lsn import segment_name, segment_start
 from pgbr.postgres.wal.rows import WrongLayout, split_row
 from pgbr.postgres.wal.waldump import UnreadableWal
@@ -57,7 +57,7 @@ class Sample:
 
     def read(self, wal, folder):
         batches, commits = self.batches(wal), CommitReader(self.files, 1, self.major)
-        for _, _, *rows in updates_in(batches, self.files, folder, self.major):
+        for _, _, *rows in changes_in(batches, self.files, folder, self.major):
             for row in filter(None, rows):
                 with suppress(WrongLayout):
                     split_row(row, SHAPES)

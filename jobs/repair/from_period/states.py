@@ -16,7 +16,8 @@ from jobs.repair.from_backup.dumped_tables import DumpedTables
 from jobs.repair.from_backup.plan import ComparedTable
 from jobs.repair.from_backup.staged_rows import StagedRows
 from jobs.repair.lines import cancel_equal_lines, write_lines
-from jobs.repair.rows.staging import COPY_BYTES, column_list
+from jobs.repair.rows.catalog import column_list
+from jobs.repair.rows.staging import COPY_BYTES
 from jobs.restore.tables.in_place_restore import ScriptSource
 from jobs.restore.tables.transaction import Transaction
 from jobs.runtime.control import JobControl

@@ -25,8 +25,8 @@ as the temporary server's superuser.
 
 For several transactions, one recovery stops before the first commit and another after the last. `chains`
 follows each row through the steps of all transactions that committed in between, in WAL order because
-positions are reused. A row with a step of an unselected transaction is mixed. `edited_columns` reads from the
-WAL which columns each party changed in it, and `jobs.repair.rows.edits` decides whether it is a conflict.
+positions are reused. A row with a step of an unselected transaction is mixed. If more than one transaction
+wrote to a row, `own_changes` takes each selected one's old and new version from the WAL.
 
 A clone has the streamed server's system identifier. `jobs.repair.from_transaction.target` therefore also
 compares the target's timeline, WAL position, replication slot and status of the transaction's ID with what is

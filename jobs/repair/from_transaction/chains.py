@@ -18,7 +18,7 @@ from pgbr.postgres.client.connection.session import Session
 
 # Aborted transactions are not listed, nor those that committed before the first or after the last.
 KEEP_COMMITTED = """
-CREATE UNLOGGED TABLE commits (xid bigint, is_selected bool);
+CREATE UNLOGGED TABLE commits (xid bigint, is_selected bool, commit_lsn bigint);
 COPY commits FROM {path};
 ANALYZE commits;
 DELETE FROM steps WHERE NOT EXISTS (SELECT FROM commits WHERE commits.xid = steps.xid);
@@ -56,13 +56,7 @@ POSITIONS = {
         FROM chains JOIN steps ON lsn = tail WHERE new IS NOT NULL
     """,
 }
-# A row that a selected transaction inserted and another one deleted needs no repair.
-MIXED = """
-SELECT first.file, (head - '0/0')::bigint
-FROM chains JOIN steps first ON first.lsn = head JOIN steps last ON last.lsn = tail
-JOIN commits ON commits.xid = first.xid
-WHERE is_mixed AND NOT (is_selected AND first.old IS NULL AND last.new IS NULL)
-"""
+MIXED = "SELECT file, (head - '0/0')::bigint FROM chains JOIN steps ON lsn = head WHERE is_mixed"
 
 
 def find_positions(

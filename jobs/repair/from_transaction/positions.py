@@ -16,7 +16,8 @@ from pgbr.postgres.client.connection.session import Session
 
 LOAD = """
 CREATE UNLOGGED TABLE steps (
-    lsn pg_lsn, file text COLLATE "C", old tid, new tid, moves bool, xid bigint, new_file text COLLATE "C");
+    lsn pg_lsn, file text COLLATE "C", old tid, new tid, moves bool, xid bigint,
+    new_file text COLLATE "C", new_lsn pg_lsn);
 COPY steps (lsn, file, old, new, moves, xid) FROM {path} (FREEZE, NULL '') WHERE file = ANY ({files});
 SET default_statistics_target = 10;
 ANALYZE steps
@@ -33,7 +34,8 @@ WITH ordered AS (
 ), inserts AS (
     DELETE FROM steps USING pairs WHERE steps.lsn = next_lsn
 )
-UPDATE steps SET new_file = next_file, new = next_new FROM pairs WHERE steps.lsn = pairs.lsn
+UPDATE steps SET new_file = next_file, new = next_new, new_lsn = next_lsn
+FROM pairs WHERE steps.lsn = pairs.lsn
 """
 # The steps that end a version which an earlier step created.
 LATER = """

@@ -12,11 +12,11 @@ from psycopg import sql
 
 from jobs.pitr.recovery.reading import APPLICATION_NAME, roll_back_prepared
 from jobs.pitr.recovery.temporary_server import TemporaryServer
-from jobs.repair.from_transaction import catalogs, chains, copying, positions, whole_tables
-from jobs.repair.from_transaction.edited_columns import EditedColumns
+from jobs.repair.from_transaction import catalogs, chains, copying, own_changes, positions, whole_tables
+from jobs.repair.from_transaction.logged_rows import LoggedRows
 from jobs.repair.from_transaction.refusals import LARGE_OBJECTS, PARTITIONS, REWRITTEN, Irreversible
 from jobs.repair.from_transaction.whole_tables import WholeTable
-from jobs.repair.rows.changes import TEXT_SETTINGS, Part, Side, TableChanges
+from jobs.repair.rows.changes import OWN_PARTS, TEXT_SETTINGS, Part, Side, TableChanges
 from jobs.repair.rows.key_sequences import COLUMN_SEQUENCES, IS_PLAIN
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl
@@ -84,24 +84,26 @@ class RowReader:
     """Reads each side's rows into `folder`, as files that `path` names, and collects what it learns.
 
     The server's directory has the output of `Steps`, which wrote to `files`. `touches_files` says that the
-    transaction created or removed one. With `is_several`, the steps are those of `chains`. `tables` has those
-    with rows on either side, by the OID that they had first. `last_values` are those of sequences on the
-    first side that was read, and `restarted` are the sequences that the transaction altered. For several
-    transactions, `tree_files` has the table's OID for the file of each partition, changed or not.
+    transaction created or removed one. `tables` has those with rows on either side, by the OID that they had
+    first. `last_values` are those of sequences on the first side that was read, and `restarted` are the
+    sequences that the transaction altered.
+
+    Only several transactions have `logged_rows`. Their steps are those of `chains`, and `tree_files` has the
+    table's OID for the file of each partition, changed or not.
     """
 
     files: Collection[str]
     xids: Collection[int]
     folder: Path
     touches_files: bool = False
-    is_several: bool = False
+    logged_rows: LoggedRows | None = None
     tables: dict[int, TableChanges] = field(default_factory=dict)
     last_values: dict[RelationKey, int] = field(default_factory=dict)
     restarted: set[RelationKey] = field(default_factory=set)
     encoding: str = ""
 
     def __post_init__(self) -> None:
-        self.edited_columns = EditedColumns(self.folder.parent / "updates")
+        self.is_several = self.logged_rows is not None
         self.tree_files: dict[int, int] = {}
         self._digests: dict[Side, Counter[str]] = {"old": Counter(), "new": Counter()}
         self._whole: dict[int, WholeTable] = {}
@@ -190,6 +192,8 @@ class RowReader:
         tables = [
             each for each in relations if self._has_reverted_rows(each) and each.root not in compared_whole
         ]
+        if self.logged_rows and side == "new":
+            self._read_own_changes(session, self.logged_rows, tables, spool)
         for relation in tables:
             if relation.file in counts:
                 self._describe(session, relation)
@@ -197,9 +201,31 @@ class RowReader:
         if self.is_several:
             self._note_mixed(session, {each.file: each for each in tables})
         if self.is_several and side == "new":
-            self.edited_columns.prepare(session, {each.file: each.root for each in tables}, spool)
             for database_oid, filenode, root in session.execute(TREE_FILES, [list(self.tables)]):
                 self.tree_files[file_key(database_oid, filenode)] = root
+
+    def _read_own_changes(
+        self, session: Session, logged_rows: LoggedRows, relations: list[Relation], spool: Path
+    ) -> None:
+        """Write the files that split the changes of a set by transaction."""
+        oids = {each.file: each.oid or 0 for each in relations}
+        roots = own_changes.find_parts(session, oids, set().union(*self._mixed.values()))
+        own_changes.load_versions(session, logged_rows, oids, spool)
+        for root in roots:
+            for part in ("commits", *OWN_PARTS.values()):
+                self.path(root, part).unlink(missing_ok=True)  # It is left from a call that failed.
+            own_changes.copy_commits(session, root, spool)
+            copying.append(spool, self.path(root, "commits"))
+        for relation in relations:
+            if relation.root not in roots:
+                continue
+            self._describe(session, relation)
+            table = self.tables[relation.root]
+            oid = oids[relation.file]
+            own_changes.add_later_columns(session, table, oid, self.path(relation.root, "old"), spool)
+            for side, part in OWN_PARTS.items():
+                own_changes.copy_versions(session, table, oid, side, spool)
+                copying.append(spool, self.path(relation.root, part))
 
     def _find_relations(self, session: Session) -> list[Relation]:
         """Return the changed relations that exist on this side, or raise `Irreversible`."""

@@ -22,6 +22,7 @@ from jobs.pitr.recovery.temporary_server import TemporaryServer
 from jobs.pitr.transactions.summary import TransactionId
 from jobs.queue.job import Job
 from jobs.repair.from_transaction import changes, refusals
+from jobs.repair.from_transaction.logged_rows import LoggedRows
 from jobs.repair.from_transaction.row_versions import RowReader
 from jobs.repair.from_transaction.steps import Steps, files_of
 from jobs.repair.from_transaction.unselected import count_unselected
@@ -59,7 +60,6 @@ def several_changes(
         try:
             for side in SIDES:
                 from_part(Wanted(), partial(search.read_side, side), control, search.progress.log_tail.add)
-            search.read_edits()
             found = changes.save(search.reader, list(dict.fromkeys(first.warnings + last.warnings)), control)
             return search.with_unselected(found)
         except refusals.Irreversible as reason:
@@ -102,13 +102,6 @@ class _Search:
             with replay.opened(server, route, stop) as recovered:
                 changes.read_side(self.reader, recovered, database_oid, side, control)
 
-    def read_edits(self) -> None:
-        """Write the files that say who changed which columns of the mixed rows."""
-        end_lsn = self._commits["new"].stop.lsn
-        edits = self.reader.edited_columns.read(self._routes["new"], end_lsn, self._control)
-        for oid, lines in edits.items():
-            self.reader.path(oid, "edits").write_text("".join(lines))
-
     def with_unselected(self, found: Changes) -> Changes:
         target, control = self._routes["new"].target, self._control
         try:
@@ -139,7 +132,7 @@ class _Search:
                 if commit.stop.lsn < first.stop.lsn:
                     return
                 is_selected = wanted.pop((commit.stop.lsn, commit.transaction.xid), None) is not None
-                commits.writelines(f"{xid}\t{is_selected}\n" for xid in commit.xids)
+                commits.writelines(f"{xid}\t{is_selected}\t{commit.stop.lsn}\n" for xid in commit.xids)
                 if is_selected:
                     selected.append(commit)
 
@@ -155,6 +148,7 @@ class _Search:
         files = files_of(self._folder / "steps", {xid for commit in selected for xid in commit.xids})
         refusals.require_plain(selected, steps, files)
         (self._folder / "changes").mkdir(mode=0o700)
-        self.reader = RowReader(files, (), self._folder / "changes", is_several=True)
+        logged_rows = LoggedRows(self._routes["new"], last.stop.lsn, self._folder, self._control)
+        self.reader = RowReader(files, (), self._folder / "changes", logged_rows=logged_rows)
         self._commits = {"old": first, "new": last}
         self._selected = selected

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from psycopg import sql
+
 from jobs.restore.tables import foreign_keys, queries
 from jobs.restore.tables.queries import Table
 from jobs.restore.target_server.sessions import Session
@@ -240,6 +242,14 @@ def restricted_tables(session: Session, tables: Sequence[Table]) -> list[Table]:
     for key in references(session, tables):
         oids += [key.child.root, key.parent.root]
     return queries.tables_by_oid(session, [oid for (oid,) in session.execute(RESTRICTED, [oids])])
+
+
+def column_list(names: Iterable[str]) -> str:
+    return ", ".join(map(quote_identifier, names))
+
+
+def text_array(texts: Iterable[str]) -> str:
+    return f"ARRAY[{', '.join(map(sql.quote, texts))}]::text[]"
 
 
 def qualified(alias: str, names: Iterable[str]) -> list[str]:

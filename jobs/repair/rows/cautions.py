@@ -45,7 +45,7 @@ def plan_cautions(
     for staged, counts in counted:
         yield from _table_cautions(session, staged, counts)
         yield from _identity_cautions(session, staged, counts, policy)
-        if staged.has_edits:
+        if staged.is_set:
             yield from edits.loss_warnings(session, staged)
         if numbers := counters.changed_counters(staged, references):
             yield from _number_cautions(session, staged, numbers, references, with_conflicts)

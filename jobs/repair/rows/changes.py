@@ -5,10 +5,14 @@ followed by the values of `TableChanges.columns`. The file "old" has the rows to
 rows that replaced them. A number in both files is an updated row, one only in "old" a deleted row, and one
 only in "new" an inserted row. A missing file has no rows.
 
-A third file, "mixed", can list the numbers of rows that were also changed on purpose between the two sides.
-These are conflicts, and may be in neither of the other files. A fourth, "edits", has for some of them the
-numbers of the columns that the mistake changed, and of those that the others changed, as two arrays. An
-earlier release ignores it, and so treats them all as conflicts.
+For several transactions, those two have each row before the first commit and after the last. Further files
+split these changes by transaction. An earlier release reads only the first of them.
+
+- "mixed" has the numbers of the rows that other transactions changed too. They may be in no other file.
+- "commits" has a line for each change: its number, its row's number, the LSN of its commit, whether the row
+  is mixed, and its origin. That is "states" for a row's only change, "wal" for one in the next two files, and
+  "unread" for all changes of a row together, if the WAL lacks some of their values.
+- "own_old" and "own_new" have the form of "old" and "new".
 
 Two more can have rows that are not reverted: "staying" has inserted rows to show, and "displaced" has the
 old rows of an emptied table that a condition left out.
@@ -25,9 +29,10 @@ from jobs.restore.tables.journal import SequencePosition
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 
 Side = Literal["old", "new"]
-Part = Side | Literal["mixed", "edits", "staying", "displaced"]
+Part = Side | Literal["mixed", "commits", "own_old", "own_new", "staying", "displaced"]
 SIDES: tuple[Side, ...] = ("old", "new")
-PARTS: tuple[Part, ...] = (*SIDES, "mixed", "edits")
+OWN_PARTS: dict[Side, Part] = {"old": "own_old", "new": "own_new"}
+PARTS: tuple[Part, ...] = (*SIDES, "mixed", "commits", *OWN_PARTS.values())
 DESCRIPTION_FILE = "changes.json"
 TEXT_SETTINGS = """
 SET search_path = ''; SET row_security = off; SET extra_float_digits = 3; SET DateStyle = ISO;
@@ -122,6 +127,11 @@ class Changes:
     notes: list[str] = field(default_factory=list, repr=False)
     mapped: list[str] = field(default_factory=list)
     others: list[OtherChanges] = field(default_factory=list)
+
+    @property
+    def is_set(self) -> bool:
+        """Whether the changes are split by transaction. The sets that 1.2.0 and 1.3.0 stored are not."""
+        return rows_file(self.folder, 0, "commits").exists()
 
     def save(self) -> None:
         """Write the description, with which the directory is complete."""

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from jobs.repair.rows import catalog, counters, edits, groups, reused_keys, staying
+from jobs.repair.rows import catalog, counters, groups, reused_keys, staying
 from jobs.repair.rows.changes import Changes, TableChanges, rows_file
 from jobs.repair.rows.column_names import find_qualified
+from jobs.repair.rows.combining import combine_changes
 from jobs.repair.rows.fit import hints_by_table
 from jobs.repair.rows.fit_check import require_fit
 from jobs.repair.rows.policy import Policy
@@ -55,12 +56,13 @@ def stage_chosen(session: Session, changes: Changes, policy: Policy, *, is_previ
             chosen.common_values += groups.common_values(session, staged, parts)
         if policy.groups:
             groups.keep_groups(session, staged, policy.groups)
-        if staged.has_edits:
-            edits.resolve(session, staged, policy.keep_columns, policy.discard_edits)
         if staged.is_cut:
             chosen.left_out.append(staged.live.name)
     for staged in chosen.tables:
         require_fit(session, staged)
+        staged.selected_columns = staged.changed
+        if staged.is_set:
+            combine_changes(session, staged, policy.keep_columns)
         _refuse_second_time(staged, policy)
     return chosen
 
@@ -74,7 +76,7 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
     load, selected = file_loader(session, changes), []
     kept = _kept_tables(changes.tables, policy.keep_tables)
     named = policy.selector.tables(session, changes.tables) if policy.selector else changes.tables
-    hints = hints_by_table(changes, policy.map_columns, policy.named_tables)
+    hints = hints_by_table(changes, policy)
     for index, table in enumerate(changes.tables):
         if table not in named:
             chosen.left_out.append(qualified_name(table.key))
@@ -88,8 +90,6 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
         staged = stage(session, index, table, load, hints[index])
         staged.was_emptied = was_emptied
         chosen.tables.append(staged)
-        if rows_file(changes.folder, index, "edits").exists():
-            edits.load_edits(session, staged, load)
         if was_emptied and not policy.trust_keys:
             reused_keys.remember_old_rows(session, staged, load)
         if may_hide_rows:
@@ -137,7 +137,7 @@ def _require_named_columns(changes: Changes, tables: Sequence[Staged], policy: P
         known.update(staged.names)
     if unknown := set(policy.keep_columns) - known:
         raise JobFailed(f"`--keep-column` names no column of this repair: {format_names(unknown)}.")
-    for staged in tables:  # An edited column may have been added between the commits.
+    for staged in tables:
         known.update(column.name for column in staged.later_columns)
     if unknown := set(policy.discard_edits) - known:
         raise JobFailed(f"`--discard-edit` names no column of this repair: {format_names(unknown)}.")

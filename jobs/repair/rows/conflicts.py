@@ -9,8 +9,8 @@ from itertools import count
 from psycopg import sql
 
 from jobs.repair.rows import catalog, reasons
-from jobs.repair.rows.catalog import End, Reference, UniqueIndex, qualified, same_text
-from jobs.repair.rows.staging import NO_CONFLICT, Staged, column_list
+from jobs.repair.rows.catalog import End, Reference, UniqueIndex, column_list, qualified, same_text
+from jobs.repair.rows.staging import NO_CONFLICT, Staged
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from jobs.repair.rows import reasons
-from jobs.repair.rows.catalog import Reference, qualified, same_text
+from jobs.repair.rows.catalog import Reference, column_list, qualified, same_text
 from jobs.repair.rows.column_names import name_pattern
 from jobs.repair.rows.column_types import FLOATS
 from jobs.repair.rows.report import RepairReport
 from jobs.repair.rows.selecting import numbers_of
-from jobs.repair.rows.staging import Staged, column_list
+from jobs.repair.rows.staging import Staged
 from jobs.restore.target_server.sessions import Session
 from pgbr.util.text import format_names, pluralize, quote_identifier
 
@@ -37,7 +37,7 @@ def contested(staged: Staged, references: Sequence[Reference], report: RepairRep
     """Return the counters whose conflicts adjusting might resolve, as SCHEMA.TABLE.COLUMN."""
     clashing = set()
     for conflict in report.conflicts:
-        if conflict.table == staged.live.name and not conflict.is_mixed:
+        if conflict.table == staged.live.name:
             clashing.update(conflict.columns)
     clashing -= set(staged.adjusted)
     names = [name for name in changed_counters(staged, references) if name in clashing]

@@ -240,7 +240,7 @@ def _completed(
         warnings += fit_warnings(staged)
         notes += type_notes(session, staged)
         report.unselected.extend(summary.similar_changes(staged, changes.others))
-        if staged.has_edits and (names := edits.blocking_columns(session, staged)):
+        if staged.is_set and (names := edits.blocking_columns(session, staged)):
             report.edited_columns[staged.live.name] = names
     warnings += plan_cautions(session, chosen.tables, report, policy)
     report = replace(

@@ -93,10 +93,19 @@ def count_outcomes(session: Session, staged: Staged, groups: list[Group]) -> Ite
     for number, rows, conflicts, unchanged in session.execute(f"""
         SELECT g.number, count(*), count(pgbr_conflict),
             count(*) FILTER (WHERE pgbr_conflict IS NULL AND pgbr_action = 'none')
-        FROM {staged.groups} g JOIN {staged.plan} USING (pgbr_n) GROUP BY 1 ORDER BY 1"""):
+        FROM {staged.groups} g JOIN {_outcomes(staged)} p USING (pgbr_n) GROUP BY 1 ORDER BY 1"""):
         group = by_id[staged.group_ids[number]]
-        columns = [name for name in group.columns if name in staged.changed]
+        columns = [name for name in group.columns if name in staged.selected_columns]
         yield replace(group, columns=columns, rows=rows, conflicts=conflicts, unchanged=unchanged)
+
+
+def _outcomes(staged: Staged) -> str:
+    """Return a FROM item with each change's action and conflict. A combined change has those of its row."""
+    if not staged.is_set:
+        return staged.plan
+    return f"""(SELECT c.pgbr_n, COALESCE(p.pgbr_action, 'none') AS pgbr_action, p.pgbr_conflict
+        FROM {staged.commits} c LEFT JOIN {staged.plan} p ON p.pgbr_n = COALESCE(c.pgbr_row, c.pgbr_n)
+        WHERE p.pgbr_n IS NOT NULL OR c.pgbr_row IS NOT NULL)"""
 
 
 def count_part_conflicts(

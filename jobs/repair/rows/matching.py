@@ -6,11 +6,10 @@ from collections.abc import Collection
 
 from psycopg import sql
 
-from jobs.repair.rows import edits
-from jobs.repair.rows.catalog import as_text, same_text
+from jobs.repair.rows.catalog import LiveColumn, as_text, column_list, same_text
 from jobs.repair.rows.column_types import adjusted_value
-from jobs.repair.rows.reasons import DELETED_LATER, MIXED, NOT_FOUND, REWRITTEN
-from jobs.repair.rows.staging import NO_CONFLICT, Staged, column_list
+from jobs.repair.rows.reasons import DELETED_LATER, NOT_FOUND, REWRITTEN
+from jobs.repair.rows.staging import NO_CONFLICT, Staged
 from jobs.restore.target_server.sessions import Session
 from pgbr.util.text import quote_identifier
 
@@ -30,12 +29,11 @@ def match_rows(
     In `counters`, a later write may have added to the mistake's value and reached the old one by chance.
     """
     _match(session, staged, keep_columns, counters)
-    # The two forms of a mixed row also differ by an intended write, which a revert would take back too.
-    session.execute(f"""
-        UPDATE {staged.plan} SET pgbr_conflict = '{MIXED}', pgbr_round = 0, pgbr_columns = NULL
-        WHERE pgbr_n IN (TABLE {staged.mixed}) AND pgbr_action <> 'none'""")
-    if staged.has_edits:
-        edits.name_columns(session, staged)
+    if staged.is_set:
+        session.execute(f"""
+            UPDATE {staged.plan} p
+            SET pgbr_conflict = c.pgbr_reason, pgbr_round = 0, pgbr_columns = c.pgbr_columns
+            FROM {staged.mixed} JOIN {staged.commits} c USING (pgbr_n) WHERE c.pgbr_n = p.pgbr_n""")
 
 
 def _match(
@@ -66,23 +64,7 @@ def _match(
 
 
 def _updates_and_deletes(staged: Staged, keep_columns: Collection[str], counters: Collection[str]) -> str:
-    """Return the statement that plans an action for each new row (n), from its old (o) and live (l) form.
-
-    The array `s.states` has the state of each column in `staged.changed`. These are conflicts:
-
-    - A row without a key is not found. It may still have the wrong values beside a later edit.
-    - An updated row was deleted later. That may have been intended, or caused by the wrong values.
-    - An inserted row was changed later. Somebody uses it, and deleting it would lose that work.
-    - A column to set back was changed later. The later value may be a correction.
-    - An adjusted counter has no result, or a counter may have reached its old number by chance.
-    - The server would refuse to update an identity column.
-    """
-    states = ", ".join(
-        _state(staged, name, is_kept=name in keep_columns, is_counter=name in counters)
-        for name in staged.changed
-    )
-    clashing = _columns_in(staged, CHANGED_LATER, NUMBER_IS_BACK, CANNOT_ADJUST)
-    rewritten = _rewritten_columns(staged)
+    """Return the statement that plans an action for each new row (n), from its old (o) and live (l) form."""
     names = [column.name for column in staged.stored]
     return f"""
         INSERT INTO {staged.plan} (pgbr_n, pgbr_leaf, pgbr_tid, pgbr_conflict, pgbr_round, pgbr_action,
@@ -92,23 +74,51 @@ def _updates_and_deletes(staged: Staged, keep_columns: Collection[str], counters
             CASE WHEN c.reason IS NULL
                 AND (l.pgbr_tid IS NULL OR o.pgbr_n IS NOT NULL AND {LEAVE} = ALL (s.states))
                 THEN 'none' WHEN o.pgbr_n IS NULL THEN 'delete' ELSE 'update' END,
-            CASE WHEN c.reason IS NOT NULL THEN {clashing} END,
-            {", ".join(_final_value(staged, name) for name in names)}
+            CASE WHEN c.reason IS NOT NULL THEN {clashing_columns(staged)} END,
+            {", ".join(final_value(staged, name) for name in names)}
         FROM {_with_live_rows(staged)} LEFT JOIN {staged.old} o ON o.pgbr_n = n.pgbr_n,
-        LATERAL (SELECT ARRAY[{states}]::text[] AS states OFFSET 0) s,
-        LATERAL (SELECT CASE
-            WHEN l.pgbr_tid IS NULL AND NOT {bool(staged.live.key)} THEN '{NOT_FOUND}'
-            WHEN l.pgbr_tid IS NULL THEN CASE WHEN o.pgbr_n IS NOT NULL THEN '{DELETED_LATER}' END
-            WHEN o.pgbr_n IS NULL
-                THEN '{REWRITTEN.format("")}' || NULLIF(array_to_string({rewritten}, ', '), '')
-            WHEN {CHANGED_LATER} = ANY (s.states)
-                THEN 'changed later in ' || array_to_string({clashing}, ', ')
-            WHEN {CANNOT_ADJUST} = ANY (s.states) THEN 'NULL or an overflow prevents adjusting '
-                || array_to_string({_columns_in(staged, CANNOT_ADJUST)}, ', ')
-            WHEN {NUMBER_IS_BACK} = ANY (s.states)
-                THEN 'changed later in ' || array_to_string({clashing}, ', ') || ', back to the old number'
-            WHEN {IDENTITY} = ANY (s.states) THEN 'a GENERATED ALWAYS identity column cannot be updated'
-        END AS reason OFFSET 0) c"""
+        LATERAL (SELECT {column_states(staged, keep_columns, counters)} AS states OFFSET 0) s,
+        LATERAL (SELECT {conflict_reason(staged, staged.later_columns)} AS reason OFFSET 0) c"""
+
+
+def column_states(staged: Staged, keep_columns: Collection[str], counters: Collection[str]) -> str:
+    """Return the array `s.states`, which has what an update does with each column in `staged.changed`."""
+    states = ", ".join(
+        _state(staged, name, is_kept=name in keep_columns, is_counter=name in counters)
+        for name in staged.changed
+    )
+    return f"ARRAY[{states}]::text[]"
+
+
+def clashing_columns(staged: Staged) -> str:
+    return _columns_in(staged, CHANGED_LATER, NUMBER_IS_BACK, CANNOT_ADJUST)
+
+
+def conflict_reason(staged: Staged, later_columns: Collection[LiveColumn]) -> str:
+    """Return the expression for why the row l cannot go from n back to o, which is NULL if it can.
+
+    - A row without a key is not found. It may still have the wrong values beside a later edit.
+    - An updated row was deleted later. That may have been intended, or caused by the wrong values.
+    - An inserted row was changed later. Somebody uses it, and deleting it would lose that work.
+    - A column to set back was changed later. The later value may be a correction.
+    - An adjusted counter has no result, or a counter may have reached its old number by chance.
+    - The server would refuse to update an identity column.
+    """
+    clashing = clashing_columns(staged)
+    rewritten = _rewritten_columns(staged, later_columns)
+    return f"""CASE
+        WHEN l.pgbr_tid IS NULL AND NOT {bool(staged.live.key)} THEN '{NOT_FOUND}'
+        WHEN l.pgbr_tid IS NULL THEN CASE WHEN o.pgbr_n IS NOT NULL THEN '{DELETED_LATER}' END
+        WHEN o.pgbr_n IS NULL
+            THEN '{REWRITTEN.format("")}' || NULLIF(array_to_string({rewritten}, ', '), '')
+        WHEN {CHANGED_LATER} = ANY (s.states)
+            THEN 'changed later in ' || array_to_string({clashing}, ', ')
+        WHEN {CANNOT_ADJUST} = ANY (s.states) THEN 'NULL or an overflow prevents adjusting '
+            || array_to_string({_columns_in(staged, CANNOT_ADJUST)}, ', ')
+        WHEN {NUMBER_IS_BACK} = ANY (s.states)
+            THEN 'changed later in ' || array_to_string({clashing}, ', ') || ', back to the old number'
+        WHEN {IDENTITY} = ANY (s.states) THEN 'a GENERATED ALWAYS identity column cannot be updated'
+    END"""
 
 
 def _state(staged: Staged, name: str, *, is_kept: bool, is_counter: bool) -> str:
@@ -136,7 +146,7 @@ def _adjusted(staged: Staged, name: str) -> str:
     return adjusted_value(base_type, f"l.{column}", f"o.{column}", f"n.{column}")
 
 
-def _final_value(staged: Staged, name: str) -> str:
+def final_value(staged: Staged, name: str) -> str:
     column = quote_identifier(name)
     cases = [f"WHEN l.pgbr_tid IS NULL THEN n.{column}"]
     if name in staged.changed:
@@ -156,10 +166,10 @@ def _columns_in(staged: Staged, *states: str) -> str:
     return f"array_remove(ARRAY[{', '.join(names)}]::text[], NULL)"
 
 
-def _rewritten_columns(staged: Staged) -> str:
+def _rewritten_columns(staged: Staged, later_columns: Collection[LiveColumn]) -> str:
     """Return an array with the name of each column that was written since the row's insert, or NULL."""
     conditions = {name: f"NOT {same_text('l', 'n', [name])}" for name in staged.names}
-    for column in staged.later_columns:
+    for column in later_columns:
         value = f"l.{quote_identifier(column.name)}"
         if column.first_value:
             conditions[column.name] = f"ARRAY[{value}]::text <> {column.first_value}"

@@ -35,7 +35,7 @@ class Policy:
     the IDs of the only groups and parts to revert, unless it is empty. With `trust_keys`, rows with the same
     key are the same row even in a table that was emptied. `map_columns` have the form [TABLE.]OLD=NEW,
     without NEW for a column that was dropped. A row that several transactions deleted after another had
-    edited it comes back, without those edits, if `discard_edits` names all edited columns.
+    edited it comes back without those edits if `discard_edits` names all edited columns.
 
     The worker adds the fields that are no choices. `repaired_before` has, by table, a job that may have
     reverted some of the same changes. `named_tables` are the patterns of `--table`. `selector` applies the

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 
 from jobs.repair.rows import reasons
-from jobs.repair.rows.catalog import Description, as_text, references, same_text
+from jobs.repair.rows.catalog import Description, as_text, column_list, references, same_text
 from jobs.repair.rows.changes import TableChanges
 from jobs.repair.rows.column_types import is_number
 from jobs.repair.rows.errors import without_values
-from jobs.repair.rows.staging import Loader, Staged, column_list
+from jobs.repair.rows.staging import Loader, Staged
 from jobs.restore.tables import queries
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey

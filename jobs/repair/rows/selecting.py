@@ -6,11 +6,11 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Protocol
 
-from jobs.repair.rows import edits, staying
-from jobs.repair.rows.catalog import qualified, same_text
+from jobs.repair.rows import sets, staying
+from jobs.repair.rows.catalog import column_list, qualified, same_text
 from jobs.repair.rows.changes import TableChanges
 from jobs.repair.rows.report import KINDS
-from jobs.repair.rows.staging import Staged, column_list, describe_changes
+from jobs.repair.rows.staging import Staged, describe_changes
 from jobs.restore.target_server.sessions import Session
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
@@ -40,14 +40,16 @@ def numbers_of(staged: Staged, kind: str) -> str:
 
 
 def keep_rows(session: Session, staged: Staged, numbers: str) -> None:
-    """Leave out the rows whose numbers the query does not return."""
+    """Leave out the rows whose numbers the query does not return. A set's conflicts stay."""
     known = " UNION ALL ".join(numbers_of(staged, kind) for kind in KINDS)
     # One table serves all calls, because each new one takes slots in the server's lock table.
     session.execute("CREATE TEMPORARY TABLE IF NOT EXISTS pgbr_unwanted (pgbr_n bigint) ON COMMIT DROP")
-    unwanted = session.execute(f"INSERT INTO pgbr_unwanted ({known}) EXCEPT ({numbers})")
+    unwanted = session.execute(
+        f"INSERT INTO pgbr_unwanted ({known}) EXCEPT ({numbers}) EXCEPT TABLE {staged.mixed}"
+    )
     session.execute("ANALYZE pgbr_unwanted")
     staying.add(session, staged, f"TABLE pgbr_unwanted INTERSECT {numbers_of(staged, 'inserted')}")
-    for table in (staged.plan, staged.new, staged.mixed, staged.old):
+    for table in (staged.plan, staged.new, staged.old):
         deleted = session.execute(f"DELETE FROM {table} WHERE pgbr_n IN (TABLE pgbr_unwanted)").rowcount
         if deleted and table != staged.old:  # That also has the updates which changed nothing.
             staged.is_cut = True
@@ -63,25 +65,20 @@ def keep_parts(
     """Keep the rows of these kinds or in the query `whole`, and of other updates only these columns."""
     whole = " UNION ALL ".join([whole, *(numbers_of(staged, kind) for kind in kinds)])
     kept, names = [whole], sorted(columns)
-    if staged.has_edits:
-        edits.keep_selected(session, staged, names, whole)
+    if set(kinds) != set(KINDS):
+        sets.doubt_unread(session, staged)
     if names:
         _mask_other_columns(session, staged, names, whole)
         kept.append(f"SELECT pgbr_n FROM {staged.pairs} WHERE NOT {same_text('o', 'n', names)}")
-    if names or {"deleted", "updated"}.intersection(kinds):
-        # Without its old form, nobody can tell what the selected transactions did to a mixed row.
-        kept.append(f"(TABLE {staged.mixed} INTERSECT {numbers_of(staged, 'inserted')})")
-    if set(names).intersection(staged.numbers):
-        # The other transaction may have added just what the mistake took away.
-        kept.append(f"(TABLE {staged.mixed} INTERSECT {numbers_of(staged, 'updated')})")
     keep_rows(session, staged, " UNION ALL ".join(kept))
     if "updated" not in kinds:
         _forget_dropped_columns(staged, {*names, *staged.changed})
 
 
 def keep_nothing(session: Session, staged: Staged) -> None:
-    keep_parts(session, staged, (), ())
     session.execute(f"DELETE FROM {staged.mixed}")
+    keep_rows(session, staged, NO_ROWS)
+    _forget_dropped_columns(staged, ())
 
 
 def _compact(session: Session, staged: Staged) -> None:

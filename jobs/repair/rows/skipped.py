@@ -45,11 +45,14 @@ def with_skipped(session: Session, tables: Sequence[Staged], report: RepairRepor
 def _query(staged: Staged, max_rows: int, max_bytes: int) -> str:
     """Return the query for the old values. A row that should be deleted has none, so it has the live ones."""
     old, planned = (sample_values(alias, staged.names, MAX_BYTES) for alias in ("o", "p"))
+    cells = f"CASE WHEN o.pgbr_n IS NULL THEN {planned} ELSE {old} END"
+    if staged.is_set:
+        cells = _without_stale_values(staged, cells)
     return f"""
         WITH skipped AS (
             SELECT pgbr_n, COALESCE(p.pgbr_action, 'none') AS action,
                 COALESCE(p.pgbr_conflict, '{reasons.MIXED}') AS reason,
-                CASE WHEN o.pgbr_n IS NULL THEN {planned} ELSE {old} END AS cells
+                {cells} AS cells
             FROM {staged.plan} p FULL JOIN {staged.mixed} m USING (pgbr_n)
             LEFT JOIN {staged.old} o USING (pgbr_n)
             WHERE p.pgbr_conflict IS NOT NULL OR p.pgbr_n IS NULL ORDER BY 1 LIMIT {max_rows}
@@ -58,6 +61,16 @@ def _query(staged: Staged, max_rows: int, max_bytes: int) -> str:
             FROM skipped
         )
         SELECT * FROM measured WHERE size <= {max_bytes} ORDER BY size"""
+
+
+def _without_stale_values(staged: Staged, cells: str) -> str:
+    """Keep only the key of a row that others may have changed after its only known old form."""
+    stale = f"SELECT pgbr_n FROM {staged.commits} WHERE pgbr_origin = 'unread' AND pgbr_mixed"
+    key = [
+        f"({cells})[{place}]" if name in staged.live.key else "NULL"
+        for place, name in enumerate(staged.names, 1)
+    ]
+    return f"CASE WHEN pgbr_n IN ({stale}) THEN ARRAY[{', '.join(key)}]::bytea[] ELSE {cells} END"
 
 
 def as_csv(tables: Sequence[SkippedRows]) -> bytes:

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field, replace
 
 from psycopg import DataError, IntegrityError, ProgrammingError, sql
 
-from jobs.repair.rows import catalog
-from jobs.repair.rows.catalog import Description, LiveColumn, same_text
+from jobs.repair.rows import catalog, sets
+from jobs.repair.rows.catalog import Description, LiveColumn, column_list, same_text
 from jobs.repair.rows.changes import Changes, DroppedColumn, Part, TableChanges, rows_file
 from jobs.repair.rows.column_types import is_number
 from jobs.repair.rows.errors import without_values
@@ -44,14 +44,14 @@ class Staged:
     Columns have their live names. Until `require_fit`, they include the old ones in `fit.unfit`.
 
     `missing` are the dropped columns to create, and `changed` the columns in which `old` and `new` differ.
-    `adjusted` are the counters. The table `mixed` has the numbers of the file of that name. The table
-    `groups` exists if there are `group_ids`, which has the ID for each of its numbers.
+    `adjusted` are the counters. The table `mixed` has the numbers of a set's conflicts that no selection
+    removes. The table `groups` exists if there are `group_ids`, which has the ID for each of its numbers.
 
     In `new`, `pgbr_replaces` marks an inserted row that was paired with a deleted one by its key. `is_cut`
     says that a selection has left changes out. The table `staying` exists if it `has_staying` rows. If it
     `distrusts_keys`, the table `displaced` has the old rows whose keys may have been reused.
-    `counters.remember_rows` creates the table `unselected`. If it `has_edits`, there is the table `edits`,
-    and `unedited` has those rows of `old` as they were before they got the other transactions' values.
+    `counters.remember_rows` creates the table `unselected`. If it `is_set`, `sets` creates `commits` and
+    `ends`. `selected_columns` are those that were `changed` before a set's changes were combined.
     """
 
     index: int
@@ -60,6 +60,7 @@ class Staged:
     missing: list[DroppedColumn]
     fit: Fit = field(default_factory=Fit)
     changed: list[str] = field(default_factory=list)
+    selected_columns: list[str] = field(default_factory=list)
     has_inserts: bool = False
     has_deletes: bool = False
     adjusted: list[str] = field(default_factory=list)
@@ -67,7 +68,6 @@ class Staged:
     is_cut: bool = False
     has_staying: bool = False
     has_unselected: bool = False
-    has_edits: bool = False
     was_emptied: bool = False
     distrusts_keys: bool = False
 
@@ -88,12 +88,16 @@ class Staged:
         return f"pg_temp.pgbr_mixed_{self.index}"
 
     @property
-    def edits(self) -> str:
-        return f"pg_temp.pgbr_edits_{self.index}"
+    def is_set(self) -> bool:
+        return self.fit.hints.is_set
 
     @property
-    def unedited(self) -> str:
-        return f"pg_temp.pgbr_unedited_{self.index}"
+    def commits(self) -> str:
+        return f"pg_temp.pgbr_commits_{self.index}"
+
+    @property
+    def ends(self) -> str:
+        return f"pg_temp.pgbr_ends_{self.index}"
 
     @property
     def groups(self) -> str:
@@ -162,14 +166,17 @@ class Staged:
             f"(SELECT tableoid AS pgbr_leaf, ctid AS pgbr_tid, {', '.join(columns)} FROM {self.live.source})"
         )
 
+    def with_commits(self, rows: str) -> str:
+        """Return a subquery that adds `pgbr_commit` to numbered rows. Outside a set, all have the same."""
+        if not self.is_set:
+            return f"(SELECT r.*, 0::bigint AS pgbr_commit FROM {rows} r)"
+        # OFFSET lets a join on the key and the commit use both. One key may have thousands of changes.
+        return f"(SELECT r.*, c.pgbr_commit FROM {rows} r JOIN {self.commits} c USING (pgbr_n) OFFSET 0)"
+
     def updates_any(self, names: Iterable[str]) -> bool:
         """Return whether an update may change one of these columns."""
         generated = [column.name for column in self.columns if column.generated and self.changed]
         return not {*self.changed, *generated}.isdisjoint(names)
-
-
-def column_list(names: Iterable[str]) -> str:
-    return ", ".join(map(quote_identifier, names))
 
 
 def file_loader(session: Session, changes: Changes) -> Loader:
@@ -202,6 +209,8 @@ def stage(session: Session, index: int, changes: TableChanges, load: Loader, hin
         load(index, "old", f"{staged.plan} ({columns})")
         load(index, "new", f"{staged.new} ({columns})")
         load(index, "mixed", staged.mixed)
+        if staged.is_set:
+            sets.load_own_changes(session, staged, load, hints.discard_edits)
     _restore_old_types(session, staged)
     if _exists(session, staged.new):
         _analyze(session, staged)
@@ -252,20 +261,12 @@ def _separate_updates(session: Session, staged: Staged, columns: str) -> None:
     # Deleting a row in order to insert another with its key would cascade to the children of both.
     fixed = [one.name for one in staged.stored if one.always_identity]
     session.execute(f"""
-        UPDATE {new} n SET pgbr_n = p.pgbr_n, pgbr_replaces = true FROM {plan} p
-        WHERE {staged.live.same_key("n", "p")} AND {same_text("n", "p", fixed)}
+        UPDATE {new} t SET pgbr_n = p.pgbr_n, pgbr_replaces = true
+        FROM {staged.with_commits(new)} n JOIN {staged.with_commits(plan)} p USING (pgbr_commit)
+        WHERE t.pgbr_n = n.pgbr_n AND {staged.live.same_key("n", "p")} AND {same_text("n", "p", fixed)}
         AND NOT EXISTS (SELECT FROM {plan} x WHERE x.pgbr_n = n.pgbr_n)
         AND NOT EXISTS (SELECT FROM {new} x WHERE x.pgbr_n = p.pgbr_n)
-        AND NOT EXISTS (SELECT FROM {staged.mixed} x WHERE x.pgbr_n = n.pgbr_n)
-        AND NOT EXISTS (SELECT FROM {staged.mixed} x WHERE x.pgbr_n = p.pgbr_n)""")
-    # If the old row of such a pair is skipped, deleting the new one would leave neither.
-    session.execute(f"""
-        INSERT INTO {staged.mixed}
-        SELECT n.pgbr_n FROM {staged.mixed} JOIN {plan} p USING (pgbr_n)
-        JOIN {new} n ON {staged.live.same_key("n", "p")}
-        WHERE NOT EXISTS (SELECT FROM {plan} x WHERE x.pgbr_n = n.pgbr_n)
-        AND NOT EXISTS (SELECT FROM {new} x WHERE x.pgbr_n = p.pgbr_n)
-        EXCEPT TABLE {staged.mixed}""")
+        AND NOT EXISTS (SELECT FROM {staged.mixed} x WHERE x.pgbr_n = n.pgbr_n)""")
     session.execute(f"""
         WITH moved AS (DELETE FROM {plan} WHERE pgbr_n IN (SELECT pgbr_n FROM {new}) RETURNING {columns})
         INSERT INTO {old} ({columns}) SELECT * FROM moved""")

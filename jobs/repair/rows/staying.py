@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from jobs.repair.rows.catalog import as_text
+from jobs.repair.rows.catalog import as_text, column_list
 from jobs.repair.rows.partition_moves import key_without_partitioning
 from jobs.repair.rows.report import MAX_SAMPLES, Sample
-from jobs.repair.rows.staging import Loader, Staged, column_list
+from jobs.repair.rows.staging import Loader, Staged
 from jobs.repair.rows.summary import decode_values, sample_values
 from jobs.restore.target_server.sessions import Session
 from pgbr.util.text import pluralize

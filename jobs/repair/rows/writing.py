@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 from psycopg import sql
 
-from jobs.repair.rows.catalog import Reference, qualified
+from jobs.repair.rows.catalog import Reference, column_list, qualified
 from jobs.repair.rows.changes import SIDES, ChangedColumn, Part, Side, TableChanges
 from jobs.repair.rows.column_mapping import rename_columns
 from jobs.repair.rows.report import RepairReport, TableReport
-from jobs.repair.rows.staging import Staged, column_list
+from jobs.repair.rows.staging import Staged
 from jobs.restore.tables import foreign_keys, kept_access, queries
 from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.row_exchange import RULES, TRIGGERS, suspended

@@ -8,7 +8,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
-from typing import Self
+from typing import NamedTuple, Self
 
 from pgbr.postgres.wal.control_records import CHECKPOINTS, read_checkpoint
 from pgbr.postgres.wal.heap_pages import Page, PageStore
@@ -132,10 +132,19 @@ def _complete(written: bytes, flags: int, old: bytes) -> bytes:
     return row
 
 
-def updates_in(
+class LoggedChange(NamedTuple):
+    """A `Change` of one row. The rows of a record that inserts several have consecutive LSNs."""
+
+    lsn: int
+    file: int
+    old: bytes | None
+    new: bytes | None
+
+
+def changes_in(
     batches: Iterable[Batch], files: Container[int], folder: Path, major: int
-) -> Iterator[tuple[int, int, bytes | None, bytes | None]]:
-    """Yield the LSN, the file, and the old and new row of each update of some files."""
+) -> Iterator[LoggedChange]:
+    """Yield the inserts, updates and deletes of some files."""
     with HeapReader(folder, major) as reader:
         for batch in batches:
             with parsing(batch):
@@ -143,6 +152,6 @@ def updates_in(
                     if kind in CHECKPOINTS:
                         reader.checkpoint(read_checkpoint(batch.data[start : start + length], major).redo)
                     elif file in files:
-                        for old, new, _ in reader.read(lsn, kind, file, batch.data[start : start + length]):
-                            if b"" not in (old, new):
-                                yield lsn, file, old, new
+                        changes = reader.read(lsn, kind, file, batch.data[start : start + length])
+                        for position, (old, new, _) in enumerate(changes, lsn):
+                            yield LoggedChange(position, file, old, new)

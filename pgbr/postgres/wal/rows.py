@@ -64,6 +64,18 @@ def split_row(row: bytes, shapes: Sequence[Shape]) -> list[bytes | None]:
     return datums
 
 
+def join_row(row: bytes, datums: Sequence[bytes | None], shapes: Sequence[Shape]) -> bytes:
+    """Return a row with other datums, of which the same ones must be NULL."""
+    data = bytearray()
+    for datum, (length, alignment) in zip(datums, shapes, strict=False):
+        if datum is None:
+            continue
+        if length > 0 or not datum[0] & 1:  # A short header and a pointer need no padding.
+            data += bytes(-len(data) % alignment)
+        data += datum
+    return row[: row[HEADER_SIZE_AT] - OMITTED_BYTES] + data
+
+
 def _variable_length(data: bytes, position: int) -> int:
     first = data[position]
     if first == POINTER_TAG:
