@@ -21,6 +21,8 @@ from jobs.repair import rules, stored, truncations
 from jobs.repair.enqueue import check_target
 from jobs.repair.from_transaction.changes import transaction_changes
 from jobs.repair.from_transaction.several import several_changes
+from jobs.repair.key_evidence import KeyEvidence
+from jobs.repair.key_history import KeyHistory
 from jobs.repair.order import RepairOrder, format_counts, recorded_order
 from jobs.repair.rows.changes import Changes
 from jobs.repair.rows.policy import Policy
@@ -186,6 +188,13 @@ class _Run:
         return Outcome(columns | self._result(report, []), keep_skipped)
 
     def _read_changes(self, lock: TargetLock) -> Changes:
+        evidence = KeyEvidence(self.job, self.order, lock, self.folder, self.control)
+        changes = self._read_source(lock, evidence.history)
+        if not self.order.policy.trust_keys and evidence.complete(changes):
+            self.is_stored = None
+        return changes
+
+    def _read_source(self, lock: TargetLock, history: KeyHistory) -> Changes:
         order, source = self.order, self.order.source
         changes = self.changes or self._stored_changes()
         if isinstance(source, Transactions):
@@ -194,9 +203,8 @@ class _Run:
         if changes:
             return changes
         assert isinstance(source, OldState)  # noqa: S101  # There is no other kind.
-        truncated = self.control.retry_on_outage(partial(truncations.truncated_tables, order, source))
         reader = SourceReader(
-            self.job, order.selection, self.flags, order.keys, truncated, lock, self.folder, self.control
+            self.job, order.selection, self.flags, order.keys, history, lock, self.folder, self.control
         )
         origins = self.origins or recover_states(self.job, order, self.folder, self.control)
         read = reader.between if isinstance(source, Period) else reader.since

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -25,6 +25,7 @@ from jobs.repair.from_backup.selection import RepairSelection
 from jobs.repair.from_period.comparison import compare_period
 from jobs.repair.from_period.plan import plan_period
 from jobs.repair.from_period.states import DumpedState
+from jobs.repair.key_history import KeyHistory
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows.errors import without_values
 from jobs.restore.loader import ArchiveLoader
@@ -44,7 +45,6 @@ from jobs.runtime.interface import JobFailed
 from jobs.runtime.programs import toolsets_for
 from jobs.runtime.progress_writer import report_progress
 from pgbr.postgres.dumpfiles.archive import limits
-from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.script.errors import Interrupted
 from pgbr.postgres.introspect.target import inspect_target
 from pgbr.postgres.restore.client import choose_client
@@ -72,9 +72,12 @@ class _Opened:
     loader: ArchiveLoader
 
 
-def recover_states(job: Job, order: RepairOrder, folder: Path, control: JobControl) -> list[Origin]:
+def recover_states(
+    job: Job, order: RepairOrder, folder: Path, control: JobControl, dumps: Path | None = None
+) -> list[Origin]:
     """Return the order's states apart from now, with a dump for each time. This does not use the target."""
-    source, dumps = order.source, folder / "dumps"
+    source = order.source
+    dumps = dumps or folder / "dumps"
     restore = _TableRestore.of(order.selection, RestoreFlags.from_dict(order.flags))
     origins: list[Origin] = []
 
@@ -100,8 +103,8 @@ def recover_states(job: Job, order: RepairOrder, folder: Path, control: JobContr
 class SourceReader:
     """Reads the changes of one job, and changes nothing. `folder` is the job's directory.
 
-    `keys` are private keys besides the stored ones. `truncated` are the tables that are known to have been
-    emptied after the source's time. The public methods raise `JobFailed`, `HandBack` or `Stopped`.
+    `keys` are private keys besides the stored ones. The public methods raise `JobFailed`, `HandBack` or
+    `Stopped`.
     """
 
     def __init__(
@@ -110,12 +113,12 @@ class SourceReader:
         selection: RepairSelection,
         flags: RestoreFlags,
         keys: Sequence[str],
-        truncated: Collection[RelationKey],
+        history: KeyHistory,
         lock: TargetLock,
         folder: Path,
         control: JobControl,
     ) -> None:
-        self._job, self._selection, self._keys, self._truncated = job, selection, keys, truncated
+        self._job, self._selection, self._keys, self._history = job, selection, keys, history
         self._lock, self._folder, self._control = lock, folder, control
         self._restore = _TableRestore.of(selection, flags)
         self._dumps = folder / "dumps"
@@ -124,6 +127,7 @@ class SourceReader:
         """Compare the target with a backup or a time."""
         with self._reading():
             opened = self._open(origin)
+            self._history.source = opened.dump.identifiers
             with self._lock.session_group.query_limits():
                 session, monetary = self._lock.require_target_session(), opened.loader.plan.formats.monetary
                 plan = plan_repair(session, opened.dump, self._selection, map_columns, monetary)
@@ -136,13 +140,14 @@ class SourceReader:
                 state = self._stage(opened)
                 with self._transaction(opened.loader, "READ COMMITTED") as transaction:
                     folder = self._folder / "changes"
-                    comparison = compare(transaction, plan, state.scripts, folder, self._truncated)
+                    comparison = compare(transaction, plan, state.scripts, folder, self._history)
         return _saved(comparison, opened.loader.warnings, map_columns)
 
     def between(self, start: Origin, end: Origin | None = None, *, map_columns: Sequence[str]) -> Comparison:
         """Compare two states with each other. Without `end`, the later one is the live database."""
         with self._reading():
             earlier = self._open(start)
+            self._history.source = earlier.dump.identifiers
             later = self._open(end) if end else None
             with self._lock.session_group.query_limits():
                 session = self._lock.require_target_session()
@@ -154,9 +159,7 @@ class SourceReader:
                 # The live tables must be read in one snapshot.
                 with self._transaction(earlier.loader, "REPEATABLE READ") as transaction:
                     folder = self._folder / "changes"
-                    changes = compare_period(
-                        transaction, plan, states, self._truncated, folder, self._control
-                    )
+                    changes = compare_period(transaction, plan, states, self._history, folder, self._control)
         warnings = earlier.loader.warnings + (later.loader.warnings if later else [])
         return _saved(Comparison(changes), warnings, map_columns)
 

@@ -22,6 +22,7 @@ from jobs.runtime.host_identity import host_of
 from pgbr.postgres.wal.commits import CommitReader
 from pgbr.postgres.wal.lsn import segment_start
 from pgbr.postgres.wal.row_counts import RowChanges
+from pgbr.postgres.wal.walker import Batch
 
 # A transaction may begin long before its commit. Reading is repeated from further back until none has.
 LOOKBACK_BYTES = (16 * 2**20, 128 * 2**20, 2**30)
@@ -60,6 +61,16 @@ def read_commits(
     With `only_files`, most commits that wrote to none of them are left out.
     Raise `ServiceError`, `PgToolsError`, `StoreError`, `CannotDecrypt` or `Stopped`.
     """
+    reader = CommitReader(only_files, timeline, server.major or 0)
+    with closing(read_batches(server, timeline, start_lsn, end_lsn, keys, control)) as batches:
+        for batch in batches:
+            yield from user_changes(reader.read(batch))
+
+
+def read_batches(
+    server: PitrServer, timeline: int, start_lsn: int, end_lsn: int, keys: Sequence[str], control: JobControl
+) -> Generator[Batch, None, None]:
+    """Yield all records of a range as in `read_commits`, which has the same errors."""
     # Otherwise the files would seem to be missing, and would be removed from the windows.
     if not is_reachable_here(server.storage):
         raise Conflict(
@@ -70,13 +81,12 @@ def read_commits(
         store_for(server.storage).require_mounted()
     files = live_files(server).filter(timeline=timeline, start_lsn__gte=start_lsn, start_lsn__lt=end_lsn)
     fetch = partial(fetch_wal, server, keys=keys, stop=control.stopped)
-    reader, span = CommitReader(only_files, timeline, server.major or 0), range(start_lsn, end_lsn)
+    span = range(start_lsn, end_lsn)
     try:
         with (
             scratch.make_temporary_directory("search") as folder,
             closing(read_records(server, files, span, fetch, folder, control)) as batches,
         ):
-            for batch in batches:
-                yield from user_changes(reader.read(batch))
+            yield from batches
     except OSError as error:
         raise ServiceError(scratch.error_message(error)) from error

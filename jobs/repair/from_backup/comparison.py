@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import psycopg
@@ -14,13 +14,14 @@ from jobs.repair.from_backup.dropped_columns import not_null_advice
 from jobs.repair.from_backup.dumped_tables import DumpedTables
 from jobs.repair.from_backup.plan import ComparedTable, RepairPlan
 from jobs.repair.from_backup.referring import add_referring
-from jobs.repair.from_backup.reused_keys import ReusedKeys, lost_most_rows
 from jobs.repair.from_backup.row_filter import RowFilter
 from jobs.repair.from_backup.staged_rows import StagedRows
-from jobs.repair.rows import staying
+from jobs.repair.key_history import KeyHistory, lost_most_rows, went_back
+from jobs.repair.rows import staying, strangers
 from jobs.repair.rows.catalog import qualified, same_text
-from jobs.repair.rows.changes import Changes, Side, rows_file
+from jobs.repair.rows.changes import Changes, ReissuedKeys, Side, rows_file
 from jobs.repair.rows.errors import without_values
+from jobs.repair.rows.key_columns import numbered_key
 from jobs.repair.rows.report import MAX_SAMPLES, Sample
 from jobs.repair.rows.reused_keys import can_be_reused, doubts
 from jobs.repair.rows.summary import decode_values, sample_values
@@ -28,7 +29,6 @@ from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.in_place_restore import ScriptSource
 from jobs.restore.tables.transaction import Transaction
 from jobs.restore.target_server.sessions import Session
-from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import pluralize, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no query contains a value
@@ -49,12 +49,11 @@ def compare(
     plan: RepairPlan,
     scripts: ScriptSource,
     folder: Path,
-    truncated: Collection[RelationKey],
+    history: KeyHistory,
 ) -> Comparison:
     """Write the files of rows into the new directory `folder`. The caller saves the changes, and rolls back.
 
-    The transaction must read money as the dump wrote it. `truncated` are the tables that are known to have
-    been emptied since.
+    The transaction must read money as the dump wrote it.
     """
     session = transaction.session
     session.execute("SET LOCAL jit = off")
@@ -70,13 +69,13 @@ def compare(
     old = where.apply(everything)
     old.require_unique()
     positions = plan.dump.sequences()
-    reuse = ReusedKeys(session, truncated, positions, sequences.current_positions(session, positions))
+    set_back = went_back(positions, sequences.current_positions(session, positions))
     tables = [table.changes for table in plan.tables]
-    changes = Changes(folder, tables, live_table.encoding(session), positions, warnings)
+    changes = Changes(
+        folder, tables, live_table.encoding(session), positions, warnings, source=history.source
+    )
     where.explain_times(changes.notes, warnings)
     where_new.explain_times(changes.notes, warnings)
-    if not plan.restores_columns:
-        warnings += reuse.parent_warnings(plan.tables, plan.dump)
     folder.mkdir()
     for index, table in enumerate(plan.tables):
         comparer = _Comparer(
@@ -88,7 +87,11 @@ def compare(
                 samples += comparer.unchanged_samples(restores_columns=plan.restores_columns)
                 if old.is_empty(table):
                     warnings.append(f"No row of {table.live.name} in the source matches `--where`.")
-            was_reset = reuse.was_reset(table, everything.typed(table), only_ids=plan.restores_columns)
+            was_reset = history.was_reset(
+                session, table, everything.typed(table), set_back, only_ids=plan.restores_columns
+            )
+            if reissued := history.reissued(session, table.live, positions):
+                comparer.write_digests(reissued)
             if plan.restores_columns:
                 comparer.write_changed_values(where_new.condition(table, "live"), was_reset=was_reset)
             else:
@@ -115,6 +118,29 @@ class _Comparer:
         self.dropped = [column.name for column in self.table.changes.dropped]
         self.same_key = self.live.same_key("old", "live")
         self.pairs = f"{self.old} AS old JOIN {self.live.source} AS live ON {self.same_key}"
+        self.is_stranger = ""
+
+    def write_digests(self, reissued: ReissuedKeys) -> None:
+        """Record the keys that were issued again, with digests of their old rows if possible."""
+        key = numbered_key(self.session, self.live)
+        assert key is not None  # noqa: S101  # Only such a key is issued.
+        names = [name for name, column in self.table.types.items() if column.number]
+        is_reissued = f"{key.number('old')} > {reissued.after}"
+        self.is_stranger = is_reissued
+        with (
+            suppress(psycopg.DataError, psycopg.IntegrityError),
+            self.session.transaction(force_rollback=True),
+        ):
+            groups = strangers.identifying_columns(self.session, self.live, key, self.all_old, names)
+            digests = strangers.digests(self.live, groups, "old")
+            # The old values must be read before the settings for writing them take effect.
+            self._run(f"""CREATE TEMPORARY TABLE pgbr_reissued AS
+                SELECT * FROM {self.all_old} old WHERE {is_reissued}""")
+            query = f"SELECT {key.number('old')}, {digests} FROM pgbr_reissued old"
+            live_table.write_changes(self.session, query, reissued.path(self.changes.folder))
+            reissued = replace(reissued, groups=groups)
+            self.is_stranger += f" AND NOT {digests} && {strangers.digests(self.live, groups, 'live')}"
+        self.changes.reissued.append(reissued)
 
     def write_missing_rows(self, selected: list[int], *, was_reset: bool, is_narrowed: bool) -> None:
         """Write the old rows whose key is missing, and those whose key another row may have taken."""
@@ -133,7 +159,10 @@ class _Comparer:
                 )
             self.changes.emptied.append(self.table.changes.key)
             self._write_displaced_rows()
-        elif different:
+            different = 0
+        elif different and self.is_stranger:
+            different -= self._run(f"INSERT INTO {DIFFERENT} {select} {self.pairs} WHERE {self.is_stranger}")
+        if different > 0:
             self.warnings.append(
                 f"{self.live.name} has {pluralize(different, 'row')} with other values than in the source, "
                 "which the repair leaves alone. If they were changed by mistake, `--column` or `--only "

@@ -7,6 +7,7 @@ from itertools import pairwise
 from typing import Any
 
 from jobs.catalog.artifact import BackupFile
+from jobs.repair.rows.changes import Identifiers
 from jobs.repair.rows.column_names import name_argument
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.tables.sequences import positions_in
@@ -79,6 +80,11 @@ class DumpedTables:
         self.missing = MissingRows.from_manifest(stored.manifest)
         self.dumped_with: Mapping[str, Any] = stored.copy.backup.flags if stored.copy is not None else {}
         self._is_backup = stored.copy is not None
+        self.identifiers = Identifiers(
+            stored.database.get("system_identifier", ""),
+            stored.database.get("oid", 0),
+            {qualified_name(key): entry.table_oid for key, entry in self.definitions.items()},
+        )
         self._require_rows(self.missing)
 
     def lacks(self, key: RelationKey) -> bool:
@@ -101,18 +107,19 @@ class DumpedTables:
         return [(self.definitions[key], self.rows[key]) for key in keys if key in self.rows]
 
     def sequences(self) -> list[SequencePosition]:
-        """Return the positions of the sequences that the tables own or that their defaults use."""
-        used = self._used_relations()
+        """Return the positions of the sequences that the tables and their parents own or use."""
+        used = self._used_relations(self.selected)
+        used |= self._used_relations(used.intersection(self.definitions))
         entries: list[Entry] = []
         for key, dump_ids in self.relations.states.items():
             if key in used:
                 entries += [self.toc.by_id[dump_id] for dump_id in dump_ids]
         return positions_in(entries)
 
-    def _used_relations(self) -> set[RelationKey]:
+    def _used_relations(self, keys: Iterable[RelationKey]) -> set[RelationKey]:
         """Return the tables with their ancestors and parts, and the relations that any of them depend on."""
         tables: set[RelationKey] = set()
-        for key in self.selected:
+        for key in keys:
             tables.update(self.lineage(key))
         parts = self.relations.with_parts(tables)
         relation_of = self.relations.of

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from jobs.repair.from_backup.selection import RepairSelection
 from jobs.repair.rows.catalog import Description
 from jobs.repair.rows.column_names import find_column, name_pattern
+from jobs.repair.rows.key_columns import sequence_columns
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 
@@ -30,7 +31,7 @@ def refuse_unrelated_keys(
     """Raise `JobFailed` if a condition names the own key of two tables, and nothing joins those keys."""
     for flag, conditions in (("--where", selection.where), ("--where-new", selection.where_new)):
         for text in dict.fromkeys(condition.column for condition in conditions):
-            owners = {key: table for table in tables if (key := _own_key(table, text))}
+            owners = {key: table for table in tables if (key := _own_key(session, table, text))}
             if len(owners) < 2:
                 continue
             first, *others = owners
@@ -40,10 +41,13 @@ def refuse_unrelated_keys(
                     raise JobFailed(_refusal(flag, first[1], owners[first], owners[other]))
 
 
-def _own_key(table: Description, text: str) -> Column | None:
+def _own_key(session: Session, table: Description, text: str) -> Column | None:
     """Return the column if it identifies the table's rows. Of a key such as (tenant_id, id), only id does."""
     name = find_column(text, table.key)
-    if name is None or (len(table.key) > 1 and name.lower() != "id"):
+    if name is None:
+        return None
+    numbered = [column.name for column in sequence_columns(session, table.table.oid)]
+    if len(table.key) > 1 and name not in numbered and name.lower() != "id":
         return None
     # A day or a time means the same in every table.
     is_time = any(one.name == name and one.base_type.startswith(("date", "time")) for one in table.columns)

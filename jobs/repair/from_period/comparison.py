@@ -11,21 +11,21 @@ from jobs.repair.from_backup import live_table
 from jobs.repair.from_backup.narrowing import filtering_parents
 from jobs.repair.from_backup.plan import ComparedTable
 from jobs.repair.from_backup.referring import add_referring
-from jobs.repair.from_backup.reused_keys import ReusedKeys, lost_most_rows
 from jobs.repair.from_backup.row_filter import RowFilter
 from jobs.repair.from_backup.staged_rows import StagedRows, temporary_name
 from jobs.repair.from_period.plan import PeriodPlan
 from jobs.repair.from_period.states import DumpedState, StateLoader
-from jobs.repair.rows import staying
+from jobs.repair.key_history import KeyHistory, lost_most_rows, went_back
+from jobs.repair.rows import staying, strangers
 from jobs.repair.rows.catalog import as_text, qualified, same_text
-from jobs.repair.rows.changes import Changes, rows_file
+from jobs.repair.rows.changes import Changes, ReissuedKeys, rows_file
 from jobs.repair.rows.errors import without_values
+from jobs.repair.rows.key_columns import numbered_key
 from jobs.repair.rows.reused_keys import can_be_reused, doubts
 from jobs.restore.tables import sequences
 from jobs.restore.tables.transaction import Transaction
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.control import JobControl
-from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.util.text import join_names, pluralize, quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
@@ -37,14 +37,11 @@ def compare_period(
     transaction: Transaction,
     plan: PeriodPlan,
     states: tuple[DumpedState, DumpedState | None],
-    truncated: Collection[RelationKey],
+    history: KeyHistory,
     folder: Path,
     control: JobControl,
 ) -> Changes:
-    """Write the files of rows into the new directory `folder`. The caller saves the changes, and rolls back.
-
-    `truncated` are the tables that are known to have been emptied in the period.
-    """
+    """Write the files of rows into the new directory `folder`. The caller saves them, and rolls back."""
     session, repair = transaction.session, plan.repair
     session.execute("SET LOCAL jit = off")
     folder.mkdir()
@@ -55,12 +52,14 @@ def compare_period(
     later_positions = (
         plan.later.sequences() if plan.later else sequences.current_positions(session, positions)
     )
-    reuse = ReusedKeys(session, truncated, positions, later_positions)
+    set_back = went_back(positions, later_positions)
 
     loader = StateLoader(transaction, repair.tables, *states, folder, control)
     parents = filtering_parents([*repair.narrowings, *repair.new_narrowings])
     tables, warnings = [table.changes for table in repair.tables], list(repair.warnings)
-    changes = Changes(folder, tables, live_table.encoding(session), positions, warnings)
+    changes = Changes(
+        folder, tables, live_table.encoding(session), positions, warnings, source=history.source
+    )
     where.explain_times(changes.notes, warnings)
     where_new.explain_times(changes.notes, warnings)
     old, new = StagedRows(session, repair.tables), StagedRows(session, repair.tables)
@@ -70,8 +69,14 @@ def compare_period(
         with without_values(f"Comparing {table.live.name}"):
             equal = loader.load(table, plan.later_parts[oid], whole=oid in parents)
             difference.pair(loader.old.name(table), loader.new.name(table))
-            was_reset = reuse.was_reset(table, old.typed(table), only_ids=repair.restores_columns)
+            was_reset = history.was_reset(
+                session, table, old.typed(table), set_back, only_ids=repair.restores_columns
+            )
             difference.check_keys(equal, plan.kinds, changes, was_reset=was_reset)
+            if set(plan.kinds) == {"deleted"} and (
+                reissued := history.reissued(session, table.live, positions)
+            ):
+                difference.split_strangers(reissued)
     old.require_unique()
     new.require_unique()
 
@@ -103,8 +108,6 @@ def compare_period(
             if repair.narrowings and table.changes.key in changes.emptied:
                 difference.write_displaced_rows(rows_file(folder, index, "displaced"))
             difference.write(folder, index, reverted)
-    if "deleted" in plan.kinds:
-        warnings += reuse.parent_warnings(repair.tables, repair.dump)
     warnings += loader.warnings
     return changes
 
@@ -165,13 +168,24 @@ class _Difference:
         if was_reset or not replaces_rows or not unchanged:
             changes.emptied.append(self.table.changes.key)
 
-    def _split_updates(self) -> None:
-        """Turn each update into a delete and an insert."""
-        updated = f"SELECT pgbr_n FROM {self.kinds} WHERE kind = 'updated'"
+    def split_strangers(self, reissued: ReissuedKeys) -> None:
+        """Count an old row as deleted if another has its key, so that it is reported as a conflict."""
+        key = numbered_key(self.session, self.live)
+        assert key is not None  # noqa: S101  # Only such a key is issued.
+        groups = strangers.identifying_columns(self.session, self.live, key, self.old, list(self.table.types))
+        old, new = (strangers.digests(self.live, groups, alias) for alias in ("o", "n"))
+        self._split_updates(f"{key.number('o')} > {reissued.after} AND NOT {old} && {new}")
+
+    def _split_updates(self, condition: str = "true") -> None:
+        """Turn each update from o to n that meets the condition into a delete and an insert."""
+        updated = f"SELECT pgbr_n FROM {self.kinds} WHERE kind = 'split'"
         self._run(f"""
+            UPDATE {self.kinds} k SET kind = 'split' FROM {self.old} o JOIN {self.new} n USING (pgbr_n)
+            WHERE o.pgbr_n = k.pgbr_n AND k.kind = 'updated' AND {condition};
+            ANALYZE {self.kinds};
             UPDATE {self.new} SET pgbr_n = pgbr_n + {2 * UNPAIRED} WHERE pgbr_n IN ({updated});
             INSERT INTO {self.kinds} SELECT pgbr_n + {2 * UNPAIRED}, 'inserted' FROM ({updated}) AS updated;
-            UPDATE {self.kinds} SET kind = 'deleted' WHERE kind = 'updated'""")
+            UPDATE {self.kinds} SET kind = 'deleted' WHERE kind = 'split'""")
 
     def narrow(self, by_old: str, inserted: str, reverted: list[str]) -> None:
         """Keep the changes that `--where` selects, and of updates those that changed one of `reverted`.

@@ -17,7 +17,7 @@ from jobs.repair.from_transaction.logged_rows import LoggedRows
 from jobs.repair.from_transaction.refusals import LARGE_OBJECTS, PARTITIONS, REWRITTEN, Irreversible
 from jobs.repair.from_transaction.whole_tables import WholeTable
 from jobs.repair.rows.changes import OWN_PARTS, TEXT_SETTINGS, Part, Side, TableChanges
-from jobs.repair.rows.key_sequences import COLUMN_SEQUENCES, IS_PLAIN
+from jobs.repair.rows.key_columns import COLUMN_SEQUENCES, IS_PLAIN
 from jobs.runtime import scratch
 from jobs.runtime.control import JobControl
 from jobs.runtime.interface import JobFailed
@@ -62,8 +62,11 @@ WHERE d.datname = current_database() AND c.relkind = 'r' AND root = ANY (%s::oid
 NUMBERS = "SELECT (lsn - '0/0')::bigint FROM positions WHERE file = %s"
 LAST_VALUES = f"""SELECT {name_bytes("n.nspname")}, {name_bytes("s.relname")}, pg_sequence_last_value(s.oid),
     COALESCE(pg_partition_root(a.attrelid), a.attrelid)::oid::bigint
-{COLUMN_SEQUENCES} AND {IS_PLAIN} AND s.relpersistence = 'p'
+{COLUMN_SEQUENCES} AND ({IS_PLAIN} OR pg_get_expr(d.adbin, d.adrelid) ~ 'nextval[(]')
+AND s.relpersistence = 'p'
 """
+PARENTS = """SELECT confrelid::bigint FROM pg_constraint
+WHERE contype = 'f' AND COALESCE(pg_partition_root(conrelid), conrelid) = ANY (%s::oid[])"""
 
 
 class Relation(NamedTuple):
@@ -265,7 +268,8 @@ class RowReader:
                 self._whole[one.oid] = WholeTable(session, one)
 
     def _read_sequences(self, session: Session, tables: set[int]) -> None:
-        for row in session.execute(LAST_VALUES, [list(tables)]):
+        parents = [oid for (oid,) in session.execute(PARENTS, [list(tables)])]
+        for row in session.execute(LAST_VALUES, [[*tables, *parents]]):
             schema, name, value, table = map(copying.decoded, row)
             if (schema, name) in self.restarted:
                 self._renumbered.add(table)

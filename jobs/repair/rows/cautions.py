@@ -24,6 +24,11 @@ MIGRATION_TABLES = frozenset({
     "doctrine_migration_versions", "flyway_schema_history", "goose_db_version", "knex_migrations",
     "migrations", "schema_migrations", "SequelizeMeta",
 })  # fmt: skip
+REISSUED = (
+    "Some keys may have been issued again, because the database was replaced, a table was emptied or a "
+    "sequence was set back. The old rows with those keys are conflicts, and so are their children. If each "
+    "key still belongs to the same row, use `--trust-keys`."
+)
 NAMESAKES = """SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND attname = ANY (%s)
 AND NOT attisdropped"""
 
@@ -33,6 +38,10 @@ def plan_cautions(
 ) -> Iterator[str]:
     """Yield the warnings about the finished plans."""
     yield from mixed_cautions(report.conflicts)
+    if any(staged.strangers for staged in tables) and any(
+        "trust_keys" in one.choices for one in report.conflicts
+    ):
+        yield REISSUED
     yield from counters.unrelated_warnings(tables, report)
     if policy.adjust_columns and policy.keep_tables:
         yield (

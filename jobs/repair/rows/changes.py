@@ -107,13 +107,42 @@ class OtherChanges:
 
 
 @dataclass(frozen=True)
+class Identifiers:
+    """What tells a database and its tables from restored copies. Each part is empty or 0 if it is unknown.
+
+    `server` is the system identifier, `database` an OID, and `tables` has OIDs by qualified name.
+    """
+
+    server: str = ""
+    database: int = 0
+    tables: dict[str, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class ReissuedKeys:
+    """The keys of the live table `oid` whose numbers come `after` a position may name other rows now.
+
+    Unless the table `was_truncated`, that holds only up to the sequence's present position. With `groups`,
+    there is a file of digests, as `jobs.repair.rows.strangers` describes.
+    """
+
+    oid: int
+    after: int
+    was_truncated: bool
+    groups: list[list[int]] = field(default_factory=list)
+
+    def path(self, folder: Path) -> Path:
+        return folder / f"{self.oid}.digests"
+
+
+@dataclass(frozen=True)
 class Changes:
     """The files in `folder`, whose text is in the PostgreSQL encoding `encoding`.
 
     `sequences` are the positions in the source, and `restarted` those of them that the mistake set back (see
     `key_sequences`). In the `emptied` tables, new rows may have taken old keys (see `reused_keys`).
     `referring` is as in a report. `notes` contain row values, and `warnings` do not. `mapped` are the
-    values of `--map-column` that were applied when the rows were read.
+    values of `--map-column` that were applied when the rows were read. `source` is set for a dump.
     """
 
     folder: Path
@@ -127,6 +156,8 @@ class Changes:
     notes: list[str] = field(default_factory=list, repr=False)
     mapped: list[str] = field(default_factory=list)
     others: list[OtherChanges] = field(default_factory=list)
+    reissued: list[ReissuedKeys] = field(default_factory=list)
+    source: Identifiers = field(default_factory=Identifiers)
 
     @property
     def is_set(self) -> bool:
@@ -155,6 +186,8 @@ class Changes:
             notes=values.get("notes", []),
             mapped=values.get("mapped", []),
             others=[OtherChanges(**one) for one in values.get("others", ())],
+            reissued=[ReissuedKeys(**one) for one in values.get("reissued", ())],
+            source=Identifiers(**values.get("source", {})),
         )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from jobs.repair.rows import catalog, counters, groups, reused_keys, staying
+from jobs.repair.rows import catalog, counters, groups, reused_keys, staying, strangers
 from jobs.repair.rows.changes import Changes, TableChanges, rows_file
 from jobs.repair.rows.column_names import find_qualified
 from jobs.repair.rows.combining import combine_changes
@@ -77,6 +77,8 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
     kept = _kept_tables(changes.tables, policy.keep_tables)
     named = policy.selector.tables(session, changes.tables) if policy.selector else changes.tables
     hints = hints_by_table(changes, policy)
+    conditions = {} if policy.trust_keys else strangers.load_conditions(session, changes)
+    reissued = {keys.oid for keys in changes.reissued}
     for index, table in enumerate(changes.tables):
         if table not in named:
             chosen.left_out.append(qualified_name(table.key))
@@ -88,7 +90,8 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
         if not (is_selected or ((was_emptied or may_hide_rows) and _has_foreign_keys(session, table))):
             continue
         staged = stage(session, index, table, load, hints[index])
-        staged.was_emptied = was_emptied
+        staged.has_doubted_keys = was_emptied or staged.live.table.oid in reissued
+        staged.strangers = conditions
         chosen.tables.append(staged)
         if was_emptied and not policy.trust_keys:
             reused_keys.remember_old_rows(session, staged, load)

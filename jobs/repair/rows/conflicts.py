@@ -168,6 +168,9 @@ class _Round:
             for parents in (inserted, updated):
                 in_scope = f"(SELECT * FROM {parents} p WHERE {key.parent.scope})"
                 yield child, reason, f"{rows} AND EXISTS (SELECT FROM {in_scope} x WHERE {matches})"
+        if is_stranger := child.strangers.get(key.parent.root):
+            has_stranger = self._exists_afterwards(key.parent, f"{matches} AND {is_stranger}")[0]
+            yield child, reasons.PARENT_REUSED.format(key.parent.name), f"{rows} AND {has_stranger}"
         absent = " AND ".join(f"NOT {exists}" for exists in self._exists_afterwards(key.parent, matches))
         yield child, reasons.PARENT_MISSING.format(key.parent.name), f"{rows} AND {absent}"
 

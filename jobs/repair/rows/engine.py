@@ -14,7 +14,17 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
 from functools import partial
 
-from jobs.repair.rows import catalog, columns, counters, edits, groups, reused_keys, staying, summary
+from jobs.repair.rows import (
+    catalog,
+    columns,
+    counters,
+    edits,
+    groups,
+    reused_keys,
+    staying,
+    strangers,
+    summary,
+)
 from jobs.repair.rows.catalog import Reference
 from jobs.repair.rows.cautions import (
     mixed_cautions,
@@ -217,7 +227,8 @@ def _planned(
             match_rows(session, staged, policy.keep_columns, counters.changed_counters(staged, references))
             mark_moved(session, staged)
             reused_keys.mark_reused(session, staged)
-            if policy.trust_keys and staged.was_emptied and staged.changes.is_compared:
+            strangers.mark_strangers(session, staged)
+            if policy.trust_keys and staged.has_doubted_keys and staged.changes.is_compared:
                 reused_keys.forget_present_rows(session, staged)
         counters.mark_partly_back(session, tables, references)
         find_conflicts(session, tables, references, max_rounds)

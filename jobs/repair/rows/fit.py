@@ -75,14 +75,17 @@ def hints_by_table(changes: Changes, policy: Policy) -> list[Hints]:
     return [replace(common, mapping=mappings[table.key]) for table in changes.tables]
 
 
+def live_tables(session: Session, changes: TableChanges) -> list[Table]:
+    """Return the relation that the changes belong to, or none if it is gone."""
+    if changes.is_compared:
+        return queries.find_tables(session, [changes.key])
+    return queries.tables_by_oid(session, [changes.oid])
+
+
 def find_table(session: Session, changes: TableChanges) -> Table:
     name = qualified_name(changes.key)
-    if changes.oid != 0:
-        found = queries.tables_by_oid(session, [changes.oid])
-        other_cause = "replaced"
-    else:
-        found = queries.find_tables(session, [changes.key])
-        other_cause = "renamed"
+    found = live_tables(session, changes)
+    other_cause = "renamed" if changes.is_compared else "replaced"
     if not found or found[0].kind not in ("r", "p"):
         raise JobFailed(
             f"The table {name} was dropped or {other_cause}. To bring back the whole table, restore or "

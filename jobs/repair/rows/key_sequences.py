@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+import re
 from collections.abc import Collection, Sequence
 
 from psycopg import sql
 
 from jobs.repair.rows.catalog import restricted_tables, same_text
+from jobs.repair.rows.key_columns import SequenceColumn, identifies_rows, sequence_columns
 from jobs.repair.rows.staging import Staged
 from jobs.restore.tables import sequences
 from jobs.restore.tables.journal import SequencePosition
@@ -18,32 +19,8 @@ from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
-# The sequences (s) that the columns (a) of some tables and their partitions own, or use in defaults (d).
-COLUMN_SEQUENCES = """
-FROM pg_attribute a LEFT JOIN pg_attrdef d ON (d.adrelid, d.adnum) = (a.attrelid, a.attnum),
-LATERAL (
-    SELECT objid FROM pg_depend WHERE (classid, refclassid, refobjid, refobjsubid)
-        = ('pg_class'::regclass, 'pg_class'::regclass, a.attrelid, a.attnum)
-    UNION SELECT refobjid FROM pg_depend
-    WHERE (classid, objid, refclassid) = ('pg_attrdef'::regclass, d.oid, 'pg_class'::regclass)
-) AS used (oid) JOIN pg_class s USING (oid) JOIN pg_namespace n ON n.oid = s.relnamespace
-WHERE a.attrelid IN (
-    SELECT COALESCE(relid, root) FROM unnest(%s::oid[]) AS root LEFT JOIN pg_partition_tree(root) ON true)
-AND a.attnum > 0 AND s.relkind = 'S'
-"""
-# Whether the column stores the sequence's numbers as they are. Without a default, a trigger may change them.
-IS_PLAIN = """(a.atttypid IN (SELECT oid FROM pg_type WHERE typcategory = 'N')
-    AND COALESCE(pg_get_expr(d.adbin, d.adrelid) ~ '^nextval[(][^()]*[)]$', a.attidentity <> ''))"""
-COLUMNS = f"SELECT n.nspname::text, s.relname::text, a.attname::text, {IS_PLAIN} {COLUMN_SEQUENCES}"
-
-
-def sequence_columns(session: Session, table_oid: int) -> dict[RelationKey, dict[str, bool]]:
-    """Return, by sequence, the columns that it fills, and whether each stores its numbers as they are."""
-    found: dict[RelationKey, dict[str, bool]] = defaultdict(dict)
-    for schema, name, column, is_plain in session.execute(COLUMNS, [[table_oid]]):
-        columns = found[schema, name]
-        columns[column] = is_plain or columns.get(column, False)
-    return found
+NEXTVAL = re.compile(r"nextval\('(?:[^']|'')*'::regclass\)")
+MAX_NUMBERS_TRIED = 100_000
 
 
 def positions_to_reach(
@@ -52,21 +29,22 @@ def positions_to_reach(
     positions: Sequence[SequencePosition],
     restarted: Collection[RelationKey] = (),
 ) -> list[SequencePosition]:
-    """Return those of the source's `positions` to which a sequence must advance for the planned rows.
+    """Return the positions to which sequences must advance for the planned rows, given the source's.
 
     The sequences that the mistake itself has `restarted` always advance. Any other may have been restarted on
     purpose, as invoice numbers are every year.
     """
     behind = {one.key: one for one in sequences.behind(session, positions)}
-    needed = behind.keys() & set(restarted)
-    for staged in tables if behind else ():
-        for key, columns in sequence_columns(session, staged.live.table.oid).items():
-            for column, is_plain in columns.items():
-                if key in behind and _returns_value(
-                    session, staged, column, behind[key] if is_plain else None
-                ):
-                    needed.add(key)
-    return [position for key, position in behind.items() if key in needed]
+    needed = {key: position for key, position in behind.items() if key in restarted}
+    for staged in tables:
+        for column in sequence_columns(session, staged.live.table.oid):
+            if column.name not in staged.names or not (staged.has_inserts or column.name in staged.changed):
+                continue
+            key = column.sequence
+            position = _position_for(session, staged, column, behind.get(key))
+            if position and (key not in needed or position.value > needed[key].value):
+                needed[key] = position
+    return list(needed.values())
 
 
 def advancing_statement(session: Session, position: SequencePosition) -> str:
@@ -77,39 +55,85 @@ def advancing_statement(session: Session, position: SequencePosition) -> str:
     return f"SELECT setval({sql.quote(name)}, {position.value}) FROM {name} WHERE {is_behind};"
 
 
-def _returns_value(session: Session, staged: Staged, column: str, source: SequencePosition | None) -> bool:
-    """Return whether the plan writes a value that the sequence has yet to pass on its way to `source`.
+def is_advanced_by(statement: str, sequence: RelationKey) -> bool:
+    """Return whether a result of `advancing_statement` is for this sequence."""
+    return sql.quote(".".join(map(quote_identifier, sequence))) in statement
 
-    Without `source`, the values cannot be compared with the sequence, so any counts.
-    """
-    if column not in staged.names:
-        return False
+
+def _position_for(
+    session: Session, staged: Staged, column: SequenceColumn, source: SequencePosition | None
+) -> SequencePosition | None:
+    """Return the position that one column needs, if any. `source` is given if the sequence is behind it."""
+    returning = _returning_rows(staged, column.name)
+    is_formula = not column.is_plain and len(NEXTVAL.findall(column.default)) == 1
+    if not (column.is_plain or is_formula):  # The values cannot be compared with the sequence, so any counts.
+        return source if source and session.execute(f"{returning} LIMIT 1").rowcount else None
+    readable = sequences.current_positions(session, [SequencePosition(column.sequence, 0, is_called=False)])
+    if not readable:
+        return None
+    first = readable[0].value + (column.increment if readable[0].is_called else 0)
+    if is_formula:
+        highest = _highest_in_formula(session, column, returning, first, source)
+        if highest is None:
+            return None
+        return source if source and source.value >= highest else _after(column, highest)
+    name = quote_identifier(column.name)
+    # setval() acts before its transaction commits, so the source's position may be behind the keys too.
+    if column.name in staged.live.key and column.increment > 0:
+        # A key near the maximum is a placeholder, and other live rows there mean a range of manual keys.
+        is_beyond = f"{name} BETWEEN {source.value + 1 if source else first} AND {column.maximum // 2}"
+        ((highest,),) = session.execute(f"SELECT max({name}) FROM ({returning}) r WHERE {is_beyond}")
+        if highest is not None and not _has_other_rows(session, staged, is_beyond):
+            return _after(column, highest) if identifies_rows(session, staged.live, column.name) else source
+    if source is None:
+        return None
+    is_ahead = f"{name} BETWEEN SYMMETRIC {first} AND {source.value}"
+    if not session.execute(f"{returning} AND {is_ahead} LIMIT 1").rowcount:
+        return None
+    if not staged.live.key or staged.missing or identifies_rows(session, staged.live, column.name):
+        return source
+    # The numbers are meant to repeat if other rows are ahead too, as with the key (year, number).
+    return None if _has_other_rows(session, staged, is_ahead) else source
+
+
+def _after(column: SequenceColumn, number: int) -> SequencePosition:
+    return SequencePosition(column.sequence, int(number), is_called=True)
+
+
+def _returning_rows(staged: Staged, name: str) -> str:
+    """Return a query for the planned rows that write a value to this column."""
     is_written = "pgbr_action = 'insert'"
-    if column in staged.changed:
-        is_written += f""" OR pgbr_action = 'update' AND pgbr_n IN (SELECT pgbr_n FROM {staged.old} o
-            JOIN {staged.new} n USING (pgbr_n) WHERE NOT {same_text("o", "n", [column])})"""
-    is_ahead = _is_ahead(session, column, source) if source else "true"
-    query = f"SELECT FROM {staged.plan} WHERE pgbr_conflict IS NULL AND ({is_written}) AND {is_ahead} LIMIT 1"
-    if not session.execute(query.encode()).rowcount:
-        return False
-    return source is None or not _repeats_numbers(session, staged, column, is_ahead)
+    if name in staged.changed:
+        is_written += f""" OR pgbr_action = 'update'
+            AND pgbr_n IN (SELECT pgbr_n FROM {staged.pairs} WHERE NOT {same_text("o", "n", [name])})"""
+    return f"SELECT * FROM {staged.plan} WHERE pgbr_conflict IS NULL AND ({is_written})"
 
 
-def _is_ahead(session: Session, column: str, source: SequencePosition) -> str:
-    """Return the condition that the column's value lies between the sequence's position and `source`."""
-    (current,) = sequences.current_positions(session, [source])
-    name = quote_identifier(column)
-    is_between = f"{name} BETWEEN SYMMETRIC {current.value} AND {source.value}"
-    return f"{is_between} AND {name} <> {current.value}" if current.is_called else is_between
+def _highest_in_formula(
+    session: Session, column: SequenceColumn, returning: str, first: int, source: SequencePosition | None
+) -> int | None:
+    """Return the highest number from `first` on that would give a returning value again.
+
+    The default is a formula such as 'INV-' || nextval(...). It is tried with the numbers in the values, and
+    with the last ones before the source's position.
+    """
+    last = source.value if source else first
+    formula = NEXTVAL.sub("(pgbr_number::bigint)", column.default)
+    ((highest,),) = session.execute(f"""
+        WITH tried (pgbr_number) AS MATERIALIZED (
+            SELECT {column.number("r")} FROM ({returning}) r
+            WHERE {column.number("r")} BETWEEN {first} AND {column.maximum // 2}
+            UNION SELECT generate_series({max(first, last - MAX_NUMBERS_TRIED)}, {last})
+        )
+        SELECT max(pgbr_number) FROM tried
+        WHERE ({formula})::text IN (SELECT r.{quote_identifier(column.name)}::text FROM ({returning}) r)""")
+    return None if highest is None else int(highest)
 
 
-def _repeats_numbers(session: Session, staged: Staged, column: str, is_ahead: str) -> bool:
-    """Return whether other rows are ahead of the sequence too, as with the key (year, number)."""
+def _has_other_rows(session: Session, staged: Staged, condition: str) -> bool:
+    """Return whether live rows that are not in the plan meet a condition."""
     live = staged.live
-    # An id must stay unique even in a key such as (id, created_at), which partitioning requires.
-    if not live.key or live.key == [column] or column.lower() == "id" or staged.missing:
-        return False
-    query = f"""SELECT FROM {live.source} l WHERE {is_ahead}
+    query = f"""SELECT FROM {live.source} l WHERE {condition}
         AND NOT EXISTS (SELECT FROM {staged.plan} p WHERE {live.same_key("l", "p")}) LIMIT 1"""
     with suspended(session, restricted_tables(session, [live.table]), FORCED_ROW_SECURITY):
         return bool(session.execute(query.encode()).rowcount)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from jobs.repair.rows import reasons
 from jobs.repair.rows.catalog import Description, compare, qualified, same_text
+from jobs.repair.rows.key_columns import seems_unique
 from jobs.repair.rows.staging import Staged
 from jobs.restore.target_server.sessions import Session
 
@@ -44,8 +45,14 @@ def _same_row(session: Session, staged: Staged) -> str:
     places = [live.key.index(name) for name in rest]
     operators = [live.identity.operators[place] for place in places]
     same_key = compare(qualified("l", rest), operators, qualified("n", rest), [""] * len(rest))
-    if any([one.name] == rest and (one.has_default or one.name.lower() == "id") for one in live.columns):
+    if len(rest) == 1 and _may_be_id(session, live, rest[0]):
         return same_key
     # The rest of a key such as (sensor, time) identifies no row.
     values = [name for name in staged.names if name not in live.key]
     return f"{same_key} AND {same_text('l', 'n', values)}" if values else ""
+
+
+def _may_be_id(session: Session, live: Description, name: str) -> bool:
+    """Any one sign is enough, because a wrong guess only reports a conflict."""
+    has_default = any(column.name == name and column.has_default for column in live.columns)
+    return has_default or name.lower() == "id" or seems_unique(session, live, name)

@@ -21,12 +21,14 @@ REUSED_KEY = "another row may have taken its key"
 VIOLATION = 'would violate the constraint "{}"'
 TAKEN = 'another row has its value in "{}"'
 PARENT_SKIPPED = "its parent in {} has a conflict"
+PARENT_REUSED = "another row may have taken the key of its parent in {}"
 PARENT_MISSING = "its parent in {} is missing"
 REFERRED_TO = "rows of {} still refer to it"
 
 KEEP = "Keep the later values with `--keep-column`, or skip these rows."
 CORRECT = "Skip these rows, and correct them manually."
 DELETE = "Skip these rows, and delete those that you do not need."
+TRUST = "Skip these rows. If each key still belongs to the same row, use `--trust-keys`."
 REMEDIES = {
     MIXED: "Revert fewer transactions at a time, or select the columns in a period.",
     EDITED_AND_DELETED: "Bring these rows back with `--discard-edit` for each column, or skip them.",
@@ -36,7 +38,8 @@ REMEDIES = {
     REWRITTEN: DELETE,
     MOVED: DELETE,
     PARTLY_BACK: "Skip these rows, and recount their numbers after the repair.",
-    REUSED_KEY: "Skip these rows. If each key still belongs to the same row, use `--trust-keys`.",
+    REUSED_KEY: TRUST,
+    PARENT_REUSED: TRUST,
     VIOLATION: "Change the constraint, or skip these rows.",
     TAKEN: "Skip these rows if they are already back. Otherwise, first give the other row another value.",
     PARENT_SKIPPED: "Select the parent too and resolve its conflict, or skip these rows.",

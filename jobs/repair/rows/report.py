@@ -108,7 +108,7 @@ class Conflict:
     @property
     def choices(self) -> list[str]:
         """The fields of `Policy` that can resolve the conflict, besides skipping it."""
-        if self.reason == reasons.REUSED_KEY:
+        if self.remedy == reasons.TRUST:
             return ["trust_keys"]
         if self.reason.startswith(reasons.EDITED_AND_DELETED.format("")):
             return ["discard_edits"]

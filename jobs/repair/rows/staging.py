@@ -52,6 +52,7 @@ class Staged:
     `distrusts_keys`, the table `displaced` has the old rows whose keys may have been reused.
     `counters.remember_rows` creates the table `unselected`. If it `is_set`, `sets` creates `commits` and
     `ends`. `selected_columns` are those that were `changed` before a set's changes were combined.
+    `strangers` has, for this table and its parents, the conditions of the module of that name.
     """
 
     index: int
@@ -68,8 +69,9 @@ class Staged:
     is_cut: bool = False
     has_staying: bool = False
     has_unselected: bool = False
-    was_emptied: bool = False
+    has_doubted_keys: bool = False
     distrusts_keys: bool = False
+    strangers: dict[int, str] = field(default_factory=dict)
 
     @property
     def old(self) -> str:

@@ -137,4 +137,13 @@ def test_children_do_not_attach_to_a_stranger_if_their_parent_is_not_selected(ma
     live.run("TRUNCATE users RESTART IDENTITY CASCADE; INSERT INTO users (name) VALUES ('new')")
     repair(live, *TABLES, *period, "--where=year=2", "--skip-conflicts")
     assert live.ask(OWNERS) == [("new", 0)]
-    assert "public.users was emptied" in warned(repair(live, "--table=orders", *period, "--preview"))
+    repair(live, "--table=orders", *period, "--skip-conflicts")
+    assert live.ask(OWNERS) == [("new", 0)]
+
+
+def test_new_preview_after_the_advised_statements_still_knows_of_the_restart(make_live):
+    live = make_live(SITE)
+    live.run("TRUNCATE users RESTART IDENTITY CASCADE; INSERT INTO users (name) VALUES ('new'), ('newer')")
+    live.run(" ".join(repair(live, *TABLES, "--preview").repair["result"]["sequence_statements"]))
+    repair(live, *TABLES, "--skip-conflicts")
+    assert live.ask(OWNERS) == [("cy", 1), ("new", 0), ("newer", 0)]

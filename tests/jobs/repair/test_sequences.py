@@ -95,9 +95,42 @@ def test_undo_advances_the_sequence_past_the_inserted_rows_that_it_brings_back(r
 
 
 def test_id_in_a_longer_key_is_advanced_although_other_rows_are_ahead_too(repairs):
-    shop = repairs.start("""CREATE TABLE events (id serial, tenant int, PRIMARY KEY (tenant, id));
+    shop = repairs.start("""CREATE TABLE events (event serial, tenant int, PRIMARY KEY (tenant, event));
         INSERT INTO events (tenant) SELECT 1 FROM generate_series(1, 50)""")
-    mistake = shop.commit("DELETE FROM events WHERE id < 10")
-    shop.run("ALTER SEQUENCE events_id_seq RESTART")
+    mistake = shop.commit("DELETE FROM events WHERE event < 10")
+    shop.run("ALTER SEQUENCE events_event_seq RESTART")
     repairs.repair(*each(mistake))
-    assert shop.run("INSERT INTO events (tenant) VALUES (1) RETURNING id")[0] > 50
+    assert shop.run("INSERT INTO events (tenant) VALUES (1) RETURNING event")[0] > 50
+
+
+def test_next_insert_works_after_the_mistake_has_set_the_sequence_to_the_highest_remaining_key(repairs):
+    shop = repairs.start(SHOP)
+    mistake = shop.commit("DELETE FROM users WHERE id > 5; SELECT setval('users_id_seq', max(id)) FROM users")
+    repairs.repair(*each(mistake))
+    assert shop.run(SIGN_UP) == [51]
+
+
+def test_sequence_in_a_formula_is_advanced_only_if_it_would_repeat_a_key(repairs):
+    formulas = {
+        "prefixed": "'INV-' || {}",
+        "encoded": "md5({}::text)",
+        "yearly": "'2026-' || {}",
+        "ahead": "'A' || {}",
+    }
+    for name, formula in formulas.items():
+        default = formula.format(f"nextval('{name}_numbers')")
+        repairs.shop.run(f"""CREATE SEQUENCE {name}_numbers;
+            CREATE TABLE {name} (n int, code text PRIMARY KEY DEFAULT {default});
+            INSERT INTO {name} SELECT generate_series(1, 50)""")
+    shop = repairs.start("SELECT")
+    mistake = shop.commit(";".join(f"DELETE FROM {name}" for name in formulas))
+    shop.run("""ALTER SEQUENCE prefixed_numbers RESTART; ALTER SEQUENCE encoded_numbers RESTART;
+        ALTER SEQUENCE yearly_numbers RESTART;
+        ALTER TABLE yearly ALTER code SET DEFAULT '2027-' || nextval('yearly_numbers')""")
+    repairs.repair(*each(mistake))
+    first = {
+        name: shop.run(f"INSERT INTO {name} SELECT generate_series(1, 99) RETURNING code")[0]
+        for name in formulas
+    }
+    assert first["yearly"] == "2027-1"
+    assert first["ahead"] == "A51"

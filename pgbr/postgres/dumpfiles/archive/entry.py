@@ -49,6 +49,7 @@ class Entry:
     - `droppable`: whether the entry has a DROP statement, and so is an object in its own right.
     - `stored_definition`: the undecoded `definition`, only for entries that describe the database itself.
     - `folded`: the dump ids of further entries that this one stands for (see `large_objects`).
+    - `table_oid`: the OID that a table had in the dumped database, or 0.
     """
 
     dump_id: int
@@ -67,6 +68,7 @@ class Entry:
     drop: str = ""  # the DROP statement
     stored_definition: bytes = b""
     folded: Sequence[int] = field(default=(), hash=False, repr=False)
+    table_oid: int = field(default=0, compare=False)
 
     @property
     def owned(self) -> bool:

@@ -272,7 +272,8 @@ def _read_entry(
     reader: ArchiveReader, version: tuple[int, int], archive: str, text: TextDecoder, limit: int
 ) -> Entry:
     dump_id, has_data = reader.integer(), reader.integer()
-    reader.string(), reader.string()  # the OIDs of the catalog and the object
+    reader.string()  # the OID of the catalog
+    oid = reader.string() or b""
     name, kind = text(reader.string()), reader.string()
     section = SECTIONS.get(reader.integer())
     if not 0 < dump_id <= MAX_DUMP_ID or section is None or kind is None or not KIND.fullmatch(kind):
@@ -294,6 +295,7 @@ def _read_entry(
         dump_id, text.decode_interned(kind), schema, name, owner, section, text(stored), copy, depends_on,
         bool(has_data), tablespace, bool(drop), data_at, text(drop),
         stored_definition=stored if kind == b"DATABASE PROPERTIES" or name.startswith("DATABASE ") else b"",
+        table_oid=int(oid) if kind == b"TABLE" and NUMBER.fullmatch(oid) else 0,
     )  # fmt: skip
 
 

@@ -1,0 +1,230 @@
+"""Collect what `jobs.repair.key_history` needs, and add its decisions to a repair's changes."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime, timedelta
+from functools import partial
+from pathlib import Path
+from tempfile import mkdtemp
+
+from jobs.errors import ServiceError
+from jobs.models import PitrServer, RestoreJob
+from jobs.pitr.transactions.scan import files_of, read_batches
+from jobs.pitr.wal.wal_files import segment_bytes_of
+from jobs.pitr.windows import chains_of
+from jobs.queue.job import Job
+from jobs.repair import truncations
+from jobs.repair.from_backup.selection import RepairSelection
+from jobs.repair.key_history import KeyHistory
+from jobs.repair.order import RepairOrder
+from jobs.repair.rows import catalog
+from jobs.repair.rows.changes import Changes, Identifiers, ReissuedKeys, rows_file
+from jobs.repair.rows.column_names import name_pattern
+from jobs.repair.rows.fit import live_tables
+from jobs.repair.rows.key_columns import numbered_key
+from jobs.repair.source import OldState, State
+from jobs.repair.source_reader import SourceReader, recover_states
+from jobs.restore.tables import queries
+from jobs.restore.tables.journal import SequencePosition
+from jobs.restore.tables.queries import Table
+from jobs.restore.target_server.lock import TargetLock
+from jobs.restore.target_server.sessions import Session
+from jobs.runtime.control import JobControl
+from jobs.runtime.interface import JobFailed
+from pgbr.crypto.fernet import CannotDecrypt
+from pgbr.postgres.client.connection.session import read_only_transaction
+from pgbr.postgres.client.errors import PgToolsError
+from pgbr.postgres.dumpfiles.inventory import qualified_name
+from pgbr.postgres.introspect.server import system_identifier
+from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.postgres.wal.lsn import segment_start
+from pgbr.postgres.wal.sequences import Start, starts_since
+from pgbr.postgres.wal.walker import Batch, split_file_key
+from pgbr.storage.base import StoreError
+from pgbr.util.text import format_names
+
+MAX_WAL_BYTES = 4 * 2**30  # after the source's time
+EMPTIED = (
+    "{} was emptied, and no sequence shows which of its keys were used again. Unless it has been repaired, "
+    "old children may attach to its new rows. From a backup or a time, adding it to `--table` prevents that."
+)
+
+
+class KeyEvidence:
+    """The evidence for one job, which holds the `lock` on its target. `folder` is the job's directory."""
+
+    def __init__(
+        self, job: Job, order: RepairOrder, lock: TargetLock, folder: Path, control: JobControl
+    ) -> None:
+        self._job = job
+        self._order = order
+        self._lock = lock
+        self._folder = folder
+        self._control = control
+        self._start = _start_of(order)
+        self._warnings: list[str] = []
+        self.history = KeyHistory(_identify(lock.require_target_session()))
+        self.history.truncated = self._truncated(
+            order.source if isinstance(order.source, OldState) else self._start
+        )
+        if self._start.start.backup:
+            self.history.advised = control.retry_on_outage(self._advised_statements)
+        else:
+            self.history.starts = self._read_starts()
+
+    def complete(self, changes: Changes) -> bool:
+        """Add the reissued keys of the tables and of their parents. Return whether the changes lacked any."""
+        self.history.source = changes.source
+        self.history.truncated = self._truncated(self._start)  # This includes the time after a period.
+        session = self._lock.require_target_session()
+        found = {}
+        with read_only_transaction(session):
+            positions = [*changes.sequences, *_highest_keys(session, changes)]
+            for table in _unsettled_tables(session, changes):
+                if reissued := self.history.reissued(session, catalog.describe(session, table), positions):
+                    found[table] = reissued
+                elif table.key in self.history.truncated:
+                    self._warnings.append(EMPTIED.format(qualified_name(table.key)))
+        if found:
+            self._add_with_digests(changes, found)
+        changes.warnings.extend(text for text in self._warnings if text not in changes.warnings)
+        changes.save()
+        return bool(found)
+
+    def _add_with_digests(self, changes: Changes, found: dict[Table, ReissuedKeys]) -> None:
+        """Read these tables as they were at the start, so that their own rows can be recognized."""
+        selection = RepairSelection(tuple(name_pattern(*table.key) for table in found))
+        order = replace(self._order, source=self._start, selection=selection)
+        folder = Path(mkdtemp(dir=self._folder))
+        flags = RestoreFlags.from_dict(order.flags)
+        reader = SourceReader(
+            self._job, selection, flags, order.keys, self.history, self._lock, folder, self._control
+        )
+        try:
+            (origin,) = recover_states(self._job, order, self._folder, self._control, folder / "dumps")
+            read = reader.since(origin, map_columns=()).changes
+        except (JobFailed, ServiceError) as error:
+            self._lock.check()
+            names = format_names(qualified_name(table.key) for table in found)
+            self._warnings.append(
+                f"Keys of {names} may have been issued again. Each of those counts as another row's, because "
+                f"the earlier rows could not be read. {error}"
+            )
+            changes.reissued.extend(found.values())
+            return
+        for reissued in read.reissued:
+            if reissued.groups:
+                reissued.path(read.folder).rename(reissued.path(changes.folder))
+            changes.reissued.append(reissued)
+        shutil.rmtree(folder)
+
+    def _truncated(self, source: OldState) -> set[tuple[str, str]]:
+        return self._control.retry_on_outage(partial(truncations.truncated_tables, self._order, source))
+
+    def _advised_statements(self) -> list[str]:
+        since, _ = self._start.span(self._order.database)
+        jobs = RestoreJob.objects.filter(
+            database=self._order.database, repair__isnull=False, created_at__gt=since
+        )
+        statements = []
+        for advised in jobs.values_list("repair__result__sequence_statements", flat=True):
+            statements += advised or []
+        return statements
+
+    def _read_starts(self) -> dict[int, list[Start]]:
+        """Return what the WAL shows of the target's sequences, by their filenodes."""
+        server = self._start.server
+        identifier = self.history.target.server
+        if (
+            server is None
+            or identifier not in ("", server.system_identifier)
+            or self._order.policy.trust_keys
+        ):
+            return {}
+        with read_only_transaction(self._lock.require_target_session()) as session:
+            if not session.execute("SELECT FROM pg_sequence LIMIT 1").rowcount:
+                return {}
+        since, _ = self._start.span(self._order.database)
+        found = {}
+        for file, starts in starts_since(self._wal_since(server, since), since, server.major or 0).items():
+            database_oid, filenode = split_file_key(file)
+            if database_oid == self.history.target.database:
+                found[filenode] = starts
+        return found
+
+    def _wal_since(self, server: PitrServer, since: datetime) -> Iterator[Batch]:
+        remaining = MAX_WAL_BYTES
+        size = segment_bytes_of(server)
+        for run in sorted((chain.run for chain in chains_of(server)), key=lambda run: run.start_lsn):
+            first = files_of(server, run).filter(last_commit_at__gte=since).order_by("start_lsn").first()
+            if first is None:
+                continue
+            # A segment is read from its start, which a run may lack.
+            start = segment_start(max(first.start_lsn, run.start_lsn + size - 1), size)
+            try:
+                for batch in read_batches(
+                    server, run.timeline, start, run.end_lsn, self._order.keys, self._control
+                ):
+                    yield batch
+                    remaining -= len(batch.data)
+                    if remaining < 0:
+                        return
+            except (ServiceError, PgToolsError, StoreError, CannotDecrypt) as error:
+                self._control.check()
+                if self._order.preview_id is None:  # Applying a preview needs neither the WAL nor its key.
+                    self._warnings.append(f"pgbr could not look for sequences that were set back. {error}")
+
+
+def _start_of(order: RepairOrder) -> OldState:
+    """Return the state before all the changes that the repair takes back."""
+    source = order.source
+    if isinstance(source, OldState):
+        start = source.start
+    else:
+        start = State(at=source.span(order.database)[0] - timedelta(microseconds=1))
+    return OldState(name=source.name, server=source.server, database_name=source.database_name, start=start)
+
+
+def _identify(session: Session) -> Identifiers:
+    with read_only_transaction(session):
+        ((oid,),) = session.execute("SELECT oid FROM pg_database WHERE datname = current_database()")
+        return Identifiers(system_identifier(session), oid)
+
+
+def _unsettled_tables(session: Session, changes: Changes) -> list[Table]:
+    """Return the tables in which a stranger would matter, unless the changes already guard against that."""
+    oids = set()
+    for index, changed in enumerate(changes.tables):
+        if not _has_rows(rows_file(changes.folder, index, "old")) and not changes.is_set:
+            continue
+        for table in live_tables(session, changed):
+            keys = catalog.references(session, [table])
+            oids.update(key.parent.root for key in keys if key.child.root == table.oid)
+            if changed.is_compared or _has_rows(rows_file(changes.folder, index, "new")):
+                oids.add(table.oid)
+    oids -= {reissued.oid for reissued in changes.reissued}
+    return [table for table in queries.tables_by_oid(session, list(oids)) if table.key not in changes.emptied]
+
+
+def _has_rows(path: Path) -> bool:
+    return path.exists() and path.stat().st_size > 0
+
+
+def _highest_keys(session: Session, changes: Changes) -> Iterator[SequencePosition]:
+    """Yield each table's highest old key. setval() acts before the commit, so the source may be behind it."""
+    for index, changed in enumerate(changes.tables):
+        path = rows_file(changes.folder, index, "old")
+        if changed.is_compared or not _has_rows(path):
+            continue
+        names = [column.name for column in changed.columns]
+        for table in live_tables(session, changed):
+            key = numbered_key(session, catalog.describe(session, table))
+            if key and key.is_plain and key.name in names:
+                place = names.index(key.name) + 1
+                with path.open("rb") as lines, suppress(ValueError):
+                    highest = max(int(line.split(b"\t")[place]) for line in lines)
+                    yield SequencePosition(key.sequence, highest, is_called=True)

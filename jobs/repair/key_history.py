@@ -1,0 +1,174 @@
+"""Decide whether a key may name another row than it did in a repair's source.
+
+Two states cannot tell such a row from an edited one, so this needs evidence. It has two degrees:
+
+- A repaired table `was_reset` or `lost_most_rows`. Then every row with other values is in doubt, and
+  `jobs.repair.rows.reused_keys` applies.
+- A sequence has `reissued` the numbers after some position, because it was set back or its database was
+  replaced. Then only those keys are in doubt, and `jobs.repair.rows.strangers` applies. This also covers the
+  parents of the repaired tables. It rests on the past, so it holds after the sequence has caught up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from psycopg import errors
+
+from jobs.repair.from_backup.plan import ComparedTable
+from jobs.repair.rows.catalog import Description
+from jobs.repair.rows.changes import Identifiers, ReissuedKeys
+from jobs.repair.rows.column_types import INTEGER_BITS
+from jobs.repair.rows.key_columns import SequenceColumn, identifies_rows, numbered_key, sequence_columns
+from jobs.repair.rows.key_sequences import is_advanced_by
+from jobs.restore.tables import sequences
+from jobs.restore.tables.journal import SequencePosition
+from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.postgres.wal.sequences import LOGGED_AHEAD, Start
+from pgbr.util.text import quote_identifier
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+ALL_KEYS = -(2**63)
+# A restore creates a table's indexes after it has loaded the rows. Unlike pg_class, pg_depend keeps its xmin.
+AGE_OF_INDEXES = """
+SELECT max(age(d.xmin)) FROM pg_index
+JOIN pg_depend d ON (classid, objid) = ('pg_class'::regclass, indexrelid) WHERE indrelid = %s::oid
+"""
+
+
+@dataclass
+class KeyHistory:
+    """What is known about the target since the source's time.
+
+    - `truncated` are the tables that were emptied.
+    - `starts` has what the WAL shows of the sequences, by filenode. It is None if the source is a backup.
+    - `advised` are the statements with which previews have since asked the user to advance sequences.
+    """
+
+    target: Identifiers
+    truncated: Collection[RelationKey] = ()
+    starts: Mapping[int, list[Start]] | None = None
+    advised: Collection[str] = ()
+    source: Identifiers = field(default_factory=Identifiers)
+    _decided: dict[int, ReissuedKeys] = field(default_factory=dict)
+
+    def _is_replaced(self, live: Description) -> bool:
+        pairs = [
+            (self.source.server, self.target.server),
+            (self.source.database, self.target.database),
+            (self.source.tables.get(live.name), live.table.oid),
+        ]
+        return any(then and now and then != now for then, now in pairs)
+
+    def was_reset(
+        self,
+        session: Session,
+        table: ComparedTable,
+        old_rows: str,
+        went_back: Mapping[RelationKey, int],
+        *,
+        only_ids: bool = False,
+    ) -> bool:
+        """Return whether the table was truncated, or its key's sequence went back behind an old row.
+
+        With `only_ids`, a sequence in a key such as (year, number) does not count.
+        """
+        parts = [table.changes.key, *((entry.schema, entry.name) for entry, _ in table.data)]
+        if any(key in self.truncated for key in parts):
+            return True
+        live = table.live
+        numbers = {one.name for one in live.columns if one.name in live.key and one.base_type in INTEGER_BITS}
+        for column in sequence_columns(session, live.table.oid):
+            if column.name not in numbers or column.sequence not in went_back:
+                continue
+            if only_ids and not identifies_rows(session, live, column.name):
+                continue
+            # A restore sets sequences back too, but the rows that it brought are still the same ones.
+            if self._is_replaced(live) and (self._lowest_position(session, live, column, None) or 0) > 0:
+                continue
+            # A recovered sequence is up to 32 ahead, so the later one may only seem to have gone back.
+            is_beyond = f"{quote_identifier(column.name)} > {went_back[column.sequence]}"
+            if session.execute(f"SELECT FROM {old_rows} AS old WHERE {is_beyond} LIMIT 1".encode()).rowcount:
+                return True
+        return False
+
+    def reissued(
+        self, session: Session, live: Description, positions: Iterable[SequencePosition]
+    ) -> ReissuedKeys | None:
+        """Return the table's keys that may have been issued again, given the source's `positions`."""
+        oid = live.table.oid
+        key = numbered_key(session, live)
+        if oid in self._decided or key is None:
+            return self._decided.get(oid)
+        highest = max((one.value for one in positions if one.key == key.sequence), default=None)
+        was_truncated = live.table.key in self.truncated
+        after = ALL_KEYS if was_truncated else self._lowest_position(session, live, key, highest)
+        if after is None or (highest is not None and after >= highest):
+            return None
+        self._decided[oid] = ReissuedKeys(oid, after, was_truncated)
+        return self._decided[oid]
+
+    def _lowest_position(
+        self, session: Session, live: Description, key: SequenceColumn, highest: int | None
+    ) -> int | None:
+        """Return the lowest position that the sequence may have had since, or None without any evidence."""
+        # A sequence's first file has its OID as its number, and RESTART gives it another.
+        starts = self.starts or {}
+        first_file = starts.get(key.oid, [])
+        last_file = starts.get(key.filenode, [])
+        logged = _lowest_used([*first_file, *last_file], key)
+        if self._is_replaced(live):
+            shows_creation = bool(first_file) and not first_file[0].is_called
+            return logged if shows_creation else _last_restored_key(session, live, key)
+        if highest is None:
+            return None
+        if logged is not None and logged < highest:
+            return logged
+        if any(is_advanced_by(statement, key.sequence) for statement in self.advised):
+            return ALL_KEYS
+        # A recovered sequence has the position that was last logged, which is ahead.
+        margin = 0 if self.starts is None else (LOGGED_AHEAD + key.cache) * key.increment
+        for now in sequences.current_positions(session, [SequencePosition(key.sequence, highest, True)]):
+            if now.value < highest - margin:
+                return ALL_KEYS
+        return None
+
+
+def went_back(
+    earlier: Iterable[SequencePosition], later: Iterable[SequencePosition]
+) -> dict[RelationKey, int]:
+    """Return the later position of each sequence that is behind its earlier one."""
+    before = {position.key: position.value for position in earlier}
+    return {one.key: one.value for one in later if one.value < before.get(one.key, one.value)}
+
+
+def lost_most_rows(missing: int, same: int, different: int) -> bool:
+    """Return whether most old rows are gone, and most of those that seem to remain have other values."""
+    return missing > same + different and different > same
+
+
+def _lowest_used(starts: Sequence[Start], key: SequenceColumn) -> int | None:
+    """A restore creates a sequence and then sets it, so a start that issued no number does not count."""
+    positions = []
+    for start in starts:
+        after_nextval = start.value + (LOGGED_AHEAD + key.cache - 1) * key.increment
+        if start.is_called:
+            positions.append(start.value)
+        elif start.following in (None, after_nextval):
+            positions.append(start.value - 1)
+    return min(positions, default=None)
+
+
+def _last_restored_key(session: Session, live: Description, key: SequenceColumn) -> int:
+    """Return the highest key among the rows that a restore loaded, and that nobody has written since."""
+    ((age,),) = session.execute(AGE_OF_INDEXES, [live.table.oid])
+    query = f"SELECT max({key.number('l')}) FROM {live.source} l WHERE age(l.xmin) >= {age}"
+    try:
+        with session.transaction():
+            ((highest,),) = session.execute(query.encode())
+    except errors.InsufficientPrivilege:  # Row security causes this too.
+        return ALL_KEYS
+    return ALL_KEYS if highest is None else int(highest)

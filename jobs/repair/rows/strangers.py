@@ -1,0 +1,118 @@
+"""Tell an edited row from a stranger, which is another row that was given its key again.
+
+`jobs.repair.key_history` decides which keys may have been issued again. For the source's rows with those
+keys, a file has the key's number and some digests: one of the whole row, and one of each group of columns
+that identifies a row. A live row is the same row if it shares one of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from jobs.repair.rows import catalog, reasons
+from jobs.repair.rows.catalog import Description, as_text, same_text
+from jobs.repair.rows.changes import Changes, ReissuedKeys
+from jobs.repair.rows.key_columns import SequenceColumn, numbered_key
+from jobs.repair.rows.staging import COPY_BYTES, Staged
+from jobs.restore.tables import queries
+from jobs.restore.target_server.sessions import Session
+from pgbr.util.text import quote_identifier
+
+# ruff: noqa: S608  names are quoted, and no statement contains a value
+
+MIN_ROWS = 10  # Fewer may all differ by chance, as in a column with a status.
+MAX_ROWS_READ = 10_000
+
+
+def identifying_columns(
+    session: Session, live: Description, key: SequenceColumn, old_rows: str, names: Sequence[str]
+) -> list[list[int]]:
+    """Return the groups of columns by their numbers. `old_rows` is a subquery with the columns `names`.
+
+    A column identifies a row if it is unique, or if its old values all differ. One timestamp or UUID is
+    enough. Texts can be equal by chance, so all must be. Those that are made from the key never count.
+    """
+    unique = [index.expressions for index in catalog.unique_indexes(session, live.table)]
+    groups = [[column.number for column in live.columns if column.name in names]]
+    texts = []
+    for column in live.columns:
+        is_enough = column.base_type.startswith(("timestamp", "uuid"))
+        is_text = bool(column.collate) and not column.has_default
+        if column.name not in names or column.name in live.key or not (is_enough or is_text):
+            continue
+        value = f'o.{quote_identifier(column.name)}::text COLLATE "C"'
+        ((rows, all_differ, is_from_key),) = session.execute(f"""
+            SELECT count(*), count(DISTINCT {value}) = count(*),
+                bool_and(strpos({value}, {key.number("o")}::text) > 0)
+            FROM (SELECT * FROM {old_rows} o LIMIT {MAX_ROWS_READ}) o""")
+        is_unique = [column.name] in unique or [quote_identifier(column.name)] in unique
+        if not (all_differ and (is_unique or rows >= MIN_ROWS)):
+            continue
+        if is_enough:
+            groups.append([column.number])
+        elif not is_from_key:
+            texts.append(column.number)
+    return [*groups, texts] if texts else groups
+
+
+def digests(live: Description, groups: list[list[int]], alias: str) -> str:
+    """Return the array of a row's digests. A group with a column that was dropped since has none."""
+    names = {column.number: column.name for column in live.columns}
+    found = []
+    for seed, group in enumerate(groups):
+        if names.keys() >= set(group):
+            found.append(f"hashtextextended({as_text(alias, [names[number] for number in group])}, {seed})")
+    return f"ARRAY[{', '.join(found)}]::bigint[]"
+
+
+def load_conditions(session: Session, changes: Changes) -> dict[int, str]:
+    """Return for each table's OID the condition that its live row x is a stranger."""
+    conditions = {}
+    for reissued in changes.reissued:
+        for table in queries.tables_by_oid(session, [reissued.oid]):
+            if table.key in changes.emptied:  # The stricter rules of `reused_keys` apply.
+                continue
+            live = catalog.describe(session, table)
+            if key := numbered_key(session, live):
+                conditions[table.oid] = _load_condition(session, live, key, reissued, changes.folder)
+    return conditions
+
+
+def _load_condition(
+    session: Session, live: Description, key: SequenceColumn, reissued: ReissuedKeys, folder: Path
+) -> str:
+    number = key.number("x")
+    condition = f"{number} > {reissued.after}"
+    if not reissued.was_truncated:
+        # Without the privilege to read the sequence, any number may have been issued.
+        condition += f""" AND {number} <= (
+            SELECT CASE WHEN has_sequence_privilege({key.oid}::oid, 'SELECT, USAGE')
+            THEN pg_sequence_last_value({key.oid}::oid) ELSE {key.maximum} END)"""
+    if not reissued.groups:
+        return condition
+    known = f"pg_temp.pgbr_digests_{reissued.oid}"
+    session.execute(f"CREATE TEMPORARY TABLE {known} (number numeric, digests bigint[]) ON COMMIT DROP")
+    with reissued.path(folder).open("rb") as file, session.cursor().copy(f"COPY {known} FROM STDIN") as copy:
+        while piece := file.read(COPY_BYTES):
+            copy.write(piece)
+    session.execute(f"CREATE INDEX ON {known} (number); ANALYZE {known} (number)")
+    is_same = f"bool_or(k.digests && {digests(live, reissued.groups, 'x')})"
+    return f"{condition} AND (SELECT NOT {is_same} FROM {known} k WHERE k.number = {number})"
+
+
+def mark_strangers(session: Session, staged: Staged) -> None:
+    """Mark the changes that meet a stranger. `conflicts` has the rule for rows that would refer to one."""
+    is_stranger = staged.strangers.get(staged.live.table.oid)
+    if not is_stranger:
+        return
+    is_the_mistakes_row = "false"
+    if not staged.changes.is_compared:
+        is_the_mistakes_row = f"""EXISTS (SELECT FROM {staged.new} n
+            WHERE {staged.live.same_key("n", "x")} AND {same_text("n", "x", staged.names)})"""
+    # Trusting the key of a row that a transaction deleted would not bring it back, so that keeps its reason.
+    actions = "'update', 'insert'" if staged.changes.is_compared else "'update'"
+    session.execute(f"""
+        UPDATE {staged.plan} p SET pgbr_conflict = '{reasons.REUSED_KEY}', pgbr_round = 0, pgbr_columns = NULL
+        FROM {staged.rows} x WHERE {staged.live.same_key("x", "p")} AND p.pgbr_action IN ({actions})
+        AND {is_stranger} AND NOT {is_the_mistakes_row}""")
