@@ -4,7 +4,6 @@ import re
 
 import pytest
 
-from jobs.models import RepairChunk
 from jobs.repair import stored
 from jobs.undo import operations
 from tests.dashboard.management.conftest import call as call
@@ -17,6 +16,7 @@ from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.streamed import current_xid
 from tests.jobs.repair.test_command import advised
 from tests.jobs.repair.test_pages import apply, boxes, choose, link, submit, text, values
+from tests.jobs.repair.test_set_rule import download
 from tests.jobs.repair.test_several import source as source
 
 pytestmark = pytest.mark.slow
@@ -68,7 +68,7 @@ def test_only_the_columns_of_the_selected_transactions_are_reverted(repairs):
     row = repairs.repair(*each(first, last), "--skip-conflicts")
 
     assert shop.run(PLANS)[:3] == ["1 pro 5 0 4 a", "2 pro 5 0 3 a", "3 pro 0 0 3 b"]
-    assert shop.run(FREE) == [4, 7, 9, 50]
+    assert shop.run(FREE) == [7, 9, 50]
     assert rows(shop, "parts") == ["(1,1,0,2)", "(2,1,2,0)", "(3,2,1,0)"]
     assert rows(shop, "codes") == ["(1,0,2,7)", "(3,1,2,7)"]
     assert rows(shop, "keyless") == ["(0,2)", "(0,2)"]
@@ -85,31 +85,27 @@ def test_column_that_both_wrote_is_no_conflict_unless_it_is_reverted(repairs):
     (group,) = preview.repair["result"]["groups"]
     assert group["columns"] == ["updated_at", "plan"]
     assert [sample.changed for sample in stored.load_samples(preview)] == [group["columns"]] * 2
-    assert preview.repair["result"]["counters"] == []
 
-    for options in (
-        ["--keep-column=updated_at", f"--group={group['id']}"],
-        ["--column=plan", "--where=last_seen=0"],
+    for options, plans in (
+        (["--keep-column=updated_at", f"--group={group['id']}"], ["1 pro 5 2 3 a", "2 pro 5 2 3 a"]),
+        (["--column=plan", "--where=last_seen=0"], ["1 pro 5 2 3 a", "2 free 5 3 3 a"]),
     ):
         row = repairs.repair(f"--apply={preview.id}", *options)
-        assert shop.run(PLANS)[:2] == ["1 pro 5 2 3 a", "2 pro 5 3 3 a"]
+        assert shop.run(PLANS)[:2] == plans
         operations.undo(row, by=row.user)
 
-    stopped = repairs.attempt(f"--apply={preview.id}", "--adjust-column=updated_at")
+    stopped = repairs.attempt(f"--apply={preview.id}")
     page = browser(shop.user).get(stopped.kind.url(stopped.pk))
     assert "use “Keep the later values”" in text(page)
     assert values(page, "keep_columns", "Keep the later values of") == ["updated_at"]
     assert "job's page" not in text(page)
 
-    # An earlier release neither writes nor reads this file.
-    RepairChunk.objects.filter(part="file 0.edits").update(sealed_data=stored._seal(b""))
-    assert repairs.attempt(f"--apply={preview.id}", "--column=plan").repair["stopped_by_conflicts"]
-    assert shop.run(FREE) == [1, 2]
 
-
-def test_edited_rows_that_were_then_deleted_come_back_only_by_choice(repairs):
+def test_edited_rows_that_were_then_deleted_lose_their_edits_only_by_choice(repairs):
     shop = repairs.start(USERS)
-    first = shop.commit("DELETE FROM users WHERE id = 1; UPDATE users SET seats = 0 WHERE id = 6")
+    first = shop.commit(
+        "DELETE FROM users WHERE id = 1; UPDATE users SET seats = 0, last_seen = 1 WHERE id IN (3, 4, 6)"
+    )
     shop.run("""
         UPDATE users SET last_seen = 5 WHERE id IN (2, 3, 4, 6); UPDATE users SET plan = 'team' WHERE id = 4;
         UPDATE users SET id = 0 WHERE id = 5; DELETE FROM users WHERE id = 6""")
@@ -118,9 +114,10 @@ def test_edited_rows_that_were_then_deleted_come_back_only_by_choice(repairs):
     assert "--discard-edit last_seen --discard-edit plan" in repairs.call("wait_job", str(preview.id)).out
     assert "names no column" in repairs.attempt(f"--apply={preview.id}", "--discard-edit=seen").error
 
-    for options, ids in (([], [1, 7, 8]), (["--discard-edit=last_seen"], [1, 2, 3, 7, 8])):
+    for options, ids in (([], [0, 1, 2, 7, 8]), (["--discard-edit=last_seen"], [0, 1, 2, 3, 7, 8])):
         row = repairs.repair(f"--apply={preview.id}", "--skip-conflicts", *options)
         assert shop.run(IDS) == ids
+        assert shop.run("SELECT last_seen FROM users WHERE id = 2") == [0 if options else 5]
         operations.undo(row, by=row.user)
 
     client = browser(shop.user)
@@ -129,7 +126,7 @@ def test_edited_rows_that_were_then_deleted_come_back_only_by_choice(repairs):
     page = choose(client, page, discard_edits=["last_seen", "plan"])
     assert "In 3 returning rows of public.users" in text(page)
     apply(client, page, "shop", skip_conflicts="on", discard_edits=["last_seen", "plan"])
-    assert shop.run(PLANS) == [f"{number} pro 0 0 3 a" for number in (1, 2, 3, 4, 7, 8)]
+    assert shop.run(PLANS) == [f"{number} pro 0 0 3 a" for number in (0, 1, 2, 3, 4, 7, 8)]
 
 
 def test_rows_whose_edits_cannot_be_read_stay_conflicts(repairs):
@@ -146,6 +143,10 @@ def test_rows_whose_edits_cannot_be_read_stay_conflicts(repairs):
         last = shop.commit("DELETE FROM users WHERE id = 3; UPDATE early SET a = 9")
     finally:
         sources.configure(shop.source, full_page_writes="on")
+    narrowed = repairs.repair(
+        *each(first, last), "--table=users", "--column=seats", "--where=id=1", "--preview"
+    )
+    assert [(line["id"], line["plan"]) for line in download(narrowed)] == [("2", ""), ("3", "")]
     repairs.repair(*each(first, last), "--skip-conflicts", "--discard-edit=last_seen")
     assert shop.run(PLANS)[:3] == ["1 pro 0 0 3 a", "2 free 5 0 3 a", "4 pro 0 0 3 a"]
     assert rows(shop, "early") == ["(9,3)"]
@@ -202,4 +203,4 @@ def test_row_that_was_edited_and_then_replaced_does_not_vanish(repairs):
 
     repairs.repair(*each(first, last), "--skip-conflicts")
 
-    assert rows(shop, "codes") == ["(1,9,9)", "(2,0,0)"]
+    assert rows(shop, "codes") == ["(1,0,2)", "(2,0,0)"]

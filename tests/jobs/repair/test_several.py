@@ -45,14 +45,14 @@ def test_rows_are_followed_through_overlaps_aborts_and_reused_positions(repairs)
 
     row = repairs.repair(*each(chosen[2], f"{chosen[0]},{chosen[1]}"), "--skip-conflicts")
 
-    assert "reverted only in part" in str(row.warnings)
-    assert shop.run(PRICES) == [100, 100, 100, 100, 55, 100, 100, 100]
+    assert shop.run(PRICES) == [100, 100, 100, 100, 55, 100, 100, 100, 9]
     assert (shop.run(LOG), shop.run("SELECT note FROM items WHERE note <> '' ORDER BY id")) == (
         ["a", "b"],
         ["x", "later"],
     )
     (conflict,) = row.repair["result"]["conflicts"]
-    assert (conflict["rows"], "another transaction" in conflict["reason"]) == (2, True)
+    assert conflict["rows"] == 1
+    assert conflict["columns"] == ["price"]
     assert "already reverted" in repairs.enqueue(*each(chosen[1])).err
 
 

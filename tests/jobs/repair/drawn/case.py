@@ -59,6 +59,7 @@ class Case:
         self.selection = self.narrower = Selection()
         self.column = ColumnChange(writer)
         self.trust_keys = False
+        self.is_restarted = False
         self.counters: list[tuple[str, str]] = []
         self.outcomes: list[str] = []
 
@@ -66,6 +67,7 @@ class Case:
         """Return the features that were drawn, and the outcomes of the revert, its Undo and its Redo."""
         self.writer.fill()
         self._maintain()
+        self.first_members = tables.snapshot(self.session)["members"]
         self.mistake = self._make_mistake()
         self.source = self.mistake.source
         if self.ending == UNSAFE:
@@ -179,6 +181,7 @@ class Case:
         if self._chance(0.6 if loses_members else 0.1):
             self._record("sequence restarted after the mistake")
             self.writer.execute(RESTART)
+            self.is_restarted = True
             for _ in range(self.random.randrange(3)):
                 self.writer.execute("INSERT INTO members (points) VALUES (0) ON CONFLICT DO NOTHING")
         self.writer.write_later(schema, task, calm=self.is_calm)
@@ -196,8 +199,9 @@ class Case:
         }
         task = self._task()
         skipped = []  # by the first Undo
-        if any(change.columns and change.is_mixed and not change.loses_write for change in task.changes):
-            self._record("another transaction's edit is no conflict")
+        if self.is_restarted and not self.trust_keys:
+            next_key = tables.next_keys(self.session)["members"]
+            task = replace(task, reissued=[row for row in self.first_members if int(row["id"]) < next_key])
         for name, attempt in attempts.items():
             if name == "second undo":
                 if not skipped:

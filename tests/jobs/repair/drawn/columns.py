@@ -102,10 +102,7 @@ class ColumnChange:
     def _forget_in_change(self, change: Change) -> Change:
         if not self.is_dropped or change.table != self.table:
             return change
-        contested = change.contested and change.contested - {self.column}
-        return replace(
-            change, old=self._forget(change.old), new=self._forget(change.new), contested=contested
-        )
+        return replace(change, old=self._forget(change.old), new=self._forget(change.new))
 
     def _forget(self, row: Row | None) -> Row | None:
         return row and {name: value for name, value in row.items() if name != self.column}

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 import psycopg
 
-from tests.jobs.repair.drawn import tables, updates
-from tests.jobs.repair.drawn.model import Change, Edits, RowId, Snapshot, separate_edits, set_changes
+from tests.jobs.repair.drawn import tables
+from tests.jobs.repair.drawn.model import Change, RowId, Snapshot, difference
 from tests.jobs.repair.drawn.statements import Statements
 from tests.jobs.repair.drawn.writer import Writer
 from tests.jobs.repair.streamed import current_xid
@@ -19,11 +19,12 @@ SELECTED, OTHER, ABORTED = "selected", "other", "aborted"
 
 @dataclass
 class Open:
-    """An open transaction, with the row versions that it saw first and the number of statements left."""
+    """An open transaction, with the versions and rows that it saw first and the number of statements left."""
 
     session: psycopg.Connection
     role: str
     versions: set[tuple[str, str, int, str]]
+    before: Snapshot
     remaining: int
 
     def written(self) -> set[RowId]:
@@ -37,16 +38,13 @@ class Interleaving:
         self.writer, self.random, self.is_calm = writer, writer.random, calm
         self.xids: list[int] = []
         self.writers: dict[RowId, list[bool]] = defaultdict(list)
-        self.edits: dict[RowId, Edits] = defaultdict(Edits)
-        self.before = self.after = tables.snapshot(writer.session)
+        self.changes: list[Change] = []
         self.open: dict[str, Open] = {}
 
     def run(self) -> list[Change]:
         """Commit the set, whose IDs are then in `xids`, and return its changes."""
-        with updates.watching(self.writer.session):
-            self._interleave()
-        changes = set_changes(self.before, self.after, self.writers)
-        return separate_edits(tables.SCHEMA, changes, self.writers, self.edits)
+        self._interleave()
+        return self.changes
 
     def _interleave(self) -> None:
         sessions = {"A": self.writer.session, "B": self.writer.bystander}
@@ -77,7 +75,9 @@ class Interleaving:
         (role,) = self.random.choices([SELECTED, OTHER, ABORTED], [3, 3, 1])
         # Its snapshots must not show what the other session commits meanwhile.
         self._execute(name, session, f"BEGIN ISOLATION LEVEL REPEATABLE READ /* {role} */")
-        self.open[name] = Open(session, role, tables.versions(session), self.random.choice([1, 2, 4]))
+        self.open[name] = Open(
+            session, role, tables.versions(session), tables.snapshot(session), self.random.choice([1, 2, 4])
+        )
 
     def _write(self, name: str) -> None:
         transaction = self.open[name]
@@ -107,16 +107,11 @@ class Interleaving:
             return
         if role == SELECTED:
             self.xids.append(current_xid(session))
-        updated = updates.updated_columns(session)
+            for change in difference(transaction.before, tables.snapshot(session)):
+                self.changes.append(replace(change, commit=len(self.xids)))
         self._execute(name, session, "COMMIT")
-        self.after = tables.snapshot(session)
-        if not self.xids:
-            self.before = self.after
-            return
-        for row_id in sorted(written):
+        for row_id in sorted(written) if self.xids else ():
             self.writers[row_id].append(role == SELECTED)
-            edits = self.edits[row_id]
-            (edits.selected if role == SELECTED else edits.others).update(updated[row_id])
 
     def _execute(self, name: str, session: psycopg.Connection, statement: str) -> None:
         session.execute(statement)

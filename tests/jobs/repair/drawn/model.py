@@ -93,26 +93,19 @@ Schema = dict[str, Table]
 
 @dataclass(frozen=True)
 class Change:
-    """`is_mixed` means that a transaction which is not reverted has a share in the change.
+    """`commit` orders the transactions of a set. A change that `is_refused` makes its row a conflict.
 
     An update that `is_joined` was a delete and an insert. `reuse` is set if there is evidence that its new
-    row is another one, which took the old row's key. `contested` are the columns in which a revert would lose
-    the other transaction's edit, or None if more than columns are at stake. `unedited` is the old row without
-    any such edit.
+    row is another one, which took the old row's key.
     """
 
     table: str
     old: Row | None
     new: Row | None
-    is_mixed: bool = False
+    commit: int = 0
+    is_refused: bool = False
     is_joined: bool = False
     reuse: str = ""
-    contested: frozenset[str] | None = None
-    unedited: Row | None = None
-
-    @property
-    def loses_write(self) -> bool:
-        return self.is_mixed and self.contested != frozenset()
 
     @property
     def kind(self) -> str:
@@ -134,13 +127,15 @@ class Task:
 
     `displaced` are the changes, selected or not, of old rows whose key another row may have taken.
     `restarted` are the tables whose sequence a reverted transaction restarted. `known` are the changes
-    that the source has stored, before a selection narrowed them.
+    that the source has stored, before a selection narrowed them. `reissued` are the old members whose keys
+    a sequence has issued again after the mistake.
     """
 
     changes: list[Change]
     displaced: Collection[Change] = ()
     restarted: Collection[str] = ()
     known: Collection[Change] = ()
+    reissued: Collection[Row] = ()
     reverses: bool = False
 
 
@@ -155,58 +150,24 @@ def difference(before: Snapshot, after: Snapshot) -> list[Change]:
     return changes
 
 
-def set_changes(before: Snapshot, after: Snapshot, writers: dict[RowId, list[bool]]) -> list[Change]:
-    """Return the changes of a set of transactions, from the states before its first and after its last.
-
-    `writers` has, for each commit that wrote a row between those states, whether it is in the set.
-    """
-    changes, differing = [], set()
-    for change in difference(before, after):
-        row_id = change.table, (change.old or change.new)["uid"]
-        differing.add(row_id)
-        if any(writers[row_id]):
-            changes.append(replace(change, is_mixed=not all(writers[row_id])))
-    # Equal states can hide a mistake: a deposit has cancelled a fee, or the set has deleted another's insert.
-    for (table, uid), in_set in writers.items():
-        if (table, uid) in differing or all(in_set) or not any(in_set):
-            continue
-        row = next((row for row in before[table] if row["uid"] == uid), None)
-        if row or not in_set[0]:
-            changes.append(Change(table, row, row, is_mixed=True))
-    return changes
+def histories(table: Table, changes: list[Change]) -> list[list[Change]]:
+    """Return the changes of each row, oldest first. A revert finds a row by its key, or by all its values."""
+    found: list[list[Change]] = []
+    for change in sorted(changes, key=lambda change: change.commit):
+        earlier = [
+            one for one in found if one[-1].commit < change.commit and _continues(table, one[-1], change)
+        ]
+        if earlier:
+            max(earlier, key=lambda one: (one[-1].commit, bool(one[-1].new))).append(change)
+        else:
+            found.append([change])
+    return found
 
 
-@dataclass
-class Edits:
-    """The columns of one row that any update of the set changed, and those of the other transactions."""
-
-    selected: set[str] = field(default_factory=set)
-    others: set[str] = field(default_factory=set)
-
-
-def separate_edits(
-    schema: Schema, changes: list[Change], writers: dict[RowId, list[bool]], edits: dict[RowId, Edits]
-) -> list[Change]:
-    """Another's update is a conflict only if it touched the key or a reverted column, and is not reverted."""
-    separated = []
-    for change in changes:
-        if change.is_mixed and change.old:
-            row_id = change.table, change.old["uid"]
-            if change.new or writers[row_id][-1]:  # Otherwise, another transaction deleted it.
-                separated.append(_separate(schema[change.table], change, edits[row_id]))
-                continue
-        separated.append(change)
-    return separated
-
-
-def _separate(table: Table, change: Change, edits: Edits) -> Change:
-    if edits.others.intersection(table.key) or edits.selected.intersection(table.partitioned_by):
-        return change
-    if change.new is None:
-        return replace(change, contested=frozenset(edits.others))
-    staying = {name: change.new[name] for name in edits.others - edits.selected}
-    contested = frozenset(edits.others & edits.selected)
-    return replace(change, old=change.old | staying, contested=contested, unedited=change.old)
+def _continues(table: Table, earlier: Change, later: Change) -> bool:
+    if table.key:
+        return table.key_of(earlier.new or earlier.old) == table.key_of(later.old or later.new)
+    return bool(earlier.new) and earlier.new == later.old
 
 
 def without(rows: list[Row], others: list[Row]) -> list[Row]:
@@ -219,28 +180,15 @@ def without(rows: list[Row], others: list[Row]) -> list[Row]:
 
 
 def join_replaced_rows(table: Table, changes: list[Change]) -> list[Change]:
-    """Turn a deleted and an inserted row with the same key and identity into an updated row.
-
-    If the deleted row is a conflict, so is the inserted one, because otherwise neither would remain.
-    """
+    """Turn a deleted and an inserted row with the same key and identity, in one commit, into an update."""
     columns = (*table.key, table.identity) if table.identity else table.key
-    skipped = {table.value(one.old, table.key) for one in changes if one.is_mixed and one.old and not one.new}
-    taken = {table.value(one.new, table.key) for one in changes if one.new}
-
-    def with_conflict(one: Change) -> Change:
-        if one.new and not one.old and table.value(one.new, table.key) in skipped:
-            return replace(one, is_mixed=True)
-        if one.old and not one.new and table.value(one.old, table.key) in taken:
-            return replace(one, contested=None)
-        return one
-
-    changes = list(map(with_conflict, changes))
-    joined = [change for change in changes if change.is_mixed]
-    changes = [change for change in changes if not change.is_mixed]
-    deleted = {table.value(change.old, columns): change for change in changes if change.new is None}
+    joined = []
+    deleted = {(one.commit, table.value(one.old, columns)): one for one in changes if one.new is None}
     for change in changes:
-        if change.old is None and (other := deleted.pop(table.value(change.new, columns), None)):
-            joined.append(Change(change.table, other.old, change.new, is_joined=True))
+        if change.old is None and (
+            other := deleted.pop((change.commit, table.value(change.new, columns)), None)
+        ):
+            joined.append(replace(change, old=other.old, is_joined=True))
         elif change.new:
             joined.append(change)
     return [*joined, *deleted.values()]

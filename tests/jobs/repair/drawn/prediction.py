@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from tests.jobs.repair.drawn.model import (
     DOUBTFUL,
@@ -18,6 +18,7 @@ from tests.jobs.repair.drawn.model import (
     Table,
     Task,
     differ,
+    histories,
     join_replaced_rows,
 )
 
@@ -67,16 +68,22 @@ def predict(schema: Schema, task: Task, live: Snapshot) -> Prediction:
     steps = []
     for name, table in schema.items():
         own = [change for change in task.changes if change.table == name]
+        if any(change.commit for change in own):
+            own = list(_one_at_a_time(table, own, live[name]))
         steps += _steps_by_key(table, own, live[name]) if table.key else _steps_by_row(own, live[name])
     for step in steps:
-        if step.change.loses_write and step.outcome != "unchanged":
-            step.conflict = "mixed"
+        if step.change.is_refused:
+            step.conflict = "one of the row's changes"
+    strangers = _strangers(task, live)
+    for step in steps:
+        if step.outcome == "updated" and step.live in strangers and step.live != step.change.new:
+            step.conflict = "stranger"
     _mark_partly_back(schema, steps, live, _unselected_and_back(schema, task, live))
     for step in steps:
         if step.final and not step.conflict and not schema[step.change.table].check(step.final):
             step.conflict = "check"
     while True:
-        plan = _Plan(schema, steps, live, task.displaced)
+        plan = _Plan(schema, steps, live, task.displaced, strangers)
         found = [(step, reason) for step in plan.steps for reason in plan.violations(step)]
         if not found:
             break
@@ -91,6 +98,52 @@ def predict(schema: Schema, task: Task, live: Snapshot) -> Prediction:
         Counter((step.change.table, step.outcome) for step in steps),
         any(step.adjusts for step in plan.steps),
     )
+
+
+def _strangers(task: Task, live: Snapshot) -> list[Row]:
+    """Return the members with a reissued key and other values. They have no column that identifies them."""
+    if any(change.table == "members" for change in task.displaced):
+        return []
+    old = {row["id"]: row for row in task.reissued}
+    return [row for row in live["members"] if differ(row, old.get(row["id"], row), row)]
+
+
+def _one_at_a_time(table: Table, changes: list[Change], live: list[Row]) -> Iterator[Change]:
+    """Yield for each row of a set the one change whose revert equals reverting its changes, newest first."""
+    rows = histories(table, changes)
+    for history in rows:
+        first, last = history[0], history[-1]
+        key = table.key_of(last.new or last.old)
+        later = [one for one in changes if one.commit >= last.commit and one is not last]
+        lost_key = bool(table.key) and any(table.key_of(one.new) == key for one in later)
+        is_refused = any(one.is_refused for one in history) or (lost_key and bool(last.new))
+        if len(history) == 1:
+            yield replace(last, is_refused=is_refused)
+            continue
+        start = next((row for row in live if table.key_of(row) == key and not lost_key), None)
+        row = start = start if table.key else last.new
+        conflicts = []
+        for change in reversed(history):
+            if change.new is None:
+                conflicts += ["taken"] * (row not in (None, change.old))
+                row = change.old
+            elif change.old is None:
+                conflicts = [one for one in conflicts if one != "missing"] + ["changed"] * (
+                    row not in (None, change.new)
+                )
+                row = None
+            elif row is None:
+                conflicts.append("missing")
+            else:
+                step = _update(table, change, change.columns, row)
+                conflicts += filter(None, [step.conflict])
+                row = step.final or row
+        if conflicts or is_refused:
+            yield replace(last, old=last.old if first.old == last.new else first.old, is_refused=True)
+        elif row != start:
+            yield replace(last, old=row, new=start)
+        elif row is None and last.new:
+            yield replace(last, old=None)
 
 
 def _steps_by_row(changes: list[Change], live: list[Row]) -> Iterator[Step]:
@@ -108,13 +161,12 @@ def _steps_by_key(table: Table, changes: list[Change], live: list[Row]) -> Itera
     by_key = {table.key_of(row): row for row in live}
     new_keys = {table.key_of(change.new) for change in changes}
     unmatched = [row for key, row in by_key.items() if key not in new_keys]
-    for change in join_replaced_rows(table, changes):
+    is_set = any(change.commit for change in changes)  # Its changes are joined already.
+    for change in changes if is_set else join_replaced_rows(table, changes):
         old, new = change.old, change.new
         row = by_key.get(table.key_of(new))
         earlier = None if table.key_of(old) in new_keys else by_key.get(table.key_of(old))
-        if change.loses_write and old == new:
-            yield Step(change, conflict="mixed")
-        elif new is None:
+        if new is None:
             yield Step(change, final=None if earlier == old else old)
         elif old is None and row is None and _has_moved(table, new, unmatched):
             yield Step(change, conflict="moved")
@@ -207,8 +259,14 @@ class _Plan:
     """The steps that have no conflict so far, and the tables after them."""
 
     def __init__(
-        self, schema: Schema, steps: list[Step], live: Snapshot, displaced: Collection[Change]
+        self,
+        schema: Schema,
+        steps: list[Step],
+        live: Snapshot,
+        displaced: Collection[Change],
+        strangers: list[Row],
     ) -> None:
+        self.strangers = strangers
         self.schema, self.live, self.displaced = schema, live, displaced
         self.steps = [step for step in steps if step.outcome not in ("unchanged", "conflicts")]
         self.refused = [step.change for step in steps if step.conflict]
@@ -261,6 +319,8 @@ class _Plan:
             for change in self.refused
             if change.table == key.parent and differ(change.old, change.new, key.referenced)
         ]
+        if key.parent == "members":
+            lost += [row for row in self.strangers if id(row) not in self.by_row]
         values, lost_values = (
             {parent.value(row, key.referenced) for row in rows} for rows in (self.rows[key.parent], lost)
         )

@@ -14,6 +14,7 @@ from tests.jobs.repair.drawn.model import (
     Schema,
     Snapshot,
     Task,
+    histories,
     join_replaced_rows,
 )
 
@@ -73,7 +74,7 @@ class Selection:
         return ("updated", "inserted") if self.where_new else KINDS
 
     def meets_conditions(self, schema: Schema, change: Change, before: Snapshot, after: Snapshot) -> bool:
-        row, state = (change.unedited or change.old, before) if change.old else (change.new, after)
+        row, state = (change.old, before) if change.old else (change.new, after)
         if self.where and row and not self.where.selects(schema, change.table, row, state):
             return False
         if self.where_new and row:
@@ -85,9 +86,8 @@ def parts_of(changes: list[Change]) -> list[Part]:
     """Return the parts that a preview of these changes must offer."""
     parts = set()
     for change in changes:
-        if not change.loses_write:
-            columns = change.columns if change.kind == "updated" else [""]
-            parts.update((change.table, change.kind, column) for column in columns)
+        columns = change.columns if change.kind == "updated" else [""]
+        parts.update((change.table, change.kind, column) for column in columns)
     return sorted(parts)
 
 
@@ -101,17 +101,52 @@ def joined(schema: Schema, changes: list[Change]) -> list[Change]:
 
 
 def narrow(schema: Schema, task: Task, selection: Selection, live: Snapshot) -> Task:
-    """Apply a selection to changes that are already known. Their other parents are taken as they are now."""
-    tested = {}
+    """Apply a selection to changes that are already known."""
+    tested = {one.commit: _parents(schema, task.known, one.commit, live) for one in task.changes}
+
+    def matches(change: Change, conditions: Selection) -> bool:
+        return conditions.meets_conditions(schema, change, tested[change.commit], tested[change.commit])
+
+    kept = []
     for name, table in schema.items():
-        forms = [
-            one.unedited or one.old or one.new
-            for one in task.known
-            if one.table == name and (one.old or one.new)
-        ]
-        keys = set(map(table.key_of, forms))
-        tested[name] = forms + [row for row in live[name] if table.key_of(row) not in keys]
-    return replace(task, changes=select(schema, task.changes, selection, tested, tested))
+        own = [change for change in task.changes if change.table == name and change.old != change.new]
+        for history in histories(table, own):
+            first, last = history[0], history[-1]
+            is_ambiguous = (
+                bool(first.old and last.new)
+                and matches(first, Selection(where=selection.where))
+                and matches(last, Selection(where_new=selection.where_new))
+                and not all(matches(change, selection) for change in history)
+            )
+            for change in history:
+                if is_ambiguous and not (change.old and matches(change, selection)):
+                    kept.append(replace(change, is_refused=True))
+                elif matches(change, selection):
+                    kept.append(change)
+    return replace(
+        task,
+        changes=select(
+            schema, kept, replace(selection, where=None, where_new=None, only=_only(selection)), {}, {}
+        ),
+    )
+
+
+def _only(selection: Selection) -> Collection[str]:
+    return replace(selection, tables=(), parts=()).kinds("")
+
+
+def _parents(schema: Schema, known: Collection[Change], commit: int, live: Snapshot) -> Snapshot:
+    """Return the rows as the revert of one commit tests them: as it or the next one found them, or as now."""
+    state = {}
+    for name, table in schema.items():
+        own = sorted((one for one in known if one.table == name), key=lambda one: one.commit)
+        if any(one.commit == commit for one in own):
+            own = [one for one in own if one.commit >= commit]
+        state[name] = [one.old or one.new for one in own if one.commit == commit]
+        for row in [*(one.old or one.new for one in own), *live[name]]:
+            if table.key_of(row) not in map(table.key_of, state[name]):
+                state[name].append(row)
+    return state
 
 
 def select(
@@ -119,7 +154,7 @@ def select(
 ) -> list[Change]:
     selected = []
     for change in changes:
-        if change.kind not in selection.kinds(change.table) and not _may_hide(change, selection):
+        if change.kind not in selection.kinds(change.table):
             continue
         if not selection.meets_conditions(schema, change, before, after):
             continue
@@ -127,29 +162,13 @@ def select(
             selected.append(change)
             continue
         cut = _cut(change, selection)
-        # Another transaction may have cancelled what the set added to a number.
-        has_number = any(selection.has_column(change.table, name) for name in schema[change.table].numbers)
-        if cut.columns or (cut.loses_write and has_number):
+        if cut.columns:
             selected.append(cut)
     return selected
 
 
-def _may_hide(change: Change, selection: Selection) -> bool:
-    """Return whether a mixed row without an old form may have had a selected change, which nobody knows."""
-    if change.old or not change.is_mixed:
-        return False
-    kinds = selection.kinds(change.table)
-    if not change.new:
-        return bool(kinds)
-    has_column = any(selection.has_column(change.table, name) for name in change.new)
-    return ("deleted" in kinds and not selection.parts) or ("updated" in kinds and has_column)
-
-
 def _cut(change: Change, selection: Selection) -> Change:
     """Return an update with only the selected columns. A part of a replacement would blend two rows."""
-    if change.contested:
-        reverted = [name for name in change.contested if selection.has_column(change.table, name)]
-        change = replace(change, contested=frozenset(reverted))
     staying = {
         name: change.new[name] for name in change.columns if not selection.has_column(change.table, name)
     }
