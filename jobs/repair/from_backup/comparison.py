@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -81,7 +81,7 @@ def compare(
         comparer = _Comparer(
             session, table, old.typed(table), everything.typed(table), changes, index, plan.dump
         )
-        with without_values(f"Comparing {table.live.name}"), session.transaction(force_rollback=True):
+        with _naming_unreadable(old, table), session.transaction(force_rollback=True):
             warnings += live_table.lift_row_security(session, table.live)
             if plan.narrowings:
                 samples += comparer.unchanged_samples(restores_columns=plan.restores_columns)
@@ -98,6 +98,17 @@ def compare(
                 selected = [one.live.table.oid for one in plan.tables]
                 comparer.write_missing_rows(selected, was_reset=was_reset, is_narrowed=bool(plan.narrowings))
     return Comparison(changes, samples)
+
+
+@contextmanager
+def _naming_unreadable(old: StagedRows, table: ComparedTable) -> Iterator[None]:
+    """Report a server's error, with the column if one of its old values caused that."""
+    with without_values(f"Comparing {table.live.name}"):
+        try:
+            yield
+        except psycopg.DataError:
+            old.set_unreadable_aside(table)
+            raise
 
 
 @dataclass

@@ -7,8 +7,10 @@ from uuid import uuid4
 
 from jobs.repair.from_backup.plan import AS_TABLE_ADVICE, ComparedTable
 from jobs.repair.rows.catalog import qualified
+from jobs.repair.rows.changes import ChangedColumn
 from jobs.repair.rows.column_mapping import rename_columns
 from jobs.repair.rows.errors import without_values
+from jobs.repair.rows.fit import unreadable_columns, value_refusal
 from jobs.restore.tables.in_place_restore import ScriptSource, create_staging_table, load_rows
 from jobs.restore.tables.transaction import Transaction
 from jobs.restore.target_server.sessions import Session
@@ -71,6 +73,15 @@ class StagedRows:
             collation = collations[column.name] if column.number else ""
             columns.append(f"{name}::{column.type}{collation} AS {name}")
         return f"(SELECT {', '.join(columns)} FROM {self.name(table)})"
+
+    def set_unreadable_aside(self, table: ComparedTable) -> None:
+        """Read columns as text if their type refuses a value. Raise `JobFailed` if the repair needs one."""
+        types = {name: column.type for name, column in table.types.items()}
+        needed = {column.name: column for column in table.changes.columns}
+        for name in unreadable_columns(self.session, self.name(table), types):
+            if name in needed:
+                raise JobFailed(value_refusal(table.live, needed[name]))
+            table.types[name] = ChangedColumn(name, "text")
 
     def is_empty(self, table: ComparedTable) -> bool:
         return not self.session.execute(f"SELECT FROM {self.name(table)} LIMIT 1").rowcount

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from psycopg import sql
+from psycopg import DataError, sql
 
 from jobs.repair.from_backup import live_table
 from jobs.repair.from_backup.dumped_tables import DumpedTables
@@ -122,10 +122,14 @@ class StateLoader:
 
     def _convert(self, table: ComparedTable, text: StagedRows, state: DumpedState, typed: StagedRows) -> None:
         self._use_formats(state)
-        self._session.execute(
-            f"""CREATE TEMPORARY TABLE {typed.name(table)} AS SELECT * FROM {text.typed(table)} AS text;
-            DROP TABLE {text.name(table)}; ANALYZE {typed.name(table)}""".encode()
-        )
+        create = f"CREATE TEMPORARY TABLE {typed.name(table)} AS SELECT * FROM"
+        try:
+            with self._session.transaction():
+                self._session.execute(f"{create} {text.typed(table)} AS text".encode())
+        except DataError:
+            text.set_unreadable_aside(table)
+            self._session.execute(f"{create} {text.typed(table)} AS text".encode())
+        self._session.execute(f"DROP TABLE {text.name(table)}; ANALYZE {typed.name(table)}")
 
     def _use_formats(self, state: DumpedState) -> None:
         self._session.execute("RESET lc_monetary")

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+
+from psycopg import DataError
 
 from jobs.repair.rows.catalog import Description, LiveColumn
 from jobs.repair.rows.changes import ChangedColumn, Changes, TableChanges
@@ -18,7 +21,13 @@ from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.dumpfiles.patterns import NamePattern
+from pgbr.util.text import quote_identifier
 
+# These stand beside the user's columns in temporary tables and in the download of skipped rows.
+RESERVED = re.compile(
+    "pgbr_(action|chain|columns|commit|conflict|copy|earlier|edited|ends|inserted|is_last|leaf|mixed|n|name"
+    "|order|origin|reason|replaces|round|row|table|text|tid|displaced|new|old)"
+)
 TYPE_ADVICE = "Change the type back with ALTER TABLE, and then repeat this repair."
 
 
@@ -155,6 +164,34 @@ def fit_columns(changes: TableChanges, live: Description, writable: list[LiveCol
     return fit
 
 
+def unreadable_columns(session: Session, table: str, types: Mapping[str, str]) -> list[str]:
+    """Return those text columns of a temporary table that have a value which their type now refuses."""
+    found = []
+    for name, type_name in types.items():
+        try:
+            with session.transaction():
+                session.execute(f"SELECT count({quote_identifier(name)}::{type_name}) FROM {table}")  # noqa: S608
+        except DataError:
+            found.append(name)
+    return found
+
+
+def value_refusal(live: Description, column: ChangedColumn) -> str:
+    return (
+        f'An earlier value of the column "{column.name}" of {live.name} is no longer valid for '
+        f"{column.type}. If a label of an enum was renamed, rename it back with ALTER TYPE for the repair."
+    )
+
+
+def refuse_reserved_names(live: Description) -> None:
+    for column in live.columns:
+        if RESERVED.fullmatch(column.name):
+            raise JobFailed(
+                f'pgbr needs the name of the column "{column.name}" of {live.name} for itself. Rename that '
+                "column, and repeat the repair."
+            )
+
+
 def type_refusal(live: Description, old: ChangedColumn, new_type: str) -> str:
     return (
         f'The column "{old.name}" of {live.name} has changed from {old.type} to {new_type}, so its earlier '
@@ -174,12 +211,22 @@ def _successors(
         name = names.get(column.number)
         # A table that was found by its name may have been created again, with other numbers.
         if name in free and (changes.oid or name == column.name):
+            if not is_undo and _was_superseded(changes, column, name, writable):
+                continue
             found[column.name] = free.pop(name)
     for column in unmapped:
         # Undo has no option to map a column that was added again. Other values in it are conflicts.
         if column.name not in found and column.name in free and (is_undo or not column.number):
             found[column.name] = free.pop(column.name)
     return found
+
+
+def _was_superseded(changes: TableChanges, old: ChangedColumn, name: str, live: list[LiveColumn]) -> bool:
+    """Return whether a column was renamed to `name` so that another could take its name and its place."""
+    # Two columns that have exchanged their names are both still in use.
+    if any(column.name == name for column in changes.columns):
+        return False
+    return any(column.name == old.name for column in live)
 
 
 def _gone(
@@ -191,6 +238,13 @@ def _gone(
     )
     if hints.is_undo:
         return f"{problem} Add that column again, or give it its old name."
+    renamed = [one.name for one in others if one.number == old.number and changes.oid]
+    if renamed:
+        return (
+            f'The column "{old.name}" of {live.name} was renamed to "{renamed[0]}", and another has taken '
+            f"its name. To repair the present one, use {mapping_option(changes.key, old.name, old.name)}. To "
+            f"repair the renamed one, use {mapping_option(changes.key, old.name, renamed[0])}."
+        )
     likely = [one.name for one in others if one.name == old.name or one.number == old.number]
     option = mapping_option(changes.key, old.name, likely[0]) if likely else "`--map-column OLD=NEW`"
     return (

@@ -10,11 +10,21 @@ from psycopg import DataError, IntegrityError, ProgrammingError, sql
 
 from jobs.repair.rows import catalog, sets
 from jobs.repair.rows.catalog import Description, LiveColumn, column_list, same_text
-from jobs.repair.rows.changes import Changes, DroppedColumn, Part, TableChanges, rows_file
+from jobs.repair.rows.changes import OWN_PARTS, SIDES, Changes, DroppedColumn, Part, TableChanges, rows_file
 from jobs.repair.rows.column_types import is_number
 from jobs.repair.rows.errors import without_values
-from jobs.repair.rows.fit import Fit, Hints, find_table, fit_columns
+from jobs.repair.rows.fit import (
+    Fit,
+    Hints,
+    Unfit,
+    find_table,
+    fit_columns,
+    refuse_reserved_names,
+    unreadable_columns,
+    value_refusal,
+)
 from jobs.restore.target_server.sessions import Session
+from jobs.runtime.interface import JobFailed
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
@@ -198,27 +208,55 @@ def stage(session: Session, index: int, changes: TableChanges, load: Loader, hin
     # This keeps the columns as they are until the transaction ends.
     session.execute(sql.SQL("LOCK TABLE ONLY {} IN ACCESS SHARE MODE").format(table.identifier))
     live = catalog.describe(session, table)
+    refuse_reserved_names(live)
     existing = {column.name for column in live.columns}
     staged = Staged(index, changes, live, [one for one in changes.dropped if one.name not in existing])
     staged.fit = fit_columns(changes, live, staged.stored, hints)
     staged.changes = replace(changes, columns=staged.fit.columns)
+    with without_values(f"Loading the earlier rows of {live.name}"):
+        try:
+            with session.transaction():
+                _load(session, staged, load)
+        except DataError:
+            _set_unreadable_aside(session, staged, load)
+            _load(session, staged, load)
+    _restore_old_types(session, staged)
+    if _exists(session, staged.new):
+        _analyze(session, staged)
+        _separate_updates(session, staged, column_list(["pgbr_n", *staged.names]))
+    describe_changes(session, staged)
+    return staged
+
+
+def _load(session: Session, staged: Staged, load: Loader) -> None:
+    """Create the tables, and put all old rows into the plan."""
     definitions = ", ".join(column_definition(staged, column) for column in staged.columns)
     for name, more in ((staged.old, ""), (staged.new, REPLACES), (staged.plan, f", {PLAN_COLUMNS}")):
         session.execute(f"CREATE TEMPORARY TABLE {name} (pgbr_n bigint{more}, {definitions}) ON COMMIT DROP")
     session.execute(f"CREATE TEMPORARY TABLE {staged.mixed} (pgbr_n bigint) ON COMMIT DROP")
     columns = column_list(["pgbr_n", *staged.names])
-    with without_values(f"Loading the earlier rows of {live.name}"):
-        load(index, "old", f"{staged.plan} ({columns})")
-        load(index, "new", f"{staged.new} ({columns})")
-        load(index, "mixed", staged.mixed)
-        if staged.is_set:
-            sets.load_own_changes(session, staged, load, hints.discard_edits)
-    _restore_old_types(session, staged)
-    if _exists(session, staged.new):
-        _analyze(session, staged)
-        _separate_updates(session, staged, columns)
-    describe_changes(session, staged)
-    return staged
+    load(staged.index, "old", f"{staged.plan} ({columns})")
+    load(staged.index, "new", f"{staged.new} ({columns})")
+    load(staged.index, "mixed", staged.mixed)
+    if staged.is_set:
+        sets.load_own_changes(session, staged, load, staged.fit.hints.discard_edits)
+
+
+def _set_unreadable_aside(session: Session, staged: Staged, load: Loader) -> None:
+    """Make the columns unfit whose type refuses an earlier value. The repair may not need them."""
+    texts = ", ".join(f"{quote_identifier(name)} text" for name in staged.names)
+    types = {one.name: one.base_type for one in staged.stored if one.name in staged.names and one.base_type}
+    with session.transaction(force_rollback=True):
+        session.execute(f"CREATE TEMPORARY TABLE pgbr_texts (pgbr_n bigint, {texts})")
+        for part in (*SIDES, *OWN_PARTS.values()):
+            load(staged.index, part, "pgbr_texts")
+        names = unreadable_columns(session, "pgbr_texts", types)
+    for column in staged.changes.columns:
+        if column.name in names:
+            refusal = value_refusal(staged.live, column)
+            if column.name in staged.live.key:
+                raise JobFailed(refusal)
+            staged.fit.unfit[column.name] = Unfit(column, refusal)
 
 
 def describe_changes(session: Session, staged: Staged) -> None:

@@ -220,3 +220,36 @@ def test_view_under_the_old_name_is_no_obstacle(shop):
     shop.run("ALTER TABLE docs RENAME TO documents; CREATE VIEW docs AS TABLE documents")
     shop.repair(changes)
     assert shop.ask(TITLES) == ALL_TITLES
+
+
+@pytest.mark.parametrize("column", ["title", "title_old"])
+def test_user_chooses_between_a_renamed_column_and_the_one_that_took_its_name(shop, column):
+    changes = shop.mistake("UPDATE docs SET title = ''")
+    shop.run("ALTER TABLE docs ADD title_new text; UPDATE docs SET title_new = title")
+    alter(shop, "RENAME title TO title_old", "RENAME title_new TO title")
+    mapping = f"public.docs.title={column}"
+    assert f"`--map-column {mapping}`" in refusal(shop, changes)
+    shop.repair(changes, map_columns=(mapping,))
+    assert shop.ask(f"SELECT {column} FROM docs ORDER BY uid") == ALL_TITLES
+
+
+def test_renamed_label_of_an_enum_matters_only_if_its_column_is_needed(shop):
+    shop.run("CREATE TYPE state AS ENUM ('draft'); ALTER TABLE docs ADD state state NOT NULL DEFAULT 'draft'")
+    deleted = shop.mistake("DELETE FROM docs WHERE uid = 3")
+    updated = shop.mistake("UPDATE docs SET title = ''")
+    shop.run("ALTER TYPE state RENAME VALUE 'draft' TO 'open'")
+    shop.repair(updated)
+    assert shop.ask("SELECT title || state FROM docs ORDER BY uid") == ["title 1open", "title 2open"]
+    assert 'the column "state" of public.docs' in refusal(shop, deleted)
+    shop.run("ALTER TYPE state RENAME VALUE 'open' TO 'draft'")
+    shop.repair(deleted)
+    assert shop.ask(TITLES) == ALL_TITLES
+
+
+def test_column_with_one_of_pgbrs_own_names_must_be_renamed(shop):
+    alter(shop, "ADD pgbr_action text")
+    changes = shop.mistake("DELETE FROM docs")
+    assert "Rename that column" in refusal(shop, changes)
+    alter(shop, "RENAME pgbr_action TO action")
+    shop.repair(changes)
+    assert shop.ask(TITLES) == ALL_TITLES

@@ -210,3 +210,15 @@ def test_previewed_group_is_applied_and_its_value_is_only_in_the_rows(make_live)
     assert "names no group" in live.command(*apply, "--group=0").err
     live.restores.finish(uuid.UUID(live.command(*apply, f"--group={line.split()[0]}").objects[0]["id"]))
     assert live.ask("SELECT id FROM products WHERE note = 'secret' OR stock = 1") == [5]
+
+
+@pytest.mark.parametrize("period", [[], ["--until=now"]], ids=["plain", "period"])
+def test_renamed_label_of_an_enum_stops_only_a_repair_that_needs_its_column(make_live, period):
+    live = make_live("""CREATE TYPE state AS ENUM ('draft');
+        CREATE TABLE docs (id int PRIMARY KEY, title text, state state);
+        INSERT INTO docs VALUES (1, 'a', 'draft'), (2, 'b', 'draft')""")
+    live.run("UPDATE docs SET title = ''; DELETE FROM docs WHERE id = 2")
+    live.run("ALTER TYPE state RENAME VALUE 'draft' TO 'open'")
+    repair(live, "--table=docs", "--column=title", *period)
+    assert live.ask("SELECT title || state FROM docs") == ["aopen"]
+    assert 'the column "state" of public.docs' in failure(live, "--table=docs", *period).error
