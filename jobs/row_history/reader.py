@@ -21,6 +21,7 @@ from jobs.pitr.recovery.partial_recovery import Part
 from jobs.pitr.recovery.reading import with_extensions
 from jobs.pitr.recovery.replay import Progress, Recovered
 from jobs.pitr.recovery.route_records import find_start, read_route
+from jobs.pitr.recovery.server_requirements import missing_features
 from jobs.pitr.recovery.skipped_relations import Wanted
 from jobs.pitr.recovery.target import RecoveryTarget, Route, plan_route
 from jobs.pitr.source.source_facts import read_facts
@@ -46,10 +47,6 @@ from pgbr.postgres.wal.heap import HeapReader
 from pgbr.util.text import format_bytes
 
 APPLICATION_NAME = "pgbr history"
-SLOW_COMPRESSION = (
-    "The server compresses its WAL with pglz, which can take 15 minutes per GB to read for a busy table. "
-    "From PostgreSQL 15 on, wal_compression=lz4 avoids that."
-)
 
 
 def check_history(
@@ -69,8 +66,19 @@ def check_history(
         "It also needs some earlier WAL, and the catalogs of a base backup."
     ]
     if table.catalog.settings["wal_compression"] in ("on", "pglz"):
-        notices.append(SLOW_COMPRESSION)
+        notices.append(_pglz_notice(server))
     return notices
+
+
+def _pglz_notice(server: PitrServer) -> str:
+    advice = "Setting wal_compression=off avoids that, but writes more WAL."
+    has_lz4 = (server.major or 0) >= 15
+    if has_lz4 and not missing_features(["wal_compression = lz4"], server.major):
+        advice = "Setting wal_compression=lz4 avoids that."
+    return (
+        "The server compresses its WAL with pglz, which can take 15 minutes per GB to read for a busy table. "
+        f"{advice}"
+    )
 
 
 def read_history(
