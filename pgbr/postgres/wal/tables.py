@@ -10,6 +10,7 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from pgbr.postgres.client.undo_names import TABLE_NAME
 from pgbr.postgres.wal.catalog import Catalog, CatalogColumn
 from pgbr.postgres.wal.transactions import NewRelation, SchemaChange
 
@@ -52,15 +53,15 @@ class KnownTables:
     columns: dict[int, list[CatalogColumn]] = field(
         default_factory=dict
     )  # A dropped one keeps its name, if known.
-    saw_unlogged: bool = False  # The WAL had an unlogged relation, which may be logged by now.
+    saw_unlogged: bool = False  # The WAL had an unlogged table, which may be logged by now.
     swaps: dict[int, int] = field(default_factory=dict)  # the LSN at which pg_repack swapped each file in
     # The parent and the lower bound of each partition by time. They are kept when it is detached.
     periods: dict[int, tuple[int, str]] = field(default_factory=dict)
 
     @property
     def is_all_logged(self) -> bool:
-        """Whether it is certain that no table is unlogged, including those that were just dropped."""
-        kinds = {table.kind for table in self.tables.values()}
+        """Whether it is certain that no user's table is unlogged, including any that was just dropped."""
+        kinds = {table.kind for table in self.tables.values() if not _is_undo(table.name)}
         return self.is_complete and not self.saw_unlogged and kinds <= {ORDINARY, PARTITIONED}
 
     def learn_from_wal(self, change: SchemaChange) -> None:
@@ -71,7 +72,7 @@ class KnownTables:
             self.tables.setdefault(oid, Table()).add_file(oid)
         # A table whose first file is removed at once may have been rewritten, which `apply` finds out.
         for oid, row in change.new_relations.items():
-            self.saw_unlogged |= row.persistence == UNLOGGED
+            self.saw_unlogged |= row.persistence == UNLOGGED and self._has_user_rows(row, change)
             is_wanted = row.kind in (ORDINARY, PARTITIONED) or not self.is_complete
             if is_wanted and row.persistence != "t" and not REWRITE_NAME.fullmatch(row.name):
                 self.tables.setdefault(oid, Table(row.schema_oid, row.name, _kind(row))).add_file(oid)
@@ -83,6 +84,15 @@ class KnownTables:
         # In a database that cannot be read, a table that was never rewritten has its OID as its file number.
         if not self.is_complete and change.locked and change.locked[0] in removed:
             self.tables.setdefault(change.locked[0], Table()).add_file(change.locked[0])
+
+    def _has_user_rows(self, row: NewRelation, change: SchemaChange) -> bool:
+        """Return whether a new relation is a user's table, or the copy that rewrites one."""
+        name = row.name
+        if rewrite := REWRITE_NAME.fullmatch(name):
+            oid = int(rewrite[1])
+            original = change.new_relations.get(oid) or self.tables.get(oid, Table())
+            name = original.name
+        return row.kind == ORDINARY and not _is_undo(name)
 
     def learn_from_catalog(self, catalog: Catalog, oids: Collection[int] | None, changed_lsn: int) -> None:
         """Merge the result of reading these OIDs, or all tables. `changed_lsn` is the latest indexed change.
@@ -264,6 +274,10 @@ def _known_copy(oid: int, table: Table, involved: set[int], removed: set[int]) -
         if file != oid and file in involved and file not in removed:
             return file
     return 0
+
+
+def _is_undo(name: str) -> bool:
+    return bool(re.fullmatch(TABLE_NAME, name, re.DOTALL))
 
 
 def _kind(row: NewRelation) -> str:
