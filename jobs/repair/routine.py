@@ -13,11 +13,13 @@ from typing import NamedTuple
 from jobs.models.pitr import ChangeKind, RecoveryPoint, RoutineRule
 from jobs.pitr.points.recovery_points import table_pattern
 from jobs.pitr.transactions.summary import Transaction
+from pgbr.util.text import format_names
 
 ROUTINE_HOURS = 3  # A change is routine if it was made in this many different hours.
 SIZE_FACTOR = 2  # Row counts are alike if they differ by at most this factor.
 ONE_ACCIDENT = timedelta(minutes=10)  # A script or a migration does its damage in several transactions.
 NEVER_AUTOMATIC = (ChangeKind.DROP_TABLE, ChangeKind.DROP_DATABASE)
+WITH_INSERTS = " with INSERT into "  # In a rule's object, this precedes the tables that must also get rows.
 
 
 class Change(NamedTuple):
@@ -36,12 +38,14 @@ class Footprint:
     """The size of each change with which a transaction destroyed data.
 
     `sizes` is empty if it cannot be routine. `details` must also be equal in a repetition.
+    `filled` are the tables into which the transaction inserted rows.
     """
 
     database: tuple[object, str]
     time: datetime
     sizes: Counter[Change]
     details: frozenset[object] = frozenset()
+    filled: tuple[str, ...] = ()
 
     @classmethod
     def of_points(cls, points: Sequence[RecoveryPoint]) -> Footprint:
@@ -65,6 +69,8 @@ class Footprint:
             return found
         for table in transaction.tables:
             name = table_pattern(table.schema, table.table)
+            if table.inserted:
+                found.filled += (name,)
             if table.deleted:
                 found.sizes[Change(ChangeKind.DELETE, name)] = table.deleted
             if table.updated:
@@ -79,6 +85,12 @@ class Footprint:
     def shape(self) -> object:
         """A key that is equal for transactions that differ only in size."""
         return self.database, frozenset(self.sizes), self.details
+
+    def rule_for(self, change: Change) -> Change:
+        """Return a change as its rule names it. A delete is routine only with the inserts that go with it."""
+        if change.kind == ChangeKind.DELETE and self.filled:
+            return Change(change.kind, change.object_name + WITH_INSERTS + format_names(self.filled))
+        return change
 
     def has_sizes_like(self, other: Footprint) -> bool:
         for change, size in self.sizes.items():
@@ -124,7 +136,9 @@ def find_routine(footprints: Sequence[Footprint], rules: Iterable[RoutineRule]) 
 
 def _is_allowed(footprint: Footprint, allowed: dict[object, list[range]]) -> bool:
     for change, size in footprint.sizes.items():
-        if not any(size in sizes for sizes in allowed.get((footprint.database, change), ())):
+        alone = allowed.get((footprint.database, change), [])
+        with_inserts = allowed.get((footprint.database, footprint.rule_for(change)), [])
+        if not any(size in sizes for sizes in alone + with_inserts):
             return False
     return True
 

@@ -34,7 +34,7 @@ def mark_routine(server: PitrServer, change_id: str, *, by: User) -> list[Routin
             rule, is_new = RoutineRule.objects.get_or_create(
                 server=server,
                 database_name=incident.point.database_name,
-                object_name=change.object_name,
+                object_name=part.footprint.rule_for(change).object_name,
                 kind=change.kind,
                 min_size=smallest,
                 max_size=largest,

@@ -10,6 +10,7 @@ from dashboard.management.base import UserCommand
 from dashboard.management.text import printable
 from jobs.models import RoutineRule
 from jobs.pitr.servers import find_server
+from jobs.repair.routine import WITH_INSERTS
 from jobs.repair.routine_rules import mark_routine, remove_rule, rules_of
 
 
@@ -44,10 +45,12 @@ class Command(UserCommand):
 
 
 def _as_dict(rule: RoutineRule) -> dict[str, Any]:
+    name, _, filled = rule.object_name.partition(WITH_INSERTS)
     return {
         "id": rule.pk,
         "database": rule.database_name,
-        "object": rule.object_name,
+        "object": name,
+        "with_insert_into": filled or None,
         "kind": rule.kind,
         "min_size": rule.min_size,
         "max_size": rule.max_size,

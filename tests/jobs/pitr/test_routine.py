@@ -131,3 +131,22 @@ def test_nothing_is_recommended_among_several_changes_until_one_is_selected(shop
     assert "Recommended" not in root.get(guide(shop, what)).text
     advice = advise(shop, Situation(what), by=server.user, incident=harmful.public_id)
     assert "deleted 500 rows from orders" in advice.recommended.title
+
+
+@pytest.mark.parametrize("filled", ["prices", "archive"])
+def test_rule_for_a_delete_with_inserts_does_not_cover_the_delete_alone(server, root, filled):
+    def run_job(minutes):
+        job = change(server, minutes, "prices", deleted=1000)
+        if filled == "prices":
+            job.tables[0]["inserted"] = 1000
+        else:
+            job.tables.append({"schema": "public", "table": filled, "inserted": 1000})
+        job.save()
+
+    run_job(9)
+    marked = click(root, reverse("admin:index"), "mark")
+    run_job(8)
+    assert alarms(root) == []
+    change(server, 7, "prices", deleted=1000).save()
+    assert alarms(root) == ["deleted 1,000 rows from prices"]
+    assert f"DELETE from public.prices with INSERT into public.{filled}" in marked.text
