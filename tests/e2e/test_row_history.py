@@ -1,6 +1,7 @@
 """A user who knows only a symptom finds the mistake in a row's history."""
 
 import psycopg
+import pytest
 from playwright.sync_api import expect
 
 from jobs.row_history.result import Gap
@@ -10,6 +11,7 @@ from tests.e2e.test_transaction_runs import shop as shop
 from tests.e2e.walking import LOOKS, log_in
 from tests.jobs.pitr import sources
 from tests.jobs.pitr.recovering import complete_queued
+from tests.jobs.row_history.reading import history_of
 from tests.jobs.row_history.recorded import mark_caught_up, recorded_history, update
 from tests.servers import APP
 
@@ -88,3 +90,37 @@ def test_thousands_are_selected_without_one_and_with_a_truncation(open_page, sho
     # These transactions are in no WAL, so the repair's form comes back with them.
     received = page.locator(".repair-form [name=transaction]").input_value().split(",")
     assert set(received) == {each.transaction for each in (gap, *entries[1:])}
+
+
+@pytest.mark.parametrize("updates", [1, 30])
+def test_every_change_of_the_selected_transactions_can_be_applied(open_page, shop, updates):
+    shop.run("CREATE TABLE users (id int PRIMARY KEY, plan text)")
+    shop.run("INSERT INTO users SELECT generate_series(0, 39), 'pro'")
+    shop.back_up()
+    shop.run("DELETE FROM users WHERE id = 39")
+    for number in range(updates):
+        shop.run(f"UPDATE users SET plan = 'free' WHERE id = {number}")
+    history = history_of(shop.server, shop.database, "users", until=shop.store())
+    row = recorded_history(shop.server, shop.database, shop.user, history.entries, [])
+    page = open_page(*LOOKS[0])
+    log_in(page)
+    page.goto(row.kind.url(row.id))
+
+    def run_job(button):
+        page.get_by_role("button", name=button).click(timeout=PATIENCE)
+        expect(page.get_by_text("Cancel …")).to_be_visible(timeout=PATIENCE)
+        complete_queued()
+
+    page.get_by_label("Select all").check()
+    run_job("Preview selected")
+    see_preview(page)
+    if updates > 1:
+        page.get_by_label("all of these").check()
+        run_job("Preview this selection")
+        see_preview(page)
+    expect(page.locator("#parts :checked")).to_have_count(2)
+    shot(page, f"all-ticked-{updates}")
+    page.get_by_label("Type shop").fill("shop")
+    run_job("Apply")
+    see_completed(page)
+    assert shop.run("SELECT count(*) FROM users WHERE plan = 'pro'") == [40]

@@ -20,6 +20,8 @@ from jobs.repair.rows.report import CommonValue, Conflict, Group, RepairReport
 from pgbr.util.text import join_names
 
 ON = "on"  # The value of a switch.
+# More transactions were selected in bulk, and a run of similar ones can include the application's writes.
+MAX_TICKED_TRANSACTIONS = 20
 # These choices change which rows are written, or how. Skipping conflicts only leaves out the listed rows.
 REMEDIES = [name for name in CHOICES if name not in ("groups", "skip_conflicts")]
 REMEDY_HELP = POLICY_HELP | {
@@ -80,12 +82,12 @@ class Decision:
         """Whether the job has previewed exactly what is ticked. Nothing else may be applied."""
         return self._ids == self._shown_ids and set(self._remedies) == set(self._shown_remedies)
 
-    def policy(self) -> dict[str, Any]:
+    def policy(self, *, applies: bool) -> dict[str, Any]:
         """Return the ticked fields of `Policy`. Raises `ServiceError` if no change is ticked."""
         if self.parts and not self._ids:
             raise ServiceError("Select at least one change to revert.")
         values: dict[str, Any] = {"skip_conflicts": self.skips_conflicts, "groups": sorted(self._ids)}
-        if self.is_shown or not self.parts:
+        if applies or not self.parts:
             values["groups"] = self._policy.groups
         elif self._ids == self._all_ids == self._proposed_ids() and self._report.parts:
             values["groups"] = ()  # The job is then not recorded as a partial one.
@@ -129,7 +131,7 @@ class Decision:
 
     def _proposed_ids(self) -> set[str]:
         """Return the parts to tick at first, which are none if intended changes can be among them."""
-        is_mixed_set = len(transactions_of(self._repair)) > 1 and len(self.parts) > 1
+        is_mixed_set = len(transactions_of(self._repair)) > MAX_TICKED_TRANSACTIONS and len(self.parts) > 1
         if self._repair.get("until") or is_mixed_set:
             return set()
         return {part.id for part in self.parts if not _records_migrations(part.table)}

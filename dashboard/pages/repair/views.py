@@ -99,7 +99,7 @@ def _decided_order(request: HttpRequest, row: RestoreJob, keys: Sequence[str]) -
         return build_with_referring(row, keys=keys, by=by)
     decision = Decision(row, request.POST)
     applies = step == "go" and decision.is_shown
-    choices = read_repair_choices(preview=not applies, keys=keys, **decision.policy())
+    choices = read_repair_choices(preview=not applies, keys=keys, **decision.policy(applies=applies))
     return build_apply(row, choices, by=by, replaces_policy=True)
 
 

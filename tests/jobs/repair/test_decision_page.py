@@ -155,3 +155,12 @@ def test_skipped_rows_are_downloaded_only_by_those_who_may_see_them(backed_up, o
     set_role(backed_up.user, Role.OPERATOR)
     RepairChunk.objects.update(expires_at=Now())
     assert client.get(address).url == done.wsgi_request.path
+
+
+def test_preview_of_all_changes_of_a_period_keeps_them_ticked(backed_up):
+    backed_up.run("UPDATE orders SET note = 'wrong' WHERE id = 1")
+    client = browser(backed_up.user)
+    page = choose(client, preview_period(client, backed_up), table="public.orders")
+    assert {is_ticked for _, is_ticked in boxes(page, "group").values()} == {True}
+    apply(client, page, backed_up.name)
+    assert backed_up.run(NOTES) == [*["old"] * 5, "later"]

@@ -172,7 +172,7 @@ def test_posted_transactions_are_reverted_together_and_a_migration_table_is_kept
     assert "Transactions 3" in text(page)
     assert "Revert 3 transactions" in text(client.get(link(page, "Preview again")))
     groups = boxes(page, "group")
-    assert [ticked for _, ticked in groups.values()] == [False] * 3
+    assert [ticked for _, ticked in groups.values()] == [False, True, True]
     done = apply(client, choose(client, page, group=values(page, "group", "note")), "shop")
     assert (streamed.run(NOTES), streamed.run("TABLE django_migrations")) == (["old"] * 4, [1])
     assert link(client.post(listing, {"min_rows": "1"}), "Reverted") == done.wsgi_request.path
