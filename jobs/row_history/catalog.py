@@ -13,6 +13,7 @@ from jobs.repair.rows.column_names import name_pattern
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.postgres.dumpfiles.chunks import COMPRESSED_COLUMN, is_chunk
 from pgbr.postgres.dumpfiles.patterns import NamePattern
 from pgbr.util.text import format_names
 
@@ -31,17 +32,23 @@ WITH RECURSIVE tree (oid, attached_by) AS (
 )
 SELECT c.oid, c.relfilenode, c.reltoastrelid, coalesce(toast.relfilenode, 0),
     c.relkind = 'p' OR (c.relkind = 'r' AND c.relpersistence = 'p'), c.relispartition,
+    c.relkind <> 'r' OR c.relam = (SELECT oid FROM pg_am WHERE amname = 'heap'),
+    c.relkind = 'p' OR c.relhassubclass,
     c.xmin::text::bigint, attached_by
 FROM tree JOIN pg_class c USING (oid) LEFT JOIN pg_class toast ON toast.oid = c.reltoastrelid
 """
-# Only a table with the same columns can have been a partition. Detaching it changed its row in pg_class.
+# Only a table with the same columns can have been a partition or a child. Detaching a partition changed its
+# row in pg_class, and NO INHERIT changed those of the child's columns.
 SIMILAR_TABLES = """
-SELECT oid, xmin::text::bigint FROM pg_class c
+SELECT oid, ARRAY(
+    SELECT xmin::text::bigint FROM pg_attribute WHERE attrelid = c.oid UNION SELECT c.xmin::text::bigint
+) FROM pg_class c
 WHERE relkind IN ('r', 'p') AND oid <> ALL (%(members)s::oid[]) AND NOT EXISTS (
     SELECT attname FROM pg_attribute WHERE attrelid = %(oid)s AND attnum > 0 AND NOT attisdropped
     EXCEPT SELECT attname FROM pg_attribute WHERE attrelid = c.oid
 )
 """
+HAS_COLUMN = "SELECT FROM pg_attribute WHERE attrelid = ANY (%s::oid[]) AND attname = %s LIMIT 1"
 # A virtual column is stored as NULL, so it is hidden like a dropped one.
 COLUMNS = f"""
 SELECT attrelid, {name_bytes("CASE WHEN attisdropped OR attgenerated = 'v' THEN '' ELSE attname END")},
@@ -55,15 +62,18 @@ WHERE indrelid = %s AND indisunique AND indpred IS NULL AND indexprs IS NULL
 ORDER BY indisprimary DESC, indisreplident DESC, indexrelid LIMIT 1
 """
 DOMAINS = "SELECT oid, typbasetype FROM pg_type WHERE typtype = 'd'"
-# The number of fields of each composite type, and of the elements of its array.
+# The types of the fields of each composite type, and of each row type that is in use. A dropped field has 0.
 COMPOSITES = """
-SELECT unnest(ARRAY[t.oid, typarray]), relnatts FROM pg_type t JOIN pg_class c ON c.oid = typrelid
-WHERE relkind = 'c'
+SELECT t.oid, ARRAY(SELECT atttypid FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 ORDER BY attnum)
+FROM pg_type t JOIN pg_class c ON c.oid = typrelid
+WHERE relkind = 'c' OR EXISTS (
+    SELECT FROM pg_depend WHERE refclassid = t.tableoid AND refobjid IN (t.oid, typarray) AND deptype = 'n'
+)
 """
 LABELS = f"SELECT oid, enumtypid, enumsortorder, {name_bytes('enumlabel')} FROM pg_enum"
 DATABASE = """
 SELECT oid, pg_relation_filenode('pg_class'), pg_relation_filenode('pg_inherits'),
-    pg_relation_filenode('pg_database')
+    pg_relation_filenode('pg_database'), pg_relation_filenode('pg_attribute')
 FROM pg_database WHERE datname = current_database()
 """
 SETTINGS = """
@@ -101,6 +111,8 @@ class Relation(NamedTuple):
     toast_file: int
     is_logged: bool
     is_partition: bool
+    is_heap: bool
+    is_parent: bool
     defined_by: int
     attached_by: int
 
@@ -113,8 +125,9 @@ class Catalog:
     class_file: int
     inherits_file: int
     database_file: int
+    attribute_file: int
     tables: dict[RelationKey, int]
-    composites: dict[int, int]
+    composites: dict[int, list[int]]
     labels: list[tuple[int, int, float, str]]
     settings: dict[str, str]
 
@@ -123,14 +136,15 @@ class Catalog:
 class Table:
     """`relations` is empty if the table does not exist in this state of the database.
 
-    `similar` has the other tables with a partitioned one's columns, and the last transaction to alter each.
+    `similar` has the other tables with a parent's columns, and the last transactions to alter each.
     """
 
     catalog: Catalog
     oid: int
     relations: dict[int, Relation]
     key: list[str]
-    similar: dict[int, int]
+    similar: dict[int, list[int]]
+    has_compressed_chunks: bool = False
 
     @property
     def name(self) -> RelationKey:
@@ -142,11 +156,13 @@ class Table:
 
 
 def read_catalog(session: Session) -> Catalog:
-    ((oid, class_file, inherits_file, database_file),) = session.execute(DATABASE)
+    ((oid, class_file, inherits_file, database_file, attribute_file),) = session.execute(DATABASE)
     tables = {(decode_name(schema), decode_name(name)): oid for oid, schema, name in session.execute(TABLES)}
     labels = [(oid, enum, order, decode_name(label)) for oid, enum, order, label in session.execute(LABELS)]
     composites, settings = dict(session.execute(COMPOSITES)), dict(session.execute(SETTINGS))
-    return Catalog(oid, class_file, inherits_file, database_file, tables, composites, labels, settings)
+    return Catalog(
+        oid, class_file, inherits_file, database_file, attribute_file, tables, composites, labels, settings
+    )
 
 
 def find_table(catalog: Catalog, text: str) -> int:
@@ -186,6 +202,10 @@ def read_table(session: Session, catalog: Catalog, oid: int) -> Table:
     (numbers,) = session.execute(KEY, [oid]).fetchone() or ([],)
     key = [relations[oid].columns[number - 1].name for number in numbers]
     similar = {}
-    if not relations[oid].file:
+    if relations[oid].is_parent:
         similar = dict(session.execute(SIMILAR_TABLES, {"oid": oid, "members": list(relations)}))
-    return Table(catalog, oid, relations, key, similar)
+    is_compressed = False
+    if any(is_chunk(*name) for name, member in catalog.tables.items() if member in relations):
+        others = dict(session.execute(SIMILAR_TABLES, {"oid": oid, "members": []}))
+        is_compressed = bool(session.execute(HAS_COLUMN, [list(others), COMPRESSED_COLUMN]).rowcount)
+    return Table(catalog, oid, relations, key, similar, is_compressed)

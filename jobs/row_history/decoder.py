@@ -39,6 +39,18 @@ SELECT format_type(oid, -1), typcategory,
     coalesce((SELECT 'COLLATE ' || oid::regcollation::text FROM pg_collation WHERE oid = %s), '')
 FROM pg_type WHERE oid = %s
 """
+# A type and those within it, each with whether it is printed as the name of an object, as regclass is.
+CONTAINED_TYPES = """
+WITH RECURSIVE contained (oid) AS (
+    SELECT %s::oid
+    UNION SELECT part FROM contained JOIN pg_type t USING (oid), LATERAL (
+        VALUES (typelem), (typbasetype)
+        UNION SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0
+        UNION SELECT rngsubtype FROM pg_range WHERE t.oid IN (rngtypid, rngmultitypid)
+    ) AS parts (part)
+)
+SELECT oid, oid < 16384 AND typname ~ '^(reg|aclitem)' FROM contained JOIN pg_type USING (oid)
+"""
 # Validating a function in C loads its library.
 LOAD_LIBRARIES = """
 SELECT fmgr_c_validator(p.oid) FROM pg_type given
@@ -140,7 +152,7 @@ class Decoder:
         self._enums = self._copy_labels()
 
     def codec(self, value_type: ValueType) -> Codec | None:
-        """Return None if the type was created or altered after the base backup, or its library is missing."""
+        """Return None if the base backup's catalogs cannot print the type, or its library is missing."""
         if value_type not in self._codecs:
             try:
                 self._codecs[value_type] = self._create_codec(value_type)
@@ -167,7 +179,7 @@ class Decoder:
         oid, name = value_type.oid, _new_name()
         if oid in self._enums:
             oid = self._enums[oid]
-        elif oid not in self._types or self._composites.get(oid) != self._live.composites.get(oid):
+        elif oid not in self._types or not self._prints_as_live(oid):
             return None
         ((type_name, category, collation),) = self._session.execute(DESCRIBE, [value_type.collation, oid])
         load_libraries(self._session, [oid])
@@ -175,6 +187,12 @@ class Decoder:
         header = HEADER.pack(-1, self._oid_of(name), 1, 0x02, HEADER.size + 4)
         is_text, lacks_collation = category == "S", bool(value_type.collation and not collation)
         return Codec(self._session, name, header, type_name, is_text, lacks_collation)
+
+    def _prints_as_live(self, oid: int) -> bool:
+        for part, names_object in self._session.execute(CONTAINED_TYPES, [oid]):
+            if names_object or self._composites.get(part) != self._live.composites.get(part):
+                return False
+        return True
 
     def _oid_of(self, name: str) -> int:
         ((oid,),) = self._session.execute("SELECT %s::regtype::oid", [name])

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import re
+import struct
 from collections import defaultdict
 from collections.abc import Callable
+from itertools import chain, zip_longest
 from typing import NamedTuple
 
 from jobs.restore.target_server.names import is_temporary_name
 from jobs.row_history.catalog import Table
 from jobs.row_history.decoder import Decoder
-from jobs.row_history.layouts import Layout, added_columns, layout_of
+from jobs.row_history.layouts import Layout, layout_of
 from pgbr.postgres.client.undo_names import TABLE_NAME
 from pgbr.postgres.wal import catalog_pages
 from pgbr.postgres.wal.control_records import Ending
@@ -31,6 +33,7 @@ class Event(NamedTuple):
 
 
 NAME, TABLESPACE = slice(4, 72), slice(92, 96)  # in a row of pg_class. The name includes the schema.
+ATTRIBUTE = struct.Struct("=I64s")  # the table and the name in a row of pg_attribute
 TRUNCATED = Event("The table or a partition was truncated. The rows that it lost are not listed.")
 REWRITTEN = Event(
     "The table or a partition was rewritten, as by ALTER TABLE or VACUUM FULL. Any values that this changed "
@@ -44,6 +47,10 @@ UNKNOWN_FILE = Event("The table was unlogged or in a file that pgbr had not reco
 RENAMED = Event(
     "The table had another name. Changes to any table that it replaced are not listed.", before=True
 )
+NAME_REUSED = Event(
+    "A name in the search meant another column. If that still exists, search for its present name.",
+    before=True,
+)
 UNLOGGED = Event("The table or a partition was made unlogged.", after=True)
 UNKNOWN_PARTITION = "The table had a partition that neither the base backup nor the live table has."
 OUTDATED = Event("The database has not yet replayed a rewrite of the table. Try again.", after=True)
@@ -56,7 +63,8 @@ class Follower:
 
     `copies` are the files that another table is filling, before it swaps them with this one's. While the
     database `is_private`, a restore or a refresh prepares it under a temporary name. `unproven` are the
-    relations that may have been unlogged or in an unknown file all along.
+    relations that may have been unlogged or in an unknown file all along. `searched` are the names of the
+    columns in the query.
     """
 
     def __init__(
@@ -68,11 +76,13 @@ class Follower:
         major: int,
         *,
         is_private: bool,
+        searched: set[str],
     ) -> None:
         self._live, self._base, self._decoder, self._major = live, base, decoder, major
         self._relations = base.relations | live.relations
         self.is_private = is_private
         self.is_partition = live.relations[live.oid].is_partition
+        self._searched = searched
         self._swaps = recorded.swaps
         self.layouts: dict[int, Layout] = {}
         self.catalogs: dict[int, Callable[[int, bytes, bytes], None]] = {}
@@ -89,6 +99,8 @@ class Follower:
             self.catalogs[self._key(catalog.class_file)] = self._read_class
             self.catalogs[self._key(catalog.inherits_file)] = self._read_inheritance
             self.catalogs[file_key(0, catalog.database_file)] = self._read_database
+            if searched:
+                self.catalogs[self._key(catalog.attribute_file)] = self._read_attribute
         self.files = set(self.catalogs)
         self._add_known_files(recorded)
         for column in live.relations[live.oid].columns:
@@ -112,13 +124,17 @@ class Follower:
     def may_lack_partition(self) -> bool:
         """Return whether a table that is not followed may be detached after the WAL that was read."""
         others = self._live.similar.keys() - self._relations.keys()
-        return any(self._live.similar[oid] in self._uncommitted for oid in others)
+        return any(self._uncommitted.intersection(self._live.similar[oid]) for oid in others)
 
     def replaced_columns(self) -> set[str]:
-        """Return the new columns, if one that may have had their name is yet to be dropped."""
-        if not any(COLUMN_DROPPED in events for events in self._events.values()):
-            return set()
-        return {column.name for column in added_columns(self._live, self._base)}
+        """Return the columns that may take the name of another after the WAL that was read."""
+        base = self._base.relations.get(self._live.oid)
+        earlier = [column.name for column in base.columns] if base else []
+        renamed = []
+        for column, name in zip_longest(self._live.relations[self._live.oid].columns, earlier):
+            if column.name != name and column.defined_by in self._uncommitted:
+                renamed.append(column.name)
+        return set(renamed) if len(renamed) > 1 else set()
 
     def read_catalog_row(self, file: int, xid: int, old: bytes, new: bytes) -> None:
         self.catalogs[file](xid, old and data_of(old), new and data_of(new))
@@ -216,6 +232,17 @@ class Follower:
         else:
             self._add_file(oid, file)
 
+    def _read_attribute(self, xid: int, old: bytes, new: bytes) -> None:
+        """Notice a column that gives up a searched name, which another column must have taken since."""
+        if not (old and new) or ATTRIBUTE.unpack_from(old) == ATTRIBUTE.unpack_from(new):
+            return
+        oid, name = oid_and_name(old)
+        is_searched = name in self._searched
+        if "\\x" in name:  # It is not UTF-8, so it may be any name that is not ASCII.
+            is_searched |= not "".join(self._searched).isascii()
+        if oid == self._live.oid and is_searched:
+            self._events[xid].append(NAME_REUSED)
+
     def _read_inheritance(self, xid: int, old: bytes, new: bytes) -> None:
         child, parent = catalog_pages.INHERITANCE.columns.unpack_from(old or new)
         if parent not in self._relations:
@@ -235,7 +262,7 @@ class Follower:
 
 
 def _defining_xids(table: Table) -> set[int]:
-    xids = set(table.similar.values())
+    xids = set(chain(*table.similar.values()))
     for relation in table.relations.values():
         xids.update((relation.defined_by, relation.attached_by))
         xids.update(column.defined_by for column in relation.columns)

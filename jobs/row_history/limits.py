@@ -19,7 +19,10 @@ from pgbr.util.text import format_limit, format_names
 
 MAX_GAPS = 20  # with one reason
 TOO_MANY = f"Only the newest {MAX_TRANSACTIONS:,} transactions are listed. End the period earlier."
-REPLACED_COLUMN = "A column was dropped after this period, and may have had a name that the search uses."
+REPLACED_COLUMN = (
+    "Columns were added, renamed or dropped after this period, so a name in the search may have meant "
+    "another column. End the period later."
+)
 TOO_MANY_ROWS = (
     f"These transactions are all listed, but not all of their rows. `--limit` allows up to {MAX_LIMIT:,} "
     f"rows, within {format_limit(MAX_BYTES)}."
@@ -30,6 +33,10 @@ def table_gaps(server: PitrServer, stretch: Stretch, live: Table, base: Table) -
     since, until = stretch.since, stretch.until
     if not all(relation.is_logged for relation in live.relations.values()):
         yield Gap(since, until, "The WAL does not contain the rows of the unlogged or foreign partitions.")
+    if not all(relation.is_heap for relation in chain(live.relations.values(), base.relations.values())):
+        yield Gap(since, until, "Rows that are stored with another access method than heap are not listed.")
+    if live.has_compressed_chunks or base.has_compressed_chunks:
+        yield Gap(since, until, "Changes to the rows that TimescaleDB has compressed are not listed.")
     drops = user_points(server).filter(
         kind=PointKind.DROP_TABLE, database_oid=live.catalog.database_oid, time__gte=since
     )
@@ -39,10 +46,12 @@ def table_gaps(server: PitrServer, stretch: Stretch, live: Table, base: Table) -
         yield Gap(since, min(drop.time, until), replaced)
     elif base.catalog.tables.get(live.name, live.oid) != live.oid:
         yield Gap(since, until, replaced)
-    is_partitioned = not live.relations[live.oid].file
+    is_parent = live.relations[live.oid].is_parent or len(base.relations) > 1
     dropped_later = set(drops.filter(time__gt=until).values_list("relation_oid", flat=True))
-    if is_partitioned and dropped_later.difference(base.catalog.tables.values()):
-        yield Gap(since, until, "A table that was dropped after this period may have been a partition.")
+    if is_parent and dropped_later.difference(base.catalog.tables.values()):
+        yield Gap(
+            since, until, "A table that was dropped after this period may have been a partition or a child."
+        )
 
 
 def table_notes(stretch: Stretch, live: Table, base: Table) -> Iterator[str]:
@@ -65,8 +74,8 @@ def value_notes(entries: list[Entry]) -> Iterator[str]:
     if unread:
         yield (
             f"Some values of {format_names(unread)} are not shown. They are larger than "
-            f"{format_limit(MAX_VALUE_BYTES)}, their type is newer than the base backup or needs a missing "
-            "library, or the table was rewritten since."
+            f"{format_limit(MAX_VALUE_BYTES)}, their type is newer than the base backup, names objects as "
+            "regclass does or needs a missing library, or the table was rewritten since."
         )
 
 

@@ -83,7 +83,7 @@ class _ColumnTest:
         if codec is None or codec.lacks_collation:
             raise JobFailed(
                 f'`{flag}` cannot test the column "{name}", whose type or collation is newer than the base '
-                "backup, or needs a library that this worker lacks. Use another column."
+                "backup, names objects as regclass does, or needs a missing library. Use another column."
             )
         subject = f'the column "{name}", whose type is {codec.type_name}'
         try:

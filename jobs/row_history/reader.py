@@ -200,7 +200,9 @@ class _Reader:
     ) -> None:
         live, history, major = self.live, self.history, self.server.major or 0
         names = self.control.retry_on_outage(partial(DatabaseNames, self.server, live.catalog.database_oid))
-        follower = Follower(live, base, names.known, decoder, major, is_private=is_private)
+        follower = Follower(
+            live, base, names.known, decoder, major, is_private=is_private, searched=self.query.named_columns
+        )
         where = RowTest(self.query.where, live, decoder, "--where")
         where_new = RowTest(self.query.where_new, live, decoder, "--where-new")
         listed = sum(len(entry.changes) for entry in history.entries)

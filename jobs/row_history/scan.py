@@ -34,7 +34,7 @@ PRIVATE = (
     "those of an earlier database with its name are listed."
 )
 NOT_ATTACHED = "Some changes were made to a partition that may not have been attached at that time."
-DETACHED_LATER = "A table with the same columns may have been a partition until after this period."
+DETACHED_LATER = "A table with the same columns may have been a partition or a child until after this period."
 UNPROVEN = "The table was rewritten later. It may have been unlogged, or in a file that was not recorded."
 
 

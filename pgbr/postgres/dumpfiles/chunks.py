@@ -6,6 +6,9 @@ import re
 
 CHUNK_SCHEMA = "_timescaledb_internal"
 CHUNK_NAME = re.compile(r"_hyper_\d+_\d+_chunk")
+CATALOG_SCHEMA = "_timescaledb_catalog"
+# A chunk's compressed rows are in another table, which has this column besides those of the hypertable.
+COMPRESSED_COLUMN = "_ts_meta_count"
 
 
 def is_chunk(schema: str, name: str) -> bool:
