@@ -16,6 +16,7 @@ from jobs.repair.from_backup.dumped_tables import DumpedTables, match_tables, re
 from jobs.repair.from_backup.plan import describe_with_key, partition_root, plan_repair
 from jobs.repair.from_backup.selection import RepairSelection
 from jobs.repair.from_period.plan import plan_period
+from jobs.repair.from_transaction.refusals import refuse_timescaledb
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows import catalog
 from jobs.repair.rows.column_names import name_argument
@@ -56,6 +57,8 @@ def check_selection(
         else:
             later = open_dump(end.backup) if end.backup else None
             plan = plan_period(session, open_dump(start.backup), later, selection, map_columns).repair
+        for table in plan.tables:
+            refuse_timescaledb(table.changes.key, table.types)
         return [table.changes.key for table in plan.tables]
     except JobFailed as error:
         raise ServiceError(str(error)) from error
@@ -67,8 +70,10 @@ def _check_live_tables(session: Session, selection: RepairSelection, *, needs_ke
     refuse_without_rows(set(map(qualified_name, keys)).intersection(unlogged))
     with read_only_transaction(session):
         roots = dict.fromkeys(partition_root(session, one) for one in queries.find_tables(session, keys))
-        if needs_key:
-            for table in roots:
+        for table in roots:
+            columns = catalog.describe(session, table).columns
+            refuse_timescaledb(table.key, [column.name for column in columns])
+            if needs_key:
                 describe_with_key(session, table, selection.columns)
     return [table.key for table in roots]
 

@@ -226,6 +226,7 @@ def save(reader: RowReader, warnings: list[str], control: JobControl) -> Changes
         raise refusals.Irreversible(refusals.NO_ROWS)
     tables = []
     for index, (oid, table) in enumerate(sorted(reader.tables.items(), key=lambda item: item[1].key)):
+        refusals.refuse_timescaledb(table.key, [column.name for column in table.columns])
         tables.append(table)
         for part in PARTS:
             with suppress(FileNotFoundError):

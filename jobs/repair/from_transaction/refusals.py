@@ -11,6 +11,9 @@ from jobs.repair.from_transaction.steps import Steps
 from jobs.repair.from_transaction.wal import Commit
 from jobs.runtime.interface import JobFailed
 from pgbr.invocation import command
+from pgbr.postgres.dumpfiles.archive.relations import RelationKey
+from pgbr.postgres.dumpfiles.chunks import CATALOG_SCHEMA, COMPRESSED_COLUMN
+from pgbr.postgres.dumpfiles.inventory import qualified_name
 
 LARGE_OBJECTS = "wrote large objects"
 PARTITIONS = "attached, detached or dropped a partition"
@@ -46,6 +49,16 @@ def require_plain(commits: Sequence[Commit], steps: Steps, files: Collection[str
     if len({file.partition("/")[0] for file in files} - {"0"}) > 1:
         raise JobFailed("The transactions changed several databases. Revert those of each in their own job.")
     _require_user_files(files, may_lack_steps=False)
+
+
+def refuse_timescaledb(table: RelationKey, columns: Collection[str]) -> None:
+    """Raise `JobFailed` for a table that only TimescaleDB can keep consistent with its chunks."""
+    schema, _ = table
+    if schema == CATALOG_SCHEMA or COMPRESSED_COLUMN in columns:
+        raise JobFailed(
+            f"A repair cannot write to {qualified_name(table)}, which holds TimescaleDB's catalog or its "
+            "compressed rows. Restore or recover the database under a new name, and copy the rows from there."
+        )
 
 
 def touches_files(commit: Commit, steps: Steps) -> bool:
