@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import reduce
 
-from jobs.row_history.layouts import Row, Unread
+from jobs.row_history.layouts import Row, Unread, Value
 from jobs.row_history.matching import RowTest, both, either
 from jobs.row_history.query import HistoryQuery
 from pgbr.postgres.wal.rows import Pointer, join_chunks, plain_size, pointer_in, same_content, split_chunk
@@ -21,8 +21,13 @@ UNTESTED = (
     "Some changes could not be tested, because a value was stored outside its row (TOAST), or its column was "
     "added or altered later. Try another column."
 )
+TOO_MANY_DELETED = (
+    "A transaction deleted too many rows to tell whether it inserted them again. Search for its deletes with "
+    "`--only deleted`."
+)
 
 Chunks = dict[int, bytes]
+Key = tuple[Value, ...]
 
 
 @dataclass(slots=True)
@@ -35,6 +40,7 @@ class Change:
     old: Row | None
     new: Row | None
     chunks: dict[int, Chunks]
+    size: int  # the bytes that its rows take in memory
 
     def datum(self, row: Row, name: str) -> bytes | Unread | None:
         value = row.value(name)
@@ -72,6 +78,65 @@ class Matches:
     faults: tuple[str, ...] = ()
 
 
+class Replacements:
+    """Joins a transaction's delete and insert of one key into an update, as a repair does.
+
+    Rows wait until their transaction ends, because only its commit says which savepoints belong to it.
+    """
+
+    def __init__(self, key: list[str]) -> None:
+        self._key = key
+        self._held: dict[int, list[tuple[Change, Key]]] = defaultdict(list)
+        self._keys: Counter[Key] = Counter()
+        self._bytes = 0
+        self._inserters: set[int] = set()
+        self._overflowed: set[int] = set()
+
+    def hold(self, change: Change) -> bool:
+        """Keep a delete, or the insert of a deleted key, for `release`. Return whether it was kept."""
+        row = change.old or change.new
+        if not row or not self._key or change.kind == "updated":
+            return False
+        key = tuple(map(row.value, self._key))
+        if change.new:
+            self._inserters.add(change.xid)
+        if None in key or Unread.VALUE in key or (change.new and key not in self._keys):
+            return False
+        if self._bytes > MAX_BYTES:
+            self._overflowed.add(change.xid)
+            return False
+        change.size += DATUM_BYTES * len(row.datums)
+        self._held[change.xid].append((change, key))
+        self._keys[key] += 1
+        self._bytes += change.size
+        return True
+
+    def may_miss(self, xids: list[int]) -> bool:
+        return not self._overflowed.isdisjoint(xids) and not self._inserters.isdisjoint(xids)
+
+    def release(self, xids: list[int]) -> list[Change]:
+        """Forget a transaction, and return its held inserts, as updates if it had deleted their keys."""
+        self._inserters.difference_update(xids)
+        self._overflowed.difference_update(xids)
+        held = []
+        for xid in xids:
+            held += self._held.pop(xid, [])
+        deleted: dict[Key, Row] = {}
+        changes = []
+        for change, key in sorted(held, key=lambda each: each[0].lsn):
+            self._bytes -= change.size
+            self._keys[key] -= 1
+            if not self._keys[key]:
+                del self._keys[key]
+            if change.old:
+                deleted[key] = change.old
+            elif key in deleted:
+                changes.append(replace(change, kind="updated", old=deleted.pop(key)))
+            else:
+                changes.append(change)
+        return changes
+
+
 class Collector:
     """Tests changes in batches, because each test asks the temporary server. Call `flush` at the end.
 
@@ -79,11 +144,12 @@ class Collector:
     the time of the first and the last commit with each fault.
     """
 
-    def __init__(self, query: HistoryQuery, where: RowTest, where_new: RowTest) -> None:
+    def __init__(self, query: HistoryQuery, key: list[str], where: RowTest, where_new: RowTest) -> None:
         self.found: deque[tuple[Commit, Matches]] = deque(maxlen=MAX_TRANSACTIONS)
         self.cut_at: datetime | None = None
         self.faults: dict[str, tuple[datetime, datetime]] = {}
         self._query, self._where, self._where_new = query, where, where_new
+        self._replacements = Replacements(key if query.joins_replacements else [])
         self._changes: list[Change] = []
         self._endings: list[tuple[list[int], Commit | None]] = []
         self._open: dict[int, Matches] = defaultdict(Matches)
@@ -96,8 +162,10 @@ class Collector:
         kind = "inserted"
         if old:
             kind = "updated" if new else "deleted"
-        if kind in self._query.kinds:
-            self._changes.append(Change(lsn, xid, kind, old, new, {}))
+        change = Change(lsn, xid, kind, old, new, {}, size + CHANGE_BYTES)
+        is_held = self._replacements.hold(change)
+        if not is_held and kind in self._query.kinds:
+            self._changes.append(change)
         self._wait(size + CHANGE_BYTES)
 
     def add_chunk(self, row: bytes) -> None:
@@ -111,6 +179,12 @@ class Collector:
 
     def end(self, xids: list[int], commit: Commit | None) -> None:
         """End a transaction. Without `commit`, it was rolled back or is outside the period."""
+        if self._replacements.may_miss(xids):
+            self.add_fault(xids[0], TOO_MANY_DELETED)
+        for change in self._replacements.release(xids):
+            if change.kind in self._query.kinds:
+                self._changes.append(change)
+                self._waiting_bytes += change.size
         self._endings.append((xids, commit))
         self._wait(CHANGE_BYTES)
 
@@ -170,8 +244,7 @@ class Collector:
             matches.counts = dict(Counter(matches.counts) + Counter(other.counts))
             matches.kept += other.kept
             matches.faults = tuple({*matches.faults, *other.faults})
-        if savepoints:
-            matches.kept.sort(key=lambda pair: pair[0].lsn)
+        matches.kept.sort(key=lambda pair: pair[0].lsn)
         size = sum(size for _, size in matches.kept)
         self._open_bytes -= size
         if commit is None:

@@ -35,5 +35,10 @@ class HistoryQuery:
         return ("updated",) if self.columns else ("deleted", "updated", "inserted")
 
     @property
+    def joins_replacements(self) -> bool:
+        """Whether a delete and an insert of one key count as an update, because no delete can be listed."""
+        return "updated" in self.kinds and ("deleted" not in self.kinds or bool(self.where_new))
+
+    @property
     def named_columns(self) -> set[str]:
         return {*self.columns, *(condition.column for condition in self.where + self.where_new)}

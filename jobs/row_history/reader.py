@@ -206,7 +206,9 @@ class _Reader:
         where = RowTest(self.query.where, live, decoder, "--where")
         where_new = RowTest(self.query.where_new, live, decoder, "--where-new")
         listed = sum(len(entry.changes) for entry in history.entries)
-        collector = Collector(replace(self.query, limit=self.query.limit - listed), where, where_new)
+        collector = Collector(
+            replace(self.query, limit=self.query.limit - listed), live.key, where, where_new
+        )
         # Only the WAL since the base backup proves that a newer database was not still being scrubbed.
         first_lsn = stretch.plan.base.end_lsn if is_private else stretch.first_lsn
         self.progress.begin("reading WAL")
