@@ -35,7 +35,7 @@ from jobs.repair.from_transaction.target import require_streamed_target
 from jobs.repair.order import RepairOrder, recorded_order
 from jobs.repair.permissions import require_rights
 from jobs.repair.rows.repeats import refuse_repeat
-from jobs.repair.selection_check import check_selection, refuse_dropped_columns
+from jobs.repair.selection_check import check_selection, check_spelling, refuse_dropped_columns
 from jobs.repair.source import OldState, Period, Source, Transactions
 from jobs.restore.check import CheckResult, add_queue_warning, open_sessions
 from jobs.restore.enqueue import backup_payload, require_same_owner
@@ -125,6 +125,7 @@ def check_repair(order: RepairOrder, *, by: User) -> CheckResult:
                 refuse_dropped_columns(inside, order.source)
             elif isinstance(order.source, OldState) and not stored.find_changes(row):
                 tables = check_selection(inside, order, order.source, control.stopped, by=by)
+            findings += check_spelling(inside, order, tables)
             findings += check_ownership(inside, facts, order, tables)
     result = CheckResult(findings, FUTURE_DUMP, facts, order.mode, conninfo.host_label)
     return result if order.mode == PREVIEW else add_queue_warning(result, order.database, order.target_name)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta
 
 from django.contrib.auth.models import User
@@ -12,9 +12,11 @@ from jobs.errors import InvalidValue, ServiceError
 from jobs.models import BackupJob
 from jobs.pitr.recovery.times import format_time
 from jobs.pitr.transactions.summary import DroppedColumn
+from jobs.repair.conditions import check_conditions
 from jobs.repair.from_backup.dumped_tables import DumpedTables, match_tables, refuse_without_rows
 from jobs.repair.from_backup.plan import describe_with_key, partition_root, plan_repair
-from jobs.repair.from_backup.selection import RepairSelection
+from jobs.repair.from_backup.selection import Condition, RepairSelection
+from jobs.repair.from_backup.typed_values import sql_spelling
 from jobs.repair.from_period.plan import plan_period
 from jobs.repair.from_transaction.refusals import refuse_timescaledb
 from jobs.repair.order import RepairOrder
@@ -22,6 +24,7 @@ from jobs.repair.rows import catalog
 from jobs.repair.rows.column_names import name_argument
 from jobs.repair.source import OldState, Period, Transactions
 from jobs.restore.check import open_for_check
+from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables import queries
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
@@ -76,6 +79,25 @@ def _check_live_tables(session: Session, selection: RepairSelection, *, needs_ke
             if needs_key:
                 describe_with_key(session, table, selection.columns)
     return [table.key for table in roots]
+
+
+def check_spelling(session: Session, order: RepairOrder, keys: Sequence[RelationKey]) -> list[Finding]:
+    """Check the values that are written as in SQL. Raises `InvalidValue`.
+
+    The job checks the others, because they may be valid for a type that their column had earlier.
+    """
+    where: list[Condition] = []
+    where_new: list[Condition] = []
+    for selection in (order.selection, *order.added_selections):
+        if not selection.exact_values:
+            where += filter(sql_spelling, selection.where)
+            where_new += filter(sql_spelling, selection.where_new)
+    if not (where or where_new):
+        return []
+    with read_only_transaction(session):
+        tables = {table.oid: table.key for table in queries.find_tables(session, keys)}
+        remarks = check_conditions(session, tables, where, where_new)
+    return [Finding("warn", text.removesuffix(".")) for text in dict.fromkeys(remarks.warnings)]
 
 
 def refuse_dropped_columns(session: Session, source: Transactions) -> None:

@@ -12,7 +12,7 @@ import psycopg
 from jobs.errors import InvalidValue
 from jobs.repair.from_backup.row_filter import INVALID_VALUE
 from jobs.repair.from_backup.selection import IS_NOT_NULL, IS_NULL, Condition
-from jobs.repair.from_backup.typed_values import readings_of
+from jobs.repair.from_backup.typed_values import readings_of, sql_spelling
 from jobs.repair.rows.column_names import find_in_table
 from jobs.row_history.catalog import Table
 from jobs.row_history.decoder import Codec, Decoder
@@ -43,15 +43,37 @@ def with_column_names(query: HistoryQuery, table: Table) -> HistoryQuery:
     )
 
 
+class Spelling:
+    """The conditions whose value occurred in a changed row, and advice for those that a value resembled."""
+
+    def __init__(self) -> None:
+        self.seen: set[Condition] = set()
+        self.near_misses: dict[Condition, str] = {}
+
+    def check(self) -> list[str]:
+        """Return notes about the values that occurred only in another spelling, or raise `JobFailed`."""
+        notes = []
+        for condition, advice in self.near_misses.items():
+            if condition in self.seen:
+                continue
+            # Any other value may be that of an unchanged row, and selects no wrong ones.
+            if condition.operator != "=" or sql_spelling(condition):
+                raise JobFailed(advice)
+            notes.append(advice)
+        return notes
+
+
 class RowTest:
     """The conditions of the option `flag`. Raises `JobFailed` if one does not fit its column."""
 
-    def __init__(self, conditions: Sequence[Condition], table: Table, decoder: Decoder, flag: str) -> None:
+    def __init__(
+        self, conditions: Sequence[Condition], table: Table, decoder: Decoder, flag: str, spelling: Spelling
+    ) -> None:
         by_column = defaultdict(list)
         for condition in conditions:
             by_column[condition.column].append(condition)
         self._tests = [
-            _ColumnTest(name, given, decoder.codec(table.columns[name].type), flag)
+            _ColumnTest(name, given, decoder.codec(table.columns[name].type), flag, spelling)
             for name, given in by_column.items()
         ]
 
@@ -61,10 +83,6 @@ class RowTest:
         for test in self._tests:
             answers = list(map(both, answers, test.run(rows)))
         return answers
-
-    def notes(self) -> list[str]:
-        """Return advice about the values that occurred only in another spelling."""
-        return [note for test in self._tests for note in test.near_misses.values()]
 
 
 def both(one: bool | None, other: bool | None) -> bool | None:
@@ -76,10 +94,12 @@ def either(one: bool | None, other: bool | None) -> bool | None:
 
 
 class _ColumnTest:
-    def __init__(self, name: str, conditions: list[Condition], codec: Codec | None, flag: str) -> None:
+    def __init__(
+        self, name: str, conditions: list[Condition], codec: Codec | None, flag: str, spelling: Spelling
+    ) -> None:
         self._name, self._conditions, self._flag = name, conditions, flag
         self._operators = {condition.operator for condition in conditions}
-        self.near_misses: dict[Condition, str] = {}
+        self._spelling = spelling
         if codec is None or codec.lacks_collation:
             raise JobFailed(
                 f'`{flag}` cannot test the column "{name}", whose type or collation is newer than the base '
@@ -127,17 +147,20 @@ class _ColumnTest:
         if not self._unseen:
             return
         readings = [reading for condition in self._unseen for reading in readings_of(condition)]
-        texts = codec.texts(codec.resembling(readings, datums))
+        texts: list[tuple[bytes | None, str]] = list(codec.texts(codec.resembling(readings, datums)).items())
+        if None in datums:
+            texts.append((None, "null"))
         for condition in list(self._unseen):
             advice = {reading.lower(): text for reading, text in reversed(readings_of(condition).items())}
-            for datum, text in texts.items():
+            for datum, text in texts:
                 if text.lower() not in advice:
                     continue
-                if (datum in passing) == (condition.operator == "="):
+                is_equal = text == condition.value or (datum in passing) == (condition.operator == "=")
+                if datum is not None and is_equal:
                     self._unseen.remove(condition)
-                    self.near_misses.pop(condition, None)
+                    self._spelling.seen.add(condition)
                     break
-                self.near_misses[condition] = (
+                self._spelling.near_misses[condition] = (
                     f"No changed row has the value that `{self._flag}` gives for {self._name}, but some have "
-                    f"a similar one. {advice[text.lower()].format(flag=self._flag)}"
+                    f"a similar one. {advice[text.lower()].replace('{flag}', self._flag)}"
                 )

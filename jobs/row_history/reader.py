@@ -25,6 +25,7 @@ from jobs.pitr.recovery.server_requirements import missing_features
 from jobs.pitr.recovery.skipped_relations import Wanted
 from jobs.pitr.recovery.target import RecoveryTarget, Route, plan_route
 from jobs.pitr.source.source_facts import read_facts
+from jobs.repair.conditions import Remarks, check_conditions
 from jobs.repair.rows.errors import without_values
 from jobs.restore.target_server.names import is_temporary_name
 from jobs.row_history import limits
@@ -32,7 +33,7 @@ from jobs.row_history.catalog import Table, find_table, read_catalog, read_table
 from jobs.row_history.decoder import MISSING_LIBRARY, Decoder, load_libraries
 from jobs.row_history.following import Follower
 from jobs.row_history.matches import MAX_TRANSACTIONS, Collector
-from jobs.row_history.matching import RowTest, with_column_names
+from jobs.row_history.matching import RowTest, Spelling, with_column_names
 from jobs.row_history.period import Period, Stretch, plan_period
 from jobs.row_history.printing import Printer
 from jobs.row_history.query import HistoryQuery
@@ -52,9 +53,8 @@ APPLICATION_NAME = "pgbr history"
 def check_history(
     server: PitrServer, conninfo: Conninfo, query: HistoryQuery, keys: Sequence[str], folder: Path
 ) -> list[str]:
-    """Return notices about the cost of a history, or raise `ServiceError` or `PgToolsError`."""
-    table = _live_table(server, conninfo, query.table, folder)
-    with_column_names(query, table)
+    """Return notices about a history's cost and conditions, or raise `ServiceError` or `PgToolsError`."""
+    table, remarks = _check_live(server, conninfo, query, folder)
     period = _stored_period(server, query)
     stored = plain = 0
     for stretch in period.stretches:
@@ -67,7 +67,7 @@ def check_history(
     ]
     if table.catalog.settings["wal_compression"] in ("on", "pglz"):
         notices.append(_pglz_notice(server))
-    return notices
+    return [*notices, *dict.fromkeys(remarks.warnings)]
 
 
 def _pglz_notice(server: PitrServer) -> str:
@@ -95,7 +95,7 @@ def read_history(
         with as_job_failure(control, conninfo.secrets):
             # The period comes first, so that the catalog is at least as new as its WAL.
             period = _stored_period(server, query)
-            live = _live_table(server, conninfo, query.table, folder)
+            live, remarks = _check_live(server, conninfo, query, folder)
             query = with_column_names(query, live)
     except ServiceError as error:
         raise JobFailed(str(error)) from error
@@ -104,6 +104,7 @@ def read_history(
     with replay.as_recovery_failure(control, progress):
         for stretch in period.stretches:
             reader.read(stretch)
+    history.notes.extend(reader.spelling.check() + remarks.notes)
     if older := history.entries[MAX_TRANSACTIONS:]:
         history.gaps.append(Gap(period.since, older[0].time, limits.TOO_MANY))
         del history.entries[MAX_TRANSACTIONS:]
@@ -118,7 +119,10 @@ def _stored_period(server: PitrServer, query: HistoryQuery) -> Period:
     return plan_period(server, query, is_caught_up=is_stored)
 
 
-def _live_table(server: PitrServer, conninfo: Conninfo, name: str, folder: Path) -> Table:
+def _check_live(
+    server: PitrServer, conninfo: Conninfo, query: HistoryQuery, folder: Path
+) -> tuple[Table, Remarks]:
+    name = query.table
     with conninfo.connect(folder, APPLICATION_NAME) as session:
         if read_facts(session).system_identifier != server.system_identifier:
             raise ServiceError(
@@ -130,9 +134,11 @@ def _live_table(server: PitrServer, conninfo: Conninfo, name: str, folder: Path)
             session.execute("SET LOCAL lc_monetary = 'C'")
             catalog = read_catalog(session)
             table = read_table(session, catalog, find_table(catalog, name))
+            query = with_column_names(query, table)
+            remarks = check_conditions(session, {table.oid: table.name}, query.where, query.where_new)
     if not table.relations[table.oid].is_logged:
         raise InvalidValue("table", f"{name!r} is unlogged, so the WAL has none of its rows. Use a backup.")
-    return table
+    return table, remarks
 
 
 @dataclass(frozen=True)
@@ -147,6 +153,7 @@ class _Reader:
     control: JobControl
     progress: Progress
     history: History
+    spelling: Spelling = field(default_factory=Spelling)
 
     def read(self, stretch: Stretch) -> None:
         target = RecoveryTarget(self.server, at=stretch.plan.base.consistent_at, keys=self.keys)
@@ -203,8 +210,8 @@ class _Reader:
         follower = Follower(
             live, base, names.known, decoder, major, is_private=is_private, searched=self.query.named_columns
         )
-        where = RowTest(self.query.where, live, decoder, "--where")
-        where_new = RowTest(self.query.where_new, live, decoder, "--where-new")
+        where = RowTest(self.query.where, live, decoder, "--where", self.spelling)
+        where_new = RowTest(self.query.where_new, live, decoder, "--where-new", self.spelling)
         listed = sum(len(entry.changes) for entry in history.entries)
         collector = Collector(
             replace(self.query, limit=self.query.limit - listed), live.key, where, where_new
@@ -229,4 +236,3 @@ class _Reader:
         if collector.cut_at:
             history.gaps.append(Gap(stretch.since, collector.cut_at, limits.TOO_MANY))
         history.entries.extend(Printer(live).entries(collector.found))
-        history.notes.extend(where.notes() + where_new.notes())

@@ -45,21 +45,7 @@ class RowFilter:
         return warnings
 
     def explain_times(self, notes: list[str], warnings: list[str]) -> None:
-        """Add a note with the instant that each time stands for, and a warning if its zone was a guess."""
-        session = self._session
-        for condition in self._time_conditions()[:MAX_TIMES_SHOWN]:
-            with session.transaction(force_rollback=True):
-                session.execute("SET LOCAL DateStyle = ISO")
-                ((instant, zone),) = session.execute(READ_TIME, [condition.value])
-                session.execute("SET LOCAL TimeZone = UTC")
-                ((in_utc, _),) = session.execute(READ_TIME, [condition.value])
-            notes.append(f"The time in {condition.text} stands for {instant} UTC.")
-            warning = (
-                f"`{self._flag}` reads the time for {condition.column} in the server's time zone, {zone}, "
-                "and not in UTC. To use another zone, add it to the time, as in 14:00+00."
-            )
-            if instant != in_utc and warning not in warnings:
-                warnings.append(warning)
+        explain_times(self._session, self._time_conditions(), self._flag, notes, warnings)
 
     def _time_conditions(self) -> list[Condition]:
         found: list[Condition] = []
@@ -131,6 +117,25 @@ class RowFilter:
         except psycopg.errors.UndefinedFunction:
             raise JobFailed(f"`{self._flag}` cannot compare {subject}. Use another column.") from None
         return name
+
+
+def explain_times(
+    session: Session, times: list[Condition], flag: str, notes: list[str], warnings: list[str]
+) -> None:
+    """Add a note with the instant that each time stands for, and a warning if its zone was a guess."""
+    for condition in times[:MAX_TIMES_SHOWN]:
+        with session.transaction(force_rollback=True):
+            session.execute("SET LOCAL DateStyle = ISO")
+            ((instant, zone),) = session.execute(READ_TIME, [condition.value])
+            session.execute("SET LOCAL TimeZone = UTC")
+            ((in_utc, _),) = session.execute(READ_TIME, [condition.value])
+        notes.append(f"The time in {condition.text} stands for {instant} UTC.")
+        warning = (
+            f"`{flag}` reads the time for {condition.column} in the server's time zone, {zone}, "
+            "and not in UTC. To use another zone, add it to the time, as in 14:00+00."
+        )
+        if instant != in_utc and warning not in warnings:
+            warnings.append(warning)
 
 
 def column_condition(column: str, by_operator: dict[str, str]) -> str:

@@ -26,6 +26,7 @@ IS_TEXT = "SELECT typcategory = 'S', format_type(oid, -1) FROM pg_type WHERE oid
 QUOTES = "\"'`\u2018\u2019\u201c\u201d"
 SQL_TAIL = re.compile(r"\s+(?:and|or)\s+.*(?:[=<>]|\bis\s)|;\s*$", re.IGNORECASE | re.DOTALL)
 LIST_SEPARATOR = re.compile(r"[,|]")
+WITHOUT_QUOTES = "Write the value without quotes, as in status=paid."
 NEAR_MISS = (
     "No row has the value that `{flag}` gives for {column}, but some have a similar one. {advice} To use the "
     "value exactly as typed, add `--exact-values`."
@@ -66,7 +67,7 @@ class ValueCheck:
     def _refuse_near_misses(self, absent: list[Condition]) -> None:
         found = self._find(absent, readings_of, is_exact=False)
         for condition, reading in found.items():
-            advice = readings_of(condition)[reading].format(flag=self.flag)
+            advice = readings_of(condition)[reading].replace("{flag}", self.flag)
             raise JobFailed(NEAR_MISS.format(flag=self.flag, column=condition.column, advice=advice))
 
     def _text_columns(self) -> Iterator[tuple[ComparedTable, str, list[Condition]]]:
@@ -108,7 +109,7 @@ class ValueCheck:
         matches = f"ARRAY[{stored}] = ARRAY[wanted.value]"
         if not is_exact:
             value_type = "text"
-            matches = f'lower({stored}::text COLLATE "default") = lower(wanted.value)'
+            matches = f"""coalesce(lower({stored}::text COLLATE "default"), 'null') = lower(wanted.value)"""
         with without_values(f"Checking `{self.flag}`"), session.transaction(force_rollback=True):
             if rows == table.live.source:
                 list(live_table.lift_row_security(session, table.live))
@@ -136,13 +137,24 @@ def _trimmed(narrowing: Narrowing, spaced: set[Condition]) -> Narrowing:
     return replace(narrowing, conditions=conditions)
 
 
+def sql_spelling(condition: Condition) -> str:
+    """Return advice if a value is NULL or in quotes, as it would be in SQL, and otherwise ""."""
+    value = condition.value.strip()
+    if value.lower() == "null" and condition.operator in EQUALITIES:
+        test = IS_NULL if condition.operator == "=" else IS_NOT_NULL
+        return f"To test for NULL, write '{condition.column} {test}'."
+    if len(value) > 1 and value[0] in QUOTES and value[-1] in QUOTES:
+        return WITHOUT_QUOTES
+    return ""
+
+
 def readings_of(condition: Condition) -> dict[str, str]:
     """Return the values that the user may have meant, each with the advice on how to write it."""
     value, found = condition.value, {}
     if condition.operator in EQUALITIES:  # A bound such as name>=m need not occur.
-        found[value] = "Upper and lower case must match."
-        found.setdefault(value.strip(), "Leave out the spaces around the value.")
-    found.setdefault(value.strip().strip(QUOTES), "Write the value without quotes, as in status=paid.")
+        found[value] = sql_spelling(condition) or "Upper and lower case must match."
+        found.setdefault(value.strip(), sql_spelling(condition) or "Leave out the spaces around the value.")
+    found.setdefault(value.strip().strip(QUOTES), WITHOUT_QUOTES)
     head, *tail = SQL_TAIL.split(value, maxsplit=1)
     if tail:
         advice = "A condition is not SQL. Give each condition its own `{flag}`."

@@ -17,7 +17,7 @@ from jobs.runtime.control import Stop
 from pgbr.crypto import age
 from tests.dashboard.api.conftest import client_for
 from tests.dashboard.management.conftest import call as call
-from tests.jobs.pitr.recovering import complete_queued, start_queued
+from tests.jobs.pitr.recovering import complete_queued, run_queued, start_queued
 from tests.jobs.repair.commands import repairs as repairs
 from tests.jobs.repair.ordering import source as source
 from tests.jobs.row_history.recorded import mark_caught_up
@@ -37,7 +37,7 @@ def history(repairs, call, monkeypatch):
     wait_for = JobCommand.wait_for
 
     def work_and_wait(*arguments):
-        complete_queued()
+        run_queued()
         return wait_for(*arguments)
 
     def run(*options):

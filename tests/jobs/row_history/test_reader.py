@@ -212,13 +212,14 @@ def test_mistyped_values_are_explained_without_quoting_them(start):
     shop, progress = start("CREATE TABLE projects (id int, name text)"), Progress()
     shop.run("INSERT INTO projects VALUES (1, 'Apollo')")
 
-    history = shop.history("projects", "name=apollo", "name='Apollo'")
+    history = shop.history("projects", "name=apollo")
+    with pytest.raises(JobFailed, match="without quotes"):
+        shop.history("projects", "name='Apollo'")
     with pytest.raises(JobFailed, match='not valid for the column "id"') as failure:
         shop.history("projects", "id=secret", progress=progress)
 
     assert history.entries == []
     assert "case must match" in history.notes[0]
-    assert "without quotes" in history.notes[1]
     assert "secret" not in f"{failure.value} {progress.log_tail.text()}"
 
 
