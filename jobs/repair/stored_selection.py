@@ -114,7 +114,8 @@ class StoredSelector:
             for link in chain(*narrowing.references):
                 parent = by_oid[link.parent.root]
                 if parent.is_set:
-                    _add_parents_of_other_commits(session, parent, link, rows, flag)
+                    with sets.hashed_joins(session):
+                        _add_parents_of_other_commits(session, parent, link, rows, flag)
                 added = _add_unchanged_parents(session, parent, link, rows)
                 if added and not _tests_only_key(conditions, parent):
                     self.warnings.append(
@@ -173,7 +174,8 @@ def _keep_matches(session: Session, staged: Staged, by_old: list[str], by_new: l
     numbers = " INTERSECT ".join([*by_old, *by_new])
     if staged.is_set:
         sets.doubt_unread(session, staged)
-        numbers += f" UNION ALL {sets.mark_ambiguous(session, staged, by_old, by_new)}"
+        with sets.hashed_joins(session):
+            numbers += f" UNION ALL {sets.mark_ambiguous(session, staged, by_old, by_new)}"
     selecting.keep_rows(session, staged, numbers)
 
 

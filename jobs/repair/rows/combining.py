@@ -15,7 +15,7 @@ from psycopg import sql
 
 from jobs.repair.rows import catalog, counters, matching, reasons
 from jobs.repair.rows.catalog import column_list, qualified, same_text
-from jobs.repair.rows.sets import LINKS, link_changes
+from jobs.repair.rows.sets import LINKS, hashed_joins, link_changes
 from jobs.repair.rows.staging import Staged, describe_changes
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended
 from jobs.restore.target_server.sessions import Session
@@ -29,14 +29,17 @@ COMBINED = "pg_temp.pgbr_combined"
 
 def combine_changes(session: Session, staged: Staged, keep_columns: Collection[str]) -> None:
     """Leave one change for each row. Call this after the selections and `require_fit`."""
-    link_changes(session, staged)
-    if _collect_changes(session, staged):
+    with hashed_joins(session):
+        link_changes(session, staged)
+        has_changes = _collect_changes(session, staged)
+    if has_changes:
         table = staged.live.table
         numbers = counters.changed_counters(staged, catalog.references(session, [table]))
         with suspended(session, catalog.restricted_tables(session, [table]), FORCED_ROW_SECURITY):
             _take_back(session, staged, matching.column_states(staged, keep_columns, numbers))
-        _describe_conflicts(session, staged)
-        _replace_changes(session, staged)
+        with hashed_joins(session):
+            _describe_conflicts(session, staged)
+            _replace_changes(session, staged)
         describe_changes(session, staged)
     session.execute(f"DROP TABLE IF EXISTS {LINKS}, {COMBINED}, {CHANGES}, {FORM}")
 
@@ -50,7 +53,7 @@ def _collect_changes(session: Session, staged: Staged) -> bool:
     )
     found = session.execute(f"""
         CREATE TEMPORARY TABLE {CHANGES} AS
-        SELECT k.*, c.pgbr_chain, c.pgbr_mixed, c.pgbr_reason,
+        SELECT k.*, k.pgbr_row = pgbr_n AS pgbr_is_last, c.pgbr_chain, c.pgbr_mixed, c.pgbr_reason,
             COALESCE({_form(staged, "o")}, {_form(staged, "p")}) AS pgbr_old,
             {_form(staged, "n")} AS pgbr_new,
             o.pgbr_n IS NULL OR n.pgbr_replaces AS pgbr_replaces
@@ -60,7 +63,7 @@ def _collect_changes(session: Session, staged: Staged) -> bool:
         OR pgbr_displaced AND n.pgbr_n IS NOT NULL""")
     session.execute(f"""
         CREATE UNIQUE INDEX ON {CHANGES} (pgbr_n);
-        ANALYZE {CHANGES} (pgbr_n, pgbr_row, pgbr_earlier, pgbr_chain)""")
+        ANALYZE {CHANGES} (pgbr_n, pgbr_row, pgbr_earlier, pgbr_chain, pgbr_is_last)""")
     return bool(found.rowcount)
 
 
@@ -109,7 +112,7 @@ def _take_back(session: Session, staged: Staged, states: str) -> None:
 
 def _start_forms(staged: Staged) -> str:
     """Return a query for the form in which the revert of each row's newest change finds it."""
-    newest = f"(SELECT * FROM {CHANGES} WHERE pgbr_n = pgbr_row) c"
+    newest = f"(SELECT * FROM {CHANGES} WHERE pgbr_is_last) c"
     if not staged.live.key:
         return f"""SELECT c.pgbr_row, {_form(staged, "e")} AS pgbr_new
             FROM {newest} LEFT JOIN {staged.ends} e ON e.pgbr_n = c.pgbr_chain AND e.pgbr_is_last"""

@@ -10,7 +10,8 @@ each transaction's change of a row is staged and selected by itself. `Staged.com
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from jobs.repair.rows import edits, reasons
@@ -23,6 +24,14 @@ if TYPE_CHECKING:
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
 LINKS = "pg_temp.pgbr_links"
+
+
+@contextmanager
+def hashed_joins(session: Session) -> Iterator[None]:
+    """Avoid nested loops, which are quadratic on tables without indexes whose rows are underestimated."""
+    session.execute("SET LOCAL enable_nestloop = off")
+    yield
+    session.execute("SET LOCAL enable_nestloop = on")
 
 
 def load_own_changes(session: Session, staged: Staged, load: Loader, discarded: Collection[str]) -> None:

@@ -223,7 +223,8 @@ def stage(session: Session, index: int, changes: TableChanges, load: Loader, hin
     _restore_old_types(session, staged)
     if _exists(session, staged.new):
         _analyze(session, staged)
-        _separate_updates(session, staged, column_list(["pgbr_n", *staged.names]))
+        with sets.hashed_joins(session):
+            _separate_updates(session, staged, column_list(["pgbr_n", *staged.names]))
     describe_changes(session, staged)
     return staged
 
@@ -239,7 +240,8 @@ def _load(session: Session, staged: Staged, load: Loader) -> None:
     load(staged.index, "new", f"{staged.new} ({columns})")
     load(staged.index, "mixed", staged.mixed)
     if staged.is_set:
-        sets.load_own_changes(session, staged, load, staged.fit.hints.discard_edits)
+        with sets.hashed_joins(session):
+            sets.load_own_changes(session, staged, load, staged.fit.hints.discard_edits)
 
 
 def _set_unreadable_aside(session: Session, staged: Staged, load: Loader) -> None:
