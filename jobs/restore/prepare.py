@@ -18,7 +18,7 @@ from jobs.restore.preflight.column_versions import plan_column_versions
 from jobs.restore.preflight.compatibility import single_job_finding
 from jobs.restore.preflight.extensions import plan_extensions
 from jobs.restore.preflight.finding import Finding, Forecast
-from jobs.restore.preflight.locales import check_locales
+from jobs.restore.preflight.locales import check_locales, check_replaced_locale
 from jobs.restore.preflight.missing_roles import RoleCheck, RoleReview
 from jobs.restore.preflight.money import FormatCheck
 from jobs.restore.preflight.privileges import plan_privileges
@@ -99,6 +99,11 @@ class RestoreSpec:
     properties: DatabaseProperties | None = None
     script: ScriptReader | None = None
     may_dump_as_c: bool = False
+
+    @property
+    def is_uploaded_script(self) -> bool:
+        """Whether the dump is plain SQL, and no manifest describes its database."""
+        return self.script is not None and not self.database
 
     def read_roles(self) -> SourceRoles:
         return read_source_roles(self.globals_sql, self.script, self.flags)
@@ -210,6 +215,9 @@ def _review_database(
             *check_locales(loading, spec.contents, wanted, facts, flags, via_swap=via_swap, mode=spec.mode),
             *about_money,
         ]
+        if spec.mode == "replace" and facts.exists:
+            head = spec.contents.plain_head if spec.is_uploaded_script else None
+            result.findings += check_replaced_locale(session, facts.name, wanted, head)
 
 
 def _review_load(

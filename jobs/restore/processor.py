@@ -28,8 +28,10 @@ from jobs.restore.staging import is_out_of_space, link_backup_file, stage_backup
 from jobs.restore.tables.in_place_restore import COMMITTED_BEFORE, committed_columns, restore_tables
 from jobs.restore.tables.plan import TablePlan
 from jobs.restore.target_server import properties
+from jobs.restore.target_server.create import DatabaseProperties, properties_of
 from jobs.restore.target_server.destination import Destination, DestinationSpec, LoadFunction
 from jobs.restore.target_server.lock import TargetLock, lock_target
+from jobs.restore.target_server.replaced_locale import replacement_properties, text_fits
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import JobFailed, Outcome, job_directory
@@ -159,12 +161,20 @@ def prepare_restore(
         request.mode,
         preflight.plan.via_swap,
         preflight.flags.keep_days,
-        request.properties or properties.source_properties(stored.database, contents),
+        request.properties or _database_properties(spec, lock, control),
         properties.source_owner(stored.database, contents, preflight.flags),
         preflight.settings,
     )
     access = SourceAccess(spec.globals_sql, spec.omits_privileges, preflight.settings)
     return PreparedRestore(request.row, found, loader, destination_spec, preflight.tables, access)
+
+
+def _database_properties(spec: RestoreSpec, lock: TargetLock, control: JobControl) -> DatabaseProperties:
+    if spec.mode == "replace" and spec.script and spec.is_uploaded_script:
+        own = properties_of(lock.any_session, lock.name)
+        fits = partial(text_fits, spec.script, control.check)
+        return replacement_properties(spec.contents.plain_head, own, fits)
+    return properties.source_properties(spec.database, spec.contents)
 
 
 @contextmanager

@@ -10,7 +10,15 @@ from functools import cached_property
 import psycopg
 
 from jobs.restore.preflight.finding import Finding, Forecast, LevelName
-from jobs.restore.target_server.create import BUILTIN_SINCE, PROVIDER_SINCE, DatabaseProperties, properties_of
+from jobs.restore.target_server.create import (
+    BUILTIN_SINCE,
+    LOCALE_EFFECT,
+    PROVIDER_SINCE,
+    DatabaseProperties,
+    normalize_locale,
+    properties_of,
+)
+from jobs.restore.target_server.replaced_locale import replacement_properties
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.client.errors import InvalidFlags
 from pgbr.postgres.dumpfiles.archive.contents import Contents
@@ -176,7 +184,7 @@ def _compare_database(session: Session, wanted: DatabaseProperties, facts: Targe
     target = properties_of(session, facts.name)
     own = [target.locale] if target.locale else [target.collate, target.ctype]
     source = [wanted.locale] if wanted.locale else [wanted.collate, wanted.ctype]
-    if set(map(_normalize, own)) != set(map(_normalize, source)):
+    if set(map(normalize_locale, own)) != set(map(normalize_locale, source)):
         yield Finding(
             "warn",
             f'The database "{facts.name}" has the locale {format_names(set(own))}, and the source has '
@@ -187,8 +195,24 @@ def _compare_database(session: Session, wanted: DatabaseProperties, facts: Targe
         )
 
 
-def _normalize(locale: str) -> str:
-    return re.sub(r"[-_]", "", str(locale)).lower().replace("posix", "c")
+def check_replaced_locale(
+    session: Session, name: str, wanted: DatabaseProperties, script_head: bytes | None
+) -> Iterator[Finding]:
+    """Warn if replacing a database changes its encoding or locale. `script_head` is that of an upload."""
+    own = properties_of(session, name)
+    if script_head is not None:
+        # Only the job has the time to read the whole text.
+        wanted = replacement_properties(script_head, own, fits=lambda *_: True)
+        otherwise = replacement_properties(script_head, own, fits=lambda *_: False)
+        if otherwise != wanted:
+            yield Forecast(
+                "warn",
+                f'The database "{name}" keeps the encoding {own.encoding} only if the file\'s text fits it',
+                f"Otherwise it gets {otherwise.encoding}, and possibly another locale.",
+            )
+    if changes := wanted.changes_from(own):
+        remedy = f"To avoid that, create an empty database like this one, and {USE_EMPTY}."
+        yield Forecast("warn", f'The database "{name}" will have {changes}', LOCALE_EFFECT, remedy)
 
 
 def _check_created_collations(server: ServerLocales, text: str, level: LevelName) -> Iterator[Finding]:

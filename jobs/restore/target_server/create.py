@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -17,6 +18,7 @@ from pgbr.postgres.introspect.server import PROVIDERS
 from pgbr.util.text import quote_identifier
 
 BUILTIN_SINCE, ICU_RULES_SINCE, PROVIDER_SINCE = 17, 16, 15
+LOCALE_EFFECT = "The sort order and the results of upper() and lower() may change."
 OWNER = "SELECT pg_catalog.pg_get_userbyid(datdba) FROM pg_catalog.pg_database WHERE datname = %s"
 HALF_DROPPED = "SELECT datconnlimit = -2 FROM pg_catalog.pg_database WHERE datname = %s"
 HAS_OWNER_PRIVILEGES = (
@@ -54,6 +56,25 @@ class DatabaseProperties:
         names = [name for name in cls.__dataclass_fields__ if name != "required"]
         known: dict[str, Any] = {name: values[name] for name in names if isinstance(values.get(name), str)}
         return cls(**known)
+
+    def changes_from(self, old: DatabaseProperties) -> str:
+        """Return the differences, as in "encoding UTF8 instead of LATIN1". A default counts as none."""
+        pairs = {
+            "encoding": (self.encoding, old.encoding),
+            "locale provider": (self.locale_provider, old.locale_provider),
+            "locale": (self.locale or self.collate, old.locale or old.collate),
+            "LC_CTYPE": (self.ctype, old.ctype),
+        }
+        changes = []
+        for label, (after, before) in pairs.items():
+            if after and normalize_locale(after) != normalize_locale(before):
+                changes.append(f"{label} {after} instead of {before}")
+        return ", ".join(changes)
+
+
+def normalize_locale(name: str) -> str:
+    """Return the same text for all spellings of a locale or encoding, such as C.utf8 and C.UTF-8."""
+    return re.sub(r"[-_]", "", str(name)).lower().replace("posix", "c")
 
 
 def create_database(

@@ -148,6 +148,8 @@ def open_destination(
                 tablespace,
                 closed=closed,
             )
+        if spec.mode == "replace":
+            destination.warnings += _locale_warnings(lock, name)
         if closed:
             private.admit_own_role(lock.maintenance_session, name)
         destination.tuned = session_defaults.set_defaults(lock.maintenance_session, name, defaults or {})
@@ -160,6 +162,13 @@ def open_destination(
     finally:
         if _drop_temporary(lock, name) and settled:
             _clear_temporary_name(job)
+
+
+def _locale_warnings(lock: TargetLock, name: str) -> list[str]:
+    """Name how the encoding and locale of the temporary database `name` differ from the target's."""
+    own = create.properties_of(lock.maintenance_session, lock.name)
+    changes = create.properties_of(lock.maintenance_session, name).changes_from(own)
+    return [f"The restored database has {changes}. {create.LOCALE_EFFECT}"] if changes else []
 
 
 def _require_reachable(lock: TargetLock, name: str) -> None:

@@ -15,6 +15,7 @@ from tests import servers
 from tests.dashboard.management.conftest import Call, Said
 from tests.dashboard.management.conftest import call as call
 from tests.jobs.restore.conftest import Restores, databases
+from tests.setups.judges import Place
 
 TABLES = """
     SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
@@ -78,6 +79,12 @@ class Cli:
         """Write the bytes, or the file of a backup, to disk."""
         path = self.restores.backups.root / self.restores.name("file")
         path.write_bytes(content if isinstance(content, bytes) else self.restores.backups.artifact(content))
+        return path
+
+    def dump(self, source: Target, *options: str) -> Path:
+        """Run pg_dump as a user does without pgbr, and return the file."""
+        path = self.file(b"")
+        Place(source.server, source.name).run("pg_dump", "--file", str(path), *options)
         return path
 
     def command(self, source: BackupJob | Path | Target, target: Target, *options: str) -> Said:

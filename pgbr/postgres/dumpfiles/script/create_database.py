@@ -29,11 +29,11 @@ FROM pg_catalog.pg_database d WHERE datname = pg_catalog.current_database()
 _PROVIDERS = {"i": "icu", "b": "builtin"}
 
 
-def script_properties(head: bytes) -> DatabaseProperties | None:
+def script_properties(head: bytes, *, only_stated: bool = False) -> DatabaseProperties | None:
     """Return the encoding and locale that the start of a script asks for, or None if it names neither.
 
     A dump in SQL_ASCII asks for that encoding even without CREATE DATABASE, because its bytes need not be
-    valid in any other.
+    valid in any other. With `only_stated`, that does not count.
     """
     found = None
     with suppress(ScriptError):  # The head can end anywhere. The loader reports real errors.
@@ -41,7 +41,7 @@ def script_properties(head: bytes) -> DatabaseProperties | None:
             if isinstance(item, Statement):
                 if options := database_options(item):
                     return _properties(options) or found
-                if _SQL_ASCII.fullmatch(item.text):
+                if _SQL_ASCII.fullmatch(item.text) and not only_stated:
                     found = DatabaseProperties("SQL_ASCII", "libc", "C", "C", "")
     return found
 
