@@ -43,6 +43,7 @@ from jobs.restore.later_rows_check import check_later_rows
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.losses import Losses, loss_findings, predict_losses
 from jobs.restore.preflight.run import blocking_findings, sort_by_severity
+from jobs.restore.preflight.schemas import discount_schemas
 from jobs.restore.preflight.superuser import check_script
 from jobs.restore.prepare import PreflightResult, RestoreSpec, run_preflight
 from jobs.restore.processor import restore_spec
@@ -244,9 +245,10 @@ def check_target(
     session, inside = open_sessions(conninfo, name, folder, stack)
     spec = spec if spec.mode in MODES else replace(spec, mode="")
     try:
-        facts = inspect_target(session, inside, name)
-        # The mode "empty" keeps other roles' objects only in a single transaction.
-        fills = facts.empty and (not facts.foreign_objects or spec.flags.in_one_transaction("empty"))
+        facts = discount_schemas(inspect_target(session, inside, name), spec.contents)
+        # The mode "empty" keeps schemas and other roles' objects only in a single transaction.
+        is_bare = not (facts.foreign_objects or facts.schemas)
+        fills = facts.empty and (is_bare or spec.flags.in_one_transaction("empty"))
         if inside is not None and facts.exists and not fills:
             compared = compare_tables(source(), spec, inside, name, may_create=facts.may_create_database)
         elif inside is not None and facts.empty and _returns_tables(spec, facts):

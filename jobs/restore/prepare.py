@@ -28,7 +28,7 @@ from jobs.restore.preflight.run import (
     sort_by_severity,
     streaming_finding,
 )
-from jobs.restore.preflight.schemas import check_schemas
+from jobs.restore.preflight.schemas import check_schemas, discount_schemas
 from jobs.restore.preflight.settings import check_settings
 from jobs.restore.role_sources import ScriptReader, SourceRoles, read_source_roles
 from jobs.restore.tables.exclusions import check_lost_exclusions
@@ -140,7 +140,7 @@ def run_preflight(
     The metadata database is queried through `read`, which is never in use while waiting for the target
     server.
     """
-    facts = inspect_target(session, inside, name)
+    facts = discount_schemas(inspect_target(session, inside, name), spec.contents)
     flags = spec.flags.for_mode(spec.mode)
     tools = _ensure_toolsets(spec, facts)
     client = _find_client(spec, facts, tools)

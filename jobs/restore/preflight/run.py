@@ -69,7 +69,8 @@ def collect_findings(
     if not mode:  # There is no safe default mode, and all other checks depend on the mode.
         return sort_by_severity([*check_server(facts, mode, protected=protected, own=own)])
     in_place = recreated is not None
-    found = [*_check_options(contents, flags, mode), *check_server(facts, mode, protected=protected, own=own)]
+    found = list(_check_options(contents, flags, mode, empty=facts.empty))
+    found += check_server(facts, mode, protected=protected, own=own)
     if mode in MODES:
         found += check_database(facts, flags, mode, plain=plain, full=full, in_place=in_place)
     found += check_version(source_major, contents, facts, flags)
@@ -95,8 +96,8 @@ def blocking_findings(found: Sequence[Finding]) -> list[Finding]:
     return [finding for finding in found if finding.level == "stop"]
 
 
-def _check_options(contents: Contents, flags: RestoreFlags, mode: str) -> Iterator[Finding]:
-    problems = mode_problems(flags, mode, plain=contents.format == "plain")
+def _check_options(contents: Contents, flags: RestoreFlags, mode: str, *, empty: bool) -> Iterator[Finding]:
+    problems = mode_problems(flags, mode, plain=contents.format == "plain", empty=empty)
     for problem in [*problems, *format_problems(flags, contents)]:
         yield Finding("stop", problem.rstrip("."))
     if contents.toc is not None and contents.toc.data_only and mode != "existing" and not problems:

@@ -1,17 +1,40 @@
-"""The pre-flight check for schemas that a dump of selected tables uses but does not create."""
+"""The pre-flight checks for schemas that a dump uses but does not create."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
 
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.target_server.schemas import undefined_schemas
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes, read_only_transaction
+from pgbr.postgres.dumpfiles.archive.contents import Contents
 from pgbr.postgres.dumpfiles.archive.toc import Toc
+from pgbr.postgres.dumpfiles.inventory import Inventory
+from pgbr.postgres.dumpfiles.script.errors import ScriptError
+from pgbr.postgres.dumpfiles.script.inventory import scan_script
+from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.postgres.restore.flags import RestoreFlags
 from pgbr.util.text import format_names, quote_identifier
 
 SCHEMAS = f"SELECT {name_bytes('nspname')} FROM pg_catalog.pg_namespace"  # noqa: S608
+
+
+def discount_schemas(facts: TargetFacts, contents: Contents) -> TargetFacts:
+    """Count a target as empty if it has only extensions, and schemas that the dump does not create."""
+    if not facts.schemas or facts.objects > len(facts.schemas) or facts.schemas & _created_schemas(contents):
+        return facts
+    return replace(facts, empty=True)
+
+
+def _created_schemas(contents: Contents) -> set[str]:
+    if contents.toc is not None:
+        return {entry.name for entry in contents.toc.entries if entry.kind == "SCHEMA"}
+    found = Inventory()
+    with suppress(ScriptError):  # The head can end anywhere, but pg_dump creates the schemas first.
+        scan_script([contents.plain_head], found)
+    return found.schemas
 
 
 def check_schemas(

@@ -166,10 +166,11 @@ def _check_empty(facts: TargetFacts, flags: RestoreFlags, *, plain: bool, full: 
         yield from _check_create_privilege(facts, flags, "stop")
         yield Finding("ok", f'The database "{facts.name}" is empty', "It stays empty if the restore fails.")
         return
-    if facts.foreign_objects:
+    if facts.foreign_objects or facts.schemas:
+        objects = "objects of other roles" if facts.foreign_objects else "schemas"
         yield Finding(
             "stop",
-            f'The database "{facts.name}" has objects of other roles, which a swap would discard',
+            f'The database "{facts.name}" has {objects}, which a swap would discard',
             "Without a single transaction, an empty database is swapped with a temporary one and dropped.",
             "Use `--single-transaction`.",
         )

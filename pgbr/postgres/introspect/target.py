@@ -118,7 +118,8 @@ USER_OBJECTS = f"""
         UNION ALL SELECT tableoid, oid, 0, false, pubowner, 'publication', pubname
             FROM pg_catalog.pg_publication
     ), user_object AS (
-        SELECT o.is_table, CASE
+        SELECT o.is_table, CASE o.kind WHEN 'schema' THEN pg_catalog.substring(n.nspname, '^[ -~]*$') END
+            AS schema_name, CASE
             WHEN NOT pg_catalog.pg_has_role(o.owner, 'USAGE')
                 AND pg_catalog.pg_has_role(n.nspowner, 'USAGE') IS NOT TRUE
             THEN pg_catalog.substring(
@@ -143,6 +144,8 @@ CONTENTS_QUERY = f"""
         FROM user_object
     )
     SELECT pg_catalog.pg_backend_pid() AS pid, c.tables, c.labels AS foreign_objects,
+        ARRAY(SELECT schema_name FROM user_object WHERE schema_name <> '' AND foreign_label IS NULL)
+            AS schemas,
         c.objects + (SELECT count(*) FROM pg_catalog.pg_largeobject_metadata) AS objects,
         ARRAY(SELECT e.extname::text FROM pg_catalog.pg_extension e) AS installed,
         ARRAY(SELECT e.extname::text FROM pg_catalog.pg_extension e
@@ -177,6 +180,7 @@ class TargetFacts:
       labels are like "schema _heroku" and "function _heroku.validate(text)".
     - `empty`: whether there are no such objects, so a database with only extensions is empty. It is false if
       there was no session in the database to check.
+    - `schemas`: the schemas among the `objects`, if their names are in ASCII.
     - `sessions`: the number of other clients' sessions.
     - `prepared`: the number of prepared transactions.
     - `assumable`: the roles to which `user` may assign objects.
@@ -243,6 +247,7 @@ class TargetFacts:
     database_free_connections: int | None = None
     pooled: bool = False
     confined: bool = False
+    schemas: frozenset[str] = frozenset()
 
     @property
     def contents_known(self) -> bool:

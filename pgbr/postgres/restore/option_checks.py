@@ -13,10 +13,11 @@ NO_TABLES_REASONS = {
 }
 
 
-def mode_problems(flags: RestoreFlags, mode: str, *, plain: bool = False) -> list[str]:
+def mode_problems(flags: RestoreFlags, mode: str, *, plain: bool = False, empty: bool = False) -> list[str]:
     """Return a sentence for each option that conflicts with the restore mode.
 
-    Set `plain` for a plain SQL dump, which itself decides whether it drops, creates or only loads.
+    Set `plain` for a plain SQL dump, which itself decides whether it drops, creates or only loads. Set `empty` if
+    the target is empty, or if a later check will find out.
     """
     if mode not in MODES:
         return [f"`--mode` must be one of {', '.join(MODES)}."]
@@ -29,7 +30,8 @@ def mode_problems(flags: RestoreFlags, mode: str, *, plain: bool = False) -> lis
             f"`{option}` needs existing tables, but {NO_TABLES_REASONS[mode]}. Use `--mode existing`, or "
             "restore the definitions too."
         )
-    if not plain and mode == "existing" and flags.restores_definitions and not (flags.clean or flags.selects):
+    creates_everything = flags.restores_definitions and not (flags.clean or flags.selects)
+    if mode == "existing" and creates_everything and not (plain or empty):
         problems.append(
             "To restore into a database that contains data, select tables to restore in place with "
             "`--table`, or use `--clean` to drop and recreate every object of the source."
