@@ -372,8 +372,8 @@ class ArchiveLoader:
                     self.committing = False
                 self.lock.check()
                 self.control.check()
-                if skips is not None and skips.may_explain(error):
-                    raise JobFailed(blocked_script_message(str(error), skips.refused)) from error
+                if skips is not None and isinstance(error, ScriptFailed) and skips.may_explain(error):
+                    raise JobFailed(blocked_script_message(error, skips.refused, self.mode)) from error
                 raise
             self.warnings += self.plan.formats.warnings_after_script(session)
         self.errors, self.first_errors = result.errors, result.first

@@ -17,6 +17,7 @@ from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.postgres.restore.client import choose_client, needs_sql_script
 from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.postgres.restore.hints import Attempt
 from pgbr.postgres.restore.scope import estimate_locks, restore_scope
 from pgbr.postgres.restore.superuser import candidate_scope
 from pgbr.util.text import format_names, pluralize
@@ -40,7 +41,8 @@ def check_version(
     if major <= facts.major:
         yield Finding("ok", f"From PostgreSQL {major} into PostgreSQL {facts.major}")
         return
-    skip = "" if flags.accept_errors else ", or use `--continue-on-error` to skip the statements that fail"
+    options = Attempt(mode="existing" if facts.exists and not facts.empty else "new").continue_flags
+    skip = "" if flags.accept_errors else f", or use `{options}` to skip the statements that fail"
     yield Finding(
         failure_level(flags),
         f"The dump is from PostgreSQL {major}, but the target runs the older PostgreSQL {facts.major}",

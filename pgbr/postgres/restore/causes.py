@@ -18,6 +18,8 @@ class Cause(Enum):
     OBJECT_EXISTS = auto()
     DEPENDENTS = auto()
     DUPLICATE_KEY = auto()
+    DUPLICATE_ROWS = auto()  # found when a unique index is built
+    NOT_IMMUTABLE = auto()
     FOREIGN_KEY = auto()
     CHECK = auto()
     EXTENSION = auto()
@@ -74,6 +76,8 @@ BY_TEXT = (
     (r'(?<!database) "[^"]*"[^"]* already exists|multiple primary keys', Cause.OBJECT_EXISTS),
     (r"other objects depend on it|DROP ?\.\.\. ?CASCADE", Cause.DEPENDENTS),
     (r"duplicate key value|violates unique constraint", Cause.DUPLICATE_KEY),
+    (r"could not create unique index", Cause.DUPLICATE_ROWS),
+    (r"must be marked IMMUTABLE", Cause.NOT_IMMUTABLE),
     (r"violates foreign key constraint", Cause.FOREIGN_KEY),
     (r"violates check constraint", Cause.CHECK),
     (r"must be owner of extension", Cause.EXTENSION_COMMENT),
@@ -146,6 +150,10 @@ def _from_sqlstate(facts: ErrorFacts) -> Cause | None:
         return Cause.EXTENSION
     if (code, source) == ("0A000", "tablecmds.c") and statement.startswith("CREATE UNLOGGED TABLE"):
         return Cause.UNLOGGED_PARTITIONED
+    if code == "23505" and statement.startswith(("CREATE UNIQUE INDEX", "ALTER TABLE")):
+        return Cause.DUPLICATE_ROWS
+    if code == "42P17" and "IMMUTABLE" in facts.message:  # No translation changes the keyword.
+        return Cause.NOT_IMMUTABLE
     if code == "23514" and facts.constraint:
         return Cause.CHECK
     if (code, source) == ("42P16", "index.c"):  # a second primary key

@@ -33,6 +33,13 @@ class Attempt:
         return self.mode in ("new", "replace")
 
     @property
+    def continue_flags(self) -> str:
+        """Return the options that skip failed statements. An incomplete result must not replace any data."""
+        if self.mode in ("new", "empty"):
+            return "--continue-on-error"
+        return "--mode new --as NAME --continue-on-error"
+
+    @property
     def owner_flags(self) -> str:
         """Return those of --no-owner and --no-privileges that are not in effect yet."""
         kept = {"--no-owner": self.flags.restores_owners, "--no-privileges": self.flags.restores_privileges}
@@ -43,7 +50,8 @@ class Attempt:
 class Fix:
     """A sentence of advice and the condition under which it helps.
 
-    The text may contain {owner_flags}, and {role} for the SQL name of the role in the server's message.
+    The text may contain {owner_flags}, {continue_flags}, and {role} for the SQL name of the role in the
+    server's message.
     """
 
     text: str
@@ -80,6 +88,11 @@ WITHOUT_OWNERS = Fix(
 SKIP_OBJECTS = Fix(
     "skip such objects with `--skip-superuser-objects`", lambda run, _: not run.flags.skip_superuser_objects
 )
+WITHOUT_INDEX = Fix(
+    "use `{continue_flags}`. The result then lacks this index and any constraint that needs it, until you "
+    "fix the cause there and create them",
+    lambda run, _: not run.flags.accept_errors,
+)
 ANOTHER_COPY = Fix("restore another copy or backup, or upload a new dump")
 
 # An explanation, followed by alternative fixes.
@@ -110,6 +123,20 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
         ),
         CORRECT_FILE,
     ),
+    Cause.DUPLICATE_ROWS: (
+        "The restored rows have a duplicate key, so the source's index may be broken.",
+        Fix("remove the duplicates in the source, run REINDEX there, and use a new dump"),
+        WITHOUT_INDEX,
+    ),
+    Cause.NOT_IMMUTABLE: (
+        "pg_dump does not save that an extension's function was marked IMMUTABLE.",
+        Fix(
+            "add a line such as ALTER FUNCTION public.unaccent(text) IMMUTABLE; to the file, before this "
+            "statement. Only a PostgreSQL superuser can run that line",
+            lambda run, _: run.plain,
+        ),
+        WITHOUT_INDEX,
+    ),
     Cause.FOREIGN_KEY: (
         "These rows reference rows that the target does not have yet.",
         Fix(
@@ -130,10 +157,14 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
     Cause.CHECK: (
         "The target has a constraint that these rows do not meet.",
         Fix("correct the constraint"),
+        Fix(
+            "if it reads another table, remove it from the file and add it after the restore",
+            lambda run, _: run.plain,
+        ),
         Fix(f"{NEW_DATABASE.text} with the source's definitions", NEW_DATABASE.helps),
     ),
     Cause.EXTENSION: (
-        "",
+        "The extension's package must be on the database server.",
         Fix(
             "install the extension as a PostgreSQL superuser first, in an empty database, and restore into "
             "that database with `--mode empty --no-extension-comments`",
@@ -183,7 +214,7 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
         Fix("create the role first: CREATE ROLE {role} NOLOGIN"),
         WITHOUT_OWNERS,
         Fix(
-            "use `--continue-on-error` to restore without the policies that name this role",
+            "use `{continue_flags}` to restore without the policies that name this role",
             lambda run, facts: _is_about(facts, "POLICY") and not run.flags.accept_errors,
         ),
     ),
@@ -211,7 +242,7 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
             lambda run, facts: _is_about(facts, "SUBSCRIPTION") and not run.flags.no_subscriptions,
         ),
         Fix(
-            "use `--continue-on-error` to skip the statements that fail",
+            "use `{continue_flags}` to skip the statements that fail",
             lambda run, _: not run.flags.accept_errors,
         ),
     ),
@@ -248,7 +279,7 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
             "defines it, and use a new dump if that is the source"
         ),
         Fix(
-            "use `--continue-on-error`, then alter the restored function and run REFRESH MATERIALIZED VIEW",
+            "use `{continue_flags}`, then alter the restored function and run REFRESH MATERIALIZED VIEW",
             lambda run, facts: facts.statement.upper().startswith("REFRESH") and not run.flags.accept_errors,
         ),
     ),
@@ -303,7 +334,9 @@ def format_advice(cause: Cause, attempt: Attempt, facts: ErrorFacts) -> str:
             continue
         if attempt.fixed_options and "`" in fix.text:
             continue
-        text = fix.text.format(owner_flags=attempt.owner_flags, role=role)
+        text = fix.text.format(
+            owner_flags=attempt.owner_flags, continue_flags=attempt.continue_flags, role=role
+        )
         if sentences:
             sentences.append(f"Or {text}.")
         else:

@@ -16,8 +16,8 @@ NO_TABLES_REASONS = {
 def mode_problems(flags: RestoreFlags, mode: str, *, plain: bool = False, empty: bool = False) -> list[str]:
     """Return a sentence for each option that conflicts with the restore mode.
 
-    Set `plain` for a plain SQL dump, which itself decides whether it drops, creates or only loads. Set `empty` if
-    the target is empty, or if a later check will find out.
+    Set `plain` for a plain SQL dump, which itself decides whether it drops, creates or only loads.
+    Set `empty` if the target is empty, or if a later check will find out.
     """
     if mode not in MODES:
         return [f"`--mode` must be one of {', '.join(MODES)}."]

@@ -10,6 +10,7 @@ from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import Relations
 from pgbr.postgres.dumpfiles.archive.select import ATTACHED_KINDS, describe_entry
 from pgbr.postgres.dumpfiles.archive.toc import Toc
+from pgbr.postgres.dumpfiles.script.errors import ScriptFailed
 from pgbr.postgres.dumpfiles.script.superuser import (
     CAST_PROBE,
     FOREIGN_KINDS,
@@ -17,6 +18,7 @@ from pgbr.postgres.dumpfiles.script.superuser import (
     superuser_object,
 )
 from pgbr.postgres.restore.flags import RestoreFlags
+from pgbr.postgres.restore.hints import Attempt
 from pgbr.postgres.restore.scope import restore_scope
 from pgbr.util.text import join_first
 
@@ -25,7 +27,8 @@ TYPE_KINDS = frozenset({"TYPE", "DOMAIN", "TABLE", "VIEW", "MATERIALIZED VIEW", 
 # These are skipped with their object and are not named.
 PART_KINDS = ATTACHED_KINDS | {"MATERIALIZED VIEW DATA", "INDEX ATTACH", "SUBSCRIPTION TABLE", "SHELL TYPE"}
 INSTALL_FIRST = (
-    "Connect as a superuser, or have the extensions installed in an empty database and restore into it."
+    "Install the package of any extension that the server lacks. If the role is not a superuser, connect as "
+    "one, or have the extensions installed in an empty database and restore into it."
 )
 BLOCKED_ADVICE = (
     f"{INSTALL_FIRST} Otherwise, leave those tables out with `--exclude-table` or `--exclude-schema`."
@@ -240,9 +243,15 @@ def blocked_reason(skips: Skips) -> str:
     return f"Tables and their rows are never skipped, and these need them: {list_labels(skips.blocked)}."
 
 
-def blocked_script_message(error: str, refused: Collection[str]) -> str:
+def blocked_script_message(error: ScriptFailed, refused: Collection[str], mode: str) -> str:
     """Return the message for a script's statement that failed for lack of an object after some skips."""
+    advice = INSTALL_FIRST
+    if error.head.upper().startswith("COPY "):  # pg_dump writes it even for an extension's empty table.
+        advice += (
+            " To do without this table and any rows of it, remove this COPY and its data from the file, or "
+            f"use `{Attempt(mode=mode).continue_flags}`."
+        )
     return (
-        f"{error.rstrip('.')}. Tables and their rows are never skipped, and this statement probably needs "
-        f"what the role cannot create on this server: {list_labels(refused)}. {INSTALL_FIRST}"
+        f"{str(error).rstrip('.')}. Tables and their rows are never skipped, and this statement probably "
+        f"needs what the role cannot create on this server: {list_labels(refused)}. {advice}"
     )

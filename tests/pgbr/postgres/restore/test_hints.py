@@ -20,6 +20,8 @@ ERRORS_AND_HINTS = [
     ('TABLE public.t: relation "t" already exists', "--table"),
     ('duplicate key value violates unique constraint "t_pkey"', "rows with these keys"),
     ('new row for relation "t" violates check constraint "c"', "Correct the constraint"),
+    ('could not create unique index "t_pkey"', "REINDEX"),
+    ("functions in index expression must be marked IMMUTABLE", "lacks this index"),
     ("must be owner of extension hstore", "--no-extension-comments"),
     ('insert or update on table "a" violates foreign key constraint "b"', "--disable-triggers"),
     (
@@ -102,6 +104,14 @@ def test_restore_hints_never_recommend_an_option_that_is_already_set(
             advice = format_advice(cause, attempt, ErrorFacts(statement=statement))
             recommended = re.sub(r"omit [^.]*", "", advice)
             assert [flag for flag in given if flag in recommended] == [], advice
+
+
+@pytest.mark.parametrize("mode", ["replace", "existing"])
+def test_hints_never_recommend_continuing_after_errors_in_a_database_with_data(mode: str) -> None:
+    for cause in Cause:
+        for statement in ("CREATE POLICY p", "REFRESH"):
+            advice = format_advice(cause, Attempt(mode=mode), ErrorFacts(statement=statement))
+            assert "`--continue-on-error" not in advice
 
 
 def test_hints_for_a_failed_restore_drill_suggest_no_command_line_options() -> None:
