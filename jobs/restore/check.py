@@ -42,6 +42,7 @@ from jobs.restore.inventories import backup_file_inventory, restored_part
 from jobs.restore.later_rows_check import check_later_rows
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.losses import Losses, loss_findings, predict_losses
+from jobs.restore.preflight.ownership import OwnershipCheck
 from jobs.restore.preflight.run import blocking_findings, sort_by_severity
 from jobs.restore.preflight.schemas import discount_schemas
 from jobs.restore.preflight.superuser import check_script
@@ -149,6 +150,7 @@ class CheckResult:
     """The result of a pre-flight check.
 
     `suggested_mode` is the default mode for this source and target, or "" if no default is safe.
+    `suggested_role` is a value for the option "role" that a form may preselect.
     """
 
     findings: list[Finding]
@@ -159,6 +161,7 @@ class CheckResult:
     losses: Losses = field(default_factory=Losses)
     in_place: bool = False  # whether the selected tables are restored in place
     preflight: PreflightResult | None = field(default=None, repr=False, compare=False)
+    suggested_role: str = ""
 
     @property
     def stops(self) -> bool:
@@ -237,7 +240,7 @@ def check_target(
     """Connect to a restore's target database, run the pre-flight checks and return the result.
 
     `source` returns the tables of the dump, and is called only if the target holds data, or if the dump
-    is a script and the role is not a superuser.
+    is a script.
     """
     source = cache(source)
     folder = stack.enter_context(work_directory("check"))
@@ -274,10 +277,15 @@ def check_target(
     found = [*compared.findings, *preflight.findings]
     if mode and spec.contents.toc is None and not facts.superuser:
         found += check_script(source(), facts, spec.flags, mode)
+    role = ""
+    if mode and spec.stored and preflight.tables is None:
+        ownership = OwnershipCheck(replace(spec, mode=mode), facts, inside or session, source)
+        found += ownership.findings()
+        role = ownership.suggested_role()
     found = sort_by_severity(found)
     in_place, default, host = preflight.tables is not None, compared.default_mode, conninfo.host_label
     return CheckResult(
-        found, spec.contents, preflight.facts, default, host, compared.losses, in_place, preflight
+        found, spec.contents, preflight.facts, default, host, compared.losses, in_place, preflight, role
     )
 
 

@@ -132,6 +132,10 @@ class BaseWizard(ABC):
         """Return the command line that will run, or "" if the job is not a single command."""
         return ""
 
+    def preselect(self, data: Any, check: CheckResult) -> Any:
+        """Return the form data with the options that a check suggests, or None if it needs no change."""
+        return None
+
     def effect(self, order: Any, check: CheckResult) -> str:
         """Return what the job will do, for the confirmation step."""
         action = MODE_DESCRIPTIONS.get(order.mode, order.mode)
@@ -206,6 +210,11 @@ class BaseWizard(ABC):
     def _check(self, forms: Forms, *, start: bool = False) -> HttpResponseBase:
         try:
             checked = check_order(self.build_request(forms, self._choices(forms)), by=self.by)
+            if revised := self.preselect(self._target_form(forms).data, checked.result):
+                forms = self.build_forms(revised)
+                if not self._all_valid(forms):
+                    return self.render(forms)
+                checked = check_order(self.build_request(forms, self._choices(forms)), by=self.by)
             preflight = self._preflight_display(checked)
         except InvalidFlags as error:
             for problem in error.problems:

@@ -174,6 +174,8 @@ class RestoreTargetForm(DestinationForm):
         empty_label="Select a database",
         help_text="The restore uses this database's server and credentials.",
     )
+    # The role that the last check preselected. It is not preselected again once the user has removed it.
+    suggested_role = forms.CharField(required=False, widget=forms.HiddenInput)
     field_order = ["database", "mode", "name", "suggested"]
 
     def __init__(self, owner_id: int, *args: Any, **kwargs: Any) -> None:

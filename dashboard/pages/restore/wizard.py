@@ -14,7 +14,13 @@ from dashboard.pages.common.option_form import initial_values, to_flag_value
 from dashboard.pages.common.option_labels import MISSING_ROLES_CHOICES, MODE_CHOICES
 from dashboard.pages.restore.base_wizard import BaseWizard, Forms, Initial, format_table_count
 from dashboard.pages.restore.detail import describe_restore_options
-from dashboard.pages.restore.forms import KeyForm, RestoreOptionsForm, RestoreTargetForm, only_database_id
+from dashboard.pages.restore.forms import (
+    KeyForm,
+    RestoreOptionsForm,
+    RestoreTargetForm,
+    only_database_id,
+    with_values,
+)
 from dashboard.pages.restore.selected_tables import SelectedObjects
 from dashboard.pages.restore.source import Alternatives, SourceDisplay, SourceRow, repair_url
 from jobs.catalog.encryption import needs_private_key
@@ -52,12 +58,15 @@ class RestoreWizard(BaseWizard):
         if self.source.format and databases is None:
             only -= {"source_database"}
         key = {"key": KeyForm(self.request, self.source.row, data, initial=values.get("key"))}
+        options = RestoreOptionsForm(
+            data, initial=values.get("options"), only=only, databases=databases or ()
+        )
+        if self.source.format == "plain":  # The check may preselect it, which must be visible.
+            options.placed_elsewhere |= {"role"}
         return {
             **(key if self.needs_key else {}),
             "target": RestoreTargetForm(self.source.row.user_id, data, initial=values.get("target")),
-            "options": RestoreOptionsForm(
-                data, initial=values.get("options"), only=only, databases=databases or ()
-            ),
+            "options": options,
         }
 
     def initial(self) -> Initial:
@@ -85,6 +94,14 @@ class RestoreWizard(BaseWizard):
 
     def build_request(self, forms: Forms, choices: Choices) -> RestoreOrder:
         return build_restore(self.source.row, forms["target"].cleaned_data["database"], choices)
+
+    def preselect(self, data: Any, check: CheckResult) -> Any:
+        role = check.suggested_role
+        previous = data.get("suggested_role", "")
+        is_users_choice = data.get("role", "") not in ("", previous)
+        if role == previous or is_users_choice:
+            return None
+        return with_values(data, {"role": role, "suggested_role": role})
 
     def new_database_name(self, forms: Forms) -> str:
         """Return an unused name that is based on the dump's name and date."""

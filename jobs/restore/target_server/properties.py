@@ -28,11 +28,11 @@ def source_properties(manifest: Mapping[str, Any], contents: Contents) -> Databa
 def source_owner(manifest: Mapping[str, Any], contents: Contents, flags: RestoreFlags) -> str:
     """Return the role that should own a new database, or "" if it is unknown.
 
-    If owners are not restored, this is the role given by the "role" option, if any. That role must own the
-    database to create objects in the schema public.
+    If owners are unknown or not restored, this is the role given by the "role" option, if any. That role must
+    own the database to create objects in the schema public.
     """
     if not flags.wants_owners:
         return flags.role
     listed = contents.toc.entries if contents.toc is not None else ()
     owner = next((entry.owner for entry in listed if entry.kind == "DATABASE"), "")
-    return owner or str(manifest.get("owner") or "")
+    return owner or str(manifest.get("owner") or flags.role)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
@@ -16,7 +17,9 @@ class Inventory:
     none, and None if that is unknown.
 
     Only a script has `dropped`, `dropped_schemas`, `truncated`, the `schemas` that it creates
-    unconditionally, and the labels of `superuser_objects`.
+    unconditionally, and the labels of `superuser_objects`. Its `owners` count the tables that it assigns to
+    each role, and `assigns_database` says whether it sets the database's owner. It is `unprivileged` if that
+    owner can run all of its statements, apart from extensions and `superuser_objects`.
     `complete` is False if a script was not read to its end, and `tables_complete` is False if the unread part
     may create more tables.
     """
@@ -32,6 +35,9 @@ class Inventory:
     blank: bool = False  # a script in which no statement was found
     superuser_objects: dict[str, None] = field(default_factory=dict)
     schemas: set[str] = field(default_factory=set)
+    owners: Counter[str] = field(default_factory=Counter)
+    assigns_database: bool = False
+    unprivileged: bool = True
 
 
 def archive_inventory(toc: Toc) -> Inventory:

@@ -17,6 +17,7 @@ from pgbr.postgres.dumpfiles.script.items import Connect, CopyData, CopyEnd, Sta
 from pgbr.postgres.dumpfiles.script.lexer import statement_words
 from pgbr.postgres.dumpfiles.script.scanner import Scanner
 from pgbr.postgres.dumpfiles.script.superuser import superuser_object
+from pgbr.postgres.dumpfiles.script.unprivileged import is_unprivileged
 
 MAX_WORDS = 2_000
 INSERT_WORDS = 6  # enough for INSERT INTO schema.table; the values can be megabytes long
@@ -44,6 +45,9 @@ _PREFIXES = (
     _SET,
     _RESET,
 )
+_ROLE = rb"""(?P<role>"(?:[^"]|"")+"|'(?:[^']|'')+'|[^\s"';]+)\s*;?"""
+_OWNER_TO = re.compile(rb"ALTER (?P<kind>TABLE|DATABASE) .{1,400}\sOWNER TO " + _ROLE, re.IGNORECASE)
+_SET_ROLE = re.compile(rb"SET (?:ROLE|SESSION AUTHORIZATION) " + _ROLE, re.IGNORECASE)
 _DEFAULTS = {"SEARCH_PATH": "public", "CLIENT_ENCODING": "UTF8", "STANDARD_CONFORMING_STRINGS": "on"}
 _FROM_QUERY = re.compile(r" AS (?:\( )?(?:SELECT|VALUES|TABLE|WITH)\b(?!.* WITH NO DATA$)")
 
@@ -65,6 +69,7 @@ class _ScriptReader:
         self._database_defaults = dict(_DEFAULTS)  # They take effect at the next \connect.
         self._session_defaults = dict(_DEFAULTS)
         self._schema = "public"
+        self._role = ""
         self._copy_target: RelationKey | None = None
 
     def run(self) -> None:
@@ -72,8 +77,8 @@ class _ScriptReader:
         for item in self._scanner:
             cancellation.check_cancelled()
             inventory.blank = inventory.blank and not isinstance(item, Statement)
-            if isinstance(item, Statement) and (reserved := superuser_object(item.text)):
-                inventory.superuser_objects[reserved.label] = None
+            if isinstance(item, Statement):
+                self._record_access(item.text)
             if isinstance(item, Statement) and _RELEVANT.match(item.text):
                 self._statement(item)
             elif isinstance(item, CopyData) and self._copy_target:
@@ -84,6 +89,20 @@ class _ScriptReader:
                 self._session_defaults = dict(self._database_defaults)
                 self._change("ALL", "default", for_database=False)
         inventory.complete = inventory.tables_complete = True
+
+    def _record_access(self, text: bytes) -> None:
+        """Record the privileges that a statement needs, and the owner that it assigns."""
+        inventory = self._inventory
+        inventory.unprivileged = inventory.unprivileged and is_unprivileged(text)
+        if reserved := superuser_object(text):
+            inventory.superuser_objects[reserved.label] = None
+        elif found := _SET_ROLE.fullmatch(text):
+            self._role = self._identifier(found["role"])
+        elif found := _OWNER_TO.fullmatch(text):
+            if found["kind"].upper() == b"DATABASE":
+                inventory.assigns_database = True
+            else:
+                inventory.owners[self._identifier(found["role"])] += 1
 
     def _statement(self, item: Statement) -> None:
         limit = INSERT_WORDS if item.text[:1] in b"Ii" else MAX_WORDS
@@ -105,6 +124,8 @@ class _ScriptReader:
         elif command is _CREATE_TABLE:
             for key in self._keys(names)[:1]:
                 inventory.tables.add(key)
+                if self._role:
+                    inventory.owners[self._role] += 1
                 if _FROM_QUERY.search(shape):
                     inventory.rows[key] = True
         elif command is _CREATE_EXTENSION:

@@ -1,0 +1,136 @@
+"""Pre-flight checks of whether the application will own the restored tables and their database.
+
+They read all of a script, so they run only when a restore is requested, and not again in the worker.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import cached_property
+
+from jobs.restore.preflight.finding import Finding
+from jobs.restore.prepare import RestoreSpec
+from jobs.restore.target_server.sessions import Session
+from pgbr.postgres.client.connection.session import decode_name, name_bytes, read_only_transaction
+from pgbr.postgres.client.undo_names import is_not_undo
+from pgbr.postgres.dumpfiles.inventory import Inventory
+from pgbr.postgres.introspect.target import TargetFacts
+from pgbr.postgres.restore.superuser import list_labels
+from pgbr.util.text import quote_identifier
+
+PLAIN_NAME = re.compile(r"\w[\w-]*")
+# The role with the most tables comes first. An extension's tables belong to whoever installed it.
+TABLE_OWNERS = f"""
+SELECT {name_bytes("pg_catalog.pg_get_userbyid(relowner)")} FROM pg_catalog.pg_class c
+WHERE relkind IN ('r', 'p') AND relpersistence <> 't' AND oid >= 16384 AND {is_not_undo("relname")}
+AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e'))
+GROUP BY relowner ORDER BY count(*) DESC, 1
+"""  # noqa: S608
+TRUSTED_EXTENSIONS = f"""
+SELECT {name_bytes("name")} FROM pg_catalog.pg_available_extensions
+JOIN pg_catalog.pg_available_extension_versions USING (name) WHERE version = default_version AND trusted
+"""  # noqa: S608
+# The roles that have the privileges of the given one.
+HEIRS = f"""
+SELECT {name_bytes("rolname")} FROM pg_catalog.pg_roles WHERE pg_catalog.pg_has_role(oid, %s::name, 'USAGE')
+"""  # noqa: S608
+
+
+@dataclass
+class OwnershipCheck:
+    """The inputs of the checks. `session` is in the target if that exists, and `source` reads the dump."""
+
+    spec: RestoreSpec
+    facts: TargetFacts
+    session: Session
+    source: Callable[[], Inventory]
+
+    def findings(self) -> Iterator[Finding]:
+        flags = self.spec.flags
+        if flags.role or not flags.restores_definitions:
+            return
+        if self._application and (not flags.wants_owners or self._is_script_without_owners):
+            yield self._lost_tables()
+        elif flags.wants_owners and self.spec.is_uploaded_script and self.spec.mode in ("new", "empty"):
+            yield from self._check_database_owner()
+
+    def suggested_role(self) -> str:
+        """Return the application's role if a script has no owners and that role can run all of it, or ""."""
+        role = self._application
+        if self.spec.mode not in ("empty", "replace") or not self.spec.contents.client_version:
+            return ""
+        if role != self.facts.owner or role not in self.facts.assumable or set(self._table_owners) - {role}:
+            return ""
+        if not self._is_script_without_owners:
+            return ""
+        script = self.source()
+        return role if script.complete and script.unprivileged and not self._reserved_objects() else ""
+
+    @cached_property
+    def _table_owners(self) -> list[str]:
+        return self._names(TABLE_OWNERS) if self.facts.tables else []
+
+    @cached_property
+    def _application(self) -> str:
+        """The owner of the target's tables or database, unless it has the connecting role's privileges."""
+        if self.spec.mode == "new" or not self.facts.exists:
+            return ""
+        heirs = self._names(HEIRS, self.facts.user)
+        owners = [*self._table_owners, self.facts.owner]
+        return next((role for role in owners if role not in heirs), "")
+
+    @property
+    def _is_script_without_owners(self) -> bool:
+        return self.spec.contents.toc is None and bool(self.source().tables) and not self.source().owners
+
+    def _lost_tables(self) -> Finding:
+        role = self._application
+        # Other characters would need quoting in a shell, or end the option's markup.
+        option = f"`--role {role}`" if PLAIN_NAME.fullmatch(role) else "`--role` with that name"
+        remedy = f'To make "{role}" their owner, use {option}.'
+        if role not in self._names(HEIRS, self.facts.owner):
+            remedy += f" To let it create them, first run: {self._assign_database(role)}"
+        if self.spec.contents.toc is None and (reserved := self._reserved_objects()):
+            remedy += (
+                f" That role cannot create {list_labels(reserved)}. In the file, put the statements about "
+                f"such objects between RESET ROLE; and SET ROLE {quote_identifier(role)};"
+            )
+        return Finding(
+            "warn",
+            f'The restored tables will belong to "{self.facts.user}" instead of "{role}"',
+            f'The restore assigns no owners, so "{role}" gets "permission denied" without further grants.',
+            remedy,
+        )
+
+    def _reserved_objects(self) -> list[str]:
+        """Return the labels of the script's objects that the application cannot create or comment on."""
+        script = self.source()
+        allowed = set(self._names(TRUSTED_EXTENSIONS))
+        if self.spec.mode != "replace":
+            allowed -= self.facts.installed
+        extensions = [f"extension {name}" for name in sorted(script.extensions - allowed)]
+        return [*extensions, *script.superuser_objects]
+
+    def _check_database_owner(self) -> Iterator[Finding]:
+        script = self.source()
+        owner = self.facts.owner or self.facts.user
+        if script.assigns_database or not script.owners:
+            return
+        ((role, _),) = script.owners.most_common(1)
+        if role in self.facts.roles and role not in self._names(HEIRS, owner):
+            yield Finding(
+                "warn",
+                f'The file gives its tables to "{role}", but the database will belong to "{owner}"',
+                f'Without further grants, "{role}" cannot create schemas, or tables in the schema public '
+                "since PostgreSQL 15. The application's next schema change may then fail.",
+                f"To give it the database, run after the restore: {self._assign_database(role)}",
+            )
+
+    def _assign_database(self, role: str) -> str:
+        return f"ALTER DATABASE {quote_identifier(self.facts.name)} OWNER TO {quote_identifier(role)};"
+
+    def _names(self, query: str, *values: str) -> list[str]:
+        with read_only_transaction(self.session):
+            return [decode_name(name) for (name,) in self.session.execute(query.encode(), values or None)]
