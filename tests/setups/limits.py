@@ -43,6 +43,14 @@ class Limit(Enum):
     LARGE_OBJECT_OWNERS = r"\w+: large object|(uploader|scanner): .* large object", "have several owners"
     # This role could dump only while the table with row security was missing. Its kept rows stay hidden.
     HIDDEN_KEPT_ROWS = r'Undo, dump fails: pg_read_all_data: .* policy for table "pgbr_undo_\w+_notes"', ""
+    # A script has no locale and no owner of the database. One without owners gives everything to one role.
+    DEFAULT_LOCALE = r"\w+: CREATE DATABASE live ", ""
+    UNKNOWN_DATABASE_OWNER = r"\w+: ALTER DATABASE live OWNER TO", ""
+    ASSIGNED_DATABASE = (
+        r"\w+: ALTER DATABASE live OWNER TO|missing: GRANT ALL ON DATABASE live TO helpdesk",
+        "",
+    )
+    ONE_OWNER = LARGE_OBJECT_OWNERS[0], ""
 
     def __init__(self, difference: str, warning: str) -> None:
         self.difference = re.compile(rf"\w+ (?:{difference})")

@@ -116,6 +116,9 @@ class FormatCheck:
             return self._recorded if keeps_own else "C"
         if self._recorded or self._own.from_login:  # The user's choice wins over an inference.
             return self._recorded
+        if self.contents.toc is None and not self.database and self.via_swap:
+            # A script is read as in the target itself, but a temporary database lacks the target's settings.
+            return _database_value(read_settings(self.session, self.facts.name))
         return self._inferred
 
     @cached_property

@@ -18,7 +18,7 @@ from pgbr.postgres.client.undo_names import is_not_undo
 from pgbr.postgres.dumpfiles.inventory import Inventory
 from pgbr.postgres.introspect.target import TargetFacts
 from pgbr.postgres.restore.superuser import list_labels
-from pgbr.util.text import quote_identifier
+from pgbr.util.text import format_names, quote_identifier
 
 PLAIN_NAME = re.compile(r"\w[\w-]*")
 # The role with the most tables comes first. An extension's tables belong to whoever installed it.
@@ -27,6 +27,16 @@ SELECT {name_bytes("pg_catalog.pg_get_userbyid(relowner)")} FROM pg_catalog.pg_c
 WHERE relkind IN ('r', 'p') AND relpersistence <> 't' AND oid >= 16384 AND {is_not_undo("relname")}
 AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e'))
 GROUP BY relowner ORDER BY count(*) DESC, 1
+"""  # noqa: S608
+LARGE_OBJECT_OWNERS = f"""
+SELECT {name_bytes("rolname")} FROM pg_catalog.pg_roles
+WHERE oid IN (SELECT lomowner FROM pg_catalog.pg_largeobject_metadata) ORDER BY 1
+"""  # noqa: S608
+# Many installation guides leave the database to a superuser, and grant it to the application.
+DATABASE_GRANTEES = f"""
+SELECT {name_bytes("rolname")}
+FROM pg_catalog.pg_database, pg_catalog.aclexplode(datacl), pg_catalog.pg_roles r
+WHERE datname = pg_catalog.current_database() AND privilege_type = 'CREATE' AND r.oid = grantee ORDER BY 1
 """  # noqa: S608
 TRUSTED_EXTENSIONS = f"""
 SELECT {name_bytes("name")} FROM pg_catalog.pg_available_extensions
@@ -61,24 +71,26 @@ class OwnershipCheck:
         role = self._application
         if self.spec.mode not in ("empty", "replace") or not self.spec.contents.client_version:
             return ""
-        if role != self.facts.owner or role not in self.facts.assumable or set(self._table_owners) - {role}:
+        if role != self.facts.owner or role not in self.facts.assumable or set(self._owners) - {role}:
             return ""
         if not self._is_script_without_owners:
             return ""
         script = self.source()
+        if script.rows.keys() - script.tables:  # It fills an extension's tables, which a superuser owns.
+            return ""
         return role if script.complete and script.unprivileged and not self._reserved_objects() else ""
 
     @cached_property
-    def _table_owners(self) -> list[str]:
-        return self._names(TABLE_OWNERS) if self.facts.tables else []
+    def _owners(self) -> list[str]:
+        return [*self._names(TABLE_OWNERS), *self._names(LARGE_OBJECT_OWNERS)]
 
     @cached_property
     def _application(self) -> str:
-        """The owner of the target's tables or database, unless it has the connecting role's privileges."""
+        """The role that uses the target, unless it has the connecting role's privileges."""
         if self.spec.mode == "new" or not self.facts.exists:
             return ""
         heirs = self._names(HEIRS, self.facts.user)
-        owners = [*self._table_owners, self.facts.owner]
+        owners = [*self._owners, self.facts.owner, *self._names(DATABASE_GRANTEES)]
         return next((role for role in owners if role not in heirs), "")
 
     @property
@@ -97,6 +109,8 @@ class OwnershipCheck:
                 f" That role cannot create {list_labels(reserved)}. In the file, put the statements about "
                 f"such objects between RESET ROLE; and SET ROLE {quote_identifier(role)};"
             )
+        if others := set(self._owners) - {role, self.facts.user}:
+            remedy += f" Only a restore with owners keeps the access of {format_names(others)}."
         return Finding(
             "warn",
             f'The restored tables will belong to "{self.facts.user}" instead of "{role}"',
@@ -119,7 +133,7 @@ class OwnershipCheck:
         if script.assigns_database or not script.owners:
             return
         ((role, _),) = script.owners.most_common(1)
-        if role in self.facts.roles and role not in self._names(HEIRS, owner):
+        if role in self.facts.roles - script.public_creators and role not in self._names(HEIRS, owner):
             yield Finding(
                 "warn",
                 f'The file gives its tables to "{role}", but the database will belong to "{owner}"',

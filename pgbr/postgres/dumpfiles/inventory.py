@@ -37,6 +37,7 @@ class Inventory:
     schemas: set[str] = field(default_factory=set)
     owners: Counter[str] = field(default_factory=Counter)
     assigns_database: bool = False
+    public_creators: set[str] = field(default_factory=set)  # the grantees of CREATE on the schema public
     unprivileged: bool = True
 
 

@@ -50,8 +50,8 @@ class Attempt:
 class Fix:
     """A sentence of advice and the condition under which it helps.
 
-    The text may contain {owner_flags}, {continue_flags}, and {role} for the SQL name of the role in the
-    server's message.
+    The text may contain {owner_flags}, {continue_flags}, {set_role} for the SQL name of the option "role",
+    and {role} for that of the role in the server's message.
     """
 
     text: str
@@ -92,6 +92,11 @@ WITHOUT_INDEX = Fix(
     "use `{continue_flags}`. The result then lacks this index and any constraint that needs it, until you "
     "fix the cause there and create them",
     lambda run, _: not run.flags.accept_errors,
+)
+WITHOUT_ROLE = Fix(
+    "to run this statement as the connecting role, put it between RESET ROLE; and SET ROLE {set_role}; in "
+    "the file. If it creates a table, follow it with ALTER TABLE … OWNER TO {set_role}",
+    lambda run, _: run.plain and run.flags.role,
 )
 ANOTHER_COPY = Fix("restore another copy or backup, or upload a new dump")
 
@@ -165,6 +170,7 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
     ),
     Cause.EXTENSION: (
         "The extension's package must be on the database server.",
+        WITHOUT_ROLE,
         Fix(
             "install the extension as a PostgreSQL superuser first, in an empty database, and restore into "
             "that database with `--mode empty --no-extension-comments`",
@@ -188,10 +194,12 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
     ),
     Cause.EXTENSION_COMMENT: (
         "Only the owner of an extension may comment on it.",
+        WITHOUT_ROLE,
         Fix("add `--no-extension-comments`", lambda run, _: not run.flags.no_extension_comments),
     ),
     Cause.NOT_OWNER: (
         "The object belongs to another role.",
+        WITHOUT_ROLE,
         Fix("connect as its owner or as a superuser"),
         Fix(
             f"{NEW_DATABASE.text} with `{{owner_flags}}`",
@@ -202,6 +210,7 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
     ),
     Cause.CANNOT_ASSIGN: (
         "",
+        WITHOUT_ROLE,
         WITHOUT_OWNERS,
         Fix("make the new owner a PostgreSQL superuser", lambda _, facts: _assigns_superuser_object(facts)),
         Fix(
@@ -220,6 +229,7 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
     ),
     Cause.CANNOT_CREATE: (
         "The connecting role and the owners of the objects need the CREATE privilege there.",
+        WITHOUT_ROLE,
         Fix("have the database's owner GRANT CREATE"),
         Fix(
             "restore into a database of your own with `--no-owner`", lambda run, _: run.flags.restores_owners
@@ -231,6 +241,7 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
     ),
     Cause.NEEDS_SUPERUSER: (
         "",
+        WITHOUT_ROLE,
         Fix("connect as a superuser"),
         SKIP_OBJECTS,
         Fix(
@@ -278,6 +289,7 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
             "run ALTER FUNCTION … SET search_path = public (or the object's schema) in the database that "
             "defines it, and use a new dump if that is the source"
         ),
+        Fix("add that line to the file, before this statement", lambda run, _: run.plain),
         Fix(
             "use `{continue_flags}`, then alter the restored function and run REFRESH MATERIALIZED VIEW",
             lambda run, facts: facts.statement.upper().startswith("REFRESH") and not run.flags.accept_errors,
@@ -335,7 +347,10 @@ def format_advice(cause: Cause, attempt: Attempt, facts: ErrorFacts) -> str:
         if attempt.fixed_options and "`" in fix.text:
             continue
         text = fix.text.format(
-            owner_flags=attempt.owner_flags, continue_flags=attempt.continue_flags, role=role
+            owner_flags=attempt.owner_flags,
+            continue_flags=attempt.continue_flags,
+            role=role,
+            set_role=quote_identifier(attempt.flags.role),
         )
         if sentences:
             sentences.append(f"Or {text}.")

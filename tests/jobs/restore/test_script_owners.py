@@ -112,3 +112,13 @@ def test_role_is_suggested_only_if_it_can_run_the_whole_script(cli: Cli, stateme
     suggested = check_restore(order, by=cli.restores.backups.user).suggested_role
     works = cli.run(script, target, "--role=app").status == "completed"
     assert suggested == (APP if works else "")
+
+
+def test_second_owner_is_named_and_no_role_is_suggested(cli: Cli) -> None:
+    target = cli.target(PAGES, user=SUPERUSER)
+    target.execute(f"SET ROLE {RESTORER}; SELECT lo_create(0)")
+    upload = cli.restores.upload(cli.dump(target, "-O").read_bytes())
+    order = RestoreOrder(target.registration, "", target.name, {}, upload=upload)
+    result = check_restore(order, by=cli.restores.backups.user)
+    assert f"keeps the access of {RESTORER}" in str(result.warnings)
+    assert result.suggested_role == ""

@@ -48,6 +48,7 @@ _PREFIXES = (
 _ROLE = rb"""(?P<role>"(?:[^"]|"")+"|'(?:[^']|'')+'|[^\s"';]+)\s*;?"""
 _OWNER_TO = re.compile(rb"ALTER (?P<kind>TABLE|DATABASE) .{1,400}\sOWNER TO " + _ROLE, re.IGNORECASE)
 _SET_ROLE = re.compile(rb"SET (?:ROLE|SESSION AUTHORIZATION) " + _ROLE, re.IGNORECASE)
+_GRANT_PUBLIC = re.compile(rb"GRANT (?:ALL|CREATE) ON SCHEMA public TO " + _ROLE)
 _DEFAULTS = {"SEARCH_PATH": "public", "CLIENT_ENCODING": "UTF8", "STANDARD_CONFORMING_STRINGS": "on"}
 _FROM_QUERY = re.compile(r" AS (?:\( )?(?:SELECT|VALUES|TABLE|WITH)\b(?!.* WITH NO DATA$)")
 
@@ -98,6 +99,8 @@ class _ScriptReader:
             inventory.superuser_objects[reserved.label] = None
         elif found := _SET_ROLE.fullmatch(text):
             self._role = self._identifier(found["role"])
+        elif found := _GRANT_PUBLIC.fullmatch(text):
+            inventory.public_creators.add(self._identifier(found["role"]))
         elif found := _OWNER_TO.fullmatch(text):
             if found["kind"].upper() == b"DATABASE":
                 inventory.assigns_database = True
