@@ -220,7 +220,7 @@ def migration_dump_flags(values: object, *, staged: bool) -> DumpFlags:
 
 def option_problems(restore: RestoreFlags, mode: str, *, staged: bool) -> list[str]:
     """Return one sentence for each conflict among a migration's options."""
-    problems = mode_problems(restore, mode, empty=True)
+    problems = mode_problems(restore, mode)
     if restore.jobs > 1 and mode == "existing" and not staged:
         problems.append(EXISTING_JOBS_MESSAGE)
     return problems

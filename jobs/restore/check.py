@@ -40,9 +40,9 @@ from jobs.restore.default_mode import (
 from jobs.restore.enqueue import RestoreOrder, require_dump, require_visible
 from jobs.restore.inventories import backup_file_inventory, restored_part
 from jobs.restore.later_rows_check import check_later_rows
+from jobs.restore.ownership_check import OwnershipCheck
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.losses import Losses, loss_findings, predict_losses
-from jobs.restore.preflight.ownership import OwnershipCheck
 from jobs.restore.preflight.run import blocking_findings, sort_by_severity
 from jobs.restore.preflight.schemas import discount_schemas
 from jobs.restore.preflight.superuser import check_script

@@ -42,7 +42,7 @@ def check_version(
         yield Finding("ok", f"From PostgreSQL {major} into PostgreSQL {facts.major}")
         return
     options = Attempt(mode="existing" if facts.exists and not facts.empty else "new").continue_flags
-    skip = "" if flags.accept_errors else f", or use `{options}` to skip the statements that fail"
+    skip = "" if flags.accept_errors else f", or use {options} to skip the statements that fail"
     yield Finding(
         failure_level(flags),
         f"The dump is from PostgreSQL {major}, but the target runs the older PostgreSQL {facts.major}",

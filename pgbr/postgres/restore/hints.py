@@ -36,8 +36,8 @@ class Attempt:
     def continue_flags(self) -> str:
         """Return the options that skip failed statements. An incomplete result must not replace any data."""
         if self.mode in ("new", "empty"):
-            return "--continue-on-error"
-        return "--mode new --as NAME --continue-on-error"
+            return "`--continue-on-error`"
+        return "`--mode new --as NAME --continue-on-error`"
 
     @property
     def owner_flags(self) -> str:
@@ -89,7 +89,7 @@ SKIP_OBJECTS = Fix(
     "skip such objects with `--skip-superuser-objects`", lambda run, _: not run.flags.skip_superuser_objects
 )
 WITHOUT_INDEX = Fix(
-    "use `{continue_flags}`. The result then lacks this index and any constraint that needs it, until you "
+    "use {continue_flags}. The result then lacks this index and any constraint that needs it, until you "
     "fix the cause there and create them",
     lambda run, _: not run.flags.accept_errors,
 )
@@ -223,7 +223,7 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
         Fix("create the role first: CREATE ROLE {role} NOLOGIN"),
         WITHOUT_OWNERS,
         Fix(
-            "use `{continue_flags}` to restore without the policies that name this role",
+            "use {continue_flags} to restore without the policies that name this role",
             lambda run, facts: _is_about(facts, "POLICY") and not run.flags.accept_errors,
         ),
     ),
@@ -253,7 +253,7 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
             lambda run, facts: _is_about(facts, "SUBSCRIPTION") and not run.flags.no_subscriptions,
         ),
         Fix(
-            "use `{continue_flags}` to skip the statements that fail",
+            "use {continue_flags} to skip the statements that fail",
             lambda run, _: not run.flags.accept_errors,
         ),
     ),
@@ -291,7 +291,7 @@ ADVICE: dict[Cause, tuple[str, *tuple[Fix, ...]]] = {
         ),
         Fix("add that line to the file, before this statement", lambda run, _: run.plain),
         Fix(
-            "use `{continue_flags}`, then alter the restored function and run REFRESH MATERIALIZED VIEW",
+            "use {continue_flags}, then alter the restored function and run REFRESH MATERIALIZED VIEW",
             lambda run, facts: facts.statement.upper().startswith("REFRESH") and not run.flags.accept_errors,
         ),
     ),
@@ -344,14 +344,14 @@ def format_advice(cause: Cause, attempt: Attempt, facts: ErrorFacts) -> str:
     for fix in fixes:
         if not fix.helps(attempt, facts):
             continue
-        if attempt.fixed_options and "`" in fix.text:
-            continue
         text = fix.text.format(
             owner_flags=attempt.owner_flags,
             continue_flags=attempt.continue_flags,
             role=role,
             set_role=quote_identifier(attempt.flags.role),
         )
+        if attempt.fixed_options and "`" in text:
+            continue
         if sentences:
             sentences.append(f"Or {text}.")
         else:

@@ -17,7 +17,7 @@ def mode_problems(flags: RestoreFlags, mode: str, *, plain: bool = False, empty:
     """Return a sentence for each option that conflicts with the restore mode.
 
     Set `plain` for a plain SQL dump, which itself decides whether it drops, creates or only loads.
-    Set `empty` if the target is empty, or if a later check will find out.
+    Set `empty` if the target is empty.
     """
     if mode not in MODES:
         return [f"`--mode` must be one of {', '.join(MODES)}."]

@@ -249,7 +249,7 @@ def blocked_script_message(error: ScriptFailed, refused: Collection[str], mode: 
     if error.head.upper().startswith("COPY "):  # pg_dump writes it even for an extension's empty table.
         advice += (
             " To do without this table and any rows of it, remove this COPY and its data from the file, or "
-            f"use `{Attempt(mode=mode).continue_flags}`."
+            f"use {Attempt(mode=mode).continue_flags}."
         )
     return (
         f"{str(error).rstrip('.')}. Tables and their rows are never skipped, and this statement probably "

@@ -34,7 +34,7 @@ def test_dump_is_restored_once_its_missing_schema_is_created(cli: Cli, kind: str
 def test_migration_keeps_the_targets_schemas(cli: Cli) -> None:
     source = cli.target(SOURCE)
     target = cli.target(SCHEMA)
-    cli.succeeds(source, target, "--mode=existing", "--dump-exclude-schema=heroku_ext")
+    cli.succeeds(source, target, "--dump-exclude-schema=heroku_ext")
     assert target.rows() == source.rows()
 
 

@@ -94,7 +94,7 @@ def test_new_database_belongs_to_the_role_that_runs_the_script(cli: Cli) -> None
 @pytest.mark.parametrize(
     "statement",
     [
-        "SELECT lo_from_bytea(0, 'a'); CREATE MATERIALIZED VIEW titles AS SELECT title FROM pages",
+        "SET ROLE app; SELECT lo_from_bytea(0, 'a'); CREATE MATERIALIZED VIEW shown AS TABLE pages",
         "CREATE EXTENSION pageinspect",
         "CREATE PUBLICATION everything FOR ALL TABLES",
         "CREATE FUNCTION f() RETURNS int LANGUAGE sql SET log_statement = 'none' RETURN 1",
