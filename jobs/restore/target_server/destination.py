@@ -100,10 +100,9 @@ def save_history(job: Job, control: JobControl, **columns: Any) -> None:
 
 def drop_leftovers(lock: TargetLock, job_id: UUID) -> None:
     """Drop the temporary databases that earlier attempts of this job left behind."""
-    if lock.session is None:
-        return
-    for (name,) in lock.session.execute(TEMPORARY_DATABASES, [names.temporary_prefix(job_id)]).fetchall():
-        create.drop_database(lock.session, name)
+    session = lock.any_session  # A brief outage can leave the lock without a maintenance session.
+    for (name,) in session.execute(TEMPORARY_DATABASES, [names.temporary_prefix(job_id)]).fetchall():
+        create.drop_database(session, name)
 
 
 @contextmanager
@@ -289,12 +288,12 @@ def was_swapped(lock: TargetLock, row: Any) -> bool:
     another job may have replaced it since. Repeating the restore would then overwrite that job's result and
     lose track of the previous database.
     """
-    if row.landed_oid is None or lock.session is None:
+    if row.landed_oid is None:
         return False
-    name = find_database_name(lock.session, row.landed_oid)
+    name = find_database_name(lock.any_session, row.landed_oid)
     if name is not None:
         return not name.startswith(names.temporary_prefix(row.pk))
-    return row.kept_oid is not None and find_database_name(lock.session, row.kept_oid) == row.kept_name
+    return row.kept_oid is not None and find_database_name(lock.any_session, row.kept_oid) == row.kept_name
 
 
 def was_target_replaced(lock: TargetLock, row: Any) -> bool:

@@ -14,7 +14,7 @@ from django.db.models.functions import Now
 from psycopg import sql
 
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob
-from jobs.restore.target_server import create, destination, swap
+from jobs.restore.target_server import create, destination, maintenance, swap
 from jobs.restore.target_server.lock import TargetLock
 from jobs.restore.target_server.names import temporary_database_name
 from jobs.restore.target_server.sessions import Session
@@ -221,6 +221,39 @@ def test_a_temporary_database_left_by_a_job_that_is_over_is_dropped(
     in_a_thread(reconcile_finished_jobs)
     assert left not in databases(server)
     assert RestoreJob.objects.get(id=row.id).temporary_name is None
+
+
+@pytest.mark.parametrize("is_swapped", [False, True])
+def test_cleanup_is_complete_if_the_server_returns_only_after_refusing_the_maintenance_session(
+    restores, backup, monkeypatch, is_swapped
+):
+    server = servers.get(17)
+    name = restores.target(server, "CREATE TABLE orders AS SELECT -30 AS n")
+    connect = maintenance.connect_maintenance
+    with Proxy(("127.0.0.1", server.port)) as line:
+
+        def connect_during_outage(*arguments):
+            line.refuse()
+            try:
+                return connect(*arguments)
+            finally:
+                line.heal()
+
+        row = completed(restores.take(behind(line, restores, server, name), backup, "replace", name))
+        left = temporary_database_name(row.id, uuid.uuid4())
+        RestoreJob.objects.update(status="failed", temporary_name=left)
+        if not is_swapped:
+            server.create_database(left, servers.RESTORER)
+            RestoreJob.objects.update(**destination.NO_SWAP_COLUMNS)
+        with monkeypatch.context() as patch:
+            patch.setattr(maintenance, "connect_maintenance", connect_during_outage)
+            in_a_thread(reconcile_finished_jobs)
+        in_a_thread(reconcile_finished_jobs)
+
+        assert left not in databases(server)
+        if is_swapped:
+            undo(RestoreJob.objects.get(), by=row.user)
+            assert number(server, name, WHICH) == BEFORE
 
 
 def test_expired_previous_database_is_dropped_but_not_another_with_the_same_name(
