@@ -75,22 +75,27 @@ def _next_generation(transaction: Transaction, journal: Journal, row: TargetJob,
         return switch(transaction, journal).journal
 
 
-def drop_rows(lock: TargetLock, row: TargetJob, control: JobControl) -> None:
-    """Drop the kept rows, even if their database has since been replaced and could still return."""
+def drop_rows(lock: TargetLock, row: TargetJob, control: JobControl) -> bool:
+    """Drop the kept rows, and return whether they were found."""
     names = [row.target_name] if lock.has_database(row.target_name) else []
-    for name in names + _previous_databases(lock, row):
+    for name in names + _other_databases(lock, row):
         with _open_journal(lock, row, control, name) as (transaction, journal):
             if journal is not None:
                 set_swap_flag(row)
                 tables_journal.drop(transaction.session, journal)
                 transaction.commit()
-                break
-    clear_previous(row)
+                return True
+    return False
 
 
-def _previous_databases(lock: TargetLock, row: TargetJob) -> list[str]:
-    """Return the copies of the job's target that other jobs keep, and that accept our connections."""
+def _other_databases(lock: TargetLock, row: TargetJob) -> list[str]:
+    """Return the other names that the job's target may have now, if they accept our connections.
+
+    If it was replaced, another job keeps it. If it was renamed, its URL may have the new name.
+    """
     names: list[str | None] = []
+    if lock.conninfo.dbname != row.target_name:
+        names.append(lock.conninfo.dbname)
     for model in (RestoreJob, MigrationJob):
         keeping = model.objects.filter(target_name=row.target_name, kept_name__isnull=False)
         names += keeping.values_list("kept_name", flat=True)

@@ -156,7 +156,7 @@ def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, policy: Policy, 
                 try:
                     _swap_names(lock, row, action)
                 finally:
-                    _start_workers(lock, row)
+                    _add_warnings(row, timescaledb.start_workers(lock))
     except TimeLimitExceeded as error:
         if not row.uses_undo_tables:
             raise
@@ -216,14 +216,14 @@ def _scheduler_note(row: TargetJob) -> str:
     return f" {pg_cron.SCHEDULER_STOPS}." if stops else ""
 
 
-def _start_workers(lock: TargetLock, row: TargetJob) -> None:
-    if warnings := [one for one in timescaledb.start_workers(lock) if one not in row.warnings]:
+def _add_warnings(row: TargetJob, found: Sequence[str]) -> None:
+    if warnings := [one for one in found if one not in row.warnings]:
         row.warnings = [*row.warnings, *warnings]
         row.save(update_fields=["warnings"])
 
 
-def drop_previous(row: TargetJob, *, by: User) -> None:
-    """Permanently drop the previous database or rows that a job keeps.
+def drop_previous(row: TargetJob, *, by: User) -> str:
+    """Permanently drop the previous database or rows that a job keeps, and return a message with the result.
 
     Raises `NotFound`, `ServiceError` or `PgToolsError`.
     """
@@ -232,8 +232,9 @@ def drop_previous(row: TargetJob, *, by: User) -> None:
     _require_within_token_limit(row, by)
     _refuse_unfinished(row)
     with interactive_call(by, "Dropping the previous data") as control:
-        _drop_previous(row, control)
+        message = _drop_previous(row, control)
     record_action(by, "drop kept", row, target=row.target_name)
+    return message
 
 
 @transaction.atomic
@@ -331,29 +332,43 @@ def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction) -> None:
     record_swap(row, new_kept_name, target_oid, action)
 
 
-def _drop_previous(row: TargetJob, control: JobControl) -> None:
+def _drop_previous(row: TargetJob, control: JobControl) -> str:
     _require_previous_name(row)
     with lock_job_target(row, control) as lock:
-        if row.uses_undo_tables:
-            drop_rows(lock, row, control)
-            return
-        if reconcile_swap(lock, row):
-            _refuse_changed_previous(row)
-            return
+        row.refresh_from_db(fields=["kept_name"])
         name = _require_previous_name(row)  # The previous holder of the lock may have dropped it.
-        found = lock.database_oid(name)
-        if found is not None and found != row.kept_oid:
-            raise ServiceError(
-                f'"{name}" on {lock.conninfo.host_label} is not this job\'s previous database, so it was not '
-                "dropped."
-            )
-        if found is not None:
-            refuse_protected(lock.conninfo, name)
-            with suppress(ConnectionFailed), lock.open_session(name) as inside:
-                _refuse_protected(lock, name, inside)
-        set_swap_flag(row)
-        create.drop_database(lock.maintenance_session, name)
+        dropped = drop_rows(lock, row, control) if row.uses_undo_tables else _drop_database(lock, row)
         clear_previous(row)
+    if dropped:
+        return f"Dropped {name}."
+    message = (
+        f'Nothing was dropped, because "{name}" was not found on {lock.conninfo.host_label}. The job no '
+        "longer keeps it. If the database was renamed or moved, drop the kept data there manually."
+    )
+    _add_warnings(row, [message])
+    return message
+
+
+def _drop_database(lock: TargetLock, row: TargetJob) -> bool:
+    """Drop the previous database, and return whether it was found."""
+    if reconcile_swap(lock, row):
+        _refuse_changed_previous(row)
+        return True
+    name = _require_previous_name(row)
+    found = lock.database_oid(name)
+    if found is None:
+        return False
+    if found != row.kept_oid:
+        raise ServiceError(
+            f'"{name}" on {lock.conninfo.host_label} is not this job\'s previous database, so it was not '
+            "dropped."
+        )
+    refuse_protected(lock.conninfo, name)
+    with suppress(ConnectionFailed), lock.open_session(name) as inside:
+        _refuse_protected(lock, name, inside)
+    set_swap_flag(row)
+    create.drop_database(lock.maintenance_session, name)
+    return True
 
 
 def _require_previous_name(row: TargetJob) -> str:

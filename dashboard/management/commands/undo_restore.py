@@ -66,8 +66,7 @@ class Command(UserCommand):
         choices = {"skip_conflicts": options["skip_conflicts"], "keep_columns": options["keep_column"]}
         if options["drop"]:
             self.confirm(options, f"{kept} will be dropped permanently", row.kept_name)
-            operations.drop_previous(row, by=user)
-            message = f"Dropped {kept}."
+            message = text.printable(operations.drop_previous(row, by=user))
         elif options["redo"]:
             consequence = f"{subject} will get the restored data again, and the current data is kept"
             self.confirm(options, consequence, row.target_name)

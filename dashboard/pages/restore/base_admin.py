@@ -144,9 +144,7 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
             lost = f"{row.kept_name}, which holds {describe_kept_rows(row)}. "
             lost += after or "They cannot be recovered."
             plan = replace(plan, lost=[lost], kept=["The live tables and all backups stay unchanged."])
-        return self._confirm_and_run(
-            request, row, plan, operations.drop_previous, f"Dropped {row.kept_name}."
-        )
+        return self._confirm_and_run(request, row, plan, operations.drop_previous)
 
     def drop_copy_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
         page, name = self.detail_url(row), row.target_name
@@ -188,11 +186,11 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
         request: HttpRequest,
         row: TargetJob,
         plan: Confirmation,
-        act: Callable[..., object],
-        message: str,
+        act: Callable[..., str | None],
+        message: str = "",
         back: str = "",
     ) -> HttpResponseBase:
-        """Ask for confirmation, then call `act` on the row and show `message` on success.
+        """Ask for confirmation, then call `act` on the row and show its result or `message` on success.
 
         Success redirects to `back`, if given. Otherwise the user returns to the row's page.
         """
@@ -200,11 +198,11 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
 
         def do() -> HttpResponseBase:
             try:
-                act(row, by=current_user(request))
+                result = act(row, by=current_user(request))
             except USER_ERRORS as error:
                 messages.error(request, str(error))
                 return redirect(page)
-            messages.success(request, message)
+            messages.success(request, result or message)
             return redirect(back or page)
 
         return confirm_action(self, request, plan, do, back=page)
