@@ -1,8 +1,8 @@
-"""Count the rows that a table restore removes because its source lacks them, and word the result."""
+"""Count the rows that a table restore removes or overwrites, and word the result."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 import psycopg
@@ -20,6 +20,7 @@ from pgbr.util.text import format_names, pluralize
 SQL = sql.SQL
 REPAIR_ADVICE = "To bring back deleted rows or old values and keep the later rows, use Repair instead."
 COUNTED_LATER = "The job's result states the number."
+WHY_OVERWRITTEN = "Each was either updated later, or is a new row with the key of an old one."
 # The primary key, or else a unique index on NOT NULL columns. A dump has no values of generated columns.
 KEY = """
 SELECT array_agg(a.attname::text) FROM pg_index i
@@ -29,9 +30,14 @@ GROUP BY i.indexrelid, i.indisprimary HAVING bool_and(a.attnotnull AND a.attgene
 ORDER BY NOT i.indisprimary, i.indexrelid LIMIT 1
 """
 # Arrays use the equality of their element type, even if its operator is not on the search_path.
-BY_KEY = "SELECT count(*) FROM {now} AS now WHERE NOT EXISTS (SELECT FROM {old} AS old WHERE {same})"
+BY_KEY = """
+SELECT count(*) FILTER (WHERE old.content IS NULL), count(*) FILTER (WHERE old.content <> now.content)
+FROM (SELECT {keys}, hashtextextended(ROW({columns})::text, 0) AS content FROM {now} AS t) AS now
+LEFT JOIN (SELECT {keys}, hashtextextended(ROW({columns})::text, 0) AS content FROM {old} AS t) AS old
+USING ({aliases})
+"""
 BY_ROW = """
-SELECT COALESCE(sum(surplus), 0) FROM (SELECT sum(side) AS surplus FROM (
+SELECT COALESCE(sum(surplus), 0), 0 FROM (SELECT sum(side) AS surplus FROM (
     SELECT ROW({columns})::text COLLATE "C" AS content, 1 AS side FROM {now} AS now
     UNION ALL SELECT ROW({columns})::text COLLATE "C", -1 FROM {old} AS old
 ) AS sides GROUP BY content) AS groups WHERE surplus > 0
@@ -40,11 +46,15 @@ SELECT COALESCE(sum(surplus), 0) FROM (SELECT sum(side) AS surplus FROM (
 
 @dataclass(frozen=True)
 class RemovedRows:
-    """The rows of a table that the source lacks. Without a key, a changed row is one of them."""
+    """The rows of a table that the source lacks. Without a key, a changed row is one of them.
+
+    `overwritten` counts the rows whose key the source has, but with other values.
+    """
 
     table: RelationKey
     count: int
     by_key: bool
+    overwritten: int
 
     def __str__(self) -> str:
         how = "" if self.by_key else " (changed rows count too, because it has no key)"
@@ -57,31 +67,38 @@ def count_before(session: Session, live: LiveTable, staged: RelationKey) -> Remo
 
 
 def warnings_after(session: Session, journal: Journal) -> Iterator[str]:
-    """Yield a warning if a restore has removed rows. Call this before the commit, while it has its locks."""
+    """Warn of removed and overwritten rows. Call this before the commit, while the restore has its locks."""
     try:
         with session.transaction(force_rollback=True):
-            removed = [one for one in _count_after(session, journal) if one.count]
+            counts = list(_count_after(session, journal))
     except psycopg.DatabaseError:
         if session.broken:
             raise
         yield "The later rows that the restore removed could not be counted. Undo brings them back."
         return
-    if removed:
+    if removed := [one for one in counts if one.count]:
         yield (
             f"The restore removed {_total(removed)} that the source lacks: "
             f"{format_names(map(str, removed))}. To get them back, undo the restore. Repair brings back "
             "deleted rows and keeps the later ones."
         )
+    if overwritten := sum(one.overwritten for one in counts):
+        yield (
+            f"The restore overwrote {pluralize(overwritten, 'row')}: {_overwritten_tables(counts)}. "
+            f"{WHY_OVERWRITTEN} To get them back, undo the restore."
+        )
 
 
-def counted_findings(counts: Iterable[RemovedRows]) -> list[LaterRows]:
-    if not (removed := [one for one in counts if one.count]):
-        return []
-    detail = (
-        f"The backup lacks these rows: {format_names(map(str, removed))}. Later updates of other rows are "
-        "overwritten too, and are not counted."
-    )
-    return [LaterRows("warn", f"{_total(removed)} will be removed", detail, REPAIR_ADVICE)]
+def counted_findings(counts: list[RemovedRows]) -> list[LaterRows]:
+    found = []
+    if removed := [one for one in counts if one.count]:
+        detail = f"The backup lacks these rows: {format_names(map(str, removed))}."
+        found.append(LaterRows("warn", f"{_total(removed)} will be removed", detail, REPAIR_ADVICE))
+    if overwritten := sum(one.overwritten for one in counts):
+        title = f"{pluralize(overwritten, 'row')} will be overwritten"
+        detail = f"The backup has other values for {_overwritten_tables(counts)}. {WHY_OVERWRITTEN}"
+        found.append(LaterRows("warn", title, detail, REPAIR_ADVICE))
+    return found
 
 
 def uncounted_finding(where: str, detail: str) -> LaterRows:
@@ -92,6 +109,11 @@ def uncounted_finding(where: str, detail: str) -> LaterRows:
 
 def _total(removed: list[RemovedRows]) -> str:
     return pluralize(sum(one.count for one in removed), "later row")
+
+
+def _overwritten_tables(counts: list[RemovedRows]) -> str:
+    affected = [one for one in counts if one.overwritten]
+    return format_names(f"{one.overwritten:,} in {qualified_name(one.table)}" for one in affected)
 
 
 def _count_after(session: Session, journal: Journal) -> Iterator[RemovedRows]:
@@ -110,11 +132,15 @@ def _replaced_rows(live: LiveTable) -> sql.Composed:
 
 def _count(session: Session, live: LiveTable, now: sql.Composable, old: sql.Composable) -> RemovedRows:
     (key,) = session.execute(KEY, [live.table.oid]).fetchone() or ([],)
-    same = SQL(" AND ").join(
-        SQL("ARRAY[now.{0}] = ARRAY[old.{0}]").format(sql.Identifier(one)) for one in key
-    )
+    keys = []
+    aliases = []
+    for number, name in enumerate(key):
+        alias = sql.Identifier(f"key_{number}")
+        keys.append(SQL("ARRAY[{}] AS {}").format(sql.Identifier(name), alias))
+        aliases.append(alias)
     columns = SQL(", ").join(sql.Identifier(column.name) for column in live.stored_columns)
-    ((count,),) = session.execute(
-        SQL(BY_KEY if key else BY_ROW).format(now=now, old=old, same=same, columns=columns)
+    query = SQL(BY_KEY if key else BY_ROW).format(
+        now=now, old=old, columns=columns, keys=SQL(", ").join(keys), aliases=SQL(", ").join(aliases)
     )
-    return RemovedRows(live.table.key, int(count), bool(key))
+    ((count, overwritten),) = session.execute(query)
+    return RemovedRows(live.table.key, int(count), bool(key), overwritten)

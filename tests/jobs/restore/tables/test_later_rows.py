@@ -34,10 +34,27 @@ def test_restoring_11_deleted_orders_warns_of_259_later_ones_before_and_after(ma
     assert live.state() == before
 
     live.run("INSERT INTO orders (note) VALUES ('after the check')")
-    (warning,) = live.restore("--table=orders").warnings
+    warning, overwritten = live.restore("--table=orders").warnings
 
     assert "removed 260 later rows" in warning
+    assert "overwrote 1 row" in overwritten
     assert live.ask("SELECT count(*) FROM orders") == [1000]
+
+
+def test_new_row_with_the_key_of_an_old_one_is_counted_as_overwritten(make_live):
+    live = make_live(SHOP + "ALTER TABLE orders ADD extra json")
+    live.run("TRUNCATE orders RESTART IDENTITY; INSERT INTO orders (note) VALUES ('new'), ('order 2')")
+
+    checked = " ".join(live.check("--table=orders").split())
+    row = live.restore("--table=orders")
+
+    assert "1 row will be overwritten" in checked
+    (warning,) = row.warnings
+    assert "overwrote 1 row" in warning
+    assert "1 in public.orders" in warning
+    assert live.ask("SELECT note FROM orders WHERE id = 1") == ["order 1"]
+    live.undo(row)
+    assert live.ask("SELECT note FROM orders WHERE id = 1") == ["new"]
 
 
 def test_count_follows_key_equality_selected_partitions_and_tables_without_a_key(make_live):
