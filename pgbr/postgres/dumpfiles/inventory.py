@@ -20,6 +20,7 @@ class Inventory:
     unconditionally, and the labels of `superuser_objects`. Its `owners` count the tables that it assigns to
     each role, and `assigns_database` says whether it sets the database's owner. It is `unprivileged` if that
     owner can run all of its statements, apart from extensions and `superuser_objects`.
+    Its `sequences` have the arguments of its calls of setval().
     `complete` is False if a script was not read to its end, and `tables_complete` is False if the unread part
     may create more tables.
     """
@@ -39,6 +40,7 @@ class Inventory:
     assigns_database: bool = False
     public_creators: set[str] = field(default_factory=set)  # the grantees of CREATE on the schema public
     unprivileged: bool = True
+    sequences: dict[RelationKey, tuple[int, bool]] = field(default_factory=dict)
 
 
 def archive_inventory(toc: Toc) -> Inventory:

@@ -50,6 +50,9 @@ _OWNER_TO = re.compile(rb"ALTER (?P<kind>TABLE|DATABASE) .{1,400}\sOWNER TO " + 
 _SET_ROLE = re.compile(rb"SET (?:ROLE|SESSION AUTHORIZATION) " + _ROLE, re.IGNORECASE)
 _GRANT_PUBLIC = re.compile(rb"GRANT (?:ALL|CREATE) ON SCHEMA public TO " + _ROLE)
 _DEFAULTS = {"SEARCH_PATH": "public", "CLIENT_ENCODING": "UTF8", "STANDARD_CONFORMING_STRINGS": "on"}
+# SELECT pg_catalog.setval('public."Users_id_seq"', 966, true);
+_SETVAL = re.compile(rb"SELECT pg_catalog\.setval\('(.{1,300})', (-?[0-9]{1,19}), (true|false)\)", re.DOTALL)
+_NAME_TOKEN = re.compile(rb'(?:"[^"]*")+|[^".]+|\.')
 _FROM_QUERY = re.compile(r" AS (?:\( )?(?:SELECT|VALUES|TABLE|WITH)\b(?!.* WITH NO DATA$)")
 
 
@@ -82,6 +85,8 @@ class _ScriptReader:
                 self._record_access(item.text)
             if isinstance(item, Statement) and _RELEVANT.match(item.text):
                 self._statement(item)
+            elif isinstance(item, Statement) and (setval := _SETVAL.match(item.text)):
+                self._set_sequence(*setval.groups())
             elif isinstance(item, CopyData) and self._copy_target:
                 inventory.rows[self._copy_target] = True
             elif isinstance(item, CopyEnd) and self._copy_target:
@@ -157,6 +162,11 @@ class _ScriptReader:
             self._inventory.rows[keys[0]] = True
         # pg_dump creates every table before it loads the first one.
         self._inventory.tables_complete = self._inventory.tables_complete or self._scanner.in_dump
+
+    def _set_sequence(self, name: bytes, value: bytes, is_called: bytes) -> None:
+        tokens = _NAME_TOKEN.findall(name.replace(b"''", b"'"))
+        for key in self._keys(self._names(tokens)):
+            self._inventory.sequences[key] = (int(value), is_called == b"true")
 
     def _drop(self, keys: list[RelationKey]) -> None:
         for key in keys:
