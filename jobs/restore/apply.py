@@ -83,6 +83,8 @@ def apply_restore(
         ):
             columns = _load_and_promote(job, destination, spec, loader, load_into, access)
     except SwapOutcomeUnknown as failure:
+        if spec.sequences:
+            loader.warnings += spec.sequences.warnings
         raise JobFailed(str(failure), **_result_columns(loader)) from failure
     except JobFailed as failure:
         attempt = Attempt(
@@ -205,10 +207,14 @@ def _load_and_promote(
         loader.warnings += loader.plan.extensions.before_promotion(lock, destination.conninfo.dbname)
         loader.warnings[:0] = access.warnings(destination.conninfo.dbname)
         if destination.via_swap:  # Otherwise the load is committed, and it is too late to stop.
+            reissued = spec.sequences.compare(destination.conninfo.dbname) if spec.sequences else []
             control.check()
-            save_history(job, control, warnings=loader.warnings)  # for `resume_after_swap`
+            save_history(job, control, warnings=[*loader.warnings, *reissued])  # for `resume_after_swap`
         loader.phase = "changing names" if destination.via_swap else "done"
-        return destination.promote()
+        columns = destination.promote()
+        if spec.sequences:
+            loader.warnings += spec.sequences.warnings
+        return columns
     finally:
         loader.warnings += destination.warnings  # The swap adds warnings too.
 

@@ -48,6 +48,7 @@ from jobs.restore.preflight.schemas import discount_schemas
 from jobs.restore.preflight.superuser import check_script
 from jobs.restore.prepare import PreflightResult, RestoreSpec, run_preflight
 from jobs.restore.processor import restore_spec
+from jobs.restore.sequence_check import check_sequences, source_positions
 from jobs.restore.target_server import maintenance, sessions
 from jobs.restore.target_server.names import MAX_NAME_BYTES
 from jobs.restore.target_server.sessions import Session
@@ -282,6 +283,8 @@ def check_target(
         ownership = OwnershipCheck(replace(spec, mode=mode), facts, inside or session, source)
         found += ownership.findings()
         role = ownership.suggested_role()
+    if spec.stored and inside is not None and not fills:
+        found += check_sequences(inside, source_positions(spec.contents, source()), spec.flags, mode)
     found = sort_by_severity(found)
     in_place, default, host = preflight.tables is not None, compared.default_mode, conninfo.host_label
     return CheckResult(

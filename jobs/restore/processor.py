@@ -32,6 +32,7 @@ from jobs.restore.target_server.create import DatabaseProperties, properties_of
 from jobs.restore.target_server.destination import Destination, DestinationSpec, LoadFunction
 from jobs.restore.target_server.lock import TargetLock, lock_target
 from jobs.restore.target_server.replaced_locale import replacement_properties, text_fits
+from jobs.restore.target_server.sequence_handover import SequenceHandover
 from jobs.runtime.control import JobControl
 from jobs.runtime.errors import as_job_failure
 from jobs.runtime.interface import JobFailed, Outcome, job_directory
@@ -157,6 +158,9 @@ def prepare_restore(
     loader = ArchiveLoader(contents, flags, request.mode, preflight.plan, lock, control, stored.size)
     loader.warnings = preflight.warnings + source.warnings
     loader.list_file = preflight.list_file
+    sequences = None
+    if request.row.mode == "replace":  # The row of a refresh has a mode of its own.
+        sequences = SequenceHandover(lock, advances=flags.advance_sequences)
     destination_spec = DestinationSpec(
         request.mode,
         preflight.plan.via_swap,
@@ -164,6 +168,7 @@ def prepare_restore(
         request.properties or _database_properties(spec, lock, control),
         properties.source_owner(stored.database, contents, preflight.flags),
         preflight.settings,
+        sequences=sequences,
     )
     access = SourceAccess(spec.globals_sql, spec.omits_privileges, preflight.settings)
     return PreparedRestore(request.row, found, loader, destination_spec, preflight.tables, access)

@@ -35,6 +35,7 @@ from jobs.restore.extensions import pg_cron, timescaledb
 from jobs.restore.target_server import create, names, private
 from jobs.restore.target_server.lock import TargetLock, find_database_oid, lock_target
 from jobs.restore.target_server.protection import protection_reason
+from jobs.restore.target_server.sequence_handover import SequenceHandover
 from jobs.restore.target_server.sessions import Session
 from jobs.restore.target_server.swap import Rename, swap_databases
 from jobs.restore.token_limits import require_own_target
@@ -321,8 +322,11 @@ def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction) -> None:
         first = partial(
             private.switch_connections, lock.maintenance_session, row.target_name, row.kept_name or ""
         )
+    sequences = None
+    if isinstance(row, RestoreJob) and row.flags.get("advance_sequences"):
+        sequences = SequenceHandover(lock, advances=True)
     try:
-        swap_databases(lock.maintenance_session, renames, lock.open_session, first)
+        swap_databases(lock.maintenance_session, renames, lock.open_session, first, sequences)
     except psycopg.Error as error:
         # The COMMIT may have succeeded even though its response was lost.
         with lock.open_session() as another:
@@ -330,6 +334,8 @@ def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction) -> None:
                 clear_swap_flag(row)
                 raise ServiceError(f"The swap failed, and nothing was changed: {error}") from error
     record_swap(row, new_kept_name, target_oid, action)
+    if sequences:
+        _add_warnings(row, [f"{action.capitalize()}: {warning}" for warning in sequences.warnings])
 
 
 def _drop_previous(row: TargetJob, control: JobControl) -> str:

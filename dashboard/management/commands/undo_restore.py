@@ -64,6 +64,7 @@ class Command(UserCommand):
         if row.mode == REPAIR:
             subject = f"The repaired rows in {row.target_name}"
         choices = {"skip_conflicts": options["skip_conflicts"], "keep_columns": options["keep_column"]}
+        known_warnings = list(row.warnings)
         if options["drop"]:
             self.confirm(options, f"{kept} will be dropped permanently", row.kept_name)
             message = text.printable(operations.drop_previous(row, by=user))
@@ -79,6 +80,9 @@ class Command(UserCommand):
             self.confirm(options, consequence, row.target_name)
             operations.undo(row, by=user, unlimited=True, **choices)
             message = text.printable(operations.undo_message(row))
+        for warning in row.warnings:
+            if warning not in known_warnings and not options["drop"]:  # A drop's warning is its message.
+                self.print_notice(f"warning: {text.printable(warning)}")
         if options["json"]:
             self.print_json(listing.find_job(user, row.id).as_dict())
         else:

@@ -14,7 +14,7 @@ from django.utils import timezone
 
 from dashboard.pages.common import formats
 from dashboard.pages.common.base import current_user
-from dashboard.pages.common.option_form import initial_values, submitted_values
+from dashboard.pages.common.option_form import submitted_values
 from dashboard.pages.common.option_labels import (
     MISSING_ROLES_CHOICES,
     RECOVERY_MODE_LABEL,
@@ -24,7 +24,14 @@ from dashboard.pages.common.option_labels import (
 )
 from dashboard.pages.common.secret_inputs import NO_AUTOFILL_ATTRS
 from dashboard.pages.pitr.time_form import PointInTimeForm
-from dashboard.pages.restore.forms import DatabaseChoice, DatabaseNameField, RestoreOptionsForm, hidden_fields
+from dashboard.pages.restore.forms import (
+    DatabaseChoice,
+    DatabaseNameField,
+    RestoreOptionsForm,
+    flags_for_mode,
+    hidden_fields,
+    options_like,
+)
 from jobs.models import Database, PitrServer, RecoveryPoint, RestoreJob
 from jobs.pitr.points.recovery_points import table_pattern, tables_at
 from jobs.pitr.recovery.enqueue import RecoveryOrder
@@ -42,7 +49,7 @@ OPTIONS = frozenset(field.name for field in RESTORE_FIELDS) - {"source_database"
 class RecoveryOptionsForm(RestoreOptionsForm):
     """A restore's options. The page shows `RecoveryForm`'s own fields for the tables and missing roles."""
 
-    placed_elsewhere = frozenset({"tables", "missing_roles"})
+    placed_elsewhere = frozenset({"tables", "missing_roles", "advance_sequences"})
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, only=OPTIONS, **kwargs)
@@ -142,7 +149,7 @@ class RecoveryForm(PointInTimeForm):
         values = self.cleaned_data
         source, mode = values["source_database"], values["mode"]
         name = values["name"] or (_name_at(source, self.moment) if mode == NEW else None)
-        flags = self.options.cleaned_data["given"]
+        flags = flags_for_mode(self.options.cleaned_data["given"], mode)
         return build_recovery(
             self.server,
             values["database"],
@@ -211,7 +218,7 @@ def initial_for_point(server: PitrServer, point: RecoveryPoint) -> dict[str, Any
 def initial_like(job: RestoreJob, source: str, at: datetime | None) -> dict[str, Any]:
     """Return the choices of an earlier recovery of the database `source`."""
     is_default_name = job.mode != NEW and job.database and name_on_server(job.database) == job.target_name
-    return initial_values(RESTORE_FIELDS, job.flags) | {
+    return options_like(job) | {
         "before": (job.recovery or {}).get("before"),
         "at": formats.to_local_time(at).isoformat(sep=" ") if at else "",
         "timezone": timezone.get_current_timezone_name(),

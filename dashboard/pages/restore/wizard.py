@@ -19,6 +19,7 @@ from dashboard.pages.restore.forms import (
     RestoreOptionsForm,
     RestoreTargetForm,
     only_database_id,
+    options_like,
     with_values,
 )
 from dashboard.pages.restore.selected_tables import SelectedObjects
@@ -78,7 +79,7 @@ class RestoreWizard(BaseWizard):
         earlier = requested_row(self.request, "like", RestoreJob)
         if earlier is not None:
             target = {"database": earlier.database_id, "mode": earlier.mode, "name": earlier.target_name}
-            return {"target": target, "options": initial_values(RESTORE_FIELDS, earlier.flags)}
+            return {"target": target, "options": options_like(earlier)}
         own = self.source.database
         choices = Database.objects.filter(user_id=self.source.row.user_id)
         database = self.request.GET.get("database") or (own.pk if own else only_database_id(choices))

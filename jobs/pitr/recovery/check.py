@@ -16,6 +16,7 @@ from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.losses import Losses
 from jobs.restore.preflight.pg_cron import check_scheduler
 from jobs.restore.preflight.target_state import check_database, check_server
+from jobs.restore.sequence_check import check_sequences
 from jobs.restore.tables.later_rows import COUNTED_LATER, uncounted_finding
 from jobs.restore.target_server.protection import protection_reason
 from jobs.runtime.errors import masked_reason
@@ -82,6 +83,8 @@ def check_target(
     if losses.unverified and not in_place:
         rewinds = is_source and mode == "replace" and flags.restores_everything
         found.append(_tables_finding(name, losses.unverified, rewinds=rewinds))
+    if inside is not None:
+        found += check_sequences(inside, None, flags, mode)
     return CheckResult(found, FUTURE_DUMP, facts, default, conninfo.host_label, losses, in_place)
 
 

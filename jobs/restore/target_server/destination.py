@@ -25,6 +25,7 @@ from jobs.queue.job import AlreadyEnded, ClaimLost, Job
 from jobs.restore.target_server import create, names, private, session_defaults, sessions, swap
 from jobs.restore.target_server.create import DatabaseProperties
 from jobs.restore.target_server.lock import TargetLock, find_database_name, find_database_oid
+from jobs.restore.target_server.sequence_handover import SequenceHandover
 from jobs.restore.target_server.sessions import Session
 from jobs.restore.target_server.settings_plan import SettingsPlan
 from jobs.restore.target_server.swap import Rename
@@ -88,6 +89,7 @@ class DestinationSpec:
     settings: SettingsPlan
     inspect: Callable[[Destination], None] | None = None
     scrub: Callable[[str], None] | None = None
+    sequences: SequenceHandover | None = None
 
 
 def save_history(job: Job, control: JobControl, **columns: Any) -> None:
@@ -216,7 +218,8 @@ def _promote(
     save_history(job, control, **columns)
     lock.close_target_session()
     first = partial(private.copy_access, lock.maintenance_session, lock.name, name) if spec.scrub else None
-    _swap(lock, renames, columns["landed_oid"], control, first)
+    sequences = spec.sequences if spec.sequences and spec.sequences.advances else None
+    _swap(lock, renames, columns["landed_oid"], control, first, sequences)
     return columns | drop_empty_previous(lock, spec.mode, columns["kept_name"], columns["kept_oid"])
 
 
@@ -226,9 +229,10 @@ def _swap(
     landed_oid: int,
     control: JobControl,
     first: Callable[[], None] | None,
+    sequences: SequenceHandover | None,
 ) -> None:
     try:
-        swap.swap_databases(lock.maintenance_session, renames, lock.open_session, first)
+        swap.swap_databases(lock.maintenance_session, renames, lock.open_session, first, sequences)
     # Nothing was renamed. For example, the server may have run out of connections.
     except PgToolsError as error:
         raise JobFailed(str(error), **NO_SWAP_COLUMNS) from error

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -133,13 +133,13 @@ def terminate_own_sessions(
 
 @contextmanager
 def evict_connections(
-    databases: Sequence[str], holder: Session, open_session: SessionFactory
+    databases: Sequence[str], holder: Session, open_session: SessionFactory, spared: Container[int] = ()
 ) -> Iterator[list[str]]:
     """Keep terminating connections to these databases so that they can be renamed or dropped.
 
     This continues until the block ends or the `holder` session closes. The yielded list is kept up to date
     with the blockers that cannot be terminated, such as "application as user". While there are any, no other
-    connection is terminated.
+    connection is terminated. Neither is one whose process id is in `spared` at that time.
     """
     blockers: list[str] = []
     pid = backend_pid(holder)
@@ -149,14 +149,14 @@ def evict_connections(
     def sweep() -> None:
         while not done.is_set():
             try:
-                blockers[:] = _terminate_others(session, databases, pid)
+                blockers[:] = _terminate_others(session, databases, pid, spared)
             except psycopg.Error:
                 return
             done.wait(POLL_SECONDS)
 
     thread = threading.Thread(target=sweep, daemon=True)
     try:
-        blockers[:] = _terminate_others(session, databases, pid)
+        blockers[:] = _terminate_others(session, databases, pid, spared)
         thread.start()
         yield blockers
     finally:
@@ -166,12 +166,15 @@ def evict_connections(
         session.close()
 
 
-def _terminate_others(session: Session, databases: Sequence[str], holder: int) -> list[str]:
+def _terminate_others(
+    session: Session, databases: Sequence[str], holder: int, spared: Container[int]
+) -> list[str]:
     """Terminate other connections to these databases, and return those that cannot be terminated.
 
     If any such blocker is known in advance, nothing is terminated, because the rename would fail anyway.
     """
     found = session.execute(OTHER_SESSIONS, [list(databases), holder]).fetchall()
+    found = [row for row in found if row[0] not in spared]
     blockers = [
         _format_session(user, application)
         for _, application, user, may_terminate in found

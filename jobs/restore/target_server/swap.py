@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
+from functools import partial
 
 import psycopg
 from psycopg import sql
 
 from jobs.restore.target_server import sessions
 from jobs.restore.target_server.lock import find_database_oid
+from jobs.restore.target_server.sequence_handover import SequenceHandover
 from jobs.restore.target_server.sessions import Session, SessionFactory
 from jobs.runtime.errors import first_line
 from pgbr.postgres.client.errors import PgToolsError
@@ -42,19 +45,24 @@ def swap_databases(
     renames: Sequence[Rename],
     open_another: SessionFactory,
     first: Callable[[], None] | None = None,
+    sequences: SequenceHandover | None = None,
 ) -> None:
     """Rename several databases in one transaction, terminating the connections to them.
 
     `session` must be connected to another database and be outside a transaction. Raises `SwapFailed`. If the
     connection breaks, the psycopg error is raised, and the caller must check the OIDs to learn the outcome.
-    `first` is called in the transaction, before the renames.
+    `first` is called in the transaction, before the renames. With `sequences`, the last database takes over
+    the positions of the first one's sequences.
     """
     names = [rename.old for rename in renames]
-    with sessions.evict_connections(names, session, open_another) as blockers:
-        for attempt in range(1, MAX_ATTEMPTS + 1):
+    for attempt in range(1, MAX_ATTEMPTS + 1):
+        with (
+            sequences.connect(names[-1]) if sequences else nullcontext(()) as spared,
+            sessions.evict_connections(names, session, open_another, spared) as blockers,
+        ):
             _wait_for_blockers(names, blockers)
             try:
-                _rename_all(session, renames, first)
+                _rename_all(session, renames, first, sequences)
             except BUSY_ERRORS as error:
                 if attempt == MAX_ATTEMPTS:
                     raise SwapFailed(_busy_message(names, blockers, first_line(error))) from error
@@ -79,18 +87,28 @@ def _wait_for_blockers(names: Sequence[str], blockers: Sequence[str]) -> None:
         time.sleep(sessions.POLL_SECONDS)
 
 
-def _rename_all(session: Session, renames: Sequence[Rename], first: Callable[[], None] | None) -> None:
+def _rename_all(
+    session: Session,
+    renames: Sequence[Rename],
+    first: Callable[[], None] | None,
+    sequences: SequenceHandover | None,
+) -> None:
     with session.transaction():
         session.execute(SET_TIMEOUTS)
         if first:
             first()
         for rename in renames:
-            session.execute(RENAME.format(sql.Identifier(rename.old), sql.Identifier(rename.new)))
-            # Another session may have given this name to a different database since it was checked.
-            if find_database_oid(session, rename.new) != rename.oid:
-                raise SwapFailed(
-                    f'"{rename.old}" was renamed or replaced by another session. It was not changed.'
-                )
+            if sequences and rename is renames[0]:
+                sequences.advance_during(session, partial(_rename, session, rename))
+            else:
+                _rename(session, rename)
+
+
+def _rename(session: Session, rename: Rename) -> None:
+    session.execute(RENAME.format(sql.Identifier(rename.old), sql.Identifier(rename.new)))
+    # Another session may have given this name to a different database since it was checked.
+    if find_database_oid(session, rename.new) != rename.oid:
+        raise SwapFailed(f'"{rename.old}" was renamed or replaced by another session. It was not changed.')
 
 
 def _busy_message(names: Sequence[str], blockers: Sequence[str], reason: str) -> str:

@@ -64,6 +64,7 @@ class RestoreFlags(BaseFlags):
     skip_unavailable_grants: bool = False
     source_database: str = ""
     skip_unavailable_owners: bool = False
+    advance_sequences: bool = False
 
     def __post_init__(self) -> None:
         if str(self.jobs) == AUTO:  # Workers of the previous version accept only a number.

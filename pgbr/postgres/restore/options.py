@@ -105,10 +105,13 @@ RESTORE_FIELDS = (
           "The database to restore from a pg_dumpall file that contains several.", "what"),
     switch("skip_unavailable_owners", "Skip unavailable owners",
            "Keep the owners that the role can assign. The role owns the objects of the others.", "advanced"),
+    switch("advance_sequences", "Advance sequences",
+           "When a database is replaced, continue each sequence after the IDs that it has already issued, so "
+           "that none is issued twice. This leaves gaps in the numbers.", "common"),
 )  # fmt: skip
 # Options of an in-place table restore.
 IN_PLACE_OPTIONS = frozenset({"as_table", "lock_timeout"})
-RESTORE_ONLY_OPTIONS = IN_PLACE_OPTIONS | {"source_database"}
+RESTORE_ONLY_OPTIONS = IN_PLACE_OPTIONS | {"source_database", "advance_sequences"}
 MIGRATION_FIELDS = tuple(field for field in RESTORE_FIELDS if field.name not in RESTORE_ONLY_OPTIONS)
 # Options that pgbr handles itself and does not pass to pg_restore.
 PGBR_OPTIONS = frozenset(
@@ -119,7 +122,7 @@ PGBR_OPTIONS = frozenset(
 # Options that apply to a plain SQL script. The others require an archive.
 PLAIN_SQL_OPTIONS = frozenset(
     {"analyze", "keep_days", "accept_errors", "create", "single_transaction", "exit_on_error", "role"}
-    | {"missing_roles", "skip_unavailable_owners"}
+    | {"missing_roles", "skip_unavailable_owners", "advance_sequences"}
     | {"skip_superuser_objects", "skip_unavailable_grants", "source_database", *OMITTED_STATEMENTS}
 )
 

@@ -48,7 +48,8 @@ def test_confirming_the_target_name_queues_exactly_the_checked_restore(shop: Sho
     response = shop.client.post(shop.restore, form.sent("go", word=shop.name))
     (job,) = shop.jobs()
     assert response.headers["Location"] == f"/admin/jobs/restorejob/{job.pk}/change/"
-    wanted = {"mode": "replace", "target_name": shop.name, "flags": {}, "backup_id": str(shop.backup.pk)}
+    wanted = {"mode": "replace", "target_name": shop.name, "backup_id": str(shop.backup.pk)}
+    assert job.payload["flags"] == {"advance_sequences": True}
     assert {key: job.payload[key] for key in wanted} == wanted
     assert job.payload["database_id"] == str(shop.database.pk)
 
@@ -68,7 +69,7 @@ def test_changing_restore_options_after_the_checks_runs_the_checks_again(shop: S
     assert "the checks ran again" in page
     assert shop.jobs() == []
     shop.client.post(shop.restore, Form(page).sent("go", word=shop.name))
-    assert [job.payload["flags"] for job in shop.jobs()] == [{"no_owner": True}]
+    assert [job.payload["flags"] for job in shop.jobs()] == [{"no_owner": True, "advance_sequences": True}]
 
 
 def test_restore_form_queues_nothing_without_pre_flight_checks(shop: Shop) -> None:

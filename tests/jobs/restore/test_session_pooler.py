@@ -49,6 +49,7 @@ def test_the_pooler_reports_a_pid_that_is_not_the_backends(port: int) -> None:
         ("empty", {}),
         ("empty", {"jobs": 2}),
         ("replace", {}),
+        ("replace", {"advance_sequences": True}),
         ("existing", {"clean": True, "if_exists": True}),
         ("existing", {"tables": ["orders"]}),
     ],
