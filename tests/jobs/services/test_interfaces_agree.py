@@ -26,6 +26,7 @@ from tests.jobs.services.interfaces import Request, as_api_request, as_command, 
 # The databases' names on the server. In pgbr, they have no prefix.
 SHOP, STAGING, BLANK, LOCKED = (f"agree_{name}" for name in ("shop", "staging", "blank", "locked"))
 CONTENTS = {SHOP: DDL, STAGING: DDL, BLANK: "SELECT 1", LOCKED: DDL}
+ADVANCE = {"advance_sequences": True}  # Only the dashboard preselects it.
 UNCONFIRMED = "confirm"
 
 
@@ -52,7 +53,10 @@ def storage(**fields: Any) -> tuple[str, Request]:
 # A request, and either values of what it creates or words from the reason for its refusal. The fixture
 # `placeholders` supplies the values that start with "$".
 CASES: dict[str, tuple[tuple[str, Request], Request | str]] = {
-    "restore replaces when confirmed": (restore(confirm=SHOP), {"mode": "replace", "target_name": SHOP}),
+    "restore replaces when confirmed": (
+        restore(options=ADVANCE, confirm=SHOP),
+        {"mode": "replace", "target_name": SHOP},
+    ),
     "restore without confirmation": (restore(), UNCONFIRMED),
     "restore into an empty database": (restore(into="blank"), {"mode": "empty"}),
     "restore of one table": (restore(options={"tables": ["orders"]}, confirm=SHOP), {"mode": "existing"}),
@@ -65,7 +69,7 @@ CASES: dict[str, tuple[tuple[str, Request], Request | str]] = {
         "already exists",
     ),
     "restore under a taken name with a mode": (
-        restore(target_name=STAGING, mode="replace", confirm=STAGING),
+        restore(target_name=STAGING, mode="replace", options=ADVANCE, confirm=STAGING),
         {"mode": "replace", "target_name": STAGING},
     ),
     "restore under a long name": (restore(target_name="x" * 64), "1 to 63 bytes"),
@@ -86,7 +90,10 @@ CASES: dict[str, tuple[tuple[str, Request], Request | str]] = {
         "already exists",
     ),
     "migration into its source": (migration(target="shop", confirm=SHOP), "the same database"),
-    "recovery replaces when confirmed": (recovery(mode="replace", confirm=SHOP), {"target_name": SHOP}),
+    "recovery replaces when confirmed": (
+        recovery(mode="replace", options=ADVANCE, confirm=SHOP),
+        {"target_name": SHOP},
+    ),
     "recovery without confirmation": (recovery(mode="replace"), UNCONFIRMED),
     "recovery of one table": (
         recovery(mode="existing", options={"tables": ["orders"]}, confirm=SHOP),
