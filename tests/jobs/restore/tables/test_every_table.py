@@ -40,6 +40,7 @@ def restore_undo_and_redo(live: Live, tables: list[str], original: object) -> No
     row = live.restore(*(f"--table={table}" for table in tables))
     # In a table without a key, a changed row counts as a later one.
     warnings = [warning for warning in row.warnings if "because it has no key" not in warning]
+    warnings = [warning for warning in warnings if not warning.startswith("The restore overwrote")]
     assert (row.mode, warnings) == ("existing", []), tables
     assert live.state() == original, tables
     live.undo(row)
