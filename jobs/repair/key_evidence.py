@@ -130,7 +130,7 @@ class KeyEvidence:
         jobs = RestoreJob.objects.filter(
             database=self._order.database, repair__isnull=False, created_at__gt=since
         )
-        statements = []
+        statements: list[str] = []
         for advised in jobs.values_list("repair__result__sequence_statements", flat=True):
             statements += advised or []
         return statements
@@ -197,7 +197,7 @@ def _identify(session: Session) -> Identifiers:
 
 def _unsettled_tables(session: Session, changes: Changes) -> list[Table]:
     """Return the tables in which a stranger would matter, unless the changes already guard against that."""
-    oids = set()
+    oids: set[int] = set()
     for index, changed in enumerate(changes.tables):
         if not _has_rows(rows_file(changes.folder, index, "old")) and not changes.is_set:
             continue

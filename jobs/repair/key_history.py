@@ -16,7 +16,6 @@ from dataclasses import dataclass, field
 
 from psycopg import errors
 
-from jobs.repair.from_backup.plan import ComparedTable
 from jobs.repair.rows.catalog import Description
 from jobs.repair.rows.changes import Identifiers, ReissuedKeys
 from jobs.repair.rows.column_types import INTEGER_BITS
@@ -66,20 +65,19 @@ class KeyHistory:
     def was_reset(
         self,
         session: Session,
-        table: ComparedTable,
+        live: Description,
+        parts: Collection[RelationKey],
         old_rows: str,
         went_back: Mapping[RelationKey, int],
         *,
         only_ids: bool = False,
     ) -> bool:
-        """Return whether the table was truncated, or its key's sequence went back behind an old row.
+        """Return whether one of a table's `parts` was truncated, or its sequence went back behind an old key.
 
         With `only_ids`, a sequence in a key such as (year, number) does not count.
         """
-        parts = [table.changes.key, *((entry.schema, entry.name) for entry, _ in table.data)]
         if any(key in self.truncated for key in parts):
             return True
-        live = table.live
         numbers = {one.name for one in live.columns if one.name in live.key and one.base_type in INTEGER_BITS}
         for column in sequence_columns(session, live.table.oid):
             if column.name not in numbers or column.sequence not in went_back:

@@ -88,7 +88,12 @@ def compare(
                 if old.is_empty(table):
                     warnings.append(f"No row of {table.live.name} in the source matches `--where`.")
             was_reset = history.was_reset(
-                session, table, everything.typed(table), set_back, only_ids=plan.restores_columns
+                session,
+                table.live,
+                table.parts,
+                everything.typed(table),
+                set_back,
+                only_ids=plan.restores_columns,
             )
             if reissued := history.reissued(session, table.live, positions):
                 comparer.write_digests(reissued)

@@ -55,6 +55,11 @@ class ComparedTable:
     renamed: dict[str, str] = field(default_factory=dict)
     later_renamed: dict[str, str] = field(default_factory=dict)
 
+    @property
+    def parts(self) -> list[RelationKey]:
+        """The table and the partitions that have its old rows."""
+        return [self.changes.key, *((entry.schema, entry.name) for entry, _ in self.data)]
+
 
 @dataclass(frozen=True)
 class RepairPlan:

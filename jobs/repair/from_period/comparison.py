@@ -70,7 +70,7 @@ def compare_period(
             equal = loader.load(table, plan.later_parts[oid], whole=oid in parents)
             difference.pair(loader.old.name(table), loader.new.name(table))
             was_reset = history.was_reset(
-                session, table, old.typed(table), set_back, only_ids=repair.restores_columns
+                session, table.live, table.parts, old.typed(table), set_back, only_ids=repair.restores_columns
             )
             difference.check_keys(equal, plan.kinds, changes, was_reset=was_reset)
             if set(plan.kinds) == {"deleted"} and (

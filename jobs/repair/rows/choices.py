@@ -9,12 +9,13 @@ from jobs.repair.rows import catalog, counters, groups, reused_keys, staying, st
 from jobs.repair.rows.changes import Changes, TableChanges, rows_file
 from jobs.repair.rows.column_names import find_qualified
 from jobs.repair.rows.combining import combine_changes
-from jobs.repair.rows.fit import hints_by_table
+from jobs.repair.rows.fit import Hints, hints_by_table
 from jobs.repair.rows.fit_check import require_fit
+from jobs.repair.rows.loading import file_loader, stage
 from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.report import CommonValue, Group
 from jobs.repair.rows.selecting import keep_nothing
-from jobs.repair.rows.staging import Staged, file_loader, stage
+from jobs.repair.rows.staging import Staged
 from jobs.restore.tables import queries
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
@@ -76,7 +77,10 @@ def _stage_tables(session: Session, changes: Changes, policy: Policy, chosen: Ch
     load, selected = file_loader(session, changes), []
     kept = _kept_tables(changes.tables, policy.keep_tables)
     named = policy.selector.tables(session, changes.tables) if policy.selector else changes.tables
-    hints = hints_by_table(changes, policy)
+    common = Hints(
+        named_tables=policy.named_tables, is_set=changes.is_set, discard_edits=policy.discard_edits
+    )
+    hints = hints_by_table(changes, policy.map_columns, common)
     conditions = {} if policy.trust_keys else strangers.load_conditions(session, changes)
     reissued = {keys.oid for keys in changes.reissued}
     for index, table in enumerate(changes.tables):

@@ -7,17 +7,14 @@ instead comes back as it was before the first commit. `pgbr_edited` in `Staged.c
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING
 
 from psycopg import sql
 
 from jobs.repair.rows import reasons
 from jobs.repair.rows.catalog import column_list, same_text, text_array
+from jobs.repair.rows.staging import Staged
 from jobs.restore.target_server.sessions import Session
 from pgbr.util.text import format_names, pluralize
-
-if TYPE_CHECKING:
-    from jobs.repair.rows.staging import Staged
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 

@@ -38,13 +38,14 @@ from jobs.repair.rows.errors import ROLE_ADVICE, without_values
 from jobs.repair.rows.fit import Hints
 from jobs.repair.rows.fit_check import fit_warnings, require_fit, type_notes
 from jobs.repair.rows.key_sequences import advancing_statement, positions_to_reach
+from jobs.repair.rows.loading import stage
 from jobs.repair.rows.locks import lock_out_writers
 from jobs.repair.rows.matching import match_rows
 from jobs.repair.rows.partition_moves import mark_moved
 from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.report import HasConflicts, RepairReport, Sample
 from jobs.repair.rows.skipped import with_skipped
-from jobs.repair.rows.staging import Staged, stage
+from jobs.repair.rows.staging import Staged
 from jobs.repair.rows.unlocked import UNLOCKED_ROUNDS, NeedsLock, attempt_unlocked
 from jobs.repair.rows.writing import drop_undo_rows, load_undo_rows, rename_skipped_columns, write_rows
 from jobs.restore.tables import journal as journals

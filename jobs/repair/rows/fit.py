@@ -14,7 +14,6 @@ from jobs.repair.rows.column_mapping import displaced_name, mapped_names, mappin
 from jobs.repair.rows.column_names import name_argument
 from jobs.repair.rows.column_types import may_hold, shorter_length
 from jobs.repair.rows.errors import ROLE_ADVICE
-from jobs.repair.rows.policy import Policy
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import Table
 from jobs.restore.target_server.sessions import Session
@@ -71,16 +70,13 @@ class Fit:
     lengths: dict[str, int] = field(default_factory=dict)
 
 
-def hints_by_table(changes: Changes, policy: Policy) -> list[Hints]:
+def hints_by_table(changes: Changes, map_columns: Sequence[str], common: Hints) -> list[Hints]:
     """Return the hints for each of `changes.tables`. Raises `JobFailed` or `InvalidFlags`."""
     names = {}
     for table in changes.tables:
         names[table.key] = [column.name for column in table.columns]
-    pending = [text for text in policy.map_columns if text not in changes.mapped]
+    pending = [text for text in map_columns if text not in changes.mapped]
     mappings = mappings_by_table(pending, names)
-    common = Hints(
-        named_tables=policy.named_tables, is_set=changes.is_set, discard_edits=policy.discard_edits
-    )
     return [replace(common, mapping=mappings[table.key]) for table in changes.tables]
 
 

@@ -12,14 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from jobs.repair.rows import edits, reasons
 from jobs.repair.rows.catalog import column_list, qualified
+from jobs.repair.rows.staging import Loader, Staged
 from jobs.restore.target_server.sessions import Session
-
-if TYPE_CHECKING:
-    from jobs.repair.rows.staging import Loader, Staged
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
