@@ -26,6 +26,7 @@ from jobs.repair.rows.changes import Changes, Identifiers, ReissuedKeys, rows_fi
 from jobs.repair.rows.column_names import name_pattern
 from jobs.repair.rows.fit import live_tables
 from jobs.repair.rows.key_columns import numbered_key
+from jobs.repair.rows.strangers import key_references
 from jobs.repair.source import OldState, State
 from jobs.repair.source_reader import SourceReader, recover_states
 from jobs.restore.tables import queries
@@ -73,6 +74,7 @@ class KeyEvidence:
         )
         if self._start.start.backup:
             self.history.advised = control.retry_on_outage(self._advised_statements)
+            self.history.has_later_state = control.retry_on_outage(self._has_later_state)
         else:
             self.history.starts = self._read_starts()
 
@@ -134,6 +136,21 @@ class KeyEvidence:
         for advised in jobs.values_list("repair__result__sequence_statements", flat=True):
             statements += advised or []
         return statements
+
+    def _has_later_state(self) -> bool:
+        """Return whether pgbr has restored the target, and only from the source's backup or later ones."""
+        database = self._order.database
+        since, _ = self._start.span(database)
+        restores = RestoreJob.objects.filter(
+            database=database,
+            target_name=self._order.target_name,
+            landed_oid__isnull=False,
+            created_at__gt=since,
+        )
+        later = restores.filter(backup__database=database, backup__started_at__gte=since)
+        is_own = all(backup.database_id == database.id for backup in self._start.backups)
+        has_landed = later.filter(landed_oid=self.history.target.database).exists()
+        return is_own and has_landed and later.count() == restores.count()
 
     def _read_starts(self) -> dict[int, list[Start]]:
         """Return what the WAL shows of the target's sequences, by their filenodes."""
@@ -204,8 +221,13 @@ def _unsettled_tables(session: Session, changes: Changes) -> list[Table]:
         for table in live_tables(session, changed):
             keys = catalog.references(session, [table])
             oids.update(key.parent.root for key in keys if key.child.root == table.oid)
-            if changed.is_compared or _has_rows(rows_file(changes.folder, index, "new")):
+            if changed.is_compared or changes.is_set or _has_rows(rows_file(changes.folder, index, "new")):
                 oids.add(table.oid)
+    pending = set(oids)
+    while pending:
+        for table in queries.tables_by_oid(session, [pending.pop()]):
+            pending |= {link.parent.root for link in key_references(session, table)} - oids
+            oids |= pending
     oids -= {reissued.oid for reissued in changes.reissued}
     return [table for table in queries.tables_by_oid(session, list(oids)) if table.key not in changes.emptied]
 

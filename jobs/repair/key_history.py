@@ -26,7 +26,6 @@ from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.target_server.sessions import Session
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.wal.sequences import LOGGED_AHEAD, Start
-from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
@@ -45,14 +44,17 @@ class KeyHistory:
     - `truncated` are the tables that were emptied.
     - `starts` has what the WAL shows of the sequences, by filenode. It is None if the source is a backup.
     - `advised` are the statements with which previews have since asked the user to advance sequences.
+    - `has_later_state` says that a restore has replaced it, but has lost none of the source's keys.
     """
 
     target: Identifiers
     truncated: Collection[RelationKey] = ()
     starts: Mapping[int, list[Start]] | None = None
     advised: Collection[str] = ()
+    has_later_state: bool = False
     source: Identifiers = field(default_factory=Identifiers)
     _decided: dict[int, ReissuedKeys] = field(default_factory=dict)
+    _merely_behind: dict[int, int] = field(default_factory=dict)  # the sequence's position, by table
 
     def _is_replaced(self, live: Description) -> bool:
         pairs = [
@@ -60,7 +62,7 @@ class KeyHistory:
             (self.source.database, self.target.database),
             (self.source.tables.get(live.name), live.table.oid),
         ]
-        return any(then and now and then != now for then, now in pairs)
+        return not self.has_later_state and any(then and now and then != now for then, now in pairs)
 
     def was_reset(
         self,
@@ -88,25 +90,34 @@ class KeyHistory:
             if self._is_replaced(live) and (self._lowest_position(session, live, column, None) or 0) > 0:
                 continue
             # A recovered sequence is up to 32 ahead, so the later one may only seem to have gone back.
-            is_beyond = f"{quote_identifier(column.name)} > {went_back[column.sequence]}"
-            if session.execute(f"SELECT FROM {old_rows} AS old WHERE {is_beyond} LIMIT 1".encode()).rowcount:
+            if _has_key_beyond(session, old_rows, column, went_back[column.sequence]):
                 return True
         return False
 
     def reissued(
-        self, session: Session, live: Description, positions: Iterable[SequencePosition]
+        self, session: Session, live: Description, positions: Iterable[SequencePosition], old_rows: str = ""
     ) -> ReissuedKeys | None:
-        """Return the table's keys that may have been issued again, given the source's `positions`."""
+        """Return the table's keys that may have been issued again, given the source's `positions`.
+
+        `old_rows` is a subquery with the source's rows, if they are at hand. They can clear a suspicion.
+        """
         oid = live.table.oid
         key = numbered_key(session, live)
-        if oid in self._decided or key is None:
-            return self._decided.get(oid)
-        highest = max((one.value for one in positions if one.key == key.sequence), default=None)
-        was_truncated = live.table.key in self.truncated
-        after = ALL_KEYS if was_truncated else self._lowest_position(session, live, key, highest)
-        if after is None or (highest is not None and after >= highest):
+        if key is None:
             return None
-        self._decided[oid] = ReissuedKeys(oid, after, was_truncated)
+        if oid not in self._decided:
+            highest = max((one.value for one in positions if one.key == key.sequence), default=None)
+            was_truncated = live.table.key in self.truncated
+            after = ALL_KEYS if was_truncated else self._lowest_position(session, live, key, highest)
+            if after is None or (highest is not None and after >= highest):
+                return None
+            if not (was_truncated or self._is_replaced(live)) and _restarts_on_purpose(session, live, key):
+                return None
+            self._decided[oid] = ReissuedKeys(oid, after, was_truncated)
+        # setval(max(id)) may only have closed a gap.
+        position = self._merely_behind.get(oid)
+        if old_rows and position is not None and not _has_key_beyond(session, old_rows, key, position):
+            return None
         return self._decided[oid]
 
     def _lowest_position(
@@ -131,6 +142,7 @@ class KeyHistory:
         margin = 0 if self.starts is None else (LOGGED_AHEAD + key.cache) * key.increment
         for now in sequences.current_positions(session, [SequencePosition(key.sequence, highest, True)]):
             if now.value < highest - margin:
+                self._merely_behind[live.table.oid] = now.value
                 return ALL_KEYS
         return None
 
@@ -146,6 +158,19 @@ def went_back(
 def lost_most_rows(missing: int, same: int, different: int) -> bool:
     """Return whether most old rows are gone, and most of those that seem to remain have other values."""
     return missing > same + different and different > same
+
+
+def _has_key_beyond(session: Session, rows: str, key: SequenceColumn, position: int) -> bool:
+    query = f"SELECT FROM {rows} AS old WHERE {key.number('old')} > {position} LIMIT 1"
+    return bool(session.execute(query.encode()).rowcount)
+
+
+def _restarts_on_purpose(session: Session, live: Description, key: SequenceColumn) -> bool:
+    try:
+        with session.transaction():
+            return not identifies_rows(session, live, key.name)
+    except (errors.InsufficientPrivilege, errors.ReadOnlySqlTransaction):  # Row security hides the rows.
+        return False
 
 
 def _lowest_used(starts: Sequence[Start], key: SequenceColumn) -> int | None:

@@ -74,6 +74,8 @@ class StoredSelector:
         for part in parts:
             for staged in tables:
                 columns = part.columns[staged.live.table]
+                if part.kinds <= {"updated"}:
+                    sets.mark_reloaded(session, staged, staged.names if part.kinds else columns)
                 selecting.keep_parts(session, staged, part.kinds, columns, part.replaced(staged))
 
     def _require_stored(self, tables: Sequence[Staged], conditions: Sequence[Condition], flag: str) -> None:

@@ -95,7 +95,7 @@ def compare(
                 set_back,
                 only_ids=plan.restores_columns,
             )
-            if reissued := history.reissued(session, table.live, positions):
+            if reissued := history.reissued(session, table.live, positions, everything.typed(table)):
                 comparer.write_digests(reissued)
             if plan.restores_columns:
                 comparer.write_changed_values(where_new.condition(table, "live"), was_reset=was_reset)

@@ -109,7 +109,8 @@ class DumpedTables:
     def sequences(self) -> list[SequencePosition]:
         """Return the positions of the sequences that the tables and their parents own or use."""
         used = self._used_relations(self.selected)
-        used |= self._used_relations(used.intersection(self.definitions))
+        while more := self._used_relations(used.intersection(self.definitions)) - used:
+            used |= more
         entries: list[Entry] = []
         for key, dump_ids in self.relations.states.items():
             if key in used:

@@ -74,7 +74,7 @@ def compare_period(
             )
             difference.check_keys(equal, plan.kinds, changes, was_reset=was_reset)
             if set(plan.kinds) == {"deleted"} and (
-                reissued := history.reissued(session, table.live, positions)
+                reissued := history.reissued(session, table.live, positions, old.typed(table))
             ):
                 difference.split_strangers(reissued)
     old.require_unique()

@@ -78,6 +78,11 @@ ADDED_BY_WRITER = """
 SELECT FROM pg_attribute a JOIN commits ON commits.xid = a.xmin::text::bigint JOIN parts USING (commit_lsn)
 WHERE attrelid = root AND root = %s AND attnum = %s LIMIT 1
 """
+FILLED_AFTERWARDS = """
+SELECT FROM pg_attribute a JOIN pg_attribute leaf USING (attname) JOIN parts ON root = a.attrelid
+WHERE root = %s AND a.attnum = %s AND leaf.attrelid = %s AND new_lsn IS NULL
+AND (a.atthasdef OR a.attnotnull) AND NOT leaf.atthasmissing LIMIT 1
+"""
 COMPOSITE_HEADER = struct.Struct("=iI6x")  # The type's modifier and OID, and an unused position.
 ROW_WITHOUT_COLUMNS = bytes([0, 0, 0, 0, 24, 0])  # 24 is the size of its header.
 
@@ -129,6 +134,7 @@ def add_later_columns(session: Session, table: TableChanges, relation: int, old:
         return
     for column in added:
         _refuse_own_column(session, table, column)
+        _refuse_later_default(session, table, column, relation)
     ((_, _, row_type),) = session.execute(LAYOUT, [relation])
     content = COMPOSITE_HEADER.pack(-1, row_type) + ROW_WITHOUT_COLUMNS
     only_added = TableChanges(table.key, added, oid=table.oid)
@@ -148,6 +154,18 @@ def _refuse_own_column(session: Session, table: TableChanges, column: ChangedCol
         raise JobFailed(
             f'One of the transactions added the column "{column.name}" to {qualified_name(table.key)} and '
             "changed its rows, so it can be reverted only on its own. Revert the later ones first."
+        )
+
+
+def _refuse_later_default(
+    session: Session, table: TableChanges, column: ChangedColumn, relation: int
+) -> None:
+    """A row that was deleted before ADD COLUMN needs the default, and one that was deleted after it NULL."""
+    if session.execute(FILLED_AFTERWARDS, [table.oid, column.number, relation]).rowcount:
+        raise JobFailed(
+            f'The column "{column.name}" was added to {qualified_name(table.key)} between the transactions, '
+            "and got a default or NOT NULL afterwards. Split them at that migration. "
+            "Revert the later ones first."
         )
 
 

@@ -65,8 +65,13 @@ LAST_VALUES = f"""SELECT {name_bytes("n.nspname")}, {name_bytes("s.relname")}, p
 {COLUMN_SEQUENCES} AND ({IS_PLAIN} OR pg_get_expr(d.adbin, d.adrelid) ~ 'nextval[(]')
 AND s.relpersistence = 'p'
 """
-PARENTS = """SELECT confrelid::bigint FROM pg_constraint
-WHERE contype = 'f' AND COALESCE(pg_partition_root(conrelid), conrelid) = ANY (%s::oid[])"""
+# The given tables, and all that they refer to, directly or not.
+WITH_PARENTS = """
+WITH RECURSIVE family (member) AS (
+    SELECT unnest(%s::oid[]) UNION SELECT confrelid FROM family
+    JOIN pg_constraint ON contype = 'f' AND COALESCE(pg_partition_root(conrelid), conrelid) = member
+) SELECT member::bigint FROM family
+"""
 
 
 class Relation(NamedTuple):
@@ -268,8 +273,8 @@ class RowReader:
                 self._whole[one.oid] = WholeTable(session, one)
 
     def _read_sequences(self, session: Session, tables: set[int]) -> None:
-        parents = [oid for (oid,) in session.execute(PARENTS, [list(tables)])]
-        for row in session.execute(LAST_VALUES, [[*tables, *parents]]):
+        family = [oid for (oid,) in session.execute(WITH_PARENTS, [list(tables)])]
+        for row in session.execute(LAST_VALUES, [family]):
             schema, name, value, table = map(copying.decoded, row)
             if (schema, name) in self.restarted:
                 self._renumbered.add(table)

@@ -38,6 +38,7 @@ def combine_changes(session: Session, staged: Staged, keep_columns: Collection[s
         with suspended(session, catalog.restricted_tables(session, [table]), FORCED_ROW_SECURITY):
             _take_back(session, staged, matching.column_states(staged, keep_columns, numbers))
         with hashed_joins(session):
+            _keep_later_rows(session, staged)
             _describe_conflicts(session, staged)
             _replace_changes(session, staged)
         describe_changes(session, staged)
@@ -73,11 +74,10 @@ def _take_back(session: Session, staged: Staged, states: str) -> None:
     In each round, l is the row so far, and o and n are the forms of the next change (c). LIMIT forces an
     index lookup. `pgbr_between` says that the first conflict was not with the live row.
     """
-    taken = reasons.TAKEN.format(staged.live.identity.name if staged.live.identity else "")
     reason = f"""CASE
         WHEN c.pgbr_reason IS NOT NULL THEN c.pgbr_reason
         WHEN n.pgbr_n IS NULL THEN CASE
-            WHEN l.pgbr_tid IS NOT NULL AND NOT {same_text("l", "o", staged.names)} THEN {sql.quote(taken)}
+            WHEN l.pgbr_tid IS NOT NULL AND NOT {same_text("l", "o", staged.names)} THEN {_taken(staged)}
         END
         WHEN c.pgbr_displaced THEN '{reasons.MIXED}'
         WHEN l.pgbr_tid IS NULL AND o.pgbr_n IS NULL THEN NULL
@@ -120,6 +120,18 @@ def _start_forms(staged: Staged) -> str:
     return f"""SELECT c.pgbr_row, {_form(staged, "l", "pgbr_tid")} AS pgbr_new
         FROM {newest} JOIN ({keys} {staged.new} UNION ALL {keys} {staged.plan}) k USING (pgbr_n)
         LEFT JOIN {staged.rows} l ON {staged.live.same_key("l", "k")} AND NOT c.pgbr_displaced"""
+
+
+def _keep_later_rows(session: Session, staged: Staged) -> None:
+    """If the set inserted and deleted a row, an equal live one is somebody's later work."""
+    session.execute(f"""
+        UPDATE {COMBINED} r SET pgbr_reason = {_taken(staged)}, pgbr_between = false FROM {CHANGES} newest
+        WHERE newest.pgbr_n = r.pgbr_row AND r.pgbr_reason IS NULL
+        AND num_nulls(newest.pgbr_new, r.pgbr_old) = 2 AND num_nulls(r.pgbr_new) = 0""")
+
+
+def _taken(staged: Staged) -> str:
+    return sql.quote(reasons.TAKEN.format(staged.live.identity.name if staged.live.identity else ""))
 
 
 def _describe_conflicts(session: Session, staged: Staged) -> None:

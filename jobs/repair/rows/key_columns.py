@@ -85,10 +85,10 @@ def identifies_rows(session: Session, live: Description, name: str) -> bool:
         return name in live.key
     others = [quote_identifier(other) for other in live.key if other != name]
     is_period = " OR ".join(f"""bool_and({other}::text COLLATE "C" ~ '{PERIOD}')""" for other in others)
-    if not _holds_for_first_rows(session, live, is_period):
-        return True
-    # A table that is partitioned by period must have that in its key, even beside an ID.
-    return live.table.kind == "p" and seems_unique(session, live, name)
+    has_period = _holds_for_first_rows(session, live, is_period)
+    if live.table.kind == "p":  # Its key must include the partitioning column, even beside an ID.
+        return not has_period or seems_unique(session, live, name)
+    return not has_period and seems_unique(session, live, name)
 
 
 def seems_unique(session: Session, live: Description, name: str) -> bool:

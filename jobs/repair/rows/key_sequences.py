@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 
-from psycopg import sql
+from psycopg import DataError, sql
 
 from jobs.repair.rows.catalog import restricted_tables, same_text
 from jobs.repair.rows.key_columns import SequenceColumn, identifies_rows, sequence_columns
@@ -20,6 +21,7 @@ from pgbr.util.text import quote_identifier
 # ruff: noqa: S608  names are quoted, and no statement contains a value
 
 NEXTVAL = re.compile(r"nextval\('(?:[^']|'')*'::regclass\)")
+MAX_AVERAGE_GAP = 1000
 MAX_NUMBERS_TRIED = 100_000
 
 
@@ -80,10 +82,17 @@ def _position_for(
     name = quote_identifier(column.name)
     # setval() acts before its transaction commits, so the source's position may be behind the keys too.
     if column.name in staged.live.key and column.increment > 0:
-        # A key near the maximum is a placeholder, and other live rows there mean a range of manual keys.
-        is_beyond = f"{name} BETWEEN {source.value + 1 if source else first} AND {column.maximum // 2}"
-        ((highest,),) = session.execute(f"SELECT max({name}) FROM ({returning}) r WHERE {is_beyond}")
-        if highest is not None and not _has_other_rows(session, staged, is_beyond):
+        # A key far from all others is a placeholder, and other live rows there mean a range of manual keys.
+        start = source.value + 1 if source else first
+        is_beyond = f"{name} BETWEEN {start} AND {column.maximum - 1}"
+        ((highest,),) = session.execute(f"""
+            SELECT max(number) FROM (
+                SELECT {name}, row_number() OVER (ORDER BY {name}) FROM ({returning}) r WHERE {is_beyond}
+            ) AS keys (number, place)
+            WHERE number <= {start} + {MAX_AVERAGE_GAP * column.increment} * place""")
+        if highest is not None and not _has_other_rows(
+            session, staged, f"{name} BETWEEN {start} AND {highest}"
+        ):
             return _after(column, highest) if identifies_rows(session, staged.live, column.name) else source
     if source is None:
         return None
@@ -118,16 +127,24 @@ def _highest_in_formula(
     with the last ones before the source's position.
     """
     last = source.value if source else first
-    formula = NEXTVAL.sub("(pgbr_number::bigint)", column.default)
-    ((highest,),) = session.execute(f"""
-        WITH tried (pgbr_number) AS MATERIALIZED (
-            SELECT {column.number("r")} FROM ({returning}) r
-            WHERE {column.number("r")} BETWEEN {first} AND {column.maximum // 2}
-            UNION SELECT generate_series({max(first, last - MAX_NUMBERS_TRIED)}, {last})
-        )
-        SELECT max(pgbr_number) FROM tried
-        WHERE ({formula})::text IN (SELECT r.{quote_identifier(column.name)}::text FROM ({returning}) r)""")
-    return None if highest is None else int(highest)
+    value = f"r.{quote_identifier(column.name)}::text"
+    formula = f"({NEXTVAL.sub('(pgbr_number::bigint)', column.default)})::text"
+    following = f"({NEXTVAL.sub('(pgbr_number::bigint + 1)', column.default)})::text"
+    before_source = f"""
+        SELECT max(pgbr_number)
+        FROM generate_series({max(first, last - MAX_NUMBERS_TRIED)}, {last}) pgbr_number
+        WHERE {formula} IN (SELECT {value} FROM ({returning}) r)"""
+    # lpad() cuts a number that is too long, such as one that starts with the year, so it can match by chance.
+    in_values = f"""
+        SELECT max(pgbr_number) FROM (SELECT {column.number("r")}, {value} FROM ({returning}) r)
+            AS tried (pgbr_number, value)
+        WHERE pgbr_number BETWEEN {first} AND {column.maximum // 2}
+        AND {formula} = value AND {following} <> value"""
+    numbers = []
+    for query in (before_source, in_values):
+        with suppress(DataError), session.transaction():  # The formula need not accept every number.
+            numbers += [int(number) for (number,) in session.execute(query) if number is not None]
+    return max(numbers, default=None)
 
 
 def _has_other_rows(session: Session, staged: Staged, condition: str) -> bool:

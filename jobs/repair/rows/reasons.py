@@ -11,6 +11,7 @@ MIXED = "also changed by another transaction between the selected ones"
 BOTH_CHANGED = MIXED + ", in {}"
 EDITED_AND_DELETED = MIXED + ", so bringing it back loses the edit of {}"
 AMBIGUOUS = "the conditions match its selected changes together, but not each of them"
+RELOADED = "one selected transaction deleted it, and another inserted it with other values"
 UNREAD = "several selected transactions changed it, and the WAL lacks the values in between"
 DELETED_LATER = "deleted later"
 NOT_FOUND = "changed or deleted later"
@@ -33,6 +34,7 @@ REMEDIES = {
     MIXED: "Revert fewer transactions at a time, or select the columns in a period.",
     EDITED_AND_DELETED: "Bring these rows back with `--discard-edit` for each column, or skip them.",
     AMBIGUOUS: "Select these rows by their keys, or select only the transactions whose changes should go.",
+    RELOADED: "Revert the deleted and inserted rows too, or select the columns in a period.",
     UNREAD: "Revert the transactions one at a time, the newest first.",
     DELETED_LATER: "Skip these rows. If that delete was a mistake too, revert it first.",
     REWRITTEN: DELETE,

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 
 from jobs.repair.rows import edits, reasons
-from jobs.repair.rows.catalog import column_list, qualified
+from jobs.repair.rows.catalog import column_list, qualified, same_text
 from jobs.repair.rows.staging import Loader, Staged
 from jobs.restore.target_server.sessions import Session
 
@@ -147,6 +147,27 @@ def mark_ambiguous(session: Session, staged: Staged, by_old: Sequence[str], by_n
         AND c.pgbr_n IN (TABLE unmatched UNION ({has_new} EXCEPT ({has_old})));
         DROP TABLE {LINKS}""")
     return f"SELECT pgbr_n FROM {staged.commits} WHERE pgbr_reason = '{reasons.AMBIGUOUS}'"
+
+
+def mark_reloaded(session: Session, staged: Staged, columns: Sequence[str]) -> None:
+    """Make a conflict of a delete and a later insert that together changed one of the selected columns.
+
+    Neither is an update, so selecting only updates would leave the row wrong without a word.
+    """
+    if not (staged.is_set and staged.has_inserts and staged.has_deletes):
+        return
+    with hashed_joins(session):
+        link_changes(session, staged)
+        session.execute(f"""
+            WITH marked AS (
+                UPDATE {staged.commits} c SET pgbr_reason = '{reasons.RELOADED}'
+                FROM {LINKS} k JOIN {staged.new} n USING (pgbr_n)
+                JOIN {staged.plan} p ON p.pgbr_n = k.pgbr_earlier
+                WHERE c.pgbr_n = n.pgbr_n AND NOT {same_text("p", "n", columns)}
+                AND NOT EXISTS (SELECT FROM {staged.old} o WHERE o.pgbr_n = n.pgbr_n) RETURNING c.pgbr_n
+            )
+            INSERT INTO {staged.mixed} TABLE marked EXCEPT TABLE {staged.mixed};
+            DROP TABLE {LINKS}""")
 
 
 def _intersection(queries: Sequence[str]) -> str:

@@ -8,14 +8,14 @@ that identifies a row. A live row is the same row if it shares one of them.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from pathlib import Path
 
 from jobs.repair.rows import catalog, reasons
-from jobs.repair.rows.catalog import Description, as_text, same_text
+from jobs.repair.rows.catalog import Description, Reference, as_text, qualified, same_text
 from jobs.repair.rows.changes import Changes, ReissuedKeys
 from jobs.repair.rows.key_columns import SequenceColumn, numbered_key
 from jobs.repair.rows.staging import COPY_BYTES, Staged
-from jobs.restore.tables import queries
+from jobs.restore.tables import queries, sequences
+from jobs.restore.tables.queries import Table
 from jobs.restore.target_server.sessions import Session
 from pgbr.util.text import quote_identifier
 
@@ -75,29 +75,61 @@ def load_conditions(session: Session, changes: Changes) -> dict[int, str]:
                 continue
             live = catalog.describe(session, table)
             if key := numbered_key(session, live):
-                conditions[table.oid] = _load_condition(session, live, key, reissued, changes.folder)
+                conditions[table.oid] = _load_condition(session, live, key, reissued, changes)
+    _add_extending_tables(session, conditions)
     return conditions
 
 
+def key_references(session: Session, table: Table) -> list[Reference]:
+    """Return the foreign keys that are part of a table's key, as in a profile that shares its user's ID."""
+    key = set(catalog.describe(session, table).key)
+    references = catalog.references(session, [table])
+    return [one for one in references if one.child.root == table.oid and key.issuperset(one.child.columns)]
+
+
+def _add_extending_tables(session: Session, conditions: dict[int, str]) -> None:
+    """A row whose key refers to a stranger is a stranger too."""
+    pending = list(conditions)
+    while pending:
+        parents = queries.tables_by_oid(session, pending)
+        children = {one.child.root for one in catalog.references(session, parents)} - conditions.keys()
+        pending = []
+        for child in queries.tables_by_oid(session, list(children)):
+            links = [link for link in key_references(session, child) if link.parent.root in conditions]
+            if links:
+                conditions[child.oid] = f"({' OR '.join(_refers_to(link, conditions) for link in links)})"
+                pending.append(child.oid)
+
+
+def _refers_to(link: Reference, conditions: dict[int, str]) -> str:
+    """The child x gets the alias c first, so that x can stand for its parent."""
+    return f"""EXISTS (
+        SELECT FROM (SELECT {", ".join(qualified("x", link.child.columns))}) c, {link.parent.source} x
+        WHERE {link.matches("x", "c")} AND {conditions[link.parent.root]})"""
+
+
 def _load_condition(
-    session: Session, live: Description, key: SequenceColumn, reissued: ReissuedKeys, folder: Path
+    session: Session, live: Description, key: SequenceColumn, reissued: ReissuedKeys, changes: Changes
 ) -> str:
     number = key.number("x")
     condition = f"{number} > {reissued.after}"
-    if not reissued.was_truncated:
-        # Without the privilege to read the sequence, any number may have been issued.
-        condition += f""" AND {number} <= (
-            SELECT CASE WHEN has_sequence_privilege({key.oid}::oid, 'SELECT, USAGE')
-            THEN pg_sequence_last_value({key.oid}::oid) ELSE {key.maximum} END)"""
+    if not reissued.was_truncated and session.execute(sequences.INCREMENT, key.sequence).rowcount:
+        sequence = ".".join(map(quote_identifier, key.sequence))
+        condition += f" AND {number} <= (SELECT last_value - (NOT is_called)::int FROM {sequence})"
     if not reissued.groups:
         return condition
     known = f"pg_temp.pgbr_digests_{reissued.oid}"
     session.execute(f"CREATE TEMPORARY TABLE {known} (number numeric, digests bigint[]) ON COMMIT DROP")
-    with reissued.path(folder).open("rb") as file, session.cursor().copy(f"COPY {known} FROM STDIN") as copy:
+    with (
+        reissued.path(changes.folder).open("rb") as file,
+        session.cursor().copy(f"COPY {known} FROM STDIN") as copy,
+    ):
         while piece := file.read(COPY_BYTES):
             copy.write(piece)
     session.execute(f"CREATE INDEX ON {known} (number); ANALYZE {known} (number)")
     is_same = f"bool_or(k.digests && {digests(live, reissued.groups, 'x')})"
+    if changes.is_set:  # A row that was inserted between the commits has no digests.
+        is_same = f"COALESCE({is_same}, false)"
     return f"{condition} AND (SELECT NOT {is_same} FROM {known} k WHERE k.number = {number})"
 
 
@@ -110,9 +142,11 @@ def mark_strangers(session: Session, staged: Staged) -> None:
     if not staged.changes.is_compared:
         is_the_mistakes_row = f"""EXISTS (SELECT FROM {staged.new} n
             WHERE {staged.live.same_key("n", "x")} AND {same_text("n", "x", staged.names)})"""
+    if staged.is_set:  # The new form of a combined change is a copy of the live row.
+        is_the_mistakes_row += f" AND NOT EXISTS (SELECT FROM {staged.commits} c WHERE c.pgbr_row = p.pgbr_n)"
     # Trusting the key of a row that a transaction deleted would not bring it back, so that keeps its reason.
     actions = "'update', 'insert'" if staged.changes.is_compared else "'update'"
     session.execute(f"""
         UPDATE {staged.plan} p SET pgbr_conflict = '{reasons.REUSED_KEY}', pgbr_round = 0, pgbr_columns = NULL
         FROM {staged.rows} x WHERE {staged.live.same_key("x", "p")} AND p.pgbr_action IN ({actions})
-        AND {is_stranger} AND NOT {is_the_mistakes_row}""")
+        AND {is_stranger} AND NOT ({is_the_mistakes_row})""")

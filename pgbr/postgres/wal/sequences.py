@@ -31,28 +31,51 @@ class Start:
 def starts_since(batches: Iterable[Batch], since: datetime, major: int) -> dict[int, list[Start]]:
     """Return by file the first known position from a time on, and each later one that may have been set.
 
-    Like a recovery, this counts the time as reached at the first commit after it.
+    Like a recovery, this counts the time as reached at the first commit after it. What the transactions that
+    were open then had set back counts too.
     """
-    starts: dict[int, list[Start]] = {}
-    latest: dict[int, Start] = {}
-    is_reached = False
+    positions = _Positions()
     for batch in batches:
         with parsing(batch):
             for _, offset, length, xid, kind, file in batch.records:
                 if kind == SEQUENCE:
-                    position = Start(*ROW.unpack_from(batch.data, offset + length - ROW.size))
-                    if is_reached and file in latest:
-                        _follow(latest[file], position, starts[file])
-                    else:
-                        starts[file] = [position]
-                    latest[file] = position
-                elif not is_reached and kind in control.COMMITS:
+                    positions.add(file, xid, Start(*ROW.unpack_from(batch.data, offset + length - ROW.size)))
+                elif not positions.is_reached and kind in control.ENDINGS:
                     ending = control.read_ending(batch.data[offset : offset + length], xid, kind, major)
-                    is_reached = ending.time > since
-    return starts
+                    if kind in control.COMMITS and ending.time > since:
+                        positions.reach()
+                    else:
+                        positions.forget(ending.xids)
+    return positions.starts
 
 
-def _follow(previous: Start, position: Start, starts: list[Start]) -> None:
-    previous.following = position.value
-    if position.value <= previous.value or not previous.is_called:
-        starts.append(position)
+class _Positions:
+    def __init__(self) -> None:
+        self.starts: dict[int, list[Start]] = {}
+        self.is_reached = False
+        self._latest: dict[int, Start] = {}
+        self._set_back: dict[int, list[tuple[int, Start]]] = {}  # by open transaction, with their files
+
+    def add(self, file: int, xid: int, position: Start) -> None:
+        previous = self._latest.get(file)
+        self._latest[file] = position
+        is_set_back = not position.is_called
+        if previous:
+            previous.following = position.value
+            is_set_back |= position.value <= previous.value
+        if not (self.is_reached and previous):
+            self.starts[file] = [position]
+        elif is_set_back or not previous.is_called:
+            self.starts[file].append(position)
+        if is_set_back and xid and not self.is_reached:
+            self._set_back.setdefault(xid, []).append((file, position))
+
+    def forget(self, xids: list[int]) -> None:
+        for xid in xids:
+            self._set_back.pop(xid, None)
+
+    def reach(self) -> None:
+        self.is_reached = True
+        for steps in self._set_back.values():
+            for file, position in steps:
+                self.starts[file].append(position)

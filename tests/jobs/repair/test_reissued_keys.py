@@ -17,12 +17,20 @@ CREATE TABLE users (id serial PRIMARY KEY, name text, plan text DEFAULT 'free');
 CREATE TABLE posts (title text PRIMARY KEY, user_id int REFERENCES users);
 INSERT INTO users (name) SELECT translate(md5(n::text), '0123456789', '') FROM generate_series(1, 100) n;
 """
+STRANGER = "INSERT INTO users (name) VALUES ('stranger')"
+SET_BACK = "SELECT setval('users_id_seq', max(id)) FROM users"
 AUTHORS = "SELECT title || ': ' || name FROM posts JOIN users ON id = user_id ORDER BY 1"
 
 
 def dump(shop):
     services.enqueue_backup(shop.database, {}, by=shop.user)
     return base_backups.start_queued().result()
+
+
+def restore(repairs, backup, mode="replace"):
+    said = repairs.call("enqueue_restore", str(backup.id), "--into=shop", f"--mode={mode}", "--yes")
+    assert said.code == 0, said.err
+    complete_queued()
 
 
 def sign_up(*names):
@@ -43,9 +51,7 @@ def test_post_does_not_pass_to_the_user_who_got_its_authors_id_after_a_restore(r
         origin += ["--until=now", "--only=deleted"]
     if mode == "new":
         shop.source.drop_database("shop")
-    said = repairs.call("enqueue_restore", str(backup.id), "--into=shop", f"--mode={mode}", "--yes")
-    assert said.code == 0, said.err
-    complete_queued()
+    restore(repairs, backup, mode)
     shop.run(f"{sign_up('stranger')}; UPDATE users SET name = 'renamed' WHERE id = {edited}")
 
     preview = repairs.repair(*origin, "--table", "users", "posts", "--preview")
@@ -101,3 +107,86 @@ def test_setval_inside_the_mistake_protects_children_whose_parents_are_not_selec
     shop.run(sign_up("stranger"))
     repairs.repair(*each(mistake), "--table=posts", "--skip-conflicts")
     assert shop.run(AUTHORS) == []
+
+
+def test_stranger_gets_no_post_after_the_sequence_was_restarted_further_on(repairs):
+    shop = repairs.start(SITE + "INSERT INTO posts VALUES ('a', 100)")
+    mistake = shop.commit("DELETE FROM posts")
+    shop.run(f"DELETE FROM users WHERE id = 100; {SET_BACK}")
+    shop.run(STRANGER)
+    shop.run("SELECT setval('users_id_seq', 500, false)")
+    repairs.repair(*each(mistake), "--skip-conflicts")
+    assert shop.run(AUTHORS) == []
+
+
+def test_stranger_gets_no_value_of_a_row_that_a_set_changed_twice(repairs):
+    shop = repairs.start(SITE + "UPDATE users SET plan = 'pro'")
+    run = [shop.commit(f"UPDATE users SET plan = '{plan}' WHERE id > 98") for plan in ("trial", "free")]
+    shop.run(f"DELETE FROM users WHERE id = 100; {SET_BACK}")
+    shop.run(STRANGER)
+    repairs.repair(*each(*run), "--skip-conflicts")
+    assert shop.run("SELECT plan FROM users WHERE id > 98 ORDER BY id") == ["pro", "free"]
+
+
+def test_stranger_gets_nothing_through_a_table_that_shares_the_users_key(repairs):
+    shop = repairs.start(f"""{SITE}
+        CREATE TABLE customers (user_id int PRIMARY KEY REFERENCES users, address text);
+        CREATE TABLE cards (number text PRIMARY KEY, customer_id int REFERENCES customers)""")
+    backup = dump(shop)
+    shop.run("""INSERT INTO users (name) VALUES ('ann'); INSERT INTO customers VALUES (101, 'of ann');
+        INSERT INTO cards VALUES ('of ann', 101)""")
+    origin = f"--from={dump(shop).id}"
+    restore(repairs, backup)
+    shop.run(f"{STRANGER}; INSERT INTO customers VALUES (101, 'own')")
+    repairs.repair(origin, "--table", "users", "customers", "cards", "--skip-conflicts")
+    repairs.repair(origin, "--table=customers", "--column=address", "--skip-conflicts")
+    assert shop.run("SELECT address FROM customers UNION ALL SELECT number FROM cards") == ["own"]
+
+
+def test_stranger_whom_the_mistake_itself_seeded_gets_no_post(repairs):
+    shop = repairs.start(SITE + "INSERT INTO posts VALUES ('a', 1), ('b', 2)")
+    mistake = shop.commit(
+        f"DELETE FROM posts; DELETE FROM users; SELECT setval('users_id_seq', 1, false); {STRANGER}"
+    )
+    shop.run(STRANGER)
+    repairs.repair(*each(mistake), "--table=posts", "--skip-conflicts")
+    assert shop.run(AUTHORS) == []
+
+
+def test_column_returns_from_the_backup_that_was_restored(repairs):
+    shop = repairs.start(SITE)
+    backup = dump(shop)
+    restore(repairs, backup)
+    shop.run("UPDATE users SET name = 'oops'")
+    repairs.repair(f"--from={backup.id}", "--table=users", "--column=name")
+    assert shop.run("SELECT count(*) FROM users WHERE name = 'oops'") == [0]
+
+
+def test_column_returns_after_setval_closed_a_gap(repairs):
+    shop = repairs.start(SITE + "SELECT nextval('users_id_seq')")
+    backup = dump(shop)
+    shop.run(f"{SET_BACK}; UPDATE users SET name = 'oops' WHERE id < 10")
+    repairs.repair(f"--from={backup.id}", "--table=users", "--column=name")
+    assert shop.run("SELECT count(*) FROM users WHERE name = 'oops'") == [0]
+
+
+def test_column_of_last_years_invoices_returns_after_the_yearly_restart(repairs):
+    shop = repairs.start("""
+        CREATE TABLE invoices (year int, number serial, total int DEFAULT 10, PRIMARY KEY (year, number));
+        INSERT INTO invoices (year) SELECT 2026 FROM generate_series(1, 100)""")
+    backup = dump(shop)
+    shop.run("""ALTER SEQUENCE invoices_number_seq RESTART; UPDATE invoices SET total = 0;
+        INSERT INTO invoices (year) SELECT 2027 FROM generate_series(1, 20)""")
+    repairs.repair(f"--from={backup.id}", "--table=invoices", "--column=total")
+    assert shop.run("SELECT DISTINCT total FROM invoices") == [10]
+
+
+def test_stranger_gets_no_post_of_a_user_who_signed_up_between_the_commits(repairs):
+    shop = repairs.start(SITE + "INSERT INTO posts VALUES ('a', 1)")
+    first = shop.commit("DELETE FROM posts")
+    shop.run("INSERT INTO users (name) VALUES ('ann'); INSERT INTO posts VALUES ('ann', 101)")
+    last = shop.commit("DELETE FROM posts")
+    shop.run(f"DELETE FROM users WHERE id > 90; {SET_BACK}")
+    shop.run(";".join([STRANGER] * 11))
+    repairs.repair(*each(first, last), "--skip-conflicts")
+    assert shop.run("SELECT title FROM posts") == ["a"]

@@ -134,3 +134,31 @@ def test_sequence_in_a_formula_is_advanced_only_if_it_would_repeat_a_key(repairs
     }
     assert first["yearly"] == "2027-1"
     assert first["ahead"] == "A51"
+
+
+def test_sequences_that_would_cause_no_duplicate_stay(repairs):
+    shop = repairs.start("""
+        CREATE SEQUENCE padded;
+        CREATE TABLE orders (code text PRIMARY KEY DEFAULT '2027' || lpad(nextval('padded')::text, 4, '0'));
+        INSERT INTO orders SELECT FROM generate_series(1, 2100);
+        CREATE TABLE invoices (year_id int, number serial, PRIMARY KEY (year_id, number));
+        INSERT INTO invoices SELECT 1 FROM generate_series(1, 100);
+        CREATE TABLE users (id serial PRIMARY KEY); INSERT INTO users VALUES (DEFAULT), (999999999)""")
+    mistake = shop.commit(
+        "DELETE FROM orders WHERE code > '20272000'; DELETE FROM invoices WHERE number = 50;DELETE FROM users"
+    )
+    shop.run("ALTER SEQUENCE invoices_number_seq RESTART; INSERT INTO invoices VALUES (2)")
+    repairs.repair(*each(mistake))
+    following = "SELECT ARRAY[nextval('padded'), nextval('invoices_number_seq'), nextval('users_id_seq')]"
+    assert shop.run(following) == [[2101, 2, 2]]
+
+
+def test_rows_return_whose_number_starts_with_the_date(repairs):
+    shop = repairs.start("""
+        CREATE SEQUENCE s START 1000;
+        CREATE TABLE orders (
+            id serial PRIMARY KEY,
+            number bigint DEFAULT (to_char(now(), 'YYYYMMDD') || nextval('s'))::bigint);
+        INSERT INTO orders SELECT FROM generate_series(1, 3)""")
+    repairs.repair(*each(shop.commit("DELETE FROM orders")))
+    assert shop.run("SELECT count(*) FROM orders") == [3]

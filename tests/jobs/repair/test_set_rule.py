@@ -137,3 +137,67 @@ def test_set_that_an_earlier_release_stored_needs_a_new_preview(repairs):
     assert "Start a new preview" in repairs.attempt(f"--apply={preview.id}").error
     repairs.repair(f"--apply={repairs.repair(*run, '--preview').id}")
     assert shop.run(PLANS) == ["1pro", "2pro", "3pro"]
+
+
+def test_later_row_stays_if_the_set_inserted_and_deleted_an_equal_one(repairs):
+    shop = repairs.start(ACCOUNTS + "CREATE TABLE members (team int, member int, PRIMARY KEY (team, member))")
+    first = shop.commit("INSERT INTO members VALUES (1, 1)")
+    last = shop.commit("DELETE FROM members; UPDATE t SET plan = 'free'")
+    shop.run("INSERT INTO members VALUES (1, 1)")
+    repairs.repair(*each(first, last), "--skip-conflicts")
+    assert shop.run("SELECT count(*) FROM members") == [1]
+
+
+def test_set_reverts_many_kinds_of_table(repairs):
+    big = "(SELECT string_agg(md5(random()::text), '') FROM generate_series(1, 400))"
+    shop = repairs.start(f"""
+        CREATE TYPE mood AS ENUM ('a', 'b'); CREATE TYPE pair AS (x int, y text);
+        CREATE DOMAIN positive AS int NOT NULL CHECK (VALUE > 0);
+        CREATE TABLE a (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, gone text, v positive, body text,
+            kept text, j json, m mood[], p pair, c char(3), b bit(3), "5%" money, pt point, t text COLLATE "C",
+            r name, value numeric(5, 2), g int GENERATED ALWAYS AS (v * 2) STORED);
+        INSERT INTO a VALUES (DEFAULT, {big}, 1, {big}, {big}, '[1]', '{{a}}', (NULL, NULL), 'ab', '101', 3);
+        ALTER TABLE a DROP gone, ADD later int DEFAULT 3;
+        CREATE TABLE p (id int, v int, s text, PRIMARY KEY (id, v)) PARTITION BY LIST (v);
+        CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1, 3);
+        CREATE TABLE p2 (s text, v int NOT NULL, id int NOT NULL); ALTER TABLE p ATTACH PARTITION p2 DEFAULT;
+        INSERT INTO p VALUES (1, 1, {big}), (2, 2, 'x');
+        CREATE TABLE k (v int); CREATE TABLE k2 (w int) INHERITS (k);
+        INSERT INTO k VALUES (1), (1), (2), (NULL); INSERT INTO k2 VALUES (1, 1);
+        CREATE TABLE g (e text, v int, k text GENERATED ALWAYS AS (lower(e)) STORED PRIMARY KEY);
+        INSERT INTO g VALUES ('A', 1);
+        CREATE TABLE u (id int PRIMARY KEY, v int); INSERT INTO u VALUES (1, 1);
+        CREATE TABLE d (id int PRIMARY KEY DEFERRABLE, v int); INSERT INTO d VALUES (1, 1), (2, 2)""")
+    before = shop.snapshot()
+    run = []
+    for _ in range(3):
+        run.append(
+            shop.commit(f"""
+            UPDATE a SET v = v + 1, body = {big}, j = '2', m = '{{b}}', p = (v, 'y'), c = v, b = '111', t = v;
+            UPDATE p SET v = v + 1; UPDATE k SET v = v + 1; UPDATE g SET v = v + 1, e = e || 'X';
+            SAVEPOINT s; DELETE FROM a; ROLLBACK TO s; UPDATE d SET id = id + 1;
+            INSERT INTO u VALUES (1, 1), (2, 1) ON CONFLICT (id) DO UPDATE SET v = u.v + 1""")
+        )
+        shop.run("VACUUM a, p, k, u")
+    repairs.repair(*each(*run))
+    after = shop.snapshot()
+    assert {oid: after[oid] for oid in before} == before
+
+
+def test_set_is_split_as_advised_if_a_column_was_added_and_then_given_a_default(repairs):
+    shop = repairs.start(ACCOUNTS)
+    first = shop.commit("DELETE FROM t WHERE id = 1")
+    shop.run("ALTER TABLE t ADD seats int; UPDATE t SET seats = 5; ALTER TABLE t ALTER seats SET DEFAULT 5")
+    last = shop.commit("INSERT INTO t VALUES (4)")
+    assert "Split them at that migration" in repairs.attempt(*each(first, last)).error
+    repairs.repair(*each(last))
+    repairs.repair(*each(first))
+    assert shop.run("SELECT seats FROM t") == [5] * 3
+
+
+def test_reload_in_autocommit_is_a_conflict_if_only_its_column_is_selected(repairs):
+    shop = repairs.start(ACCOUNTS)
+    run = each(shop.commit("DELETE FROM t"), shop.commit("INSERT INTO t VALUES (1, 'free'), (2, 'pro')"))
+    assert [line["id"] for line in download(repairs.attempt(*run, "--column=plan"))] == ["1"]
+    repairs.repair(*run)
+    assert shop.run(PLANS) == ["1pro", "2pro", "3pro"]

@@ -138,7 +138,8 @@ def _one_at_a_time(table: Table, changes: list[Change], live: list[Row]) -> Iter
                 step = _update(table, change, change.columns, row)
                 conflicts += filter(None, [step.conflict])
                 row = step.final or row
-        if conflicts or is_refused:
+        deletes_later_row = start and not last.new and not row
+        if conflicts or is_refused or deletes_later_row:
             yield replace(last, old=last.old if first.old == last.new else first.old, is_refused=True)
         elif row != start:
             yield replace(last, old=row, new=start)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
+from itertools import pairwise
 
 from tests.jobs.repair.drawn.model import (
     DOUBTFUL,
@@ -123,12 +124,20 @@ def narrow(schema: Schema, task: Task, selection: Selection, live: Snapshot) -> 
                     kept.append(replace(change, is_refused=True))
                 elif matches(change, selection):
                     kept.append(change)
-    return replace(
-        task,
-        changes=select(
-            schema, kept, replace(selection, where=None, where_new=None, only=_only(selection)), {}, {}
-        ),
-    )
+    without_conditions = replace(selection, where=None, where_new=None, only=_only(selection))
+    reloaded = list(_reloaded(schema, kept, selection))
+    return replace(task, changes=select(schema, kept, without_conditions, {}, {}) + reloaded)
+
+
+def _reloaded(schema: Schema, changes: list[Change], selection: Selection) -> Iterator[Change]:
+    """If only updates are selected, a delete and a later insert with other values are a conflict."""
+    for name, table in schema.items():
+        if selection.parts or set(selection.kinds(name)) != {"updated"}:
+            continue
+        for history in histories(table, [change for change in changes if change.table == name]):
+            for one, other in pairwise(history):
+                if not (one.new or other.old) and _cut(replace(other, old=one.old), selection).columns:
+                    yield replace(other, is_refused=True)
 
 
 def _only(selection: Selection) -> Collection[str]:
