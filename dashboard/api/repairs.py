@@ -74,7 +74,7 @@ class ApplyOptions(RowOptions, ConnectionOptions):  # type: ignore[misc]
         default=[], description="The IDs of the only groups and parts of a preview to revert."
     )
     trust_keys: bool = Field(
-        default=False, description="Rows with one key are one row, even in an emptied table."
+        default=False, description="Rows with one key are one row, even if keys may have been reused."
     )
     tables: list[str] = Field(
         default=[], description="Patterns of the tables. `backup` and `at` require them."

@@ -19,14 +19,14 @@ from jobs.pitr.windows import chains_of
 from jobs.queue.job import Job
 from jobs.repair import truncations
 from jobs.repair.from_backup.selection import RepairSelection
-from jobs.repair.key_history import KeyHistory
+from jobs.repair.key_history import KeyHistory, Restored
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows import catalog
 from jobs.repair.rows.changes import Changes, Identifiers, ReissuedKeys, rows_file
 from jobs.repair.rows.column_names import name_pattern
 from jobs.repair.rows.fit import live_tables
 from jobs.repair.rows.key_columns import numbered_key
-from jobs.repair.rows.strangers import key_references
+from jobs.repair.rows.strangers import key_references, named_parents
 from jobs.repair.source import OldState, State
 from jobs.repair.source_reader import SourceReader, recover_states
 from jobs.restore.tables import queries
@@ -72,9 +72,9 @@ class KeyEvidence:
         self.history.truncated = self._truncated(
             order.source if isinstance(order.source, OldState) else self._start
         )
+        self.history.restored = control.retry_on_outage(self._restored_state)
         if self._start.start.backup:
             self.history.advised = control.retry_on_outage(self._advised_statements)
-            self.history.has_later_state = control.retry_on_outage(self._has_later_state)
         else:
             self.history.starts = self._read_starts()
 
@@ -137,20 +137,27 @@ class KeyEvidence:
             statements += advised or []
         return statements
 
-    def _has_later_state(self) -> bool:
-        """Return whether pgbr has restored the target, and only from the source's backup or later ones."""
+    def _restored_state(self) -> Restored:
         database = self._order.database
-        since, _ = self._start.span(database)
+        backup = self._start.start.backup
+        since = (backup.started_at or backup.created_at) if backup else self._start.span(database)[0]
         restores = RestoreJob.objects.filter(
             database=database,
             target_name=self._order.target_name,
             landed_oid__isnull=False,
             created_at__gt=since,
         )
-        later = restores.filter(backup__database=database, backup__started_at__gte=since)
-        is_own = all(backup.database_id == database.id for backup in self._start.backups)
-        has_landed = later.filter(landed_oid=self.history.target.database).exists()
-        return is_own and has_landed and later.count() == restores.count()
+        drops = truncations.count_database_drops(self._order, since)
+        count = max(restores.count(), drops + restores.filter(mode="replace").count())
+        own = restores.filter(backup__database=database)
+        present = own.filter(landed_oid=self.history.target.database)
+        if present.filter(backup__completed_at__lt=since).exists():
+            return Restored.EARLIER
+        # The WAL shows exactly where the sequences were restored to, and a clone's time is unknown.
+        is_own_backup = backup is not None and backup.database_id == database.id
+        if is_own_backup and present.exists() and own.filter(backup__started_at__gte=since).count() == count:
+            return Restored.LATER
+        return Restored.DIVERGED if count > 1 else Restored.EARLIER
 
     def _read_starts(self) -> dict[int, list[Start]]:
         """Return what the WAL shows of the target's sequences, by their filenodes."""
@@ -221,6 +228,7 @@ def _unsettled_tables(session: Session, changes: Changes) -> list[Table]:
         for table in live_tables(session, changed):
             keys = catalog.references(session, [table])
             oids.update(key.parent.root for key in keys if key.child.root == table.oid)
+            oids.update(oid for oid, _ in named_parents(session, table))
             if changed.is_compared or changes.is_set or _has_rows(rows_file(changes.folder, index, "new")):
                 oids.add(table.oid)
     pending = set(oids)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 
 from psycopg import errors
 
@@ -37,6 +38,14 @@ JOIN pg_depend d ON (classid, objid) = ('pg_class'::regclass, indexrelid) WHERE 
 """
 
 
+class Restored(Enum):
+    """The state with which a target was last replaced, if at all, in relation to the source."""
+
+    EARLIER = auto()  # Its keys mean the same as the source's, but it may lack some.
+    LATER = auto()  # It has issued all of the source's keys.
+    DIVERGED = auto()  # It may be from after another replacement, so that any of its rows can be a stranger.
+
+
 @dataclass
 class KeyHistory:
     """What is known about the target since the source's time.
@@ -44,14 +53,13 @@ class KeyHistory:
     - `truncated` are the tables that were emptied.
     - `starts` has what the WAL shows of the sequences, by filenode. It is None if the source is a backup.
     - `advised` are the statements with which previews have since asked the user to advance sequences.
-    - `has_later_state` says that a restore has replaced it, but has lost none of the source's keys.
     """
 
     target: Identifiers
     truncated: Collection[RelationKey] = ()
     starts: Mapping[int, list[Start]] | None = None
     advised: Collection[str] = ()
-    has_later_state: bool = False
+    restored: Restored = Restored.EARLIER
     source: Identifiers = field(default_factory=Identifiers)
     _decided: dict[int, ReissuedKeys] = field(default_factory=dict)
     _merely_behind: dict[int, int] = field(default_factory=dict)  # the sequence's position, by table
@@ -62,7 +70,8 @@ class KeyHistory:
             (self.source.database, self.target.database),
             (self.source.tables.get(live.name), live.table.oid),
         ]
-        return not self.has_later_state and any(then and now and then != now for then, now in pairs)
+        differs = any(then and now and then != now for then, now in pairs)
+        return differs and self.restored is not Restored.LATER
 
     def was_reset(
         self,
@@ -130,6 +139,8 @@ class KeyHistory:
         last_file = starts.get(key.filenode, [])
         logged = _lowest_used([*first_file, *last_file], key)
         if self._is_replaced(live):
+            if self.restored is Restored.DIVERGED:
+                return ALL_KEYS
             shows_creation = bool(first_file) and not first_file[0].is_called
             return logged if shows_creation else _last_restored_key(session, live, key)
         if highest is None:

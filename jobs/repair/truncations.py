@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from django.db.models import QuerySet
 
@@ -31,6 +31,10 @@ def truncated_tables(order: RepairOrder, source: OldState) -> set[RelationKey]:
     if end is not None:
         points = points.filter(time__lte=end)
     return set(points.order_by().values_list("schema_name", "table_name").distinct())
+
+
+def count_database_drops(order: RepairOrder, since: datetime) -> int:
+    return _points(order).filter(kind=PointKind.DROP_DATABASE, time__gte=since).count()
 
 
 def truncated_by(source: Transactions) -> list[RelationKey]:

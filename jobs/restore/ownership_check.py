@@ -38,6 +38,12 @@ SELECT {name_bytes("rolname")}
 FROM pg_catalog.pg_database, pg_catalog.aclexplode(datacl), pg_catalog.pg_roles r
 WHERE datname = pg_catalog.current_database() AND privilege_type = 'CREATE' AND r.oid = grantee ORDER BY 1
 """  # noqa: S608
+TABLE_GRANTEES = f"""
+SELECT DISTINCT {name_bytes("rolname")}
+FROM pg_catalog.pg_class c, pg_catalog.aclexplode(relacl), pg_catalog.pg_roles r
+WHERE c.oid >= 16384 AND relkind IN ('r', 'p') AND r.oid = grantee AND grantee <> relowner AND NOT rolsuper
+AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e'))
+"""  # noqa: S608
 TRUSTED_EXTENSIONS = f"""
 SELECT {name_bytes("name")} FROM pg_catalog.pg_available_extensions
 JOIN pg_catalog.pg_available_extension_versions USING (name) WHERE version = default_version AND trusted
@@ -59,6 +65,8 @@ class OwnershipCheck:
 
     def findings(self) -> Iterator[Finding]:
         flags = self.spec.flags
+        if self.spec.mode == "replace" and self.facts.exists:
+            yield from self._check_grants()
         if flags.role or not flags.restores_definitions:
             return
         if self._application and (not flags.wants_owners or self._is_script_without_owners):
@@ -117,6 +125,24 @@ class OwnershipCheck:
             f'The restore assigns no owners, so "{role}" gets "permission denied" without further grants.',
             remedy,
         )
+
+    def _check_grants(self) -> Iterator[Finding]:
+        """Warn of a dump that was made with pg_dump -x."""
+        toc = self.spec.contents.toc
+        if toc is None:
+            lacks_grants = self.source().complete and not self.source().has_grants
+        else:
+            lacks_grants = not any(entry.kind == "ACL" for entry in toc.entries)
+        if not lacks_grants or self.spec.database:
+            return
+        if roles := set(self._names(TABLE_GRANTEES)) - {self.spec.flags.role or self.facts.user}:
+            yield Finding(
+                "warn",
+                f"The file has no grants, so these roles lose their access: {format_names(roles)}",
+                "The grants and default privileges of the replaced database are not kept.",
+                "Make the dump without -x, or run the GRANT statements that the job prints. It prints none "
+                "with `--no-privileges`.",
+            )
 
     def _reserved_objects(self) -> list[str]:
         """Return the labels of the script's objects that the application cannot create or comment on."""

@@ -109,7 +109,7 @@ class Command(RowsCommand):
         parser.add_argument(
             "--trust-keys",
             action="store_true",
-            help="treat rows with the same key as the same row, even in a table that was emptied",
+            help="treat rows with the same key as the same row, even if keys may have been reused",
         )
         parser.add_argument("--into", metavar="NAME", help="repair this database instead of NAME")
         parser.add_argument(

@@ -56,7 +56,7 @@ POLICY_HELP = {
     "adjust_columns": f"One COLUMN or TABLE.COLUMN per line, for transactions or a period. {ADJUST_HELP}",
     "map_columns": "One OLD=NEW per line for a renamed column, or OLD= for a dropped one.",
     "skip_conflicts": "Change only the rows without a conflict. You can also select this after the preview.",
-    "trust_keys": "Rows with the same key are the same row, although the table was emptied.",
+    "trust_keys": "If a key was in fact reused, its new row gets the old row's children and values.",
 }
 TRANSACTION_HELP = {
     "tables": "Optional. One name or pattern per line, to revert only the changes of these tables.",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from django.contrib import messages
@@ -111,7 +112,9 @@ class RestoreWizard(BaseWizard):
         return unused_name(dated_name(base, timezone.localtime(self.source.taken_at)), taken)
 
     def summary_rows(self, order: RestoreOrder, check: CheckResult) -> list[tuple[str, str]]:
-        words, _ = describe_restore_options(self._unsaved_job(order), self.source)
+        # The sequences have a finding of their own, and would take the place of the scope here.
+        flags = {name: value for name, value in order.flags.items() if name != "advance_sequences"}
+        words, _ = describe_restore_options(self._unsaved_job(replace(order, flags=flags)), self.source)
         return [*self.source.details, ("Dump contains", format_table_count(check)), ("To restore", words)]
 
     def effect(self, order: RestoreOrder, check: CheckResult) -> str:

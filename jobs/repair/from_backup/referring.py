@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Collection
 
 from jobs.repair.from_backup.dumped_tables import DumpedTables
-from jobs.repair.rows.catalog import ROOT, Description, describe
+from jobs.repair.rows.catalog import REFERS_BY_NAME, ROOT, Description, describe
 from jobs.repair.rows.changes import Changes
 from jobs.repair.rows.column_names import name_pattern
 from jobs.restore.tables import queries
@@ -33,14 +33,11 @@ WITH RECURSIVE keys AS (
 SELECT id::bigint, nspname::text, relname::text, clears FROM reached JOIN pg_class c ON c.oid = id
 JOIN pg_namespace n ON n.oid = relnamespace ORDER BY 2, 3
 """
-# The tables beside issues that have a column such as issue_id or "issueId", without a foreign key.
 BY_NAME = f"""
 SELECT DISTINCT c.relname::text FROM pg_class t JOIN pg_class c USING (relnamespace)
 JOIN pg_attribute ON attrelid = c.oid
 WHERE t.oid = %(oid)s::oid AND c.oid <> ALL (%(selected)s::oid[]) AND c.relkind IN ('r', 'p')
-AND NOT c.relispartition AND {is_not_undo("c.relname")} AND attname ~ '(_id|Id)$'
-AND lower(regexp_replace(attname, '(_id|Id)$', '')) IN (lower(t.relname), rtrim(lower(t.relname), 's'))
-AND NOT EXISTS (SELECT FROM pg_constraint WHERE contype = 'f' AND conrelid = c.oid AND attnum = ANY (conkey))
+AND NOT c.relispartition AND {is_not_undo("c.relname")} AND {REFERS_BY_NAME}
 ORDER BY 1
 """
 MISSING_ROWS = (

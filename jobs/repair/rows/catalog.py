@@ -23,6 +23,11 @@ SOURCE = "CASE {0}.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || {0}.oid::regclas
 SCOPE = "COALESCE(pg_get_partition_constraintdef({}), 'true')"
 ROOT = "COALESCE(pg_partition_root({0}), {0})::oid"
 ENFORCED = "to_jsonb(k) ->> 'conenforced' IS DISTINCT FROM 'false'"  # a column of PostgreSQL 18
+# Whether a column of the table c is named after the table t, as issue_id or "issueId", without a foreign key.
+REFERS_BY_NAME = """attname ~ '(_id|Id)$'
+AND lower(regexp_replace(attname, '(_id|Id)$', '')) IN (lower(t.relname), rtrim(lower(t.relname), 's'))
+AND NOT EXISTS (SELECT FROM pg_constraint WHERE contype = 'f' AND conrelid = c.oid AND attnum = ANY (conkey))
+"""
 # The type of the column a, followed by the base type of each domain.
 TYPE_CHAIN = """
 WITH RECURSIVE chain (oid, typmod, depth) AS (

@@ -26,8 +26,9 @@ MIGRATION_TABLES = frozenset({
 })  # fmt: skip
 REISSUED = (
     "Some keys may have been issued again, because the database was replaced, a table was emptied or a "
-    "sequence was set back. The old rows with those keys are conflicts, and so are their children. If each "
-    "key still belongs to the same row, use `--trust-keys`."
+    "sequence was set back. The old rows with those keys are conflicts, and so are their children. To keep "
+    "them, download the skipped rows and insert them under new keys. Use `--trust-keys` only if each key "
+    "still belongs to the same row."
 )
 NAMESAKES = """SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND attname = ANY (%s)
 AND NOT attisdropped"""

@@ -44,7 +44,7 @@ REMEDIES = {
     PARENT_REUSED: TRUST,
     VIOLATION: "Change the constraint, or skip these rows.",
     TAKEN: "Skip these rows if they are already back. Otherwise, first give the other row another value.",
-    PARENT_SKIPPED: "Select the parent too and resolve its conflict, or skip these rows.",
+    PARENT_SKIPPED: "Repair the parent too, with its conflict resolved, or skip these rows.",
     PARENT_MISSING: "Select the parent too, or skip these rows.",
     REFERRED_TO: "Select or delete the referring rows too, or skip these rows.",
 }

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from psycopg import sql
+
 from jobs.repair.rows import catalog, reasons
 from jobs.repair.rows.catalog import Description, Reference, as_text, qualified, same_text
 from jobs.repair.rows.changes import Changes, ReissuedKeys
-from jobs.repair.rows.key_columns import SequenceColumn, numbered_key
+from jobs.repair.rows.key_columns import SequenceColumn, identifies_rows, numbered_key
 from jobs.repair.rows.staging import COPY_BYTES, Staged
 from jobs.restore.tables import queries, sequences
 from jobs.restore.tables.queries import Table
@@ -23,6 +25,12 @@ from pgbr.util.text import quote_identifier
 
 MIN_ROWS = 10  # Fewer may all differ by chance, as in a column with a status.
 MAX_ROWS_READ = 10_000
+NAMED_PARENTS = f"""
+SELECT t.oid::bigint, attname::text FROM pg_class c JOIN pg_class t USING (relnamespace)
+JOIN pg_attribute ON attrelid = c.oid AND atttypid = ANY ('{{int2, int4, int8}}'::regtype[])
+WHERE c.oid = %s AND t.oid <> c.oid AND t.relkind IN ('r', 'p')
+AND has_table_privilege(t.oid, 'SELECT') AND NOT row_security_active(t.oid) AND {catalog.REFERS_BY_NAME}
+"""
 
 
 def identifying_columns(
@@ -71,9 +79,10 @@ def load_conditions(session: Session, changes: Changes) -> dict[int, str]:
     conditions = {}
     for reissued in changes.reissued:
         for table in queries.tables_by_oid(session, [reissued.oid]):
-            if table.key in changes.emptied:  # The stricter rules of `reused_keys` apply.
-                continue
             live = catalog.describe(session, table)
+            # The stricter rules of `reused_keys` apply to an emptied table, but they compare whole keys.
+            if table.key in changes.emptied and len(live.key) == 1:
+                continue
             if key := numbered_key(session, live):
                 conditions[table.oid] = _load_condition(session, live, key, reissued, changes)
     _add_extending_tables(session, conditions)
@@ -135,7 +144,11 @@ def _load_condition(
 
 def mark_strangers(session: Session, staged: Staged) -> None:
     """Mark the changes that meet a stranger. `conflicts` has the rule for rows that would refer to one."""
-    is_stranger = staged.strangers.get(staged.live.table.oid)
+    oid = staged.live.table.oid
+    if staged.strangers and staged.has_inserts:
+        for parent in queries.tables_by_oid(session, list(staged.strangers)):
+            _mark_by_number(session, staged, catalog.describe(session, parent))
+    is_stranger = staged.strangers.get(oid)
     if not is_stranger:
         return
     is_the_mistakes_row = "false"
@@ -150,3 +163,28 @@ def mark_strangers(session: Session, staged: Staged) -> None:
         UPDATE {staged.plan} p SET pgbr_conflict = '{reasons.REUSED_KEY}', pgbr_round = 0, pgbr_columns = NULL
         FROM {staged.rows} x WHERE {staged.live.same_key("x", "p")} AND p.pgbr_action IN ({actions})
         AND {is_stranger} AND NOT ({is_the_mistakes_row})""")
+
+
+def named_parents(session: Session, table: Table) -> list[tuple[int, str]]:
+    """Return the OIDs of the tables that a column refers to only by its name, each with that column."""
+    return session.execute(NAMED_PARENTS, [table.oid]).fetchall()
+
+
+def _mark_by_number(session: Session, staged: Staged, other: Description) -> None:
+    """Mark the returning rows that have the ID of a stranger in `other`, where no constraint would notice.
+
+    The ID is in a column such as user_id without a foreign key, or in their own key such as (id, created_at).
+    """
+    key = numbered_key(session, other)
+    if key is None or not key.is_plain:
+        return
+    names = [name for oid, name in named_parents(session, staged.live.table) if oid == other.table.oid]
+    reason = reasons.PARENT_REUSED.format(other.name)
+    if other.table == staged.live.table and len(other.key) > 1 and identifies_rows(session, other, key.name):
+        names = [key.name]
+        reason = reasons.REUSED_KEY
+    for name in names:
+        session.execute(f"""
+            UPDATE {staged.plan} p SET pgbr_conflict = {sql.quote(reason)}, pgbr_round = 0
+            FROM {other.source} x WHERE p.pgbr_action = 'insert' AND p.pgbr_conflict IS NULL
+            AND {key.number("x")} = p.{quote_identifier(name)} AND {staged.strangers[other.table.oid]}""")

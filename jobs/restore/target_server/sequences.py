@@ -119,7 +119,8 @@ def compare_sequences(live: Sequences, incoming: Sequences) -> Difference:
                 difference.behind.append(f"{name} (cycling)")
                 difference.left_alone["Cycling"].append(name)
         elif new.is_behind(old):
-            name += f" ({new.next_value} to {old.last_issued})"
+            is_one = new.next_value == old.last_issued
+            name += f" ({new.next_value})" if is_one else f" ({new.next_value} to {old.last_issued})"
             difference.behind.append(name)
             if not new.low <= old.next_value <= new.high:
                 difference.left_alone["Out of range"].append(name)

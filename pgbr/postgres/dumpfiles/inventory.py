@@ -38,6 +38,7 @@ class Inventory:
     schemas: set[str] = field(default_factory=set)
     owners: Counter[str] = field(default_factory=Counter)
     assigns_database: bool = False
+    has_grants: bool = False
     public_creators: set[str] = field(default_factory=set)  # the grantees of CREATE on the schema public
     unprivileged: bool = True
     sequences: dict[RelationKey, tuple[int, bool]] = field(default_factory=dict)

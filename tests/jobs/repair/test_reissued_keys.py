@@ -190,3 +190,28 @@ def test_stranger_gets_no_post_of_a_user_who_signed_up_between_the_commits(repai
     shop.run(";".join([STRANGER] * 11))
     repairs.repair(*each(first, last), "--skip-conflicts")
     assert shop.run("SELECT title FROM posts") == ["a"]
+
+
+def test_second_restore_does_not_hide_the_stranger_that_it_contains(repairs):
+    shop = repairs.start(SITE)
+    backup = dump(shop)
+    shop.run(f"{sign_up('ann')}; INSERT INTO posts VALUES ('ann', 101), ('old', 1)")
+    origin = f"--at={shop.store()}"
+    restore(repairs, backup)
+    shop.run(f"{STRANGER}; UPDATE users SET plan = 'pro'")
+    restore(repairs, dump(shop))
+    repairs.repair(origin, "--table", "users", "posts", "--skip-conflicts")
+    assert shop.run("SELECT title FROM posts") == ["old"]
+
+
+def test_ids_that_no_constraint_guards_do_not_pass_to_a_stranger(repairs):
+    shop = repairs.start(f"""{SITE}
+        CREATE TABLE events (id serial, day int, user_id int, PRIMARY KEY (id, day)) PARTITION BY LIST (day);
+        CREATE TABLE all_events PARTITION OF events DEFAULT""")
+    backup = dump(shop)
+    shop.run(f"{sign_up('ann')}; INSERT INTO events (day, user_id) VALUES (1, 1), (1, 101), (1, 2)")
+    origin = f"--from={dump(shop).id}"
+    restore(repairs, backup)
+    shop.run(f"{STRANGER}; INSERT INTO events (day, user_id) VALUES (2, 3)")
+    repairs.repair(origin, "--table=events", "--skip-conflicts")
+    assert shop.run("SELECT e::text FROM events e ORDER BY 1") == ["(1,2,3)", "(3,1,2)"]

@@ -154,8 +154,8 @@ def test_set_reverts_many_kinds_of_table(repairs):
         CREATE TYPE mood AS ENUM ('a', 'b'); CREATE TYPE pair AS (x int, y text);
         CREATE DOMAIN positive AS int NOT NULL CHECK (VALUE > 0);
         CREATE TABLE a (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, gone text, v positive, body text,
-            kept text, j json, m mood[], p pair, c char(3), b bit(3), "5%" money, pt point, t text COLLATE "C",
-            r name, value numeric(5, 2), g int GENERATED ALWAYS AS (v * 2) STORED);
+            kept text, j json, m mood[], p pair, c char(3), b bit(3), "5%" money, pt point,
+            t text COLLATE "C", r name, value numeric(5, 2), g int GENERATED ALWAYS AS (v * 2) STORED);
         INSERT INTO a VALUES (DEFAULT, {big}, 1, {big}, {big}, '[1]', '{{a}}', (NULL, NULL), 'ab', '101', 3);
         ALTER TABLE a DROP gone, ADD later int DEFAULT 3;
         CREATE TABLE p (id int, v int, s text, PRIMARY KEY (id, v)) PARTITION BY LIST (v);

@@ -7,6 +7,7 @@ import re
 import psycopg
 import pytest
 
+from jobs.models import RestoreJob
 from jobs.restore.check import check_restore
 from jobs.restore.enqueue import RestoreOrder
 from tests.jobs.restore.cli import Cli, Target, findings_text
@@ -122,3 +123,16 @@ def test_second_owner_is_named_and_no_role_is_suggested(cli: Cli) -> None:
     result = check_restore(order, by=cli.restores.backups.user)
     assert f"keeps the access of {RESTORER}" in str(result.warnings)
     assert result.suggested_role == ""
+
+
+@pytest.mark.parametrize("kind", ["custom", "plain"])
+def test_roles_whose_grants_the_file_lacks_are_named_beforehand(cli: Cli, kind: str) -> None:
+    target = cli.target("", user=SUPERUSER)
+    target.execute(f"CREATE TABLE pages (id int); GRANT SELECT ON pages TO {APP}")
+    assert findings_text(cli.check(cli.dump(target, f"--format={kind}"), target), "warn") == ""
+    dump = cli.dump(target, f"--format={kind}", "-x")
+    assert "lose their access: app" in findings_text(cli.check(dump, target), "warn")
+    cli.succeeds(dump, target)
+    for statement in re.findall(r"GRANT .*;", "\n".join(RestoreJob.objects.get().warnings)):
+        target.execute(statement)
+    target.execute(f"SET ROLE {APP}; TABLE pages")

@@ -100,6 +100,7 @@ class _ScriptReader:
         """Record the privileges that a statement needs, and the owner that it assigns."""
         inventory = self._inventory
         inventory.unprivileged = inventory.unprivileged and is_unprivileged(text)
+        inventory.has_grants |= text[:5].upper() == b"GRANT"
         if reserved := superuser_object(text):
             inventory.superuser_objects[reserved.label] = None
         elif found := _SET_ROLE.fullmatch(text):
