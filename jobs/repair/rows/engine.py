@@ -204,8 +204,9 @@ def _undo_schema(session: Session, tables: Sequence[Staged], name: str) -> str:
 def _lock(session: Session, tables: Sequence[Staged], flags: RestoreFlags) -> float:
     """Hold back the writers, and return the time at which that began."""
     started, live = time.monotonic(), [staged.live.table for staged in tables]
+    altered = [staged.live.table.oid for staged in tables if staged.changes.dropped]
     lock_out_writers(
-        session, [one.oid for one in live], catalog.references(session, live), flags.lock_timeout
+        session, [one.oid for one in live], catalog.references(session, live), flags.lock_timeout, altered
     )
     return started
 

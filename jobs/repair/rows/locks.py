@@ -22,24 +22,30 @@ WHERE c.oid = ANY (%s::oid[]) AND has_table_privilege(c.oid, 'UPDATE, DELETE, TR
 
 
 def lock_out_writers(
-    session: Session, oids: Sequence[int], references: Sequence[Reference], seconds: int
+    session: Session,
+    oids: Sequence[int],
+    references: Sequence[Reference],
+    seconds: int,
+    altered: Sequence[int],
 ) -> None:
     """Lock the tables and their parents against all but plain reads. Raise `LockTimeout` after `seconds`.
 
     The mode also blocks row locks, so no table can get a new reference to their rows. Only the first lock is
     waited for. If another is not free, its holder may be waiting for us, so all are released, and the
-    next attempt starts with that one.
+    next attempt starts with that one. The `altered` tables are closed to readers too, because a reader that
+    went on to write would deadlock with the later ALTER TABLE.
 
     Raise `JobFailed` if pg_repack works on one of the tables, because the lock does not stop it.
     """
     parents = [key.parent.root for key in references if key.child.root in oids]
     tables = [table for (table,) in session.execute(LOCKABLE, [[*oids, *parents]])]
+    closed = [table for (table,) in session.execute(LOCKABLE, [list(altered)])] if altered else []
     deadline = time.monotonic() + seconds
     for attempt in count():
         # A writer that is checking a foreign key passes the weaker lock, and can then finish.
         modes = ("SHARE ROW EXCLUSIVE", "EXCLUSIVE") if attempt % 4 > 1 else ("EXCLUSIVE",)
         left = max(1, round((deadline - time.monotonic()) * 1000)) if seconds else 0
-        if (busy := _try_locks(session, tables, modes, f"{left}ms")) is None:
+        if (busy := _try_locks(session, tables, closed, modes, f"{left}ms")) is None:
             break
         if seconds and time.monotonic() >= deadline:
             raise LockTimeout(f"Another session holds a lock on {busy.removeprefix('ONLY ')}.")
@@ -49,14 +55,17 @@ def lock_out_writers(
     refuse_during_repack(session, oids)
 
 
-def _try_locks(session: Session, tables: list[str], modes: Sequence[str], first_wait: str) -> str | None:
+def _try_locks(
+    session: Session, tables: list[str], closed: list[str], modes: Sequence[str], first_wait: str
+) -> str | None:
     """Take all locks and return None, or take none and return the table that was not free."""
     table, wait = "", first_wait
     try:
         with session.transaction():
             for mode in modes:
                 for table in tables:
-                    session.execute(f"SET LOCAL lock_timeout = '{wait}'; LOCK TABLE {table} IN {mode} MODE")
+                    own = "ACCESS EXCLUSIVE" if table in closed else mode
+                    session.execute(f"SET LOCAL lock_timeout = '{wait}'; LOCK TABLE {table} IN {own} MODE")
                     wait = BRIEF_WAIT
     except LOCK_ERRORS:
         return table

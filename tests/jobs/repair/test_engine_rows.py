@@ -1,5 +1,7 @@
 """The effect of a repair on rows, with and without later writes."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from jobs.repair.from_backup.selection import RepairSelection, parse_where
@@ -12,6 +14,7 @@ from jobs.runtime.interface import JobFailed
 from tests.jobs.repair.rows import on_14_and_18, reasons
 from tests.jobs.repair.rows import shop as shop
 from tests.servers import SUPERUSER
+from tests.waiting import until
 
 STORE = """
 CREATE TABLE customers (uid serial, id int PRIMARY KEY, email text UNIQUE, name text, doc json);
@@ -408,3 +411,17 @@ def test_rows_that_are_left_out_leave_no_pages_for_joins_to_read(shop):
             assert session.execute("SELECT pg_relation_size(%s)", [table]).fetchone()[0] <= 8192
     shop.repair(changes, selector=selector)
     assert shop.ask("SELECT uid FROM users WHERE twice = 0") == [7]
+
+
+def test_recreating_a_column_does_not_deadlock_with_a_transaction_that_reads_and_then_writes(shop):
+    changes = dropped_column(shop)
+    with ThreadPoolExecutor(1) as pool, shop.connect() as application:
+        application.execute("BEGIN; TABLE t")
+        repairing = pool.submit(shop.repair, changes)
+        until(
+            lambda: shop.ask("SELECT 1 FROM pg_locks WHERE relation = 't'::regclass AND NOT granted"),
+            "the repair waits",
+        )
+        application.execute("UPDATE t SET id = id; COMMIT")
+        repairing.result()
+    assert shop.ask("SELECT c FROM t WHERE id < 3 ORDER BY id") == ["one", "two"]
