@@ -208,7 +208,7 @@ def test_old_values_that_do_not_fit_fail_the_job_without_being_quoted(make_live)
     live.run("""TRUNCATE moods, twice; ALTER TYPE mood RENAME VALUE 'secret' TO 'open';
         ALTER TABLE twice ADD PRIMARY KEY (id)""")
 
-    for table, words in (("moods", "Comparing public.moods failed"), ("twice", "NULL or not unique")):
+    for table, words in (("moods", 'the column "mood" of public.moods'), ("twice", "NULL or not unique")):
         row = failure(live, f"--table={table}")
         assert words in row.error
         assert "secret" not in recorded(row)

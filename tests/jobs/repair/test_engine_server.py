@@ -116,7 +116,7 @@ def test_a_server_error_does_not_quote_the_value(shop):
     shop.run("CREATE TYPE mood AS ENUM ('secret'); CREATE TABLE t (a mood); INSERT INTO t VALUES ('secret')")
     changes = shop.mistake("DELETE FROM t")
     shop.run("ALTER TYPE mood RENAME VALUE 'secret' TO 'other'")
-    with pytest.raises(JobFailed, match=r"rows of public.t failed: InvalidTextRepresentation") as failed:
+    with pytest.raises(JobFailed, match=r'the column "a" of public.t') as failed:
         shop.repair(changes)
     assert "secret" not in str(failed.getrepr(style="native")).rpartition("shop.repair")[2]
 

@@ -30,9 +30,7 @@ TARGET_SHARE = 0.85
 SIGN_UP = [(servers.APP, "INSERT INTO customers (login) VALUES ('bystander')")]
 # The most rows that may stay wrong after a repair from a symptom. All other accidents must end with none.
 MISSES = {
-    "script-row-by-row": 2,
-    "long-bug-blanks-a-column": 1,
-    "long-bug-deletes-rows": 192,
+    "long-bug-deletes-rows": 191,
     "ban-with-shared-totals": 3,
     "truncate-then-sign-ups": 94,
     "test-suite-on-production": 93,
