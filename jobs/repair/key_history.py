@@ -48,7 +48,7 @@ class Restored(Enum):
 
 @dataclass
 class KeyHistory:
-    """What is known about the target since the source's time.
+    """The evidence about the target since the source's time.
 
     - `truncated` are the tables that were emptied.
     - `starts` has what the WAL shows of the sequences, by filenode. It is None if the source is a backup.

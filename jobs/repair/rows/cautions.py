@@ -116,8 +116,8 @@ def mixed_cautions(conflicts: Sequence[Conflict]) -> Iterator[str]:
     if tables := {conflict.table for conflict in conflicts if conflict.is_mixed}:
         yield (
             f"Other transactions changed some of the same rows of {format_names(tables)} in between. If you "
-            "skip those rows, their transactions are reverted only in part. To avoid such conflicts, revert "
-            "fewer transactions at a time, the newest first."
+            "skip those rows, their transactions are reverted only in part. To take back at least their "
+            "last changes, revert fewer transactions at a time, the newest first."
         )
 
 

@@ -108,7 +108,7 @@ class OtherChanges:
 
 @dataclass(frozen=True)
 class Identifiers:
-    """What tells a database and its tables from restored copies. Each part is empty or 0 if it is unknown.
+    """The identifiers that change when a database is restored. Each is empty or 0 if it is unknown.
 
     `server` is the system identifier, `database` an OID, and `tables` has OIDs by qualified name.
     """

@@ -152,7 +152,7 @@ def mark_ambiguous(session: Session, staged: Staged, by_old: Sequence[str], by_n
 def mark_reloaded(session: Session, staged: Staged, columns: Sequence[str]) -> None:
     """Make a conflict of a delete and a later insert that together changed one of the selected columns.
 
-    Neither is an update, so selecting only updates would leave the row wrong without a word.
+    Neither is an update, so selecting only updates would silently leave the row wrong.
     """
     if not (staged.is_set and staged.has_inserts and staged.has_deletes):
         return

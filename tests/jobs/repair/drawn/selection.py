@@ -110,6 +110,8 @@ def narrow(schema: Schema, task: Task, selection: Selection, live: Snapshot) -> 
 
     kept = []
     for name, table in schema.items():
+        if not selection.kinds(name):
+            continue
         own = [change for change in task.changes if change.table == name and change.old != change.new]
         for history in histories(table, own):
             first, last = history[0], history[-1]
