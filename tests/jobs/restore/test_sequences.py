@@ -85,7 +85,7 @@ def test_check_and_job_name_the_reissued_ids_and_the_advised_option_prevents_the
     source = cli.file(backup) if format == "plain" else backup
 
     warned = findings_text(cli.check(source, target), "warn")
-    assert """public.it's."%s (1 to 1) and public.users_id_seq (967 to 988)""" in warned
+    assert """public.it's."%s (1) and public.users_id_seq (967 to 988)""" in warned
     assert ADVANCE in warned
     assert "sequence" not in findings_text(cli.check(source, target, ADVANCE), "warn")
     assert "sequence" not in " ".join(cli.succeeds(source, target, ADVANCE))
