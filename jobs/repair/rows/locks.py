@@ -38,8 +38,8 @@ def lock_out_writers(
     Raise `JobFailed` if pg_repack works on one of the tables, because the lock does not stop it.
     """
     parents = [key.parent.root for key in references if key.child.root in oids]
-    tables = [table for (table,) in session.execute(LOCKABLE, [[*oids, *parents]])]
-    closed = [table for (table,) in session.execute(LOCKABLE, [list(altered)])] if altered else []
+    tables = _lockable(session, [*oids, *parents])
+    closed = _lockable(session, altered)
     deadline = time.monotonic() + seconds
     for attempt in count():
         # A writer that is checking a foreign key passes the weaker lock, and can then finish.
@@ -53,6 +53,12 @@ def lock_out_writers(
         tables.insert(0, busy)
     session.execute(SET_TIMEOUT, [f"{seconds}s"])
     refuse_during_repack(session, oids)
+
+
+def _lockable(session: Session, oids: Sequence[int]) -> list[str]:
+    if not oids:
+        return []
+    return [table for (table,) in session.execute(LOCKABLE, [list(oids)])]
 
 
 def _try_locks(
