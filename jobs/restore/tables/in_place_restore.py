@@ -105,15 +105,24 @@ def load_rows(
     scripts: ScriptSource,
 ) -> None:
     """Load the rows of pairs of TABLE and TABLE DATA entries into the table `staged`."""
-    # A partition may have its columns in another order, which INSERT statements rely on.
+    for order, entries in by_column_order(toc, data).items():
+        with closing(scripts(entries)) as script:
+            run_load_script(transaction, script, staged, order)
+
+
+def by_column_order(toc: Toc, data: Iterable[tuple[Entry, Entry]]) -> dict[tuple[str, ...], list[Entry]]:
+    """Group the TABLE DATA entries. A partition may have its own order, which INSERT statements rely on."""
     by_order: dict[tuple[str, ...], list[Entry]] = defaultdict(list)
     for definition, rows in data:
         by_order[tuple(column.name for column in columns_of(toc, definition))].append(rows)
-    for order, entries in by_order.items():
-        with closing(scripts(entries)) as script:
-            transaction.run(
-                script, partial(_redirect_load, _identifiers(staged, b"."), _identifiers(order, b", "))
-            )
+    return by_order
+
+
+def run_load_script(
+    transaction: Transaction, script: Iterable[bytes], staged: RelationKey, order: tuple[str, ...]
+) -> None:
+    """Run a script that loads rows with the columns `order`, but into the table `staged`."""
+    transaction.run(script, partial(_redirect_load, _identifiers(staged, b"."), _identifiers(order, b", ")))
 
 
 def script_source(loader: ArchiveLoader, archive: Path) -> ScriptSource:
