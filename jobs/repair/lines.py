@@ -50,6 +50,15 @@ def cancel_equal_lines(first: Path, second: Path, control: JobControl) -> None:
     second_sorted.unlink()
 
 
+def has_repeated_line(path: Path, control: JobControl) -> bool:
+    """Return whether a file has a line twice. Raises `ToolFailed`, `DiskFull` or `Stopped`."""
+    distinct = path.with_suffix(".distinct")
+    _run(["sort", "-u", "-S", SORT_MEMORY, "-T", str(path.parent), str(path)], distinct, control)
+    is_shorter = distinct.stat().st_size < path.stat().st_size
+    distinct.unlink()
+    return is_shorter
+
+
 def _run(argv: list[str], output: Path, control: JobControl) -> None:
     environment = {"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"}
     try:

@@ -18,9 +18,11 @@ from jobs.pitr.recovery.record import record_base_backup
 from jobs.pitr.recovery.replay import Recovered, read_recovered
 from jobs.pitr.recovery.target import RecoveryTarget
 from jobs.queue.job import Job
+from jobs.repair.from_backup.batches import BatchReader
 from jobs.repair.from_backup.comparison import Comparison, compare
 from jobs.repair.from_backup.dumped_tables import DumpedTables
 from jobs.repair.from_backup.plan import plan_repair
+from jobs.repair.from_backup.progress import ComparisonProgress
 from jobs.repair.from_backup.selection import RepairSelection
 from jobs.repair.from_period.comparison import compare_period
 from jobs.repair.from_period.plan import plan_period
@@ -131,16 +133,20 @@ class SourceReader:
             with self._lock.session_group.query_limits():
                 session, monetary = self._lock.require_target_session(), opened.loader.plan.formats.monetary
                 plan = plan_repair(session, opened.dump, self._selection, map_columns, monetary)
+                progress = ComparisonProgress(opened.loader, plan.sizes(session))
             if opened.dump.may_lack_partitions:
                 opened.loader.warnings.append(
                     "The backup was taken with `--exclude-table` or of some schemas. Partitions that it left "
                     "out are not repaired."
                 )
-            with report_progress(self._job, self._control, opened.loader):
+            with report_progress(self._job, self._control, progress):
                 state = self._stage(opened)
                 with self._transaction(opened.loader, "READ COMMITTED") as transaction:
                     folder = self._folder / "changes"
-                    comparison = compare(transaction, plan, state.scripts, folder, self._history)
+                    reader = BatchReader(transaction, opened.dump.toc, state.scripts, progress)
+                    comparison = compare(
+                        transaction.session, plan, reader, folder, self._history, self._control
+                    )
         return _saved(comparison, opened.loader.warnings, map_columns)
 
     def between(self, start: Origin, end: Origin | None = None, *, map_columns: Sequence[str]) -> Comparison:

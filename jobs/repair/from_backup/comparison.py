@@ -1,39 +1,49 @@
-"""Compare the old rows with the live ones by key, and write those that differ as `Changes`."""
+"""Compare the old rows with the live ones by key, and write those that differ as `Changes`.
+
+The target compares them, so that keys and conditions have PostgreSQL's meaning. It holds only one batch at a
+time, and the results go to the worker's files. A table is read once, unless its keys may have been reused.
+That is known only after its last row, and changes which rows matter.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import IO
 
 import psycopg
 
 from jobs.repair.from_backup import live_table
+from jobs.repair.from_backup.added_rows import AddedRows
+from jobs.repair.from_backup.batch_comparison import UNREADABLE, BatchComparison, Counts
+from jobs.repair.from_backup.batch_filter import BatchFilter
+from jobs.repair.from_backup.batches import BatchReader
 from jobs.repair.from_backup.dropped_columns import not_null_advice
-from jobs.repair.from_backup.dumped_tables import DumpedTables
 from jobs.repair.from_backup.plan import ComparedTable, RepairPlan
 from jobs.repair.from_backup.referring import add_referring
 from jobs.repair.from_backup.row_filter import RowFilter
-from jobs.repair.from_backup.staged_rows import StagedRows
+from jobs.repair.from_backup.sieve import INTEGERS, ONE_SPELLING, Sieve, columns_of_types
+from jobs.repair.from_backup.staged_rows import StagedRows, not_unique, temporary_name
 from jobs.repair.key_history import KeyHistory, lost_most_rows, went_back
-from jobs.repair.rows import staying, strangers
-from jobs.repair.rows.catalog import qualified, same_text
-from jobs.repair.rows.changes import Changes, ReissuedKeys, Side, rows_file
+from jobs.repair.lines import has_repeated_line
+from jobs.repair.rows import strangers
+from jobs.repair.rows.catalog import column_list
+from jobs.repair.rows.changes import Changes, ReissuedKeys, rows_file
 from jobs.repair.rows.errors import without_values
-from jobs.repair.rows.key_columns import numbered_key
+from jobs.repair.rows.key_columns import SequenceColumn, numbered_key, sequence_columns
 from jobs.repair.rows.report import MAX_SAMPLES, Sample
-from jobs.repair.rows.reused_keys import can_be_reused, doubts
-from jobs.repair.rows.summary import decode_values, sample_values
-from jobs.restore.tables import queries, sequences
-from jobs.restore.tables.in_place_restore import ScriptSource
-from jobs.restore.tables.transaction import Transaction
+from jobs.repair.rows.reused_keys import MAX_PAIRS_READ, can_be_reused
+from jobs.restore.tables import sequences
 from jobs.restore.target_server.sessions import Session
-from pgbr.util.text import pluralize, quote_identifier
+from jobs.runtime.control import JobControl
+from pgbr.util.text import pluralize
 
 # ruff: noqa: S608  names are quoted, and no query contains a value
 
-DIFFERENT = "pgbr_different"  # the temporary table with one table's rows to change
+# Batches have no statistics, so the planner would often sort them where a hash is quicker.
+SETTINGS = "SET LOCAL jit = off; SET LOCAL enable_mergejoin = off; SET LOCAL work_mem = '32MB'"
 
 
 @dataclass(frozen=True)
@@ -45,139 +55,251 @@ class Comparison:
 
 
 def compare(
-    transaction: Transaction,
+    session: Session,
     plan: RepairPlan,
-    scripts: ScriptSource,
+    reader: BatchReader,
     folder: Path,
     history: KeyHistory,
+    control: JobControl,
 ) -> Comparison:
     """Write the files of rows into the new directory `folder`. The caller saves the changes, and rolls back.
 
-    The transaction must read money as the dump wrote it.
+    The session's transaction must read money as the dump wrote it.
     """
-    session = transaction.session
-    session.execute("SET LOCAL jit = off")
-    # An invalid condition is reported before the slow part.
-    where = RowFilter(session, plan.tables, plan.narrowings, "--where")
-    where_new = RowFilter(session, plan.tables, plan.new_narrowings, "--where-new")
-    everything = StagedRows(session, plan.tables)
-    for table in plan.tables:
-        everything.load(transaction, plan.dump.toc, table, table.data, scripts)
-    warnings, samples = list(plan.warnings), []
-    if not plan.exact_values:
-        warnings += where.check_values(everything) + where_new.check_values(everything)
-    old = where.apply(everything)
-    old.require_unique()
-    positions = plan.dump.sequences()
-    set_back = went_back(positions, sequences.current_positions(session, positions))
+    session.execute(SETTINGS)
     tables = [table.changes for table in plan.tables]
     changes = Changes(
-        folder, tables, live_table.encoding(session), positions, warnings, source=history.source
+        folder,
+        tables,
+        live_table.encoding(session),
+        plan.dump.sequences(),
+        list(plan.warnings),
+        source=history.source,
     )
-    where.explain_times(changes.notes, warnings)
-    where_new.explain_times(changes.notes, warnings)
     folder.mkdir()
-    for index, table in enumerate(plan.tables):
-        comparer = _Comparer(
-            session, table, old.typed(table), everything.typed(table), changes, index, plan.dump
-        )
-        with _naming_unreadable(old, table), session.transaction(force_rollback=True):
-            warnings += live_table.lift_row_security(session, table.live)
-            if plan.narrowings:
-                samples += comparer.unchanged_samples(restores_columns=plan.restores_columns)
-                if old.is_empty(table):
-                    warnings.append(f"No row of {table.live.name} in the source matches `--where`.")
-            was_reset = history.was_reset(
-                session,
-                table.live,
-                table.parts,
-                everything.typed(table),
-                set_back,
-                only_ids=plan.restores_columns,
-            )
-            if reissued := history.reissued(session, table.live, positions, everything.typed(table)):
-                comparer.write_digests(reissued)
-            if plan.restores_columns:
-                comparer.write_changed_values(where_new.condition(table, "live"), was_reset=was_reset)
-            else:
-                selected = [one.live.table.oid for one in plan.tables]
-                comparer.write_missing_rows(selected, was_reset=was_reset, is_narrowed=bool(plan.narrowings))
-    return Comparison(changes, samples)
-
-
-@contextmanager
-def _naming_unreadable(old: StagedRows, table: ComparedTable) -> Iterator[None]:
-    """Report a server's error, with the column if one of its old values caused that."""
-    with without_values(f"Comparing {table.live.name}"):
-        try:
-            yield
-        except psycopg.DataError:
-            old.set_unreadable_aside(table)
-            raise
+    return _Run(session, plan, reader, changes, history, control).compare()
 
 
 @dataclass
-class _Comparer:
-    """The comparison of one table. The subquery `old` returns the selected rows among `all_old`."""
+class _Run:
+    """The comparison of all tables."""
 
     session: Session
-    table: ComparedTable
-    old: str
-    all_old: str
+    plan: RepairPlan
+    reader: BatchReader
     changes: Changes
-    index: int
-    dump: DumpedTables
+    history: KeyHistory
+    control: JobControl
 
     def __post_init__(self) -> None:
-        self.live, self.warnings = self.table.live, self.changes.warnings
-        self.names = [column.name for column in self.table.changes.columns]
-        self.dropped = [column.name for column in self.table.changes.dropped]
-        self.same_key = self.live.same_key("old", "live")
-        self.pairs = f"{self.old} AS old JOIN {self.live.source} AS live ON {self.same_key}"
-        self.is_stranger = ""
+        session, plan = self.session, self.plan
+        # An invalid condition is reported before the slow part.
+        self.where = RowFilter(session, plan.tables, plan.narrowings, "--where")
+        self.where_new = RowFilter(session, plan.tables, plan.new_narrowings, "--where-new")
+        self.filter = BatchFilter(session, plan, self.where)
+        self.unchecked = [] if plan.exact_values else [self.where, self.where_new]
 
-    def write_digests(self, reissued: ReissuedKeys) -> None:
-        """Record the keys that were issued again, with digests of their old rows if possible."""
+    def compare(self) -> Comparison:
+        if any(conditions.check.may_trim() for conditions in self.unchecked):
+            self._check_values_first()
+        comparers = {}
+        for index, table in enumerate(self.plan.tables):
+            comparers[table.live.table.oid] = _TableComparer(self, table, index)
+        parents_first = [narrowing.table.oid for narrowing in self.plan.narrowings]
+        for oid in parents_first or comparers:
+            with without_values(f"Comparing {comparers[oid].live.name}"):
+                comparers[oid].compare()
+        self._check_values()
+        for conditions in (self.where, self.where_new):
+            conditions.explain_times(self.changes.notes, self.changes.warnings)
+        samples = []
+        for comparer in comparers.values():
+            samples += comparer.samples[:MAX_SAMPLES]
+        return Comparison(self.changes, samples)
+
+    def checks_values_in(self, table: ComparedTable) -> bool:
+        return any(conditions.check.reads(table) for conditions in self.unchecked)
+
+    def note_values(self, table: ComparedTable, batch: StagedRows) -> None:
+        for conditions in self.unchecked:
+            conditions.check.note(table, batch)
+
+    def _check_values_first(self) -> None:
+        """Read the tables for the check alone, because it decides what "COLUMN = VALUE" selects."""
+        for table in self.plan.tables:
+            if self.checks_values_in(table):
+                with self.reader.read(table) as batches:
+                    for batch in batches:
+                        self.note_values(table, batch)
+        self._check_values()
+
+    def _check_values(self) -> None:
+        for conditions in self.unchecked:
+            self.changes.warnings.extend(conditions.check_values())
+        self.unchecked = []
+
+
+class _TableComparer:
+    """The comparison of the table at `index` in `Changes.tables`."""
+
+    def __init__(self, run: _Run, table: ComparedTable, index: int) -> None:
+        self.run = run
+        self.session = run.session
+        self.plan = run.plan
+        self.changes = run.changes
+        self.warnings = run.changes.warnings
+        self.table = table
+        self.live = table.live
+        self.index = index
+        self.counts = Counts()
+        self.samples: list[Sample] = []
+        self.highest_keys = temporary_name()  # a table with each batch's highest key from each sequence
+        self.doubts: list[str] = []  # from the batch with the most `pairs`
+        self.pairs = 0
+        columns = sequence_columns(self.session, self.live.table.oid)
+        self.numbered = [column for column in columns if column.name in self.live.key]
+
+    def compare(self) -> None:
+        session, history, positions = self.session, self.run.history, self.changes.sequences
+        added = None if self.plan.restores_columns else AddedRows(session, self.live, self.plan.dump)
+        self._read(added)
+        if self.plan.narrowings and not (self.counts.missing or self.counts.matched):
+            self.warnings.append(f"No row of {self.live.name} in the source matches `--where`.")
+        set_back = went_back(positions, sequences.current_positions(session, positions))
+        with self._reading_live():
+            was_reset = history.was_reset(
+                session,
+                self.live,
+                self.table.parts,
+                self.highest_keys,
+                set_back,
+                only_ids=self.plan.restores_columns,
+            )
+            reissued = history.reissued(session, self.live, positions, self.highest_keys)
+        is_stranger = self._record_reissued(reissued) if reissued else ""
+        if added is None:
+            self._finish_changed_values(was_reset=was_reset)
+        else:
+            self._add_rows_with_taken_keys(is_stranger, was_reset=was_reset)
+            self._finish_missing_rows(added)
+
+    def _read(self, added: AddedRows | None) -> None:
+        """Write the missing rows or the changed values, and collect what the later steps need."""
+        table = self.table
+        path = self.changes.folder / "keys"
+        sieve = Sieve(highest=[column.name for column in self.numbered])
+        needed = self._needed_values(added)
+        with path.open("wb") as keys, self.run.reader.read(table, sieve) as batches:
+            for batch in batches:
+                self.run.note_values(table, batch)
+                with self._comparing(batch) as comparison:
+                    self._compare_batch(comparison, keys)
+                self.run.filter.remember_parents(table, batch)
+                self._remember_highest_keys(batch)
+                if added:
+                    added.rule_out(batch.typed(table))
+                if self.pairs >= MAX_PAIRS_READ:  # Until then, `doubts` needs unselected rows too.
+                    sieve.values = needed
+        if has_repeated_line(path, self.run.control):
+            raise not_unique(table)
+        path.unlink()
+
+    def _needed_values(self, added: AddedRows | None) -> dict[str, set[bytes]]:
+        """Return the values for a `Sieve` that passes all rows that `_read` needs, or {} if there is none."""
+        integers = columns_of_types(self.table, INTEGERS)
+        if self.run.checks_values_in(self.table) or any(one.name not in integers for one in self.numbered):
+            return {}
+        usable = columns_of_types(self.table, ONE_SPELLING)
+        values = {}
+        for name in usable:
+            if texts := self.run.where.required_texts(self.table, name):
+                values[name] = texts
+                break
+        if values and added:
+            key = [name for name in self.live.key if name in usable]
+            if not key:
+                return {}
+            values.setdefault(key[-1], set()).update(added.texts(key[-1]))
+        return values
+
+    def _compare_batch(self, comparison: BatchComparison, keys: IO[bytes]) -> None:
+        restores_columns = self.plan.restores_columns
+        missing, different = comparison.count(keys)
+        if missing:  # Only these can have a NULL in their key.
+            comparison.selected.require_unique()
+        if restores_columns and different:
+            comparison.write_changed_values(self.run.where_new.condition(self.table, "live"))
+        elif missing and not restores_columns:
+            comparison.write_rows("live.ctid IS NULL")
+        if self.plan.narrowings and len(self.samples) < MAX_SAMPLES:
+            self.samples += comparison.unchanged_samples(restores_columns=restores_columns)
+        if self.pairs < MAX_PAIRS_READ:
+            pairs, warnings = comparison.doubts()
+            if pairs > self.pairs:
+                self.pairs = pairs
+                self.doubts = warnings
+
+    def _remember_highest_keys(self, batch: StagedRows) -> None:
+        keys = f"SELECT {column_list(self.live.key)} FROM {batch.typed(self.table)} AS old"
+        for column in self.numbered:
+            self._run(f"""
+                CREATE TEMPORARY TABLE IF NOT EXISTS {self.highest_keys} AS {keys} WITH NO DATA;
+                INSERT INTO {self.highest_keys} {keys}
+                ORDER BY {column.number("old")} DESC NULLS LAST LIMIT 1""")
+
+    def _record_reissued(self, reissued: ReissuedKeys) -> str:
+        """Record the keys that were issued again, and return the condition that `live` is a stranger."""
         key = numbered_key(self.session, self.live)
         assert key is not None  # noqa: S101  # Only such a key is issued.
-        names = [name for name, column in self.table.types.items() if column.number]
-        is_reissued = f"{key.number('old')} > {reissued.after}"
-        self.is_stranger = is_reissued
-        with (
-            suppress(psycopg.DataError, psycopg.IntegrityError),
-            self.session.transaction(force_rollback=True),
-        ):
-            groups = strangers.identifying_columns(self.session, self.live, key, self.all_old, names)
-            digests = strangers.digests(self.live, groups, "old")
-            # The old values must be read before the settings for writing them take effect.
-            self._run(f"""CREATE TEMPORARY TABLE pgbr_reissued AS
-                SELECT * FROM {self.all_old} old WHERE {is_reissued}""")
-            query = f"SELECT {key.number('old')}, {digests} FROM pgbr_reissued old"
-            live_table.write_changes(self.session, query, reissued.path(self.changes.folder))
-            reissued = replace(reissued, groups=groups)
-            self.is_stranger += f" AND NOT {digests} && {strangers.digests(self.live, groups, 'live')}"
-        self.changes.reissued.append(reissued)
+        is_stranger = f"{key.number('old')} > {reissued.after}"
+        path = reissued.path(self.changes.folder)
+        try:
+            groups = self._write_digests(key, is_stranger, path)
+        except UNREADABLE:
+            path.unlink(missing_ok=True)
+            self.changes.reissued.append(reissued)
+            return is_stranger
+        self.changes.reissued.append(replace(reissued, groups=groups))
+        old, live = (strangers.digests(self.live, groups, alias) for alias in ("old", "live"))
+        return f"{is_stranger} AND NOT {old} && {live}"
 
-    def write_missing_rows(self, selected: list[int], *, was_reset: bool, is_narrowed: bool) -> None:
-        """Write the old rows whose key is missing, and those whose key another row may have taken."""
-        select = f"SELECT {', '.join(qualified('old', self.names))} FROM"
-        missing = self._run(
-            f"CREATE TEMPORARY TABLE {DIFFERENT} AS {select} {self.old} AS old "
-            f"WHERE NOT EXISTS (SELECT FROM {self.live.source} AS live WHERE {self.same_key})"
-        )
-        same, different = self._count_pairs()
+    def _write_digests(self, key: SequenceColumn, condition: str, path: Path) -> list[list[int]]:
+        """Write the digests of the old rows that meet a condition, and return their groups of columns."""
+        names = [name for name, column in self.table.types.items() if column.number]
+        groups: list[list[int]] = []
+        with self.run.reader.read(self.table) as batches:
+            for batch in batches:
+                rows = batch.typed(self.table)
+                with self.session.transaction(force_rollback=True):
+                    groups = groups or strangers.identifying_columns(
+                        self.session, self.live, key, rows, names
+                    )
+                    # The old values must be read before the settings for writing them take effect.
+                    self._run(
+                        f"CREATE TEMPORARY TABLE pgbr_reissued AS SELECT * FROM {rows} old WHERE {condition}"
+                    )
+                    digests = strangers.digests(self.live, groups, "old")
+                    query = f"SELECT {key.number('old')}, {digests} FROM pgbr_reissued old"
+                    live_table.write_changes(self.session, query, path)
+        return groups
+
+    def _add_rows_with_taken_keys(self, is_stranger: str, *, was_reset: bool) -> None:
+        """Write the old rows whose key another row may have taken, and warn of the others that differ."""
+        different = self.counts.different
+        same = self.counts.matched - different
+        if self.counts.is_unreadable:
+            self.warnings.append(f"Existing rows of {self.live.name} are left alone, and were not compared.")
+            same = different = 0
         # A filter selects too few rows to show what happened to the table.
-        is_replaced = not is_narrowed and lost_most_rows(missing, same, different)
+        is_replaced = not self.plan.narrowings and lost_most_rows(self.counts.missing, same, different)
         if (was_reset or is_replaced) and can_be_reused(self.live):
-            if different:
-                self._run(
-                    f"INSERT INTO {DIFFERENT} {select} {self.pairs} WHERE NOT ({self._has_old_values()})"
-                )
             self.changes.emptied.append(self.table.changes.key)
+            if different:
+                self._write_different_rows("true")
             self._write_displaced_rows()
-            different = 0
-        elif different and self.is_stranger:
-            different -= self._run(f"INSERT INTO {DIFFERENT} {select} {self.pairs} WHERE {self.is_stranger}")
+            return
+        if different and is_stranger:
+            different -= self._write_different_rows(is_stranger)
         if different > 0:
             self.warnings.append(
                 f"{self.live.name} has {pluralize(different, 'row')} with other values than in the source, "
@@ -185,136 +307,86 @@ class _Comparer:
                 "updated` restores their old values."
             )
             if different > same:
-                self._warn_of_strangers()
-        self.warnings += live_table.skip_rows_without_partition(self.session, self.live, DIFFERENT)
-        if self._count(DIFFERENT):
+                self.warnings += self.doubts
+
+    def _write_different_rows(self, condition: str) -> int:
+        found = 0
+        with self.run.reader.read(self.table) as batches:
+            for batch in batches:
+                with self._comparing(batch) as comparison:
+                    found += comparison.write_rows(f"{comparison.differs()} AND {condition}")
+        return found
+
+    def _write_displaced_rows(self) -> None:
+        """Write the rows that a filter leaves out, if a row that comes back can refer to one."""
+        tables = [one.live.table for one in self.plan.tables]
+        if self.plan.narrowings and self.live.table.oid in live_table.parents_among(self.session, tables):
+            with self.run.reader.read(self.table) as batches:
+                for batch in batches:
+                    with self._comparing(batch) as comparison:
+                        comparison.write_displaced_rows()
+
+    def _finish_missing_rows(self, added: AddedRows) -> None:
+        self.warnings += live_table.partition_warnings(self.live, self.counts.without_partition)
+        if self.counts.written:
             add_referring(
                 self.session,
                 self.live,
-                selected,
+                [one.live.table.oid for one in self.plan.tables],
                 self.changes,
-                self.dump,
+                self.plan.dump,
                 needs_keys=True,
-                is_narrowed=is_narrowed,
+                is_narrowed=bool(self.plan.narrowings),
                 has_updates=False,
             )
-            self._write_staying_rows()
-        self._write("old", ["row_number() OVER ()", *map(quote_identifier, self.names)])
+            names = [column.name for column in self.table.changes.columns]
+            with self._reading_live():
+                added.write(names, rows_file(self.changes.folder, self.index, "staying"))
+        added.drop()
 
-    def write_changed_values(self, condition: str, *, was_reset: bool) -> None:
-        """Write the key and the selected columns of the live rows that differ in one and meet `condition`."""
-        old: dict[str, str] = {}  # SQL expressions by alias
-        new: dict[str, str] = {}
-        for at, name in enumerate(self.names):
-            column = quote_identifier(name)
-            # The live key is kept, because an equal one may be spelled differently.
-            old[f"o{at}"] = f"live.{column}" if name in self.live.key else f"old.{column}"
-            new[f"n{at}"] = "NULL" if name in self.dropped else f"live.{column}"
-        columns = [f"{expression} AS {alias}" for alias, expression in (old | new).items()]
-        different = self._run(
-            f"CREATE TEMPORARY TABLE {DIFFERENT} AS SELECT row_number() OVER () AS number, "
-            f"{', '.join(columns)} FROM {self.pairs} WHERE NOT ({self._has_old_values()}) AND {condition}"
-        )
-        if different and was_reset:
+    def _finish_changed_values(self, *, was_reset: bool) -> None:
+        if self.counts.written and was_reset:
             self.changes.emptied.append(self.table.changes.key)
-        elif different:
-            self._warn_of_strangers()
-        self._count_unmatched()
-        self._write("old", ["number", *old])
-        self._write("new", ["number", *new])
-
-    def unchanged_samples(self, *, restores_columns: bool) -> list[Sample]:
-        """Return the first old rows that the repair leaves alone, with all their columns."""
-        present = [column.name for column in self.live.columns]
-        names = list(dict.fromkeys([*self.table.types, *present]))
-        values = f"{sample_values('old', list(self.table.types))}, {sample_values('live', present)}"
-        unchanged = (
-            f"live.ctid IS NULL OR {self._has_old_values()}" if restores_columns else "live.ctid IS NOT NULL"
-        )
-        query = (
-            f"SELECT live.ctid IS NOT NULL, {values} FROM {self.old} AS old "
-            f"LEFT JOIN {self.live.source} AS live ON {self.same_key} WHERE {unchanged} "
-            f"ORDER BY {', '.join(qualified('old', self.live.key))} LIMIT {MAX_SAMPLES}"
-        )
-        samples = []
-        for exists, before, now in self.session.execute(query.encode()):
-            old = _in_order(names, self.table.types, before)
-            current = _in_order(names, present, now) if exists else None
-            samples.append(Sample(self.live.name, "none", names, old, current, self.live.key))
-        return samples
-
-    def _write_displaced_rows(self) -> None:
-        # The old values must be read before the settings for writing them take effect.
-        with self.session.transaction(force_rollback=True):
-            self._run(f"""
-                CREATE TEMPORARY TABLE pgbr_unselected AS
-                SELECT 0 AS pgbr_n, {", ".join(qualified("a", self.names))} FROM {self.all_old} AS a
-                WHERE NOT EXISTS (SELECT FROM {self.old} AS old WHERE {self.live.same_key("old", "a")})""")
-            path = rows_file(self.changes.folder, self.index, "displaced")
-            live_table.write_changes(self.session, "TABLE pgbr_unselected", path)
-
-    def _write_staying_rows(self) -> None:
-        selected = queries.with_partitions(
-            self.session, queries.find_tables(self.session, self.dump.selected)
-        )
-        oids = ", ".join(str(table.oid) for table in selected)  # The other partitions were not compared.
-        query = f"""SELECT row_number() OVER (), {", ".join(qualified("live", self.names))}
-            FROM {self.live.source} AS live
-            WHERE NOT EXISTS (SELECT FROM {self.all_old} AS old WHERE {self.same_key})
-            AND live.tableoid = ANY (ARRAY[{oids}]::oid[]) LIMIT {staying.MAX_ROWS}"""
-        live_table.write_changes(self.session, query, rows_file(self.changes.folder, self.index, "staying"))
-
-    def _warn_of_strangers(self) -> None:
-        """Warn if the live rows do not look like the old rows with their keys."""
-        pairs = f"{self.all_old} AS o JOIN {self.live.source} AS n ON {self.live.same_key('o', 'n')}"
-        names = [name for name, column in self.table.types.items() if column.number]
-        # The old values of a column that is not restored need not be valid any longer.
-        with suppress(psycopg.DataError, psycopg.IntegrityError), self.session.transaction():
-            self.warnings += doubts(self.session, self.live, pairs, names)
-
-    def _has_old_values(self) -> str:
-        kept = [name for name in self.names if name not in (*self.live.key, *self.dropped)]
-        unset = [f"num_nulls({column}) = 1" for column in qualified("old", self.dropped)]
-        return " AND ".join([same_text("old", "live", kept), *unset])
-
-    def _count_pairs(self) -> tuple[int, int]:
-        """Return how many old rows with a live key have the live row's values, and how many do not."""
-        query = f"SELECT count(*), count(*) FILTER (WHERE NOT ({self._has_old_values()})) FROM {self.pairs}"
-        try:
-            with self.session.transaction():
-                ((matched, different),) = self.session.execute(query.encode())
-        except (psycopg.DataError, psycopg.IntegrityError):  # For example, an enum's label was renamed.
-            self.warnings.append(f"Existing rows of {self.live.name} are left alone, and were not compared.")
-            return 0, 0
-        return matched - different, different
-
-    def _count_unmatched(self) -> None:
-        matched = self._count(self.pairs)
-        if missing := self._count(f"{self.old} AS old") - matched:
+        elif self.counts.written:
+            self.warnings += self.doubts
+        if missing := self.counts.missing:
             self.warnings.append(
                 f"{self.live.name} lacks {pluralize(missing, 'row')} of the source. A repair without "
                 "`--column` inserts missing rows."
             )
-        if self.dropped and (others := self._count(self.live.source) - matched) > 0:
+        if not self.table.changes.dropped:
+            return
+        with self._reading_live():
+            ((rows,),) = self.session.execute(f"SELECT count(*) FROM {self.live.source}".encode())
+        others = rows - self.counts.matched
+        if others > 0:
             advice = (not_null_advice(self.live.quoted, column) for column in self.table.changes.dropped)
             self.warnings.append(
                 f"In {pluralize(others, 'row')} of {self.live.name} that the source or the selection does "
                 f"not include, a recreated column is NULL. {' '.join(filter(None, advice))}".rstrip()
             )
 
-    def _write(self, side: Side, columns: list[str]) -> None:
-        path = rows_file(self.changes.folder, self.index, side)
-        live_table.write_changes(self.session, f"SELECT {', '.join(columns)} FROM {DIFFERENT}", path)
+    @contextmanager
+    def _comparing(self, batch: StagedRows) -> Iterator[BatchComparison]:
+        """Yield the comparison of a batch. If an old value makes it fail, name the column."""
+        with self.run.filter.selected(self.table, batch) as selected:
+            try:
+                with self._reading_live():
+                    yield BatchComparison(
+                        self.table, batch, selected, self.counts, self.changes.folder, self.index
+                    )
+            except psycopg.DataError:
+                selected.set_unreadable_aside(self.table)
+                raise
 
-    def _count(self, source: str) -> int:
-        ((found,),) = self.session.execute(f"SELECT count(*) FROM {source}".encode())
-        return int(found)
+    @contextmanager
+    def _reading_live(self) -> Iterator[None]:
+        """Lift the live table's row security, inside a savepoint whose rollback releases the locks."""
+        with self.session.transaction(force_rollback=True):
+            for warning in live_table.lift_row_security(self.session, self.live):
+                if warning not in self.warnings:
+                    self.warnings.append(warning)
+            yield
 
-    def _run(self, statement: str) -> int:
-        return self.session.execute(statement.encode()).rowcount
-
-
-def _in_order(names: list[str], columns: Iterable[str], values: list[bytes | None]) -> list[str | None]:
-    """Return the values of `columns` in the order of `names`, with None for a column that the row lacks."""
-    by_name = dict(zip(columns, decode_values(values), strict=True))
-    return [by_name.get(name) for name in names]
+    def _run(self, statement: str) -> None:
+        self.session.execute(statement.encode())

@@ -79,6 +79,8 @@ class DumpedTables:
         self._parent = self.relations.parent | attached
         self.missing = MissingRows.from_manifest(stored.manifest)
         self.dumped_with: Mapping[str, Any] = stored.copy.backup.flags if stored.copy is not None else {}
+        sizes = stored.database.get("table_bytes")
+        self._table_bytes: dict[str, int] = sizes if isinstance(sizes, dict) else {}
         self._is_backup = stored.copy is not None
         self.identifiers = Identifiers(
             stored.database.get("system_identifier", ""),
@@ -105,6 +107,10 @@ class DumpedTables:
 
     def data(self, keys: Iterable[RelationKey]) -> list[tuple[Entry, Entry]]:
         return [(self.definitions[key], self.rows[key]) for key in keys if key in self.rows]
+
+    def size(self, keys: Iterable[RelationKey]) -> int:
+        """Return the bytes that the tables had on the server, as far as the backup has recorded them."""
+        return sum(self._table_bytes.get(f"{schema}.{name}", 0) for schema, name in set(keys))
 
     def sequences(self) -> list[SequencePosition]:
         """Return the positions of the sequences that the tables and their parents own or use."""
@@ -150,6 +156,17 @@ class DumpedTables:
                 if qualified_name(key) in empty or not (key in self.rows or key in parents)
             ]
         )
+
+
+def copied_columns(rows: Entry) -> tuple[str, ...]:
+    """Return the column names in the statement "COPY table (a, b) FROM stdin"."""
+    names, is_inside = [], False
+    for token in tokenize(rows.copy):
+        if token.kind == "sign" and token.value in "()":
+            is_inside = token.value == "("
+        elif is_inside and token.kind != "sign":
+            names.append(token.value)
+    return tuple(names)
 
 
 def _is_partitioned(table: Entry) -> bool:

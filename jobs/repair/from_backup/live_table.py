@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from jobs.repair.rows.catalog import Description
+from jobs.repair.rows.catalog import Description, references
 from jobs.repair.rows.changes import TEXT_SETTINGS
 from jobs.repair.rows.errors import ROLE_ADVICE
+from jobs.restore.tables import queries
+from jobs.restore.tables.queries import Table
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 from pgbr.util.text import pluralize
@@ -17,6 +19,11 @@ from pgbr.util.text import pluralize
 # The constraint of a default partition without siblings is NULL.
 PARTITIONS = """
 SELECT COALESCE(pg_get_partition_constraintdef(relid), 'true') FROM pg_partition_tree(%s::oid) WHERE isleaf
+"""
+SIZE = """
+SELECT COALESCE(sum(greatest(c.relpages, 0)::bigint + COALESCE(t.relpages, 0)), 0)
+    * current_setting('block_size')::int
+FROM pg_class c LEFT JOIN pg_class t ON t.oid = c.reltoastrelid WHERE c.oid = ANY (%s::oid[])
 """
 
 
@@ -40,13 +47,38 @@ def lift_row_security(session: Session, live: Description) -> Iterator[str]:
     )
 
 
-def skip_rows_without_partition(session: Session, live: Description, rows: str) -> Iterator[str]:
-    """Delete from the temporary table `rows` those that could not be inserted."""
+def row_with_key(live: Description, alias: str) -> str:
+    """Return a lateral subquery for the live row, with its ctid, that has the key of the row `alias`.
+
+    OFFSET keeps the planner from making it a join, which could read the whole table or spill it to disk.
+    """
+    return f"LATERAL (SELECT ctid, * FROM {live.source} AS l WHERE {live.same_key(alias, 'l')} OFFSET 0)"
+
+
+def size(session: Session, table: Table) -> int:
+    """Return the bytes of a table and its partitions as of the last ANALYZE. Measuring would need a lock."""
+    oids = [part.oid for part in queries.with_partitions(session, [table])]
+    ((found,),) = session.execute(SIZE, [oids])
+    return int(found)
+
+
+def parents_among(session: Session, tables: Sequence[Table]) -> set[int]:
+    """Return the OIDs of the tables that one of `tables` refers to."""
+    oids = {table.oid for table in tables}
+    return oids & {key.parent.root for key in references(session, tables) if key.child.root in oids}
+
+
+def delete_rows_without_partition(session: Session, live: Description, rows: str) -> int:
+    """Delete from the temporary table `rows` those that could not be inserted, and return their number."""
     if live.table.kind != "p":
-        return
+        return 0
     bounds = [f"({text})" for (text,) in session.execute(PARTITIONS, [live.table.oid])]
     statement = f"DELETE FROM {rows} WHERE ({' OR '.join(bounds) or 'false'}) IS NOT TRUE"
-    if skipped := session.execute(statement.encode()).rowcount:
+    return session.execute(statement.encode()).rowcount
+
+
+def partition_warnings(live: Description, skipped: int) -> Iterator[str]:
+    if skipped:
         yield (
             f"{live.name} has no partition for {pluralize(skipped, 'missing row')}, which the repair skips. "
             "To bring back a dropped partition, restore it as a table."
@@ -54,9 +86,9 @@ def skip_rows_without_partition(session: Session, live: Description, rows: str) 
 
 
 def write_changes(session: Session, query: str, path: Path) -> None:
-    """Write one of the files of `Changes`. Old money values can no longer be read after this."""
+    """Add to one of the files of `Changes`. Old money values can no longer be read after this."""
     session.execute(TEXT_SETTINGS)
-    with path.open("xb") as file:
+    with path.open("ab") as file:
         file.writelines(copy_out(session, query, encoding(session)))
 
 

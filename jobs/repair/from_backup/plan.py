@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
+from jobs.repair.from_backup import live_table
 from jobs.repair.from_backup.dropped_columns import ColumnRecreation
 from jobs.repair.from_backup.dumped_tables import DumpedTables
 from jobs.repair.from_backup.narrowing import Narrowing, plan_narrowing
@@ -76,6 +77,15 @@ class RepairPlan:
     new_narrowings: list[Narrowing]
     warnings: list[str]
     exact_values: bool
+
+    def sizes(self, session: Session) -> dict[int, int]:
+        """Return the estimated bytes of each table's old rows, by OID."""
+        sizes = {}
+        with read_only_transaction(session):
+            for table in self.tables:
+                live = table.live.table
+                sizes[live.oid] = self.dump.size(table.parts) or live_table.size(session, live)
+        return sizes
 
 
 def plan_repair(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import psycopg
 
@@ -36,11 +36,17 @@ class RowFilter:
         self._session, self._narrowings, self._flag = session, narrowings, flag
         self._tables = {table.live.table.oid: table for table in tables}
         self._values = self._store_all()
+        self.check = ValueCheck(session, tables, narrowings, flag)
 
     def check_values(self, *states: StagedRows) -> list[str]:
-        """Refuse mistyped values and return warnings, given the states' rows. Call this before filtering."""
-        check = ValueCheck(self._session, list(self._tables.values()), states, self._narrowings, self._flag)
-        self._narrowings, warnings = check.run()
+        """Refuse mistyped values and return warnings, given these rows and those that `check` has noted.
+
+        If the check `may_trim` a value, call this before filtering.
+        """
+        for state in states:
+            for table in self._tables.values():
+                self.check.note(table, state)
+        self._narrowings, warnings = self.check.run()
         self._values = self._store_all()
         return warnings
 
@@ -63,27 +69,42 @@ class RowFilter:
         ]
         return " AND ".join(required) or "true"
 
+    def required_texts(self, table: ComparedTable, column: str) -> set[bytes]:
+        """Return the values of which a selected row has one in this column, or none if it need not."""
+        by_operator = self._values[table.live.table.oid].get(column, {})
+        if "=" not in by_operator or IS_NULL in by_operator:
+            return set()
+        rows = self._session.execute(f"SELECT value::text FROM {by_operator['=']}")
+        return {text.encode() for (text,) in rows}
+
     def apply(self, rows: StagedRows) -> StagedRows:
         """Return the rows that meet their table's conditions, and refer to rows that do."""
         if not self._narrowings:
             return rows
         kept = StagedRows(self._session, rows.tables)
+        parents = {oid: kept.typed(table) for oid, table in self._tables.items()}
         for narrowing in self._narrowings:
             table = self._tables[narrowing.table.oid]
-            select = f"SELECT one.ctid FROM {rows.typed(table, located=True)} AS one"
-            selections = [f"{select} WHERE {self.condition(table, 'one')}"] if narrowing.conditions else []
-            for links in narrowing.references:
-                joins = []
-                for link in links:
-                    parents = kept.typed(self._tables[link.parent.root])
-                    joins.append(f"{select} JOIN {parents} AS parent ON {link.matches('parent', 'one')}")
-                # A union of joins is much faster than conditions joined by OR.
-                selections.append(" UNION ALL ".join(joins))
+            selections = self.selections(narrowing, rows, parents)
             is_kept = " AND ".join(f"ctid IN ({selection})" for selection in selections)
             query = f"SELECT * FROM {rows.name(table)} WHERE {is_kept}"
             with without_values(f"Applying `{self._flag}` to {table.live.name}"):
                 self._session.execute(f"CREATE TEMPORARY TABLE {kept.name(table)} AS {query}".encode())
         return kept
+
+    def selections(self, narrowing: Narrowing, rows: StagedRows, parents: Mapping[int, str]) -> list[str]:
+        """Return queries that all return a selected row's ctid. `parents` has the selected parents by OID."""
+        table = self._tables[narrowing.table.oid]
+        select = f"SELECT one.ctid FROM {rows.typed(table, located=True)} AS one"
+        selections = [f"{select} WHERE {self.condition(table, 'one')}"] if narrowing.conditions else []
+        for links in narrowing.references:
+            joins = []
+            for link in links:
+                kept = parents[link.parent.root]
+                joins.append(f"{select} JOIN {kept} AS parent ON {link.matches('parent', 'one')}")
+            # A union of joins is much faster than conditions joined by OR.
+            selections.append(" UNION ALL ".join(joins))
+        return selections
 
     def _store_all(self) -> dict[int, dict[str, dict[str, str]]]:
         """Return the temporary table with the values for each OID, column and operator."""

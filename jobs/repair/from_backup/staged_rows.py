@@ -40,6 +40,13 @@ class StagedRows:
     def name(self, table: ComparedTable) -> str:
         return self.names[table.live.table.oid]
 
+    def create(self, toc: Toc, table: ComparedTable, data: Sequence[tuple[Entry, Entry]]) -> None:
+        """Create an empty table of text. Its columns have the dump's names, unless there is no `data`."""
+        columns = {} if data else {column.name: column for column in table.old}
+        for definition, _ in data:
+            columns |= {column.name: column for column in columns_of(toc, definition)}
+        create_staging_table(self.session, ("pg_temp", self.name(table)), columns.values())
+
     def load(
         self,
         transaction: Transaction,
@@ -55,11 +62,8 @@ class StagedRows:
         """
         renamed = table.renamed if renamed is None else renamed
         data, staged = list(data), ("pg_temp", self.name(table))
-        columns = {} if data else {column.name: column for column in table.old}
-        for definition, _ in data:
-            columns |= {column.name: column for column in columns_of(toc, definition)}
         with without_values(f"Loading the old rows of {table.live.name}"):
-            create_staging_table(self.session, staged, columns.values())
+            self.create(toc, table, data)
             load_rows(transaction, toc, data, staged, scripts)
             if data:
                 rename_columns(self.session, self.name(table), renamed)
@@ -83,9 +87,6 @@ class StagedRows:
                 raise JobFailed(value_refusal(table.live, needed[name]))
             table.types[name] = ChangedColumn(name, "text")
 
-    def is_empty(self, table: ComparedTable) -> bool:
-        return not self.session.execute(f"SELECT FROM {self.name(table)} LIMIT 1").rowcount
-
     def require_unique(self) -> None:
         """Refuse a key that was added after the source's time, and did not identify the rows then."""
         for table in self.tables:
@@ -96,7 +97,11 @@ class StagedRows:
             with without_values(f"Reading the old keys of {table.live.name}"):
                 query = f"{groups} HAVING count(*) > 1 OR num_nulls({key}) > 0 LIMIT 1"
                 if self.session.execute(query.encode()).rowcount:
-                    raise JobFailed(
-                        f"The key of {table.live.name} is NULL or not unique in the source, so its rows "
-                        f"cannot be matched. {AS_TABLE_ADVICE}"
-                    )
+                    raise not_unique(table)
+
+
+def not_unique(table: ComparedTable) -> JobFailed:
+    return JobFailed(
+        f"The key of {table.live.name} is NULL or not unique in the source, so its rows cannot be matched. "
+        f"{AS_TABLE_ADVICE}"
+    )

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from jobs.repair.from_backup import live_table
 from jobs.repair.from_backup.narrowing import Narrowing
@@ -35,13 +35,44 @@ NEAR_MISS = (
 
 @dataclass
 class ValueCheck:
-    """Looks for the values of the option `flag` in the rows of `states`, and in the live tables."""
+    """Looks for the values of the option `flag` in the rows that it has noted, and in the live tables."""
 
     session: Session
     tables: Sequence[ComparedTable]
-    states: Sequence[StagedRows]
     narrowings: Sequence[Narrowing]
     flag: str
+    # The texts that occurred, by the table's OID, the column and whether the search was exact.
+    noted: dict[tuple[int, str, bool], set[str]] = field(default_factory=dict)
+
+    def reads(self, table: ComparedTable) -> bool:
+        return any(one is table for one, _, _ in self._text_columns())
+
+    def may_trim(self) -> bool:
+        """Return whether `run` can change what the conditions select."""
+        return any(one.trimmed() != one for one in self._text_conditions())
+
+    def note(self, table: ComparedTable, rows: StagedRows) -> None:
+        """Record which values occur in some of a table's rows, and what was perhaps meant by the others."""
+        for owner, column, given in self._text_columns():
+            if owner is not table:
+                continue
+            conditions = [*given, *(one.trimmed() for one in given)]
+            exact = self._note(table, column, rows, {one.value for one in conditions}, is_exact=True)
+            readings: set[str] = set()
+            for condition in conditions:
+                if condition.value not in exact:
+                    readings.update(readings_of(condition))
+            self._note(table, column, rows, readings, is_exact=False)
+
+    def _note(
+        self, table: ComparedTable, column: str, rows: StagedRows, texts: set[str], *, is_exact: bool
+    ) -> set[str]:
+        noted = self.noted.setdefault((table.live.table.oid, column, is_exact), set())
+        noted |= self._search(table, column, rows.typed(table), list(texts - noted), is_exact=is_exact)
+        return noted
+
+    def _text_conditions(self) -> list[Condition]:
+        return [one for _, _, given in self._text_columns() for one in given]
 
     def run(self) -> tuple[list[Narrowing], list[str]]:
         """Return the narrowings without the spaces in "COLUMN = VALUE", and warnings. Raises `JobFailed`."""
@@ -60,7 +91,7 @@ class ValueCheck:
 
     def _absent(self) -> list[Condition]:
         """Return the conditions on text whose value occurs in none of their tables."""
-        conditions = [one for _, _, given in self._text_columns() for one in given]
+        conditions = self._text_conditions()
         found = self._find(conditions, lambda one: [one.value], is_exact=True)
         return [one for one in conditions if one not in found]
 
@@ -89,21 +120,23 @@ class ValueCheck:
         """Return the conditions for which one of the texts occurs in their column, each with that text."""
         found: dict[Condition, str] = {}
         for table, column, given in self._text_columns():
-            sources = [state.typed(table) for state in self.states]
+            wanted: list[tuple[Condition, str]] = []
+            for condition in set(given).intersection(conditions):
+                wanted += [(condition, text) for text in texts_of(condition)]
+            noted = self.noted.get((table.live.table.oid, column, is_exact), set())
+            _add_occurring(found, wanted, noted)
             if table.types[column].number:
-                sources.append(table.live.source)
-            for rows in sources:
-                pending = set(given).intersection(conditions) - found.keys()
-                wanted = [(one, text) for one in pending for text in texts_of(one)]
-                texts = [text for _, text in wanted]
-                for place in self._search(table, column, rows, texts, is_exact=is_exact) if texts else ():
-                    found.setdefault(*wanted[place])
+                texts = [text for condition, text in wanted if condition not in found]
+                live = self._search(table, column, table.live.source, texts, is_exact=is_exact)
+                _add_occurring(found, wanted, live)
         return found
 
     def _search(
         self, table: ComparedTable, column: str, rows: str, texts: list[str], *, is_exact: bool
-    ) -> list[int]:
-        """Return the places of the texts that occur in `rows`. Case counts only if `is_exact`."""
+    ) -> set[str]:
+        """Return the texts that occur in `rows`. Case counts only if `is_exact`."""
+        if not texts:
+            return set()
         session, name, stored = self.session, temporary_name(), f"one.{quote_identifier(column)}"
         _, value_type = describe_type(session, table.types[column].type)
         matches = f"ARRAY[{stored}] = ARRAY[wanted.value]"
@@ -117,10 +150,17 @@ class ValueCheck:
             with session.cursor() as cursor, cursor.copy(f"COPY {name} FROM STDIN") as copy:
                 for row in enumerate(texts):
                     copy.write_row(row)
-            session.execute(f"ANALYZE {name}")
-            query = f"""SELECT place FROM {name} AS wanted
-                WHERE EXISTS (SELECT FROM {rows} AS one WHERE {matches}) ORDER BY place"""
-            return [place for (place,) in session.execute(query.encode())]
+            # EXISTS or a merge join could copy the whole column into the server's temporary files.
+            session.execute(f"ANALYZE {name}; SET LOCAL enable_mergejoin = off; SET LOCAL enable_sort = off")
+            ending = "LIMIT 1" if len(texts) == 1 else "GROUP BY wanted.place"
+            query = f"SELECT wanted.place FROM {name} AS wanted JOIN {rows} AS one ON {matches} {ending}"
+            return {texts[place] for (place,) in session.execute(query.encode())}
+
+
+def _add_occurring(found: dict[Condition, str], wanted: list[tuple[Condition, str]], texts: set[str]) -> None:
+    for condition, text in wanted:
+        if text in texts:
+            found.setdefault(condition, text)
 
 
 def describe_type(session: Session, declared: str) -> tuple[bool, str]:

@@ -103,7 +103,8 @@ def compare_period(
                     is_narrowed=bool(repair.narrowings),
                     has_updates="updated" in plan.kinds,
                 )
-                warnings += live_table.skip_rows_without_partition(session, table.live, difference.old)
+                skipped = live_table.delete_rows_without_partition(session, table.live, difference.old)
+                warnings += live_table.partition_warnings(table.live, skipped)
                 difference.write_staying_rows(rows_file(folder, index, "staying"))
             if repair.narrowings and table.changes.key in changes.emptied:
                 difference.write_displaced_rows(rows_file(folder, index, "displaced"))

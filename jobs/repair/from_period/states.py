@@ -12,7 +12,7 @@ from typing import IO
 from psycopg import DataError, sql
 
 from jobs.repair.from_backup import live_table
-from jobs.repair.from_backup.dumped_tables import DumpedTables
+from jobs.repair.from_backup.dumped_tables import DumpedTables, copied_columns
 from jobs.repair.from_backup.plan import ComparedTable
 from jobs.repair.from_backup.staged_rows import StagedRows
 from jobs.repair.lines import cancel_equal_lines, write_lines
@@ -23,7 +23,6 @@ from jobs.restore.tables.transaction import Transaction
 from jobs.runtime.control import JobControl
 from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
-from pgbr.postgres.dumpfiles.archive.sql_tokens import tokenize
 from pgbr.postgres.dumpfiles.script.buffer import needs_masking
 from pgbr.postgres.dumpfiles.script.items import CopyData
 from pgbr.postgres.dumpfiles.script.scanner import Scanner
@@ -146,7 +145,7 @@ def _spool_dump(
     """Write the compared columns of a dump's rows to a file, and return their number."""
     by_order = defaultdict(list)  # Partitions can order their columns differently.
     for _, rows in data:
-        order = tuple(renamed.get(name, name) for name in _copied_columns(rows))
+        order = tuple(renamed.get(name, name) for name in copied_columns(rows))
         by_order[order].append(rows)
     with path.open("wb") as file:
         return sum(_spool_entries(state, entries, order, table, file) for order, entries in by_order.items())
@@ -163,14 +162,3 @@ def _copy_data(script: Iterator[bytes]) -> Iterator[bytes]:
     for item in Scanner(script):
         if isinstance(item, CopyData):
             yield item.data
-
-
-def _copied_columns(rows: Entry) -> tuple[str, ...]:
-    """Return the column names in the statement "COPY table (a, b) FROM stdin"."""
-    names, is_inside = [], False
-    for token in tokenize(rows.copy):
-        if token.kind == "sign" and token.value in "()":
-            is_inside = token.value == "("
-        elif is_inside and token.kind != "sign":
-            names.append(token.value)
-    return tuple(names)
