@@ -7,13 +7,15 @@ that identifies a row. A live row is the same row if it shares one of them.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
+from itertools import product
 
 from psycopg import sql
 
 from jobs.repair.rows import catalog, reasons
 from jobs.repair.rows.catalog import Description, Reference, as_text, qualified, same_text
-from jobs.repair.rows.changes import Changes, ReissuedKeys
+from jobs.repair.rows.changes import PARTS, Changes, ReissuedKeys, rows_file
 from jobs.repair.rows.key_columns import SequenceColumn, identifies_rows, numbered_key
 from jobs.repair.rows.staging import COPY_BYTES, Staged
 from jobs.restore.tables import queries, sequences
@@ -25,6 +27,9 @@ from pgbr.util.text import quote_identifier
 
 MIN_ROWS = 10  # Fewer may all differ by chance, as in a column with a status.
 MAX_ROWS_READ = 10_000
+MAX_WHOLE_BYTES = 8 * 2**20  # Of a larger file of digests, only those that the changes need are loaded.
+MAX_NUMBERS = 1_000_000  # They take about 80 MB of the worker's memory.
+NUMBER = re.compile(rb"0*([0-9]{1,30})")  # 42 in INV-0042
 NAMED_PARENTS = f"""
 SELECT t.oid::bigint, attname::text FROM pg_class c JOIN pg_class t USING (relnamespace)
 JOIN pg_attribute ON attrelid = c.oid AND atttypid = ANY ('{{int2, int4, int8}}'::regtype[])
@@ -129,17 +134,51 @@ def _load_condition(
         return condition
     known = f"pg_temp.pgbr_digests_{reissued.oid}"
     session.execute(f"CREATE TEMPORARY TABLE {known} (number numeric, digests bigint[]) ON COMMIT DROP")
-    with (
-        reissued.path(changes.folder).open("rb") as file,
-        session.cursor().copy(f"COPY {known} FROM STDIN") as copy,
-    ):
-        while piece := file.read(COPY_BYTES):
-            copy.write(piece)
+    path = reissued.path(changes.folder)
+    numbers = None
+    if path.stat().st_size > MAX_WHOLE_BYTES and _is_referred_to_by_number(session, live, key):
+        numbers = _numbers_in(changes)
+    with path.open("rb") as file, session.cursor().copy(f"COPY {known} FROM STDIN") as copy:
+        while lines := file.readlines(COPY_BYTES):
+            if numbers is not None:
+                lines = [line for line in lines if _first_number(line) in numbers]
+            copy.write(b"".join(lines))
+        # These rows tell a number that the source lacks from one whose digests were left out.
+        copy.write(b"".join(one + b"\t\\N\n" for one in numbers or ()))
     session.execute(f"CREATE INDEX ON {known} (number); ANALYZE {known} (number)")
     is_same = f"bool_or(k.digests && {digests(live, reissued.groups, 'x')})"
     if changes.is_set:  # A row that was inserted between the commits has no digests.
         is_same = f"COALESCE({is_same}, false)"
-    return f"{condition} AND (SELECT NOT {is_same} FROM {known} k WHERE k.number = {number})"
+    is_stranger = f"NOT {is_same}"
+    if numbers is not None:  # A key that the changes do not have, as from a column's default, is not trusted.
+        is_stranger += " OR count(*) = 0"
+    return f"{condition} AND (SELECT {is_stranger} FROM {known} k WHERE k.number = {number})"
+
+
+def _is_referred_to_by_number(session: Session, live: Description, key: SequenceColumn) -> bool:
+    """Return whether every foreign key to the table includes the numbered column."""
+    links = catalog.references(session, [live.table])
+    return all(key.name in link.parent.columns for link in links if link.parent.root == live.table.oid)
+
+
+def _first_number(line: bytes) -> bytes:
+    match = NUMBER.search(line)
+    return match[1] if match else b""
+
+
+def _numbers_in(changes: Changes) -> set[bytes] | None:
+    """Return all numbers in the changed rows, which include their parents' keys, or None if too many."""
+    numbers: set[bytes] = set()
+    for index, part in product(range(len(changes.tables)), PARTS):
+        path = rows_file(changes.folder, index, part)
+        if not path.exists():
+            continue
+        with path.open("rb") as file:
+            for line in file:
+                numbers.update(NUMBER.findall(line))
+                if len(numbers) > MAX_NUMBERS:
+                    return None
+    return numbers
 
 
 def mark_strangers(session: Session, staged: Staged) -> None:
