@@ -124,7 +124,8 @@ def check_repair(order: RepairOrder, *, by: User) -> CheckResult:
                 tables = order.source.changed_tables
                 refuse_dropped_columns(inside, order.source)
             elif isinstance(order.source, OldState) and not stored.find_changes(row):
-                tables = check_selection(inside, order, order.source, control.stopped, by=by)
+                tables, warnings = check_selection(inside, order, order.source, control.stopped, by=by)
+                findings += warnings
             findings += check_spelling(inside, order, tables)
             findings += check_ownership(inside, facts, order, tables)
     result = CheckResult(findings, FUTURE_DUMP, facts, order.mode, conninfo.host_label)

@@ -13,6 +13,7 @@ from jobs.models import BackupJob
 from jobs.pitr.recovery.times import format_time
 from jobs.pitr.transactions.summary import DroppedColumn
 from jobs.repair.conditions import check_conditions
+from jobs.repair.disk_check import check_whole_tables
 from jobs.repair.from_backup.dumped_tables import DumpedTables, match_tables, refuse_without_rows
 from jobs.repair.from_backup.plan import describe_with_key, partition_root, plan_repair
 from jobs.repair.from_backup.selection import Condition, RepairSelection
@@ -39,11 +40,11 @@ from pgbr.util.text import join_names
 
 def check_selection(
     session: Session, order: RepairOrder, source: OldState, stopped: Callable[[], bool], *, by: User
-) -> list[RelationKey]:
+) -> tuple[list[RelationKey], list[Finding]]:
     """Check an order's selection against the target and its backups, without reading rows.
 
-    Return the live tables. Of a time, only the worker knows the old columns. Raises `ServiceError`,
-    `PgToolsError` or `StoreError`.
+    Return the live tables and warnings. Of a time, only the worker knows the old columns. Raises
+    `ServiceError`, `PgToolsError` or `StoreError`.
     """
     selection, start, map_columns = order.selection, source.start, order.policy.map_columns
     end = source.end if isinstance(source, Period) else None
@@ -54,15 +55,19 @@ def check_selection(
 
     try:
         if start.backup is None or (end and end.at):
-            return _check_live_tables(session, selection, needs_key=end is None)
+            keys = _check_live_tables(session, selection, needs_key=end is None)
+            return keys, check_whole_tables(session, order, source, keys, [])
+        earlier = open_dump(start.backup)
+        later = open_dump(end.backup) if end and end.backup else None
         if end is None:
-            plan = plan_repair(session, open_dump(start.backup), selection, map_columns)
+            plan = plan_repair(session, earlier, selection, map_columns)
         else:
-            later = open_dump(end.backup) if end.backup else None
-            plan = plan_period(session, open_dump(start.backup), later, selection, map_columns).repair
+            plan = plan_period(session, earlier, later, selection, map_columns).repair
         for table in plan.tables:
             refuse_timescaledb(table.changes.key, table.types)
-        return [table.changes.key for table in plan.tables]
+        keys = [table.changes.key for table in plan.tables]
+        dumps = [earlier, later] if later else [earlier]
+        return keys, check_whole_tables(session, order, source, keys, dumps)
     except JobFailed as error:
         raise ServiceError(str(error)) from error
 
