@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from jobs.migrate.dump_options import PREFIXED
-from jobs.repair.from_backup.selection import FLAGS
 from jobs.repair.rows.policy import CHOICES
+from jobs.repair.selections.selection import FLAGS
 from pgbr.postgres.dump.options import FIELDS as DUMP_FIELDS
 from pgbr.postgres.restore.options import RESTORE_FIELDS
 from pgbr.util.references import Option, Reference

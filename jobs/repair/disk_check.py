@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from jobs.repair.from_backup import live_table
+from jobs.repair import live_table
 from jobs.repair.from_backup.dumped_tables import DumpedTables
 from jobs.repair.key_history import went_back
 from jobs.repair.order import RepairOrder

@@ -18,7 +18,6 @@ from jobs.pitr.wal.wal_files import segment_bytes_of
 from jobs.pitr.windows import chains_of
 from jobs.queue.job import Job
 from jobs.repair import truncations
-from jobs.repair.from_backup.selection import RepairSelection
 from jobs.repair.key_history import KeyHistory, Restored
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows import catalog
@@ -27,6 +26,7 @@ from jobs.repair.rows.column_names import name_pattern
 from jobs.repair.rows.fit import live_tables
 from jobs.repair.rows.key_columns import numbered_key
 from jobs.repair.rows.strangers import key_references, named_parents
+from jobs.repair.selections.selection import RepairSelection
 from jobs.repair.source import OldState, State
 from jobs.repair.source_reader import SourceReader, recover_states
 from jobs.restore.tables import queries

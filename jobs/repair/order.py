@@ -13,9 +13,9 @@ from uuid import UUID
 from jobs.errors import ServiceError
 from jobs.models import Database, RestoreJob
 from jobs.models.history import PREVIEW
-from jobs.repair.from_backup.selection import Filter, RepairSelection
 from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.report import RepairReport
+from jobs.repair.selections.selection import Filter, RepairSelection
 from jobs.repair.source import OldState, Source, recorded_source
 from pgbr.postgres.restore.options import RESTORE_FIELDS
 from pgbr.util.text import format_names, iso_time, join_names, uuid_or_none

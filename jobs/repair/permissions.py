@@ -16,9 +16,9 @@ from jobs.errors import Conflict, NotFound, ServiceError
 from jobs.models import RestoreJob
 from jobs.pitr.servers import require_superuser
 from jobs.repair import stored
-from jobs.repair.from_backup.selection import Filter
 from jobs.repair.order import RepairOrder, recorded_order
 from jobs.repair.rows.report import CommonValue, Sample
+from jobs.repair.selections.selection import Filter
 from jobs.restore.enqueue import refuse_protected, require_visible
 from jobs.restore.token_limits import require_own_target
 from pgbr.crypto.fernet import CannotDecrypt

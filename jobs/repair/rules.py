@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from jobs.errors import InvalidValue, ServiceError
-from jobs.repair.from_backup.selection import MAX_CONDITIONS, RepairSelection
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows.report import KINDS
+from jobs.repair.selections.selection import MAX_CONDITIONS, RepairSelection
 from jobs.repair.source import OldState, Period, Source, State
 from pgbr.util.text import join_names
 

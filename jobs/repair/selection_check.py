@@ -12,17 +12,18 @@ from jobs.errors import InvalidValue, ServiceError
 from jobs.models import BackupJob
 from jobs.pitr.recovery.times import format_time
 from jobs.pitr.transactions.summary import DroppedColumn
-from jobs.repair.conditions import check_conditions
 from jobs.repair.disk_check import check_whole_tables
-from jobs.repair.from_backup.dumped_tables import DumpedTables, match_tables, refuse_without_rows
+from jobs.repair.from_backup.dumped_tables import DumpedTables, refuse_without_rows
 from jobs.repair.from_backup.plan import describe_with_key, partition_root, plan_repair
-from jobs.repair.from_backup.selection import Condition, RepairSelection
-from jobs.repair.from_backup.typed_values import sql_spelling
 from jobs.repair.from_period.plan import plan_period
 from jobs.repair.from_transaction.refusals import refuse_timescaledb
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows import catalog
 from jobs.repair.rows.column_names import name_argument
+from jobs.repair.selections.conditions import check_conditions
+from jobs.repair.selections.selection import Condition, RepairSelection
+from jobs.repair.selections.table_patterns import match_tables
+from jobs.repair.selections.typed_values import sql_spelling
 from jobs.repair.source import OldState, Period, Transactions
 from jobs.restore.check import open_for_check
 from jobs.restore.preflight.finding import Finding

@@ -23,13 +23,13 @@ from jobs.repair.from_backup.comparison import Comparison, compare
 from jobs.repair.from_backup.dumped_tables import DumpedTables
 from jobs.repair.from_backup.plan import plan_repair
 from jobs.repair.from_backup.progress import ComparisonProgress
-from jobs.repair.from_backup.selection import RepairSelection
 from jobs.repair.from_period.comparison import compare_period
 from jobs.repair.from_period.plan import plan_period
 from jobs.repair.from_period.states import DumpedState
 from jobs.repair.key_history import KeyHistory
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows.errors import without_values
+from jobs.repair.selections.selection import RepairSelection
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.plan import RestorePlan
 from jobs.restore.preflight.money import FormatCheck

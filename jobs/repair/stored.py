@@ -28,13 +28,13 @@ from jobs.models.history import BaseSafety
 from jobs.pitr.base_backup.suspect_jobs import assess
 from jobs.queue.finish import lock_claim
 from jobs.queue.job import Job
-from jobs.repair.from_backup.selection import Filter, RepairSelection, parse_where
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows.changes import Changes
 from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.repeats import same_repairs
 from jobs.repair.rows.report import CommonValue, RepairReport, Sample
 from jobs.repair.rows.skipped import as_csv
+from jobs.repair.selections.selection import Filter, RepairSelection, parse_where
 from jobs.repair.source import Period, Transactions
 from jobs.runtime.control import JobControl
 

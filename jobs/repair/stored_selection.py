@@ -7,19 +7,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain
 
-from jobs.repair.from_backup.dumped_tables import match_tables
-from jobs.repair.from_backup.narrowing import Narrowing, plan_narrowing
-from jobs.repair.from_backup.plan import ComparedTable
-from jobs.repair.from_backup.row_filter import RowFilter
-from jobs.repair.from_backup.selection import Condition, RepairSelection
-from jobs.repair.from_backup.staged_rows import StagedRows
-from jobs.repair.from_backup.unrelated_keys import refuse_unrelated_keys
 from jobs.repair.rows import catalog, selecting, sets
 from jobs.repair.rows.catalog import Reference, column_list, qualified
 from jobs.repair.rows.changes import TEXT_SETTINGS, ChangedColumn, TableChanges
 from jobs.repair.rows.column_names import find_qualified, name_pattern, names_in_table
 from jobs.repair.rows.report import KINDS
 from jobs.repair.rows.staging import Staged
+from jobs.repair.selections.compared_table import ComparedTable
+from jobs.repair.selections.narrowing import Narrowing, plan_narrowing
+from jobs.repair.selections.row_filter import RowFilter
+from jobs.repair.selections.selection import Condition, RepairSelection
+from jobs.repair.selections.staged_rows import StagedRows
+from jobs.repair.selections.table_patterns import match_tables
+from jobs.repair.selections.unrelated_keys import refuse_unrelated_keys
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import Table
 from jobs.restore.tables.row_exchange import FORCED_ROW_SECURITY, suspended

@@ -19,13 +19,13 @@ from jobs.pitr.recovery.times import format_time
 from jobs.pitr.servers import require_superuser
 from jobs.pitr.transactions import TransactionId
 from jobs.repair import rules, selection_check, stored
-from jobs.repair.from_backup.selection import FLAGS, Condition, RepairSelection, parse_where
 from jobs.repair.order import RepairOrder, recorded_order, recorded_report
 from jobs.repair.permissions import require_job_rights
 from jobs.repair.rows.column_mapping import MAPPING, MAPPING_FORM
 from jobs.repair.rows.column_names import QUALIFIED
 from jobs.repair.rows.policy import CHOICES, Policy
 from jobs.repair.rows.report import KINDS, RepairReport
+from jobs.repair.selections.selection import FLAGS, Condition, RepairSelection, parse_where
 from jobs.repair.source import OldState, Source, State, Transactions
 from jobs.requests.build import default_source_database
 from jobs.restore.enqueue import describe_backup

@@ -10,7 +10,7 @@ from django.contrib.auth.models import User
 from jobs.errors import InvalidValue, NotFound
 from jobs.models import Database, PitrServer
 from jobs.pitr.servers import server_covering
-from jobs.repair.from_backup.selection import MAX_CONDITIONS
+from jobs.repair.selections.selection import MAX_CONDITIONS
 from jobs.requests.repair import read_repair_choices
 from jobs.row_history.query import DEFAULT_LIMIT, MAX_LIMIT, HistoryQuery
 from jobs.row_history.stored import require_rights

@@ -16,10 +16,10 @@ import psycopg
 from psycopg import sql
 
 from jobs.pitr.recovery.reading import roll_back_prepared
-from jobs.repair.from_backup.row_filter import column_condition
-from jobs.repair.from_backup.selection import IS_NOT_NULL, IS_NULL, Condition
-from jobs.repair.from_backup.staged_rows import temporary_name
 from jobs.repair.rows.changes import TEXT_SETTINGS
+from jobs.repair.selections.row_filter import column_condition
+from jobs.repair.selections.selection import IS_NOT_NULL, IS_NULL, Condition
+from jobs.repair.selections.staged_rows import temporary_name
 from jobs.row_history.catalog import COMPOSITES, Catalog, ValueType
 from pgbr.postgres.client.connection.session import Session, decode_name, name_bytes
 

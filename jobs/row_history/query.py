@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 
-from jobs.repair.from_backup.selection import Condition
+from jobs.repair.selections.selection import Condition
 
 DEFAULT_LIMIT, MAX_LIMIT = 1000, 10_000  # changes whose values are listed
 

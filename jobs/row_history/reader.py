@@ -25,8 +25,8 @@ from jobs.pitr.recovery.server_requirements import missing_features
 from jobs.pitr.recovery.skipped_relations import Wanted
 from jobs.pitr.recovery.target import RecoveryTarget, Route, plan_route
 from jobs.pitr.source.source_facts import read_facts
-from jobs.repair.conditions import Remarks, check_conditions
 from jobs.repair.rows.errors import without_values
+from jobs.repair.selections.conditions import Remarks, check_conditions
 from jobs.restore.target_server.names import is_temporary_name
 from jobs.row_history import limits
 from jobs.row_history.catalog import Table, find_table, read_catalog, read_table

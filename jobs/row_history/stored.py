@@ -18,7 +18,7 @@ from jobs.models.history import Status
 from jobs.pitr.recovery.record import recorded_target
 from jobs.pitr.servers import require_superuser
 from jobs.repair import stored
-from jobs.repair.from_backup.selection import parse_where
+from jobs.repair.selections.selection import parse_where
 from jobs.restore.enqueue import require_visible
 from jobs.row_history.query import HistoryQuery
 from jobs.row_history.result import Entry, Gap, History, RowChange

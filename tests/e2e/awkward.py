@@ -26,9 +26,9 @@ from jobs.models import (
     WorkerProcess,
 )
 from jobs.pitr.transactions.summary import DroppedColumn, TableCounts, Transaction, TransactionId
-from jobs.repair.from_backup.selection import RepairSelection
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows.report import Conflict, RepairReport, Sample, TableReport
+from jobs.repair.selections.selection import RepairSelection
 from jobs.repair.source import OldState, State
 from jobs.repair.stored import put_samples
 from jobs.requests.guide.proposal import Situation

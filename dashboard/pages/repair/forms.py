@@ -22,10 +22,10 @@ from jobs.catalog.encryption import needs_private_key
 from jobs.errors import ServiceError
 from jobs.models import BackupJob, Database, PitrServer, RecoveryPoint
 from jobs.pitr.recovery.latest import resolve_time
-from jobs.repair.from_backup.selection import FLAGS
 from jobs.repair.order import RepairOrder
 from jobs.repair.rows.policy import CHOICES
 from jobs.repair.rows.report import KINDS
+from jobs.repair.selections.selection import FLAGS
 from jobs.repair.source import NOW, State
 from jobs.requests import repair as orders
 from schedules.cron.zones import get_zone

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from jobs.repair.from_backup import live_table
+from jobs.repair import live_table
 from jobs.repair.from_backup.dumped_tables import DumpedTables
-from jobs.repair.from_backup.staged_rows import temporary_name
 from jobs.repair.rows import staying
 from jobs.repair.rows.catalog import Description, column_list, qualified
+from jobs.repair.selections.staged_rows import temporary_name
 from jobs.restore.tables import queries
 from jobs.restore.target_server.sessions import Session
 from pgbr.util.text import quote_identifier

@@ -10,14 +10,14 @@ from typing import IO
 
 import psycopg
 
-from jobs.repair.from_backup import live_table
-from jobs.repair.from_backup.plan import ComparedTable
-from jobs.repair.from_backup.staged_rows import StagedRows
+from jobs.repair import live_table
 from jobs.repair.rows.catalog import as_text, column_list, qualified, same_text
 from jobs.repair.rows.changes import Part, rows_file
 from jobs.repair.rows.report import MAX_SAMPLES, Sample
 from jobs.repair.rows.reused_keys import MAX_PAIRS_READ, doubts
 from jobs.repair.rows.summary import decode_values, sample_values
+from jobs.repair.selections.compared_table import ComparedTable
+from jobs.repair.selections.staged_rows import StagedRows
 from pgbr.util.text import quote_identifier
 
 # ruff: noqa: S608  names are quoted, and no query contains a value

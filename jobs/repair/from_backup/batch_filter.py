@@ -6,10 +6,11 @@ from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from jobs.repair.from_backup.plan import ComparedTable, RepairPlan
-from jobs.repair.from_backup.row_filter import RowFilter
-from jobs.repair.from_backup.staged_rows import StagedRows, temporary_name
+from jobs.repair.from_backup.plan import RepairPlan
 from jobs.repair.rows.catalog import column_list
+from jobs.repair.selections.compared_table import ComparedTable
+from jobs.repair.selections.row_filter import RowFilter
+from jobs.repair.selections.staged_rows import StagedRows, temporary_name
 from jobs.restore.target_server.sessions import Session
 
 # ruff: noqa: S608  names are quoted, and no statement contains a value

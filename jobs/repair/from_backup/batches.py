@@ -9,12 +9,12 @@ from functools import partial
 from itertools import chain
 
 from jobs.repair.from_backup.dumped_tables import copied_columns
-from jobs.repair.from_backup.plan import ComparedTable
 from jobs.repair.from_backup.progress import ComparisonProgress
 from jobs.repair.from_backup.sieve import Sieve
-from jobs.repair.from_backup.staged_rows import StagedRows
 from jobs.repair.rows.column_mapping import rename_columns
 from jobs.repair.rows.errors import without_values
+from jobs.repair.selections.compared_table import ComparedTable
+from jobs.repair.selections.staged_rows import StagedRows
 from jobs.restore.tables.in_place_restore import (
     SETTING,
     ScriptSource,

@@ -15,17 +15,15 @@ from typing import IO
 
 import psycopg
 
-from jobs.repair.from_backup import live_table
+from jobs.repair import live_table
 from jobs.repair.from_backup.added_rows import AddedRows
 from jobs.repair.from_backup.batch_comparison import UNREADABLE, BatchComparison, Counts
 from jobs.repair.from_backup.batch_filter import BatchFilter
 from jobs.repair.from_backup.batches import BatchReader
 from jobs.repair.from_backup.dropped_columns import not_null_advice
-from jobs.repair.from_backup.plan import ComparedTable, RepairPlan
+from jobs.repair.from_backup.plan import RepairPlan
 from jobs.repair.from_backup.referring import add_referring
-from jobs.repair.from_backup.row_filter import RowFilter
 from jobs.repair.from_backup.sieve import INTEGERS, ONE_SPELLING, Sieve, columns_of_types
-from jobs.repair.from_backup.staged_rows import StagedRows, not_unique, temporary_name
 from jobs.repair.key_history import KeyHistory, lost_most_rows, went_back
 from jobs.repair.lines import has_repeated_line
 from jobs.repair.rows import strangers
@@ -35,6 +33,9 @@ from jobs.repair.rows.errors import without_values
 from jobs.repair.rows.key_columns import SequenceColumn, numbered_key, sequence_columns
 from jobs.repair.rows.report import MAX_SAMPLES, Sample
 from jobs.repair.rows.reused_keys import MAX_PAIRS_READ, can_be_reused
+from jobs.repair.selections.compared_table import ComparedTable
+from jobs.repair.selections.row_filter import RowFilter
+from jobs.repair.selections.staged_rows import StagedRows, not_unique, temporary_name
 from jobs.restore.tables import sequences
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.control import JobControl

@@ -8,7 +8,7 @@ from typing import Any
 
 from jobs.catalog.artifact import BackupFile
 from jobs.repair.rows.changes import Identifiers
-from jobs.repair.rows.column_names import name_argument
+from jobs.repair.selections.table_patterns import match_tables
 from jobs.restore.tables.journal import SequencePosition
 from jobs.restore.tables.sequences import positions_in
 from jobs.runtime.interface import JobFailed
@@ -18,34 +18,9 @@ from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey, Relations
 from pgbr.postgres.dumpfiles.archive.sql_tokens import tokenize
 from pgbr.postgres.dumpfiles.inventory import qualified_name
-from pgbr.postgres.dumpfiles.patterns import NamePattern
 from pgbr.util.text import format_names
 
-MAX_SUGGESTIONS = 3
 RESTORE_INSTEAD = "Restore it into a new database, and copy the rows that you need."
-
-
-def match_tables(patterns: Sequence[str], keys: Collection[RelationKey], place: str) -> set[RelationKey]:
-    """Return the tables that match. Raise `JobFailed` if a pattern matches none, or `InvalidFlags`."""
-    found: set[RelationKey] = set()
-    for pattern in [NamePattern(text, 1) for text in patterns]:
-        matching = {key for key in keys if pattern.matches(*key)}
-        if not matching:
-            raise JobFailed(f"No table in {place} matches {pattern.text!r}. {_advice(pattern.text, keys)}")
-        found |= matching
-    return found
-
-
-def _advice(text: str, keys: Collection[RelationKey]) -> str:
-    """Return advice on selecting the tables whose printed name is `text`."""
-    typed = {text.casefold(), text.replace('"', "").casefold()}
-    meant: list[RelationKey] = []
-    for key in sorted(keys):
-        _, name = key
-        if qualified_name(key).casefold() in typed or name.casefold() in typed:
-            meant.append(key)
-    options = " or ".join(f"`--table {name_argument(*key)}`" for key in meant[:MAX_SUGGESTIONS])
-    return f"Use {options}." if meant else "Check the name. Uppercase letters need double quotes."
 
 
 def refuse_without_rows(tables: Collection[str]) -> None:

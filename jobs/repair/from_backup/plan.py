@@ -3,63 +3,38 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 
-from jobs.repair.from_backup import live_table
+from jobs.repair import live_table
 from jobs.repair.from_backup.dropped_columns import ColumnRecreation
 from jobs.repair.from_backup.dumped_tables import DumpedTables
-from jobs.repair.from_backup.narrowing import Narrowing, plan_narrowing
 from jobs.repair.from_backup.renames import OldColumns
-from jobs.repair.from_backup.selection import RepairSelection
-from jobs.repair.from_backup.unrelated_keys import refuse_unrelated_keys
 from jobs.repair.rows import catalog
 from jobs.repair.rows.catalog import Description
 from jobs.repair.rows.changes import ChangedColumn, TableChanges
 from jobs.repair.rows.column_names import find_in_table, names_in_table
 from jobs.repair.rows.column_types import may_hold, shorter_length
 from jobs.repair.rows.fit import TYPE_ADVICE
+from jobs.repair.selections.compared_table import AS_TABLE_ADVICE, ComparedTable
+from jobs.repair.selections.narrowing import Narrowing, plan_narrowing
+from jobs.repair.selections.selection import RepairSelection
+from jobs.repair.selections.unrelated_keys import refuse_unrelated_keys
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import ExistingObjects, Table
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 from pgbr.postgres.client.connection.session import read_only_transaction
 from pgbr.postgres.dumpfiles.archive.columns import DeclaredColumn
-from pgbr.postgres.dumpfiles.archive.entry import Entry
 from pgbr.postgres.dumpfiles.archive.relations import RelationKey
 from pgbr.postgres.dumpfiles.inventory import qualified_name
 from pgbr.util.text import format_names
 
-AS_TABLE_ADVICE = "Restore the table under another name (`--as-table NAME`), and copy the rows that you need."
 AS_TABLE_INSTEAD = "To keep the new type, restore the table under another name (`--as-table NAME`)."
 RENAMED_ADVICE = "Select a renamed column by its new name, with `--map-column OLD=NEW`."
 INHERITS = """
 SELECT FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid
 WHERE %s::oid IN (inhrelid, inhparent) AND NOT c.relispartition
 """
-
-
-@dataclass(frozen=True)
-class ComparedTable:
-    """A live table that is no partition, with the TABLE and TABLE DATA entries of its old rows.
-
-    `old` has the dump's columns. `types` has those with values in the dump, with the type as which they
-    are read. That is text if their own type was dropped, or if the live column has an unrelated or shorter
-    one. Both use the live names, which `renamed` has by the dump's, and `later_renamed` by those at the end
-    of a period.
-    """
-
-    live: Description
-    data: list[tuple[Entry, Entry]]
-    old: list[DeclaredColumn]
-    types: dict[str, ChangedColumn]
-    changes: TableChanges
-    renamed: dict[str, str] = field(default_factory=dict)
-    later_renamed: dict[str, str] = field(default_factory=dict)
-
-    @property
-    def parts(self) -> list[RelationKey]:
-        """The table and the partitions that have its old rows."""
-        return [self.changes.key, *((entry.schema, entry.name) for entry, _ in self.data)]
 
 
 @dataclass(frozen=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from jobs.repair.from_backup.plan import ComparedTable
+from jobs.repair.selections.compared_table import ComparedTable
 from jobs.restore.loader import ArchiveLoader
 from pgbr.postgres.dump.progress import MAX_SHARE
 

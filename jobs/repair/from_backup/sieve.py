@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from jobs.repair.from_backup.plan import ComparedTable
+from jobs.repair.selections.compared_table import ComparedTable
 
 INTEGERS = frozenset({"smallint", "integer", "bigint"})
 ONE_SPELLING = INTEGERS | {"uuid"}

@@ -7,12 +7,8 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path
 
-from jobs.repair.from_backup import live_table
-from jobs.repair.from_backup.narrowing import filtering_parents
-from jobs.repair.from_backup.plan import ComparedTable
+from jobs.repair import live_table
 from jobs.repair.from_backup.referring import add_referring
-from jobs.repair.from_backup.row_filter import RowFilter
-from jobs.repair.from_backup.staged_rows import StagedRows, temporary_name
 from jobs.repair.from_period.plan import PeriodPlan
 from jobs.repair.from_period.states import DumpedState, StateLoader
 from jobs.repair.key_history import KeyHistory, lost_most_rows, went_back
@@ -22,6 +18,10 @@ from jobs.repair.rows.changes import Changes, ReissuedKeys, rows_file
 from jobs.repair.rows.errors import without_values
 from jobs.repair.rows.key_columns import numbered_key
 from jobs.repair.rows.reused_keys import can_be_reused, doubts
+from jobs.repair.selections.compared_table import ComparedTable
+from jobs.repair.selections.narrowing import filtering_parents
+from jobs.repair.selections.row_filter import RowFilter
+from jobs.repair.selections.staged_rows import StagedRows, temporary_name
 from jobs.restore.tables import sequences
 from jobs.restore.tables.transaction import Transaction
 from jobs.restore.target_server.sessions import Session

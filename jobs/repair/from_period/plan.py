@@ -7,15 +7,16 @@ from dataclasses import dataclass, field
 
 from jobs.repair.from_backup import plan
 from jobs.repair.from_backup.dumped_tables import DumpedTables
-from jobs.repair.from_backup.narrowing import plan_narrowing
-from jobs.repair.from_backup.plan import ComparedTable, RepairPlan
+from jobs.repair.from_backup.plan import RepairPlan
 from jobs.repair.from_backup.renames import OldColumns, with_names
-from jobs.repair.from_backup.selection import RepairSelection
-from jobs.repair.from_backup.unrelated_keys import refuse_unrelated_keys
 from jobs.repair.rows import catalog
 from jobs.repair.rows.catalog import Description
 from jobs.repair.rows.changes import TableChanges
 from jobs.repair.rows.column_names import names_in_table
+from jobs.repair.selections.compared_table import ComparedTable
+from jobs.repair.selections.narrowing import plan_narrowing
+from jobs.repair.selections.selection import RepairSelection
+from jobs.repair.selections.unrelated_keys import refuse_unrelated_keys
 from jobs.restore.tables import queries
 from jobs.restore.tables.queries import Table
 from jobs.restore.target_server.sessions import Session

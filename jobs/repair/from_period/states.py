@@ -11,13 +11,13 @@ from typing import IO
 
 from psycopg import DataError, sql
 
-from jobs.repair.from_backup import live_table
+from jobs.repair import live_table
 from jobs.repair.from_backup.dumped_tables import DumpedTables, copied_columns
-from jobs.repair.from_backup.plan import ComparedTable
-from jobs.repair.from_backup.staged_rows import StagedRows
 from jobs.repair.lines import cancel_equal_lines, write_lines
 from jobs.repair.rows.catalog import column_list
 from jobs.repair.rows.staging import COPY_BYTES
+from jobs.repair.selections.compared_table import ComparedTable
+from jobs.repair.selections.staged_rows import StagedRows
 from jobs.restore.tables.in_place_restore import ScriptSource
 from jobs.restore.tables.transaction import Transaction
 from jobs.runtime.control import JobControl

@@ -3,10 +3,10 @@
 import pytest
 
 from jobs.errors import ServiceError
-from jobs.repair.from_backup.selection import RepairSelection, parse_where
 from jobs.repair.order import RepairOrder
 from jobs.repair.permissions import view_rows
 from jobs.repair.rules import require_valid
+from jobs.repair.selections.selection import RepairSelection, parse_where
 from jobs.repair.source import OldState, State
 from tests.jobs.repair.backups import failure, recorded, refusal, repair, warned
 from tests.jobs.restore.tables.conftest import backups as backups

@@ -4,11 +4,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from jobs.repair.from_backup.selection import RepairSelection, parse_where
 from jobs.repair.rows.changes import ChangedColumn, Changes, DroppedColumn, TableChanges, rows_file
 from jobs.repair.rows.choices import stage_chosen
 from jobs.repair.rows.policy import Policy
 from jobs.repair.rows.report import MAX_VALUE_CHARS, HasConflicts
+from jobs.repair.selections.selection import RepairSelection, parse_where
 from jobs.repair.stored_selection import StoredSelector
 from jobs.runtime.interface import JobFailed
 from tests.jobs.repair.rows import on_14_and_18, reasons

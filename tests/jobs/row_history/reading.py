@@ -2,7 +2,7 @@
 
 from jobs.databases.conninfo import conninfo_for
 from jobs.pitr.recovery.replay import Progress
-from jobs.repair.from_backup.selection import parse_where
+from jobs.repair.selections.selection import parse_where
 from jobs.row_history.query import HistoryQuery
 from jobs.row_history.reader import read_history
 from jobs.runtime import scratch

@@ -9,12 +9,12 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
-from jobs.repair.from_backup import live_table
-from jobs.repair.from_backup.narrowing import Narrowing
-from jobs.repair.from_backup.plan import ComparedTable
-from jobs.repair.from_backup.selection import IS_NOT_NULL, IS_NULL, Condition
-from jobs.repair.from_backup.staged_rows import StagedRows, temporary_name
+from jobs.repair import live_table
 from jobs.repair.rows.errors import without_values
+from jobs.repair.selections.compared_table import ComparedTable
+from jobs.repair.selections.narrowing import Narrowing
+from jobs.repair.selections.selection import IS_NOT_NULL, IS_NULL, Condition
+from jobs.repair.selections.staged_rows import StagedRows, temporary_name
 from jobs.restore.target_server.sessions import Session
 from jobs.runtime.interface import JobFailed
 from pgbr.util.text import quote_identifier
